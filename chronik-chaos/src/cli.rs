@@ -15,6 +15,7 @@ Examples:
   chronik-chaos run kill-random power-loss-all
   chronik-chaos run my-scenario.toml --seed 7
   chronik-chaos run --suite pr --times 3
+  chronik-chaos run soak --duration 1h --resume
   chronik-chaos fuzz --duration 60m
   chronik-chaos replay .chronik/chaos/kill-random-7 --times 10
   chronik-chaos compare power-loss-spaced --targets chronik,kafka";

@@ -14,6 +14,7 @@ mod run;
 mod scenario;
 mod schedule;
 mod seed;
+mod soak;
 mod span;
 mod sys;
 mod target;

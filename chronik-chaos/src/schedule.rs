@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::scenario::{Choice, Fault, Parameters, RandomSteps, Scenario};
+use crate::scenario::{Choice, Fault, Parameters, RandomSteps, Scenario, Soak};
 use crate::seed::Rng;
 use crate::span::Span;
 
@@ -121,7 +121,34 @@ pub(crate) fn plan(scenario: &Scenario, seed: u64) -> Result<Vec<Planned>, NoSuc
         let end = scenario.duration.0.as_secs_f64();
         add_random(&mut planned, random, rng, end);
     }
+    if let Some(soak) = &scenario.soak {
+        add_restarts(&mut planned, scenario, soak, Rng::new(seed, "restarts"));
+    }
     Ok(planned)
+}
+
+/// One restart in the middle of each interval, by SIGTERM or SIGKILL, of any node but the one that is watched for leaks.
+fn add_restarts(planned: &mut Vec<Planned>, scenario: &Scenario, soak: &Soak, mut rng: Rng) {
+    let nodes = (1..=scenario.cluster.nodes).filter(|node| *node != Soak::STEADY_NODE);
+    let nodes: Vec<u32> = nodes.collect();
+    let every = soak.restart_every.0;
+    let mut at = every / 2;
+    while at < scenario.duration.0
+        && let Some(node) = rng.pick(&nodes)
+    {
+        let fault = [Fault::Stop, Fault::Kill][rng.below(2) as usize];
+        let down = (every / 30).mul_f64(rng.fraction());
+        planned.push(Planned {
+            id: format!("restart-{}", planned.len() + 1),
+            when: When::At(at),
+            fault,
+            target: FaultTarget::Expression(format!("n{node}")),
+            lasts: Some(Span(Duration::from_millis(down.as_millis() as u64))),
+            with: Parameters::default(),
+            may_miss: false,
+        });
+        at += every;
+    }
 }
 
 /// Draws times, kinds and durations of random faults until the end of the run.
@@ -239,6 +266,20 @@ random = [ { from = "10s", every = "2s", pick = [
         assert_eq!(planned(7), planned(7));
         assert_ne!(planned(7), planned(8));
         assert_eq!(planned(7)[..4], planned(8)[..4]);
+    }
+
+    #[test]
+    fn a_soak_stops_and_kills_every_node_but_the_first() {
+        let planned = plan(&Scenario::find("soak").unwrap(), 1).unwrap();
+        assert_eq!(planned.len(), 24 * 12);
+        let kinds = planned.iter().map(|restart| match &restart.target {
+            FaultTarget::Expression(node) => format!("{} {node}", restart.fault),
+            FaultTarget::Resolved { .. } => unreachable!("only a replay has resolved targets"),
+        });
+        assert_eq!(
+            Vec::from_iter(kinds.collect::<BTreeSet<String>>()),
+            ["kill n2", "kill n3", "stop n2", "stop n3"]
+        );
     }
 
     #[test]

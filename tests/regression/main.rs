@@ -45,6 +45,7 @@ mod reassignment;
 mod restart;
 mod runbooks;
 mod secrets;
+mod soak;
 mod state_limits;
 mod steady_state;
 mod storage;

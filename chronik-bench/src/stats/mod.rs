@@ -2,11 +2,10 @@
 
 mod bootstrap;
 mod e_divisive;
-mod theil_sen;
 
 pub(crate) use bootstrap::{Interval, typical_ratio};
+pub(crate) use chronik_check::trend::{Slope, median, slope};
 pub(crate) use e_divisive::change_points;
-pub(crate) use theil_sen::{Slope, slope};
 
 pub(crate) fn mean(values: &[f64]) -> f64 {
     values.iter().sum::<f64>() / values.len() as f64
@@ -27,17 +26,6 @@ pub(crate) fn variation(values: &[f64]) -> f64 {
     match mean(values) {
         0.0 => f64::INFINITY,
         mean => standard_deviation(values) / mean,
-    }
-}
-
-/// Returns the median (the mean of the two middle values for an even count); NaN if empty.
-pub(crate) fn median(values: &[f64]) -> f64 {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    match sorted.len() {
-        0 => f64::NAN,
-        length if length % 2 == 0 => f64::midpoint(sorted[length / 2 - 1], sorted[length / 2]),
-        length => sorted[length / 2],
     }
 }
 

@@ -86,6 +86,7 @@ fn schedule(seed: u64, profile: Profile, nodes: u32) -> Scenario {
         name: "fuzz".into(),
         summary: String::new(),
         tags: Vec::new(),
+        soak: None,
         seed,
         duration: SCHEDULE,
         cluster: ClusterSpec {

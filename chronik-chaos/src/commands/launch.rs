@@ -56,27 +56,37 @@ pub(crate) fn plan(
 
 /// Runs a plan in a new directory and checks its output.
 pub(crate) fn launch(plan: &Plan, out: &Path) -> Result<(Verdict, PathBuf), CommandError> {
-    let run_dir = create_run_dir(out, &format!("{}-{}", plan.scenario.name, plan.seed))?;
-    let scenario = run_dir.join("scenario.toml");
-    fs::write(&scenario, plan.scenario.to_toml())
-        .map_err(CommandError::file("write", &scenario))?;
-    plan.write(&run_dir)?;
-    // The janitor process cleans up after the run; the stage process creates the namespaces and starts the worker.
-    let janitor = Janitor::start(&run_dir).map_err(CommandError::Processes)?;
-    let stdin = match plan.holds {
-        true => Stdio::inherit(),
-        false => Stdio::null(),
-    };
-    let status = start_stage(&run_dir, stdin).and_then(|stage| await_exit(stage, plan));
-    let cleaned = janitor.finish().map_err(CommandError::Processes)?;
-    let status = status.map_err(CommandError::Processes)?;
-    if !status.success() || !cleaned.success() {
-        return Err(CommandError::NoResult(run_dir));
+    if plan.scenario.soak.is_some() {
+        let usage = "a soak runs alone and once: `chronik-chaos run soak`";
+        return Err(CommandError::Usage(usage.into()));
     }
+    let run_dir = create_run_dir(out, &format!("{}-{}", plan.scenario.name, plan.seed))?;
+    execute(plan, &run_dir)?;
     let (verdict, timeline) =
         compute_verdict(&run_dir, plan.target.contract(), &plan.scenario.expect)?;
     report::write_all(&run_dir, plan, &verdict, &timeline)?;
     Ok((verdict, run_dir))
+}
+
+/// Runs a plan in an empty directory, and cleans up after it.
+pub(super) fn execute(plan: &Plan, run_dir: &Path) -> Result<(), CommandError> {
+    let scenario = run_dir.join("scenario.toml");
+    fs::write(&scenario, plan.scenario.to_toml())
+        .map_err(CommandError::file("write", &scenario))?;
+    plan.write(run_dir)?;
+    // The janitor process cleans up after the run; the stage process creates the namespaces and starts the worker.
+    let janitor = Janitor::start(run_dir).map_err(CommandError::Processes)?;
+    let stdin = match plan.holds {
+        true => Stdio::inherit(),
+        false => Stdio::null(),
+    };
+    let status = start_stage(run_dir, stdin).and_then(|stage| await_exit(stage, plan));
+    let cleaned = janitor.finish().map_err(CommandError::Processes)?;
+    let status = status.map_err(CommandError::Processes)?;
+    if !status.success() || !cleaned.success() {
+        return Err(CommandError::NoResult(run_dir.to_owned()));
+    }
+    Ok(())
 }
 
 /// Waits for the run to end. Every phase has its own timeout; this one catches unforeseen hangs.
@@ -84,7 +94,7 @@ fn await_exit(mut stage: Child, plan: &Plan) -> io::Result<ExitStatus> {
     if plan.holds {
         return stage.wait();
     }
-    let timeout = plan.scenario.duration.0 + TEARDOWN_MAX;
+    let timeout = plan.scenario.duration.0 + plan.scenario.expect.final_max.0 + TEARDOWN_MAX;
     let ended = wait::until("the end of the run", timeout, || {
         stage.try_wait().transpose()
     });
@@ -180,7 +190,7 @@ fn default_server() -> PathBuf {
         .unwrap_or_else(|| target_dir().join("release/chronik-server"))
 }
 
-fn create_run_dir(out: &Path, name: &str) -> Result<PathBuf, CommandError> {
+pub(super) fn create_run_dir(out: &Path, name: &str) -> Result<PathBuf, CommandError> {
     fs::create_dir_all(out).map_err(CommandError::file("create", out))?;
     let out = fs::canonicalize(out).map_err(CommandError::file("find", out))?;
     for number in 1.. {

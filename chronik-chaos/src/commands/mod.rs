@@ -16,6 +16,7 @@ pub(crate) mod report;
 pub(crate) mod run;
 pub(crate) mod selftest;
 pub(crate) mod shrink;
+pub(crate) mod soak;
 pub(crate) mod trace;
 
 use std::io;

@@ -11,6 +11,11 @@ use crate::scenario::{BUILTIN, Fault, Scenario};
 pub(crate) fn run(arguments: &RunArguments) -> CommandResult {
     let options = &arguments.options;
     let scenarios = chosen(arguments)?;
+    if let ([scenario], 1) = (&scenarios[..], arguments.times)
+        && let Some(spec) = &scenario.soak
+    {
+        return super::soak::soak(scenario, spec, arguments);
+    }
     let campaign = Campaign::open(&name_of(arguments), options)?;
     let scenarios = campaign.sample(scenarios, arguments.sample);
     let mut all = Vec::new();

@@ -162,6 +162,19 @@ impl Cgroup {
         fs::write(file, format!("{major}:{minor} {operations}"))
     }
 
+    /// Limits reads, and separately writes, to this many bytes per second.
+    pub(crate) fn limit_bandwidth(&self, (major, minor): (u32, u32), bytes: u64) -> io::Result<()> {
+        if self.is_v2 {
+            let limit = format!("{major}:{minor} rbps={bytes} wbps={bytes}");
+            return fs::write(self.path.join("io.max"), limit);
+        }
+        for direction in ["read", "write"] {
+            let file = format!("blkio.throttle.{direction}_bps_device");
+            fs::write(self.path.join(file), format!("{major}:{minor} {bytes}"))?;
+        }
+        Ok(())
+    }
+
     /// Lifts all limits and moves the processes back to the parent cgroup.
     pub(crate) fn release(&self) -> io::Result<()> {
         lift(&self.path);
@@ -223,7 +236,9 @@ fn lift(path: &Path) {
     let _ = fs::write(path.join("memory.max"), "max");
     for (name, none) in [
         ("blkio.throttle.write_iops_device", "0"),
-        ("io.max", "wiops=max"),
+        ("blkio.throttle.read_bps_device", "0"),
+        ("blkio.throttle.write_bps_device", "0"),
+        ("io.max", "wiops=max rbps=max wbps=max"),
     ] {
         let limits = fs::read_to_string(path.join(name)).unwrap_or_default();
         for device in limits.lines().filter_map(|line| line.split(' ').next()) {

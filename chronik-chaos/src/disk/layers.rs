@@ -11,8 +11,9 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use crate::sys;
 
-/// Space for the inner image, its metadata and a journal.
+/// Space for the outer file system's journal, and the fraction of its size that its inode tables need at most.
 const OUTER_EXTRA_BYTES: u64 = 96 << 20;
+const OUTER_EXTRA_DIVISOR: u64 = 20;
 /// A long journal commit interval and no implicit flushes, so that a power cut loses as much as is allowed.
 const OPTIONS: &str = "commit=300,noauto_da_alloc";
 const BLOCK_BYTES: usize = 4096;
@@ -40,7 +41,8 @@ impl Layers {
         fs::create_dir_all(&layers.outer)?;
         fs::create_dir_all(mount_point)?;
         // Sparse: only what the node actually writes takes space on this machine.
-        File::create(&layers.outer_image)?.set_len(bytes + OUTER_EXTRA_BYTES)?;
+        let outer_bytes = bytes + bytes / OUTER_EXTRA_DIVISOR + OUTER_EXTRA_BYTES;
+        File::create(&layers.outer_image)?.set_len(outer_bytes)?;
         make_ext4(&layers.outer_image)?;
         mount_image(&layers.outer_image, &layers.outer)?;
         let inner_image = File::create(layers.inner_image())?;

@@ -16,7 +16,8 @@ pub(crate) use groups::{
     find_coordinator, heartbeat, join_group, leave_group, sync_group,
 };
 pub(crate) use partitions::{
-    EARLIEST, Fetched, LATEST, Produced, Sequence, fetch, init_producer_id, list_offsets, produce,
+    EARLIEST, Fetched, LATEST, Produced, Sequence, encode_batch, fetch, fetch_all,
+    init_producer_id, list_offsets, produce, produce_all,
 };
 
 /// Error codes that the clients act on; all others are only recorded.

@@ -1,5 +1,6 @@
-//! Producer and consumer requests, each for a single partition.
+//! Producer and consumer requests, for one partition of one or of many topics.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,18 +40,19 @@ impl Sequence {
     };
 }
 
-/// The response for the single partition of a produce request.
+/// The response for one partition of a produce request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Produced {
     pub(crate) error: i16,
     pub(crate) base_offset: i64,
 }
 
-/// The response for the single partition of a fetch.
+/// The response for one partition of a fetch.
 #[derive(Debug)]
 pub(crate) struct Fetched {
     pub(crate) error: i16,
     pub(crate) high_watermark: i64,
+    pub(crate) log_start: i64,
     records: Bytes,
 }
 
@@ -104,29 +106,53 @@ pub(crate) fn produce(
     values: &[Vec<u8>],
     sequence: Sequence,
     acks: i16,
-    (broker_timeout, timeout): (Duration, Duration),
+    timeouts: (Duration, Duration),
     timestamp_ms: i64,
 ) -> Result<Produced, ClientError> {
-    let partition = PartitionProduceData::default()
-        .with_index(partition)
-        .with_records(Some(encode_batch(values, sequence, timestamp_ms).into()));
-    let topic = TopicProduceData::default()
-        .with_name(topic_name(topic))
-        .with_partition_data(vec![partition]);
+    let batch = encode_batch(values, sequence, timestamp_ms).into();
+    first(produce_all(
+        connection,
+        &[((topic, partition), batch)],
+        acks,
+        timeouts,
+    )?)
+}
+
+/// Produces one batch to each of several topics in one request; the results are in the same order.
+pub(crate) fn produce_all(
+    connection: &mut Connection,
+    batches: &[((&str, i32), Bytes)],
+    acks: i16,
+    (broker_timeout, timeout): (Duration, Duration),
+) -> Result<Vec<Produced>, ClientError> {
+    let topics = batches.iter().map(|((topic, partition), batch)| {
+        let partition = PartitionProduceData::default()
+            .with_index(*partition)
+            .with_records(Some(batch.clone()));
+        TopicProduceData::default()
+            .with_name(topic_name(topic))
+            .with_partition_data(vec![partition])
+    });
     let request = ProduceRequest::default()
         .with_transactional_id(None)
         .with_acks(acks)
         .with_timeout_ms(millis(broker_timeout))
-        .with_topic_data(vec![topic]);
-    let response = connection.call(8, &request, timeout)?;
-    let partition = first(first(response.responses)?.partition_responses)?;
-    Ok(Produced {
-        error: partition.error_code,
-        base_offset: partition.base_offset,
-    })
+        .with_topic_data(topics.collect());
+    let responses = connection.call(8, &request, timeout)?.responses.into_iter();
+    let mut topics: HashMap<_, _> = responses
+        .map(|topic| (topic.name, topic.partition_responses))
+        .collect();
+    let results = batches.iter().map(|((topic, _), _)| {
+        let partition = first(topics.remove(&topic_name(topic)).unwrap_or_default())?;
+        Ok(Produced {
+            error: partition.error_code,
+            base_offset: partition.base_offset,
+        })
+    });
+    results.collect()
 }
 
-fn encode_batch(values: &[Vec<u8>], sequence: Sequence, timestamp_ms: i64) -> Vec<u8> {
+pub(crate) fn encode_batch(values: &[Vec<u8>], sequence: Sequence, timestamp_ms: i64) -> Vec<u8> {
     let mut batch = BatchBuilder::idempotent(sequence.producer_id, sequence.epoch, sequence.base);
     for value in values {
         batch.push(timestamp_ms, None, Some(value), &[]);
@@ -143,33 +169,63 @@ pub(crate) fn fetch(
     max_wait: Duration,
     timeout: Duration,
 ) -> Result<Fetched, ClientError> {
-    let partition = FetchPartition::default()
-        .with_partition(partition)
-        .with_fetch_offset(offset.cast_signed())
-        .with_partition_max_bytes(max_bytes);
-    let topic = FetchTopic::default()
-        .with_topic(topic_name(topic))
-        .with_partitions(vec![partition]);
+    let positions = [((topic, partition), offset)];
+    first(fetch_all(
+        connection,
+        &positions,
+        (max_bytes, max_bytes),
+        max_wait,
+        timeout,
+    )?)
+}
+
+/// Fetches one partition of each of several topics in one request; the results are in the same order.
+pub(crate) fn fetch_all(
+    connection: &mut Connection,
+    positions: &[((&str, i32), u64)],
+    (partition_max_bytes, max_bytes): (i32, i32),
+    max_wait: Duration,
+    timeout: Duration,
+) -> Result<Vec<Fetched>, ClientError> {
+    let topics = positions.iter().map(|((topic, partition), offset)| {
+        let partition = FetchPartition::default()
+            .with_partition(*partition)
+            .with_fetch_offset(offset.cast_signed())
+            .with_partition_max_bytes(partition_max_bytes);
+        FetchTopic::default()
+            .with_topic(topic_name(topic))
+            .with_partitions(vec![partition])
+    });
     let request = FetchRequest::default()
         .with_replica_id(CONSUMER)
         .with_max_wait_ms(millis(max_wait))
         .with_min_bytes(1)
         .with_max_bytes(max_bytes)
-        .with_topics(vec![topic]);
+        .with_topics(topics.collect());
     let response = connection.call(11, &request, timeout)?;
-    if response.error_code != 0 {
-        return Ok(Fetched {
-            error: response.error_code,
-            high_watermark: -1,
-            records: Bytes::new(),
-        });
-    }
-    let partition = first(first(response.responses)?.partitions)?;
-    Ok(Fetched {
-        error: partition.error_code,
-        high_watermark: partition.high_watermark,
-        records: partition.records.unwrap_or_default(),
-    })
+    let error = response.error_code;
+    let responses = response.responses.into_iter();
+    let mut topics: HashMap<_, _> = responses
+        .map(|topic| (topic.topic, topic.partitions))
+        .collect();
+    let results = positions.iter().map(|((topic, _), _)| {
+        if error != 0 {
+            return Ok(Fetched {
+                error,
+                high_watermark: -1,
+                log_start: -1,
+                records: Bytes::new(),
+            });
+        }
+        let partition = first(topics.remove(&topic_name(topic)).unwrap_or_default())?;
+        Ok(Fetched {
+            error: partition.error_code,
+            high_watermark: partition.high_watermark,
+            log_start: partition.log_start_offset,
+            records: partition.records.unwrap_or_default(),
+        })
+    });
+    results.collect()
 }
 
 /// One end of a partition's log: an offset, or an error code.
@@ -228,6 +284,7 @@ mod tests {
         Fetched {
             error: 0,
             high_watermark: 0,
+            log_start: 0,
             records: Bytes::copy_from_slice(bytes),
         }
     }

@@ -149,7 +149,7 @@ fn form_other_cluster(like: &Target, dir: &Path) -> Result<Target, NemesisError>
         ..ClusterSpec::default()
     };
     let features = NodeFeatures {
-        has_disks: false,
+        disk_bytes: None,
         has_clocks: false,
         mutant: None,
     };

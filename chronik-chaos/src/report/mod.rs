@@ -2,8 +2,11 @@
 
 mod html;
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{self, Write};
 use std::path::Path;
+
+use serde::Serialize;
 
 use crate::commands::CommandError;
 use crate::run::Plan;
@@ -30,6 +33,15 @@ pub(crate) fn write_all(
         "report.html",
         &html::page(plan, verdict, timeline, &evidence),
     )
+}
+
+/// Replaces a file atomically and durably, so that a killed run leaves the old or the new version.
+pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    let draft = path.with_extension("draft");
+    let mut file = File::create(&draft)?;
+    file.write_all(&serde_json::to_vec_pretty(value)?)?;
+    file.sync_data()?;
+    fs::rename(draft, path)
 }
 
 fn write(run_dir: &Path, name: &str, text: &str) -> Result<(), CommandError> {

@@ -92,7 +92,7 @@ impl Driver<'_> {
         self.journal.has_violation() && !self.keep_going
     }
 
-    fn inject_due(&mut self) -> Result<(), RunError> {
+    pub(super) fn inject_due(&mut self) -> Result<(), RunError> {
         let now = self.journal.clock.elapsed();
         let due = |planned: &Planned| {
             let time = self.time_of(&planned.when).filter(|time| *time <= now);
@@ -268,7 +268,7 @@ impl Driver<'_> {
         }
     }
 
-    fn heal_due(&mut self) -> Result<(), RunError> {
+    pub(super) fn heal_due(&mut self) -> Result<(), RunError> {
         let now_ns = self.journal.clock.now_ns();
         let is_due = |ends_ns: &Option<u64>| ends_ns.is_some_and(|end| end <= now_ns);
         while let Some(index) = self
@@ -361,7 +361,7 @@ impl Driver<'_> {
     }
 
     /// A node may exit during a disk or memory fault; an exit at any other time is a finding.
-    fn check_exits(&mut self) -> Result<(), RunError> {
+    pub(super) fn check_exits(&mut self) -> Result<(), RunError> {
         for node in &mut self.stage.world.target.nodes {
             let number = node.number;
             let may_cause_exit = |injection: &Injection| {

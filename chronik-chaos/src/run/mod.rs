@@ -1,6 +1,7 @@
 //! One run inside its namespaces: set up, apply load, inject faults, heal, read everything back, check.
 
 mod driver;
+mod soak;
 mod stall_monitor;
 mod topic;
 mod until;
@@ -27,7 +28,9 @@ use crate::output::{self, Progress as Screen};
 use crate::scenario::{Cluster, Fault, Scenario};
 use crate::schedule::{self, Injection};
 use crate::seed::Rng;
-use crate::target::{Mutant, NodeFeatures, NodePlacement, Target, TargetError, TargetKind};
+use crate::target::{
+    DISK_BYTES, Mutant, NodeFeatures, NodePlacement, Target, TargetError, TargetKind,
+};
 use crate::verdict::Facts;
 use crate::workload::{
     Clients, GROUP, Load, Progress, TOPIC, cluster_view, read_final, read_replicas,
@@ -91,6 +94,8 @@ pub(crate) enum RunError {
     Schedule(#[from] schedule::NoSuchStep),
     #[error("cannot write the undo log")]
     Undo(#[source] io::Error),
+    #[error("cannot throttle the disks; `chronik-chaos doctor` shows what is missing")]
+    Throttle(#[source] io::Error),
     #[error("cannot start a thread")]
     Thread(#[source] io::Error),
     #[error("the topic was not created within {0:?}: {1}")]
@@ -141,6 +146,9 @@ pub(crate) fn run(plan: &Plan, run_dir: &Path, screen: &Screen) -> Result<(), Ru
         plan.scenario.cluster.nodes,
         plan.target.name()
     ));
+    if let Some(spec) = &plan.scenario.soak {
+        return soak::run(&mut stage, plan, spec, run_dir, screen);
+    }
     stage.start_nodes()?;
     stage.create_topic(plan)?;
     let history = run_dir.join("history.jsonl");
@@ -190,7 +198,13 @@ impl Stage {
             (None, _) => NodePlacement::OneHost,
         };
         let features = NodeFeatures {
-            has_disks: scenario.faults().any(Fault::needs_layers),
+            disk_bytes: match &scenario.soak {
+                Some(soak) => soak.disk_bytes(),
+                None => scenario
+                    .faults()
+                    .any(Fault::needs_layers)
+                    .then_some(DISK_BYTES),
+            },
             has_clocks: scenario.faults().any(|fault| fault == Fault::Clock),
             mutant: plan.mutant,
         };

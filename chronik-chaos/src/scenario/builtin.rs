@@ -66,6 +66,7 @@ builtin! {
     "power-loss-all-20",
     "power-loss-spaced",
     "everything",
+    "soak",
     "failover-kill",
     "failover-pause",
     "failover-isolate",

@@ -3,6 +3,7 @@
 mod builtin;
 mod fault;
 mod selector;
+mod soak;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use builtin::BUILTIN;
 pub(crate) use fault::{DataFile, Fault, Filler, Parameters};
 pub(crate) use selector::{Cluster, Cut, NodeSet};
+pub(crate) use soak::Soak;
 
 use crate::span::Span;
 use crate::workload::Library;
@@ -39,6 +41,9 @@ pub(crate) struct Scenario {
     pub(crate) random: Vec<RandomSteps>,
     #[serde(default)]
     pub(crate) expect: Expect,
+    /// Replaces the topic, the workload and the faults with those of a soak.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) soak: Option<Soak>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -275,6 +280,12 @@ impl Scenario {
         }
         if cluster.rf == 0 || cluster.rf > cluster.nodes {
             return Err("rf must be between 1 and the number of nodes".into());
+        }
+        if let Some(soak) = &self.soak {
+            if self.faults().next().is_some() || self.workload != Workload::default() {
+                return Err("`soak` cannot be combined with `workload`, `step` or `random`".into());
+            }
+            soak.validate()?;
         }
         let workload = &self.workload;
         let numbers = [workload.producers, workload.rate, workload.batch];

@@ -34,7 +34,7 @@ const CHAOS_BUILD_MARKER: &str = "this build has fault injection enabled";
 const CLOCK_OFFSET_VARIABLE: &str = "CHRONIK_CLOCK_OFFSET_FILE";
 
 /// Size of a node's dedicated disk: enough for a few small segments and their preallocated spares.
-const DISK_BYTES: u64 = 768 << 20;
+pub(crate) const DISK_BYTES: u64 = 768 << 20;
 
 /// The system under test.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,8 +117,8 @@ pub(crate) enum NodePlacement {
 /// What nodes get besides a directory and addresses.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NodeFeatures {
-    /// File systems of their own.
-    pub(crate) has_disks: bool,
+    /// File systems of their own, of this size.
+    pub(crate) disk_bytes: Option<u64>,
     /// Their own clock offsets, which only a fault-injection build of the server honours.
     pub(crate) has_clocks: bool,
     pub(crate) mutant: Option<Mutant>,
@@ -193,11 +193,10 @@ impl Target {
                 path: dir.clone(),
                 source,
             })?;
-            let disk = if features.has_disks {
-                Some(disk_of(number, run_dir, &dir)?)
-            } else {
-                None
-            };
+            let disk = features
+                .disk_bytes
+                .map(|bytes| disk_of(number, run_dir, &dir, bytes))
+                .transpose()?;
             let launch = match &kind {
                 TargetKind::Chronik { server } => {
                     chronik::launch(server, &dir, number, &addresses, cluster)?
@@ -290,13 +289,18 @@ impl NodePlacement {
     }
 }
 
-fn disk_of(number: u32, run_dir: &Path, node_dir: &Path) -> Result<Layers, TargetError> {
+fn disk_of(
+    number: u32,
+    run_dir: &Path,
+    node_dir: &Path,
+    bytes: u64,
+) -> Result<Layers, TargetError> {
     let dir = run_dir.join(DISKS).join(number.to_string());
     fs::create_dir_all(&dir).map_err(|source| TargetError::Dir {
         path: dir.clone(),
         source,
     })?;
-    Layers::build(&dir, &node_dir.join("data"), DISK_BYTES).map_err(|source| TargetError::Disk {
+    Layers::build(&dir, &node_dir.join("data"), bytes).map_err(|source| TargetError::Disk {
         node: number,
         source,
     })

@@ -261,7 +261,7 @@ pub(crate) fn check_history(
     Ok((checker.finish(), timeline))
 }
 
-fn violation(finding: &Finding) -> Violation {
+pub(crate) fn violation(finding: &Finding) -> Violation {
     Violation {
         anomaly: finding.anomaly.name().to_owned(),
         severity: if finding.severity == Severity::Error {

@@ -177,7 +177,7 @@ impl Auditor {
 }
 
 /// What was read from a position on, as runs of consecutive records, and the next position.
-pub(super) fn runs_of(
+pub(crate) fn runs_of(
     fetched: &Fetched,
     position: u64,
     run: u64,

@@ -22,9 +22,11 @@ use chronik_check::Contract;
 use chronik_check::header::partition_hash;
 use chronik_check::history::Name;
 
+pub(crate) use auditor::runs_of;
 pub(crate) use black_box::{FIRST_BLACK_BOX_PRODUCER, Library};
 pub(crate) use finals::read_final;
 pub(crate) use health::{HEALTHY_BUT_UNREADABLE, ReadOutcome, read_at};
+pub(crate) use producer::{attempt_result, is_final};
 pub(crate) use replicas::read_replicas;
 pub(crate) use router::{cluster_view, replicas_on};
 

@@ -186,7 +186,7 @@ impl Producer {
                 sleep(BACKOFF);
                 continue;
             };
-            let (result, offset) = attempt_result(&response);
+            let (result, offset) = attempt_result(response.as_ref());
             end.node = u32::try_from(node).ok();
             end.attempts.push(Attempt {
                 node: end.node,
@@ -269,7 +269,9 @@ pub(super) fn payload(
 /// Records carry a fixed timestamp: nothing here uses time-based retention, and runs are more reproducible this way.
 const TIMESTAMP_MS: i64 = 1_700_000_000_000;
 
-fn attempt_result(response: &Result<Produced, ClientError>) -> (AttemptResult, Option<u64>) {
+pub(crate) fn attempt_result(
+    response: Result<&Produced, &ClientError>,
+) -> (AttemptResult, Option<u64>) {
     match response {
         Ok(Produced {
             error: error_code::NONE,
@@ -288,7 +290,7 @@ fn attempt_result(response: &Result<Produced, ClientError>) -> (AttemptResult, O
 }
 
 /// Whether the error is not retriable.
-fn is_final(result: AttemptResult) -> bool {
+pub(crate) fn is_final(result: AttemptResult) -> bool {
     use KafkaError as Kafka;
     matches!(
         result,

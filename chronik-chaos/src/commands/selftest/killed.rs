@@ -122,6 +122,7 @@ fn scenario(fault: Fault) -> Scenario {
         name: format!("killed-{fault}"),
         summary: String::new(),
         tags: Vec::new(),
+        soak: None,
         seed: 0,
         duration: Span::from_ms(600_000),
         cluster: ClusterSpec {

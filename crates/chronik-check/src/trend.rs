@@ -1,7 +1,5 @@
 //! The slope of a noisy series with its confidence, and whether there is a trend at all.
 
-use super::median;
-
 /// The z-score of the normal distribution for 95 %.
 const Z: f64 = 1.96;
 /// The number of pairs grows quadratically, so more points than this are thinned out evenly.
@@ -11,17 +9,17 @@ const POINTS_MAX: usize = 1_500;
 #[derive(
     Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize, schemars::JsonSchema,
 )]
-pub(crate) struct Slope {
-    pub(crate) low: f64,
-    pub(crate) value: f64,
-    pub(crate) high: f64,
+pub struct Slope {
+    pub low: f64,
+    pub value: f64,
+    pub high: f64,
     /// An absolute value above 1.96 indicates a trend.
-    pub(crate) kendall_z: f64,
-    pub(crate) points: usize,
+    pub kendall_z: f64,
+    pub points: usize,
 }
 
 /// `None` for fewer than four points.
-pub(crate) fn slope(points: &[(f64, f64)]) -> Option<Slope> {
+pub fn slope(points: &[(f64, f64)]) -> Option<Slope> {
     let step = points.len().div_ceil(POINTS_MAX).max(1);
     let points: Vec<(f64, f64)> = points.iter().copied().step_by(step).collect();
     let count = points.len();
@@ -54,6 +52,17 @@ pub(crate) fn slope(points: &[(f64, f64)]) -> Option<Slope> {
         kendall_z: (concordance - concordance.signum()) as f64 / deviation,
         points: count,
     })
+}
+
+/// Returns the median (the mean of the two middle values for an even count); NaN if empty.
+pub fn median(values: &[f64]) -> f64 {
+    let mut sorted = values.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    match sorted.len() {
+        0 => f64::NAN,
+        length if length % 2 == 0 => f64::midpoint(sorted[length / 2 - 1], sorted[length / 2]),
+        length => sorted[length / 2],
+    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,130 @@
+//! `run` of a soak: runs the time that is left as a new part with a fresh cluster, and judges all parts together.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use chronik_local::wait;
+use serde::de::DeserializeOwned;
+
+use super::launch::{create_run_dir, execute, plan};
+use super::{CommandError, CommandResult};
+use crate::cli::{RunArguments, TargetName};
+use crate::contain::UndoLog;
+use crate::contain::enter::{lock_run_dir, remove_disks};
+use crate::history::VIOLATIONS;
+use crate::output;
+use crate::report::write_json;
+use crate::run::{NetChoice, Plan};
+use crate::scenario::{Scenario, Soak};
+use crate::soak::{MINUTES, Part, SoakResult, TALLY};
+use crate::span::Span;
+
+/// Maximum time for the janitor of an interrupted part to finish.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(super) fn soak(scenario: &Scenario, spec: &Soak, arguments: &RunArguments) -> CommandResult {
+    let options = &arguments.options;
+    if options.target != TargetName::Chronik || scenario.cluster.rf != scenario.cluster.nodes {
+        let usage = "a soak needs `--target chronik`, and a replica of each topic on every node";
+        return Err(CommandError::Usage(usage.into()));
+    }
+    let dir = match numbered_dirs(&options.out, &scenario.name).pop() {
+        Some(latest) if options.resume => latest,
+        _ => create_run_dir(&options.out, &scenario.name)?,
+    };
+    let mut parts = Vec::new();
+    for part_dir in numbered_dirs(&dir, "part") {
+        clean_up(&part_dir)?;
+        parts.push(read_part(&part_dir)?);
+    }
+    let done: Duration = parts.iter().map(|part| part.tally.elapsed).sum();
+    let left = Duration::from_secs(
+        scenario
+            .duration
+            .0
+            .saturating_sub(done)
+            .as_secs_f64()
+            .ceil() as u64,
+    );
+    let mut ran = Ok(());
+    if !left.is_zero() && !parts.iter().any(Part::ends_the_soak) {
+        let scenario = Scenario {
+            duration: Span(left),
+            ..scenario.clone()
+        };
+        let plan = Plan {
+            // No fault is between hosts, and the switch would only take CPU time from the nodes.
+            net: if options.net == NetChoice::Outside {
+                NetChoice::Outside
+            } else {
+                NetChoice::None
+            },
+            ..plan(&scenario, arguments.seed, None, options)?
+        };
+        if !options.quiet {
+            let (name, number) = (&scenario.name, parts.len() + 1);
+            output::stderr_line(format!("{name}, part {number}, seed {}", plan.seed));
+        }
+        let part_dir = create_run_dir(&dir, "part")?;
+        ran = execute(&plan, &part_dir);
+        parts.push(read_part(&part_dir)?);
+    }
+    let result = SoakResult::judge(spec, &parts);
+    // A part without a result cannot pass, but must not hide a failure either.
+    match ran {
+        Err(failed) if !result.outcome.is_failure() => return Err(failed),
+        Err(failed) => output::stderr_line(output::chain(&failed)),
+        Ok(()) => {}
+    }
+    let (path, figures) = (dir.join("result.json"), options.out.join("figures.json"));
+    write_json(&path, &result).map_err(CommandError::file("write", &path))?;
+    write_json(&figures, &result.figures).map_err(CommandError::file("write", &figures))?;
+    output::line(match arguments.json {
+        true => serde_json::to_string(&result).expect("a result always serializes"),
+        false => format!("{}\n  {}", result.summary(&scenario.name), path.display()),
+    });
+    Ok(result.outcome.exit_code())
+}
+
+/// The directories that [`create_run_dir`] has made for this name, oldest first.
+fn numbered_dirs(parent: &Path, name: &str) -> Vec<PathBuf> {
+    let later = (2..).map(|number| format!("{name}-{number}"));
+    let names = std::iter::once(name.to_owned()).chain(later);
+    names
+        .map(|name| parent.join(name))
+        .take_while(|dir| dir.is_dir())
+        .collect()
+}
+
+/// Waits for the janitor of an earlier part, and does its work if it was killed too.
+fn clean_up(dir: &Path) -> Result<(), CommandError> {
+    let locked = wait::until("the end of a part", CLEANUP_TIMEOUT, || {
+        lock_run_dir(dir).transpose()
+    });
+    let locked =
+        locked.map_err(|_| CommandError::Usage(format!("{} is still running", dir.display())))?;
+    let _lock = locked.map_err(CommandError::file("open", dir))?;
+    let undone = UndoLog::of(dir).finish().and_then(|_| remove_disks(dir));
+    undone.map_err(CommandError::file("clean up", dir))
+}
+
+fn read_part(dir: &Path) -> Result<Part, CommandError> {
+    let minutes = fs::read_to_string(dir.join(MINUTES)).unwrap_or_default();
+    Ok(Part {
+        tally: read_or_default(&dir.join(TALLY))?,
+        // The last line may be cut off.
+        minutes: minutes.lines().flat_map(serde_json::from_str).collect(),
+        violations: read_or_default(&dir.join(VIOLATIONS))?,
+    })
+}
+
+/// A part may have been interrupted before it wrote a file.
+fn read_or_default<T: DeserializeOwned + Default>(path: &Path) -> Result<T, CommandError> {
+    let read = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(T::default()),
+        bytes => bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
+    };
+    read.map_err(CommandError::file("read", path))
+}

@@ -1,0 +1,317 @@
+//! What the client threads of a soak share: the topics with their leaders and offsets, and the backlog.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::{Mutex, MutexGuard};
+use std::thread::{self, Scope, sleep};
+use std::time::{Duration, Instant};
+
+use chronik_check::header::partition_hash;
+use chronik_check::history::{Action, Invariant, Name};
+use chronik_client::{ClientError, Connection, create_topic, metadata};
+
+use super::backlog::{Backlog, Delivery};
+use super::{consumer, producer, reread};
+use crate::history::Journal;
+use crate::kafka::{connect, error_code, init_producer_id};
+use crate::scenario::{ClusterSpec, Soak};
+
+/// Topics are created concurrently, so that they share the fsyncs of the metadata log.
+const CREATORS: u32 = 20;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of a request; a failed one is retried.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const BACKOFF: Duration = Duration::from_millis(100);
+/// Maximum age of the leaders while no request fails.
+const METADATA_MAX_AGE: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub(crate) struct Clients {
+    pub(super) spec: Soak,
+    pub(super) journal: Journal,
+    pub(super) run: u64,
+    pub(super) topics: Vec<Topic>,
+    /// By node id, from 1.
+    addresses: Vec<SocketAddr>,
+    backlog: Mutex<Backlog>,
+    is_metadata_stale: AtomicBool,
+    is_stopped: AtomicBool,
+    /// Records that were read again from a replica.
+    pub(crate) reread_records: AtomicU64,
+    /// Records that retention deleted before the consumer reached them.
+    pub(crate) unread_records: AtomicU64,
+}
+
+/// A topic and its only partition.
+#[derive(Debug)]
+pub(super) struct Topic {
+    pub(super) name: String,
+    pub(super) partition: Name,
+    pub(super) hash: u32,
+    /// 0 while it is unknown.
+    pub(super) leader: AtomicU32,
+    /// The highest log start offset that the consumer saw, and its position.
+    pub(super) log_start: AtomicU64,
+    pub(super) read_end: AtomicU64,
+}
+
+/// A connection to one node that is opened again after an error.
+#[derive(Debug)]
+pub(super) struct NodeConnection {
+    pub(super) node: u32,
+    address: SocketAddr,
+    connection: Option<Connection>,
+}
+
+impl NodeConnection {
+    fn new(node: u32, address: SocketAddr) -> NodeConnection {
+        NodeConnection {
+            node,
+            address,
+            connection: None,
+        }
+    }
+
+    pub(super) fn call<T>(
+        &mut self,
+        request: impl FnOnce(&mut Connection) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        let kept = self.connection.take();
+        let mut connection = kept.map_or_else(|| connect(self.address, CONNECT_TIMEOUT), Ok)?;
+        let response = request(&mut connection)?;
+        self.connection = Some(connection);
+        Ok(response)
+    }
+}
+
+impl Topic {
+    fn new(index: u32) -> Topic {
+        let name = format!("soak-{index}");
+        Topic {
+            partition: Name::from(format!("{name}/0").as_str()),
+            hash: partition_hash(&name, 0),
+            name,
+            leader: AtomicU32::new(0),
+            log_start: AtomicU64::new(0),
+            read_end: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn is_led_by(&self, node: u32) -> bool {
+        self.leader.load(Relaxed) == node
+    }
+}
+
+impl Clients {
+    /// Creates the topics, waits for their leaders and returns a producer id and epoch, or the last error.
+    pub(crate) fn prepare(
+        spec: &Soak,
+        cluster: &ClusterSpec,
+        address: SocketAddr,
+        timeout: Duration,
+    ) -> Result<(i64, i16), String> {
+        let deadline = Instant::now() + timeout;
+        let configs = [
+            ("retention.ms", spec.retention.0.as_millis().to_string()),
+            ("min.insync.replicas", cluster.min_isr.to_string()),
+        ];
+        let replicas = i16::try_from(cluster.rf).expect("a cluster has few nodes");
+        let create_share = |first: u32| {
+            let mut node = NodeConnection::new(Soak::STEADY_NODE, address);
+            let mut topics = (first..spec.topics)
+                .step_by(CREATORS as usize)
+                .map(Topic::new);
+            topics.try_for_each(|Topic { name, .. }| {
+                retry_until(deadline, &mut node, |connection| {
+                    let created =
+                        create_topic(connection, &name, 1, replicas, &configs, CALL_TIMEOUT);
+                    Ok(match created? {
+                        error_code::NONE | error_code::TOPIC_ALREADY_EXISTS => Ok(()),
+                        code => Err(format!("error {code} for {name}")),
+                    })
+                })
+            })
+        };
+        thread::scope(|scope| {
+            let creators = (0..CREATORS).map(|first| scope.spawn(move || create_share(first)));
+            Vec::from_iter(creators)
+                .into_iter()
+                .try_for_each(|creator| {
+                    creator
+                        .join()
+                        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+                })
+        })?;
+        let mut node = NodeConnection::new(Soak::STEADY_NODE, address);
+        retry_until(deadline, &mut node, |connection| {
+            let view = metadata(connection, None, CALL_TIMEOUT)?;
+            if view.topics.len() < spec.topics as usize || !view.all_have_leaders() {
+                return Ok(Err("not every partition has a leader".into()));
+            }
+            let identity = init_producer_id(connection, CALL_TIMEOUT)?;
+            Ok(identity.map_err(|code| format!("error {code} for a producer id")))
+        })
+    }
+
+    pub(crate) fn new(
+        spec: &Soak,
+        addresses: Vec<SocketAddr>,
+        journal: Journal,
+        run: u64,
+    ) -> Clients {
+        Clients {
+            spec: spec.clone(),
+            journal,
+            run,
+            topics: (0..spec.topics).map(Topic::new).collect(),
+            addresses,
+            backlog: Mutex::new(Backlog::new(spec)),
+            is_metadata_stale: AtomicBool::new(true),
+            is_stopped: AtomicBool::new(false),
+            reread_records: AtomicU64::new(0),
+            unread_records: AtomicU64::new(0),
+        }
+    }
+
+    /// Starts all threads; they run until [`Self::stop`].
+    pub(crate) fn start<'scope>(
+        &'scope self,
+        scope: &'scope Scope<'scope, '_>,
+        identity: (i64, i16),
+    ) -> io::Result<()> {
+        let named = |name: &str| thread::Builder::new().name(name.to_owned());
+        named("metadata").spawn_scoped(scope, || self.track_leaders())?;
+        named("consumer").spawn_scoped(scope, || consumer::consume(self))?;
+        named("rereader").spawn_scoped(scope, || reread::reread_samples(self))?;
+        for node in self.connections() {
+            named("producer")
+                .spawn_scoped(scope, move || producer::produce(self, node, identity))?;
+        }
+        Ok(())
+    }
+
+    /// No further records become due; those that are waiting are still sent.
+    pub(crate) fn end_load(&self) {
+        self.backlog().close();
+    }
+
+    pub(crate) fn stop(&self) {
+        self.is_stopped.store(true, Relaxed);
+    }
+
+    pub(crate) fn delivery(&self) -> Delivery {
+        self.backlog().delivery(self.journal.clock.elapsed())
+    }
+
+    pub(crate) fn acked_ends(&self) -> Vec<u64> {
+        self.backlog().acked_ends()
+    }
+
+    /// The first topic in which the consumer has not reached the given offset.
+    pub(crate) fn first_unread(&self, ends: &[u64]) -> Option<usize> {
+        let mut topics = self.topics.iter().zip(ends);
+        topics.position(|(topic, end)| topic.read_end.load(Relaxed) < *end)
+    }
+
+    pub(crate) fn topic_name(&self, index: usize) -> &str {
+        &self.topics[index].name
+    }
+
+    pub(crate) fn read_records(&self) -> u64 {
+        let passed = self.topics.iter().map(|topic| topic.read_end.load(Relaxed));
+        passed
+            .sum::<u64>()
+            .saturating_sub(self.unread_records.load(Relaxed))
+    }
+
+    pub(crate) fn deleted_records(&self) -> u64 {
+        self.topics
+            .iter()
+            .map(|topic| topic.log_start.load(Relaxed))
+            .sum()
+    }
+
+    pub(super) fn backlog(&self) -> MutexGuard<'_, Backlog> {
+        self.backlog.lock().expect("no client thread has panicked")
+    }
+
+    pub(super) fn connections(&self) -> Vec<NodeConnection> {
+        let nodes = (1..).zip(self.addresses.iter().copied());
+        nodes
+            .map(|(node, address)| NodeConnection::new(node, address))
+            .collect()
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Relaxed)
+    }
+
+    pub(super) fn request_metadata(&self) {
+        self.is_metadata_stale.store(true, Relaxed);
+    }
+
+    pub(super) fn report_violation(&self, node: u32, kind: &str, text: String) {
+        let violation = Invariant {
+            node: Some(node),
+            kind: kind.into(),
+            text,
+        };
+        self.journal.record(0, Action::Invariant(violation));
+    }
+
+    /// Asks the nodes in turn for the leaders, whenever a request has failed.
+    fn track_leaders(&self) {
+        let by_name: HashMap<&str, &Topic> = self
+            .topics
+            .iter()
+            .map(|topic| (topic.name.as_str(), topic))
+            .collect();
+        let mut nodes = self.connections();
+        let mut refreshed = Instant::now();
+        while !self.is_stopped() {
+            if self.is_metadata_stale.swap(false, Relaxed) || refreshed.elapsed() > METADATA_MAX_AGE
+            {
+                refreshed = Instant::now();
+                nodes.rotate_left(1);
+                let view = nodes.iter_mut().find_map(|node| {
+                    node.call(|connection| metadata(connection, None, CALL_TIMEOUT))
+                        .ok()
+                });
+                for found in view.iter().flat_map(|view| &view.topics) {
+                    // A node that has just started may know no leader; the last known one is then the better guess.
+                    let leader = found
+                        .partitions
+                        .first()
+                        .and_then(|partition| partition.leader);
+                    if let (Some(topic), Some(leader)) = (by_name.get(found.name.as_str()), leader)
+                    {
+                        topic.leader.store(leader.cast_unsigned(), Relaxed);
+                    }
+                }
+                if self.topics.iter().any(|topic| topic.is_led_by(0)) {
+                    self.request_metadata();
+                }
+            }
+            sleep(BACKOFF);
+        }
+    }
+}
+
+fn retry_until<T>(
+    deadline: Instant,
+    node: &mut NodeConnection,
+    request: impl Fn(&mut Connection) -> Result<Result<T, String>, ClientError>,
+) -> Result<T, String> {
+    loop {
+        match node
+            .call(&request)
+            .unwrap_or_else(|failed| Err(failed.to_string()))
+        {
+            Err(_) if Instant::now() < deadline => sleep(BACKOFF),
+            outcome => return outcome,
+        }
+    }
+}

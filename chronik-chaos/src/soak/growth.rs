@@ -1,0 +1,171 @@
+//! Finds leaks: samples the node that is never restarted, and fits a robust slope to the median of each minute.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::Duration;
+
+use chronik_check::trend::{median, slope};
+use chronik_local::Sample;
+use serde::{Deserialize, Serialize};
+
+/// With fewer minutes after the warm-up, an hour's growth cannot be told from noise.
+pub(super) const MINUTES_MIN: usize = 30;
+/// Growth is relative to the median of the first minutes: relative to a long run's mean, any leak would look small.
+const BASE_MINUTES: usize = 10;
+
+const RESOURCES: [&str; 4] = ["memory", "open_files", "threads", "disk"];
+
+/// The resources that one node uses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Usage {
+    pub(crate) memory_bytes: f64,
+    open_files: f64,
+    threads: f64,
+    pub(crate) disk_bytes: f64,
+}
+
+/// One line of `minutes.jsonl`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Minute {
+    pub(crate) elapsed_s: u64,
+    pub(crate) acked_records: u64,
+    pub(crate) usage: Usage,
+}
+
+/// The growth of one resource, in percent per hour.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Growth {
+    pub(super) resource: &'static str,
+    pub(super) percent: f64,
+    /// The lower end of the 95 % confidence interval.
+    pub(super) percent_low: f64,
+}
+
+impl Usage {
+    /// `None` if the process has exited.
+    pub(crate) fn measure(pid: u32, data_dir: &Path) -> Option<Usage> {
+        let sample = Sample::of(pid).ok()?;
+        Some(Usage {
+            memory_bytes: sample.resident_bytes as f64,
+            open_files: sample.open_files as f64,
+            threads: sample.threads as f64,
+            disk_bytes: allocated_bytes(data_dir) as f64,
+        })
+    }
+
+    pub(crate) fn median(samples: &[Usage]) -> Usage {
+        let [memory_bytes, open_files, threads, disk_bytes] = std::array::from_fn(|index| {
+            median(&Vec::from_iter(
+                samples.iter().map(|usage| usage.values()[index]),
+            ))
+        });
+        Usage {
+            memory_bytes,
+            open_files,
+            threads,
+            disk_bytes,
+        }
+    }
+
+    /// In the order of [`RESOURCES`].
+    fn values(&self) -> [f64; 4] {
+        [
+            self.memory_bytes,
+            self.open_files,
+            self.threads,
+            self.disk_bytes,
+        ]
+    }
+}
+
+/// Files come and go meanwhile, so errors are ignored.
+fn allocated_bytes(dir: &Path) -> u64 {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let sizes = entries.map(|entry| match entry.metadata() {
+        Ok(found) if found.is_dir() => allocated_bytes(&entry.path()),
+        found => found.map_or(0, |file| file.blocks() * 512),
+    });
+    sizes.sum()
+}
+
+/// The growth of each resource after the warm-up; empty if the run was too short.
+pub(super) fn measure_growth(minutes: &[Minute], warm_up: Duration) -> Vec<Growth> {
+    let warm = &minutes[minutes.partition_point(|minute| minute.elapsed_s <= warm_up.as_secs())..];
+    if warm.len() < MINUTES_MIN {
+        return Vec::new();
+    }
+    let growth = RESOURCES
+        .into_iter()
+        .enumerate()
+        .filter_map(|(index, resource)| {
+            let values: Vec<f64> = warm
+                .iter()
+                .map(|minute| minute.usage.values()[index])
+                .collect();
+            let base = median(&values[..BASE_MINUTES]).max(1.0);
+            let hours = warm.iter().map(|minute| minute.elapsed_s as f64 / 3_600.0);
+            let per_hour = slope(&hours.zip(values).collect::<Vec<_>>())?;
+            Some(Growth {
+                resource,
+                percent: 100.0 * per_hour.value / base,
+                percent_low: 100.0 * per_hour.low / base,
+            })
+        });
+    growth.collect()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::seed::Rng;
+
+    const WARM_UP: Duration = Duration::from_secs(20 * 60);
+
+    /// A node whose caches fill during the warm-up, whose disk usage is a sawtooth, and whose memory is noisy and leaks.
+    pub(crate) fn minutes(count: u64, leak_percent: f64) -> Vec<Minute> {
+        let mut rng = Rng::new(1, "noise");
+        let minute = |minute: u64| {
+            let filled = (minute as f64 / 20.0).min(1.0);
+            let leaked = leak_percent / 100.0 * minute.saturating_sub(20) as f64 / 60.0;
+            let spike = if minute == 55 { 10.0 } else { 0.0 };
+            Minute {
+                elapsed_s: minute * 60,
+                acked_records: 0,
+                usage: Usage {
+                    memory_bytes: 3e8 * (filled + leaked + spike + 0.01 * rng.fraction()),
+                    open_files: 40.0 + rng.below(3) as f64,
+                    threads: 12.0,
+                    disk_bytes: 1e9 * filled + 1e8 * (minute % 3) as f64,
+                },
+            }
+        };
+        (1..=count).map(minute).collect()
+    }
+
+    #[test]
+    fn warm_up_noise_and_spikes_are_no_growth() {
+        let growth = measure_growth(&minutes(60, 0.0), WARM_UP);
+        assert_eq!(growth.len(), 4);
+        assert!(
+            growth.iter().all(|found| found.percent.abs() < 1.0),
+            "{growth:?}"
+        );
+    }
+
+    #[test]
+    fn a_leak_has_the_same_slope_after_an_hour_and_after_a_week() {
+        for count in [60, 7 * 24 * 60] {
+            let memory = &measure_growth(&minutes(count, 8.0), WARM_UP)[0];
+            assert!(
+                (memory.percent - 8.0).abs() < 1.0 && memory.percent_low > 5.0,
+                "{memory:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_short_run_is_not_judged() {
+        assert_eq!(measure_growth(&minutes(49, 500.0), WARM_UP), []);
+    }
+}

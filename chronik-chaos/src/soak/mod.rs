@@ -1,0 +1,23 @@
+//! The clients and measurements of a soak, which has many topics and must not grow with time.
+//!
+//! One idempotent producer writes to all topics and never gives up a batch, so a record's sequence equals its offset.
+//! That lets any reader verify any retained record without remembering it. `run/soak.rs` runs one cluster, and
+//! `commands/soak.rs` adds up the clusters of a resumed soak.
+
+mod backlog;
+mod clients;
+mod consumer;
+mod diagnostics;
+mod growth;
+mod latencies;
+mod producer;
+mod reread;
+mod result;
+mod throttle;
+
+pub(crate) use clients::Clients;
+pub(crate) use diagnostics::collect_diagnostics;
+pub(crate) use growth::{Minute, Usage};
+pub(crate) use reread::reread_all;
+pub(crate) use result::{MINUTES, Part, SoakResult, TALLY, Tally};
+pub(crate) use throttle::Throttle;

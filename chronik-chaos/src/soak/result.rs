@@ -1,0 +1,308 @@
+//! What each part of a soak stores while it runs, and the verdict and figures of all parts together.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::growth::{Growth, MINUTES_MIN, Minute, measure_growth};
+use super::latencies::Latencies;
+use crate::scenario::Soak;
+use crate::verdict::{Outcome, Violation};
+
+/// Files in the directory of a part.
+pub(crate) const TALLY: &str = "tally.json";
+pub(crate) const MINUTES: &str = "minutes.jsonl";
+
+const MIB: f64 = 1_048_576.0;
+
+/// The counters of one part, stored every few seconds and at each failure.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Tally {
+    /// Time under load.
+    pub(crate) elapsed: Duration,
+    pub(crate) acked_records: u64,
+    pub(crate) read_records: u64,
+    pub(crate) reread_records: u64,
+    pub(crate) deleted_records: u64,
+    pub(crate) unread_records: u64,
+    pub(crate) latencies: Latencies,
+    pub(crate) longest_gap: Duration,
+    pub(crate) longest_recovery: Duration,
+    pub(crate) restarts: u64,
+    /// The highest values of any node.
+    pub(crate) disk_peak_bytes: u64,
+    pub(crate) memory_peak_bytes: u64,
+    /// Of `chronik-chaos` itself.
+    pub(crate) tool_memory_peak_bytes: u64,
+    pub(crate) failures: Vec<String>,
+    /// A failure ended the soak early.
+    pub(crate) is_aborted: bool,
+    /// The load ran to its end, and all retained records were read again.
+    pub(crate) is_complete: bool,
+}
+
+/// The time that a soak spent on one cluster: all of it, unless it was interrupted.
+#[derive(Debug, Default)]
+pub(crate) struct Part {
+    pub(crate) tally: Tally,
+    pub(crate) minutes: Vec<Minute>,
+    pub(crate) violations: Vec<Violation>,
+}
+
+/// `result.json` of a soak.
+#[derive(Debug, Serialize)]
+pub(crate) struct SoakResult {
+    pub(crate) outcome: Outcome,
+    violations: Vec<Violation>,
+    liveness_failures: Vec<String>,
+    inconclusive_reasons: Vec<String>,
+    notes: Vec<String>,
+    pub(crate) figures: BTreeMap<String, f64>,
+}
+
+impl Part {
+    pub(crate) fn ends_the_soak(&self) -> bool {
+        self.tally.is_aborted || self.has_violation()
+    }
+
+    fn has_violation(&self) -> bool {
+        self.violations
+            .iter()
+            .any(|violation| violation.severity == "error")
+    }
+}
+
+impl SoakResult {
+    pub(crate) fn judge(spec: &Soak, parts: &[Part]) -> SoakResult {
+        let tallies = || parts.iter().map(|part| &part.tally);
+        let mut latencies = Latencies::default();
+        tallies().for_each(|tally| latencies.merge(&tally.latencies));
+        let mut result = SoakResult {
+            outcome: Outcome::Pass,
+            violations: parts
+                .iter()
+                .flat_map(|part| part.violations.clone())
+                .collect(),
+            liveness_failures: tallies().flat_map(|tally| tally.failures.clone()).collect(),
+            inconclusive_reasons: Vec::new(),
+            notes: Vec::new(),
+            figures: figures(parts, &latencies),
+        };
+        let p99_ms = latencies.percentile_ms(99);
+        if Duration::from_millis(p99_ms) > spec.p99_max.0 {
+            let failure = format!(
+                "the produce p99 is {p99_ms} ms, at most {} are allowed",
+                spec.p99_max
+            );
+            result.liveness_failures.push(failure);
+        }
+        if tallies().any(|tally| tally.elapsed > spec.warm_up.0 && tally.deleted_records == 0) {
+            let failure = format!("retention deleted nothing within {}", spec.warm_up);
+            result.liveness_failures.push(failure);
+        }
+        result.judge_growth(spec, parts);
+        result.judge_coverage(parts);
+        result.outcome = if parts.iter().any(Part::has_violation) {
+            Outcome::Safety
+        } else if !result.liveness_failures.is_empty() {
+            Outcome::Liveness
+        } else if !result.inconclusive_reasons.is_empty() {
+            Outcome::Inconclusive
+        } else {
+            Outcome::Pass
+        };
+        result
+    }
+
+    /// Each part has its own processes and so its own slopes; the figures are the steepest.
+    fn judge_growth(&mut self, spec: &Soak, parts: &[Part]) {
+        let growth = parts
+            .iter()
+            .flat_map(|part| measure_growth(&part.minutes, spec.warm_up.0));
+        let growth: Vec<Growth> = growth.collect();
+        if growth.is_empty() {
+            self.notes.push(format!(
+                "too short to judge growth, which takes a warm-up of {} and {MINUTES_MIN} minutes without interruption",
+                spec.warm_up
+            ));
+        }
+        for Growth {
+            resource,
+            percent,
+            percent_low,
+        } in growth
+        {
+            let name = format!("{resource}_growth_percent_per_hour");
+            let steepest = self.figures.entry(name).or_insert(f64::MIN);
+            *steepest = steepest.max(rounded(percent));
+            let (node, limit) = (Soak::STEADY_NODE, spec.growth_max_percent);
+            let text = format!("{resource} of n{node} grew by {percent:.1} % an hour");
+            if percent_low > limit {
+                self.liveness_failures
+                    .push(format!("{text}, at most {limit} % are allowed"));
+            } else if percent > limit {
+                self.notes.push(format!(
+                    "{text}, but is too noisy to prove more than {limit} %"
+                ));
+            }
+        }
+    }
+
+    fn judge_coverage(&mut self, parts: &[Part]) {
+        let unread: u64 = parts.iter().map(|part| part.tally.unread_records).sum();
+        if unread > 0 {
+            let reason = format!("{unread} records expired before the consumer reached them");
+            self.inconclusive_reasons.push(reason);
+        }
+        if parts.iter().all(|part| part.tally.acked_records == 0) {
+            self.inconclusive_reasons
+                .push("no record was acknowledged".into());
+        }
+        for (number, part) in (1..).zip(parts) {
+            if !part.tally.is_complete && !part.ends_the_soak() {
+                self.notes.push(format!(
+                    "part {number} was interrupted after {} s, without a final read; each part has a fresh cluster",
+                    part.tally.elapsed.as_secs()
+                ));
+            }
+        }
+    }
+
+    /// The result as text for a terminal.
+    pub(crate) fn summary(&self, scenario: &str) -> String {
+        let mut lines = vec![format!(
+            "{:<13} {scenario}",
+            self.outcome.name().to_uppercase()
+        )];
+        lines.extend(
+            self.figures
+                .iter()
+                .map(|(name, value)| format!("  {name:<36} {value}")),
+        );
+        lines.extend(self.violations.iter().take(5).map(|found| {
+            let partition = found.partition.as_deref().unwrap_or("-");
+            format!(
+                "  {} at {partition}: {} (lines {:?})",
+                found.anomaly, found.detail, found.lines
+            )
+        }));
+        for (label, texts) in [
+            ("failed", &self.liveness_failures),
+            ("inconclusive", &self.inconclusive_reasons),
+            ("note", &self.notes),
+        ] {
+            lines.extend(texts.iter().map(|text| format!("  {label}: {text}")));
+        }
+        lines.join("\n")
+    }
+}
+
+fn figures(parts: &[Part], latencies: &Latencies) -> BTreeMap<String, f64> {
+    let sum = |of: fn(&Tally) -> u64| parts.iter().map(|part| of(&part.tally)).sum::<u64>() as f64;
+    let max =
+        |of: fn(&Tally) -> u64| parts.iter().map(|part| of(&part.tally)).max().unwrap_or(0) as f64;
+    let seconds = sum(|tally| tally.elapsed.as_millis() as u64) / 1e3;
+    let acked = sum(|tally| tally.acked_records);
+    let figures = [
+        ("duration_seconds", seconds.round()),
+        ("records_acked", acked),
+        ("records_checked", sum(|tally| tally.read_records)),
+        ("records_reread", sum(|tally| tally.reread_records)),
+        ("records_deleted", sum(|tally| tally.deleted_records)),
+        ("records_per_second", (acked / seconds.max(1.0)).round()),
+        ("availability_percent", latencies.availability_percent()),
+        ("produce_p50_ms", latencies.percentile_ms(50) as f64),
+        ("produce_p99_ms", latencies.percentile_ms(99) as f64),
+        (
+            "longest_gap_ms",
+            max(|tally| tally.longest_gap.as_millis() as u64),
+        ),
+        (
+            "longest_recovery_ms",
+            max(|tally| tally.longest_recovery.as_millis() as u64),
+        ),
+        ("restarts", sum(|tally| tally.restarts)),
+        (
+            "disk_peak_mib",
+            (max(|tally| tally.disk_peak_bytes) / MIB).round(),
+        ),
+        (
+            "memory_peak_mib",
+            (max(|tally| tally.memory_peak_bytes) / MIB).round(),
+        ),
+        (
+            "tool_memory_peak_mib",
+            (max(|tally| tally.tool_memory_peak_bytes) / MIB).round(),
+        ),
+    ];
+    figures
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), rounded(value)))
+        .collect()
+}
+
+fn rounded(value: f64) -> f64 {
+    (value * 1e4).round() / 1e4
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scenario::Scenario;
+    use crate::soak::growth::tests::minutes;
+
+    fn part(length_minutes: u64, leak_percent: f64, latency_ms: u64) -> Part {
+        let mut tally = Tally {
+            elapsed: Duration::from_secs(length_minutes * 60),
+            acked_records: length_minutes * 600,
+            deleted_records: 1,
+            ..Tally::default()
+        };
+        tally
+            .latencies
+            .add(Duration::from_millis(latency_ms), tally.acked_records);
+        Part {
+            tally,
+            minutes: minutes(length_minutes, leak_percent),
+            violations: Vec::new(),
+        }
+    }
+
+    fn judge(parts: &[Part]) -> SoakResult {
+        SoakResult::judge(&Scenario::find("soak").unwrap().soak.unwrap(), parts)
+    }
+
+    #[test]
+    fn parts_add_up_and_short_ones_have_no_slopes() {
+        let result = judge(&[part(30, 50.0, 10), part(10, 50.0, 2_000)]);
+        assert_eq!(result.outcome, Outcome::Pass);
+        assert_eq!(result.figures["availability_percent"], 75.0);
+        assert_eq!(result.figures["records_per_second"], 10.0);
+        assert!(
+            !result
+                .figures
+                .contains_key("memory_growth_percent_per_hour")
+        );
+        assert!(result.summary("soak").contains("too short to judge growth"));
+    }
+
+    #[test]
+    fn a_failure_in_an_earlier_part_fails_the_soak() {
+        let mut slow_recovery = part(5, 0.0, 10);
+        slow_recovery.tally.failures.push("n2 was not ready".into());
+        let mut no_retention = part(25, 0.0, 10);
+        no_retention.tally.deleted_records = 0;
+        for (failed, expected) in [
+            (part(60, 8.0, 10), "memory of n1 grew"),
+            (part(5, 0.0, 5_001), "p99 is 5100 ms"),
+            (slow_recovery, "not ready"),
+            (no_retention, "deleted nothing"),
+        ] {
+            let result = judge(&[failed, part(60, 0.0, 10)]);
+            assert_eq!(result.outcome, Outcome::Liveness);
+            assert_eq!(result.liveness_failures.len(), 1, "{result:?}");
+            assert!(result.liveness_failures[0].contains(expected), "{result:?}");
+        }
+    }
+}

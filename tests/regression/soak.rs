@@ -1,0 +1,87 @@
+//! The soak of the chaos tool in miniature: it passes, and it resumes after it is killed.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use chronik_local::{Launch, wait};
+use serde_json::Value;
+
+use crate::chaos::can_inject_disk_faults;
+use crate::support::{chaos, server, test_dir};
+
+const SCENARIO: &str = r#"
+name = "small"
+duration = "8s"
+cluster = { settings = { "retention.check_interval" = "200ms" } }
+[soak]
+topics = 12
+records_per_second = 600
+record_bytes = 100
+phases = [ { for = "2s", percent = 100 }, { for = "1s", percent = 200 }, { for = "1s", percent = 0 } ]
+retention = "4s"
+restart_every = "4s"
+disk_max_mib = 5120
+p99_max = "1m"
+warm_up = "1m"
+growth_max_percent = 5.0
+"#;
+
+const BOUND: Duration = Duration::from_secs(300);
+
+#[test]
+fn a_killed_soak_resumes_with_the_remaining_time_and_keeps_its_failures() {
+    let dir = test_dir();
+    let dir = dir.path();
+    let throttle = match can_inject_disk_faults() {
+        true => "disk_bytes_per_second = 50_000_000\n",
+        false => "",
+    };
+    fs::write(dir.join("small.toml"), [SCENARIO, throttle].concat()).unwrap();
+    let arguments = ["run", "small.toml", "--resume", "--out", ".", "--server"];
+    let soak = Launch {
+        name: "soak".into(),
+        program: chaos(),
+        args: [&arguments.map(Into::into)[..], &[server().into()]].concat(),
+        environment: Vec::new(),
+        working_dir: dir.to_owned(),
+        log: dir.join("soak.log"),
+    };
+
+    // The first part cannot end by itself before it is killed.
+    let mut endless = soak.clone();
+    endless.args.extend(["--duration", "1h"].map(Into::into));
+    let mut first = endless.spawn().unwrap();
+    let tally = dir.join("small/part/tally.json");
+    let acked = wait::until("an acknowledged record", BOUND, || {
+        read_json(&tally)?["acked_records"]
+            .as_u64()
+            .filter(|acked| *acked > 0)
+    });
+    first.kill().unwrap();
+    let acked = acked.unwrap_or_else(|failed| panic!("{failed}\n{}", soak.log_tail()));
+
+    let run_to_end = || soak.spawn().unwrap().await_exit(BOUND).unwrap().code();
+    let code = run_to_end();
+    let log = soak.log_tail();
+    // On an overloaded machine, such a short retention may overtake the consumer.
+    let is_excused = code == Some(4) && log.contains("expired before the consumer");
+    assert!(code == Some(0) || is_excused, "{log}");
+    assert!(log.contains("part 1 was interrupted"), "{log}");
+    assert!(log.contains("too short to judge growth"), "{log}");
+    assert!(!dir.join("small/part/disks").exists());
+    let figures = read_json(&dir.join("figures.json")).unwrap();
+    let figure = |name: &str| figures[name].as_f64().unwrap();
+    assert!(figure("duration_seconds") >= 8.0, "{figures}");
+    assert!(figure("records_acked") >= acked as f64, "{figures}");
+
+    let mut failed = read_json(&tally).unwrap();
+    failed["failures"] = ["n2 was not ready"].as_slice().into();
+    fs::write(&tally, failed.to_string()).unwrap();
+    assert_eq!(run_to_end(), Some(1), "{}", soak.log_tail());
+    assert!(!dir.join("small/part-3").exists());
+}
+
+fn read_json(path: &Path) -> Option<Value> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
