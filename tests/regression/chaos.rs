@@ -44,6 +44,19 @@ step = [ { at = "2s", fault = "wipe", target = "n1" } ]
 expect = { recover_max = "1s", final_max = "1s" }
 "#;
 
+/// The timeouts are long, so that only a wait without an end fails.
+const COLD_START: &str = r#"
+name = "short-cold-start"
+duration = "5s"
+workload = { rate = 200 }
+step = [
+  { at = "500ms", fault = "probe", target = "n1", with = { request = "list_offsets", timeout = "2m" } },
+  { at = "500ms", fault = "probe", target = "n2", with = { request = "create_topic", timeout = "2m" } },
+  { at = "2s", fault = "cold_start", target = "all", with = { delay = "200ms", timeout = "1m" } },
+]
+expect = { acked_min = 1 }
+"#;
+
 const BOUND: Duration = Duration::from_secs(60);
 /// Exit code: no violation was found, but the run proves nothing.
 const INCONCLUSIVE: i32 = 4;
@@ -80,6 +93,14 @@ fn a_healthy_cluster_that_cannot_return_an_acknowledged_record_is_reported() {
     let printed = printed(&output);
     assert_eq!(output.status.code(), Some(SAFETY), "{printed}");
     assert!(printed.contains("healthy-but-unreadable"), "{printed}");
+}
+
+#[test]
+fn nodes_listen_before_a_quorum_exists_and_serve_after_a_cold_start() {
+    let dir = test_dir();
+    let file = dir.path().join("short-cold-start.toml");
+    fs::write(&file, COLD_START).unwrap();
+    passes(&["run", &file.display().to_string()]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod churn;
 mod clock;
+mod cold_start;
 mod corrupt;
 mod data_loss;
 mod disk;
@@ -13,6 +14,7 @@ mod link;
 pub(crate) mod manual;
 mod operator;
 mod power;
+mod probe;
 mod process;
 mod storm;
 mod upgrade;
@@ -73,6 +75,7 @@ enum FaultState {
     Storm(storm::Storm),
     Clocks(Vec<(u32, clock::FaultyClock)>),
     Churn(churn::Churn),
+    Probes(probe::Probes),
     Threads(Vec<hang::SuspendedThread>),
     /// Nodes that run with damaged files.
     Damaged(Vec<(u32, corrupt::Flipped)>),
@@ -136,6 +139,7 @@ impl World {
             Fault::Stop => process::stop(self, &mut active)?,
             Fault::Restart => process::restart(self, &mut active)?,
             Fault::Upgrade => upgrade::start(self, &mut active)?,
+            Fault::ColdStart => cold_start::restart_all(self, &mut active)?,
             Fault::Pause => process::pause(self, &mut active)?,
             Fault::Partition
             | Fault::Delay
@@ -160,6 +164,7 @@ impl World {
             Fault::Files => limits::files(self, &mut active)?,
             Fault::Drain => drain::start(self, &mut active)?,
             Fault::Churn => churn::start(self, &mut active)?,
+            Fault::Probe => probe::start(self, &mut active)?,
             Fault::Clock => clock::set(self, &mut active)?,
         }
         Ok(active)
@@ -170,7 +175,7 @@ impl World {
         let early = active.proof.clone();
         let late = match active.fault {
             Fault::Kill | Fault::Stop => process::start_again(self, &active)?,
-            Fault::Restart | Fault::Wipe | Fault::DuplicateId => None,
+            Fault::Restart | Fault::ColdStart | Fault::Wipe | Fault::DuplicateId => None,
             Fault::Upgrade => upgrade::finish(self)?,
             Fault::Pause => process::resume(self, &active)?,
             Fault::Partition
@@ -192,6 +197,7 @@ impl World {
             Fault::Files => limits::lift_files(&active)?,
             Fault::Drain => drain::end(self, &active)?,
             Fault::Churn => churn::end(active)?,
+            Fault::Probe => probe::end(self, active),
             Fault::Clock => clock::reset(self, active)?,
         };
         Ok(match (early, late) {

@@ -41,6 +41,7 @@ faults! {
     Stop "stop" "SIGTERM; restarts the node when healed",
     Restart "restart" "rolling restart with SIGTERM",
     Upgrade "upgrade" "restarts a node of the older version with the newer one; the other nodes follow when healed",
+    ColdStart "cold_start" "SIGKILL of all targets, then starts them one by one; each must open its listeners first",
     Pause "pause" "SIGSTOP; SIGCONT when healed",
     Partition "partition" "drops packets between hosts, by direction",
     Delay "delay" "delays packets, with jitter",
@@ -65,6 +66,7 @@ faults! {
     Files "files" "exhausts the node's file descriptors",
     Drain "drain" "reassigns all replicas away from a node, and back when healed",
     Churn "churn" "creates and deletes many topics",
+    Probe "probe" "repeats one request at each node, which must never go without a success for `timeout`",
     Clock "clock" "the wall clock jumps once, strobes, or runs fast",
 }
 
@@ -72,6 +74,7 @@ faults! {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Parameters {
+    /// Delay of packets, or between the starts of a cold start.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) delay: Option<Span>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -103,6 +106,23 @@ pub(crate) struct Parameters {
     /// What fills the disk; defaults to a file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) filler: Option<Filler>,
+    /// What a probe sends; defaults to ListOffsets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) request: Option<ProbeRequest>,
+    /// How long a probe, or a cold start, waits for a node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) timeout: Option<Span>,
+}
+
+/// The request that a probe repeats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ProbeRequest {
+    /// Asks for the start of a partition, which takes a node's shard but neither its disk nor another node. Any
+    /// response is a success.
+    ListOffsets,
+    /// Creates a topic with one partition.
+    CreateTopic,
 }
 
 /// A kind of file in a Chronik node's log.
@@ -149,15 +169,18 @@ impl Fault {
 
     /// Whether it is over as soon as it has been injected.
     pub(crate) fn is_instant(self) -> bool {
-        matches!(self, Fault::Restart | Fault::Wipe | Fault::DuplicateId)
+        matches!(
+            self,
+            Fault::Restart | Fault::ColdStart | Fault::Wipe | Fault::DuplicateId
+        )
     }
 
     /// Whether it relies on Chronik's admin port or files.
     pub(crate) fn needs_chronik(self, with: &Parameters) -> bool {
-        use Fault::{DuplicateId, LostDisk, Rollback, Upgrade, Wipe, WrongDisk};
+        use Fault::{ColdStart, DuplicateId, LostDisk, Probe, Rollback, Upgrade, Wipe, WrongDisk};
         matches!(
             self,
-            Wipe | Rollback | DuplicateId | Upgrade | LostDisk | WrongDisk
+            Wipe | Rollback | DuplicateId | Upgrade | LostDisk | WrongDisk | ColdStart | Probe
         ) || with.file.is_some()
             || with.filler == Some(Filler::Topic)
     }

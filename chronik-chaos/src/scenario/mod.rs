@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use builtin::BUILTIN;
-pub(crate) use fault::{DataFile, Fault, Filler, Parameters};
+pub(crate) use fault::{DataFile, Fault, Filler, Parameters, ProbeRequest};
 pub(crate) use selector::{Cluster, Cut, NodeSet};
 pub(crate) use soak::Soak;
 

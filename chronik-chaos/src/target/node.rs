@@ -24,7 +24,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Node {
     pub(crate) number: u32,
     pub(crate) kafka: SocketAddr,
-    peer: SocketAddr,
+    pub(crate) peer: SocketAddr,
     pub(crate) admin: SocketAddr,
     pub(crate) disk: Option<Layers>,
     control: Control,

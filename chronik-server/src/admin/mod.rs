@@ -32,6 +32,7 @@ pub(crate) use service::{AdminServices, Components, Rebalancer};
 pub use service::{inspect_file, verify_file};
 
 /// A node's admin API. The listener opens before recovery, so that operators can see a node that is still starting.
+#[derive(Clone)]
 pub struct Admin {
     local: Arc<LocalNode>,
     metrics: Arc<Metrics>,

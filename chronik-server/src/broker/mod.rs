@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use chronik_core::catalog::Topic;
 use chronik_core::ids::NodeId;
+use chronik_fault::Planted;
 use tokio::sync::watch;
 
 pub use crate::metadata::{Leader, View};
@@ -60,6 +61,7 @@ pub struct Settings {
     pub min_insync_replicas: Option<u32>,
     pub offsets_partitions: u32,
     pub max_partitions: u32,
+    pub planted: Planted,
 }
 
 #[derive(Clone)]

@@ -10,6 +10,7 @@ use std::time::Duration;
 use chronik_core::catalog::{CatalogError, Command, Origin, Outcome, Proposal, TopicOutcome};
 use chronik_core::feature::LevelRange;
 use chronik_core::ids::NodeId;
+use chronik_fault::Fault;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -171,6 +172,12 @@ impl Proposals {
             leaders.mark_unchanged();
             span.start_phase("propose.send");
             let (pause, is_sent) = match self.send(proposal).await {
+                Ok(()) | Err(ProposeError::TimedOut)
+                    if self.settings.planted.is(Fault::CreationNotResent)
+                        && matches!(proposal.command, Command::CreateTopics { .. }) =>
+                {
+                    return outcome.await.map_err(|_| ProposeError::Stopping);
+                }
                 Ok(()) => (RESEND_INTERVAL, true),
                 Err(ProposeError::NotLeader(_) | ProposeError::TimedOut) => {
                     (NO_LEADER_RETRY_INTERVAL, false)

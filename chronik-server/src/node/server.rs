@@ -9,7 +9,7 @@ use chronik_core::catalog::Node;
 use chronik_core::consumer_group;
 use chronik_core::feature::UnsupportedLevel;
 use chronik_core::ids::{NodeId, ReplicaId};
-use chronik_fault::Planted;
+use chronik_fault::{Fault, Planted};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -104,8 +104,11 @@ pub async fn run(
     let mut background = JoinSet::new();
     let peer_runtime = PeerRuntime::start().map_err(ServerError::System)?;
     let info = node_info(&config, settings, &listeners.addresses);
-    let admin = Admin::new(info, metrics.clone(), ready, log);
-    background.spawn(admin.serve(listeners.admin, caps.admin, std::future::pending()));
+    let admin = Admin::new(info, metrics.clone(), ready.clone(), log);
+    background.spawn(serve_on(listeners.admin, planted, ready.clone(), {
+        let admin = admin.clone();
+        move |listener| admin.serve(listener, caps.admin, std::future::pending())
+    }));
     if let Some(watchdog) = start_watchdog(&config, &listeners.addresses) {
         peer_runtime.spawn(watchdog.send_heartbeats());
     }
@@ -127,7 +130,15 @@ pub async fn run(
         metrics.clone(),
     )?;
     let (closing, closed) = watch::channel(false);
-    peer_runtime.spawn(transport.run(listeners.peer, peer_context.request_handler.clone(), closed));
+    // The planted bug spares the peer listener of an empty node, or no cluster would exist to test.
+    let of_member = match identity.incarnation {
+        0 => Planted::NOTHING,
+        _ => planted,
+    };
+    peer_runtime.spawn(serve_on(listeners.peer, of_member, ready.clone(), {
+        let handler = peer_context.request_handler.clone();
+        move |listener| transport.run(listener, handler, closed)
+    }));
     let started = tokio::select! {
         started = recover(&config, planted, &identity, &peer_context, metrics.clone()) => started?,
         () = signals.next() => {
@@ -138,7 +149,7 @@ pub async fn run(
     let shard = started.shard.clone();
     let addresses = listeners.addresses;
     let broker = Broker::new(
-        broker_settings(&config, &addresses, peer_context.boot),
+        broker_settings(&config, &addresses, peer_context.boot, planted),
         started.shard,
         peer_context.peers.clone(),
         started.view,
@@ -223,7 +234,8 @@ pub async fn run(
     services.spawn(named("snapshots", snapshot_task.run(stopping.clone())));
     services.spawn(named("kafka-listener", async move {
         let mut stopping = stopping;
-        kafka::listener::serve(listeners.kafka, kafka_context, clients_stopping).await;
+        let serve = |listener| kafka::listener::serve(listener, kafka_context, clients_stopping);
+        serve_on(listeners.kafka, planted, ready, serve).await;
         // A decommissioned node keeps running without its Kafka listener.
         _ = stopping.wait_for(|stopping| *stopping).await;
     }));
@@ -616,6 +628,25 @@ async fn bind(key: &'static str, endpoint: &Endpoint) -> Result<TcpListener, Ser
     })
 }
 
+/// Serves on a listener at once. The planted bug closes it until the node is ready, which takes an election.
+async fn serve_on<F: Future<Output = ()>>(
+    mut listener: TcpListener,
+    planted: Planted,
+    mut readiness: watch::Receiver<Readiness>,
+    serve: impl FnOnce(TcpListener) -> F,
+) {
+    if planted.is(Fault::ListenAfterElection) {
+        let address = listener.local_addr().expect("the listener is bound");
+        drop(listener);
+        let has_started = |now: &Readiness| now.ready || *now == Readiness::stopping();
+        _ = readiness.wait_for(has_started).await;
+        listener = TcpListener::bind(address)
+            .await
+            .expect("the port is still free");
+    }
+    serve(listener).await;
+}
+
 /// Accepted connections inherit the listener's send buffer size. A failure only costs speed and kernel memory.
 fn bound_send_buffers(listener: &TcpListener, bytes: usize) {
     if bytes == 0 {
@@ -757,7 +788,12 @@ fn kafka_address(config: &Config, listening: &Addresses) -> (String, u16) {
     }
 }
 
-fn broker_settings(config: &Config, listening: &Addresses, boot: u64) -> broker::Settings {
+fn broker_settings(
+    config: &Config,
+    listening: &Addresses,
+    boot: u64,
+    planted: Planted,
+) -> broker::Settings {
     broker::Settings {
         node: NodeId(config.node.id.into()),
         kafka_address: kafka_address(config, listening),
@@ -770,6 +806,7 @@ fn broker_settings(config: &Config, listening: &Addresses, boot: u64) -> broker:
         min_insync_replicas: config.cluster.min_insync_replicas.map(u32::from),
         offsets_partitions: config.group.offsets_partitions,
         max_partitions: config.cluster.max_partitions,
+        planted,
     }
 }
 

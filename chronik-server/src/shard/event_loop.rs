@@ -138,7 +138,10 @@ impl Shard {
         }
         self.catch_up.release(&mut self.replicas, &mut self.peers);
         self.peers.flush();
-        self.log.submit();
+        match self.settings.planted.is(Fault::ShardWaitsForDisk) {
+            true => self.log.submit_and_await_sync(),
+            false => self.log.submit(),
+        }
         // In reverse order: a task waiting for several acks awaits the first one first, so it wakes only once.
         self.acks.drain(..).rev().for_each(PendingAck::complete);
         self.cache.evict_to_limit(&mut self.replicas);

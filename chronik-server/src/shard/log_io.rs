@@ -317,6 +317,16 @@ impl LogIo {
         }
     }
 
+    /// Only for [`Fault::ShardWaitsForDisk`]: blocks the shard until the submitted records are durable.
+    pub(crate) fn submit_and_await_sync(&mut self) {
+        let records = self.tasks.iter().map(|task| task.records.len() as u64);
+        let total = self.writer.stats().records + records.sum::<u64>();
+        self.submit();
+        while self.tasks.is_empty() && self.writer.stats().records < total {
+            std::thread::sleep(RESUBMIT_AFTER);
+        }
+    }
+
     /// Counts tasks as durable. The wait of any remaining tasks for their own fsync starts now.
     pub(crate) fn on_synced(&mut self, tasks: usize) {
         let io = &self.metrics.io;

@@ -55,6 +55,9 @@ pub(super) const STEPS: &[Step] = &[
     Step::new("simulator-mutants", 45, "cargo xtask sim --mutants"),
     Step::new("fuzz", 40, "cargo xtask fuzz --seconds {n}").scaled(60, 40).without_rerun(),
 
+    Step::released("cold-start", 10, "{bin}/chronik-chaos run cold-start --server {server} --resume --out {out}"),
+    Step::released("slow-disk", 10, "{bin}/chronik-chaos run hung-disk-requests --server {server} --resume --out {out}"),
+    Step::released("topic-creation", 10, "{bin}/chronik-chaos run topic-creation --server {server} --resume --out {out}"),
     Step::released("chaos-pr", 45, "{bin}/chronik-chaos run --suite pr --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-nightly", 75, "{bin}/chronik-chaos run --suite nightly --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-single", 15, "{bin}/chronik-chaos run --suite single --sample {share} --server {server} --resume --out {out}"),

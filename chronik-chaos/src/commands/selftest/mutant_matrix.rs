@@ -12,7 +12,7 @@ pub(crate) struct MutantCase {
     pub(crate) number: &'static str,
     pub(crate) mutant: Mutant,
     pub(crate) scenarios: &'static [&'static str],
-    /// The anomaly class that should reveal it; a liveness failure has its own name.
+    /// The anomaly class that should reveal it; for a liveness failure, a part of its text.
     pub(crate) predicted: &'static str,
 }
 
@@ -24,7 +24,11 @@ impl MutantCase {
     pub(super) fn is_detected(&self, verdict: &Verdict) -> bool {
         match verdict.outcome {
             Outcome::Safety => true,
-            Outcome::Liveness => self.predicted == TOO_MANY_LEADERS && verdict.has_leader_churn(),
+            Outcome::Liveness if self.predicted == TOO_MANY_LEADERS => verdict.has_leader_churn(),
+            Outcome::Liveness => {
+                let mut failures = verdict.liveness_failures.iter();
+                failures.any(|failure| failure.contains(self.predicted))
+            }
             Outcome::Inconclusive | Outcome::Pass => false,
         }
     }
@@ -67,5 +71,8 @@ mutant_cases! {
     "M18" Inside(NoPreVote), by ["isolate-follower"] as "too many leaders";
     "M19" Inside(TimersByWallClock), by ["clock-jumps"] as "too many leaders";
     "M20" Inside(CoordinatorForgets), by ["kill-coordinator"] as "commit-regress";
+    "M21" Inside(ListenAfterElection), by ["cold-start"] as "did not open its listeners";
+    "M22" Inside(ShardWaitsForDisk), by ["hung-disk-requests"] as "answered no ListOffsets request";
+    "M23" Inside(CreationNotResent), by ["topic-creation"] as "completed no topic creation";
     "-" FlushLies, by ["single-missing-fsync"] as "final-lost";
 }

@@ -93,6 +93,21 @@ fn findings(verdict: &Verdict) -> String {
     }
 }
 
+/// The end of the page.
+const NIGHTLY_STEPS: &str = r#"
+## A mutant under an ordinary run
+
+Nodes inherit the environment, and a server with the feature `chaos` reads its mutant from `CHRONIK_CHAOS_MUTANT`. Any other server ignores the variable; `chronik-chaos run --mutant NAME` also checks that the bug is there. Each of M21 to M23 fails a short step of the nightly tier:
+
+```sh
+cargo build --profile chaos -p chronik-server --features chronik-server/chaos
+nightly="tests/regression/run_all.sh --tier nightly --server target/chaos/chronik-server"
+CHRONIK_CHAOS_MUTANT=listen-after-election $nightly --only cold-start
+CHRONIK_CHAOS_MUTANT=shard-waits-for-disk $nightly --only slow-disk
+CHRONIK_CHAOS_MUTANT=creation-not-resent $nightly --only topic-creation
+```
+"#;
+
 /// `docs/chaos-mutants.md`.
 pub(super) fn page(commit: &str, rows: &[Row], clean: &[Clean]) -> String {
     let mut page = format!(
@@ -137,5 +152,5 @@ pub(super) fn page(commit: &str, rows: &[Row], clean: &[Clean]) -> String {
             );
         }
     }
-    page
+    page + NIGHTLY_STEPS
 }
