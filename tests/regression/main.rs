@@ -37,6 +37,7 @@ mod idempotent_producers;
 mod many_topics;
 mod metrics;
 mod mirror_maker;
+mod monitoring;
 mod pipelining;
 mod produce_fetch;
 mod protocol_edge_cases;

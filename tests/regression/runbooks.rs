@@ -45,10 +45,10 @@ struct Step {
 }
 
 /// A cluster with an injected fault.
-struct Drill {
+pub(crate) struct Drill {
     tool: Child,
     says: Receiver<String>,
-    admin: Vec<String>,
+    pub(crate) admin: Vec<String>,
     kafka: Vec<String>,
     logs: Vec<PathBuf>,
 }
@@ -236,7 +236,7 @@ impl Step {
 }
 
 impl Drill {
-    fn start(runbook: &str, server: &Path, dir: &TestDir) -> Drill {
+    pub(crate) fn start(runbook: &str, server: &Path, dir: &TestDir) -> Drill {
         let (_, rest) = runbook.split_once(DRILL).expect("the name of a drill");
         let (name, _) = rest.split_once('`').expect("the end of its name");
         let mut tool = Command::new(chaos())
@@ -354,14 +354,14 @@ impl Drill {
         writeln!(input, "{line}").expect("it listens");
     }
 
-    fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.type_line("heal");
         self.lines_until("healed");
     }
 
     /// Asserts that nothing acknowledged is lost, whatever the runbook did. A fault that had little effect on a slow
     /// machine is not a failure.
-    fn end(mut self) {
+    pub(crate) fn end(mut self) {
         drop(self.tool.stdin.take());
         let mut printed = Vec::new();
         while let Ok(line) = self.says.recv_timeout(OUTPUT_WITHIN) {

@@ -1,14 +1,17 @@
-//! Writes the reference documents that are generated from the code.
+//! Writes the reference documents and the dashboards that are generated from the code.
 
 use std::fs;
 
 use xtask::{XtaskError, output, step, target_dir, workspace_dir};
 
-use crate::Outcome;
+use crate::{Outcome, dashboards};
 
 const BENCH_SCHEMA: &str = "docs/chronik-bench-result.schema.json";
 
 pub(crate) fn run() -> Outcome {
+    for (file, text) in dashboards::files() {
+        write(&file, &text)?;
+    }
     let mut build = step::cargo(&["build", "--workspace", "--bins"]);
     // With a test target, the dependencies have the features that `cargo xtask test` has already compiled.
     build.args(["--test", "regression"]);
@@ -17,14 +20,16 @@ pub(crate) fn run() -> Outcome {
         let file = format!("docs/{noun}.md");
         let mut server = std::process::Command::new(target_dir().join("debug/chronik-server"));
         let text = step::capture("chronik-server docs", server.args([noun, "docs"]))?;
-        let path = workspace_dir().join(&file);
-        fs::write(&path, text).map_err(XtaskError::file("write", &path))?;
-        output::line(&format!("wrote {file}"));
+        write(&file, &text)?;
     }
     let mut bench = std::process::Command::new(target_dir().join("debug/chronik-bench"));
     let text = step::capture("chronik-bench schema", bench.arg("schema"))?;
-    let path = workspace_dir().join(BENCH_SCHEMA);
+    write(BENCH_SCHEMA, &text)
+}
+
+fn write(file: &str, text: &str) -> Outcome {
+    let path = workspace_dir().join(file);
     fs::write(&path, text).map_err(XtaskError::file("write", &path))?;
-    output::line(&format!("wrote {BENCH_SCHEMA}"));
+    output::line(&format!("wrote {file}"));
     Ok(())
 }

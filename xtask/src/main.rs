@@ -3,6 +3,7 @@
 mod bench;
 mod compat;
 mod coverage;
+mod dashboards;
 mod docs;
 mod down;
 mod fuzz;
@@ -46,7 +47,7 @@ enum Command {
     Sim(sim::Options),
     /// Measure the line coverage of the tests
     Coverage(coverage::Options),
-    /// Regenerate the reference documents
+    /// Regenerate the reference documents and the Grafana dashboards
     Docs,
 }
 

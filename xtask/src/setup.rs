@@ -1,7 +1,7 @@
 //! Installs the system packages that a command needs: with apt on Debian and Ubuntu, otherwise it lists them.
 
 use std::env;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use xtask::{XtaskError, output, step};
@@ -78,6 +78,10 @@ pub(crate) const TO_RUN_CLIENT_SUITES: &[Requirement] = &[
 pub(crate) const LLVM_COV: &str = "llvm-cov-22";
 pub(crate) const TO_MEASURE_COVERAGE: &[Requirement] = &[program(LLVM_COV, "llvm-22")];
 
+/// Packages that start a service of the same name on all interfaces, now and at every boot. The tests need only the
+/// programs, and Alertmanager would take ports 9093 and 9094 from local clusters.
+const SERVICES: [&str; 2] = ["prometheus", "prometheus-alertmanager"];
+
 pub(crate) fn install_missing(requirements: &[Requirement]) -> Outcome {
     let missing = missing(requirements);
     if missing.is_empty() {
@@ -97,7 +101,14 @@ pub(crate) fn install_missing(requirements: &[Requirement]) -> Outcome {
     output::line(&format!("This machine lacks {}.", names(&missing)));
     step::run("apt-get update", apt(is_root).arg("update"))?;
     let options = ["install", "--yes", "--no-install-recommends"];
-    step::run(&install, apt(is_root).args(options).args(packages))?;
+    step::run(&install, apt(is_root).args(options).args(&packages))?;
+    if Path::new("/run/systemd/system").exists() {
+        // Only what was installed just now: a service that the machine already had stays as it is.
+        for service in packages.iter().filter(|name| SERVICES.contains(name)) {
+            let disable = ["systemctl", "disable", "--now", service];
+            step::run(&disable.join(" "), as_root(is_root).args(disable))?;
+        }
+    }
     match self::missing(requirements).as_slice() {
         [] => Ok(()),
         still_missing => Err(install_by_hand(still_missing)),
@@ -129,8 +140,12 @@ pub(crate) fn find(program: &str) -> Option<PathBuf> {
         .find(|path| path.is_file())
 }
 
+fn as_root(is_root: bool) -> Command {
+    Command::new(if is_root { "env" } else { "sudo" })
+}
+
 fn apt(is_root: bool) -> Command {
-    let mut command = Command::new(if is_root { "env" } else { "sudo" });
+    let mut command = as_root(is_root);
     if !is_root {
         command.arg("env");
     }

@@ -1,0 +1,295 @@
+# Chronik's alerts; they need recording-rules.yml. `critical` needs a person now, `warning` within working hours.
+# A summary has no variables, so that it also describes a group of alerts. `runbook` is a path in the repository, which
+# alertmanager.yml turns into a link.
+groups:
+  - name: chronik-alerts
+    rules:
+      # --- Availability ---
+
+      - alert: ChronikNoTargets
+        expr: absent(up{job="chronik"})
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Prometheus scrapes no Chronik node
+          description: >-
+            No other Chronik alert can fire. Check that the scrape job is named `chronik` and has targets.
+          runbook: docs/monitoring.md#no-targets
+
+      - alert: ChronikNodeDown
+        expr: max by (cluster, instance) (up{job="chronik"}) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A node does not respond to scrapes
+          description: >-
+            {{ $labels.instance }} is down, frozen or unreachable. Run `chronikctl health`; if the process has exited,
+            read the end of its log and look for an out-of-memory kill.
+          runbook: docs/runbooks/open-breaker.md
+
+      - alert: ChronikNoMetadataLeader
+        # Also fires when all nodes are down.
+        expr: count by (cluster) (up{job="chronik"}) unless on (cluster) chronik_metadata_leader == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: No reachable node leads the metadata log
+          description: >-
+            The cluster has probably lost its quorum. Run `chronikctl health` and start the nodes that are down. If
+            their disks are lost, see docs/runbooks/lost-majority.md.
+          runbook: docs/runbooks/cluster-down.md
+
+      - alert: ChronikOfflinePartitions
+        expr: cluster:chronik_offline_partitions:max > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Partitions have no leader
+          description: >-
+            {{ $value }} partitions can be neither written nor read. Run `chronikctl health` to see which, and start the
+            nodes that hold their replicas.
+          runbook: docs/runbooks/cluster-down.md
+
+      - alert: ChronikNodeNotReady
+        expr: max by (cluster, instance) (chronik_ready) == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node is running but not ready
+          description: >-
+            {{ $labels.instance }} has not joined the cluster or has not caught up. Its `/readyz` says what it is
+            waiting for. Do not restart another node meanwhile.
+          runbook: docs/runbooks/cold-start.md
+
+      # --- Replication ---
+
+      - alert: ChronikUnderMinIsrPartitions
+        expr: cluster:chronik_under_min_isr_partitions:sum > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Partitions have fewer in-sync replicas than min.insync.replicas
+          description: >-
+            {{ $value }} partitions reject writes with acks=all. Run `chronikctl health` to find the replicas that lag.
+          runbook: docs/runbooks/lagging-replica.md
+
+      - alert: ChronikUnderReplicatedPartitions
+        expr: cluster:chronik_under_replicated_partitions:sum + max by (cluster) (chronik_metadata_under_replicated) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Partitions or the metadata log are under-replicated
+          description: >-
+            {{ $value }} Raft groups have a replica outside the ISR, so another failure may stop them. Run
+            `chronikctl health` to find the node.
+          runbook: docs/runbooks/lagging-replica.md
+
+      - alert: ChronikElectionStorm
+        # Counts the minutes with a failover, since one failure elects many leaders. New partitions and leadership transfers
+        # trip no circuit breaker. Restarts of several nodes are taken for a rolling restart.
+        expr: |
+          count_over_time((
+            sum by (cluster) (increase(chronik_raft_election_count[2m])) > 0
+            and sum by (cluster) (increase(chronik_circuit_breaker_trips_total[2m])) > 0
+          )[10m:1m]) >= 7
+          unless count by (cluster) (changes(process_start_time_seconds{job="chronik"}[15m]) > 0) > 1
+        labels:
+          severity: warning
+        annotations:
+          summary: Leaders failed repeatedly within ten minutes
+          description: >-
+            Nodes keep losing contact with each other. `chronikctl raft history` names the node that did not respond.
+          runbook: docs/runbooks/election-storm.md
+
+      - alert: ChronikBreakerOpen
+        expr: max by (cluster, peer) (chronik_circuit_breaker_state) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The circuit breaker of a node is open
+          description: >-
+            Other nodes send no records to node {{ $labels.peer }}. Run `chronikctl explain node {{ $labels.peer }}`.
+          runbook: docs/runbooks/open-breaker.md
+
+      - alert: ChronikReassignmentStuck
+        expr: max by (cluster) (chronik_reassignment_oldest_seconds) > 1800 # seconds
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A reassignment has been running for more than 30 minutes
+          description: >-
+            The oldest reassignment began {{ $value | humanizeDuration }} ago. `chronikctl rebalance status` shows
+            whether it makes progress.
+          runbook: docs/runbooks/stuck-rebalance.md
+
+      # --- Clients ---
+
+      - alert: ChronikProduceLatency
+        expr: instance:chronik_produce_latency_seconds:p99_rate2m > 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The p99 produce latency is above 100 ms
+          description: >-
+            The p99 on {{ $labels.instance }} is {{ $value | humanizeDuration }}. Run `chronikctl doctor` to look for a
+            slow disk.
+          runbook: docs/runbooks/high-latency.md
+
+      - alert: ChronikProduceLatency
+        expr: instance:chronik_produce_latency_seconds:p99_rate2m > 0.5
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: The p99 produce latency is above 500 ms
+          description: >-
+            The p99 on {{ $labels.instance }} is {{ $value | humanizeDuration }}. Run `chronikctl doctor` to look for a
+            slow disk.
+          runbook: docs/runbooks/high-latency.md
+
+      - alert: ChronikRequestErrors
+        expr: cluster:chronik_kafka_errors_per_request:ratio_rate2m > 0.01
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Errors caused by the cluster exceed 1 % of requests
+          description: >-
+            The error rate is {{ $value | humanizePercentage }}. `chronik_kafka_errors_total` names the errors; run
+            `chronikctl doctor` for the cause.
+          runbook: docs/runbooks/cluster-down.md
+
+      - alert: ChronikRequestErrors
+        expr: cluster:chronik_kafka_errors_per_request:ratio_rate2m > 0.05
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Errors caused by the cluster exceed 5 % of requests
+          description: >-
+            The error rate is {{ $value | humanizePercentage }}. `chronik_kafka_errors_total` names the errors; run
+            `chronikctl doctor` for the cause.
+          runbook: docs/runbooks/cluster-down.md
+
+      - alert: ChronikTimeouts
+        expr: cluster:chronik_io_timeouts_per_request:ratio_rate2m > 0.01
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Timeouts exceed 1 % of requests
+          description: >-
+            The timeout rate is {{ $value | humanizePercentage }}. `chronik_io_timeouts_total` names the operation; run
+            `chronikctl doctor` for the cause.
+          runbook: docs/runbooks/high-latency.md
+
+      - alert: ChronikConsumerLag
+        expr: max by (cluster, group, topic) (chronik_consumer_lag_seconds) > 300
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A consumer group is more than five minutes behind
+          description: >-
+            Group {{ $labels.group }} is {{ $value | humanizeDuration }} behind on topic {{ $labels.topic }}. Run
+            `chronikctl group describe {{ $labels.group }}`.
+          runbook: docs/monitoring.md#consumer-lag
+
+      # --- Storage ---
+
+      - alert: ChronikDiskFilling
+        expr: instance:chronik_disk_used:ratio > 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A disk is more than 80 % full
+          description: >-
+            The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full. A full node stores no more
+            records. Remove other files, or shorten the retention of the largest topic.
+          runbook: docs/runbooks/disk-full.md
+
+      - alert: ChronikDiskFilling
+        expr: instance:chronik_disk_used:ratio > 0.9 or (instance:chronik_disk_used:ratio and on (cluster, instance) chronik_wal_disk_full == 1)
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A disk is more than 90 % full, or has no space for a WAL segment
+          description: >-
+            The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full. A full node stores no more
+            records. Remove other files, or shorten the retention of the largest topic.
+          runbook: docs/runbooks/disk-full.md
+
+      - alert: ChronikFsyncLatency
+        expr: instance:chronik_wal_sync_latency_seconds:mean_rate2m > 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The mean fsync latency of a disk is above 100 ms
+          description: >-
+            A write on {{ $labels.instance }} takes {{ $value | humanizeDuration }}. A second slow disk would delay all
+            producers. See what else uses the disk (`iostat -x`).
+          runbook: docs/runbooks/high-latency.md
+
+      - alert: ChronikDamagedData
+        expr: max by (cluster, instance) (chronik_wal_damaged_replicas) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: A node has found damaged data on its disk
+          description: >-
+            {{ $value }} replicas on {{ $labels.instance }} are damaged. Run `chronikctl doctor`, and delete nothing
+            until you know that another replica is intact.
+          runbook: docs/runbooks/damaged-log.md
+
+      - alert: ChronikSnapshotOld
+        # Three times the default `raft.snapshot_interval`.
+        expr: |
+          max by (cluster, instance) (chronik_time_seconds - chronik_snapshot_newest_timestamp_seconds) > 3 * 3600
+          and on (cluster, instance) chronik_time_seconds - process_start_time_seconds > 3 * 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node has taken no snapshot for three hours
+          description: >-
+            {{ $labels.instance }} has no recent snapshot of its metadata and consumer offsets. Run
+            `chronikctl snapshot create` to see the error.
+          runbook: docs/monitoring.md#old-snapshot
+
+      # --- Hosts and versions ---
+
+      - alert: ChronikClockSkew
+        expr: instance:chronik_clock_skew_seconds:abs > 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node's clock differs from that of Prometheus by more than a second
+          description: >-
+            The clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}, which affects timestamps and
+            retention. Run `chronikctl check clock`. If this fires for all nodes, check the clock of Prometheus.
+          runbook: docs/runbooks/clock-skew.md
+
+      - alert: ChronikMixedVersions
+        expr: count by (cluster) (count by (cluster, version) (chronik_build_info)) > 1
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: Nodes have run different versions for an hour
+          description: >-
+            {{ $value }} versions are running. Run `chronikctl upgrade status`, then finish the upgrade or roll it back.
+          runbook: docs/runbooks/rolling-upgrade.md

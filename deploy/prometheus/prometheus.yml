@@ -1,0 +1,22 @@
+# Scrapes a Chronik cluster and evaluates its rules. See docs/monitoring.md.
+global:
+  scrape_interval: 15s # the rules need 30 seconds or less
+  evaluation_interval: 15s
+
+rule_files:
+  - recording-rules.yml
+  - alerts.yml
+
+alerting:
+  alertmanagers:
+    - static_configs:
+        - targets: ["localhost:9093"]
+
+scrape_configs:
+  # The rules and dashboards need this job name and the label `cluster`.
+  - job_name: chronik
+    static_configs:
+      # One entry per cluster, with the `admin.listen` address of every node.
+      - targets: ["chronik-1:9292", "chronik-2:9292", "chronik-3:9292"]
+        labels:
+          cluster: production
