@@ -122,6 +122,10 @@ impl Link {
         }
         self.drop_queued(Lane::Control, shared);
         self.drop_queued(Lane::Bulk, shared);
+        // Otherwise a dead node that was decommissioned would be reported as failed for ever.
+        let metrics = &shared.options().metrics.peer;
+        metrics.breaker.at(self.label()).clear();
+        metrics.alive.at(self.label()).clear();
     }
 
     /// Drops the messages queued on a lane, and fails the requests that awaited a response on it.

@@ -138,6 +138,16 @@ fn a_decommissioned_node_learns_it_and_stops_serving() {
         let left = three.run(&["node", "decommission", node, "--yes", "--checks", "warn"]);
         assert_eq!(left.code, 0, "{left:?}");
     }
+    let admin = three.cluster.node(1).admin_address().unwrap();
+    wait::until(
+        "no circuit breaker of the removed node",
+        CHANGE_BOUND,
+        || {
+            let page = probe::http_ok(admin, "/metrics")?;
+            (!page.contains(r#"chronik_circuit_breaker_state{peer="5"}"#)).then_some(())
+        },
+    )
+    .unwrap();
     three.cluster.spawn(&[5]).unwrap();
     for id in [4, 5] {
         let node = three.cluster.node(id);

@@ -148,6 +148,11 @@ impl State {
         self.0.store(state, RELAXED);
     }
 
+    /// Hides the series until it is set again.
+    pub fn clear(&self) {
+        self.set(NEVER_SET);
+    }
+
     /// The state; -1 if it was never set.
     pub fn get(&self) -> i64 {
         self.0.load(RELAXED)
