@@ -39,7 +39,7 @@ fn a_killed_soak_resumes_with_the_remaining_time_and_keeps_its_failures() {
     };
     fs::write(dir.join("small.toml"), [SCENARIO, throttle].concat()).unwrap();
     let arguments = ["run", "small.toml", "--resume", "--out", ".", "--server"];
-    let soak = Launch {
+    let mut soak = Launch {
         name: "soak".into(),
         program: chaos(),
         args: [&arguments.map(Into::into)[..], &[server().into()]].concat(),
@@ -61,6 +61,12 @@ fn a_killed_soak_resumes_with_the_remaining_time_and_keeps_its_failures() {
     first.kill().unwrap();
     let acked = acked.unwrap_or_else(|failed| panic!("{failed}\n{}", soak.log_tail()));
 
+    // However long the first part ran, time must be left for a second one.
+    let done = read_json(&tally).unwrap()["elapsed"]["secs"]
+        .as_u64()
+        .unwrap();
+    soak.args
+        .extend(["--duration".into(), format!("{}s", done + 8).into()]);
     let run_to_end = || soak.spawn().unwrap().await_exit(BOUND).unwrap().code();
     let code = run_to_end();
     let log = soak.log_tail();
@@ -80,6 +86,11 @@ fn a_killed_soak_resumes_with_the_remaining_time_and_keeps_its_failures() {
     fs::write(&tally, failed.to_string()).unwrap();
     assert_eq!(run_to_end(), Some(1), "{}", soak.log_tail());
     assert!(!dir.join("small/part-3").exists());
+
+    let other = SCENARIO.replace("topics = 12", "topics = 13");
+    fs::write(dir.join("small.toml"), [&other, throttle].concat()).unwrap();
+    assert_ne!(run_to_end(), Some(0));
+    assert!(soak.log_tail().contains("ran another server or scenario"));
 }
 
 fn read_json(path: &Path) -> Option<Value> {

@@ -5,12 +5,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use chronik_check::header::body_hash;
 use chronik_local::wait;
 use serde::de::DeserializeOwned;
 
-use super::launch::{create_run_dir, execute, plan};
+use super::launch::{create_run_dir, execute, plan, target};
 use super::{CommandError, CommandResult};
-use crate::cli::{RunArguments, TargetName};
+use crate::cli::{RunArguments, RunOptions, TargetName};
 use crate::contain::UndoLog;
 use crate::contain::enter::{lock_run_dir, remove_disks};
 use crate::history::VIOLATIONS;
@@ -20,6 +21,7 @@ use crate::run::{NetChoice, Plan};
 use crate::scenario::{Scenario, Soak};
 use crate::soak::{MINUTES, Part, SoakResult, TALLY};
 use crate::span::Span;
+use crate::target::TargetKind;
 
 /// Maximum time for the janitor of an interrupted part to finish.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -34,6 +36,7 @@ pub(super) fn soak(scenario: &Scenario, spec: &Soak, arguments: &RunArguments) -
         Some(latest) if options.resume => latest,
         _ => create_run_dir(&options.out, &scenario.name)?,
     };
+    check_fingerprint(&dir, scenario, options)?;
     let mut parts = Vec::new();
     for part_dir in numbered_dirs(&dir, "part") {
         clean_up(&part_dir)?;
@@ -69,7 +72,16 @@ pub(super) fn soak(scenario: &Scenario, spec: &Soak, arguments: &RunArguments) -
         }
         let part_dir = create_run_dir(&dir, "part")?;
         ran = execute(&plan, &part_dir);
-        parts.push(read_part(&part_dir)?);
+        let mut part = read_part(&part_dir)?;
+        // A part that never applied load may simply be tried again.
+        if let Err(failed) = &ran
+            && !part.tally.elapsed.is_zero()
+        {
+            part.tally.error = Some(output::chain(failed));
+            let path = part_dir.join(TALLY);
+            write_json(&path, &part.tally).map_err(CommandError::file("write", &path))?;
+        }
+        parts.push(part);
     }
     let result = SoakResult::judge(spec, &parts);
     // A part without a result cannot pass, but must not hide a failure either.
@@ -86,6 +98,35 @@ pub(super) fn soak(scenario: &Scenario, spec: &Soak, arguments: &RunArguments) -
         false => format!("{}\n  {}", result.summary(&scenario.name), path.display()),
     });
     Ok(result.outcome.exit_code())
+}
+
+/// Parts add up only if they ran the same server and scenario; the duration may change.
+fn check_fingerprint(
+    dir: &Path,
+    scenario: &Scenario,
+    options: &RunOptions,
+) -> Result<(), CommandError> {
+    let TargetKind::Chronik { server } = target(options)? else {
+        return Ok(());
+    };
+    let program = fs::read(&server).map_err(CommandError::file("read", &server))?;
+    let scenario = Scenario {
+        duration: Span(Duration::ZERO),
+        ..scenario.clone()
+    };
+    let fingerprint = [
+        body_hash(&program),
+        body_hash(scenario.to_toml().as_bytes()),
+    ];
+    let path = dir.join("fingerprint.json");
+    match read_or_default::<Option<[u64; 2]>>(&path)? {
+        None => write_json(&path, &fingerprint).map_err(CommandError::file("write", &path)),
+        Some(stored) if stored == fingerprint => Ok(()),
+        Some(_) => Err(CommandError::Usage(format!(
+            "{} ran another server or scenario; omit --resume or use another --out",
+            dir.display()
+        ))),
+    }
 }
 
 /// The directories that [`create_run_dir`] has made for this name, oldest first.

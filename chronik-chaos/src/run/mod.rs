@@ -452,8 +452,8 @@ impl Stage {
             return self.remove_topic(screen);
         }
         for node in &mut self.world.target.nodes {
-            // The run is over; a node that does not stop gracefully is killed with its namespace.
-            let _ = node.stop();
+            // The run is over; a node that does not stop gracefully is killed.
+            let _ = node.stop().or_else(|_| node.kill());
         }
     }
 }

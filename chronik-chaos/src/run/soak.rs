@@ -18,10 +18,11 @@ use crate::report::write_json;
 use crate::scenario::Soak;
 use crate::schedule;
 use crate::soak::{
-    Clients, MINUTES, Minute, TALLY, Tally, Throttle, Usage, collect_diagnostics, reread_all,
+    Clients, MINUTES, Minute, Stalls, TALLY, Tally, Throttle, Usage, collect_diagnostics,
+    reread_all,
 };
 use crate::span::Span;
-use crate::target::admin::is_ready;
+use crate::target::admin::{is_ready, under_replicated};
 use crate::workload::Progress;
 
 const TICK: Duration = Duration::from_millis(200);
@@ -29,6 +30,8 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(3);
 const CREATED_TIMEOUT: Duration = Duration::from_secs(240);
 /// A slow recovery fails the soak; one that takes this many times `recover_max` also ends it.
 const HANG_FACTOR: u32 = 3;
+/// A partition may be under-replicated for this many times `recover_max`: enough for a burst and the quiet phase after it.
+const OUT_OF_SYNC_FACTOR: u32 = 2;
 /// A node's log is rotated at this size, and one older file is kept.
 const LOG_MAX_BYTES: u64 = 16 << 20;
 const MIB: f64 = 1_048_576.0;
@@ -86,6 +89,7 @@ pub(super) fn run(
             throttle,
             tally: Tally::default(),
             is_recovery_late: false,
+            out_of_sync: Stalls::default(),
             unread: (Duration::ZERO, Vec::new()),
             next_sample: Duration::ZERO,
             samples: Vec::new(),
@@ -121,6 +125,7 @@ struct Supervisor<'a> {
     tally: Tally,
     /// The recovery in progress has already been reported as too slow.
     is_recovery_late: bool,
+    out_of_sync: Stalls,
     /// A time, and the offsets acknowledged by then, which the consumer has yet to reach.
     unread: (Duration, Vec<u64>),
     next_sample: Duration,
@@ -150,16 +155,63 @@ impl Supervisor<'_> {
             }
         }
         self.clients.stop();
+        self.stop_nodes()?;
         self.driver.stage.check_nodes(self.driver.journal, &[]);
         self.update_tally();
         self.tally.is_complete = !self.is_over();
-        if self.tally.is_complete {
-            self.driver.stage.tear_down(self.driver.screen);
-        } else {
+        if !self.tally.is_complete {
             save(self.run_dir, &self.tally)?;
             self.save_diagnostics("diagnostics", true);
         }
         Ok(self.tally)
+    }
+
+    /// Stops one node after another; after a failure the rest keep running for the diagnostics.
+    fn stop_nodes(&mut self) -> Result<(), RunError> {
+        for index in 0..self.driver.stage.world.target.nodes.len() {
+            if self.is_over() {
+                break;
+            }
+            let node = &mut self.driver.stage.world.target.nodes[index];
+            let number = node.number;
+            if let Err(failed) = node.stop() {
+                self.abort(format!(
+                    "n{number} did not shut down: {}",
+                    output::chain(&failed)
+                ))?;
+            }
+            self.check_stops()?;
+        }
+        Ok(())
+    }
+
+    fn check_stops(&mut self) -> Result<(), RunError> {
+        let mut nodes = self.driver.stage.world.target.nodes.iter_mut();
+        match nodes.find_map(|node| Some((node.number, node.failed_stop.take()?))) {
+            Some((number, status)) => {
+                self.abort(format!("n{number} ended with {status} after SIGTERM"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Ends the soak if one partition stays under-replicated although no restart is in progress.
+    fn check_replicas(&mut self, is_whole: bool) -> Result<(), RunError> {
+        let nodes = &self.driver.stage.world.target.nodes;
+        let asked = nodes.iter().filter(|_| is_whole);
+        let short = asked.filter_map(|node| under_replicated(node.admin, nodes.len()));
+        let short = short.flatten().collect();
+        let (now, limit) = (
+            self.now(),
+            self.plan.scenario.expect.recover_max.0 * OUT_OF_SYNC_FACTOR,
+        );
+        match self.out_of_sync.observe(now, short, limit) {
+            Some(partition) => self.abort(format!(
+                "hang: {partition} has been under-replicated for {}",
+                Span(limit)
+            )),
+            None => Ok(()),
+        }
     }
 
     fn is_over(&self) -> bool {
@@ -187,12 +239,14 @@ impl Supervisor<'_> {
             if self.now() >= self.next_sample {
                 self.next_sample = self.now() + SAMPLE_EVERY;
                 self.sample()?;
+                self.check_replicas(is_whole)?;
             }
-            match (is_whole, has_load) {
+            match (is_whole && !self.is_over(), has_load) {
                 (true, true) => self.driver.inject_due()?,
                 (true, false) if is_drained => break,
                 _ => {}
             }
+            self.check_stops()?;
             sleep(TICK);
         }
         Ok(())

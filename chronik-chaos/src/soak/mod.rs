@@ -13,6 +13,7 @@ mod latencies;
 mod producer;
 mod reread;
 mod result;
+mod stalls;
 mod throttle;
 
 pub(crate) use clients::Clients;
@@ -20,4 +21,5 @@ pub(crate) use diagnostics::collect_diagnostics;
 pub(crate) use growth::{Minute, Usage};
 pub(crate) use reread::reread_all;
 pub(crate) use result::{MINUTES, Part, SoakResult, TALLY, Tally};
+pub(crate) use stalls::Stalls;
 pub(crate) use throttle::Throttle;

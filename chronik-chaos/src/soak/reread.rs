@@ -10,12 +10,15 @@ use chronik_check::history::Content;
 use super::clients::{BACKOFF, CALL_TIMEOUT, Clients, NodeConnection, Topic};
 use super::consumer::{FETCH_BYTES, FETCH_WAIT};
 use super::producer::value_at;
+use super::stalls::Stalls;
 use crate::kafka::{Fetched, error_code, fetch_all};
 use crate::seed::Rng;
 use crate::workload::runs_of;
 
 /// A pause between two samples, which leaves most of the disks' bandwidth to the cluster.
 const SAMPLE_PAUSE: Duration = Duration::from_secs(3);
+/// How long a replica may deny having records of one topic. Waiting longer would let retention hide the gap.
+const MISSING_MAX: Duration = Duration::from_secs(30);
 
 /// Reads one random replica after another. It may be down or behind, so only wrong records count.
 pub(super) fn reread_samples(clients: &Clients) {
@@ -64,6 +67,7 @@ fn reread(
         .iter()
         .map(|topic| (topic, 0..topic.read_end.load(Relaxed)));
     let mut left: Vec<(&Topic, Range<u64>)> = left.collect();
+    let mut stalls = Stalls::default();
     loop {
         for (topic, offsets) in &mut left {
             offsets.start = offsets.start.max(topic.log_start.load(Relaxed));
@@ -94,8 +98,12 @@ fn reread(
             )
         });
         let mut records = 0;
+        let mut missing = Vec::new();
         for ((topic, offsets), fetched) in left.iter_mut().zip(results.unwrap_or_default()) {
-            if fetched.error != error_code::NONE {
+            if fetched.error != error_code::NONE
+                || fetched.high_watermark <= offsets.start.cast_signed()
+            {
+                missing.push(topic.name.clone());
                 continue;
             }
             match verify(&fetched, offsets.start, clients.run, topic.hash) {
@@ -110,6 +118,12 @@ fn reread(
             }
         }
         clients.reread_records.fetch_add(records, Relaxed);
+        if let Some(topic) = stalls.observe(clients.journal.clock.elapsed(), missing, MISSING_MAX) {
+            return Some(format!(
+                "n{} has lacked retained records of {topic} for {MISSING_MAX:?}",
+                node.node
+            ));
+        }
         if records == 0 {
             sleep(BACKOFF);
         }

@@ -36,6 +36,8 @@ pub(crate) struct Tally {
     /// Of `chronik-chaos` itself.
     pub(crate) tool_memory_peak_bytes: u64,
     pub(crate) failures: Vec<String>,
+    /// Why the tool could not finish this part.
+    pub(crate) error: Option<String>,
     /// A failure ended the soak early.
     pub(crate) is_aborted: bool,
     /// The load ran to its end, and all retained records were read again.
@@ -63,7 +65,7 @@ pub(crate) struct SoakResult {
 
 impl Part {
     pub(crate) fn ends_the_soak(&self) -> bool {
-        self.tally.is_aborted || self.has_violation()
+        self.tally.is_aborted || self.tally.error.is_some() || self.has_violation()
     }
 
     fn has_violation(&self) -> bool {
@@ -160,8 +162,15 @@ impl SoakResult {
                 .push("no record was acknowledged".into());
         }
         for (number, part) in (1..).zip(parts) {
-            if !part.tally.is_complete && !part.ends_the_soak() {
-                self.notes.push(format!(
+            if let Some(error) = &part.tally.error {
+                self.inconclusive_reasons
+                    .push(format!("part {number} has no result: {error}"));
+            } else if !part.tally.is_complete && !part.ends_the_soak() {
+                let texts = match number == parts.len() {
+                    true => &mut self.inconclusive_reasons,
+                    false => &mut self.notes,
+                };
+                texts.push(format!(
                     "part {number} was interrupted after {} s, without a final read; each part has a fresh cluster",
                     part.tally.elapsed.as_secs()
                 ));
@@ -257,6 +266,7 @@ mod tests {
             elapsed: Duration::from_secs(length_minutes * 60),
             acked_records: length_minutes * 600,
             deleted_records: 1,
+            is_complete: true,
             ..Tally::default()
         };
         tally
@@ -285,6 +295,16 @@ mod tests {
                 .contains_key("memory_growth_percent_per_hour")
         );
         assert!(result.summary("soak").contains("too short to judge growth"));
+    }
+
+    #[test]
+    fn a_soak_without_a_final_read_or_with_an_error_is_inconclusive() {
+        let mut parts = [part(5, 0.0, 10), part(5, 0.0, 10)];
+        parts[0].tally.is_complete = false;
+        assert_eq!(judge(&parts).outcome, Outcome::Pass);
+        assert_eq!(judge(&parts[..1]).outcome, Outcome::Inconclusive);
+        parts[0].tally.error = Some("the worker panicked".into());
+        assert_eq!(judge(&parts).outcome, Outcome::Inconclusive);
     }
 
     #[test]

@@ -30,6 +30,8 @@ pub(crate) struct Node {
     control: Control,
     /// Number of active faults that keep the node down; it restarts when the last one is healed.
     holds: u32,
+    /// The exit status of the last graceful shutdown, unless that was a success.
+    pub(crate) failed_stop: Option<ExitStatus>,
 }
 
 /// How a node is started and stopped.
@@ -62,6 +64,7 @@ impl Node {
                 process: None,
             },
             holds: 0,
+            failed_stop: None,
         }
     }
 
@@ -74,6 +77,7 @@ impl Node {
             disk: None,
             control: Control::External(external),
             holds: 0,
+            failed_stop: None,
         }
     }
 
@@ -282,15 +286,18 @@ impl Node {
         })
     }
 
+    /// Sends SIGTERM and waits. A process that hangs is left running, so that it can be examined.
     pub(crate) fn stop(&mut self) -> Result<String, LocalError> {
         let process = match &mut self.control {
-            Control::Managed { process, .. } => process.take(),
+            Control::Managed { process, .. } => process,
             Control::External(external) => return external.stop(),
         };
-        let Some(mut process) = process else {
+        let Some(running) = process.as_mut() else {
             return Ok("not running".into());
         };
-        let status = process.stop(STOP_TIMEOUT)?;
+        let status = running.stop(STOP_TIMEOUT)?;
+        *process = None;
+        self.failed_stop = (!status.success()).then_some(status);
         Ok(format!("shut down gracefully with {status}"))
     }
 

@@ -84,7 +84,7 @@ pub(super) const STEPS: &[Step] = &[
 
     Step::new("coverage", 90, "cargo xtask coverage --out {out}").without_rerun(),
 
-    Step::released("soak", 30, "{bin}/chronik-chaos run soak --duration {n}s --resume --out {out}")
+    Step::released("soak", 30, "{bin}/chronik-chaos run soak --duration {n}s --server {server} --resume --out {out}")
         .in_tiers(&[Soak])
         .scaled(24 * 3600, 26 * 60)
         .without_rerun(),
