@@ -42,10 +42,12 @@ fn traffic_and_consumer_lag_are_reported_until_their_subject_is_deleted() {
     await_values(&cluster, &lag, |lags| lags == [21.0]);
     let seconds = await_values(&cluster, &lag_seconds, |lags| sum(lags) >= 0.5);
     assert!(seconds[0] <= produced_at.elapsed().as_secs_f64() + 0.1);
-    let lags = await_json(cluster.node(1), "/v1/groups/lag", |lags| {
-        lags["groups"][0]["lag"] == 21
+    await_json(cluster.node(1), "/v1/groups/lag", |lags| {
+        lags["groups"][0]["lag"] == 21 && lags["groups"][0]["lag_ms"].as_u64() >= Some(500)
     });
-    assert!(lags["groups"][0]["lag_ms"].as_u64() >= Some(500), "{lags}");
+    await_values(&cluster, "chronik_consumer_lag_incomplete", |it| {
+        it == [0.0; 3]
+    });
 
     let size = r#"chronik_topic_size_bytes{topic="orders"}"#;
     let bytes_in = r#"chronik_topic_bytes_in_total{topic="orders"}"#;

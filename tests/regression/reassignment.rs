@@ -18,7 +18,7 @@ use kafka_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 use kafka_protocol::messages::{
-    BrokerId, ElectLeadersRequest, ListPartitionReassignmentsRequest, TopicName,
+    BrokerId, ElectLeadersRequest, ListPartitionReassignmentsRequest, MetadataRequest, TopicName,
     UnregisterBrokerRequest,
 };
 use kafka_protocol::protocol::StrBytes;
@@ -107,6 +107,42 @@ fn a_fourth_node_replaces_a_decommissioned_one() {
         assert_eq!(partition.replicas, [4, 2, 3]);
     }
     finish(cluster, &[]);
+}
+
+#[test]
+fn a_departing_replica_that_lags_is_not_in_the_isr() {
+    let dir = test_dir();
+    let mut cluster = ChronikOptions::new(server(), dir.path())
+        .cluster_with_joiners(3, 1)
+        .unwrap();
+    cluster.spawn(&[1, 2, 3]).unwrap();
+    cluster.await_ready(&[1, 2, 3]).unwrap();
+    create_topic(&cluster);
+    cluster.node_mut(4).start().unwrap();
+    cluster
+        .await_metadata(1, "four nodes", |metadata| metadata.brokers.len() == 4)
+        .unwrap();
+    // The reassignment cannot finish without its new node.
+    cluster.node_mut(4).kill().unwrap();
+    reassign(&cluster, 1, &[0], &[1, 2, 4]);
+    let await_isr = |cluster: &Cluster, expected: &[i32]| {
+        let mut wire = Wire::connect_to(cluster.node(1).kafka_address());
+        wait::until("the expected ISR", BOUND, || {
+            let response = wire.call(9, &MetadataRequest::default().with_topics(None));
+            let mut topics = response.topics.iter();
+            let partition = topics
+                .find(|it| it.name == Some(name(TOPIC)))?
+                .partitions
+                .first()?;
+            let isr: Vec<i32> = partition.isr_nodes.iter().map(|node| node.0).collect();
+            (partition.replica_nodes.len() == 4 && isr == expected).then_some(())
+        })
+        .unwrap();
+    };
+    await_isr(&cluster, &[1, 2, 3]);
+    cluster.node_mut(3).kill().unwrap();
+    await_isr(&cluster, &[1, 2]);
+    cluster.stop().unwrap();
 }
 
 /// A checkpoint is older than the log after it. A node that starts from one that still lists it as a partition's only

@@ -2,8 +2,8 @@
 //! they wait for neither the shard nor another node.
 
 use chronik_admin::v1::{PartitionCounts, TopicUsage};
-use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::LogConfig;
+use chronik_core::catalog::{Partition, Topic};
 use chronik_core::ids::{GroupUid, NodeId};
 
 use crate::broker::View;
@@ -21,6 +21,11 @@ pub(super) struct Replication {
 }
 
 impl Replication {
+    pub(super) fn of_partition(view: &View, partition: &Partition) -> Option<Replication> {
+        let (replicas, factor) = (partition.all_replicas(), partition.replication_factor());
+        Replication::of(view, partition.group, replicas, factor)
+    }
+
     /// Returns `None` without a reachable leader.
     pub(super) fn of(
         view: &View,
@@ -54,8 +59,7 @@ pub(super) fn count_partitions(
         let mut config = None;
         for (number, partition) in topic.partitions.iter().enumerate() {
             counts.reassigning += u64::from(partition.is_reassigning());
-            let (replicas, factor) = (partition.all_replicas(), partition.replication_factor());
-            match Replication::of(view, partition.group, replicas, factor) {
+            match Replication::of_partition(view, partition) {
                 None => counts.offline += 1,
                 Some(state) if select(topic, number, &state) && state.missing > 0 => {
                     let config =

@@ -1,5 +1,7 @@
 //! Offset queries on a partition (bounds, timestamps, epochs), and log trimming.
 
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::producers::Producer;
@@ -10,6 +12,9 @@ use super::{
 };
 use crate::shard::ShardRouter;
 use crate::shard::event::{DataEvent, Find, Position, Query};
+
+/// No further index file is searched for timestamps after this time; a search that hangs is abandoned after twice as long.
+const TIMESTAMP_SEARCH_TIME: Duration = Duration::from_millis(500);
 
 /// The result of a timestamp lookup: the batch with the matching record.
 #[derive(Debug)]
@@ -127,7 +132,7 @@ impl Offsets {
     }
 
     /// Returns, in order, the newest record timestamp in the log entry at each offset, where there is one. It reads only
-    /// the log's index, never records.
+    /// the log's index, never records, and gives up on a slow disk.
     pub async fn timestamps_at(&self, positions: Vec<(GroupUid, u64)>) -> Vec<Option<i64>> {
         let count = positions.len();
         if count == 0 {
@@ -138,12 +143,15 @@ impl Offsets {
         let Ok(plans) = response.await else {
             return vec![None; count];
         };
-        let read = move || {
-            let timestamps = plans.iter().map(chronik_wal::Plan::first_timestamp);
-            timestamps.collect::<Vec<_>>()
-        };
-        let timestamps = tokio::task::spawn_blocking(read).await;
-        timestamps.unwrap_or_else(|_| vec![None; count])
+        let deadline = Instant::now() + TIMESTAMP_SEARCH_TIME;
+        let read = tokio::task::spawn_blocking(move || {
+            let in_time = plans.iter().take_while(|_| Instant::now() < deadline);
+            in_time.map(chronik_wal::Plan::first_timestamp).collect()
+        });
+        let read = tokio::time::timeout(2 * TIMESTAMP_SEARCH_TIME, read).await;
+        let mut timestamps: Vec<_> = read.ok().and_then(Result::ok).unwrap_or_default();
+        timestamps.resize(count, None);
+        timestamps
     }
 
     pub async fn producers(&self, group: GroupUid) -> Result<Vec<(i64, Producer)>, GroupError> {

@@ -119,18 +119,25 @@ fn leader_and_isr(replica: &Replica, catalog: &Catalog, damaged: &DamagedReplica
             && group.is_in_sync(current)
             && !damaged.is_damaged_on(*node, group.uid())
     };
+    // A departing replica stays in the ISR while it keeps up and votes, in a joint configuration too.
+    let is_still_in_sync = |node: &NodeId| {
+        let current = assignment.replica_on(*node, catalog).0;
+        members.is_voter(current)
+            && group.is_in_sync(current)
+            && !damaged.is_damaged_on(*node, group.uid())
+    };
+    let staying = assignment.nodes().iter().filter(|node| !is_in_sync(node));
+    let departing = assignment
+        .removing()
+        .iter()
+        .filter(|node| !is_still_in_sync(node));
     let reassignment = assignment.reassignment();
     let voters = members.voters.iter().chain(&members.voters_outgoing);
     LeaderAndIsr {
         group: group.uid(),
         epoch: replica.epoch(),
         is_leader: true,
-        lagging: assignment
-            .nodes()
-            .iter()
-            .copied()
-            .filter(|node| !is_in_sync(node))
-            .collect(),
+        lagging: staying.chain(departing).copied().collect(),
         completed_reassignment: reassignment
             .filter(|_| membership::has_target_members(replica, catalog))
             .unwrap_or(0),

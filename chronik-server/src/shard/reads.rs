@@ -112,7 +112,7 @@ pub(crate) fn describe(
 }
 
 pub(crate) fn locate(positions: &[(GroupUid, u64)], index: &Index) -> Vec<Plan> {
-    let plan = |(group, offset): &(GroupUid, u64)| index.plan(group.0, From::Offset(*offset), 0);
+    let plan = |(group, offset): &(GroupUid, u64)| index.plan_first(group.0, From::Offset(*offset));
     positions.iter().map(plan).collect()
 }
 

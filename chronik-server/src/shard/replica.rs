@@ -190,10 +190,14 @@ impl Replica {
     /// On a leader, the entries that a peer is known to lack.
     pub(crate) fn follower_lag(&self, now: Instant, peer: &Peer) -> FollowerLag {
         let start = self.group().lag_start(peer);
+        let entries = self.group().last_index().saturating_sub(start);
         FollowerLag {
             node: ReplicaId(peer.replica).node(),
-            entries: self.group().last_index().saturating_sub(start),
-            age: self.lag_history.lag(now, start),
+            entries,
+            age: match entries {
+                0 => Duration::ZERO,
+                _ => self.lag_history.lag(now, start),
+            },
         }
     }
 

@@ -140,15 +140,17 @@ metrics_table! {
 
     /// Lag of the consumer groups that this node coordinates.
     consumer: ConsumerMetrics {
-        /// Records after the committed offsets, summed over the partitions that have a committed offset and a reachable leader.
+        /// Records after the committed offsets, summed over the partitions that have a committed offset. Absent if the leader of one does not respond.
         lag_records: SampledGauge<GroupLabels> = "chronik_consumer_lag_records";
-        /// Age of the oldest batch after the committed offsets, by its records' timestamps; 0 without lag.
+        /// Age of the oldest batch after the committed offsets, by its records' timestamps; 0 without lag. Absent if a partition that lags has no readable timestamp.
         lag_seconds: SampledGauge<GroupLabels> = "chronik_consumer_lag_seconds";
+        /// 1 if the last measurement failed, or left out a topic because the leader of a partition did not respond.
+        incomplete: Gauge = "chronik_consumer_lag_incomplete";
     }
 
     /// Availability and replication of partitions.
     replication: ReplicationMetrics {
-        /// Partitions of the whole cluster for which this node knows no reachable leader. Every node reports it: aggregate with `max`.
+        /// Partitions of the whole cluster for which this node knows no reachable leader. Every node reports it, and an isolated one counts nearly all: aggregate with `quantile(0.5, ...)`.
         offline: Gauge = "chronik_offline_partitions";
         /// Partitions led by this node with fewer reachable in-sync replicas than their replication factor. Aggregate with `sum`.
         under_replicated: Gauge = "chronik_under_replicated_partitions";

@@ -275,7 +275,17 @@ impl GroupService {
     }
 
     /// Adds offset bounds and lag for those partitions whose leaders respond.
-    pub(super) async fn compute_lag(&self, groups: &mut [Group]) {
+    async fn compute_lag(&self, groups: &mut [Group]) {
+        self.compute_lag_skipping(groups, &mut BTreeSet::new())
+            .await;
+    }
+
+    /// Like [`Self::compute_lag`], without asking the `failed` leaders, to which it adds those that fail now.
+    pub(super) async fn compute_lag_skipping(
+        &self,
+        groups: &mut [Group],
+        failed: &mut BTreeSet<NodeId>,
+    ) {
         let view = self.broker.view();
         let position_of = |offset: &GroupOffset| {
             let topic = view.catalog.topic(&offset.topic)?;
@@ -294,11 +304,13 @@ impl GroupService {
                 });
             }
         }
+        by_leader.retain(|leader, _| !failed.contains(leader));
         let requests = by_leader
             .into_iter()
             .map(|(leader, positions)| self.fetch_bounds(leader, positions));
         let (mut bounds, mut timestamps) = (BTreeMap::new(), BTreeMap::new());
-        for response in futures_util::future::join_all(requests).await {
+        for (response, failed_leader) in futures_util::future::join_all(requests).await {
+            failed.extend(failed_leader);
             bounds.extend(response.partitions.into_iter().map(|it| (it.group_id, it)));
             let positions = response.positions.into_iter();
             timestamps.extend(positions.map(|it| ((it.group_id, it.offset), it.timestamp_ms)));
@@ -314,12 +326,17 @@ impl GroupService {
                 }
             }
             group.lag = group.offsets.iter().filter_map(|offset| offset.lag).sum();
-            group.lag_ms = group.offsets.iter().filter_map(|it| it.lag_ms).max();
+            group.lag_ms = max_lag_ms(&group.offsets);
         }
     }
 
-    /// Asks one leader for the bounds and timestamps of these positions, which are sorted by partition.
-    async fn fetch_bounds(&self, leader: NodeId, positions: Vec<LogPosition>) -> OffsetBounds {
+    /// Asks one leader for the bounds and timestamps of these positions, which are sorted by partition. Also returns the
+    /// leader if a request has failed.
+    async fn fetch_bounds(
+        &self,
+        leader: NodeId,
+        positions: Vec<LogPosition>,
+    ) -> (OffsetBounds, Option<NodeId>) {
         let mut all = OffsetBounds::default();
         for positions in positions.chunks(POSITIONS_PER_REQUEST) {
             let mut request = OffsetBoundsRequest {
@@ -331,12 +348,13 @@ impl GroupService {
                 true => Ok(self.bounds_local(&request).await),
                 false => self.fanout.forward(leader, request).await,
             };
-            // The missing entries are enough to show a failure.
-            let Ok(response) = response else { break };
+            let Ok(response) = response else {
+                return (all, Some(leader));
+            };
             all.partitions.extend(response.partitions);
             all.positions.extend(response.positions);
         }
-        all
+        (all, None)
     }
 
     async fn commit_offsets(&self, group: &Group) -> Result<(), AdminError> {
@@ -461,6 +479,13 @@ fn lag_ms(offset: &GroupOffset, timestamp_ms: Option<i64>, now_ms: i64) -> Optio
         0 => Some(0),
         _ => Some(now_ms.saturating_sub(timestamp_ms?).max(0).unsigned_abs()),
     }
+}
+
+/// Returns the largest lag in time, unless a partition that is known to lag has none.
+pub(super) fn max_lag_ms(offsets: &[GroupOffset]) -> Option<u64> {
+    let mut known = offsets.iter().filter(|offset| offset.lag.is_some());
+    let first = known.next()?.lag_ms?;
+    known.try_fold(first, |max, offset| Some(max.max(offset.lag_ms?)))
 }
 
 fn summarize_lag(group: &Group) -> GroupLag {

@@ -1,17 +1,17 @@
 //! Fills the metrics that are labeled with topics, partitions and consumer groups, within the configured limits.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use chronik_admin::v1::{Group, TopicUsage};
+use chronik_admin::v1::{GroupOffset, TopicUsage};
 use chronik_core::catalog::Topic;
 use chronik_core::ids::GroupUid;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
-use super::groups::GroupService;
+use super::groups::{GroupService, max_lag_ms};
 use crate::admin::statistics::{self, Replication};
 use crate::broker::{Broker, View};
 use crate::config::{MetricLimits, PartitionSeries};
@@ -45,10 +45,20 @@ struct LedPartition {
 }
 
 /// The lag of a consumer group in one topic.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 struct ConsumerLag {
     records: u64,
     ms: Option<u64>,
+}
+
+/// The lag of the groups that this node coordinates. The default is a failed measurement.
+#[derive(Default)]
+struct Measurement {
+    /// The largest lags.
+    lags: Vec<(GroupLabels, ConsumerLag)>,
+    /// How many others the limits leave out.
+    omitted: usize,
+    is_complete: bool,
 }
 
 impl MetricSampler {
@@ -79,7 +89,12 @@ impl MetricSampler {
             let started = Instant::now();
             let measured = timeout(MAX_MEASUREMENT, self.collect_lags(groups)).await;
             // After a failure the series disappear, because old values would look current.
-            let (lags, omitted) = measured.unwrap_or_default();
+            let Measurement {
+                lags,
+                omitted,
+                is_complete,
+            } = measured.unwrap_or_default();
+            metrics.incomplete.set((!is_complete).into());
             let records = lags
                 .iter()
                 .map(|(labels, lag)| (labels.clone(), lag.records as f64));
@@ -94,35 +109,46 @@ impl MetricSampler {
         }
     }
 
-    /// Returns the largest lags, and how many others there are.
-    async fn collect_lags(
-        &self,
-        groups: &GroupService,
-    ) -> (Vec<(GroupLabels, ConsumerLag)>, usize) {
-        let list = groups.list_local().await.unwrap_or_else(|error| {
-            debug!(%error, "cannot list the consumer groups; their lag is not reported");
-            Default::default()
-        });
-        let (mut lags, mut omitted) = (Vec::new(), 0);
+    async fn collect_lags(&self, groups: &GroupService) -> Measurement {
+        let mut result = Measurement::default();
+        let list = match groups.list_local().await {
+            Ok(list) => list,
+            Err(error) => {
+                debug!(%error, "cannot list the consumer groups; their lag is not reported");
+                return result;
+            }
+        };
+        result.is_complete = true;
+        let mut failed_leaders = BTreeSet::new();
         for chunk in list.groups.chunks(limits::ADMIN_GROUPS_AT_ONCE) {
             let mut described = Vec::with_capacity(chunk.len());
             for summary in chunk {
                 // An error means that the group or its coordinator has gone away in the meantime.
                 described.extend(groups.describe_local(&summary.group).await);
             }
-            groups.compute_lag(&mut described).await;
-            for group in &described {
-                let of_topics = lag_by_topic(group);
-                match group.group.len() <= MAX_GROUP_NAME_BYTES {
-                    true => lags.extend(of_topics),
-                    false => omitted += of_topics.len(),
+            groups
+                .compute_lag_skipping(&mut described, &mut failed_leaders)
+                .await;
+            let view = self.broker.view();
+            for mut group in described {
+                group.offsets.retain(|offset| {
+                    let topic = view.catalog.topic(&offset.topic);
+                    topic.is_some_and(|topic| (offset.partition as usize) < topic.partitions.len())
+                });
+                let name: Arc<str> = group.group.into();
+                for (topic, lag) in lag_by_topic(group.offsets) {
+                    let group = name.clone();
+                    match lag {
+                        None => result.is_complete = false,
+                        Some(_) if group.len() > MAX_GROUP_NAME_BYTES => result.omitted += 1,
+                        Some(lag) => result.lags.push((GroupLabels { group, topic }, lag)),
+                    }
                 }
             }
-            omitted += keep_largest(&mut lags, self.limits.max_consumer_lags, |(_, lag)| {
-                lag.records
-            });
+            let limit = self.limits.max_consumer_lags;
+            result.omitted += keep_largest(&mut result.lags, limit, |(_, lag)| lag.records);
         }
-        (lags, omitted)
+        result
     }
 
     fn sample_topics(&self, view: &View) {
@@ -227,23 +253,20 @@ impl LedPartition {
     }
 }
 
-/// Sums the known lag of a group's partitions by topic.
-fn lag_by_topic(group: &Group) -> Vec<(GroupLabels, ConsumerLag)> {
-    let mut topics: BTreeMap<&str, ConsumerLag> = BTreeMap::new();
-    for offset in &group.offsets {
-        if let Some(records) = offset.lag {
-            let lag = topics.entry(&offset.topic).or_default();
-            lag.records = lag.records.saturating_add(records);
-            lag.ms = lag.ms.max(offset.lag_ms);
-        }
-    }
-    let name: Arc<str> = group.group.as_str().into();
-    let labels = |topic: &str| GroupLabels {
-        group: name.clone(),
-        topic: topic.into(),
+/// Sums the lag of a group by topic. A topic has none if that of one partition is unknown: a partial sum would look like
+/// a recovery.
+fn lag_by_topic(mut offsets: Vec<GroupOffset>) -> Vec<(Arc<str>, Option<ConsumerLag>)> {
+    offsets.sort_by(|a, b| a.topic.cmp(&b.topic));
+    let sum = |offsets: &[GroupOffset]| {
+        let mut lags = offsets.iter().map(|offset| offset.lag);
+        let records = lags.try_fold(0, |sum: u64, lag| Some(sum.saturating_add(lag?)))?;
+        let ms = max_lag_ms(offsets);
+        Some(ConsumerLag { records, ms })
     };
-    let topics = topics.into_iter();
-    topics.map(|(topic, lag)| (labels(topic), lag)).collect()
+    let topics = offsets.chunk_by(|a, b| a.topic == b.topic);
+    topics
+        .map(|offsets| (offsets[0].topic.as_str().into(), sum(offsets)))
+        .collect()
 }
 
 /// Keeps the `limit` largest items, the earlier one among equals. Returns how many were dropped.
@@ -254,4 +277,32 @@ fn keep_largest<T, K: Ord>(items: &mut Vec<T>, limit: u32, size: impl Fn(&T) -> 
         items.truncate(limit as usize);
     }
     dropped
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_part_makes_the_lag_of_a_topic_unknown() {
+        let offsets = [
+            ("known", Some(5), Some(70)),
+            ("no-leader", Some(0), Some(0)),
+            ("no-leader", None, None),
+            ("no-timestamp", Some(0), Some(0)),
+            ("no-timestamp", Some(9), None),
+            ("known", Some(2), Some(30)),
+        ];
+        let offsets = offsets.map(|(topic, lag, lag_ms)| GroupOffset {
+            topic: topic.to_owned(),
+            lag,
+            lag_ms,
+            ..GroupOffset::default()
+        });
+        let lags = lag_by_topic(offsets.into()).into_iter();
+        let lags: Vec<_> = lags
+            .map(|(_, lag)| lag.map(|lag| (lag.records, lag.ms)))
+            .collect();
+        assert_eq!(lags, [Some((7, Some(70))), None, Some((9, None))]);
+    }
 }

@@ -11,7 +11,7 @@ use tracing::info;
 use crate::admin::errors::{PROPOSE_TIMEOUT, blocked, catalog_error, check_cluster, propose_error};
 use crate::admin::fanout::Fanout;
 use crate::admin::names::{find_partition, find_topic, raw_ids};
-use crate::admin::statistics;
+use crate::admin::statistics::{self, Replication};
 use crate::broker::{
     AddPartitionsError, Broker, CreateTopicError, ReadError, TopicSpec, TrimError, View,
 };
@@ -345,11 +345,13 @@ fn summarize_topic(view: &View, topic: &catalog::Topic) -> TopicSummary {
         partitions: topic.partitions.len() as u32,
         ..TopicSummary::default()
     };
-    for partition in describe_partitions(view, topic) {
+    for partition in &topic.partitions {
         let replicas = partition.replicas.len();
         summary.replication_factor = summary.replication_factor.max(replicas as u32);
-        summary.leaderless += u32::from(partition.leader.is_none());
-        summary.under_replicated += u32::from(partition.in_sync.len() < replicas);
+        match Replication::of_partition(view, partition) {
+            None => summary.leaderless += 1,
+            Some(state) => summary.under_replicated += u32::from(state.missing > 0),
+        }
     }
     summary
 }

@@ -10,8 +10,8 @@ pub(crate) struct SyncWatch {
     started: Instant,
     /// The log counts as stalled once an fsync is outstanding for this long.
     stall: Duration,
-    /// When the wait began, in milliseconds since startup; 0 while no write is waiting.
-    waiting_since_ms: AtomicU64,
+    /// When the wait began, in microseconds since startup; 0 while no write is waiting.
+    waiting_since_us: AtomicU64,
 }
 
 impl SyncWatch {
@@ -19,7 +19,7 @@ impl SyncWatch {
         SyncWatch {
             started: Instant::now(),
             stall,
-            waiting_since_ms: AtomicU64::new(0),
+            waiting_since_us: AtomicU64::new(0),
         }
     }
 
@@ -30,19 +30,19 @@ impl SyncWatch {
 
     /// Returns how long the oldest write has waited for its fsync.
     pub(crate) fn waited(&self) -> Duration {
-        match self.waiting_since_ms.load(Ordering::Relaxed) {
+        match self.waiting_since_us.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
-            since_ms => Duration::from_millis(self.now_ms().saturating_sub(since_ms)),
+            since_us => Duration::from_micros(self.now_us().saturating_sub(since_us)),
         }
     }
 
     /// Restarts the wait timer if a write is waiting, and clears it otherwise.
     pub(super) fn restart(&self, is_waiting: bool) {
-        let since_ms = if is_waiting { self.now_ms().max(1) } else { 0 };
-        self.waiting_since_ms.store(since_ms, Ordering::Relaxed);
+        let since_us = if is_waiting { self.now_us().max(1) } else { 0 };
+        self.waiting_since_us.store(since_us, Ordering::Relaxed);
     }
 
-    fn now_ms(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
+    fn now_us(&self) -> u64 {
+        self.started.elapsed().as_micros() as u64
     }
 }

@@ -17,6 +17,7 @@ pub(crate) struct Assignment {
     removals: Vec<(NodeId, u32)>,
     reassignment: Option<u64>,
     adding: Vec<NodeId>,
+    removing: Vec<NodeId>,
     grows_from_one: bool,
 }
 
@@ -47,6 +48,7 @@ impl Assignment {
             .is_reassigning()
             .then_some(partition.reassigned_at);
         self.adding = partition.adding();
+        self.removing = partition.removing();
         self.grows_from_one = partition.replication_factor() == 1 && partition.replicas.len() > 1;
     }
 
@@ -75,6 +77,11 @@ impl Assignment {
     /// The nodes that the ongoing reassignment adds.
     pub(crate) fn adding(&self) -> &[NodeId] {
         &self.adding
+    }
+
+    /// The nodes that the ongoing reassignment removes.
+    pub(crate) fn removing(&self) -> &[NodeId] {
+        &self.removing
     }
 
     /// Whether the ongoing reassignment adds to a single replica. False for a recovered partition, which has one voter too

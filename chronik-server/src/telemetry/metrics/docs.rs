@@ -34,6 +34,9 @@ Series by API, and those of errors that a client causes, appear once they count 
 The number of series by topic, partition and consumer group is limited by the `metrics` section of the
 [configuration](config.md), and `chronik_metrics_omitted` says how many were left out. Every node reports every topic
 with the traffic that it served, so the `sum` over nodes is the cluster's figure and no counter drops when leadership
-moves. After a consumer group's coordinator has moved, two nodes may report its lag for one `metrics.consumer_lag_interval`:
-aggregate lag with `max by (group, topic)`.
+moves. After a consumer group's coordinator has moved, two nodes may report its lag until the next measurement, which takes
+up to two minutes or one `metrics.consumer_lag_interval`: aggregate lag with `max by (group, topic)`.
+
+A node whose shard is stuck repeats its last figures on leadership and replication, so `chronik_metadata_leader` may sum
+to 2. Its `chronik_shard_cycle_seconds_count` stops rising.
 ";

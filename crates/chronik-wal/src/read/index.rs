@@ -145,6 +145,21 @@ impl Index {
 
     /// Plans a read of about `max_bytes` of entries from `from` on; at least one entry if there is any.
     pub fn plan(&self, group: GroupUid, from: From, max_bytes: usize) -> Plan {
+        self.plan_bytes(group, from, max_bytes, MIN_PLANNED_BYTES)
+    }
+
+    /// Plans a read of one entry in constant space. It finds none if the rest of its sealed span is erased.
+    pub fn plan_first(&self, group: GroupUid, from: From) -> Plan {
+        self.plan_bytes(group, from, 0, 0)
+    }
+
+    fn plan_bytes(
+        &self,
+        group: GroupUid,
+        from: From,
+        max_bytes: usize,
+        min_if_sealed: u64,
+    ) -> Plan {
         let Some(entries) = self.groups.get(&group) else {
             return Plan::default();
         };
@@ -159,7 +174,7 @@ impl Index {
         });
         // Spans may turn out to hold almost nothing; the reader stops once it has enough.
         let mut budget = match skipped < entries.spans.len() {
-            true => (max_bytes as u64).max(MIN_PLANNED_BYTES),
+            true => (max_bytes as u64).max(min_if_sealed),
             false => max_bytes as u64,
         };
         for (number, span) in entries.spans.iter().enumerate().skip(skipped) {
