@@ -57,12 +57,16 @@ tests:
           - { labels: '{cluster="a", severity="critical"}', value: 1 }
           - { labels: '{cluster="c", severity="critical"}', value: 1 }
 
-  # One node of a reports it; b recovers within a minute.
+  # Most nodes of a report it; b recovers within a minute; c1 is only isolated.
   - name: ChronikOfflinePartitions
     interval: 15s
     input_series:
       - { series: 'chronik_offline_partitions{cluster="a", instance="a1"}', values: 3+0x40 }
       - { series: 'chronik_offline_partitions{cluster="a", instance="a2"}', values: 0+0x40 }
+      - { series: 'chronik_offline_partitions{cluster="a", instance="a3"}', values: 3+0x40 }
+      - { series: 'chronik_offline_partitions{cluster="c", instance="c1"}', values: 9+0x40 }
+      - { series: 'chronik_offline_partitions{cluster="c", instance="c2"}', values: 0+0x40 }
+      - { series: 'chronik_offline_partitions{cluster="c", instance="c3"}', values: 0+0x40 }
       - { series: 'chronik_offline_partitions{cluster="b", instance="b1"}', values: 0+0x5 3+0x2 0+0x9 }
     promql_expr_test:
       - expr: &OfflinePartitions sum without (alertname, alertstate) (ALERTS{alertname="ChronikOfflinePartitions", alertstate="firing"})

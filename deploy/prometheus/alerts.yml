@@ -43,7 +43,7 @@ groups:
           runbook: docs/runbooks/cluster-down.md
 
       - alert: ChronikOfflinePartitions
-        expr: cluster:chronik_offline_partitions:max > 0
+        expr: cluster:chronik_offline_partitions:median > 0
         for: 1m
         labels:
           severity: critical

@@ -7,9 +7,9 @@ groups:
         expr: sum by (cluster) (chronik_under_replicated_partitions)
       - record: cluster:chronik_under_min_isr_partitions:sum
         expr: sum by (cluster) (chronik_under_min_isr_partitions)
-      # Every node reports its view of the whole cluster.
-      - record: cluster:chronik_offline_partitions:max
-        expr: max by (cluster) (chronik_offline_partitions)
+      # Every node reports its view of the whole cluster. The median ignores one that is isolated or stuck.
+      - record: cluster:chronik_offline_partitions:median
+        expr: quantile by (cluster) (0.5, chronik_offline_partitions)
 
       - record: cluster:chronik_kafka_requests:rate2m
         expr: sum by (cluster) (rate(chronik_kafka_requests_total[2m]))

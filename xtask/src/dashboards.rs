@@ -17,7 +17,7 @@ const DASHBOARDS: [(&str, &str, &[Panel]); 4] = [
     ("overview", "Overview", &[
         Panel("Nodes down", "short", "Nodes that do not respond to scrapes.", &[("", r#"sum(1 - up{job="chronik"})"#)]),
         Panel("Metadata leaders", "short", "1 in a working cluster; 0 without a quorum.", &[("", "sum(chronik_metadata_leader{})")]),
-        Panel("Offline partitions", "short", "Partitions without a live leader.", &[("", "cluster:chronik_offline_partitions:max{}")]),
+        Panel("Offline partitions", "short", "Partitions without a live leader.", &[("", "cluster:chronik_offline_partitions:median{}")]),
         Panel("Under min ISR", "short", "Partitions that reject writes with acks=all.", &[("", "cluster:chronik_under_min_isr_partitions:sum{}")]),
         Panel("Under-replicated", "short", "Partitions with a replica outside the ISR.", &[("", "cluster:chronik_under_replicated_partitions:sum{}")]),
         Panel("Partitions", "short", "Partitions of all topics, internal ones included.", &[("", "max(chronik_partitions{})")]),
@@ -43,7 +43,7 @@ const DASHBOARDS: [(&str, &str, &[Panel]); 4] = [
         Panel("Replication problems", "short", "Partitions in each state.", &[
             ("under-replicated", "cluster:chronik_under_replicated_partitions:sum{}"),
             ("under min ISR", "cluster:chronik_under_min_isr_partitions:sum{}"),
-            ("offline", "cluster:chronik_offline_partitions:max{}")]),
+            ("offline", "cluster:chronik_offline_partitions:median{}")]),
         Panel("Smallest ISRs", "short", "By default only the metadata log and partitions with a problem.", &[("{{topic}}/{{partition}}", "bottomk(10, max by (topic, partition) (chronik_raft_isr_size{}))")]),
         Panel("Follower lag in entries", "short", "The largest lag of each follower among the reported partitions.", &[("node {{follower}}", "max by (follower) (chronik_raft_follower_lag_entries{})")]),
         Panel("Follower lag in time", "ms", "A follower leaves the ISR at replica.lag_max_time.", &[("node {{follower}}", "max by (follower) (chronik_raft_follower_lag_ms{})")]),
