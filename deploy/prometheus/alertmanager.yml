@@ -12,7 +12,7 @@ route:
   repeat_interval: 4h
 
 inhibit_rules:
-  - source_matchers: ['severity="critical"']
+  - source_matchers: ['alertname=~"Chronik.*"', 'severity="critical"']
     target_matchers: ['severity="warning"']
     equal: [alertname, cluster, instance]
   # The symptoms of a lost quorum. Alerts that name a node still arrive.

@@ -37,6 +37,25 @@ tests:
         exp_samples:
           - { labels: '{cluster="a", instance="a1", severity="critical"}', value: 1 }
 
+  # a2 works, and b1 is still starting.
+  - name: ChronikShardStuck
+    interval: 15s
+    input_series:
+      - { series: 'chronik_shard_cycle_seconds_count{cluster="a", instance="a1"}', values: 0+9x4 36+0x40 }
+      - { series: 'chronik_ready{cluster="a", instance="a1"}', values: 1+0x40 }
+      - { series: 'chronik_shard_cycle_seconds_count{cluster="a", instance="a2"}', values: 0+9x40 }
+      - { series: 'chronik_ready{cluster="a", instance="a2"}', values: 1+0x40 }
+      - { series: 'chronik_shard_cycle_seconds_count{cluster="b", instance="b1"}', values: 0+0x40 }
+      - { series: 'chronik_ready{cluster="b", instance="b1"}', values: 0+0x40 }
+    promql_expr_test:
+      - expr: &ShardStuck sum without (alertname, alertstate) (ALERTS{alertname="ChronikShardStuck", alertstate="firing"})
+        eval_time: 3m
+        exp_samples: []
+      - expr: *ShardStuck
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{cluster="a", instance="a1", severity="critical"}', value: 1 }
+
   # The leader of b does not hide that a has none. All nodes of c are down.
   - name: ChronikNoMetadataLeader
     interval: 15s
@@ -128,13 +147,14 @@ tests:
           - { labels: '{cluster="a", severity="warning"}', value: 1 }
           - { labels: '{cluster="b", severity="warning"}', value: 1 }
 
-  # a1 crashes every two minutes. b has two large failovers, c creates topics, and d is restarted node by node.
+  # a1 and a3 crash every two minutes. b has two large failovers, c creates topics, and d is restarted node by node.
   - name: ChronikElectionStorm
     interval: 15s
     input_series:
       - { series: 'chronik_raft_election_count{cluster="a", instance="a2"}', values: 0+0x2 1+0x7 2+0x7 3+0x7 4+0x7 5+0x7 }
       - { series: 'chronik_circuit_breaker_trips_total{cluster="a", instance="a2"}', values: 0+0x2 1+0x7 2+0x7 3+0x7 4+0x7 5+0x7 }
       - { series: 'process_start_time_seconds{cluster="a", instance="a1", job="chronik"}', values: 0+0x2 1+0x7 2+0x7 3+0x7 4+0x7 5+0x7 }
+      - { series: 'process_start_time_seconds{cluster="a", instance="a3", job="chronik"}', values: 0+0x2 1+0x7 2+0x7 3+0x7 4+0x7 5+0x7 }
       - { series: 'chronik_raft_election_count{cluster="b", instance="b1"}', values: 0+0x6 1000+0x15 2000+0x20 }
       - { series: 'chronik_circuit_breaker_trips_total{cluster="b", instance="b1"}', values: 0+0x6 1+0x15 2+0x20 }
       - { series: 'chronik_raft_election_count{cluster="c", instance="c1"}', values: 0+10x40 }

@@ -29,6 +29,21 @@ groups:
             read the end of its log and look for an out-of-memory kill.
           runbook: docs/runbooks/open-breaker.md
 
+      - alert: ChronikShardStuck
+        # Scrapes and heartbeats do not pass through the event loop, and its gauges keep their last values.
+        expr: |
+          sum by (cluster, instance) (rate(chronik_shard_cycle_seconds_count[2m])) == 0
+          and on (cluster, instance) chronik_ready == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A node's event loop has stopped
+          description: >-
+            {{ $labels.instance }} responds to scrapes but processes no requests or Raft messages. Save its stacks and
+            restart it.
+          runbook: docs/runbooks/open-breaker.md
+
       - alert: ChronikNoMetadataLeader
         # Also fires when all nodes are down.
         expr: count by (cluster) (up{job="chronik"}) unless on (cluster) chronik_metadata_leader == 1
@@ -93,13 +108,16 @@ groups:
 
       - alert: ChronikElectionStorm
         # Counts the minutes with a failover, since one failure elects many leaders. New partitions and leadership transfers
-        # trip no circuit breaker. Restarts of several nodes are taken for a rolling restart.
+        # trip no circuit breaker. Restarts of several nodes, none more than twice, are taken for a rolling restart.
         expr: |
           count_over_time((
             sum by (cluster) (increase(chronik_raft_election_count[2m])) > 0
             and sum by (cluster) (increase(chronik_circuit_breaker_trips_total[2m])) > 0
           )[10m:1m]) >= 7
-          unless count by (cluster) (changes(process_start_time_seconds{job="chronik"}[15m]) > 0) > 1
+          unless (
+            count by (cluster) (changes(process_start_time_seconds{job="chronik"}[15m]) > 0) > 1
+            unless count by (cluster) (changes(process_start_time_seconds{job="chronik"}[15m]) > 2)
+          )
         labels:
           severity: warning
         annotations:
