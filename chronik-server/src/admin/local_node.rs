@@ -240,17 +240,21 @@ impl LocalNode {
         }
     }
 
-    pub(super) fn disk(&self) -> Disk {
-        let path = &self.info.data_dir;
-        let (total_bytes, free_bytes, available_bytes) = rustix::fs::statvfs(path)
+    /// Returns the total, used and available bytes of the data directory's file system.
+    pub(super) fn disk_space(&self) -> (u64, u64, u64) {
+        let (total, free, available) = rustix::fs::statvfs(&self.info.data_dir)
             .map(|stat| [stat.f_blocks, stat.f_bfree, stat.f_bavail].map(|n| n * stat.f_frsize))
             .unwrap_or_default()
             .into();
         // Like df: blocks reserved for root count as neither used nor free.
-        let used = total_bytes.saturating_sub(free_bytes);
+        (total, total.saturating_sub(free), available)
+    }
+
+    fn disk(&self) -> Disk {
+        let (total_bytes, used, available_bytes) = self.disk_space();
         let usable = used.saturating_add(available_bytes);
         Disk {
-            path: path.display().to_string(),
+            path: self.info.data_dir.display().to_string(),
             total_bytes,
             available_bytes,
             used_percent: (used * 100).checked_div(usable).unwrap_or_default() as u32,

@@ -44,7 +44,7 @@ metrics_table! {
         time: WallClock = "chronik_time_seconds";
         /// Space that the node can still use on the file system of its data directory.
         disk_free: Gauge = "chronik_disk_free_bytes";
-        /// Size of the file system of the data directory.
+        /// Size of the file system of the data directory, without the blocks that are reserved for root.
         disk_size: Gauge = "chronik_disk_size_bytes";
         /// Topics, partitions, or pairs of consumer group and topic that have no series because of the limits in the `metrics` section of the configuration.
         omitted: Family<SeriesKind, Gauge> = "chronik_metrics_omitted";

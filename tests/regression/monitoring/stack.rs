@@ -81,7 +81,10 @@ impl Stack {
             ),
         ];
         let space = rustix::fs::statvfs(&dir).unwrap();
-        let disk = match space.f_bavail < space.f_blocks / 4 {
+        // Other tests write to the same file system.
+        let margin = (20 << 30) / space.f_frsize;
+        let usable = space.f_blocks - space.f_bfree + space.f_bavail;
+        let disk = match space.f_bavail < usable / 4 + margin {
             true => "|ChronikDiskFilling",
             false => "",
         };

@@ -76,7 +76,7 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("kafka-python-3", 45, "cargo xtask compat kafka-python --nodes 3 --server {server}"),
     Step::released("librdkafka-1", 90, "cargo xtask compat librdkafka --server {server}"),
     Step::released("librdkafka-3", 90, "cargo xtask compat librdkafka --nodes 3 --server {server}"),
-    Step::released("schemathesis", 30, "cargo xtask schemathesis --server {server}"),
+    Step::released("schemathesis", 30, "cargo xtask schemathesis --requests {n} --server {server}").scaled(300, 30),
 
     // The script confirms a regression with a rerun of its own.
     Step::released("performance-produce", 20, "sh xtask/performance.sh {bin} {server} {out} baseline produce-5k").without_rerun(),

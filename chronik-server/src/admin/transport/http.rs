@@ -191,9 +191,9 @@ async fn metrics(state: &State) -> Response {
     let (local, api) = (state.local.clone(), state.api.borrow().clone());
     // Process and disk metrics come from the file system, and reading them may block.
     let render = move || {
-        let disk = local.disk();
-        metrics.node.disk_free.set_unsigned(disk.available_bytes);
-        metrics.node.disk_size.set_unsigned(disk.total_bytes);
+        let (_, used, available) = local.disk_space();
+        metrics.node.disk_free.set_unsigned(available);
+        metrics.node.disk_size.set_unsigned(used + available);
         if let Ok(services) = api.services() {
             services.sampler().sample();
         }
