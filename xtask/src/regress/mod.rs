@@ -37,8 +37,8 @@ pub(crate) struct Options {
     /// Continue an interrupted run; finished steps are not repeated
     #[arg(long, value_name = "DIR", conflicts_with = "list")]
     resume: Option<PathBuf>,
-    /// Run only this step, and the builds that it needs
-    #[arg(long, value_name = "STEP")]
+    /// Run only these steps, and the builds that they need
+    #[arg(long, value_name = "STEP,..")]
     only: Option<String>,
     /// Multiply the duration of fuzzing, simulation and the soak by this factor; below 1, also run only this share of
     /// the chaos scenarios and mutants [default: 1]

@@ -90,7 +90,7 @@ pub(super) const STEPS: &[Step] = &[
         .without_rerun(),
 ];
 
-/// Returns the steps of a tier in their order, or one of them with the steps that it needs.
+/// Returns the steps of a tier in their order, or those in a comma-separated list with the steps that they need.
 pub(super) fn select(
     table: &[Step],
     tier: Tier,
@@ -98,14 +98,20 @@ pub(super) fn select(
 ) -> Result<Vec<Step>, XtaskError> {
     let mut steps = table.to_vec();
     steps.retain(|step| step.tiers.contains(&tier));
-    if let Some(name) = only {
-        let Some(&chosen) = steps.iter().find(|step| step.name == name) else {
+    let Some(only) = only else {
+        return Ok(steps);
+    };
+    let mut wanted = Vec::new();
+    for name in only.split(',') {
+        let Some(chosen) = steps.iter().find(|step| step.name == name) else {
             return Err(XtaskError::Refused(format!(
                 "the tier {tier} has no step `{name}`; list its steps with: cargo xtask regress --tier {tier} --list"
             )));
         };
-        steps.retain(|step| step.name == name || chosen.needs.contains(&step.name));
+        wanted.push(chosen.name);
+        wanted.extend(chosen.needs);
     }
+    steps.retain(|step| wanted.contains(&step.name));
     Ok(steps)
 }
 
