@@ -97,12 +97,12 @@ pub(crate) enum Command {
     Group(group::GroupCommand),
     /// Produces one record per input line
     #[command(
-        after_help = "Examples:\n  echo hello | chronikctl produce greetings\n  chronikctl produce orders -k customer-7 --file order.json -v"
+        after_help = "Examples:\n  echo hello | chronikctl produce greetings\n  chronikctl produce orders -k customer-7 -H source=cli --file order.json -v\n  chronikctl produce orders -K : -z zstd --file keys-and-values.txt\n  echo | chronikctl produce customers -k customer-7 --tombstones\n  chronikctl produce orders-copy --json --file orders.jsonl"
     )]
     Produce(produce::Args),
-    /// Consumes records and prints them
+    /// Prints the records of a topic, or finds them by key or content; stops at the end unless -f is given
     #[command(
-        after_help = "Examples:\n  chronikctl consume greetings\n  chronikctl consume orders -p 0 --from end -f\n  chronikctl consume orders -o jsonl | jq .value"
+        after_help = "Examples:\n  chronikctl consume greetings\n  chronikctl consume orders --key customer-7 -o wide    # find the records with this key\n  chronikctl consume orders --last 10 -f\n  chronikctl consume orders --from 1h --until 10m --grep 'refund|cancel'\n  chronikctl consume orders --group billing -f\n  chronikctl consume orders --format '%p/%o %k=%v\\n'\n  chronikctl consume orders -o jsonl > orders.jsonl    # for produce --json"
     )]
     Consume(consume::Args),
     /// Opens a live dashboard of the cluster

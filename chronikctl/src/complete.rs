@@ -82,7 +82,7 @@ fn noun(command: &str, arg: &str) -> Option<ArgKind> {
     match (command, arg) {
         (_, "context" | "confirm") | ("context", "name") => Some(ArgKind::Context),
         (_, "topic" | "topics") => Some(ArgKind::Topic),
-        ("group" | "explain", "group" | "groups") => Some(ArgKind::Group),
+        ("group" | "explain" | "consume", "group" | "groups") => Some(ArgKind::Group),
         ("raft" | "wait", "group") | ("partition" | "explain", "partition") => {
             Some(ArgKind::Partition)
         }

@@ -154,23 +154,51 @@ fn interrupted(plan: &Plan) -> Failure {
     Failure::interrupted(message).hint(plan.status_command.as_str())
 }
 
-fn confirm(session: &Session, consent: &Consent, plan: &Plan) -> Result<(), Failure> {
+/// Applies the context's protection to a command that writes as it runs, and therefore has no plan.
+pub(crate) fn confirm_stream(
+    session: &Session,
+    typed: Option<&str>,
+    action: &str,
+) -> Result<(), Failure> {
+    let context = &session.settings.context;
+    let name = &context.name;
+    if check_context(session, typed)? || !context.protect {
+        return Ok(());
+    }
+    match output::prompt(&format!("{name} is protected. Type its name to {action}:")) {
+        None => {
+            let message = format!(
+                "nothing was changed: context {name} is protected, and there is no terminal for the confirmation prompt"
+            );
+            Err(Failure::declined(message).hint(format!("add --confirm {name}")))
+        }
+        Some(reply) if reply == *name => Ok(()),
+        Some(_) => Err(Failure::declined("nothing was changed: declined")),
+    }
+}
+
+/// Rejects a read-only context and a wrong `--confirm`; returns whether `--confirm` names the context.
+fn check_context(session: &Session, typed: Option<&str>) -> Result<bool, Failure> {
     let context = &session.settings.context;
     let name = &context.name;
     if context.read_only {
         let message = format!("READ_ONLY: context {name} is read-only");
         return Err(Failure::new(Code::Blocked, message).hint("choose another context with -c"));
     }
-    if let Some(typed) = &consent.confirm {
-        return match typed == name {
-            true => Ok(()),
-            false => Err(Failure::new(
-                Code::Blocked,
-                format!(
-                    "WRONG_CONFIRMATION: --confirm {typed} was given, but the context is {name}"
-                ),
-            )),
-        };
+    match typed {
+        Some(typed) if typed != name => Err(Failure::new(
+            Code::Blocked,
+            format!("WRONG_CONFIRMATION: --confirm {typed} was given, but the context is {name}"),
+        )),
+        _ => Ok(typed.is_some()),
+    }
+}
+
+fn confirm(session: &Session, consent: &Consent, plan: &Plan) -> Result<(), Failure> {
+    let context = &session.settings.context;
+    let name = &context.name;
+    if check_context(session, consent.confirm.as_deref())? {
+        return Ok(());
     }
     match (consent.yes, context.protect) {
         (true, false) => return Ok(()),

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use chronik_admin::Code;
 
 use super::topic::{EARLIEST, LATEST, Offsets, find, require_offsets};
-use crate::clock;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
+use crate::{args, clock};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogPosition {
@@ -27,11 +27,11 @@ pub(crate) struct ResolvedOffset {
 }
 
 impl LogPosition {
-    /// `start`, `end`, an offset, `@MS`, or a time such as `2026-11-21T18:55:40Z`.
+    /// `start`, `end`, an offset, an age such as `10m`, `@MS`, or a time such as `2026-11-21T18:55:40Z`.
     pub(crate) fn parse(text: &str) -> Result<LogPosition, String> {
         let expected = || {
             format!(
-                "{text:?} is not a position; use start, end, an offset, a time such as 2026-11-21T18:55:40Z, or @EPOCH_MS"
+                "{text:?} is not a position; use start, end, an offset, an age such as 10m, a time such as 2026-11-21T18:55:40Z, or @EPOCH_MS"
             )
         };
         if let Some(ms) = text.strip_prefix('@') {
@@ -42,7 +42,11 @@ impl LogPosition {
             ("end", _) => Ok(LogPosition::End),
             (_, Ok(offset)) if offset >= 0 => Ok(LogPosition::Offset(offset)),
             _ => {
-                let ms = clock::parse_rfc3339(text).and_then(|ms| i64::try_from(ms).ok());
+                let age = args::duration(text).ok();
+                let ms =
+                    age.map(|age| u128::from(clock::wall_ms()).saturating_sub(age.as_millis()));
+                let ms = ms.or_else(|| clock::parse_rfc3339(text).map(u128::from));
+                let ms = ms.and_then(|ms| i64::try_from(ms).ok());
                 ms.map(LogPosition::Time).ok_or_else(expected)
             }
         }
@@ -69,6 +73,18 @@ impl LogPosition {
         }
         let start = require_offsets(kafka, topic, &wanted, EARLIEST).await?;
         let end = require_offsets(kafka, topic, &wanted, LATEST).await?;
+        self.resolve(kafka, topic, &start, &end).await
+    }
+
+    /// Resolves the offset in partitions whose start and end offsets are known.
+    pub(crate) async fn resolve(
+        self,
+        kafka: &mut Kafka,
+        topic: &str,
+        start: &Offsets,
+        end: &Offsets,
+    ) -> Result<BTreeMap<i32, ResolvedOffset>, Failure> {
+        let wanted: Vec<i32> = start.keys().copied().collect();
         let at = match self {
             LogPosition::Time(ms) => require_offsets(kafka, topic, &wanted, ms).await?,
             _ => Offsets::new(),
@@ -85,7 +101,7 @@ impl LogPosition {
         let at = match self {
             LogPosition::Start => start,
             LogPosition::End => end,
-            LogPosition::Offset(offset) => offset.clamp(start, end),
+            LogPosition::Offset(offset) => offset.min(end).max(start),
             // No record at or after that timestamp: use the end offset.
             LogPosition::Time(_) => at.filter(|at| *at >= 0).unwrap_or(end),
         };
@@ -112,5 +128,22 @@ mod tests {
         assert_eq!(at(LogPosition::Offset(900), None), 100);
         assert_eq!(at(time, Some(60)), 60);
         assert_eq!(at(time, Some(-1)), 100);
+    }
+
+    #[test]
+    fn an_age_counts_back_from_now() {
+        let before = clock::wall_ms();
+        let Ok(LogPosition::Time(ms)) = LogPosition::parse("10m") else {
+            panic!("10m is a time");
+        };
+        assert!((before..=clock::wall_ms()).contains(&(ms.unsigned_abs() + 600_000)));
+        assert_eq!(LogPosition::parse("900y"), Ok(LogPosition::Time(0)));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn no_position_panics(text in "[-@0-9a-zTZ:. ]{0,24}") {
+            _ = LogPosition::parse(&text);
+        }
     }
 }

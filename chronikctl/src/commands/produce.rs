@@ -1,53 +1,107 @@
 //! `chronikctl produce`: produces each input line as a record and waits for every acknowledgement.
 
-mod dump;
+mod input;
 
+use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, IsTerminal, Read};
+use std::io::{self, IsTerminal, Read};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_admin::Code;
+use chronik_records::{BatchBuilder, Compression, Header};
 use kafka_protocol::messages::ProduceRequest;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use self::dump::{DumpReader, Uncommitted};
+use self::input::{Input, InputRecord, Uncommitted};
 use super::CommandOutput;
+use super::suggest::find_or_suggest;
 use super::topic::{find, leaders};
-use crate::clock;
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{self, Kafka, check, is_retriable, topic_name};
 use crate::output::{
     Cell, Column, PROGRESS_DELAY, Progress, Report, Rows, Table, Tone, note, plural,
 };
 use crate::session::Session;
+use crate::{clock, mutate};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The topic
+    /// The topic, which must exist
     topic: String,
     /// Key of every record
-    #[arg(short, long)]
+    #[arg(short, long, group = "keys")]
     key: Option<String>,
+    /// Each line is a key, this separator and a value; \t is a tab
+    #[arg(short = 'K', long, value_name = "TEXT", group = "keys", value_parser = parse_separator)]
+    key_separator: Option<String>,
+    /// Add this header to every record; may be repeated
+    #[arg(short = 'H', long = "header", value_name = "NAME=VALUE", value_parser = parse_header)]
+    headers: Vec<(String, String)>,
+    /// Send empty values as null, which deletes the key from a compacted topic
+    #[arg(short = 'Z', long)]
+    tombstones: bool,
+    /// Compress the batches
+    #[arg(short = 'z', long, value_name = "CODEC", default_value = "none")]
+    compression: Codec,
     /// The partition; by default chosen by key, or round-robin without a key
     #[arg(short, long, value_name = "NUMBER")]
     partition: Option<i32>,
     /// Read this file instead of standard input
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
+    /// Each line is a record as `consume -o jsonl` prints it: value, and optionally key, headers, timestamp_ms, partition
+    #[arg(long, group = "keys")]
+    json: bool,
     /// The input is an export of `chronik-server wal dump`; records keep key, headers, time and partition
-    #[arg(long, conflicts_with = "key", requires = "uncommitted")]
+    #[arg(long, group = "keys", requires = "uncommitted")]
     from_dump: bool,
     /// What to do with exported records that are not known to be committed
     #[arg(long, value_name = "ACTION", requires = "from_dump")]
     uncommitted: Option<Uncommitted>,
+    /// The context's name, to produce to a protected context in scripts
+    #[arg(long, value_name = "CONTEXT")]
+    confirm: Option<String>,
     /// Print a row for each batch
     #[arg(short, long)]
     verbose: bool,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Codec {
+    None,
+    Gzip,
+    Snappy,
+    Lz4,
+    Zstd,
+}
+
+impl From<Codec> for Compression {
+    fn from(codec: Codec) -> Compression {
+        match codec {
+            Codec::None => Compression::None,
+            Codec::Gzip => Compression::Gzip,
+            Codec::Snappy => Compression::Snappy,
+            Codec::Lz4 => Compression::Lz4,
+            Codec::Zstd => Compression::Zstd,
+        }
+    }
+}
+
+fn parse_separator(text: &str) -> Result<String, &'static str> {
+    match text {
+        "" => Err(r"the separator is empty; try : or '\t'"),
+        _ => Ok(text.replace(r"\t", "\t")),
+    }
+}
+
+fn parse_header(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 /// The acknowledged records.
@@ -68,24 +122,17 @@ struct Batch {
     records: u64,
 }
 
-/// Records of the input that are sent together.
-struct InputBatch {
-    /// The partition that the input names; `--partition` overrides it.
-    partition: Option<i32>,
-    records: u64,
-    encoded: Bytes,
-}
+/// Encoded batches that are not acknowledged yet, with their record counts, by partition.
+type Unsent = BTreeMap<i32, (u64, Bytes)>;
 
-type Record = (Option<Bytes>, Option<Bytes>);
+/// A failure, and whether a retry is safe because nothing can have been appended.
+type Rejection = (Failure, bool);
 
 const PRODUCE: i16 = 8;
 /// acks=all: wait for the whole ISR.
 const ALL_REPLICAS: i16 = -1;
 /// Kafka's error codes for a timeout, and for too few replicas after the leader appended the batch.
 const MAYBE_APPENDED: [i16; 2] = [7, 20];
-const BATCH_RECORDS: usize = 1000;
-const BATCH_BYTES: usize = 512 << 10;
-const READ_BUFFER_BYTES: usize = 512 << 10;
 /// Retry interval while a partition has no leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -96,195 +143,187 @@ const COLUMNS: [Column; 3] = [
 ];
 
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput, Failure> {
-    let context = &session.settings.context;
-    if context.read_only {
-        let message = format!("READ_ONLY: context {} is read-only", context.name);
-        return Err(Failure::new(Code::Blocked, message));
-    }
-    let input: Box<dyn Read> =
+    let source: Box<dyn Read> =
         match &args.file {
             None => Box::new(io::stdin()),
             Some(file) => Box::new(File::open(file).map_err(|error| {
                 Failure::usage(format!("cannot read {}: {error}", file.display()))
             })?),
         };
-    let mut input = BufReader::with_capacity(READ_BUFFER_BYTES, input);
+    let action = format!("produce to {}", args.topic);
+    mutate::confirm_stream(session, args.confirm.as_deref(), &action)?;
+    let mut kafka = session.verified_kafka().await?;
+    let create = format!("chronikctl topic create {}", args.topic);
+    let topic = find_or_suggest(&mut kafka, &args.topic, &create).await?;
+    let partitions = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     // Do not interleave a progress count with lines that the user is typing.
     let is_typed = args.file.is_none() && io::stdin().is_terminal();
+    if is_typed {
+        note("type one record per line; Ctrl-D ends the input");
+    }
+    let shows_batches = args.verbose || !session.settings.printer.is_human_readable();
     let begun = Instant::now();
     let mut progress = Progress::new();
-    let mut kafka = session.verified_kafka().await?;
     let mut produced = Produced {
         topic: args.topic.clone(),
         ..Produced::default()
     };
-    let mut dump = DumpReader::new(args.uncommitted.unwrap_or(Uncommitted::Include));
-    let mut read_batch = || match args.from_dump {
-        true => dump.next_batch(&mut input),
-        false => Ok(next_batch(&mut input, args.key.as_deref())?.map(encode_lines)),
-    };
-    while let Some(batch) = read_batch()? {
-        match send(session, &mut kafka, args, produced.batches.len(), &batch).await {
-            Ok((partition, base_offset)) => {
-                let records = batch.records;
-                produced.records += records;
-                produced.batches.push(Batch {
-                    partition,
-                    base_offset,
-                    records,
-                });
-                if !is_typed && begun.elapsed() >= PROGRESS_DELAY {
-                    progress.show(&acknowledged(&produced));
-                }
+    let mut input = Input::new(args, source);
+    for round_robin in (0..partitions.max(1)).cycle() {
+        let chunk = input.read_chunk()?;
+        if chunk.is_empty() {
+            break;
+        }
+        let expected = produced.records + chunk.len() as u64;
+        let sent = match encode_batches(args, &chunk, partitions, round_robin) {
+            Ok(mut unsent) => send(&mut kafka, &mut unsent, &mut produced).await,
+            Err(failure) => Err(failure),
+        };
+        if let Err(failure) = sent {
+            if produced.records == 0 {
+                return Err(failure);
             }
-            Err(failure) if produced.records == 0 => return Err(failure),
-            Err(failure) => {
-                produced.failed = batch.records;
-                produced.error = Some(failure.error.message);
-                break;
-            }
+            produced.failed = expected - produced.records;
+            produced.error = Some(failure.error.message);
+            break;
+        }
+        if !shows_batches {
+            produced.batches.clear();
+        }
+        if !is_typed && begun.elapsed() >= PROGRESS_DELAY {
+            progress.show(&acknowledged(&produced));
         }
     }
     progress.end();
-    if let Some(summary) = dump.describe_uncommitted() {
+    if let Some(summary) = input.describe_uncommitted() {
         note(&summary);
     }
     Ok(report(&kafka.cluster_id, &produced, args.verbose).into())
 }
 
-/// Returns the lines available now, up to a limit, or none at the end of the input. Does not wait for another line
-/// while there are lines to send.
-fn next_batch(
-    input: &mut BufReader<Box<dyn Read>>,
-    key: Option<&str>,
-) -> Result<Option<Vec<Record>>, Failure> {
-    let mut batch: Vec<Record> = Vec::new();
-    let mut bytes = 0;
-    loop {
-        let mut line = Vec::new();
-        let read = input.read_until(b'\n', &mut line);
-        let read =
-            read.map_err(|error| Failure::usage(format!("cannot read the input: {error}")))?;
-        if read == 0 {
-            return Ok((!batch.is_empty()).then_some(batch));
-        }
-        if line.ends_with(b"\n") {
-            line.pop();
-        }
-        bytes += line.len();
-        let key = key.map(|key| Bytes::copy_from_slice(key.as_bytes()));
-        batch.push((key, Some(line.into())));
-        let is_full = batch.len() >= BATCH_RECORDS || bytes >= BATCH_BYTES;
-        if is_full || !input.buffer().contains(&b'\n') {
-            return Ok(Some(batch));
-        }
-    }
-}
-
-fn encode_lines(records: Vec<Record>) -> InputBatch {
+/// Builds one batch for each partition that gets records.
+fn encode_batches(
+    args: &Args,
+    chunk: &[InputRecord],
+    partitions: i32,
+    round_robin: i32,
+) -> Result<Unsent, Failure> {
     let now = i64::try_from(clock::wall_ms()).unwrap_or(i64::MAX);
-    InputBatch {
-        partition: None,
-        records: records.len() as u64,
-        encoded: kafka::encode(&records, now),
+    let mut batches: BTreeMap<i32, (u64, BatchBuilder)> = BTreeMap::new();
+    for record in chunk {
+        let key = record.key.as_deref();
+        let named = args.partition.or(record.partition);
+        let by_key = || key.map(|key| kafka::for_key(key, partitions));
+        let partition = named.or_else(by_key).unwrap_or(round_robin);
+        if !(0..partitions).contains(&partition) {
+            let failure = Failure::usage(format!(
+                "{} has no partition {partition}: its partition count is {partitions}",
+                args.topic
+            ));
+            return Err(match args.partition {
+                Some(_) => failure,
+                None => failure
+                    .hint("to partition by key, filter the input with jq -c 'del(.partition)'"),
+            });
+        }
+        let headers = record.headers.iter();
+        let headers: Vec<Header<'_>> = headers
+            .map(|(name, value)| (name.as_slice(), value.as_deref()))
+            .collect();
+        let timestamp_ms = record.timestamp_ms.unwrap_or(now);
+        let (records, batch) = batches.entry(partition).or_default();
+        batch.push(timestamp_ms, key, record.value.as_deref(), &headers);
+        *records += 1;
     }
+    let encoded = batches.into_iter().map(|(partition, (records, batch))| {
+        let batch = batch.build_compressed(args.compression.into());
+        (partition, (records, Bytes::from(batch)))
+    });
+    Ok(encoded.collect())
 }
 
-/// Sends one batch to one partition, retrying only if the batch cannot have been appended.
+/// Moves batches from `unsent` to `produced`, retrying only those that cannot have been appended.
 async fn send(
-    session: &Session,
     kafka: &mut Kafka,
-    args: &Args,
-    batch_number: usize,
-    batch: &InputBatch,
-) -> Result<(i32, i64), Failure> {
-    let deadline = Instant::now() + session.settings.timeouts.call;
+    unsent: &mut Unsent,
+    produced: &mut Produced,
+) -> Result<(), Failure> {
+    let deadline = Instant::now() + kafka.timeout();
     loop {
-        let outcome = attempt(kafka, args, batch_number, batch).await;
-        match outcome {
-            Ok(done) => return Ok(done),
-            Err((failure, may_retry)) if !may_retry || Instant::now() >= deadline => {
-                return Err(failure);
-            }
-            Err(_) => sleep(POLL_INTERVAL).await,
+        match send_once(kafka, unsent, produced).await {
+            Ok(()) => return Ok(()),
+            Err((_, true)) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+            Err((failure, _)) => return Err(failure),
         }
     }
 }
 
-async fn attempt(
+async fn send_once(
     kafka: &mut Kafka,
-    args: &Args,
-    batch_number: usize,
-    batch: &InputBatch,
-) -> Result<(i32, i64), (Failure, bool)> {
-    let topic = match find(kafka, &args.topic).await {
-        Ok(topic) => topic,
-        // The cluster may auto-create topics that producers name, depending on its configuration.
-        Err(failure) if failure.error.code == Code::NotFound => {
-            let made = kafka.request_auto_create(&args.topic).await;
-            made.map_err(|failure| (failure, false))?;
-            return Err((failure, true));
-        }
-        Err(failure) => return Err((failure, true)),
-    };
-    let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-    let round_robin = || i32::try_from(batch_number).unwrap_or(0) % count.max(1);
-    let by_key = args
-        .key
-        .as_ref()
-        .map(|key| kafka::for_key(key.as_bytes(), count));
-    let partition = args
-        .partition
-        .or(batch.partition)
-        .or(by_key)
-        .unwrap_or_else(round_robin);
-    if partition >= count {
-        let message = format!(
-            "{} has no partition {partition}: its partition count is {count}",
-            args.topic
-        );
-        return Err((Failure::usage(message), false));
+    unsent: &mut Unsent,
+    produced: &mut Produced,
+) -> Result<(), Rejection> {
+    let topic = find(kafka, &produced.topic).await;
+    let led = leaders(&topic.map_err(|failure| (failure, true))?);
+    let mut by_leader: BTreeMap<i32, Vec<PartitionProduceData>> = BTreeMap::new();
+    for (partition, (_, batch)) in unsent.iter() {
+        let Some(leader) = led.get(partition) else {
+            let name = format!("{}/{partition}", produced.topic);
+            let failure = Failure::new(Code::NoLeader, format!("{name} has no leader"));
+            let hint = format!("chronikctl raft status --group {name}");
+            return Err((failure.hint(hint), true));
+        };
+        let data = PartitionProduceData::default()
+            .with_index(*partition)
+            .with_records(Some(batch.clone()));
+        by_leader.entry(*leader).or_default().push(data);
     }
-    let leader = leaders(&topic).get(&partition).copied().ok_or_else(|| {
-        let message = format!("{}/{partition} has no leader", args.topic);
-        let failure = Failure::new(Code::NoLeader, message);
-        let hint = format!("chronikctl raft status --group {}/{partition}", args.topic);
-        (failure.hint(hint), true)
-    })?;
-    let data = PartitionProduceData::default()
-        .with_index(partition)
-        .with_records(Some(batch.encoded.clone()));
+    for (leader, data) in by_leader {
+        send_to_leader(kafka, leader, data, unsent, produced).await?;
+    }
+    if !unsent.is_empty() {
+        let message = "the produce response omits a partition";
+        return Err((Failure::new(Code::Internal, message), false));
+    }
+    Ok(())
+}
+
+async fn send_to_leader(
+    kafka: &mut Kafka,
+    leader: i32,
+    data: Vec<PartitionProduceData>,
+    unsent: &mut Unsent,
+    produced: &mut Produced,
+) -> Result<(), Rejection> {
     let data = TopicProduceData::default()
-        .with_name(topic_name(&args.topic))
-        .with_partition_data(vec![data]);
+        .with_name(topic_name(&produced.topic))
+        .with_partition_data(data);
     let request = ProduceRequest::default()
         .with_acks(ALL_REPLICAS)
         .with_timeout_ms(kafka.timeout_ms())
         .with_topic_data(vec![data]);
     let response = kafka.call(leader, PRODUCE, &request).await;
-    let response = response.map_err(|failure| (failure, false))?;
-    let responses = response
-        .responses
-        .into_iter()
-        .flat_map(|topic| topic.partition_responses);
-    let Some(response) = responses.into_iter().next() else {
-        return Err((
-            Failure::new(Code::Internal, "the produce response contains no partition"),
-            false,
-        ));
-    };
-    let message = response
-        .error_message
-        .as_ref()
-        .map(|message| message.to_string());
-    let what = format!("{}/{partition}", args.topic);
-    check(response.error_code, &what, message.as_deref()).map_err(|failure| {
-        // The batch may have been appended: a retry could duplicate it.
-        let maybe_appended = MAYBE_APPENDED.contains(&response.error_code);
-        let was_rejected = is_retriable(response.error_code) && !maybe_appended;
-        (failure, was_rejected)
-    })?;
-    Ok((partition, response.base_offset))
+    let topics = response.map_err(|failure| (failure, false))?.responses;
+    let mut outcome = Ok(());
+    for response in topics.iter().flat_map(|topic| &topic.partition_responses) {
+        let (partition, code) = (response.index, response.error_code);
+        let what = format!("{}/{partition}", produced.topic);
+        if let Err(failure) = check(code, &what, response.error_message.as_deref()) {
+            // One batch that may have been appended rules out the retry, which could duplicate it.
+            if !matches!(outcome, Err((_, false))) {
+                let may_retry = is_retriable(code) && !MAYBE_APPENDED.contains(&code);
+                outcome = Err((failure, may_retry));
+            }
+        } else if let Some((records, _)) = unsent.remove(&partition) {
+            produced.records += records;
+            produced.batches.push(Batch {
+                partition,
+                base_offset: response.base_offset,
+                records,
+            });
+        }
+    }
+    outcome
 }
 
 fn acknowledged(produced: &Produced) -> String {

@@ -13,7 +13,6 @@ use chronik_admin::Code;
 use chronik_admin::client::Timeouts;
 use chronik_client::{metadata_request, millis};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
 use kafka_protocol::protocol::Request;
 use tokio::time::sleep;
@@ -24,7 +23,7 @@ use connection::Connection;
 pub(crate) use chronik_client::{text, topic_name};
 pub(crate) use errors::{check, is_retriable, outcome, rejection};
 pub(crate) use partition::for_key;
-pub(crate) use records::{FetchedRecord, decode, encode};
+pub(crate) use records::{FetchedRecord, decode};
 
 /// A client for one cluster, using the Kafka protocol.
 pub(crate) struct Kafka {
@@ -113,15 +112,6 @@ impl Kafka {
             .await
     }
 
-    /// Requests a topic's metadata with auto-creation allowed, as producers do, so that the cluster may create it.
-    pub(crate) async fn request_auto_create(&mut self, topic: &str) -> Result<(), Failure> {
-        let wanted = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
-        let request = MetadataRequest::default()
-            .with_topics(Some(vec![wanted]))
-            .with_allow_auto_topic_creation(true);
-        self.call_any(versions::METADATA, &request).await.map(drop)
-    }
-
     /// Sends a request to any broker.
     pub(crate) async fn call_any<R: Request>(
         &mut self,
@@ -149,8 +139,20 @@ impl Kafka {
         version: i16,
         request: &R,
     ) -> Result<R::Response, Failure> {
+        self.call_within(node, version, request, self.timeouts.call)
+            .await
+    }
+
+    /// Like [`Kafka::call`], for a request that the broker may hold for this long.
+    pub(crate) async fn call_within<R: Request>(
+        &mut self,
+        node: i32,
+        version: i16,
+        request: &R,
+        wait: Duration,
+    ) -> Result<R::Response, Failure> {
         self.ensure_connected(node).await?;
-        let timeout = self.timeouts.call + GRACE;
+        let timeout = wait + GRACE;
         let connection = self.connections.get_mut(&node).expect("it was just opened");
         let response = connection.call(version, request, timeout).await;
         if response.is_err() {

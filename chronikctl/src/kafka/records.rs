@@ -1,8 +1,8 @@
-//! Encodes and decodes record batches, with any compression, in bounded memory.
+//! Decodes record batches, with any compression, in bounded memory.
 
 use bytes::Bytes;
 use chronik_client::verified_batches;
-use chronik_records::{BatchBuilder, RecordsError, decompress_records};
+use chronik_records::{RecordsError, decompress_records};
 
 /// One record as it is shown.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,8 +18,9 @@ pub(crate) struct FetchedRecord {
 const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 
 /// Encodes one batch of records with these keys and values.
+#[cfg(test)]
 pub(crate) fn encode(records: &[(Option<Bytes>, Option<Bytes>)], timestamp_ms: i64) -> Bytes {
-    let mut batch = BatchBuilder::default();
+    let mut batch = chronik_records::BatchBuilder::default();
     for (key, value) in records {
         batch.push(timestamp_ms, key.as_deref(), value.as_deref(), &[]);
     }

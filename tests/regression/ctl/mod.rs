@@ -15,6 +15,7 @@ mod reassignments;
 mod records;
 mod recovery;
 mod rolling_restart;
+mod round_trip;
 mod snapshots;
 
 use std::fs::{self, File};

@@ -1,7 +1,6 @@
 //! Topics, consumer groups and records, over the Kafka protocol.
 
 use std::fs;
-use std::process::Stdio;
 
 use serde_json::{Value, json};
 
@@ -155,16 +154,6 @@ fn produced_records_are_consumed() {
             .error_code(),
         (1, "NOT_FOUND".to_owned())
     );
-    // Automatic topic creation applies to producers only.
-    let mut command = three.command();
-    command.args([
-        "--server",
-        &three.cluster.bootstrap(),
-        "produce",
-        "greetings",
-    ]);
-    command.stdin(Stdio::from(fs::File::open(&lines).unwrap()));
-    assert_eq!(run(&mut command, &three.dir).code, 0);
     three.finish();
 }
 

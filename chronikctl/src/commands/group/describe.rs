@@ -157,7 +157,7 @@ pub(crate) async fn read(kafka: &mut Kafka, name: &str) -> Result<GroupDescripti
     })
 }
 
-pub(super) async fn coordinator(kafka: &mut Kafka, group: &str) -> Result<i32, Failure> {
+pub(crate) async fn coordinator(kafka: &mut Kafka, group: &str) -> Result<i32, Failure> {
     let request = FindCoordinatorRequest::default()
         .with_key(text(group))
         .with_key_type(0);
@@ -188,7 +188,7 @@ pub(super) async fn describe(
 }
 
 /// Committed offsets by topic and partition.
-pub(super) async fn committed(
+pub(crate) async fn committed(
     kafka: &mut Kafka,
     coordinator: i32,
     group: &str,

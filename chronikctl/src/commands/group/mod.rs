@@ -15,6 +15,7 @@ use crate::session::Session;
 pub(crate) use describe::GroupDescription;
 pub(crate) use lag::GroupLagList;
 pub(crate) use list::GroupList;
+pub(crate) use seek::{OFFSET_COMMIT, commit_request};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {

@@ -27,7 +27,7 @@ pub(crate) struct Args {
     /// Only this partition of the topic
     #[arg(long, value_name = "NUMBER", requires = "topic")]
     partition: Option<i32>,
-    /// Target: start, end, an offset, or a time such as 2026-11-21T18:55:40Z or @EPOCH_MS
+    /// Target: start, end, an offset, an age such as 10m, or a time such as 2026-11-21T18:55:40Z or @EPOCH_MS
     #[arg(long, value_name = "POSITION", value_parser = LogPosition::parse)]
     to: LogPosition,
     #[command(flatten)]
@@ -37,7 +37,7 @@ pub(crate) struct Args {
 /// New offsets, by topic and partition.
 type TopicOffsets = BTreeMap<String, Offsets>;
 
-const OFFSET_COMMIT: i16 = 7;
+pub(crate) const OFFSET_COMMIT: i16 = 7;
 /// The generation id of a commit made from outside the group.
 const NO_GENERATION: i32 = -1;
 
@@ -101,12 +101,8 @@ async fn wanted(
     Ok(positions)
 }
 
-async fn commit(
-    kafka: &mut Kafka,
-    coordinator: i32,
-    group: &str,
-    wanted: &TopicOffsets,
-) -> Result<(), Failure> {
+/// Builds a commit from outside the group.
+pub(crate) fn commit_request(group: &str, wanted: &TopicOffsets) -> OffsetCommitRequest {
     let topic = |(topic, offsets): (&String, &Offsets)| {
         let partition = |(partition, offset): (&i32, &i64)| {
             OffsetCommitRequestPartition::default()
@@ -118,10 +114,19 @@ async fn commit(
             .with_name(topic_name(topic))
             .with_partitions(offsets.iter().map(partition).collect())
     };
-    let request = OffsetCommitRequest::default()
+    OffsetCommitRequest::default()
         .with_group_id(GroupId(text(group)))
         .with_generation_id_or_member_epoch(NO_GENERATION)
-        .with_topics(wanted.iter().map(topic).collect());
+        .with_topics(wanted.iter().map(topic).collect())
+}
+
+async fn commit(
+    kafka: &mut Kafka,
+    coordinator: i32,
+    group: &str,
+    wanted: &TopicOffsets,
+) -> Result<(), Failure> {
+    let request = commit_request(group, wanted);
     let response = kafka.call(coordinator, OFFSET_COMMIT, &request).await?;
     for topic in response.topics {
         for partition in topic.partitions {

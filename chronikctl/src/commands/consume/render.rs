@@ -1,0 +1,286 @@
+//! Formats consumed records, so that their control characters do not reach a terminal.
+
+use std::borrow::Cow;
+use std::io::{self, IsTerminal};
+
+use bytes::Bytes;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::clock;
+use crate::commands::field::{Field, encode_hex};
+use crate::exit::Failure;
+use crate::kafka::FetchedRecord;
+use crate::output::Format;
+
+/// One record in JSON, as `produce --json` reads it.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Record<'a> {
+    topic: &'a str,
+    partition: i32,
+    offset: i64,
+    timestamp: String,
+    timestamp_ms: i64,
+    key: Option<Field>,
+    /// Null in a tombstone.
+    value: Option<Field>,
+    /// Pairs of name and value, in order; a name may occur more than once.
+    headers: Vec<(String, Option<Field>)>,
+}
+
+/// The argument of `--format`.
+#[derive(Clone, Debug)]
+pub(super) struct Template(Vec<Part>);
+
+#[derive(Clone, Copy, Debug)]
+enum Part {
+    Literal(char),
+    Topic,
+    Partition,
+    Offset,
+    Key,
+    Value,
+    Headers,
+    Time,
+    EpochMs,
+    KeySize,
+    ValueSize,
+}
+
+impl Template {
+    pub(super) fn parse(text: &str) -> Result<Template, String> {
+        let mut parts = Vec::new();
+        let mut characters = text.chars();
+        while let Some(first) = characters.next() {
+            if !matches!(first, '%' | '\\') {
+                parts.push(Part::Literal(first));
+                continue;
+            }
+            parts.push(match (first, characters.next()) {
+                ('%', Some('t')) => Part::Topic,
+                ('%', Some('p')) => Part::Partition,
+                ('%', Some('o')) => Part::Offset,
+                ('%', Some('k')) => Part::Key,
+                // rpk's letter and kcat's.
+                ('%', Some('v' | 's')) => Part::Value,
+                ('%', Some('h')) => Part::Headers,
+                ('%', Some('d')) => Part::Time,
+                ('%', Some('T')) => Part::EpochMs,
+                ('%', Some('K')) => Part::KeySize,
+                ('%', Some('V' | 'S')) => Part::ValueSize,
+                ('\\', Some('n')) => Part::Literal('\n'),
+                ('\\', Some('t')) => Part::Literal('\t'),
+                (_, Some(second)) if second == first => Part::Literal(first),
+                (_, second) => {
+                    let found: String = [first].into_iter().chain(second).collect();
+                    return Err(format!(
+                        r"{found} is unknown; use %t %p %o %k %v %h %d %T %K %V %% \n \t \\"
+                    ));
+                }
+            });
+        }
+        if parts.iter().all(|part| matches!(part, Part::Literal(_))) {
+            return Err(
+                r"it prints no part of a record; try '%k %v\n', or -o jsonl for JSON".to_owned(),
+            );
+        }
+        Ok(Template(parts))
+    }
+
+    fn fill(
+        &self,
+        topic: &str,
+        partition: i32,
+        record: &FetchedRecord,
+        is_terminal: bool,
+    ) -> Vec<u8> {
+        let data = |bytes: Option<&[u8]>| match (bytes.unwrap_or_default(), is_terminal) {
+            (bytes, true) => escape(&readable(bytes), LAYOUT).into_bytes(),
+            (bytes, false) => bytes.to_vec(),
+        };
+        let size = |field: &Option<Bytes>| match field {
+            Some(bytes) => bytes.len().to_string(),
+            None => "-1".to_owned(),
+        };
+        let header = |(name, value): &(String, Option<Bytes>)| {
+            [data(Some(name.as_bytes())), data(value.as_deref())].join(&b'=')
+        };
+        let fill_part = |part: &Part| match part {
+            Part::Literal(character) => character.to_string().into_bytes(),
+            Part::Topic => topic.into(),
+            Part::Partition => partition.to_string().into(),
+            Part::Offset => record.offset.to_string().into(),
+            Part::Key => data(record.key.as_deref()),
+            Part::Value => data(record.value.as_deref()),
+            Part::Headers => record
+                .headers
+                .iter()
+                .map(header)
+                .collect::<Vec<_>>()
+                .join(&b','),
+            Part::Time => format_time(record).into(),
+            Part::EpochMs => record.timestamp_ms.to_string().into(),
+            Part::KeySize => size(&record.key).into(),
+            Part::ValueSize => size(&record.value).into(),
+        };
+        self.0.iter().map(fill_part).collect::<Vec<_>>().concat()
+    }
+}
+
+/// Control characters that only lay out text.
+const LAYOUT: &[char] = &['\n', '\t'];
+
+pub(super) enum Renderer {
+    Value,
+    /// Partition, offset, time, key and value, with this separator.
+    Columns(&'static str),
+    Json,
+    Template {
+        template: Template,
+        is_terminal: bool,
+    },
+}
+
+impl Renderer {
+    pub(super) fn new(format: Format, template: Option<Template>) -> Result<Renderer, Failure> {
+        Ok(match (template, format) {
+            (Some(template), _) => Renderer::Template {
+                template,
+                is_terminal: io::stdout().is_terminal(),
+            },
+            (None, Format::Table) => Renderer::Value,
+            (None, Format::Wide) => Renderer::Columns("  "),
+            (None, Format::Tsv) => Renderer::Columns("\t"),
+            (None, Format::Jsonl) => Renderer::Json,
+            (None, Format::Json | Format::Yaml) => {
+                let message = "records are a stream, which -o json and -o yaml cannot represent";
+                return Err(Failure::usage(message).hint("-o jsonl"));
+            }
+        })
+    }
+
+    pub(super) fn render(&self, topic: &str, partition: i32, record: &FetchedRecord) -> Vec<u8> {
+        let show = |field: &Option<Bytes>, kept: &[char]| match field {
+            Some(bytes) => escape(&readable(bytes), kept),
+            None => "-".to_owned(),
+        };
+        let line = match self {
+            Renderer::Template {
+                template,
+                is_terminal,
+            } => {
+                return template.fill(topic, partition, record, *is_terminal);
+            }
+            Renderer::Value => show(&record.value, LAYOUT),
+            Renderer::Columns(separator) => [
+                partition.to_string(),
+                record.offset.to_string(),
+                format_time(record),
+                show(&record.key, &[]),
+                show(&record.value, &[]),
+            ]
+            .join(separator),
+            Renderer::Json => {
+                let field = |bytes: &Option<Bytes>| bytes.as_deref().map(Field::of);
+                let headers = record.headers.iter();
+                let row = Record {
+                    topic,
+                    partition,
+                    offset: record.offset,
+                    timestamp: format_time(record),
+                    timestamp_ms: record.timestamp_ms,
+                    key: field(&record.key),
+                    value: field(&record.value),
+                    headers: headers
+                        .map(|(name, value)| (name.clone(), field(value)))
+                        .collect(),
+                };
+                let row = serde_json::to_string(&row).expect("a record serializes to JSON");
+                // serde_json escapes only the characters below a space.
+                escape(&row, &[])
+            }
+        };
+        (line + "\n").into_bytes()
+    }
+}
+
+fn format_time(record: &FetchedRecord) -> String {
+    clock::rfc3339(record.timestamp_ms.max(0).unsigned_abs())
+}
+
+/// Returns text unchanged, and anything else as hex.
+pub(super) fn readable(bytes: &[u8]) -> Cow<'_, str> {
+    str::from_utf8(bytes).map_or_else(|_| format!("0x{}", encode_hex(bytes)).into(), Cow::from)
+}
+
+/// Replaces control characters other than `kept`, and those that reorder text, with their JSON escapes.
+fn escape(text: &str, kept: &[char]) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character {
+            _ if kept.contains(&character) => escaped.push(character),
+            '\n' => escaped.push_str(r"\n"),
+            '\r' => escaped.push_str(r"\r"),
+            '\t' => escaped.push_str(r"\t"),
+            '\0'..' ' | '\x7f'..='\u{9f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+                escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
+            }
+            _ => escaped.push(character),
+        }
+    }
+    escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn record(data: &[u8]) -> FetchedRecord {
+        let field = Some(Bytes::copy_from_slice(data));
+        FetchedRecord {
+            offset: 5,
+            timestamp_ms: 7,
+            key: field.clone(),
+            value: field.clone(),
+            headers: vec![(String::from_utf8_lossy(data).into_owned(), field)],
+        }
+    }
+
+    #[test]
+    fn a_template_is_exact_in_a_pipe_and_escaped_on_a_terminal() {
+        let template = Template::parse(r"%t/%p@%o %T %V%% %v\n").unwrap();
+        let fill = |is_terminal| template.fill("a", 1, &record(b"\x1b[2J"), is_terminal);
+        assert_eq!(fill(false), b"a/1@5 7 4% \x1b[2J\n");
+        assert_eq!(fill(true), b"a/1@5 7 4% \\u001b[2J\n");
+        for invalid in ["%", "%x", r"%v\q", "json"] {
+            assert!(Template::parse(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn no_control_character_is_printed(text in "[\\x00-\\xff]{0,20}", bytes in any::<Vec<u8>>()) {
+            let template = Template::parse("%k %v %h").unwrap();
+            let on_terminal = Renderer::Template { template, is_terminal: true };
+            for data in [text.as_bytes(), &bytes[..]] {
+                for renderer in [&Renderer::Value, &Renderer::Columns(" "), &Renderer::Json, &on_terminal] {
+                    let line = String::from_utf8(renderer.render("a", 0, &record(data))).unwrap();
+                    prop_assert!(!line.replace(LAYOUT, "").contains(char::is_control));
+                }
+                let line = Renderer::Json.render("a", 0, &record(data));
+                let row: serde_json::Value = serde_json::from_slice(&line).unwrap();
+                let value: Field = serde_json::from_value(row["value"].clone()).unwrap();
+                prop_assert_eq!(value.into_bytes().unwrap(), data);
+            }
+        }
+
+        #[test]
+        fn no_template_panics(text in "[%\\\\a-zA-Zé]{0,12}") {
+            if let Ok(template) = Template::parse(&text) {
+                template.fill("a", 0, &record(b"\xff"), true);
+            }
+        }
+    }
+}

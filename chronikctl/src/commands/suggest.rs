@@ -1,0 +1,31 @@
+//! Suggests the topic that the user probably meant.
+
+use chronik_admin::Code;
+use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
+
+use super::topic::find;
+use crate::exit::Failure;
+use crate::kafka::Kafka;
+
+/// Returns a topic's metadata. If there is no such topic, the hint is the nearest name, if any, and `next_step`.
+pub(super) async fn find_or_suggest(
+    kafka: &mut Kafka,
+    name: &str,
+    next_step: &str,
+) -> Result<MetadataResponseTopic, Failure> {
+    let failure = match find(kafka, name).await {
+        Err(failure) if failure.error.code == Code::NotFound => failure,
+        found => return found,
+    };
+    let topics = kafka.metadata(None).await.unwrap_or_default().topics;
+    let names = topics.iter().filter_map(|topic| topic.name.as_ref());
+    let nearest = names
+        .map(|known| known.as_str())
+        .map(|known| (strsim::damerau_levenshtein(name, known), known))
+        .filter(|(edits, _)| *edits <= name.len().div_ceil(3))
+        .min();
+    Err(failure.hint(match nearest {
+        Some((_, known)) => format!("did you mean {known}? If not: {next_step}"),
+        None => next_step.to_owned(),
+    }))
+}
