@@ -5,7 +5,7 @@ set -eu
 
 bench=$1/chronik-bench server=$2 out=$3 suite=$4 workload=$5
 baseline=.chronik/regress/baselines/$workload
-inconclusive=4
+usage=2 inconclusive=4
 
 measure() {
     # An interrupted attempt may have left results.
@@ -42,6 +42,7 @@ fi
 # A suspected regression is inconclusive until independent runs confirm it.
 status=0
 compare || status=$?
+[ $status -ne $usage ] || echo "if the workload or the machine has changed on purpose, delete $baseline; the next run replaces it"
 [ $status -eq $inconclusive ] || exit $status
 measure rerun
 compare --rerun "$out/rerun/results"

@@ -20,6 +20,8 @@ const CEILING_AMBER: f64 = 0.8;
 const REPLY_QUEUE_AMBER: u64 = 1_000;
 const SMALL_BATCH_MESSAGES: f64 = 5.0;
 const LOOP_FULL_MIN: f64 = 0.9;
+const REPORT_BUG: &str =
+    "discard this result, and report it with its result.json as a bug in chronik-bench";
 
 /// Name of the entry for how late messages were sent while the send queue had capacity.
 pub(crate) const SEND_LATENESS: &str = "send lateness";
@@ -34,8 +36,11 @@ pub(crate) struct Audit {
 pub(crate) struct Entry {
     pub(crate) name: String,
     pub(crate) light: Light,
-    /// The numbers that were compared.
+    /// The numbers that were compared, after the finding if the light is amber or red.
     pub(crate) detail: String,
+    /// What to do about an amber or red light.
+    #[serde(default)]
+    pub(crate) advice: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -48,6 +53,29 @@ pub(crate) enum Light {
     Red,
     /// Does not apply, and the detail says why.
     Skipped,
+}
+
+impl Entry {
+    /// Adds the finding and what to do about it, if the light is amber or red.
+    pub(crate) fn explain(mut self, finding: &str, advice: &str) -> Self {
+        if matches!(self.light, Light::Amber | Light::Red) {
+            self.detail = format!("{finding}: {}", self.detail);
+            self.advice = Some(advice.to_owned());
+        }
+        self
+    }
+
+    /// Returns the detail, followed by the advice if there is any.
+    pub(crate) fn detail_with_advice(&self) -> String {
+        match &self.advice {
+            Some(advice) => format!("{}. To do: {advice}", self.detail),
+            None => self.detail.clone(),
+        }
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        format!("{}: {}", self.name, self.detail_with_advice())
+    }
 }
 
 impl Audit {
@@ -224,11 +252,12 @@ pub(crate) fn evaluate(facts: &Facts) -> Audit {
     Audit { entries }
 }
 
-fn entry(name: &str, light: Light, detail: String) -> Entry {
+pub(crate) fn entry(name: &str, light: Light, detail: String) -> Entry {
     Entry {
         name: name.to_owned(),
         light,
         detail,
+        advice: None,
     }
 }
 
@@ -253,7 +282,10 @@ fn divisors(facts: &Facts) -> Entry {
         "{} completions / {:.3} s (window, ended by {}) = {:.1} per second",
         facts.acked, facts.window_s, facts.window_name, facts.rate
     );
-    entry("divisor", red_if(is_wrong), detail)
+    entry("divisor", red_if(is_wrong), detail).explain(
+        "the reported rate does not follow from the count and the window",
+        REPORT_BUG,
+    )
 }
 
 /// Messages in flight = rate x time in flight; a wrong divisor or a lost sample breaks it. A stall does not: the part
@@ -292,12 +324,15 @@ fn littles_law(facts: &Facts) -> Entry {
         facts.gauge_mean,
         facts.gauge_error,
     );
-    entry(name, red_if(difference > allowed), detail)
+    entry(name, red_if(difference > allowed), detail).explain(
+        "rate and latency contradict the number of messages in flight",
+        "repeat the run on an idle machine with a longer --duration; if this stays, report it as a bug in chronik-bench",
+    )
 }
 
 /// A closed loop that is not full measures the generator.
 fn loop_occupancy(facts: &Facts) -> Entry {
-    let name = "closed loop is full";
+    let name = "closed loop occupancy";
     let Some(concurrency) = facts.concurrency.filter(|_| !facts.is_open_loop) else {
         return entry(
             name,
@@ -312,7 +347,10 @@ fn loop_occupancy(facts: &Facts) -> Entry {
         share * 100.0
     );
     let is_known = facts.gauge_samples >= LITTLE_MIN_SAMPLES;
-    entry(name, amber_if(is_known && share < LOOP_FULL_MIN), detail)
+    entry(name, amber_if(is_known && share < LOOP_FULL_MIN), detail).explain(
+        "the generator did not keep --concurrency messages in flight, so the cluster may be faster than measured",
+        "raise --producers, lower --concurrency, or spread the load with --agents",
+    )
 }
 
 fn monotone(facts: &Facts) -> Entry {
@@ -330,7 +368,8 @@ fn monotone(facts: &Facts) -> Entry {
         true => format!("{} distributions", facts.percentiles.len()),
         false => format!("broken: {}", broken.join(", ")),
     };
-    entry("percentiles ascend", red_if(!broken.is_empty()), detail)
+    entry("percentile order", red_if(!broken.is_empty()), detail)
+        .explain("the latency percentiles contradict each other", REPORT_BUG)
 }
 
 fn histogram_count(facts: &Facts) -> Entry {
@@ -347,7 +386,10 @@ fn histogram_count(facts: &Facts) -> Entry {
         "{} values; {} acknowledged + {} censored of those intended in the window",
         facts.service_count, facts.intended_acked, facts.censored
     );
-    entry(name, red_if(facts.service_count != expected), detail)
+    entry(name, red_if(facts.service_count != expected), detail).explain(
+        "the latency histogram does not hold one value per message",
+        REPORT_BUG,
+    )
 }
 
 pub(crate) fn offsets(facts: &Facts) -> Entry {
@@ -370,7 +412,17 @@ pub(crate) fn offsets(facts: &Facts) -> Entry {
         // Retries without idempotence, or records from another producer.
         Light::Amber
     };
-    entry(name, light, detail)
+    let (finding, advice) = match stored < facts.acked_in_all {
+        true => (
+            "the logs hold fewer records than were acknowledged",
+            "check the brokers' logs, and repeat with --acks all --verify full to find the lost records",
+        ),
+        false => (
+            "the logs hold more records than were sent",
+            "repeat with --idempotent --verify full on a --topic that no other producer writes to, to find duplicates",
+        ),
+    };
+    entry(name, light, detail).explain(finding, advice)
 }
 
 fn ranges(facts: &Facts) -> Entry {
@@ -379,7 +431,10 @@ fn ranges(facts: &Facts) -> Entry {
         "{} latencies exceed the histogram's range, {} send delays exceed 16 s",
         facts.clamped, facts.saturated
     );
-    entry("no clamps", red_if(is_red), detail)
+    entry("histogram range", red_if(is_red), detail).explain(
+        "some times were too long to be recorded, so the latencies are understated",
+        "lower --rate or --concurrency, and look for a stall in the report's timeline and the brokers' logs",
+    )
 }
 
 /// Only counts messages that found capacity in the queue: with a full queue, the cluster causes the lateness.
@@ -392,7 +447,10 @@ fn lateness(facts: &Facts) -> Entry {
         "p99 {:.0} us without backpressure (limit {LATENESS_P99_MAX_US:.0})",
         p99_us
     );
-    entry(name, red_if(p99_us > LATENESS_P99_MAX_US), detail)
+    entry(name, red_if(p99_us > LATENESS_P99_MAX_US), detail).explain(
+        "the generator sent late, which adds its own delay to the latencies",
+        "stop other work on this machine, lower --rate, or spread the load with --agents; `chronik-bench doctor` checks the timers",
+    )
 }
 
 fn achieved(facts: &Facts) -> Entry {
@@ -415,7 +473,17 @@ fn achieved(facts: &Facts) -> Entry {
         (true, true) => Light::Amber,
         (true, false) => Light::Red,
     };
-    entry(name, light, detail)
+    let (finding, advice) = match facts.blocked > 0 {
+        true => (
+            "the cluster did not keep up with --rate",
+            "lower --rate; `chronik-bench find-max` finds the highest rate that the cluster sustains",
+        ),
+        false => (
+            "the generator did not keep up with --rate",
+            "raise --producers, lower --rate, or spread the load with --agents",
+        ),
+    };
+    entry(name, light, detail).explain(finding, advice)
 }
 
 fn clocks(facts: &Facts) -> Entry {
@@ -425,9 +493,13 @@ fn clocks(facts: &Facts) -> Entry {
         facts.drift_us, facts.run_s
     );
     entry(
-        "clocks agree",
+        "clock drift",
         red_if(facts.drift_us.abs() > allowed),
         detail,
+    )
+    .explain(
+        "the wall clock was adjusted during the run",
+        "wait until the clock is synchronized, then repeat the run",
     )
 }
 
@@ -440,12 +512,15 @@ fn processors(facts: &Facts) -> Entry {
         "the hypervisor gave {:.1} % of the CPU time to other guests",
         taken * 100.0
     );
-    entry(name, amber_if(taken > STEAL_MAX), detail)
+    entry(name, amber_if(taken > STEAL_MAX), detail).explain(
+        "this virtual machine had to wait for its CPUs",
+        "repeat the run later, or on dedicated cores",
+    )
 }
 
 /// Throughput above the network's capacity cannot be real.
 fn wire(facts: &Facts) -> Entry {
-    let name = "within the network's speed";
+    let name = "network bandwidth";
     let Some(network) = facts.network_mb_per_second.filter(|_| !facts.is_co_located) else {
         return entry(
             name,
@@ -462,6 +537,9 @@ fn wire(facts: &Facts) -> Entry {
         name,
         red_if(facts.wire_mb_per_second > 2.0 * network),
         detail,
+    ).explain(
+        "the throughput is higher than the network can carry",
+        "check that the brokers are on other hosts and that the interface reports its real speed (ethtool)",
     )
 }
 
@@ -480,22 +558,28 @@ fn generator_cpu(facts: &Facts) -> Entry {
         facts.cores,
         share * 100.0
     );
-    entry(name, amber_if(share > GENERATOR_CPU_AMBER), detail)
+    entry(name, amber_if(share > GENERATOR_CPU_AMBER), detail).explain(
+        "the generator used most of this machine's CPU and may be the limit",
+        "use a machine with more cores, or spread the load with --agents",
+    )
 }
 
 /// Near its own ceiling the generator measures itself.
 fn ceiling(facts: &Facts) -> Entry {
-    let name = "below the generator's ceiling";
+    let name = "generator ceiling";
     let Some(ceiling) = facts.ceiling_msgs_per_second else {
         return entry(
             name,
             Light::Skipped,
-            "not calibrated: chronik-bench calibrate".to_owned(),
+            "not calibrated; run `chronik-bench calibrate` once".to_owned(),
         );
     };
     let share = facts.rate / ceiling;
     let detail = format!("{:.0} % of {ceiling:.0} msg/s", share * 100.0);
-    entry(name, amber_if(share > CEILING_AMBER), detail)
+    entry(name, amber_if(share > CEILING_AMBER), detail).explain(
+        "the rate is close to the generator's calibrated maximum, so the cluster may be faster than measured",
+        "raise --producers, or spread the load with --agents",
+    )
 }
 
 /// An acknowledgement that waits for its poll thread counts as latency of the cluster.
@@ -506,14 +590,18 @@ fn poll_threads(facts: &Facts) -> Entry {
         amber_if(facts.reply_queue_max > REPLY_QUEUE_AMBER),
         detail,
     )
+    .explain(
+        "acknowledgements queued up in the generator, which adds to the latencies",
+        "raise --producers, or lower --rate or --concurrency",
+    )
 }
 
 fn shared_host(facts: &Facts) -> Entry {
-    let name = "host is not shared";
+    let name = "shared host";
     let is_amber = facts.is_co_located && facts.seeks_maximum;
     let detail = match facts.is_co_located {
         true => format!(
-            "brokers run on the generator's machine ({} cores): the maximum is limited by both",
+            "brokers run on the generator's machine ({} cores)",
             facts.cores
         ),
         false => format!(
@@ -521,7 +609,10 @@ fn shared_host(facts: &Facts) -> Entry {
             facts.payload_mb_per_second * f64::from(facts.replication_factor)
         ),
     };
-    entry(name, amber_if(is_amber), detail)
+    entry(name, amber_if(is_amber), detail).explain(
+        "the generator and the brokers compete for the CPU, so this is not the maximum of the cluster",
+        "run chronik-bench on another host, or measure latency at a fixed --rate",
+    )
 }
 
 fn batches(facts: &Facts) -> Entry {
@@ -535,7 +626,10 @@ fn batches(facts: &Facts) -> Entry {
     };
     let detail = format!("{mean:.1} messages per batch on average");
     let is_amber = facts.seeks_maximum && mean < SMALL_BATCH_MESSAGES;
-    entry(name, amber_if(is_amber), detail)
+    entry(name, amber_if(is_amber), detail).explain(
+        "batches are small, so the rate is limited by requests and not by bytes",
+        "for the highest throughput, raise --concurrency and set --linger-ms 5",
+    )
 }
 
 #[cfg(test)]

@@ -24,6 +24,12 @@ pub(crate) struct Cli {
     pub(crate) run: RunArguments,
 }
 
+const COMPARE_HELP: &str = "\
+Example: five runs before and after a change
+  chronik-bench -b localhost:9092 --rate 5k --repeat 5 --out before
+  chronik-bench -b localhost:9092 --rate 5k --repeat 5 --out after
+  chronik-bench compare before after";
+
 const AGENT_HELP: &str = "\
 Example: one load from two hosts, with one result
   load1$ chronik-bench agent --listen 10.0.0.1:9500
@@ -48,7 +54,8 @@ pub(crate) enum Action {
     Ratio(Box<RatioArguments>),
     /// Manage the baselines that later results are compared with
     Baseline(BaselineArguments),
-    /// Compare one set of results with another
+    /// Compare one set of results with another of the same workload
+    #[command(after_help = COMPARE_HELP)]
     Compare(CompareArguments),
     /// Regenerate report.md and report.html of a result, optionally overlaying other results
     Report(ReportArguments),
@@ -108,7 +115,7 @@ pub(crate) struct RunArguments {
 /// The target cluster and the load to apply.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LoadArguments {
-    /// Bootstrap brokers, as HOST:PORT,..
+    /// Bootstrap brokers, as HOST:PORT,..; one must respond within 5 seconds (-X socket.connection.setup.timeout.ms)
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub(crate) bootstrap_servers: String,
     /// Topic name; with --topics N a number is appended
@@ -308,7 +315,7 @@ pub(crate) struct CompareArguments {
     /// Maximum rate that the base can sustain; latencies are gated only up to 70 % of it
     #[arg(long, value_name = "MSG/S", value_parser = units::count)]
     pub(crate) maximum: Option<u64>,
-    /// Compare results of different machines; the report is marked
+    /// Compare results of different machines or workloads; the comparison lists what differs
     #[arg(long)]
     pub(crate) force: bool,
     /// Print the comparison as JSON

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use chronik_local::LocalError;
 use rdkafka::error::KafkaError;
@@ -23,6 +24,15 @@ pub(crate) enum BenchError {
         bootstrap: String,
         #[source]
         source: Box<KafkaError>,
+    },
+    #[error(
+        "no Kafka broker responded at {bootstrap} within {timeout:?} ({reason}); check that the cluster is running \
+         and that --bootstrap-servers names its Kafka port; TLS and SASL need -X security.protocol=..."
+    )]
+    Unreachable {
+        bootstrap: String,
+        timeout: Duration,
+        reason: String,
     },
     #[error("cannot create a Kafka client with this configuration")]
     Client(#[source] Box<KafkaError>),

@@ -6,7 +6,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::audit::{Audit, Entry, Light};
+use crate::audit::{Audit, Entry, Light, entry};
 use crate::clock;
 use crate::model::{BenchResult, Latency, SCHEMA};
 use crate::stats;
@@ -14,6 +14,7 @@ use crate::stats;
 const MILLISECOND_US: f64 = 1e3;
 /// Placeholder for the missing fingerprint.
 const UNKNOWN_MACHINE: &str = "unknown";
+const MEASURE_AGAIN: &str = "measure the same workload with chronik-bench";
 const BASIS: &str = "actual send (as reported by the original tool)";
 
 /// A result file of OpenMessaging Benchmark. Rates are of intervals, latencies are milliseconds over the whole run.
@@ -158,14 +159,14 @@ impl OlderChronik {
             true => Light::Red,
             false => Light::Green,
         };
-        Entry {
-            name: "little's law".to_owned(),
-            light,
-            detail: format!(
-                "{} outstanding at {rate:.0} per second take {mean_us:.0} us on average; the reported p99 is {:.0} us",
-                self.concurrency, self.latency_p99_us
-            ),
-        }
+        let detail = format!(
+            "{} outstanding at {rate:.0} per second take {mean_us:.0} us on average; the reported p99 is {:.0} us",
+            self.concurrency, self.latency_p99_us
+        );
+        entry("little's law", light, detail).explain(
+            "the imported rate contradicts the imported latencies",
+            MEASURE_AGAIN,
+        )
     }
 }
 
@@ -176,9 +177,12 @@ fn imported(name: &str, message_bytes: f64) -> BenchResult {
         complete: true,
         audit: Audit {
             entries: vec![Entry {
-                name: "measured by this tool".to_owned(),
+                name: "imported result".to_owned(),
                 light: Light::Amber,
-                detail: "imported: machine, window and accounting are unknown".to_owned(),
+                detail:
+                    "another tool measured it, so its machine, window and accounting are unknown"
+                        .to_owned(),
+                advice: Some(MEASURE_AGAIN.to_owned()),
             }],
         },
         ..BenchResult::default()

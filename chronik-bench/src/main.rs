@@ -7,6 +7,7 @@ mod client;
 mod clock;
 mod collect;
 mod commands;
+mod comparable;
 mod compare;
 mod distributed;
 mod error;

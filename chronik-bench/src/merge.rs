@@ -153,6 +153,7 @@ mod tests {
             name: "send lateness".to_owned(),
             light,
             detail: "late".to_owned(),
+            advice: None,
         });
         result
     }

@@ -330,7 +330,7 @@ impl BenchResult {
     /// Returns the verdict and reasons that follow from this result's audit and integrity checks.
     pub(crate) fn problems(&self) -> (Exit, Vec<String>) {
         let audit = self.audit.red().map(|entry| {
-            let reason = format!("audit: {}: {}", entry.name, entry.detail);
+            let reason = format!("audit: {}", entry.describe());
             (Exit::Invalid, reason)
         });
         let violations = self.integrity.violations.iter();

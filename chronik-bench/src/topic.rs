@@ -1,19 +1,24 @@
 //! The cluster as the load finds it: brokers, topics (created where missing), leaders, end offsets.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures_executor::block_on;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
-use rdkafka::client::DefaultClientContext;
-use rdkafka::consumer::{BaseConsumer, Consumer};
-use rdkafka::error::RDKafkaErrorCode;
+use rdkafka::client::{ClientContext, DefaultClientContext};
+use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
 use crate::client::ClientSettings;
 use crate::error::BenchError;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for the first broker to accept a connection, unless the user sets [`CONNECT_TIMEOUT_PROPERTY`].
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT_PROPERTY: &str = "socket.connection.setup.timeout.ms";
+/// A metadata request for a topic that does not exist returns only the brokers.
+const NO_TOPIC: &str = "__chronik_bench_none";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A client for metadata and admin requests; clones share it.
@@ -22,8 +27,20 @@ pub(crate) struct Cluster {
     bootstrap: String,
     admin: Arc<AdminClient<DefaultClientContext>>,
     /// Queries metadata and offsets. A consumer, because a producer's metadata request auto-creates the topic.
-    metadata_client: Arc<BaseConsumer>,
+    metadata_client: Arc<BaseConsumer<FirstError>>,
 }
+
+/// Keeps librdkafka's reason for the first failed connection, which a failed request does not return.
+#[derive(Default)]
+struct FirstError(OnceLock<String>);
+
+impl ClientContext for FirstError {
+    fn error(&self, _: KafkaError, reason: &str) {
+        self.0.get_or_init(|| reason.to_owned());
+    }
+}
+
+impl ConsumerContext for FirstError {}
 
 /// The actual layout of a topic, whether or not this tool created it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,11 +64,39 @@ pub(crate) struct BrokerAddress {
 pub(crate) type Offsets = BTreeMap<(String, i32), i64>;
 
 impl Cluster {
+    /// Connects to a broker, and fails within seconds if there is none at the address.
     pub(crate) fn connect(bootstrap: &str, client: &ClientSettings) -> Result<Self, BenchError> {
+        let cluster = Self::new(bootstrap, client)?;
+        let timeout = client
+            .admin()
+            .get(CONNECT_TIMEOUT_PROPERTY)
+            .and_then(|ms| ms.parse().ok())
+            .map_or(CONNECT_TIMEOUT, Duration::from_millis);
+        let consumer = &cluster.metadata_client;
+        let failed = consumer.fetch_metadata(Some(NO_TOPIC), timeout).err();
+        // Any other error comes from a broker that is connected and may only be slow: later requests wait longer.
+        let code = failed.and_then(|failed| failed.rdkafka_error_code());
+        if code != Some(RDKafkaErrorCode::BrokerTransportFailure) {
+            return Ok(cluster);
+        }
+        // Passes the first queued error to the context.
+        let _ = consumer.poll(POLL_INTERVAL);
+        let reason = consumer.client().context().0.get().cloned();
+        Err(BenchError::Unreachable {
+            bootstrap: bootstrap.to_owned(),
+            timeout,
+            reason: reason.unwrap_or_else(|| "the connection timed out".to_owned()),
+        })
+    }
+
+    /// Creates a client that connects at its first request.
+    pub(crate) fn new(bootstrap: &str, client: &ClientSettings) -> Result<Self, BenchError> {
+        let config = client.admin();
+        let metadata_client = config.create_with_context(FirstError::default());
         Ok(Self {
             bootstrap: bootstrap.to_owned(),
-            admin: Arc::new(client.admin().create().map_err(BenchError::client)?),
-            metadata_client: Arc::new(client.admin().create().map_err(BenchError::client)?),
+            admin: Arc::new(config.create().map_err(BenchError::client)?),
+            metadata_client: Arc::new(metadata_client.map_err(BenchError::client)?),
         })
     }
 
@@ -59,7 +104,7 @@ impl Cluster {
         let metadata = self
             .metadata_client
             .client()
-            .fetch_metadata(Some("__chronik_bench_none"), REQUEST_TIMEOUT)
+            .fetch_metadata(Some(NO_TOPIC), REQUEST_TIMEOUT)
             .map_err(BenchError::cluster(
                 "fetching broker metadata",
                 &self.bootstrap,

@@ -36,19 +36,27 @@ fn valid_facts() -> Facts {
     }
 }
 
-fn failed_checks(change: impl FnOnce(&mut Facts)) -> Vec<String> {
+/// Audits changed facts, and asserts that exactly the amber and red entries say what to do.
+fn audit_with(change: impl FnOnce(&mut Facts)) -> Audit {
     let mut facts = valid_facts();
     change(&mut facts);
-    evaluate(&facts)
+    let audit = evaluate(&facts);
+    for entry in &audit.entries {
+        let is_finding = matches!(entry.light, Light::Amber | Light::Red);
+        assert_eq!(entry.advice.is_some(), is_finding, "{entry:?}");
+    }
+    audit
+}
+
+fn failed_checks(change: impl FnOnce(&mut Facts)) -> Vec<String> {
+    audit_with(change)
         .red()
         .map(|entry| entry.name.clone())
         .collect()
 }
 
 fn warned_checks(change: impl FnOnce(&mut Facts)) -> Vec<String> {
-    let mut facts = valid_facts();
-    change(&mut facts);
-    evaluate(&facts)
+    audit_with(change)
         .amber()
         .map(|entry| entry.name.clone())
         .collect()
@@ -88,9 +96,9 @@ fn lost_samples_are_caught() {
 #[test]
 fn percentiles_must_ascend() {
     let change = |facts: &mut Facts| facts.percentiles[0].1 = vec![3.0, 2.0, 4.0];
-    assert_eq!(failed_checks(change), ["percentiles ascend"]);
+    assert_eq!(failed_checks(change), ["percentile order"]);
     let change = |facts: &mut Facts| facts.percentiles[0].2 = 9.0;
-    assert_eq!(failed_checks(change), ["percentiles ascend"]);
+    assert_eq!(failed_checks(change), ["percentile order"]);
 }
 
 #[test]
@@ -118,8 +126,14 @@ fn acknowledgements_without_records_are_caught() {
 
 #[test]
 fn values_outside_the_histogram_range_are_caught() {
-    assert_eq!(failed_checks(|facts| facts.clamped = 1), ["no clamps"]);
-    assert_eq!(failed_checks(|facts| facts.saturated = 1), ["no clamps"]);
+    assert_eq!(
+        failed_checks(|facts| facts.clamped = 1),
+        ["histogram range"]
+    );
+    assert_eq!(
+        failed_checks(|facts| facts.saturated = 1),
+        ["histogram range"]
+    );
 }
 
 #[test]
@@ -152,7 +166,7 @@ fn throughput_above_network_bandwidth_is_caught() {
         facts.network_mb_per_second = Some(125.0);
         facts.wire_mb_per_second = 251.0;
     };
-    assert_eq!(failed_checks(change), ["within the network's speed"]);
+    assert_eq!(failed_checks(change), ["network bandwidth"]);
     let change = |facts: &mut Facts| {
         facts.network_mb_per_second = Some(125.0);
         facts.wire_mb_per_second = 251.0;
@@ -167,7 +181,7 @@ fn throughput_above_network_bandwidth_is_caught() {
 #[test]
 fn a_generator_bottleneck_warns() {
     let change = |facts: &mut Facts| facts.ceiling_msgs_per_second = Some(12_000.0);
-    assert_eq!(warned_checks(change), ["below the generator's ceiling"]);
+    assert_eq!(warned_checks(change), ["generator ceiling"]);
     assert_eq!(
         warned_checks(|facts| facts.reply_queue_max = 1_001),
         ["delivery callback backlog"]
@@ -175,10 +189,21 @@ fn a_generator_bottleneck_warns() {
 }
 
 #[test]
+fn a_missed_rate_names_the_side_that_was_too_slow() {
+    for (blocked, side) in [(0, "generator"), (7, "cluster")] {
+        let audit = audit_with(|facts| (facts.achieved, facts.blocked) = (Some(0.5), blocked));
+        let line = audit.red().chain(audit.amber()).next().unwrap().describe();
+        let finding = format!("target rate: the {side} did not keep up with --rate: 50.00 %");
+        assert!(line.starts_with(&finding), "{line}");
+        assert!(line.contains(". To do: "), "{line}");
+    }
+}
+
+#[test]
 fn a_stepped_clock_is_caught() {
     assert_eq!(
         failed_checks(|facts| facts.drift_us = -1e6),
-        ["clocks agree"]
+        ["clock drift"]
     );
 }
 
@@ -201,6 +226,6 @@ fn maximum_throughput_on_a_shared_host_warns() {
     };
     assert_eq!(
         warned_checks(change),
-        ["closed loop is full", "host is not shared"]
+        ["closed loop occupancy", "shared host"]
     );
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::cli::{BaselineAction, BaselineArguments, NewBaseline};
 use crate::clock::{utc, wall_now};
 use crate::commands::compare::read_group;
+use crate::comparable::require_one_workload;
 use crate::compare::RUNS_MIN;
 use crate::error::BenchError;
 use crate::exit::Exit;
@@ -94,7 +95,7 @@ fn append(dir: &Path, new: &NewBaseline) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Checks that there are enough runs, all valid and from this machine.
+/// Checks that there are enough runs, all valid, of one workload and from this machine.
 fn check(results: &[BenchResult]) -> Result<(), BenchError> {
     let reject = |why: String| {
         Err(BenchError::Usage(format!(
@@ -113,10 +114,7 @@ fn check(results: &[BenchResult]) -> Result<(), BenchError> {
             return reject(format!("{} was measured on another machine", result.name));
         }
         if let Some(entry) = result.audit.red().chain(result.audit.amber()).next() {
-            return reject(format!(
-                "audit of {}: {}: {}",
-                result.name, entry.name, entry.detail
-            ));
+            return reject(format!("audit of {}: {}", result.name, entry.describe()));
         }
         if !result.complete || !result.integrity.violations.is_empty() {
             return reject(format!(
@@ -125,7 +123,10 @@ fn check(results: &[BenchResult]) -> Result<(), BenchError> {
             ));
         }
     }
-    Ok(())
+    require_one_workload(
+        &[("the runs", results)],
+        "save one baseline for each workload",
+    )
 }
 
 fn history(dir: &Path, name: &str) -> Result<Vec<Promotion>, BenchError> {

@@ -1,9 +1,11 @@
 //! `compare`: compares two sets of stored results and gives a verdict.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::cli::CompareArguments;
+use crate::comparable::{ResultSet, require_one_workload, workload_differences};
 use crate::compare::{Comparison, Gates, Outcome, compare};
 use crate::error::BenchError;
 use crate::exit::Exit;
@@ -20,14 +22,20 @@ pub(crate) fn run(arguments: &CompareArguments) -> Result<Exit, BenchError> {
     let base = read(&arguments.base)?;
     let candidate = read(&arguments.candidate)?;
     let rerun = arguments.rerun.as_ref().map(read).transpose()?;
-    check_machines(&base, &candidate, arguments.force)?;
-    let comparison = compare(&base, &candidate, rerun.as_deref(), &gates);
+    let sets = [
+        ("base", base.as_slice()),
+        ("candidate", candidate.as_slice()),
+        ("rerun", rerun.as_deref().unwrap_or_default()),
+    ];
+    let forced = check_comparable(&sets, arguments.force)?;
+    let mut comparison = compare(&base, &candidate, rerun.as_deref(), &gates);
+    comparison.remarks.extend(forced);
     match arguments.json {
         true => {
             let text = serde_json::to_string_pretty(&comparison).expect("a comparison is data");
             output::line(&text);
         }
-        false => print(&comparison, arguments.force),
+        false => print(&comparison),
     }
     Ok(comparison.exit)
 }
@@ -85,37 +93,41 @@ pub(crate) fn result_dirs(dir: &Path) -> Result<Vec<PathBuf>, BenchError> {
     Ok(dirs)
 }
 
-pub(crate) fn check_machines(
-    base: &[BenchResult],
-    candidate: &[BenchResult],
-    force: bool,
-) -> Result<(), BenchError> {
-    let mut classes: Vec<&str> = base
-        .iter()
-        .chain(candidate)
+/// Fails if the results are of different machines or workloads; with `force`, returns remarks that say so.
+fn check_comparable(sets: &[ResultSet<'_>], force: bool) -> Result<Vec<String>, BenchError> {
+    let results = sets.iter().flat_map(|(_, results)| results.iter());
+    let classes: BTreeSet<&str> = results
         .map(|result| result.fingerprint.class.as_str())
         .collect();
-    classes.sort_unstable();
-    classes.dedup();
-    if classes.len() > 1 && !force {
+    let machines = (classes.len() > 1).then(|| {
+        format!(
+            "different machines ({})",
+            Vec::from_iter(classes).join(", ")
+        )
+    });
+    if force {
+        let differences = machines.into_iter().chain(workload_differences(sets));
+        return Ok(differences
+            .map(|text| format!("FORCED despite {text}"))
+            .collect());
+    }
+    let or_force = "or pass --force, which marks the comparison";
+    if let Some(machines) = machines {
         return Err(BenchError::Usage(format!(
-            "results of different machines ({}); --force compares them anyway and marks the report",
-            classes.join(", ")
+            "the results are of {machines}; measure both on one machine, {or_force}"
         )));
     }
-    Ok(())
+    require_one_workload(
+        sets,
+        &format!("select results that were measured with the same options, {or_force}"),
+    )?;
+    Ok(Vec::new())
 }
 
-pub(crate) fn print(comparison: &Comparison, is_forced: bool) {
+pub(crate) fn print(comparison: &Comparison) {
     output::line(&format!(
-        "{} base runs, {} candidate runs{}",
-        comparison.base_runs,
-        comparison.candidate_runs,
-        if is_forced {
-            ", FORCED across machines"
-        } else {
-            ""
-        }
+        "{} base runs, {} candidate runs",
+        comparison.base_runs, comparison.candidate_runs
     ));
     for finding in &comparison.findings {
         let word = match finding.outcome {

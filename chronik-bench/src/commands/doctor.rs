@@ -175,7 +175,7 @@ fn cluster(bootstrap: &str) -> Check {
             true,
             format!("{} brokers reachable through {bootstrap}", brokers.len()),
         ),
-        Err(failed) => (false, format!("{bootstrap}: {failed}")),
+        Err(failed) => (false, output::chain(&failed)),
     };
     Check {
         is_good,

@@ -51,7 +51,7 @@ fn run_side(
         ..arguments.output.clone()
     };
     let done = run_once(&load, &output, signals)?;
-    publish(&done.result, &output)?;
+    publish(&done, &output)?;
     Ok(done.result)
 }
 

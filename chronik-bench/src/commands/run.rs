@@ -9,7 +9,8 @@ use crate::client::ClientSettings;
 use crate::clock::wall_now;
 use crate::collect::{Interval, Row};
 use crate::commands::backlog;
-use crate::commands::baseline;
+use crate::commands::baseline::{self, Promotion};
+use crate::comparable::require_one_workload;
 use crate::compare::{Gates, RUNS_MIN, compare};
 use crate::distributed;
 use crate::error::BenchError;
@@ -40,10 +41,21 @@ struct Side<'a> {
 
 pub(crate) fn run(arguments: &RunArguments, signals: &Signals) -> Result<Exit, BenchError> {
     let slo: Option<Slo> = arguments.slo.as_deref().map(str::parse).transpose()?;
-    let sides = run_sides(arguments, slo.as_ref(), signals)?;
+    if is_judged(arguments) && arguments.load.mode == Mode::Backlog {
+        return Err(BenchError::Usage(
+            "--mode backlog runs several workloads, and --baseline and --interleave compare one; run it without them \
+             and pass the results of one part to `chronik-bench compare`"
+                .to_owned(),
+        ));
+    }
+    let name = arguments.baseline.as_ref();
+    let promotion = name
+        .map(|name| baseline::load(&arguments.baselines, name))
+        .transpose()?;
+    let sides = run_sides(arguments, slo.as_ref(), promotion.as_ref(), signals)?;
     let exit = sides[0].exit();
     match is_judged(arguments) && !is_interrupted(&sides) {
-        true => Ok(exit.worst(judge_sides(arguments, sides, signals)?)),
+        true => Ok(exit.worst(judge_sides(arguments, sides, promotion, signals)?)),
         false => Ok(exit_of(&sides)),
     }
 }
@@ -57,6 +69,7 @@ fn is_judged(arguments: &RunArguments) -> bool {
 fn run_sides<'a>(
     arguments: &'a RunArguments,
     slo: Option<&'a Slo>,
+    promotion: Option<&Promotion>,
     signals: &Signals,
 ) -> Result<Vec<Side<'a>>, BenchError> {
     let name = &arguments.output.name;
@@ -78,11 +91,27 @@ fn run_sides<'a>(
         if is_interrupted(&sides) {
             break;
         }
+        if is_judged(arguments) {
+            check_workloads(&sides, promotion)?;
+        }
     }
     for side in &mut sides {
         link_repeats(&mut side.results, &side.dirs)?;
     }
     Ok(sides)
+}
+
+/// Fails as soon as a run shows that the comparison would be between different workloads.
+fn check_workloads(sides: &[Side<'_>], promotion: Option<&Promotion>) -> Result<(), BenchError> {
+    let base = promotion.map(|promotion| promotion.results.as_slice());
+    let base = base.or(sides.get(1).map(|side| side.results.as_slice()));
+    require_one_workload(
+        &[
+            ("base", base.unwrap_or_default()),
+            ("candidate", &sides[0].results),
+        ],
+        "use the same options and topic layout on both sides, or pass the stored results to `chronik-bench compare --force`",
+    )
 }
 
 /// Returns the side indexes in run order. Machine performance drifts, so the sides alternate, also in which goes first.
@@ -121,7 +150,7 @@ impl<'a> Side<'a> {
             if let Some(slo) = self.slo {
                 apply_slo(slo, &mut done)?;
             }
-            publish(&done.result, &output)?;
+            publish(&done, &output)?;
             self.results.push(done.result);
             self.dirs.push(done.dir);
             if self.is_interrupted() {
@@ -172,12 +201,12 @@ fn link_repeats(results: &mut [BenchResult], dirs: &[PathBuf]) -> Result<(), Ben
 fn judge_sides(
     arguments: &RunArguments,
     mut sides: Vec<Side<'_>>,
+    promotion: Option<Promotion>,
     signals: &Signals,
 ) -> Result<Exit, BenchError> {
     let mut gates: Gates = arguments.fail_on.parse()?;
     let mut base = results_of_others(&mut sides);
-    if let Some(name) = &arguments.baseline {
-        let promotion = baseline::load(&arguments.baselines, name)?;
+    if let Some(promotion) = promotion {
         gates = gates.below(promotion.maximum_per_second);
         base = promotion.results;
     }
@@ -189,7 +218,7 @@ fn judge_sides(
     };
     for _ in 0..reruns {
         output::note("over the threshold: measuring again");
-        let mut again = run_sides(arguments, None, signals)?;
+        let mut again = run_sides(arguments, None, None, signals)?;
         if is_interrupted(&again) {
             return Ok(exit_of(&again));
         }
@@ -200,7 +229,7 @@ fn judge_sides(
             break;
         }
     }
-    super::compare::print(&comparison, false);
+    super::compare::print(&comparison);
     Ok(comparison.exit)
 }
 
@@ -316,19 +345,23 @@ pub(crate) fn run_plan(
     })
 }
 
-/// Prints or writes a result according to the output arguments.
-pub(crate) fn publish(result: &BenchResult, output: &OutputArguments) -> Result<(), BenchError> {
+/// Prints or writes a result according to the output arguments, and says where its report is.
+pub(crate) fn publish(done: &FinishedRun, output: &OutputArguments) -> Result<(), BenchError> {
+    let result = &done.result;
+    let wrote = format!("wrote {}", done.dir.join("report.html").display());
     match output.json.as_deref().map(|path| (path, path.to_str())) {
         Some((_, Some("-"))) => {
             let text = serde_json::to_string_pretty(result).expect("a result is plain data");
             output::line(&text);
+            // Standard output holds only JSON.
+            output::note(&wrote);
+            return Ok(());
         }
-        Some((path, _)) => {
-            store::write_result(path, result)?;
-            output::print_summary(result);
-        }
-        None => output::print_summary(result),
+        Some((path, _)) => store::write_result(path, result)?,
+        None => {}
     }
+    output::print_summary(result);
+    output::line(&wrote);
     Ok(())
 }
 

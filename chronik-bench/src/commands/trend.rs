@@ -2,6 +2,7 @@
 
 use crate::cli::TrendArguments;
 use crate::commands::compare::result_dirs;
+use crate::comparable::require_one_workload;
 use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::model::BenchResult;
@@ -25,6 +26,10 @@ pub(crate) fn run(arguments: &TrendArguments) -> Result<Exit, BenchError> {
     if results.is_empty() {
         return Err(BenchError::NoResults(arguments.dir.clone()));
     }
+    require_one_workload(
+        &[("the history", &results)],
+        "select the results of one workload with --name, or move the others to another folder",
+    )?;
     results.sort_by(|one, other| one.time.started_utc.cmp(&other.time.started_utc));
     let throughput: Vec<f64> = results
         .iter()

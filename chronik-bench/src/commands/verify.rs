@@ -69,14 +69,15 @@ fn report_unread(
 impl TopicVerification<'_> {
     /// Reads everything, and accounts for each run.
     pub(crate) fn run(&self) -> Result<(Outcome, RunVerifications), BenchError> {
-        let cluster = Cluster::connect(self.bootstrap, self.client)?;
-        let (client, names) = (cluster.clone(), self.topics.to_vec());
-        let (topics, from, to) = self.signals.run_interruptible(move || {
+        let (bootstrap, settings) = (self.bootstrap.to_owned(), self.client.clone());
+        let names = self.topics.to_vec();
+        let (cluster, topics, from, to) = self.signals.run_interruptible(move || {
+            let client = Cluster::connect(&bootstrap, &settings)?;
             let topics = names.iter().map(|topic| client.existing_topic(topic));
             let topics: Vec<TopicLayout> = topics.collect::<Result<_, _>>()?;
             let from = client.start_offsets(&topics)?;
             let to = client.end_offsets(&topics)?;
-            Ok((topics, from, to))
+            Ok((client, topics, from, to))
         })?;
         let (events, receiver) = sync_channel::<VerifierEvent>(EVENTS_MAX);
         thread::scope(|scope| {

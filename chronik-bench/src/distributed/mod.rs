@@ -139,6 +139,7 @@ pub(crate) fn run(
         name: "clocks of generators".to_owned(),
         light: Light::Green,
         detail: clocks.join("; "),
+        advice: None,
     });
     merge::write(&dir, &data)?;
     if output.csv {

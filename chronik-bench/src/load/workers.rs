@@ -455,7 +455,7 @@ impl WorkersBuilder<'_> {
 
     fn add_topic_workers(&mut self) -> Result<(), BenchError> {
         for index in 0..self.workers() {
-            let cluster = crate::topic::Cluster::connect(&self.plan.bootstrap, &self.plan.client)?;
+            let cluster = crate::topic::Cluster::new(&self.plan.bootstrap, &self.plan.client)?;
             let worker = TopicWorker {
                 cluster,
                 shared: self.workers.shared(),

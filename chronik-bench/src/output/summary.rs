@@ -120,8 +120,15 @@ fn print_judgement(result: &BenchResult) {
             "  audit {word:<7} {}: {}",
             entry.name, entry.detail
         ));
+        if let Some(advice) = &entry.advice {
+            line(&format!("                to do: {advice}"));
+        }
     }
-    for reason in &result.verdict.reasons {
+    if result.audit.red().next().is_some() {
+        line("  verdict       the measurement is invalid: see the RED audit lines");
+    }
+    let reasons = result.verdict.reasons.iter();
+    for reason in reasons.filter(|reason| !reason.starts_with("audit: ")) {
         line(&format!("  verdict       {reason}"));
     }
 }

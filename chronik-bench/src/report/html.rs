@@ -186,7 +186,7 @@ fn audits(html: &mut String, runs: &[&RunData]) {
                 html,
                 "<tr>{who}<td class=\"text {class}\">{word}</td><td class=\"text\">{}</td><td class=\"detail\">{}</td></tr>",
                 escape(&entry.name),
-                escape(&entry.detail)
+                escape(&entry.detail_with_advice())
             );
         }
     }

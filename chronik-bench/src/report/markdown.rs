@@ -89,7 +89,7 @@ fn costs(text: &mut String, result: &BenchResult) {
 }
 
 fn audit(text: &mut String, result: &BenchResult) {
-    text.push_str("\n## Audit\n\n| | check | numbers |\n|---|---|---|\n");
+    text.push_str("\n## Audit\n\n| | check | finding |\n|---|---|---|\n");
     for entry in &result.audit.entries {
         let light = match entry.light {
             Light::Green => "green",
@@ -97,7 +97,12 @@ fn audit(text: &mut String, result: &BenchResult) {
             Light::Red => "**RED**",
             Light::Skipped => "skipped",
         };
-        let _ = writeln!(text, "| {light} | {} | {} |", entry.name, entry.detail);
+        let _ = writeln!(
+            text,
+            "| {light} | {} | {} |",
+            entry.name,
+            entry.detail_with_advice()
+        );
     }
     let integrity = &result.integrity;
     let _ = writeln!(text, "\n{}", integrity.sentence());

@@ -44,6 +44,9 @@ fn the_documented_command_works() {
     assert!(number(&result, "/throughput/msgs_per_second") > 100.0);
     // Every request has a latency breakdown.
     assert!(count(&result, "/decomposition_us/network_and_broker/count") > 0);
+    let report = load.dir().expect("a result").join("report.html");
+    let wrote = format!("wrote {}", report.display());
+    assert!(load.log().contains(&wrote), "{}", load.log());
     let page = load.read("report.html");
     assert!(page.contains("<svg") && !page.contains("<script"));
     assert!(!page.contains("https://") && !page.contains("NaN"));
@@ -136,7 +139,8 @@ fn an_interrupt_leaves_a_report_marked_incomplete() {
     browser::assert_opens(&load.dir().expect("a result").join("report.html"));
 
     // No broker responds, and there is no result to write.
-    let mut waiting = Load::start(cluster.dir(), "127.0.0.1:1", "--duration 10m");
+    let patient = "-X socket.connection.setup.timeout.ms=600000";
+    let mut waiting = Load::start(cluster.dir(), "127.0.0.1:1", patient);
     waiting.await_handlers();
     waiting.signal(Signal::INT);
     assert_eq!(waiting.end(), INTERRUPTED, "{}", waiting.log());

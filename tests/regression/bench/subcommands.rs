@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::browser;
 use super::cluster::TestCluster;
 use super::load::{Load, assert_valid, count, folders, number};
-use crate::support::bench;
+use crate::support::{bench, test_dir};
 
 const USAGE: i32 = 2;
 const COULD_NOT_RUN: i32 = 3;
@@ -60,6 +60,15 @@ fn results_are_verified_compared_merged_and_kept() {
         "{text}"
     );
     run_expecting(&["trend", &out], 0);
+
+    let mut smaller = result.clone();
+    smaller["workload"]["message_bytes_mean"] = 100.0.into();
+    let other = load.out().join("smaller.json");
+    fs::write(&other, smaller.to_string()).expect("a file");
+    let other = other.display().to_string();
+    let text = run_expecting(&["compare", &out, &other], USAGE);
+    let difference = "--message-size: 1024 in base, 100 in candidate";
+    assert!(text.contains(difference), "{text}");
 
     // The runs were sequential, so they cannot be merged as two generators of one load; a run overlaps itself, so that
     // merges.
@@ -240,6 +249,20 @@ fn find_max_and_ratio_report_results() {
     assert_eq!(ratio.end(), INCONCLUSIVE, "{}", ratio.log());
     assert!(ratio.log().contains("per replica byte"), "{}", ratio.log());
     cluster.finish();
+}
+
+#[test]
+fn a_dead_address_is_named_with_the_next_step() {
+    let dir = test_dir();
+    let out = dir.path().display().to_string();
+    let text = run_expecting(&["-b", "127.0.0.1:1", "--out", &out], COULD_NOT_RUN);
+    for part in [
+        "no Kafka broker responded at 127.0.0.1:1 within 5s",
+        "Connection refused",
+        "--bootstrap-servers",
+    ] {
+        assert!(text.contains(part), "{text}");
+    }
 }
 
 #[test]
