@@ -93,6 +93,21 @@ fn a_healthy_cluster_that_cannot_return_an_acknowledged_record_is_reported() {
     let printed = printed(&output);
     assert_eq!(output.status.code(), Some(SAFETY), "{printed}");
     assert!(printed.contains("healthy-but-unreadable"), "{printed}");
+    assert!(
+        printed.contains("violated invariant-log (expected: "),
+        "{printed}"
+    );
+    let mut lines = printed.lines();
+    let report = lines.find(|line| line.ends_with("report.html")).unwrap();
+    let page = fs::read_to_string(report.trim()).unwrap();
+    for part in [
+        "time since the start of the run (s)",
+        "class=legend",
+        ">violated<td>healthy-but-unreadable<",
+        ">not checked<td>torn-txn<",
+    ] {
+        assert!(page.contains(part), "{part} in {report}");
+    }
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::run::Plan;
 use crate::scenario::Scenario;
 use crate::schedule::Injection;
 use crate::target::{Attachment, TargetKind};
-use crate::verdict::{Outcome, Verdict, compute_verdict};
+use crate::verdict::{Outcome, Status, Verdict, compute_verdict};
 use crate::{output, seed};
 
 /// Exceeds the sum of a run's own timeouts for recovery, the final reads and graceful shutdown.
@@ -130,23 +130,65 @@ pub(crate) fn show(verdict: &Verdict, run_dir: &Path) {
             verdict.skipped_faults
         ));
     }
-    for (anomaly, count) in &verdict.totals {
-        output::line(format!("  {anomaly}: {count}"));
-    }
-    for violation in verdict.violations.iter().take(5) {
-        let partition = violation.partition.as_deref().unwrap_or("-");
-        output::line(format!(
-            "    {} at {partition}: {} (lines {:?})",
-            violation.anomaly, violation.detail, violation.lines
-        ));
-    }
+    show_anomalies(verdict);
     for missed in &verdict.liveness_failures {
         output::line(format!("  too slow: {missed}"));
     }
     for no_effect in &verdict.inconclusive_reasons {
         output::line(format!("  inconclusive: {no_effect}"));
     }
+    if verdict.outcome == Outcome::Inconclusive {
+        output::line(
+            "  no violation was found, but this run proves nothing; repeat it on an idle machine or with a longer --duration",
+        );
+    }
+    let count = |status: Status| {
+        verdict
+            .checks
+            .iter()
+            .filter(|check| check.status == status)
+            .count()
+    };
+    if !verdict.checks.is_empty() {
+        output::line(format!(
+            "  checks: {} held, {} violated, {} with warnings, {} not checked in this run; the report lists them",
+            count(Status::Held),
+            count(Status::Violated),
+            count(Status::Warning),
+            count(Status::NotChecked)
+        ));
+    }
     output::line(format!("  {}", run_dir.join("report.html").display()));
+}
+
+/// Prints what each kind of anomaly means, with its first cases; violations come before warnings.
+fn show_anomalies(verdict: &Verdict) {
+    const CASES_MAX: usize = 3;
+    let mut checks: Vec<_> = verdict
+        .checks
+        .iter()
+        .filter(|check| verdict.totals.contains_key(&check.name))
+        .collect();
+    checks.sort_by_key(|check| check.status);
+    for check in checks {
+        output::line(format!("  {}", check.describe()));
+        let mut cases: Vec<_> = verdict
+            .violations
+            .iter()
+            .filter(|case| case.anomaly == check.name)
+            .collect();
+        cases.sort_by_key(|case| case.severity != "error");
+        for case in cases.into_iter().take(CASES_MAX) {
+            let place = case
+                .partition
+                .as_ref()
+                .map_or_else(String::new, |partition| format!("{partition}: "));
+            output::line(format!(
+                "    {place}{} (history.jsonl, lines {:?})",
+                case.detail, case.lines
+            ));
+        }
+    }
 }
 
 /// The worst of several outcomes, as an exit code.

@@ -1,4 +1,4 @@
-//! The HTML report: one self-contained page that shows faults in lanes above the acknowledgement curve.
+//! The HTML report: one self-contained page with the verdict, the timeline, the findings and what was checked.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -6,21 +6,13 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
 
-use super::escape;
+use super::{chart, escape};
 use crate::run::Plan;
-use crate::verdict::{Outcome, Timeline, Verdict};
+use crate::verdict::{Check, Outcome, Status, Timeline, Verdict};
 
 /// Lines of evidence that a page shows in full.
 const EVIDENCE_LINES_MAX: usize = 200;
 const EVIDENCE_LINE_BYTES_MAX: usize = 600;
-const WIDTH: f64 = 1_000.0;
-const LEFT: f64 = 150.0;
-const LANE: f64 = 22.0;
-const CURVE: f64 = 120.0;
-const SLOWEST: f64 = 50.0;
-/// Number of time buckets: enough to show the gap of an election, few enough that the page of a day-long run still
-/// opens.
-const BUCKETS: usize = 500;
 
 /// The raw history lines that findings point to.
 pub(super) fn evidence(run_dir: &Path, verdict: &Verdict) -> io::Result<BTreeMap<u64, String>> {
@@ -93,9 +85,10 @@ pub(super) fn page(
         "Why the run is inconclusive",
         &verdict.inconclusive_reasons,
     );
-    picture(&mut page, verdict, timeline);
+    chart::draw(&mut page, &verdict.injections, timeline);
     faults(&mut page, verdict);
     anomalies(&mut page, verdict, evidence);
+    checks(&mut page, verdict);
     page
 }
 
@@ -108,7 +101,7 @@ fn clocks(page: &mut String, verdict: &Verdict) {
         .map_or("never".to_owned(), |ms| format!("{ms} ms"));
     let _ = write!(
         page,
-        "<table><tr><th>longest gap<th>longest election<th>leader changes<th>recovery after the heal<th>p50<th>p99</tr>\
+        "<table><tr><th>longest gap<th>longest election<th>leader changes<th>recovery after the heal<th>produce p50<th>produce p99</tr>\
          <tr><td>{} ms<td>{election}<td>{}<td>{recovery}<td>{:.1} ms<td>{:.1} ms</tr></table>",
         verdict.gap_ms, verdict.leader_changes, verdict.latency_p50_ms, verdict.latency_p99_ms
     );
@@ -125,105 +118,38 @@ fn list(page: &mut String, title: &str, items: &[String]) {
     page.push_str("</ul>");
 }
 
-/// Draws faults as bars in lanes, and below them each partition's acknowledgements over time.
-fn picture(page: &mut String, verdict: &Verdict, timeline: &Timeline) {
-    let end_ns = timeline.end_ns.max(1) as f64;
-    let x = |ns: u64| LEFT + (ns as f64 / end_ns) * (WIDTH - LEFT);
-    let lanes = verdict.injections.len() as f64;
-    let height = lanes * LANE + CURVE + SLOWEST + timeline.acked.len() as f64 * LANE + 40.0;
-    let _ = write!(
-        page,
-        "<h2>Timeline</h2><svg viewBox='0 0 {WIDTH} {height}'>"
-    );
-    for (lane, injection) in verdict.injections.iter().enumerate() {
-        let top = lane as f64 * LANE;
-        let from = x(injection.at_ns);
-        let width = (x(injection.healed_ns.unwrap_or(timeline.end_ns)) - from).max(2.0);
+/// Lists what was checked, the worst first, and then what was not.
+fn checks(page: &mut String, verdict: &Verdict) {
+    let mut sorted: Vec<&Check> = verdict.checks.iter().collect();
+    sorted.sort_by_key(|check| check.status);
+    let (checked, unchecked) =
+        sorted.split_at(sorted.partition_point(|check| check.status != Status::NotChecked));
+    for (title, column, checks) in [
+        ("What was checked", "evidence", checked),
+        ("Not checked in this run", "reason", unchecked),
+    ] {
         let _ = write!(
             page,
-            "<text x=0 y={y}>{id}</text><rect class=fault x={from:.1} y={top} width={width:.1} height=16>\
-             <title>{proof}</title></rect>",
-            y = top + 13.0,
-            id = escape(&injection.id),
-            proof = escape(
-                injection
-                    .proof
-                    .as_deref()
-                    .or(injection.no_effect.as_deref())
-                    .unwrap_or_default()
-            ),
+            "<h2>{title}</h2><table class=checks><tr><th>result<th>check<th>guarantee<th>{column}</tr>"
         );
-    }
-    let mut top = lanes * LANE + 10.0;
-    let all = || timeline.acked.values().flatten();
-    let acks = buckets(all().map(|(_, acked)| (*acked, 1.0)), end_ns, |sum, one| {
-        sum + one
-    });
-    curve(page, "acks", &acks, top, CURVE);
-    top += CURVE + 6.0;
-    let waits = all().map(|(sent, acked)| (*acked, acked.saturating_sub(*sent) as f64 / 1e6));
-    let slowest = buckets(waits, end_ns, f64::max);
-    let name = format!("slowest, to {:.0} ms", highest(&slowest));
-    curve(page, &name, &slowest, top, SLOWEST);
-    top += SLOWEST + 6.0;
-    for (partition, acked) in &timeline.acked {
-        let acks = acked.iter().map(|(_, acked)| (*acked, 1.0));
-        let acks = buckets(acks, end_ns, |sum, one| sum + one);
-        curve(page, partition, &acks, top, LANE - 4.0);
-        for leader_term in timeline.leaders.get(partition).into_iter().flatten() {
+        for check in checks {
+            let class = match check.status {
+                Status::Violated => "bad",
+                Status::Warning => "doubt",
+                Status::Held => "good",
+                Status::NotChecked => "soft",
+            };
             let _ = write!(
                 page,
-                "<text class=leader x={:.1} y={:.1}>n{}<title>epoch {}</title></text>",
-                x(leader_term.since_ns),
-                top + 13.0,
-                leader_term.leader,
-                leader_term.term
+                "<tr><td class={class}>{}<td>{}<td>{}<td>{}</tr>",
+                check.status.name(),
+                escape(&check.name),
+                escape(&check.guarantee),
+                escape(&check.note)
             );
         }
-        top += LANE;
+        page.push_str("</table>");
     }
-    let _ = write!(
-        page,
-        "<text x={LEFT} y={y}>0 s</text><text x=940 y={y}>{:.1} s</text></svg>",
-        end_ns / 1e9,
-        y = height - 4.0
-    );
-}
-
-/// Aggregates timed points into as many buckets as a page can show.
-fn buckets(
-    points: impl Iterator<Item = (u64, f64)>,
-    end_ns: f64,
-    gather: impl Fn(f64, f64) -> f64,
-) -> Vec<f64> {
-    let mut buckets = vec![0.0; BUCKETS];
-    for (time_ns, value) in points {
-        let bucket = (time_ns as f64 / end_ns * BUCKETS as f64) as usize;
-        let bucket = &mut buckets[bucket.min(BUCKETS - 1)];
-        *bucket = gather(*bucket, value);
-    }
-    buckets
-}
-
-fn highest(buckets: &[f64]) -> f64 {
-    buckets.iter().copied().fold(0.0, f64::max)
-}
-
-fn curve(page: &mut String, name: &str, buckets: &[f64], top: f64, height: f64) {
-    let most = highest(buckets).max(f64::MIN_POSITIVE);
-    let _ = write!(
-        page,
-        "<text x=0 y={:.1}>{}</text><path class=curve d='M{LEFT} {:.1}",
-        top + height.min(13.0),
-        escape(name),
-        top + height
-    );
-    let step = (WIDTH - LEFT) / BUCKETS as f64;
-    for (index, value) in buckets.iter().enumerate() {
-        let y = top + height - value / most * height;
-        let _ = write!(page, "L{:.1} {y:.1}h{step:.1}", LEFT + index as f64 * step);
-    }
-    let _ = write!(page, "L{WIDTH} {:.1}z'/>", top + height);
 }
 
 fn faults(page: &mut String, verdict: &Verdict) {
@@ -274,6 +200,9 @@ fn anomalies(page: &mut String, verdict: &Verdict, evidence: &BTreeMap<u64, Stri
     page.push_str("<h2>Anomalies</h2>");
     for (anomaly, count) in &verdict.totals {
         let _ = write!(page, "<h3>{} <small>{count}</small></h3>", escape(anomaly));
+        if let Some(check) = verdict.checks.iter().find(|check| check.name == *anomaly) {
+            let _ = write!(page, "<p>{}</p>", escape(&check.describe()));
+        }
         for violation in verdict
             .violations
             .iter()
@@ -299,7 +228,12 @@ fn anomalies(page: &mut String, verdict: &Verdict, evidence: &BTreeMap<u64, Stri
 const STYLE: &str = "<style>\
 body{font:14px/1.5 system-ui,sans-serif;max-width:1100px;margin:2em auto;padding:0 1em;color:#222}\
 table{border-collapse:collapse}th,td{text-align:left;padding:2px 12px 2px 0;vertical-align:top;border-bottom:1px solid #ddd}\
-.good{color:#127a3d}.bad{color:#b3261e}svg{width:100%;font:11px system-ui}.fault{fill:#e0a39e}.curve{fill:#8fb3d9}.leader{font-weight:bold}\
+.good{color:#127a3d}.bad{color:#b3261e}.doubt{color:#9a6700}.soft{color:#777}.checks td:nth-child(-n+2){white-space:nowrap}\
+svg{width:100%;font:11px system-ui,sans-serif}text{fill:currentColor}.title,.leader{font-weight:bold}\
+.grid{stroke:#8884}.axis{stroke:#888}.change{stroke:currentColor;stroke-width:1.5}\
+.fault,.band{fill:#d9655b;background:#d9655b}.band{opacity:.18}.unproven{fill:#999;background:#999}\
+.acks{fill:#6f9fd2;background:#6f9fd2}.latency{fill:#d99a2b;background:#d99a2b}\
+.legend span{white-space:nowrap;margin-right:1.2em}.legend i{display:inline-block;width:1.4em;height:.8em;margin-right:.4em}\
 pre{overflow-x:auto;background:#f6f6f6;padding:8px}summary{cursor:pointer}\
-@media(prefers-color-scheme:dark){body{background:#181818;color:#ddd}pre{background:#222}text{fill:#ddd}th,td{border-color:#333}}\
+@media(prefers-color-scheme:dark){body{background:#181818;color:#ddd}pre{background:#222}.good{color:#5cc689}.bad{color:#f2867e}.doubt{color:#e0b04a}.soft{color:#999}th,td{border-color:#333}}\
 </style>";

@@ -1,5 +1,6 @@
 //! The output files of a run: `result.json`, `junit.xml`, `repro.sh`, `report.html`.
 
+mod chart;
 mod html;
 
 use std::fs::{self, File};

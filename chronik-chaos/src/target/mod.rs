@@ -48,12 +48,15 @@ pub(crate) enum TargetKind {
     Attached(Attachment),
 }
 
+/// The name of a target that the tool did not start.
+pub(crate) const ATTACHED: &str = "attached";
+
 impl TargetKind {
     pub(crate) fn name(&self) -> &'static str {
         match self {
             TargetKind::Chronik { .. } => "chronik",
             TargetKind::Kafka { .. } => "kafka",
-            TargetKind::Attached(_) => "attached",
+            TargetKind::Attached(_) => ATTACHED,
         }
     }
 

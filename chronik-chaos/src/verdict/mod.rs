@@ -1,5 +1,6 @@
 //! The verdict of a run: safety violations, liveness failures, or an inconclusive result.
 
+mod checks;
 mod timeline;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,10 +12,13 @@ use chronik_check::history::{ReadError, Reader};
 use chronik_check::{Checker, Contract, Finding, HistoryError, Report, Severity};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use checks::{Check, Status};
 pub(crate) use timeline::Timeline;
 
+use self::checks::{Coverage, Limit, Miss};
 use crate::scenario::{Expect, Fault};
 use crate::schedule::Injection;
+use crate::target::ATTACHED;
 
 /// What the run knows that is not in the history.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -121,6 +125,8 @@ pub(crate) struct Verdict {
     pub(crate) counted: BTreeMap<String, u64>,
     pub(crate) liveness_failures: Vec<String>,
     pub(crate) inconclusive_reasons: Vec<String>,
+    #[serde(default)]
+    pub(crate) checks: Vec<Check>,
     pub(crate) events: u64,
     pub(crate) acked_batches: u64,
     pub(crate) acked_records: u64,
@@ -182,7 +188,33 @@ pub(crate) fn compute_verdict(
     expect: &Expect,
 ) -> Result<(Verdict, Timeline), VerdictError> {
     let facts = Facts::read(run_dir)?;
-    let (report, timeline) = check_history(&run_dir.join("history.jsonl"), contract)?;
+    let (report, timeline, coverage) = check_history(&run_dir.join("history.jsonl"), contract)?;
+    let mut missed = liveness_failures(&facts, expect, &timeline);
+    let mut unreliable = Vec::new();
+    let stall_ms = facts.stall_ms;
+    for (limit, text) in exceeded_time_limits(&facts, expect, &timeline) {
+        // If the tool itself was stalled, it cannot blame the cluster for being late.
+        match stall_ms > STALL_MAX_MS {
+            true => unreliable.push((
+                limit,
+                format!("{text}; but chronik-chaos itself was stalled for {stall_ms} ms"),
+            )),
+            false => missed.push((limit, text)),
+        }
+    }
+    let election_ns = longest_election_ns(&facts, &timeline);
+    let is_attached = facts.target == ATTACHED;
+    let mut checks = checks::safety_checks(&report, &coverage, contract, is_attached);
+    checks.extend(checks::liveness_checks(
+        &facts,
+        expect,
+        &coverage,
+        election_ns.is_some(),
+        &missed,
+        &unreliable,
+    ));
+    let mut inconclusive_reasons = inconclusive_reasons(&facts, expect, &timeline, &report);
+    inconclusive_reasons.extend(unreliable.into_iter().map(|(_, text)| text));
     let mut verdict = Verdict {
         outcome: Outcome::Pass,
         scenario: facts.scenario.clone(),
@@ -191,8 +223,9 @@ pub(crate) fn compute_verdict(
         violations: report.findings.iter().map(violation).collect(),
         totals: named(&report.totals),
         counted: named(&report.counted),
-        liveness_failures: liveness_failures(&facts, expect, &timeline),
-        inconclusive_reasons: inconclusive_reasons(&facts, expect, &timeline, &report),
+        liveness_failures: missed.into_iter().map(|(_, text)| text).collect(),
+        inconclusive_reasons,
+        checks,
         events: report.events,
         acked_batches: timeline.acked_batches(),
         acked_records: timeline.acked_records,
@@ -207,7 +240,7 @@ pub(crate) fn compute_verdict(
         recovery_ms: timeline
             .recovery_ns(facts.healed_ns)
             .map(|recovery| recovery / 1_000_000),
-        election_ms: longest_election_ns(&facts, &timeline).map(|ns| ns / 1_000_000),
+        election_ms: election_ns.map(|ns| ns / 1_000_000),
         leader_changes: timeline.leader_changes(),
         latency_p50_ms: timeline.latency_ms(0.5),
         latency_p99_ms: timeline.latency_ms(0.99),
@@ -218,17 +251,6 @@ pub(crate) fn compute_verdict(
         .findings
         .iter()
         .any(|finding| finding.severity == Severity::Error);
-    // If the tool itself was stalled, it cannot blame the cluster for being late.
-    let late = exceeded_time_limits(&facts, expect, &timeline);
-    match facts.stall_ms > STALL_MAX_MS {
-        true => verdict
-            .inconclusive_reasons
-            .extend(late.into_iter().map(|missed| {
-                let stall_ms = facts.stall_ms;
-                format!("{missed}; but chronik-chaos itself was stalled for {stall_ms} ms")
-            })),
-        false => verdict.liveness_failures.extend(late),
-    }
     verdict.outcome = if has_error {
         Outcome::Safety
     } else if !verdict.liveness_failures.is_empty() {
@@ -241,11 +263,11 @@ pub(crate) fn compute_verdict(
     Ok((verdict, timeline))
 }
 
-/// Reads a history once, feeding both the checker and the timeline.
-pub(crate) fn check_history(
+/// Reads a history once, feeding the checker, the timeline and the coverage.
+fn check_history(
     path: &Path,
     contract: Contract,
-) -> Result<(Report, Timeline), VerdictError> {
+) -> Result<(Report, Timeline, Coverage), VerdictError> {
     const BUFFER_BYTES: usize = 1 << 20;
     let file = File::open(path).map_err(|source| VerdictError::Open {
         path: path.to_owned(),
@@ -253,12 +275,14 @@ pub(crate) fn check_history(
     })?;
     let mut checker = Checker::offline(contract);
     let mut timeline = Timeline::default();
+    let mut coverage = Coverage::default();
     for event in Reader::new(BufReader::with_capacity(BUFFER_BYTES, file)) {
         let (line, event) = event?;
         checker.feed(line, &event)?;
         timeline.observe(&event);
+        coverage.observe(&event);
     }
-    Ok((checker.finish(), timeline))
+    Ok((checker.finish(), timeline, coverage))
 }
 
 pub(crate) fn violation(finding: &Finding) -> Violation {
@@ -288,14 +312,17 @@ fn named(counts: &BTreeMap<chronik_check::Anomaly, u64>) -> BTreeMap<String, u64
 const STALL_MAX_MS: u64 = 250;
 
 /// Returns the time limits that were exceeded.
-fn exceeded_time_limits(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<String> {
+fn exceeded_time_limits(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<Miss> {
     let mut missed = Vec::new();
     if let Some(limit) = expect.gap_max {
         let (gap_ns, partition) = timeline.longest_gap_ns(facts.load_end_ns);
         if gap_ns > limit.ns() {
-            missed.push(format!(
-                "{partition} acknowledged nothing for {} ms, at most {limit} are allowed",
-                gap_ns / 1_000_000
+            missed.push((
+                Limit::Gap,
+                format!(
+                    "{partition} acknowledged nothing for {} ms, at most {limit} are allowed",
+                    gap_ns / 1_000_000
+                ),
             ));
         }
     }
@@ -303,34 +330,40 @@ fn exceeded_time_limits(facts: &Facts, expect: &Expect, timeline: &Timeline) -> 
     if let Some(recovery) = timeline.recovery_ns(facts.healed_ns)
         && recovery > limit.ns()
     {
-        missed.push(format!(
+        missed.push((Limit::Recovery, format!(
             "every partition accepted writes again {} ms after the heal, at most {limit} are allowed",
             recovery / 1_000_000
-        ));
+        )));
     }
     if let Some(limit) = expect.elect_max
         && let Some(longest) = longest_election_ns(facts, timeline)
         && longest > limit.ns()
     {
-        missed.push(format!(
-            "electing a new leader took {} ms, at most {limit} are allowed",
-            longest / 1_000_000
+        missed.push((
+            Limit::Election,
+            format!(
+                "electing a new leader took {} ms, at most {limit} are allowed",
+                longest / 1_000_000
+            ),
         ));
     }
     if let Some(at_most) = expect.leader_changes_max
         && timeline.leader_changes() > at_most
     {
-        missed.push(format!(
-            "{LEADER_CHURN} {} times, at most {at_most} are expected",
-            timeline.leader_changes()
+        missed.push((
+            Limit::LeaderChanges,
+            format!(
+                "{LEADER_CHURN} {} times, at most {at_most} are expected",
+                timeline.leader_changes()
+            ),
         ));
     }
     for (id, at_least) in &expect.progress_during {
         for (id, acked) in acked_during(facts, id) {
             if acked < *at_least {
-                missed.push(format!(
+                missed.push((Limit::Progress, format!(
                     "{acked} batches were acknowledged during {id}, at least {at_least} are expected"
-                ));
+                )));
             }
         }
     }
@@ -338,38 +371,50 @@ fn exceeded_time_limits(facts: &Facts, expect: &Expect, timeline: &Timeline) -> 
 }
 
 /// Returns the liveness failures that do not depend on timing accuracy.
-fn liveness_failures(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<String> {
-    let mut missed = [facts.behind.as_slice(), &facts.recovery_timeouts].concat();
+fn liveness_failures(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<Miss> {
+    let behind = facts
+        .behind
+        .iter()
+        .map(|text| (Limit::CatchUp, text.clone()));
+    let timeouts = facts
+        .recovery_timeouts
+        .iter()
+        .map(|text| (Limit::FaultTimeout, text.clone()));
+    let mut missed: Vec<Miss> = behind.chain(timeouts).collect();
     if facts.recovered_ns.is_none() {
         let limit = expect.recover_max;
-        missed.push(format!(
-            "not every partition accepted a write within {limit} after the heal"
+        missed.push((
+            Limit::Recovery,
+            format!("not every partition accepted a write within {limit} after the heal"),
         ));
     }
     if facts.group_stalled {
         let limit = expect.recover_max;
-        missed.push(format!(
-            "the consumer group committed nothing within {limit} after the heal"
+        missed.push((
+            Limit::GroupRecovery,
+            format!("the consumer group committed nothing within {limit} after the heal"),
         ));
     }
     for partition in &facts.unreached {
-        missed.push(format!(
-            "the final read did not reach the end of partition {partition}"
+        missed.push((
+            Limit::FinalRead,
+            format!("the final read did not reach the end of partition {partition}"),
         ));
     }
     // Without a fault, no node has a reason to campaign.
     let storm = timeline.leaders.values().map(Vec::len).max().unwrap_or(0);
     if facts.injections.is_empty() && storm > LEADERS_WITHOUT_FAULT_MAX {
-        missed.push(format!(
-            "{storm} leaders of one partition without any fault"
+        missed.push((
+            Limit::LeaderChanges,
+            format!("{storm} leaders of one partition without any fault"),
         ));
     }
     for (id, at_most) in &expect.acked_max_during {
         for (id, acked) in acked_during(facts, id) {
             if acked > *at_most {
-                missed.push(format!(
+                missed.push((Limit::NoProgress, format!(
                     "{acked} batches were acknowledged during {id}, at most {at_most} are allowed"
-                ));
+                )));
             }
         }
     }
