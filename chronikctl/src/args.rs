@@ -120,18 +120,23 @@ pub(crate) fn rate(text: &str) -> Result<Rate, String> {
     if text == "none" {
         return Ok(Rate(None));
     }
-    let size = text.strip_suffix("/s").unwrap_or(text);
-    match size.parse() {
-        // `bytesize` also reads `50` and `50Mb` (megabits) as bytes, and saturates on overflow.
-        Ok(ByteSize(bytes)) if size.ends_with('B') && bytes < u64::MAX => Ok(Rate(Some(bytes))),
-        _ => Err(format!(
+    match size(text.strip_suffix("/s").unwrap_or(text)) {
+        Some(bytes) => Ok(Rate(Some(bytes))),
+        None => Err(format!(
             "{text:?} is not a rate; try 50MiB/s, 800KiB/s or none"
         )),
     }
 }
 
+/// `512MiB`, `1.5GiB`, `10GB`.
+pub(crate) fn size(text: &str) -> Option<u64> {
+    let ByteSize(bytes) = text.parse().ok()?;
+    // `bytesize` also reads `50` and `50Mb` (megabits) as bytes, and saturates on overflow.
+    (text.ends_with('B') && bytes < u64::MAX).then_some(bytes)
+}
+
 /// Parses a non-zero interval: zero would send requests without a pause.
-fn interval(text: &str) -> Result<Duration, String> {
+pub(crate) fn interval(text: &str) -> Result<Duration, String> {
     match duration(text)? {
         Duration::ZERO => Err("the interval must be greater than zero; try 1s".to_owned()),
         interval => Ok(interval),

@@ -86,13 +86,13 @@ pub(crate) enum Command {
     /// Manages snapshots of node state, and restores nodes from them
     #[command(subcommand, alias = "snapshots")]
     Snapshot(snapshot::Snapshot),
-    /// Manages topics
+    /// Manages topics, and shows their size and traffic
     #[command(subcommand, alias = "topics")]
     Topic(topic::Topic),
     /// Shows and changes the configuration of topics and nodes
     #[command(subcommand, alias = "configs")]
     Config(config::Config),
-    /// Manages consumer groups
+    /// Manages consumer groups, and shows their lag
     #[command(subcommand, alias = "groups")]
     Group(group::GroupCommand),
     /// Produces one record per input line

@@ -22,7 +22,7 @@ fn topics_are_created_altered_described_and_deleted() {
         "-r",
         "3",
         "--config",
-        "retention.ms=1000000",
+        "retention.ms=16m40s",
         "-y",
         "-o",
         "json",
@@ -188,6 +188,18 @@ fn consumer_groups_show_lag_and_are_reset_and_deleted() {
     );
     let list = three.data(&["group", "list", "-o", "json"]);
     assert_eq!(list["groups"][0]["group"], "billing", "{list}");
+    assert_eq!(list["groups"][0]["lag"], 2, "{list}");
+    let plan = |set| three.run(&["topic", "alter", "orders", "--set", set, "--dry-run"]);
+    for (set, expected) in [
+        ("retention.ms=1d", "deletes none of the 3 records"),
+        ("retention.ms=1ms", "delete up to 3 records"),
+        ("retention.bytes=1B", "delete up to 3 records"),
+    ] {
+        let plan = plan(set);
+        assert!(plan.stdout.contains(expected), "{plan:?}");
+    }
+    let longer = plan("retention.ms=30d");
+    assert!(longer.stdout.ends_with("7d -> 30d\n"), "{longer:?}");
     let lag = three.data(&["group", "lag", "-o", "json"]);
     assert_eq!(lag["groups"][0]["group"], "billing", "{lag}");
     let one = three.data(&["group", "lag", "billing", "-o", "json"]);
@@ -350,7 +362,7 @@ fn contexts_of_type_kafka_work_with_apache_kafka() {
         "--yes",
     ]);
     done(&["topic", "add-partitions", "orders", "--total", "3", "--yes"]);
-    assert!(done(&["topic", "describe", "orders"]).contains("retention.ms=1000000"));
+    assert!(done(&["topic", "describe", "orders"]).contains("retention.ms=16m40s"));
     done(&["partition", "list"]);
     done(&["partition", "reassignments"]);
     done(&["leaders", "show"]);

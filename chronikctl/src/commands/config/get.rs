@@ -10,7 +10,7 @@ use kafka_protocol::messages::describe_configs_response::DescribeConfigsResource
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::ResourceArgs;
+use super::{ResourceArgs, readable_value};
 use crate::context::Kind;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome, text};
@@ -201,10 +201,14 @@ pub(crate) fn render(cluster_id: &str, of: &Resource<'_>, settings: Vec<Setting>
             from => Cell::toned(Tone::Good, from),
         };
         let some = |text: &String| Cell::maybe(Some(text).filter(|text| !text.is_empty()));
+        let value = |text: &String| match of {
+            Resource::Topic(_) => some(&readable_value(&setting.name, text)),
+            Resource::Node(_) => some(text),
+        };
         table.row(vec![
             setting.name.as_str().into(),
-            some(&setting.value),
-            some(&setting.default),
+            value(&setting.value),
+            value(&setting.default),
             from,
             some(&setting.change),
             some(&setting.description),

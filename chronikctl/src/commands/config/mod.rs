@@ -3,6 +3,7 @@
 mod diff;
 mod get;
 mod set;
+mod units;
 
 use clap::Subcommand;
 
@@ -11,6 +12,7 @@ use crate::output::Report;
 use crate::session::Session;
 
 pub(crate) use get::{Resource, Settings, render, topic_settings, topic_settings_at};
+pub(crate) use units::{plain_value, readable_value};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Config {
@@ -21,7 +23,7 @@ pub(crate) enum Config {
     Get(get::Args),
     /// Changes settings of a topic, or those of a node that can be changed at runtime
     #[command(
-        after_help = "Examples:\n  chronikctl config set --topic orders retention.ms=86400000 --dry-run\n  chronikctl config set --topic orders --reset retention.ms --yes\n  chronikctl config set --node 2 log.level=debug --yes"
+        after_help = "Examples:\n  chronikctl config set --topic orders retention.ms=1d --dry-run\n  chronikctl config set --topic orders --reset retention.ms --yes\n  chronikctl config set --node 2 log.level=debug --yes"
     )]
     Set(set::Args),
     /// Shows settings that differ between nodes and should not; exits 10 if there are any

@@ -15,7 +15,7 @@ use crate::session::Session;
 pub(crate) struct Args {
     #[command(flatten)]
     resource: ResourceArgs,
-    /// Settings to apply
+    /// Settings to apply; times and sizes of a topic take units, as in retention.ms=1d
     #[arg(value_name = "NAME=VALUE", value_parser = setting, required_unless_present = "reset")]
     set: Vec<(String, String)>,
     /// Resets a topic setting to its default; may be repeated

@@ -1,6 +1,6 @@
 //! `chronikctl group lag`: the lag of consumer groups, one row each.
 
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use super::describe::PartitionOffset;
-use super::{GroupDescription, describe, list};
+use super::{GroupDescription, Order, describe, list};
 use crate::args::duration;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, duration_ms, note};
@@ -23,6 +23,9 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true,
           default_missing_value = "2s", value_parser = duration)]
     rates: Option<Duration>,
+    /// The order of the rows
+    #[arg(long, value_enum, default_value = "name")]
+    sort: Order,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -104,7 +107,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let group = describe::read(&mut kafka, name).await?;
         groups.push((Instant::now(), group));
     }
-    let groups: Vec<GroupLag> = match args.rates {
+    let mut groups: Vec<GroupLag> = match args.rates {
         None => groups.into_iter().map(|(_, group)| lag(group)).collect(),
         Some(between) => {
             sleep(between).await;
@@ -120,6 +123,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             with_rates
         }
     };
+    if args.sort == Order::Lag {
+        groups.sort_by_key(|group| Reverse(group.lag));
+    }
     if groups.is_empty() {
         note("no consumer groups");
     }

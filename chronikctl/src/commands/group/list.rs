@@ -1,16 +1,25 @@
 //! `chronikctl group list`: every broker is asked for the groups that it coordinates.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
 use kafka_protocol::messages::ListGroupsRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::{Order, describe};
+use crate::commands::topic::{Offsets, offset_bounds};
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{Kafka, check};
-use crate::output::{Column, Report, Rows, Table, Warning, note};
+use crate::output::{Cell, Column, Report, Rows, Table, Warning, note};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {}
+pub(crate) struct Args {
+    /// The order of the rows
+    #[arg(long, value_enum, default_value = "name")]
+    sort: Order,
+}
 
 /// All consumer groups.
 #[derive(Serialize, JsonSchema)]
@@ -24,20 +33,31 @@ pub(crate) struct GroupSummary {
     state: String,
     protocol_type: String,
     coordinator: i32,
+    /// Records after the committed offsets, in the partitions that have a leader. Absent if it could not be read.
+    lag: Option<i64>,
 }
 
 const LIST_GROUPS: i16 = 4;
 
-const COLUMNS: [Column; 4] = [
+const COLUMNS: [Column; 5] = [
     Column::text("group"),
     Column::text("state"),
     Column::text("type"),
     Column::number("coordinator"),
+    Column::number(LAG),
 ];
+const LAG: &str = "lag";
 
-pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let mut kafka = session.verified_kafka().await?;
-    let (groups, warnings) = read(&mut kafka).await;
+    let (mut groups, mut warnings) = read(&mut kafka).await;
+    let is_complete = warnings.is_empty();
+    if args.sort == Order::Lag || session.settings.printer.shows(LAG) {
+        warnings.extend(add_lags(&mut kafka, &mut groups).await);
+    }
+    if args.sort == Order::Lag {
+        groups.sort_by_key(|group| Reverse(group.lag));
+    }
     let mut table = Table::new(&COLUMNS);
     for group in &groups {
         table.row(vec![
@@ -45,6 +65,7 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
             group.state.as_str().into(),
             group.protocol_type.as_str().into(),
             group.coordinator.into(),
+            Cell::maybe(group.lag),
         ]);
     }
     if groups.is_empty() {
@@ -53,11 +74,45 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
     let mut report = Report::of("GroupList", &kafka.cluster_id, &GroupList { groups });
     report.rows = Rows::Field("groups");
     report.tables.push(table);
-    if !warnings.is_empty() {
+    if !is_complete {
         report.verdict = Verdict::SomeFailed;
     }
     report.warnings = warnings;
     Ok(report)
+}
+
+/// Adds each group's lag, reading the end offsets of a topic once. The warning names the groups whose lag is missing or
+/// too low.
+async fn add_lags(kafka: &mut Kafka, groups: &mut [GroupSummary]) -> Option<Warning> {
+    let mut ends: BTreeMap<String, Offsets> = BTreeMap::new();
+    let mut incomplete = Vec::new();
+    for group in groups {
+        let Ok(topics) = describe::committed(kafka, group.coordinator, &group.group).await else {
+            incomplete.push(group.group.clone());
+            continue;
+        };
+        let mut lags = Vec::new();
+        for (topic, committed) in topics {
+            if !ends.contains_key(&topic) {
+                let (_, end) = offset_bounds(kafka, &topic).await;
+                ends.insert(topic.clone(), end);
+            }
+            let end = &ends[&topic];
+            let lag = |(partition, at): (i32, i64)| Some((end.get(&partition)? - at).max(0));
+            lags.extend(committed.into_iter().map(lag));
+        }
+        if lags.contains(&None) {
+            incomplete.push(group.group.clone());
+        }
+        group.lag = Some(lags.into_iter().flatten().sum());
+    }
+    (!incomplete.is_empty()).then(|| Warning {
+        code: "LAG_INCOMPLETE".to_owned(),
+        message: format!(
+            "a leader or coordinator is unreachable, so the lag of these groups is missing or too low: {}",
+            incomplete.join(", ")
+        ),
+    })
 }
 
 /// Returns all consumer groups, and a warning for each broker whose groups are missing.
@@ -91,6 +146,7 @@ pub(super) async fn of_broker(kafka: &mut Kafka, node: i32) -> Result<Vec<GroupS
         state: group.group_state.to_string(),
         protocol_type: group.protocol_type.to_string(),
         coordinator: node,
+        lag: None,
     });
     Ok(groups.collect())
 }

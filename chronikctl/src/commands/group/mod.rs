@@ -19,8 +19,10 @@ pub(crate) use seek::{OFFSET_COMMIT, commit_request};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
-    /// Lists all consumer groups
-    #[command(after_help = "Examples:\n  chronikctl group list")]
+    /// Lists all consumer groups with their lag; --sort lag finds the one that is furthest behind
+    #[command(
+        after_help = "Examples:\n  chronikctl group list\n  chronikctl group list --sort lag    # the most lagging group first"
+    )]
     List(list::Args),
     /// Shows a group's members and lag
     #[command(
@@ -29,7 +31,7 @@ pub(crate) enum GroupCommand {
     Describe(describe::Args),
     /// Shows the lag of consumer groups
     #[command(
-        after_help = "Examples:\n  chronikctl group lag\n  chronikctl group lag billing -w=5s\n  chronikctl group lag -o tsv --columns group,lag --no-headers"
+        after_help = "Examples:\n  chronikctl group lag --sort lag\n  chronikctl group lag billing -w=5s\n  chronikctl group lag -o tsv --columns group,lag --no-headers"
     )]
     Lag(lag::Args),
     /// Resets the committed offsets of a group without members
@@ -40,6 +42,15 @@ pub(crate) enum GroupCommand {
     /// Deletes a group without members, and its committed offsets
     #[command(after_help = "Examples:\n  chronikctl group delete billing --yes")]
     Delete(delete::Args),
+}
+
+/// The order of a list of consumer groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Order {
+    /// Alphabetical
+    Name,
+    /// The most lagging group first
+    Lag,
 }
 
 /// The message of the check that a group has no members.
@@ -55,7 +66,7 @@ fn describe_members(group: &str, members: usize) -> String {
 
 pub(crate) async fn run(session: &Session, group: &GroupCommand) -> Result<Report, Failure> {
     match group {
-        GroupCommand::List(_) => list::run(session).await,
+        GroupCommand::List(args) => list::run(session, args).await,
         GroupCommand::Describe(args) => describe::run(session, args).await,
         GroupCommand::Lag(args) => lag::run(session, args).await,
         GroupCommand::Seek(args) => seek::run(session, args).await,

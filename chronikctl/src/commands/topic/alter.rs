@@ -6,9 +6,11 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 
-use super::setting;
+use super::{retention, setting};
 use crate::args::Consent;
-use crate::commands::config::{Resource, render, topic_settings, topic_settings_at};
+use crate::commands::config::{
+    Resource, readable_value, render, topic_settings, topic_settings_at,
+};
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{Kafka, outcome, text};
 use crate::mutate::{self, Plan};
@@ -20,7 +22,7 @@ use crate::verify::{self, VERIFY_TIMEOUT};
 pub(crate) struct Args {
     /// The topic
     topic: String,
-    /// Sets a setting; may be repeated
+    /// Sets a setting, such as retention.ms=1d or retention.bytes=10GiB; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = setting, required_unless_present = "reset")]
     set: Vec<(String, String)>,
     /// Resets a setting to its default; may be repeated
@@ -66,16 +68,20 @@ pub(crate) async fn change(
     plan.status_command = format!("chronikctl config get --topic {topic}");
     let present = |name: &str| {
         let known = before.iter().find(|setting| setting.name == name);
-        let value = known.map(|setting| setting.value.clone());
+        let value = known.map(|setting| readable_value(name, &setting.value));
         value.unwrap_or_else(|| "-".to_owned())
     };
     for (name, value) in changes.set {
+        let value = readable_value(name, value);
         plan.change(format!("{name}: {} -> {value}", present(name)));
     }
     for name in changes.reset {
         plan.change(format!("{name}: {} -> its default", present(name)));
     }
     alter(&mut kafka, changes, true).await?;
+    for line in retention::describe_loss(&mut kafka, &before, changes).await? {
+        plan.change(line);
+    }
     let act = async {
         alter(&mut kafka, changes, false).await?;
         verified(&mut kafka, changes).await

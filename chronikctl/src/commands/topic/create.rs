@@ -5,6 +5,7 @@ use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableT
 
 use super::{Outcomes, begin, items, setting, verified};
 use crate::args::Consent;
+use crate::commands::config::readable_value;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome, text, topic_name};
 use crate::mutate;
@@ -23,7 +24,7 @@ pub(crate) struct Args {
     /// Replication factor; the cluster's default if not given
     #[arg(short, long, value_name = "COUNT")]
     replicas: Option<i16>,
-    /// A topic setting; may be repeated
+    /// A topic setting, such as retention.ms=1d or retention.bytes=10GiB; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
     config: Vec<(String, String)>,
     #[command(flatten)]
@@ -93,7 +94,10 @@ fn layout(args: &Args) -> String {
     };
     let partitions = count(args.partitions, "partition");
     let replicas = count(args.replicas.map(i32::from), "replica");
-    format!("{partitions}, {replicas}")
+    let settings = args.config.iter();
+    let settings =
+        settings.map(|(name, value)| format!(", {name}={}", readable_value(name, value)));
+    format!("{partitions}, {replicas}{}", settings.collect::<String>())
 }
 
 fn request(kafka: &Kafka, args: &Args, is_dry_run: bool) -> CreateTopicsRequest {

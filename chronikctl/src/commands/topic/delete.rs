@@ -6,7 +6,7 @@ use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use regex_lite::Regex;
 
 use super::describe::{self, EARLIEST, LATEST};
-use super::{Outcomes, begin, items, name_of, verified};
+use super::{Outcomes, begin, items, name_of, unreachable_suffix, verified};
 use crate::args::Consent;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome, topic_name};
@@ -116,16 +116,9 @@ async fn describe_loss(kafka: &mut Kafka, name: &str) -> Result<String, Failure>
     let records = end
         .iter()
         .map(|(partition, end)| end - start.get(partition).unwrap_or(&0));
-    let unavailable = topic.partitions.len().saturating_sub(end.len()) as u64;
     let partitions = plural(topic.partitions.len() as u64, "partition");
     let records = plural(records.sum::<i64>().unsigned_abs(), "record");
-    let unknown = match unavailable {
-        0 => String::new(),
-        unavailable => format!(
-            ", plus the records of {} whose leader is unreachable",
-            plural(unavailable, "partition")
-        ),
-    };
+    let unknown = unreachable_suffix(topic.partitions.len().saturating_sub(end.len()));
     Ok(format!(
         "permanently delete topic {name}: {partitions} with {records}{unknown}"
     ))

@@ -1,5 +1,6 @@
-//! `chronikctl topic describe`: partitions with leaders, replicas and offsets.
+//! `chronikctl topic describe`: size, traffic, and partitions with leaders, replicas and offsets.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -11,17 +12,33 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::lag;
-use crate::commands::config::topic_settings;
+use super::usage::{self, Sampling, Usage};
+use super::{lag, trim};
+use crate::commands::config::{readable_value, topic_settings};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, topic_name};
-use crate::output::{Cell, Column, Report, Rows, Table, Tone, duration_ms};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes, duration_ms};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The topic
     topic: String,
+    /// The order of the partitions
+    #[arg(long, value_enum, default_value = "partition")]
+    sort: Order,
+    #[command(flatten)]
+    sampling: Sampling,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Order {
+    /// By number
+    Partition,
+    /// The largest partition first
+    Size,
+    /// The busiest partition first: most records produced per second
+    Rate,
 }
 
 /// One topic.
@@ -29,6 +46,8 @@ pub(crate) struct Args {
 pub(crate) struct TopicDescription {
     name: String,
     internal: bool,
+    #[serde(flatten)]
+    usage: Usage,
     partitions: Vec<Partition>,
     /// Settings overridden on the topic; all others have their default.
     configs: BTreeMap<String, String>,
@@ -44,6 +63,10 @@ struct Partition {
     /// Absent while the partition has no leader.
     start_offset: Option<i64>,
     end_offset: Option<i64>,
+    /// The size of the leader's replica.
+    size_bytes: Option<u64>,
+    /// The growth of the end offset.
+    records_in_per_second: Option<u64>,
     /// Lag of the slowest replica, in entries and in time. Absent without an admin API.
     lag_entries: Option<u64>,
     lag_ms: Option<u64>,
@@ -60,7 +83,7 @@ const LIST_OFFSETS: i16 = 5;
 /// Retry interval while a partition has no leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-const COLUMNS: [Column; 10] = [
+const COLUMNS: [Column; 12] = [
     Column::number("partition"),
     Column::number("leader"),
     Column::number("epoch"),
@@ -69,9 +92,12 @@ const COLUMNS: [Column; 10] = [
     Column::number("start"),
     Column::number("end"),
     Column::number("records"),
+    Column::number("size"),
+    Column::number(RATE),
     Column::number(LAG),
     Column::text(BEHIND),
 ];
+const RATE: &str = "records/s";
 /// The columns that only the admin API fills.
 const LAG: &str = "lag";
 const BEHIND: &str = "lag time";
@@ -81,7 +107,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let topic = find(&mut kafka, &args.topic).await?;
     let leaders = leaders(&topic);
     let start = offsets(&mut kafka, &args.topic, &leaders, EARLIEST).await;
-    let end = offsets(&mut kafka, &args.topic, &leaders, LATEST).await;
+    let sizes = trim::sizes(&mut kafka, &args.topic).await;
+    let needs_rates = args.sort == Order::Rate || session.settings.printer.shows(RATE);
+    let sample = needs_rates.then_some(args.sampling.sample);
+    let ((end, rates), (mut measured, usage_warning)) = tokio::join!(
+        sample_ends(&mut kafka, &args.topic, &leaders, sample),
+        usage::measure(session, sample, &["topic size", "topic traffic"])
+    );
     let configs = topic_settings(&mut kafka, &args.topic).await?;
     let groups = lag::groups(session, &[LAG, BEHIND], true).await;
     let known = groups.as_ref().ok().and_then(Option::as_deref);
@@ -100,6 +132,8 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             in_sync: nodes(&partition.isr_nodes),
             start_offset: start.get(&index).copied(),
             end_offset: end.get(&index).copied(),
+            size_bytes: sizes.get(&index).copied(),
+            records_in_per_second: rates.get(&index).copied(),
             lag_entries: slowest.map(|replica| replica.lag_entries),
             lag_ms: slowest.map(|replica| replica.lag_ms),
         }
@@ -107,18 +141,51 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let mut described = TopicDescription {
         name: args.topic.clone(),
         internal: topic.is_internal,
+        usage: measured.remove(&args.topic).unwrap_or_default(),
         partitions: partitions.collect(),
         configs: set.map(|config| (config.name, config.value)).collect(),
     };
-    described
-        .partitions
-        .sort_by_key(|partition| partition.partition);
+    described.partitions.sort_by_key(|partition| {
+        let figure = match args.sort {
+            Order::Partition => None,
+            Order::Size => partition.size_bytes,
+            Order::Rate => partition.records_in_per_second,
+        };
+        (Reverse(figure), partition.partition)
+    });
     let mut report = Report::of("Topic", &kafka.cluster_id, &described);
     report.rows = Rows::Field("partitions");
     report.headlines = headlines(&described);
     report.tables.push(table(&described));
     report.warnings.extend(groups.err());
+    report.warnings.extend(usage_warning);
     Ok(report)
+}
+
+/// Returns the end offsets, and their growth per second if there is a time to measure it over.
+async fn sample_ends(
+    kafka: &mut Kafka,
+    topic: &str,
+    leaders: &BTreeMap<i32, i32>,
+    sample: Option<Duration>,
+) -> (Offsets, BTreeMap<i32, u64>) {
+    let before = offsets(kafka, topic, leaders, LATEST).await;
+    let Some(sample) = sample else {
+        return (before, BTreeMap::new());
+    };
+    let started = Instant::now();
+    sleep(sample).await;
+    // A leader that did not respond would cost a second timeout.
+    let mut responsive = leaders.clone();
+    responsive.retain(|partition, _| before.contains_key(partition));
+    let after = offsets(kafka, topic, &responsive, LATEST).await;
+    let seconds = started.elapsed().as_secs_f64();
+    let rates = after.iter().filter_map(|(partition, end)| {
+        let added = end - before.get(partition)?;
+        Some((*partition, (added as f64 / seconds).round() as u64))
+    });
+    let rates = rates.collect();
+    (after, rates)
 }
 
 /// Returns a topic's metadata, or an error if it does not exist.
@@ -220,11 +287,22 @@ pub(crate) async fn offsets_with_retry(
 
 fn headlines(topic: &TopicDescription) -> Vec<(Tone, String)> {
     let mut lines = vec![(Tone::Strong, format!("topic {}", topic.name))];
+    let usage = topic.usage;
+    let figures = [
+        (usage.size_bytes).map(|size| format!("{} in all replicas", bytes(size))),
+        (usage.records_in_per_second).map(|rate| format!("{rate} records/s")),
+        (usage.bytes_in_per_second).map(|rate| format!("{}/s in", bytes(rate))),
+        (usage.bytes_out_per_second).map(|rate| format!("{}/s out", bytes(rate))),
+    ];
+    let figures: Vec<String> = figures.into_iter().flatten().collect();
+    if !figures.is_empty() {
+        lines.push((Tone::Plain, figures.join(", ")));
+    }
     if !topic.configs.is_empty() {
         let set = topic
             .configs
             .iter()
-            .map(|(name, value)| format!("{name}={value}"));
+            .map(|(name, value)| format!("{name}={}", readable_value(name, value)));
         lines.push((
             Tone::Plain,
             format!("config overrides: {}", set.collect::<Vec<_>>().join(" ")),
@@ -261,6 +339,8 @@ fn table(topic: &TopicDescription) -> Table {
             Cell::maybe(partition.start_offset),
             Cell::maybe(partition.end_offset),
             Cell::maybe(records.map(|(start, end)| end - start)),
+            Cell::maybe(partition.size_bytes.map(bytes)),
+            Cell::maybe(partition.records_in_per_second),
             Cell::maybe(partition.lag_entries),
             Cell::maybe(partition.lag_ms.filter(|ms| *ms > 0).map(duration_ms)),
         ]);

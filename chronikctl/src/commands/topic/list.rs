@@ -1,14 +1,13 @@
-//! `chronikctl topic list`: prints a row for each topic, with its size and counts of unhealthy partitions.
+//! `chronikctl topic list`: prints a row for each topic, with its size, traffic and counts of unhealthy partitions.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
-use chronik_admin::client::Client;
-use chronik_admin::v1::{RaftGroup, TopicListRequest};
+use chronik_admin::v1::RaftGroup;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::usage::{self, Sampling, Usage};
 use super::{lag, name_of};
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, bytes, note};
@@ -22,13 +21,22 @@ pub(crate) struct Args {
     /// The order of the rows
     #[arg(long, value_enum, default_value = "name")]
     sort: Order,
+    #[command(flatten)]
+    sampling: Sampling,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Order {
+    /// Alphabetical
     Name,
     /// The largest topic first
     Size,
+    /// The busiest topic first: most records produced per second
+    Rate,
+    /// Most bytes produced per second first
+    In,
+    /// Most bytes consumed per second first
+    Out,
 }
 
 /// All topics.
@@ -47,22 +55,26 @@ struct TopicSummary {
     under_replicated: usize,
     /// Number of partitions with a lagging replica. Absent without an admin API.
     lagging: Option<usize>,
-    /// The size of all replicas on the reachable nodes. Absent without an admin API.
-    size_bytes: Option<u64>,
+    #[serde(flatten)]
+    usage: Usage,
 }
 
-const COLUMNS: [Column; 7] = [
+const COLUMNS: [Column; 10] = [
     Column::text("topic"),
     Column::number("partitions"),
     Column::number("replicas"),
+    Column::number(SIZE),
+    Column::number(RATES[0]),
+    Column::number(RATES[1]),
+    Column::number(RATES[2]),
     Column::number("leaderless"),
     Column::number("under-replicated"),
     Column::number(LAGGING),
-    Column::number(SIZE),
 ];
 // The columns that only the admin API fills.
 const LAGGING: &str = "lagging";
 const SIZE: &str = "size";
+const RATES: [&str; 3] = ["records/s", "in/s", "out/s"];
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let mut kafka = session.verified_kafka().await?;
@@ -71,13 +83,19 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let topics = topics.filter(|topic| args.internal || !topic.is_internal);
     let mut topics: Vec<TopicSummary> = topics.map(summary).collect();
     topics.sort_by(|one, other| one.name.cmp(&other.name));
-    let (groups, sizes) = tokio::join!(
+    let (groups, usage_warning) = tokio::join!(
         lag::groups(session, &[LAGGING], false),
-        add_sizes(session, args, &mut topics)
+        add_usage(session, args, &mut topics)
     );
-    if args.sort == Order::Size {
-        topics.sort_by_key(|topic| Reverse(topic.size_bytes));
-    }
+    topics.sort_by_key(|topic| {
+        Reverse(match args.sort {
+            Order::Name => None,
+            Order::Size => topic.usage.size_bytes,
+            Order::Rate => topic.usage.records_in_per_second,
+            Order::In => topic.usage.bytes_in_per_second,
+            Order::Out => topic.usage.bytes_out_per_second,
+        })
+    });
     if let Ok(Some(groups)) = &groups {
         topics
             .iter_mut()
@@ -93,10 +111,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             topic.name.as_str().into(),
             topic.partitions.into(),
             topic.replication_factor.into(),
+            Cell::maybe(topic.usage.size_bytes.map(bytes)),
+            Cell::maybe(topic.usage.records_in_per_second),
+            Cell::maybe(topic.usage.bytes_in_per_second.map(bytes)),
+            Cell::maybe(topic.usage.bytes_out_per_second.map(bytes)),
             count(topic.leaderless),
             count(topic.under_replicated),
             topic.lagging.map_or_else(Cell::none, count),
-            Cell::maybe(topic.size_bytes.map(bytes)),
         ]);
     }
     if topics.is_empty() {
@@ -106,46 +127,31 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     report.rows = Rows::Field("topics");
     report.tables.push(table);
     report.warnings.extend(groups.err());
-    report.warnings.extend(sizes.err());
+    report.warnings.extend(usage_warning);
     Ok(report)
 }
 
-/// Adds the sizes if they are needed. The warning says why they are missing or too low.
-async fn add_sizes(
-    session: &Session,
-    args: &Args,
-    topics: &mut [TopicSummary],
-) -> Result<(), Warning> {
-    if args.sort != Order::Size && !session.settings.printer.shows(SIZE) {
-        return Ok(());
+/// Adds the sizes and rates if they are needed. The warning says why they are missing or too low.
+async fn add_usage(session: &Session, args: &Args, topics: &mut [TopicSummary]) -> Option<Warning> {
+    let printer = &session.settings.printer;
+    let mut columns = Vec::new();
+    if args.sort == Order::Size || printer.shows(SIZE) {
+        columns.push(SIZE);
     }
-    let list = |client: Client| async move {
-        let mut service = client.topics();
-        let request = TopicListRequest {
-            internal: true,
-            usage: true,
-        };
-        client.with_timeout(service.list(request)).await
-    };
-    let response = session.query(list).await;
-    let (_, list) = response.map_err(|failure| Warning::columns_empty(&[SIZE], &failure))?;
-    let sizes: BTreeMap<&str, u64> = (list.topics.iter())
-        .filter_map(|topic| Some((topic.name.as_str(), topic.usage.as_ref()?.size_bytes)))
-        .collect();
+    let needs_rates = !matches!(args.sort, Order::Name | Order::Size)
+        || RATES.iter().any(|rate| printer.shows(rate));
+    if needs_rates {
+        columns.extend(RATES);
+    }
+    if columns.is_empty() {
+        return None;
+    }
+    let sample = (needs_rates && !topics.is_empty()).then_some(args.sampling.sample);
+    let (mut measured, warning) = usage::measure(session, sample, &columns).await;
     for topic in topics {
-        topic.size_bytes = sizes.get(topic.name.as_str()).copied();
+        topic.usage = measured.remove(&topic.name).unwrap_or_default();
     }
-    let missing: Vec<String> = list.unreachable_nodes.iter().map(u64::to_string).collect();
-    match missing.is_empty() {
-        true => Ok(()),
-        false => Err(Warning {
-            code: "SIZES_INCOMPLETE".to_owned(),
-            message: format!(
-                "the sizes lack the replicas on nodes that did not report: {}",
-                missing.join(", ")
-            ),
-        }),
-    }
+    warning
 }
 
 /// Counts a topic's partitions with a lagging replica.
@@ -173,6 +179,6 @@ fn summary(topic: &MetadataResponseTopic) -> TopicSummary {
             .filter(|partition| partition.isr_nodes.len() < partition.replica_nodes.len())
             .count(),
         lagging: None,
-        size_bytes: None,
+        usage: Usage::default(),
     }
 }

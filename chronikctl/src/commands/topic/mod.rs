@@ -7,8 +7,10 @@ mod delete;
 mod describe;
 mod lag;
 mod list;
+mod retention;
 mod set_replication_factor;
 mod trim;
+mod usage;
 
 use chronik_admin::Code;
 use clap::Subcommand;
@@ -16,10 +18,11 @@ use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::commands::config::plain_value;
 use crate::exit::{Failure, Verdict};
 use crate::kafka::Kafka;
 use crate::mutate::Plan;
-use crate::output::{Cell, Column, Report, Rows, Table, Tone};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, plural};
 use crate::session::Session;
 use crate::verify::{self, Pending};
 
@@ -31,17 +34,19 @@ pub(crate) use trim::Trimmed;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Topic {
-    /// Lists all topics
+    /// Lists all topics with their size and traffic; --sort finds the largest or the busiest
     #[command(
-        after_help = "Examples:\n  chronikctl topic list\n  chronikctl topic list --sort size\n  chronikctl topic list -o tsv --columns topic --no-headers"
+        after_help = "Examples:\n  chronikctl topic list\n  chronikctl topic list --sort size    # the largest topic first\n  chronikctl topic list --sort rate    # the busiest topic first\n  chronikctl topic list -o tsv --columns topic --no-headers"
     )]
     List(list::Args),
-    /// Shows a topic's partitions, offsets and settings
-    #[command(after_help = "Examples:\n  chronikctl topic describe orders")]
+    /// Shows a topic's size, traffic, partitions, offsets and settings
+    #[command(
+        after_help = "Examples:\n  chronikctl topic describe orders\n  chronikctl topic describe orders --sort size"
+    )]
     Describe(describe::Args),
     /// Creates topics
     #[command(
-        after_help = "Examples:\n  chronikctl topic create orders --partitions 12 --replicas 3 --yes\n  chronikctl topic create audit --config retention.ms=-1 --dry-run"
+        after_help = "Examples:\n  chronikctl topic create orders --partitions 12 --replicas 3 --yes\n  chronikctl topic create clicks --config retention.ms=1d --config retention.bytes=10GiB\n  chronikctl topic create audit --config retention.ms=unlimited --dry-run"
     )]
     Create(create::Args),
     /// Deletes topics and all their records
@@ -61,7 +66,7 @@ pub(crate) enum Topic {
     SetReplicationFactor(set_replication_factor::Args),
     /// Changes the settings of a topic; `config get` shows them
     #[command(
-        after_help = "Examples:\n  chronikctl topic alter orders --set retention.ms=86400000 --dry-run\n  chronikctl topic alter orders --reset retention.ms --yes"
+        after_help = "Examples:\n  chronikctl topic alter orders --set retention.ms=1d --dry-run    # says how many records that deletes\n  chronikctl topic alter orders --set retention.bytes=10GiB\n  chronikctl topic alter orders --reset retention.ms --yes"
     )]
     Alter(alter::Args),
     /// Deletes the oldest records of a topic
@@ -178,6 +183,17 @@ pub(crate) async fn offset_bounds(kafka: &mut Kafka, topic: &str) -> (Offsets, O
     (start, end)
 }
 
+/// Completes a count of records that lacks this many partitions.
+fn unreachable_suffix(partitions: usize) -> String {
+    match partitions as u64 {
+        0 => String::new(),
+        count => format!(
+            ", plus the records of {} whose leader is unreachable",
+            plural(count, "partition")
+        ),
+    }
+}
+
 /// Renders the outcome of one item as a cell.
 fn outcome(verdict: Verdict, done: &str, error: Option<&String>) -> Cell {
     match (verdict, error) {
@@ -225,11 +241,11 @@ async fn verified(
     Ok(items.collect())
 }
 
-/// `NAME=VALUE`.
+/// Parses `NAME=VALUE`, and converts a time or size with a unit to a plain number.
 pub(crate) fn setting(text: &str) -> Result<(String, String), String> {
     let pair = text.split_once('=');
     let (name, value) = pair.ok_or_else(|| format!("{text:?} is not in the form NAME=VALUE"))?;
-    Ok((name.to_owned(), value.to_owned()))
+    Ok((name.to_owned(), plain_value(name, value)?))
 }
 
 fn name_of(topic: &MetadataResponseTopic) -> String {

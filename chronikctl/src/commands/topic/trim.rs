@@ -66,16 +66,24 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         .find(&mut kafka, &args.topic, args.partition)
         .await?;
     let sizes = sizes(&mut kafka, &args.topic).await;
+    let (mut all_records, mut all_bytes) = (0, Some(0));
     for (partition, found) in &positions {
-        let (name, records) = (&args.topic, found.at - found.start);
-        let size_text = estimate_bytes(found, sizes.get(partition)).map(bytes);
-        let size_text =
-            size_text.map_or_else(String::new, |size_text| format!(", about {size_text}"));
+        let (records, size) = (
+            found.at - found.start,
+            estimate_bytes(found, sizes.get(partition)),
+        );
         plan.change(format!(
-            "{name}/{partition}: permanently delete {}{size_text}; the log start offset becomes {}",
-            plural(records.unsigned_abs(), "record"),
+            "{}/{partition}: permanently delete {}; the log start offset becomes {}",
+            args.topic,
+            describe_deleted(records, size),
             found.at
         ));
+        all_records += records;
+        all_bytes = all_bytes.zip(size).map(|(sum, more)| sum + more);
+    }
+    if positions.len() > 1 {
+        let total = describe_deleted(all_records, all_bytes);
+        plan.change(format!("in total: permanently delete {total}"));
     }
     let act = async {
         let mut rejected = BTreeMap::new();
@@ -124,7 +132,7 @@ async fn trim(kafka: &mut Kafka, topic: &str, partition: i32, at: i64) -> Result
 }
 
 /// Returns each partition's size in bytes according to its leader; unreported partitions are omitted.
-async fn sizes(kafka: &mut Kafka, topic: &str) -> BTreeMap<i32, u64> {
+pub(super) async fn sizes(kafka: &mut Kafka, topic: &str) -> BTreeMap<i32, u64> {
     let mut sizes = BTreeMap::new();
     let Ok(found) = find(kafka, topic).await else {
         return sizes;
@@ -148,8 +156,17 @@ async fn sizes(kafka: &mut Kafka, topic: &str) -> BTreeMap<i32, u64> {
     sizes
 }
 
+/// `20 records, about 19.5 KiB`.
+pub(super) fn describe_deleted(records: i64, size: Option<u64>) -> String {
+    let records = plural(records.unsigned_abs(), "record");
+    match size {
+        Some(size) => format!("{records}, about {}", bytes(size)),
+        None => records,
+    }
+}
+
 /// Estimates the deleted bytes, assuming that all records have the same size.
-fn estimate_bytes(found: &ResolvedOffset, size: Option<&u64>) -> Option<u64> {
+pub(super) fn estimate_bytes(found: &ResolvedOffset, size: Option<&u64>) -> Option<u64> {
     let (all, gone) = (found.end - found.start, found.at - found.start);
     let (all, gone) = (all.unsigned_abs(), gone.unsigned_abs());
     let share = u128::from(*size?) * u128::from(gone);

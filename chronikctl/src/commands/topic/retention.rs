@@ -1,0 +1,165 @@
+//! Estimates how many records a change of a topic's retention settings deletes.
+
+use chronik_admin::v1::Setting;
+
+use super::alter::Changes;
+use super::describe::offsets;
+use super::trim::{describe_deleted, estimate_bytes, sizes};
+use super::{Offsets, find, leaders, offset_bounds, unreachable_suffix};
+use crate::clock;
+use crate::commands::position::ResolvedOffset;
+use crate::exit::Failure;
+use crate::kafka::Kafka;
+
+/// The limits in effect for each partition; `u64::MAX` where there is none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Retention {
+    ms: u64,
+    bytes: u64,
+    is_compacted: bool,
+}
+
+impl Retention {
+    fn from_settings<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Retention {
+        let policy = value("cleanup.policy").unwrap_or("delete");
+        let limit = |name: &str| {
+            let limit = value(name).filter(|_| policy.contains("delete"));
+            limit.and_then(|it| it.parse().ok()).unwrap_or(u64::MAX)
+        };
+        Retention {
+            ms: limit("retention.ms"),
+            bytes: limit("retention.bytes"),
+            is_compacted: policy.contains("compact"),
+        }
+    }
+}
+
+/// Returns the lines of the plan that say what the changes delete; none if they keep every record.
+pub(super) async fn describe_loss(
+    kafka: &mut Kafka,
+    settings: &[Setting],
+    changes: &Changes<'_>,
+) -> Result<Vec<String>, Failure> {
+    let (before, after) = before_and_after(settings, changes);
+    let mut lines = Vec::new();
+    if after.ms < before.ms || after.bytes < before.bytes {
+        lines.push(describe_expired(kafka, changes.topic, after).await?);
+    }
+    if after.is_compacted && !before.is_compacted {
+        let line = "compaction will permanently delete all but the newest record of each key";
+        lines.push(line.to_owned());
+    }
+    Ok(lines)
+}
+
+fn before_and_after(settings: &[Setting], changes: &Changes<'_>) -> (Retention, Retention) {
+    let setting = |name: &str| settings.iter().find(|setting| setting.name == name);
+    let before = Retention::from_settings(|name| Some(setting(name)?.value.as_str()));
+    let after = Retention::from_settings(|name| {
+        let is_reset = changes.reset.iter().any(|reset| reset == name);
+        match changes.set.iter().rfind(|(set, _)| set == name) {
+            Some((_, value)) => Some(value.as_str()),
+            None if is_reset => Some(setting(name)?.default.as_str()),
+            None => Some(setting(name)?.value.as_str()),
+        }
+    });
+    (before, after)
+}
+
+/// Does not wait for missing leaders: lowering the retention is a way out of a full disk.
+async fn describe_expired(
+    kafka: &mut Kafka,
+    name: &str,
+    retention: Retention,
+) -> Result<String, Failure> {
+    let topic = find(kafka, name).await?;
+    let (starts, ends) = offset_bounds(kafka, name).await;
+    let first_kept: Offsets = match clock::wall_ms().checked_sub(retention.ms) {
+        Some(cutoff) => offsets(kafka, name, &leaders(&topic), cutoff.cast_signed()).await,
+        None => starts.clone(),
+    };
+    let sizes = sizes(kafka, name).await;
+    let (mut counted, mut all, mut records, mut bytes) = (0, 0, 0, Some(0));
+    for (partition, at) in first_kept {
+        let (Some(&start), Some(&end)) = (starts.get(&partition), ends.get(&partition)) else {
+            continue;
+        };
+        let size = sizes.get(&partition);
+        let by_time = ResolvedOffset { start, end, at };
+        let found = apply_size_limit(by_time, size.copied(), retention.bytes);
+        counted += 1;
+        all += end - start;
+        records += found.at - start;
+        bytes = (bytes.zip(estimate_bytes(&found, size))).map(|(sum, more)| sum + more);
+    }
+    let unknown = unreachable_suffix(topic.partitions.len().saturating_sub(counted));
+    Ok(match records {
+        0 => format!("the new retention deletes none of the {all} records now{unknown}"),
+        _ => format!(
+            "the new retention will permanently delete up to {}, of {all} in the topic{unknown}",
+            describe_deleted(records, bytes)
+        ),
+    })
+}
+
+/// Returns the first offset that both limits keep, assuming that all records have the same size. A negative offset in
+/// `by_time` means that every record is too old.
+fn apply_size_limit(by_time: ResolvedOffset, size: Option<u64>, limit: u64) -> ResolvedOffset {
+    let ResolvedOffset { start, end, at } = by_time;
+    let by_size = match size {
+        Some(size) if size > limit => {
+            let kept = i128::from(end - start) * i128::from(limit) / i128::from(size);
+            end - i64::try_from(kept).unwrap_or(0)
+        }
+        _ => start,
+    };
+    let at = if at < 0 { end } else { at };
+    ResolvedOffset {
+        at: at.max(by_size).min(end).max(start),
+        ..by_time
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stricter_limit_decides() {
+        let first_kept = |at, size, limit| {
+            let (start, end) = (100, 200);
+            apply_size_limit(ResolvedOffset { start, end, at }, size, limit).at
+        };
+        assert_eq!(first_kept(100, Some(1000), u64::MAX), 100);
+        assert_eq!(first_kept(120, Some(1000), 250), 175);
+        assert_eq!(first_kept(190, Some(1000), 250), 190);
+        assert_eq!(first_kept(-1, None, 250), 200);
+        assert_eq!(first_kept(230, Some(0), 0), 200);
+    }
+
+    #[test]
+    fn a_reset_or_a_new_policy_can_lower_the_retention() {
+        let limits = |policy: &str, set: &[(String, String)], reset: &[String]| {
+            let settings = [
+                ("cleanup.policy", policy, "delete"),
+                ("retention.ms", "9", "7"),
+            ];
+            let settings = settings.map(|(name, value, default)| Setting {
+                name: name.to_owned(),
+                value: value.to_owned(),
+                default: default.to_owned(),
+                ..Setting::default()
+            });
+            let topic = "orders";
+            let (before, after) = before_and_after(&settings, &Changes { topic, set, reset });
+            (before.ms, after.ms)
+        };
+        let set = |value: &str| [("retention.ms".to_owned(), value.to_owned())];
+        assert_eq!(limits("delete", &set("1"), &[]), (9, 1));
+        assert_eq!(limits("delete", &set("-1"), &[]), (9, u64::MAX));
+        assert_eq!(limits("compact", &set("1"), &[]), (u64::MAX, u64::MAX));
+        assert_eq!(limits("delete", &[], &["retention.ms".to_owned()]), (9, 7));
+        let reset = ["cleanup.policy".to_owned()];
+        assert_eq!(limits("compact", &[], &reset), (u64::MAX, 9));
+    }
+}
