@@ -10,8 +10,9 @@ use regex_lite::Regex;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
-use self::member::Member;
+pub(crate) use self::member::Member;
 use self::reader::Reader;
+pub(crate) use self::reader::{FETCH, fetch_request};
 pub(crate) use self::render::Record;
 use self::render::{Renderer, Template};
 use super::position::LogPosition;

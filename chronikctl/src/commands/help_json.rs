@@ -41,7 +41,7 @@ pub(crate) fn document(root: &clap::Command) -> Value {
 fn collect(command: &clap::Command, above: &str, out: &mut Vec<Value>) {
     for sub in command
         .get_subcommands()
-        .filter(|sub| sub.get_name() != "help")
+        .filter(|sub| sub.get_name() != "help" && !sub.is_hide_set())
     {
         let path = format!("{above} {}", sub.get_name()).trim().to_owned();
         if sub.has_subcommands() {

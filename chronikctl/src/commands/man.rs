@@ -41,7 +41,7 @@ fn write(command: &clap::Command, name: &str, directory: &Path) -> std::io::Resu
     let mut pages = 1;
     for sub in command
         .get_subcommands()
-        .filter(|sub| sub.get_name() != "help")
+        .filter(|sub| sub.get_name() != "help" && !sub.is_hide_set())
     {
         pages += write(sub, &format!("{name}-{}", sub.get_name()), directory)?;
     }

@@ -242,6 +242,19 @@ fn encode_batches(
     Ok(encoded.collect())
 }
 
+/// Sends the batches and waits for their acknowledgements.
+pub(crate) async fn send_batches(
+    kafka: &mut Kafka,
+    topic: &str,
+    mut batches: Unsent,
+) -> Result<(), Failure> {
+    let mut produced = Produced {
+        topic: topic.to_owned(),
+        ..Produced::default()
+    };
+    send(kafka, &mut batches, &mut produced).await
+}
+
 /// Moves batches from `unsent` to `produced`, retrying only those that cannot have been appended.
 async fn send(
     kafka: &mut Kafka,

@@ -6,10 +6,10 @@ use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use chronik_local::{process_exists, terminate};
+use chronik_local::{process_exists, terminate, wait};
 use serde_json::Value;
 
-use super::{Ended, command, run};
+use super::{CHANGE_BOUND, Ended, command, run};
 use crate::support::{server, test_dir};
 
 /// A local cluster's default ports are machine-wide, so only one test at a time may use them.
@@ -21,6 +21,7 @@ fn a_local_cluster_shows_its_logs_and_is_reset() {
     let dir = test_dir();
     let ctl = |line: &[&str]| run(command(&dir).args(line), &dir);
     let up = ctl(&["cluster", "up", "--nodes", "1"]);
+    let demo = ctl(&["cluster", "up", "--nodes", "1", "--demo", "-o", "json"]);
     let id = ctl(&["status", "-o", "json"]).json()["cluster_id"].clone();
     let log = ctl(&["cluster", "logs", "1", "-n", "1000", "-o", "jsonl"]);
     let unknown_node = ctl(&["cluster", "logs", "9", "-o", "jsonl"]);
@@ -28,6 +29,7 @@ fn a_local_cluster_shows_its_logs_and_is_reset() {
     let unconfirmed = ctl(&["cluster", "reset", "-o", "json"]);
     let still = ctl(&["status", "-o", "json"]).json()["cluster_id"].clone();
     let reset = ctl(&["cluster", "reset", "--yes", "-o", "json"]);
+    let has_survived = process_exists(demo_pid(&demo));
     let again = ctl(&["cluster", "up", "--nodes", "1"]);
     let fresh = ctl(&["status", "-o", "json"]).json()["cluster_id"].clone();
     let down = ctl(&["cluster", "down"]);
@@ -35,6 +37,7 @@ fn a_local_cluster_shows_its_logs_and_is_reset() {
     for ended in [&up, &log, &dry_run, &reset, &again, &down] {
         assert_eq!(ended.code, 0, "{ended:?}");
     }
+    assert!(!has_survived && dry_run.stdout.contains("stop the sample traffic"));
     for line in log.stdout.lines() {
         let line: Value = serde_json::from_str(line).unwrap();
         assert!(
@@ -113,6 +116,73 @@ fn the_down_command_printed_by_up_works_with_any_directory_and_binary_name() {
         panic!("the node still runs: {up:?} {down:?}");
     }
     assert_eq!(down.code, 0, "{down:?}");
+}
+
+#[test]
+#[ignore = "full: waits for two consumer groups to form and for a failover"]
+fn demo_traffic_survives_a_killed_node_and_ends_with_the_cluster() {
+    let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let dir = test_dir();
+    let ctl = |line: &[&str]| run(command(&dir).args(line), &dir);
+    let start = || ctl(&["cluster", "up", "--demo", "-o", "json"]);
+    let kill = |node: &Value| {
+        let line = format!("kill -9 {}", node["pid"]);
+        Command::new("/bin/sh").args(["-c", &line]).status().ok()
+    };
+    // The committed offsets of both groups, once they have all members and partitions.
+    let committed = || {
+        let mut offsets = Vec::new();
+        for (group, members) in [("shop-fulfillment", 2), ("shop-analytics", 1)] {
+            let group = &ctl(&["group", "describe", group, "-o", "json"]).json()["data"];
+            (group["members"].as_array()?.len() == members).then_some(())?;
+            let partitions = group["partitions"].as_array()?.iter();
+            offsets.extend(partitions.filter_map(|it| it["committed"].as_i64()));
+        }
+        (offsets.len() == 12).then_some(offsets)
+    };
+    let await_progress = || {
+        let before = wait::until("both groups", CHANGE_BOUND, committed)?;
+        wait::until("progress in every partition", CHANGE_BOUND, || {
+            let now = committed()?;
+            // More than can have been in flight.
+            let mut pairs = now.iter().zip(&before);
+            pairs.all(|(now, before)| *now > before + 30).then_some(())
+        })
+    };
+    let (up, again) = (start(), start());
+    let healthy = await_progress();
+    let topics = ctl(&["topic", "list", "--sort", "size", "-o", "json"]);
+    let record = ctl(&["consume", "shop.orders", "-n", "1", "-o", "jsonl"]);
+    kill(&up.json()["data"]["nodes"][0]);
+    let degraded = await_progress();
+    let down = ctl(&["cluster", "down"]);
+    let has_survived = process_exists(demo_pid(&up));
+    let restarted = start();
+    for node in restarted.data()["nodes"].as_array().unwrap() {
+        kill(node);
+    }
+    let orphan = demo_pid(&restarted);
+    let exited = wait::until("the traffic to end without nodes", CHANGE_BOUND, || {
+        (!process_exists(orphan)).then_some(())
+    });
+    ctl(&["cluster", "down"]);
+    // Assert only after cleanup, so that a failure leaves nothing behind.
+    for outcome in [healthy, degraded, exited] {
+        outcome.unwrap();
+    }
+    assert_eq!(demo_pid(&up), demo_pid(&again));
+    assert!(down.code == 0 && !has_survived, "{down:?}");
+    let largest = &topics.data()["topics"][0];
+    assert_eq!(largest["name"], "shop.page-views", "{topics:?}");
+    assert!(largest["records_in_per_second"].is_u64(), "{topics:?}");
+    for part in ["customer-", "total_cents", "trace-id"] {
+        assert!(record.stdout.contains(part), "{record:?}");
+    }
+}
+
+fn demo_pid(up: &Ended) -> u32 {
+    let pid = up.data()["demo_pid"].as_u64().expect("sample traffic");
+    u32::try_from(pid).expect("a pid")
 }
 
 fn assert_matches_schema(ended: &Ended, ctl: &impl Fn(&[&str]) -> Ended) {

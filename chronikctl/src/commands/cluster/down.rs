@@ -1,6 +1,6 @@
-//! `chronikctl cluster down`: gracefully stops all nodes that `up` started.
+//! `chronikctl cluster down`: gracefully stops the nodes and the sample traffic that `up` started.
 
-use super::local::{self, ClusterArgs};
+use super::local::ClusterArgs;
 use crate::exit::Failure;
 use crate::output::{Report, Tone, plural};
 use crate::session::Session;
@@ -13,11 +13,12 @@ pub(crate) struct Args {
 
 pub(super) fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let mut cluster = args.target.cluster(session)?;
-    let running: Vec<u32> = cluster.nodes.iter().filter_map(|node| node.pid).collect();
-    local::stop(&running)?;
-    cluster.nodes.iter_mut().for_each(|node| node.pid = None);
+    let mut stopped = plural(cluster.node_pids().len() as u64, "node");
+    if cluster.demo_pid.is_some() {
+        stopped.push_str(" and the sample traffic");
+    }
+    cluster.stop_all()?;
     cluster.write()?;
-    let stopped = plural(running.len() as u64, "node");
     let mut report = cluster.report();
     report.headlines.push((
         Tone::Good,

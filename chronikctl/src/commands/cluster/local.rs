@@ -1,5 +1,6 @@
 //! The saved description of a local cluster, and which of its processes are running.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -10,6 +11,7 @@ use chronik_local::{Listeners, process_exists, terminate};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::demo;
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Table, Tone};
 use crate::session::Session;
@@ -34,6 +36,8 @@ pub(crate) struct LocalCluster {
     pub(super) bootstrap: String,
     pub(super) admin: Vec<String>,
     pub(super) nodes: Vec<LocalNode>,
+    /// The process that generates the sample traffic of `--demo`, while it is running.
+    pub(super) demo_pid: Option<u32>,
 }
 
 /// One of its nodes.
@@ -62,7 +66,11 @@ pub(super) fn stop(pids: &[u32]) -> Result<(), Failure> {
     let outcomes: Vec<_> = std::thread::scope(|scope| {
         let end = |pid: &u32| {
             let pid = *pid;
-            scope.spawn(move || terminate(pid, STOP_TIMEOUT))
+            // A process may have exited by itself since its pid was read.
+            scope.spawn(move || match terminate(pid, STOP_TIMEOUT) {
+                Err(_) if !process_exists(pid) => Ok(()),
+                outcome => outcome,
+            })
         };
         let ends: Vec<_> = pids.iter().map(end).collect();
         let joined = ends.into_iter().map(|end| end.join());
@@ -147,9 +155,26 @@ impl LocalCluster {
         let text = fs::read_to_string(file(directory)).ok()?;
         let mut cluster: LocalCluster = serde_json::from_str(&text).ok()?;
         for node in &mut cluster.nodes {
-            node.pid = node.pid.filter(|pid| is_node(*pid, &node.data()));
+            node.pid = node
+                .pid
+                .filter(|pid| runs_with(*pid, &[node.data().as_os_str()]));
         }
+        let demo = [OsStr::new(demo::COMMAND), cluster.directory.as_os_str()];
+        cluster.demo_pid = cluster.demo_pid.filter(|pid| runs_with(*pid, &demo));
         Some(cluster)
+    }
+
+    /// Returns the pids of the running nodes.
+    pub(super) fn node_pids(&self) -> Vec<u32> {
+        self.nodes.iter().filter_map(|node| node.pid).collect()
+    }
+
+    /// Stops all processes. The sample traffic goes first, so that its consumers can leave their groups.
+    pub(super) fn stop_all(&mut self) -> Result<(), Failure> {
+        let demo = stop(self.demo_pid.take().as_slice());
+        stop(&self.node_pids())?;
+        self.nodes.iter_mut().for_each(|node| node.pid = None);
+        demo
     }
 
     pub(super) fn write(&self) -> Result<(), Failure> {
@@ -197,12 +222,15 @@ fn file(directory: &Path) -> PathBuf {
     directory.join("cluster.json")
 }
 
-/// After a reboot the pid may belong to another process, and the server binary may have any name, so a node is
-/// recognized by the data directory on its command line.
-fn is_node(pid: u32, data: &Path) -> bool {
+/// After a reboot the pid may belong to another process, and a binary may have any name, so a process is recognized by
+/// its arguments, which include its directory.
+fn runs_with(pid: u32, arguments: &[&OsStr]) -> bool {
     let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let mut words = line.split(|byte| *byte == 0);
-    words.any(|word| word == data.as_os_str().as_encoded_bytes()) && process_exists(pid)
+    let is_there = |argument: &&OsStr| {
+        let mut words = line.split(|byte| *byte == 0);
+        words.any(|word| word == argument.as_encoded_bytes())
+    };
+    arguments.iter().all(is_there) && process_exists(pid)
 }
 
 /// Quotes text as a single shell word.

@@ -1,5 +1,6 @@
 //! `chronikctl cluster`: the cluster as a whole, and clusters on this machine.
 
+mod demo;
 mod down;
 mod local;
 mod logs;
@@ -31,7 +32,7 @@ pub(crate) enum Cluster {
     RollingRestart(rolling_restart::Args),
     /// Starts a cluster on this machine, or those of its nodes that are not running
     #[command(
-        after_help = "Examples:\n  chronikctl cluster up\n  chronikctl cluster up --nodes 1 --name single"
+        after_help = "Examples:\n  chronikctl cluster up\n  chronikctl cluster up --demo    # with sample traffic for chronikctl tui\n  chronikctl cluster up --nodes 1 --name single"
     )]
     Up(up::Args),
     /// Stops a cluster on this machine and keeps its data
@@ -49,6 +50,9 @@ pub(crate) enum Cluster {
         after_help = "Examples:\n  chronikctl cluster logs\n  chronikctl cluster logs 2 -f\n  chronikctl cluster logs -n 100 -o jsonl"
     )]
     Logs(logs::Args),
+    /// The process that `cluster up --demo` starts
+    #[command(name = demo::COMMAND, hide = true)]
+    DemoTraffic(demo::Args),
 }
 
 pub(crate) async fn run(session: &Session, cluster: &Cluster) -> Result<CommandOutput, Failure> {
@@ -59,6 +63,11 @@ pub(crate) async fn run(session: &Session, cluster: &Cluster) -> Result<CommandO
         Cluster::Up(args) => up::run(session, args).await,
         Cluster::Down(args) => down::run(session, args),
         Cluster::Reset(args) => reset::run(session, args).await,
+        Cluster::DemoTraffic(args) => {
+            return Box::pin(demo::run(session, args))
+                .await
+                .map(CommandOutput::Printed);
+        }
         Cluster::Logs(args) => return logs::run(session, args).await.map(CommandOutput::Printed),
     };
     report.map(CommandOutput::from)

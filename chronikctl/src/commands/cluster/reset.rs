@@ -4,7 +4,7 @@ use std::fs;
 
 use chronik_admin::Code;
 
-use super::local::{self, ClusterArgs};
+use super::local::ClusterArgs;
 use crate::args::Consent;
 use crate::config;
 use crate::context::Context;
@@ -31,10 +31,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         ..known.contexts.remove(&cluster.name).unwrap_or_default()
     };
     let own = Session::new(settings);
-    let running: Vec<u32> = cluster.nodes.iter().filter_map(|node| node.pid).collect();
+    let running = cluster.node_pids();
     let mut plan = Plan::new(&own, "", format!("reset cluster {}", cluster.name));
     let up = args.target.command("up");
     plan.status_command.clone_from(&up);
+    if cluster.demo_pid.is_some() {
+        plan.change("stop the sample traffic");
+    }
     plan.change(format!("stop {}", plural(running.len() as u64, "node")));
     for node in &cluster.nodes {
         let data = node.data();
@@ -44,9 +47,8 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         ));
     }
     let act = async {
-        local::stop(&running)?;
-        for node in &mut cluster.nodes {
-            node.pid = None;
+        cluster.stop_all()?;
+        for node in &cluster.nodes {
             let data = node.data();
             remove_dir_if_exists(&data).map_err(|error| {
                 let message = format!("cannot delete {}: {error}", data.display());

@@ -11,6 +11,7 @@ use chronik_local::{ChronikOptions, Launch, Listeners, LocalError, probe, proces
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
+use super::demo;
 use super::local::{self, ClusterArgs, LocalCluster, LocalNode};
 use crate::args::duration;
 use crate::config;
@@ -24,6 +25,9 @@ pub(crate) struct Args {
     /// Number of nodes
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
+    /// Also run sample traffic until the cluster is stopped: four topics named shop.*, and two consumer groups
+    #[arg(long)]
+    demo: bool,
     #[command(flatten)]
     target: ClusterArgs,
     /// Server binary, instead of the one next to this program or on the PATH
@@ -96,6 +100,18 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         ready = await_all(&cluster, &launches, args) => ready?,
     }
     save_context(session, &cluster)?;
+    if args.demo && cluster.demo_pid.is_none() {
+        let launch = tokio::select! {
+            biased;
+            _ = interrupts.recv() => {
+                let again = format!("{} --demo", args.target.command("up"));
+                return Err(roll_back_start(&mut cluster, &started)?.hint(again));
+            }
+            launch = demo::prepare(session, &cluster, args.within) => launch?,
+        };
+        cluster.demo_pid = Some(launch.spawn_detached().map_err(start_failure)?);
+        cluster.write()?;
+    }
     Ok(render(&cluster, &args.target, started.len()))
 }
 
@@ -157,6 +173,7 @@ fn describe_cluster(
             .map(|listeners| listeners.admin.to_string())
             .collect(),
         nodes: nodes.collect(),
+        demo_pid: known.and_then(|known| known.demo_pid),
     }
 }
 
@@ -249,14 +266,31 @@ fn render(cluster: &LocalCluster, place: &ClusterArgs, started: usize) -> Report
     };
     let mut report = cluster.report();
     report.headlines.push((Tone::Good, headline));
-    let next = [
+    let examples = match cluster.demo_pid {
+        Some(pid) => {
+            report
+                .headlines
+                .push((Tone::Good, demo::describe(cluster, pid)));
+            vec![
+                format!("chronikctl -c {name} tui"),
+                format!("chronikctl -c {name} topic list --sort rate"),
+                format!("chronikctl -c {name} group list --sort lag"),
+            ]
+        }
+        None => vec![
+            format!("echo hello | chronikctl -c {name} produce greetings"),
+            format!("chronikctl -c {name} consume greetings"),
+        ],
+    };
+    let first = [
         format!("bootstrap.servers={}", cluster.bootstrap),
         format!("chronikctl -c {name} status"),
-        format!("echo hello | chronikctl -c {name} produce greetings"),
-        format!("chronikctl -c {name} consume greetings"),
-        place.command("down"),
     ];
-    report.footers = next.into_iter().map(|line| (Tone::Plain, line)).collect();
+    let next = first
+        .into_iter()
+        .chain(examples)
+        .chain([place.command("down")]);
+    report.footers = next.map(|line| (Tone::Plain, line)).collect();
     report
 }
 

@@ -42,7 +42,7 @@ const REBALANCE_TIMEOUT: Duration = Duration::from_secs(300);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) struct Member<'a> {
+pub(crate) struct Member<'a> {
     group: &'a str,
     topic: &'a str,
     coordinator: Option<i32>,
@@ -54,7 +54,7 @@ pub(super) struct Member<'a> {
 }
 
 impl<'a> Member<'a> {
-    pub(super) fn new(group: &'a str, topic: &'a str) -> Self {
+    pub(crate) fn new(group: &'a str, topic: &'a str) -> Self {
         Member {
             group,
             topic,
@@ -67,7 +67,7 @@ impl<'a> Member<'a> {
     }
 
     /// Takes part in a rebalance. Returns the assigned partitions and the group's committed offsets.
-    pub(super) async fn join(&mut self, kafka: &mut Kafka) -> Result<(Vec<i32>, Offsets), Failure> {
+    pub(crate) async fn join(&mut self, kafka: &mut Kafka) -> Result<(Vec<i32>, Offsets), Failure> {
         let partitions = loop {
             if let Some(partitions) = self.join_once(kafka).await? {
                 break partitions;
@@ -135,7 +135,7 @@ impl<'a> Member<'a> {
     }
 
     /// Commits and sends a heartbeat, if they are due. Returns false if the member must join again.
-    pub(super) async fn heartbeat(
+    pub(crate) async fn heartbeat(
         &mut self,
         kafka: &mut Kafka,
         positions: &Offsets,
@@ -187,7 +187,7 @@ impl<'a> Member<'a> {
     }
 
     /// Commits and leaves, so that the other members take over without waiting for the session to expire.
-    pub(super) async fn leave(
+    pub(crate) async fn leave(
         &mut self,
         kafka: &mut Kafka,
         positions: &Offsets,

@@ -21,7 +21,7 @@ use crate::exit::{Failure, Verdict};
 use crate::kafka::{FetchedRecord, Kafka, check, decode, is_retriable, topic_name};
 use crate::output::{note, plural, print_bytes};
 
-const FETCH: i16 = 11;
+pub(crate) const FETCH: i16 = 11;
 const FETCH_BYTES: i32 = 1 << 20;
 /// Maximum fetch wait when only one broker is polled.
 const WAIT: Duration = Duration::from_millis(500);
@@ -29,6 +29,33 @@ const WAIT: Duration = Duration::from_millis(500);
 const SHORT_WAIT: Duration = Duration::from_millis(50);
 /// Retry interval while no partition has a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Builds a fetch of up to `partition_bytes` from each of these offsets.
+pub(crate) fn fetch_request(
+    topic: &str,
+    offsets: &Offsets,
+    wait: Duration,
+    partition_bytes: i32,
+) -> FetchRequest {
+    let requested = offsets.iter().map(|(partition, offset)| {
+        FetchPartition::default()
+            .with_partition(*partition)
+            .with_current_leader_epoch(-1)
+            .with_fetch_offset(*offset)
+            .with_log_start_offset(-1)
+            .with_partition_max_bytes(partition_bytes)
+    });
+    let requested = FetchTopic::default()
+        .with_topic(topic_name(topic))
+        .with_partitions(requested.collect());
+    FetchRequest::default()
+        .with_replica_id(BrokerId(-1))
+        .with_max_wait_ms(millis(wait))
+        .with_min_bytes(1)
+        .with_max_bytes(partition_bytes * 16)
+        .with_session_epoch(-1)
+        .with_topics(vec![requested])
+}
 
 pub(super) struct Reader<'a> {
     args: &'a Args,
@@ -212,7 +239,8 @@ impl<'a> Reader<'a> {
             SHORT_WAIT
         };
         for (leader, partitions) in by_leader {
-            let request = self.build_request(&partitions, wait);
+            let wanted = partitions.iter().map(|one| (*one, self.next[one]));
+            let request = fetch_request(&args.topic, &wanted.collect(), wait, FETCH_BYTES);
             let response = match kafka.call(leader, FETCH, &request).await {
                 Err(failure) if failure.error.retryable => continue,
                 response => response?,
@@ -261,27 +289,6 @@ impl<'a> Reader<'a> {
         };
         let open = self.next.iter().filter(is_open);
         open.map(|(partition, _)| *partition).collect()
-    }
-
-    fn build_request(&self, partitions: &[i32], wait: Duration) -> FetchRequest {
-        let requested = partitions.iter().map(|partition| {
-            FetchPartition::default()
-                .with_partition(*partition)
-                .with_current_leader_epoch(-1)
-                .with_fetch_offset(self.next[partition])
-                .with_log_start_offset(-1)
-                .with_partition_max_bytes(FETCH_BYTES)
-        });
-        let requested = FetchTopic::default()
-            .with_topic(topic_name(&self.args.topic))
-            .with_partitions(requested.collect());
-        FetchRequest::default()
-            .with_replica_id(BrokerId(-1))
-            .with_max_wait_ms(millis(wait))
-            .with_min_bytes(1)
-            .with_max_bytes(FETCH_BYTES * 16)
-            .with_session_epoch(-1)
-            .with_topics(vec![requested])
     }
 
     /// Prints a partition's fetched records, and advances its position only over those that were written.

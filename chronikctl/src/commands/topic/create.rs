@@ -31,7 +31,7 @@ pub(crate) struct Args {
     consent: Consent,
 }
 
-const CREATE_TOPICS: i16 = 5;
+pub(crate) const CREATE_TOPICS: i16 = 5;
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (mut kafka, mut plan) = begin(session, "create", &args.topics).await?;

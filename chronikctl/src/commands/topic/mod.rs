@@ -26,6 +26,7 @@ use crate::output::{Cell, Column, Report, Rows, Table, Tone, plural};
 use crate::session::Session;
 use crate::verify::{self, Pending};
 
+pub(crate) use create::CREATE_TOPICS;
 pub(crate) use describe::{
     EARLIEST, LATEST, Offsets, TopicDescription, find, leaders, offsets_with_retry, require_offsets,
 };

@@ -1,0 +1,182 @@
+//! The producers and consumers of the sample traffic. After any failure they connect again and continue.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use chronik_admin::Code;
+use chronik_admin::client::Timeouts;
+use chronik_records::{BatchBuilder, Header};
+use kafka_protocol::error::ResponseError;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
+
+use super::shop::{Stream, Subscriber, draw_number};
+use crate::clock;
+use crate::commands::cluster::LocalCluster;
+use crate::commands::consume::{FETCH, Member, fetch_request};
+use crate::commands::produce::send_batches;
+use crate::commands::topic::{EARLIEST, Offsets, find, leaders, require_offsets};
+use crate::exit::Failure;
+use crate::kafka::{Kafka, decode, for_key};
+use crate::output::note;
+use crate::session::Session;
+
+/// The interval between batches, and the shortest between two rounds of fetches.
+const TICK: Duration = Duration::from_millis(250);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
+/// Per partition: a few batches, so that a slow consumer commits often.
+const FETCH_BYTES: i32 = 8 << 10;
+
+/// The cluster that gets the traffic.
+pub(super) struct Target {
+    bootstrap: Vec<String>,
+    timeouts: Timeouts,
+    started: Instant,
+}
+
+impl Target {
+    pub(super) fn new(session: &Session, cluster: &LocalCluster) -> Target {
+        Target {
+            bootstrap: cluster.bootstrap.split(',').map(str::to_owned).collect(),
+            timeouts: session.settings.timeouts,
+            started: Instant::now(),
+        }
+    }
+
+    pub(super) async fn connect(&self) -> Result<Kafka, Failure> {
+        Kafka::connect(&self.bootstrap, self.timeouts).await
+    }
+
+    fn elapsed_seconds(&self) -> f64 {
+        self.started.elapsed().as_secs_f64()
+    }
+}
+
+/// Never returns.
+pub(super) async fn run_producer(target: &Target, stream: &Stream) {
+    // Order numbers keep rising from one run to the next.
+    let mut sequence = clock::wall_ms() / 10 % 1_000_000_000;
+    let mut last_error = String::new();
+    loop {
+        let Err(failure) = produce(target, stream, &mut sequence).await;
+        back_off(stream.topic, failure, &mut last_error).await;
+    }
+}
+
+/// Never returns.
+pub(super) async fn run_consumer(
+    target: &Target,
+    subscriber: &Subscriber,
+    member: &mut Member<'_>,
+) {
+    let mut last_error = String::new();
+    loop {
+        let Err(failure) = Box::pin(consume(target, subscriber, member)).await;
+        back_off(subscriber.group, failure, &mut last_error).await;
+    }
+}
+
+/// Logs a failure unless it repeats the last one, so that a long outage does not fill the log.
+async fn back_off(client: &str, failure: Failure, last_error: &mut String) {
+    let error = failure.error.message;
+    if error != *last_error {
+        note(&format!("{} {client}: {error}; retrying", clock::now()));
+        *last_error = error;
+    }
+    sleep(RECONNECT_DELAY).await;
+}
+
+async fn produce(
+    target: &Target,
+    stream: &Stream,
+    sequence: &mut u64,
+) -> Result<Infallible, Failure> {
+    let mut kafka = target.connect().await?;
+    let mut ticks = interval(TICK);
+    // No burst follows an outage.
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut due = 0.0_f64;
+    loop {
+        ticks.tick().await;
+        due = due.fract() + stream.rate_at(target.elapsed_seconds()) * TICK.as_secs_f64();
+        let now = clock::wall_ms().cast_signed();
+        let mut batches: BTreeMap<i32, (u64, BatchBuilder)> = BTreeMap::new();
+        for _ in 0..due as u64 {
+            *sequence += 1;
+            let (key, value) = (stream.record)(*sequence);
+            let trace_id = format!("{:016x}", draw_number(*sequence, stream.topic, u64::MAX));
+            let headers: [Header<'_>; 2] = [
+                (b"source", Some(stream.source.as_bytes())),
+                (b"trace-id", Some(trace_id.as_bytes())),
+            ];
+            let (key, value) = (key.as_bytes(), value.to_string());
+            let (records, batch) = batches.entry(for_key(key, stream.partitions)).or_default();
+            batch.push(now, Some(key), Some(value.as_bytes()), &headers);
+            *records += 1;
+        }
+        let batches = batches.into_iter();
+        let batches = batches
+            .map(|(partition, (records, batch))| (partition, (records, batch.build().into())));
+        send_batches(&mut kafka, stream.topic, batches.collect()).await?;
+    }
+}
+
+async fn consume(
+    target: &Target,
+    subscriber: &Subscriber,
+    member: &mut Member<'_>,
+) -> Result<Infallible, Failure> {
+    let mut kafka = target.connect().await?;
+    let topic = subscriber.stream.topic;
+    loop {
+        let (partitions, committed) = member.join(&mut kafka).await?;
+        let mut positions = require_offsets(&mut kafka, topic, &partitions, EARLIEST).await?;
+        for (partition, position) in &mut positions {
+            *position = committed.get(partition).copied().unwrap_or(*position);
+        }
+        while member.heartbeat(&mut kafka, &positions).await? {
+            let started = Instant::now();
+            let records = fetch_round(&mut kafka, topic, &mut positions).await?;
+            let capacity = subscriber.capacity_at(target.elapsed_seconds());
+            let processing = capacity.map_or(0.0, |capacity| records as f64 / capacity);
+            sleep_until(started + TICK.max(Duration::from_secs_f64(processing))).await;
+        }
+    }
+}
+
+/// Fetches once from each leader, advances the positions, and returns the number of records. A partition whose leader
+/// is changing is fetched in a later round.
+async fn fetch_round(
+    kafka: &mut Kafka,
+    topic: &str,
+    positions: &mut Offsets,
+) -> Result<usize, Failure> {
+    let mut by_leader: BTreeMap<i32, Offsets> = BTreeMap::new();
+    for (partition, leader) in leaders(&find(kafka, topic).await?) {
+        if let Some(position) = positions.get(&partition) {
+            by_leader
+                .entry(leader)
+                .or_default()
+                .insert(partition, *position);
+        }
+    }
+    let mut count = 0;
+    for (leader, wanted) in by_leader {
+        let request = fetch_request(topic, &wanted, Duration::ZERO, FETCH_BYTES);
+        let Ok(response) = kafka.call(leader, FETCH, &request).await else {
+            continue;
+        };
+        for data in response.responses.into_iter().flat_map(|it| it.partitions) {
+            let partition = data.partition_index;
+            if data.error_code == ResponseError::OffsetOutOfRange.code() {
+                positions.extend(require_offsets(kafka, topic, &[partition], EARLIEST).await?);
+            } else if let (0, Some(from)) = (data.error_code, wanted.get(&partition)) {
+                let (records, next) = decode(data.records.unwrap_or_default(), *from)
+                    .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
+                count += records.len();
+                positions.insert(partition, next);
+            }
+        }
+    }
+    Ok(count)
+}

@@ -1,0 +1,163 @@
+//! The sample traffic of `chronikctl cluster up --demo`. One detached process runs all producers and consumers, so
+//! there is one pid to stop; it also exits when no node of its cluster is running.
+
+mod clients;
+mod shop;
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use chronik_admin::Code;
+use chronik_local::Launch;
+use futures_util::future::join_all;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::CreateTopicsRequest;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{sleep, timeout};
+
+use self::clients::Target;
+use self::shop::{RETENTION, STREAMS, SUBSCRIBERS, Stream};
+use super::local::LocalCluster;
+use crate::commands::consume::Member;
+use crate::commands::topic::{CREATE_TOPICS, Offsets};
+use crate::exit::{Failure, Verdict};
+use crate::kafka::{outcome, text, topic_name};
+use crate::output::note;
+use crate::session::Session;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The cluster's directory
+    directory: PathBuf,
+}
+
+/// The hidden subcommand of `chronikctl cluster` that the process runs.
+pub(super) const COMMAND: &str = "demo-traffic";
+const LOG_FILE: &str = "demo.log";
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+const NODE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A single check can fail while `cluster up` rewrites the cluster's description.
+const NODE_CHECKS: usize = 3;
+
+/// Creates the topics, and returns the command line of the process.
+pub(super) async fn prepare(
+    session: &Session,
+    cluster: &LocalCluster,
+    within: Duration,
+) -> Result<Launch, Failure> {
+    let target = Target::new(session, cluster);
+    let replicas = cluster.nodes.len().min(3) as i16;
+    let deadline = Instant::now() + within;
+    // A node that is ready may not know yet that the others have registered.
+    while let Err(failure) = create_topics(&target, replicas).await {
+        if Instant::now() >= deadline {
+            let cause = failure.error.message;
+            let message = format!("the cluster is up, but has no sample traffic: {cause}");
+            let hint = format!("chronikctl -c {} doctor", cluster.name);
+            return Err(Failure::new(failure.error.code, message).hint(hint));
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    let program = std::env::current_exe().map_err(|error| {
+        Failure::new(Code::Internal, format!("cannot find this program: {error}"))
+    })?;
+    let directory = &cluster.directory;
+    Ok(Launch {
+        name: "the sample traffic".to_owned(),
+        program,
+        args: vec!["cluster".into(), COMMAND.into(), directory.into()],
+        environment: Vec::new(),
+        working_dir: directory.clone(),
+        log: directory.join(LOG_FILE),
+    })
+}
+
+/// Returns the line by which `cluster up` reports the running process.
+pub(super) fn describe(cluster: &LocalCluster, pid: u32) -> String {
+    let log = cluster.directory.join(LOG_FILE);
+    format!(
+        "sample traffic is running: pid {pid}, log {}",
+        log.display()
+    )
+}
+
+/// Topics that exist are left as they are.
+async fn create_topics(target: &Target, replicas: i16) -> Result<(), Failure> {
+    let config = |(name, value): (&str, &str)| {
+        CreatableTopicConfig::default()
+            .with_name(text(name))
+            .with_value(Some(text(value)))
+    };
+    let topic = |stream: &Stream| {
+        CreatableTopic::default()
+            .with_name(topic_name(stream.topic))
+            .with_num_partitions(stream.partitions)
+            .with_replication_factor(replicas)
+            .with_configs(RETENTION.map(config).into())
+    };
+    let mut kafka = target.connect().await?;
+    let request = CreateTopicsRequest::default()
+        .with_topics(STREAMS.map(topic).into())
+        .with_timeout_ms(kafka.timeout_ms());
+    let response = kafka.call_controller(CREATE_TOPICS, &request).await?;
+    for topic in response.topics {
+        if topic.error_code != ResponseError::TopicAlreadyExists.code() {
+            let message = topic.error_message.as_ref();
+            outcome(topic.error_code, "topic", &topic.name, message)?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failure> {
+    let cluster = LocalCluster::read(&args.directory).ok_or_else(|| {
+        let message = format!("there is no cluster in {}", args.directory.display());
+        Failure::new(Code::NotFound, message).hint("chronikctl cluster up --demo")
+    })?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(|error| {
+        let message = format!("cannot install the SIGTERM handler: {error}");
+        Failure::new(Code::Internal, message)
+    })?;
+    let target = &Target::new(session, &cluster);
+    let mut members = Vec::new();
+    for subscriber in &SUBSCRIBERS {
+        for _ in 0..subscriber.members {
+            let member = Member::new(subscriber.group, subscriber.stream.topic);
+            members.push((subscriber, member));
+        }
+    }
+    let producers = join_all(STREAMS.map(|stream| clients::run_producer(target, stream)));
+    let consumers = members.iter_mut();
+    let consumers = join_all(
+        consumers.map(|(subscriber, member)| clients::run_consumer(target, subscriber, member)),
+    );
+    tokio::select! {
+        _ = producers => {}
+        _ = consumers => {}
+        _ = terminate.recv() => {}
+        () = await_no_nodes(&args.directory) => {
+            note("no node of the cluster is running: stopping the sample traffic");
+            return Ok(Verdict::Yes);
+        }
+    }
+    // Otherwise the next run would wait for the sessions of these members to expire.
+    let leaves = members.iter_mut().map(|(_, member)| async move {
+        let mut kafka = target.connect().await?;
+        member.leave(&mut kafka, &Offsets::new()).await
+    });
+    _ = timeout(LEAVE_TIMEOUT, join_all(leaves)).await;
+    Ok(Verdict::Yes)
+}
+
+/// Returns once all nodes have exited, or the cluster's directory is gone.
+async fn await_no_nodes(directory: &Path) {
+    let mut failed_checks = 0;
+    while failed_checks < NODE_CHECKS {
+        sleep(NODE_CHECK_INTERVAL).await;
+        let cluster = LocalCluster::read(directory);
+        let is_up = cluster.is_some_and(|cluster| !cluster.node_pids().is_empty());
+        failed_checks = if is_up { 0 } else { failed_checks + 1 };
+    }
+}
