@@ -10,7 +10,7 @@ use crate::commands::{
 };
 use crate::exit::Failure;
 use crate::session::Session;
-use crate::tui;
+use crate::{quorum, tui};
 
 /// Inspects and manages a Chronik cluster from the command line.
 ///
@@ -138,9 +138,9 @@ pub(crate) enum Command {
     /// Collects and analyzes support bundles
     #[command(subcommand)]
     Bundle(bundle::Bundle),
-    /// Diagnoses problems, with evidence and remedies; exits 10 if it finds any
+    /// Lists the causes of problems, with their consequences and remedies; exits 10 if it finds any
     #[command(
-        after_help = "Examples:\n  chronikctl doctor\n  chronikctl doctor --since 1h -o json | jq '.data.findings[].code'"
+        after_help = "Examples:\n  chronikctl doctor\n  chronikctl doctor --since 1h -o json | jq '.data.findings[].code'\n  chronikctl doctor -o json | jq -r '.data.findings[].next'"
     )]
     Doctor(doctor::Args),
     /// Lists the cluster changes made with chronikctl from this machine
@@ -156,8 +156,23 @@ pub(crate) enum Command {
     Version(version::Args),
 }
 
-/// Runs the parsed command.
+/// Runs the parsed command. If it fails because the cluster has lost its quorum, the error says so.
 pub(crate) async fn run(session: &Session, command: &Command) -> Result<CommandOutput, Failure> {
+    let outcome = Box::pin(dispatch(session, command)).await;
+    // The other commands report a lost quorum themselves, or are not about the context's cluster.
+    let needs_quorum = match command {
+        Command::Cluster(cluster) => matches!(cluster, cluster::Cluster::RollingRestart(_)),
+        Command::Bundle(bundle) => matches!(bundle, bundle::Bundle::Create(_)),
+        Command::Doctor(_) | Command::Health(_) | Command::Tui(_) | Command::Context(_) => false,
+        _ => true,
+    };
+    match needs_quorum {
+        true => quorum::explain_outcome(session, outcome).await,
+        false => outcome,
+    }
+}
+
+async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput, Failure> {
     match command {
         Command::Status(args) => status::run(session, args).await.map(CommandOutput::from),
         Command::Health(args) => health::run(session, args).await.map(CommandOutput::from),

@@ -11,7 +11,7 @@ use chronik_admin::client::Timeouts;
 use crate::args::Global;
 use crate::context::{Context, ContextFile, Kind, Sources};
 use crate::exit::Failure;
-use crate::output::{Colour, Format, Paint, Printer, note};
+use crate::output::{Colour, Format, Paint, Printer, note, quoted};
 
 /// The environment variables that this program reads, with their meanings.
 pub(crate) const VARIABLES: &[(&str, &str)] = &[
@@ -130,6 +130,22 @@ impl Settings {
             paths,
             user: environment.user.clone(),
         })
+    }
+
+    /// Adds the flags that selected the cluster to a suggested command, so that it reaches the same cluster.
+    pub(crate) fn with_cluster_flags(&self, command: &str) -> String {
+        let Some(arguments) = command.strip_prefix("chronikctl ") else {
+            return command.to_owned();
+        };
+        let (context, sources) = (&self.context, &self.sources);
+        let flags = [
+            ("-c", &sources.context, context.name.clone()),
+            ("--admin", &sources.admin, context.admin.join(",")),
+            ("--server", &sources.bootstrap, context.bootstrap.join(",")),
+        ];
+        let typed = flags.iter().filter(|(flag, source, _)| source == flag);
+        let typed = typed.map(|(flag, _, value)| format!("{flag} {} ", quoted(value)));
+        format!("chronikctl {}{arguments}", typed.collect::<String>())
     }
 }
 

@@ -14,6 +14,7 @@ mod journal;
 mod kafka;
 mod mutate;
 mod output;
+mod quorum;
 mod session;
 #[cfg(test)]
 mod tests;

@@ -15,6 +15,7 @@ use super::rebalance::listed;
 use super::{CommandOutput, node};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Format, Printer, Report, Tone, print};
+use crate::quorum;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -160,7 +161,10 @@ async fn evaluate(session: &Session, args: &Args) -> (String, Check) {
     }
     let measurement = match measure(session, args.metric).await {
         Ok(measurement) => measurement,
-        Err(failure) => return (String::new(), unknown(args, failure.error.message)),
+        Err(failure) => {
+            let failure = quorum::explain_failure(session, failure).await;
+            return (String::new(), unknown(args, failure.error.message));
+        }
     };
     let status = match measurement.value {
         value if value >= crit => Status::Critical,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use chronik_admin::client::{Client, Timeouts};
 use chronik_admin::v1::{
-    ClockRequest, Clocks, ClusterView, ClusterViewRequest, NodeRow, NodeStatusRequest, System,
-    SystemRequest,
+    ClockRequest, Clocks, ClusterView, ClusterViewRequest, NodeRow, NodeStatus, NodeStatusRequest,
+    System, SystemRequest,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -158,7 +158,7 @@ pub(crate) fn nodes(rows: &[NodeRow]) -> Table {
 }
 
 /// Directly probes the nodes that the queried node cannot reach: if they respond, the network between them is
-/// partitioned.
+/// partitioned, or they belong to another cluster.
 pub(crate) async fn probe_unreachable_nodes(
     session: &Session,
     queried: &Client,
@@ -201,16 +201,30 @@ pub(crate) async fn probe_unreachable_nodes(
     let responses = futures_util::future::join_all(others.map(probe)).await;
     for status in responses.into_iter().flatten() {
         if unreachable.iter().any(|row| row.node_id == status.node_id) {
-            warnings.push(Warning {
-                code: "NETWORK_PARTITION".to_owned(),
-                message: format!(
-                    "node {} is unreachable from node {} but reachable from this machine: check the network between them",
-                    status.node_id, view.queried_node
-                ),
-            });
+            warnings.push(explain_response(view, &status));
         }
     }
     warnings
+}
+
+/// Says why a node responds to this machine although the queried node cannot reach it.
+fn explain_response(view: &ClusterView, status: &NodeStatus) -> Warning {
+    let (node, queried) = (status.node_id, view.queried_node);
+    let (theirs, ours) = (&status.cluster_id, &view.cluster_id);
+    match theirs.is_empty() || ours.is_empty() || theirs == ours {
+        true => Warning {
+            code: "NETWORK_PARTITION".to_owned(),
+            message: format!(
+                "node {node} is unreachable from node {queried} but reachable from this machine: check the network between them"
+            ),
+        },
+        false => Warning {
+            code: "OTHER_CLUSTER".to_owned(),
+            message: format!(
+                "node {node} responds, but it belongs to cluster {theirs} and node {queried} to cluster {ours}: check the admin addresses and each node's `node.data_dir`, and delete no data"
+            ),
+        },
+    }
 }
 
 fn headlines(view: &ClusterView) -> Vec<(Tone, String)> {

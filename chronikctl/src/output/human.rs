@@ -1,4 +1,6 @@
-//! Human-readable formatting of numbers. Machine-readable output keeps the plain numbers.
+//! Human-readable formatting of numbers, lists and shell words. Machine-readable output keeps the plain numbers.
+
+use std::fmt::Display;
 
 use bytesize::ByteSize;
 
@@ -31,4 +33,29 @@ pub(crate) fn plural(count: u64, noun: &str) -> String {
         1 => format!("1 {noun}"),
         _ => format!("{count} {noun}s"),
     }
+}
+
+/// `node 3 is`, `nodes 1, 2 and 3 are`.
+pub(crate) fn nodes_are(nodes: impl IntoIterator<Item = impl Display>) -> String {
+    let nodes: Vec<String> = nodes.into_iter().map(|node| node.to_string()).collect();
+    match nodes.as_slice() {
+        [] => "no node is".to_owned(),
+        [only] => format!("node {only} is"),
+        [others @ .., last] => format!("nodes {} and {last} are", others.join(", ")),
+    }
+}
+
+/// Quotes text as a single shell word.
+pub(crate) fn quoted(text: &str) -> String {
+    let is_plain = |letter: char| letter.is_alphanumeric() || "/._-:,".contains(letter);
+    match !text.is_empty() && text.chars().all(is_plain) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
+/// Formats a name as the last argument of a suggested command, where it must not be taken for a flag.
+pub(crate) fn operand(name: &str) -> String {
+    let separator = if name.starts_with('-') { "-- " } else { "" };
+    format!("{separator}{}", quoted(name))
 }

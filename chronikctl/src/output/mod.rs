@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::clock;
 use crate::exit::{Failure, Verdict};
 
-pub(crate) use human::{bytes, duration_ms, plural};
+pub(crate) use human::{bytes, duration_ms, nodes_are, operand, plural, quoted};
 pub(crate) use progress::{PROGRESS_DELAY, Progress, STALLED_AFTER, Steps, stalled};
 pub(crate) use prompt::prompt;
 pub(crate) use style::{Paint, Tone};

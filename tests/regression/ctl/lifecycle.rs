@@ -225,6 +225,8 @@ fn assert_doctor_protects_node_3(three: &Three) {
         assert!(found.contains("do not wipe node 3"), "{found}");
         assert!(!found.contains("OTHER_CLUSTER"), "{found}");
     }
+    let status = three.run_on(&ALL, &["status"]);
+    assert!(!status.stderr.contains("check the network"), "{status:?}");
 }
 
 /// Starts node 3 from a copy of its directory that lacks a record which it has acknowledged.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::demo;
 use crate::exit::Failure;
-use crate::output::{Cell, Column, Report, Table, Tone};
+use crate::output::{Cell, Column, Report, Table, Tone, quoted};
 use crate::session::Session;
 
 /// The directory and name of a local cluster.
@@ -231,13 +231,4 @@ fn runs_with(pid: u32, arguments: &[&OsStr]) -> bool {
         words.any(|word| word == argument.as_encoded_bytes())
     };
     arguments.iter().all(is_there) && process_exists(pid)
-}
-
-/// Quotes text as a single shell word.
-fn quoted(text: &str) -> String {
-    let is_plain = |letter: char| letter.is_alphanumeric() || "/._-".contains(letter);
-    match text.chars().all(is_plain) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
-    }
 }
