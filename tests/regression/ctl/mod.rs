@@ -3,6 +3,7 @@
 mod contract;
 mod dashboard;
 mod disk;
+mod doctor;
 mod explain;
 mod growth;
 mod http_api;

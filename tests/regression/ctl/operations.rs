@@ -269,9 +269,14 @@ fn failed_check(ended: &Ended) -> String {
     message.split(':').next().unwrap_or_default().to_owned()
 }
 
+/// Returns the codes of the findings and of their consequences.
 fn findings(ended: &Ended) -> Vec<String> {
     let findings = ended.json()["data"]["findings"].clone();
     let findings = findings.as_array().expect("findings").iter();
+    let all = findings.flat_map(|finding| {
+        let consequences = finding["consequences"].as_array().expect("consequences");
+        std::iter::once(finding).chain(consequences)
+    });
     let code = |finding: &Value| finding["code"].as_str().expect("a code").to_owned();
-    findings.map(code).collect()
+    all.map(code).collect()
 }

@@ -230,7 +230,7 @@ fn partitions_that_lost_their_majority_to_a_wiped_node_are_recovered_online() {
     three.cluster.node_mut(3).wipe().unwrap();
     three.cluster.node_mut(3).start().unwrap();
     await_output(&three, &["doctor"], "MAJORITY_LOST: 2 partitions");
-    let command = "chronikctl partition recover single/0";
+    let command = "partition recover --dry-run single/0";
     await_output(&three, &["explain", "partition", "single/0"], command);
 
     let unconfirmed = recover_online(&three, &["--all"]);
@@ -278,7 +278,7 @@ fn a_cluster_at_feature_level_1_is_diagnosed_and_recovered_offline() {
     create_on(&three, "single", &[3]);
 
     three.cluster.node_mut(3).kill().unwrap();
-    await_output(&three, &["doctor"], "chronikctl partition recover single/0");
+    await_output(&three, &["doctor"], "partition recover --dry-run single/0");
     let too_early = recover_online(&three, &["--all", "--accept-data-loss"]);
     assert!(
         too_early.stderr.contains("upgrade finalize"),

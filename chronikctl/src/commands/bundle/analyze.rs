@@ -6,6 +6,7 @@ use super::archive;
 use crate::commands::doctor::{self, Evidence};
 use crate::exit::Failure;
 use crate::output::Report;
+use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -14,7 +15,7 @@ pub(crate) struct Args {
     file: PathBuf,
 }
 
-pub(super) fn run(args: &Args) -> Result<Report, Failure> {
+pub(super) fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let path = args.file.display();
     let hint = "chronikctl bundle create";
     let files = archive::read(&args.file)
@@ -23,5 +24,10 @@ pub(super) fn run(args: &Args) -> Result<Report, Failure> {
         let message = format!("{path} is not a support bundle: it has no manifest");
         return Err(Failure::usage(message).hint(hint));
     }
-    Ok(doctor::render(&path.to_string(), &Evidence::read(&files)))
+    let evidence = Evidence::read(&files);
+    Ok(doctor::render(
+        &session.settings,
+        &path.to_string(),
+        &evidence,
+    ))
 }

@@ -2,14 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_admin::v1::{RaftGroup, RaftView};
+use chronik_admin::v1::{LeaderChanged, LogSummary, RaftGroup, RaftView};
 
+use super::Problem;
 use super::evidence::{Evidence, NodeEvidence};
+use super::outage::Outage;
 use crate::clock;
 use crate::commands::check;
 use crate::commands::explain::{self, Cause};
 use crate::commands::raft::{evidence, leader};
-use crate::output::{bytes, duration_ms, plural};
+use crate::output::{bytes, duration_ms, operand, plural};
 
 /// Maximum number of examples per finding.
 const MAX_EXAMPLES: usize = 5;
@@ -31,11 +33,29 @@ const WRITES_MIN: f64 = 200.0;
 /// A very slow disk completes few writes, but this much time in all of them is not chance.
 const WRITES_TOTAL_MIN_S: f64 = 15.0;
 
+/// Parts of log messages about conditions that other checks examine directly. If such a condition lasts, it is a
+/// finding already; otherwise it is over.
+const TRANSIENT_MESSAGES: [&str; 10] = [
+    "is suspected of failure",
+    "electing new leaders",
+    "stepping down as leader",
+    "no longer ready",
+    "some partitions have no leader",
+    "cannot create the internal topic",
+    "forming a new, empty cluster without",
+    "clusters never mix",
+    "the disk is full; rejecting writes",
+    "the disk has space again",
+];
+const TIMEOUTS: &str = "chronik_io_timeouts_total";
+
 /// Returns all problems and informational findings.
-pub(super) fn examine(evidence: &Evidence) -> Vec<Cause> {
+pub(super) fn examine(evidence: &Evidence) -> Vec<Problem> {
+    let mut outage = Outage::of(&evidence.view);
+    let mut causes = check_raft_groups(evidence, &mut outage);
+    causes.extend(check_nodes(evidence, &mut outage));
+    causes.extend(check_reassignments(evidence, &mut outage));
     let checks: [fn(&Evidence) -> Vec<Cause>; _] = [
-        check_nodes,
-        check_raft_groups,
         find_two_replica_partitions,
         check_invariants,
         check_elections,
@@ -43,21 +63,22 @@ pub(super) fn examine(evidence: &Evidence) -> Vec<Cause> {
         check_configs,
         find_nodes_without_join_address,
         check_versions,
-        check_reassignments,
         check_consumer_groups,
         check_processes,
     ];
-    checks.iter().flat_map(|check| check(evidence)).collect()
+    causes.extend(checks.iter().flat_map(|check| check(evidence)));
+    if !outage.is_ongoing() {
+        causes.extend(summarize_past_events(evidence));
+    }
+    let mut problems = outage.into_problems();
+    problems.extend(causes.into_iter().map(Problem::from));
+    problems
 }
 
-/// Reports the same causes as `explain node`, except those that the Raft groups report themselves.
-fn check_nodes(evidence: &Evidence) -> Vec<Cause> {
+/// Reports the same causes as `explain node`, except those that the outage and the Raft groups report.
+fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
     let view = &evidence.view;
     let mut causes = Vec::new();
-    let reasons = view.health.iter().flat_map(|health| &health.reasons);
-    for reason in reasons.filter(|reason| ["ONLY_COPY", "OTHER_CLUSTER"].contains(&&*reason.code)) {
-        causes.push(Cause::new(&reason.code, reason.message.clone()).next(reason.hint.clone()));
-    }
     let all = view
         .health
         .iter()
@@ -65,12 +86,15 @@ fn check_nodes(evidence: &Evidence) -> Vec<Cause> {
     for reason in
         all.filter(|reason| ["SINGLE_REPLICA", "LOW_REPLICATION_FACTOR"].contains(&&*reason.code))
     {
-        let cause = Cause::new(&reason.code, reason.message.clone());
-        causes.push(cause.with(reason.items.clone()).next(reason.hint.clone()));
+        causes.push(Cause::from(reason).with(reason.items.clone()));
     }
     if view.cluster_id.is_empty() {
         let cause = Cause::new("NO_CLUSTER", "the queried node has not joined a cluster");
-        causes.push(cause.next("chronikctl status (docs/runbooks/cold-start.md)"));
+        causes.push(
+            cause
+                .advise("see docs/runbooks/cold-start.md")
+                .next("chronikctl status"),
+        );
     }
     for row in &view.nodes {
         let name = format!("node {}", row.node_id);
@@ -83,7 +107,12 @@ fn check_nodes(evidence: &Evidence) -> Vec<Cause> {
             },
             ..cause
         });
-        causes.extend(named.filter(|cause| cause.code != "LEADERLESS"));
+        let reported = ["LEADERLESS", "NODE_UNREACHABLE", "OTHER_CLUSTER"];
+        let mut named: Vec<Cause> = named
+            .filter(|cause| !reported.contains(&&*cause.code))
+            .collect();
+        add_full_wal(evidence, row.node_id, &mut named);
+        causes.append(&mut named);
         let disk = row.status.as_ref().and_then(|status| status.disk.as_ref());
         let fills = disk.filter(|disk| {
             (DISK_WARNING_PERCENT + 1..=explain::DISK_FULL_PERCENT).contains(&disk.used_percent)
@@ -93,18 +122,55 @@ fn check_nodes(evidence: &Evidence) -> Vec<Cause> {
             let message = format!("node {}: disk is {} % full", row.node_id, disk.used_percent);
             Cause::new("DISK_USAGE_HIGH", message)
                 .with([format!("{free} free in {}", disk.path)])
-                .next("reduce the retention of large topics, or add disk space")
+                .advise("reduce the retention of large topics, or add disk space")
         }));
+    }
+    if outage.stops_the_cluster() {
+        let is_symptom =
+            |cause: &mut Cause| ["NODE_NOT_READY", "NO_CLUSTER"].contains(&&*cause.code);
+        causes
+            .extract_if(.., is_symptom)
+            .for_each(|symptom| outage.attribute(symptom));
     }
     causes
 }
 
-/// Returns one finding per kind of problem, regardless of the number of groups.
-fn check_raft_groups(of: &Evidence) -> Vec<Cause> {
-    let mut by_problem: BTreeMap<&str, Vec<&RaftGroup>> = BTreeMap::new();
+/// A WAL without space is evidence of the node's full disk, or a finding if the disk's usage does not show it.
+fn add_full_wal(of: &Evidence, node: u64, causes: &mut Vec<Cause>) {
+    let own = of.nodes.get(&node);
+    if own.is_none_or(|own| own.metric("chronik_wal_disk_full") <= 0.0) {
+        return;
+    }
+    let message = format!("node {node} cannot allocate a WAL segment: its disk is full");
+    match causes.iter_mut().find(|cause| cause.code == "DISK_FULL") {
+        Some(full) => full.evidence.push(message),
+        None => causes.push(
+            Cause::new("DISK_FULL", message).next(format!("chronikctl node describe {node}")),
+        ),
+    }
+}
+
+/// Returns one finding per kind of problem that the outage does not explain, regardless of the number of groups.
+fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
+    let mut own: BTreeMap<&str, Vec<&RaftGroup>> = BTreeMap::new();
+    let mut explained = own.clone();
     for group in &of.raft.groups {
+        let has = |problem: &str| group.problems.iter().any(|it| it == problem);
         for problem in &group.problems {
-            by_problem.entry(problem).or_default().push(group);
+            let is_explained = outage.explains_problem(problem, group);
+            let is_implied = match problem.as_str() {
+                "LEADERLESS" => has("MAJORITY_LOST"),
+                "LAGGING" => is_explained && has("UNDER_REPLICATED"),
+                _ => false,
+            };
+            if !is_implied {
+                let by_problem = if is_explained {
+                    &mut explained
+                } else {
+                    &mut own
+                };
+                by_problem.entry(problem).or_default().push(group);
+            }
         }
     }
     let cause = |(problem, groups): (&str, Vec<&RaftGroup>)| {
@@ -123,17 +189,18 @@ fn check_raft_groups(of: &Evidence) -> Vec<Cause> {
             lines.map(move |line| format!("{}: {line}", group.name))
         });
         let first = &groups[0].name;
-        Cause::new(problem, format!("{count} {what}"))
-            .with(shown)
-            .next(match problem {
-                "MAJORITY_LOST" => explain::remedy_for_lost_majority(first),
-                "DAMAGED" => {
-                    format!("chronikctl explain partition {first} (docs/runbooks/damaged-log.md)")
-                }
-                _ => format!("chronikctl explain partition {first}"),
-            })
+        let cause = Cause::new(problem, format!("{count} {what}")).with(shown);
+        let next = format!("chronikctl explain partition {}", operand(first));
+        match problem {
+            "MAJORITY_LOST" => explain::remedy_for_lost_majority(cause, first),
+            "DAMAGED" => cause.advise("see docs/runbooks/damaged-log.md").next(next),
+            _ => cause.next(next),
+        }
     };
-    by_problem.into_iter().map(cause).collect()
+    for symptom in explained.into_iter().map(cause) {
+        outage.attribute(symptom);
+    }
+    own.into_iter().map(cause).collect()
 }
 
 /// Partitions that stop when either of their two nodes does, although the cluster has a node for a third replica.
@@ -151,11 +218,20 @@ fn find_two_replica_partitions(of: &Evidence) -> Vec<Cause> {
         let (one, other) = (group.views[0].node_id, group.views[1].node_id);
         format!("{}: on nodes {one} and {other}", group.name)
     });
-    let next = format!("chronikctl raft member add NODE --group {}", first.name);
+    let is_replica = |node: u64| first.views.iter().any(|view| view.node_id == node);
+    let mut rows = of.view.nodes.iter();
+    let third = rows.find(|row| row.reachable && !row.drained && !is_replica(row.node_id));
+    let next = third.map(|row| {
+        format!(
+            "chronikctl raft member add {} --group={}",
+            row.node_id, first.name
+        )
+    });
     vec![
         Cause::new("TWO_REPLICAS", message)
             .with(examples)
-            .next(next),
+            .advise("add a third replica to each")
+            .next(next.unwrap_or_default()),
     ]
 }
 
@@ -205,7 +281,7 @@ fn find_stale_term(group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
         duration_ms(since_ms)
     );
     let cause = Cause::new("STALE_TERM", message).with([newest, known]);
-    Some(cause.next(format!("chronikctl raft status --group {name}")))
+    Some(cause.next(format!("chronikctl raft status --group={name}")))
 }
 
 /// Checks that entries committed in the first sample are in the leader's log in the second, if the leader is unchanged.
@@ -227,7 +303,11 @@ fn find_commit_beyond_leader(before: &RaftGroup, now: &RaftGroup) -> Option<Caus
         new.node_id
     );
     let cause = Cause::new("COMMIT_BEYOND_LEADER", message).with([detail, has]);
-    Some(cause.next("chronikctl bundle create, and attach the bundle to a bug report"))
+    Some(
+        cause
+            .advise("attach a support bundle to a bug report")
+            .next("chronikctl bundle create"),
+    )
 }
 
 /// Finds a leader that still counts a stale incarnation of a node as a member.
@@ -250,17 +330,28 @@ fn find_stale_incarnation(of: &Evidence, group: &RaftGroup, leader: &RaftView) -
         stale.incarnation, incarnations[&node]
     );
     let cause = Cause::new("STALE_INCARNATION", message).with([detail]);
-    Some(cause.next(format!("chronikctl wait caught-up {name}")))
+    Some(cause.next(format!("chronikctl wait caught-up {}", operand(name))))
 }
 
 fn check_elections(of: &Evidence) -> Vec<Cause> {
     let changes = &of.history.changes;
-    let newest = changes.iter().map(|change| change.at_ms).max().unwrap_or(0);
-    let since = newest.saturating_sub(ELECTIONS_WITHIN_MS);
+    let statuses = || of.view.nodes.iter().filter_map(|row| row.status.as_ref());
+    let times = changes.iter().map(|change| change.at_ms);
+    let now = times.chain(statuses().map(|status| status.now_ms)).max();
+    let since = now.unwrap_or(0).saturating_sub(ELECTIONS_WITHIN_MS);
+    let starts = statuses().map(|status| status.now_ms.saturating_sub(status.uptime_ms));
+    let last_start = starts.max().unwrap_or(0);
+    // A restart explains the elections before it, but repeated failures count: a node may be in a crash loop.
+    let is_unexplained = |change: &&LeaderChanged| match change.cause.as_str() {
+        "operator" | "stopping" | "reassigned" => false,
+        "suspected" => true,
+        _ => change.at_ms >= last_start,
+    };
     let mut by_group: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    let recent = changes.iter().filter(|change| change.at_ms >= since);
-    // Changes requested by an operator are not a problem.
-    for change in recent.filter(|change| change.leader.is_some() && change.cause != "operator") {
+    let recent = changes
+        .iter()
+        .filter(|change| change.at_ms >= since && change.leader.is_some());
+    for change in recent.filter(is_unexplained) {
         by_group
             .entry(&change.group)
             .or_default()
@@ -282,7 +373,7 @@ fn check_elections(of: &Evidence) -> Vec<Cause> {
     });
     debug_assert!(!times.is_empty());
     let cause = Cause::new("ELECTION_STORM", message).with(shown);
-    vec![cause.next(format!("chronikctl raft history --group {first}"))]
+    vec![cause.next(format!("chronikctl raft history --group={first}"))]
 }
 
 fn check_clocks(of: &Evidence) -> Vec<Cause> {
@@ -291,7 +382,11 @@ fn check_clocks(of: &Evidence) -> Vec<Cause> {
         return Vec::new();
     }
     let cause = Cause::new("CLOCK_SKEW", message);
-    vec![cause.next("check NTP on both machines (docs/runbooks/clock-skew.md)")]
+    vec![
+        cause
+            .advise("check NTP on both machines (docs/runbooks/clock-skew.md)")
+            .next("chronikctl status --extra"),
+    ]
 }
 
 fn check_configs(of: &Evidence) -> Vec<Cause> {
@@ -333,7 +428,7 @@ fn find_nodes_without_join_address(of: &Evidence) -> Vec<Cause> {
             let message = format!("node {node} would form a new, empty cluster if it lost its data directory");
             Cause::new("NO_JOIN_ADDRESS", message)
                 .with(["its configuration names no other node".to_owned()])
-                .next(format!("add to the [cluster] section of node {node} and restart it: join = {addresses:?}"))
+                .advise(format!("add to the [cluster] section of node {node} and restart it: join = {addresses:?}"))
         })
     };
     let nodes = of.view.nodes.iter().map(|row| row.node_id);
@@ -355,11 +450,12 @@ fn check_versions(of: &Evidence) -> Vec<Cause> {
     vec![
         cause
             .with(shown)
-            .next("finish the rolling upgrade: chronikctl version --nodes"),
+            .advise("finish the rolling upgrade")
+            .next("chronikctl version --nodes"),
     ]
 }
 
-fn check_reassignments(of: &Evidence) -> Vec<Cause> {
+fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
     let mut causes = Vec::new();
     for operation in &of.operations.operations {
         let id = operation.operation_id;
@@ -382,7 +478,13 @@ fn check_reassignments(of: &Evidence) -> Vec<Cause> {
             plural(stuck.len() as u64, "reassignment")
         );
         let cause = Cause::new("REASSIGNMENT_STALLED", message).with(shown);
-        causes.push(cause.next(format!("chronikctl explain operation {id}")));
+        match stuck
+            .iter()
+            .all(|one| outage.explains_wait(&one.waiting_for))
+        {
+            true => outage.attribute(cause),
+            false => causes.push(cause.next(format!("chronikctl explain operation {id}"))),
+        }
     }
     causes
 }
@@ -391,7 +493,7 @@ fn check_consumer_groups(of: &Evidence) -> Vec<Cause> {
     let mut causes = Vec::new();
     for group in &of.lags.groups {
         let name = &group.group;
-        let next = format!("chronikctl explain group {name}");
+        let next = format!("chronikctl explain group {}", operand(name));
         if group.below_start > 0 {
             let partitions = plural(group.below_start, "partition");
             let message = format!(
@@ -428,18 +530,13 @@ fn check_processes(of: &Evidence) -> Vec<Cause> {
 fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
     let mut causes = Vec::new();
     let system = &own.system;
-    if own.metric("chronik_wal_disk_full") > 0.0 {
-        let message = format!("node {node} cannot allocate a WAL segment: its disk is full");
-        let cause = Cause::new("DISK_FULL", message);
-        causes.push(cause.next(format!("chronikctl node describe {node}")));
-    }
     if percent(system.open_files, system.open_files_limit) >= FILES_NEAR_LIMIT_PERCENT {
         let message = format!(
             "node {node} has {} of {} files open",
             system.open_files, system.open_files_limit
         );
         let cause = Cause::new("FILES_NEAR_LIMIT", message);
-        causes.push(cause.next("raise the limit (LimitNOFILE=), and restart the node"));
+        causes.push(cause.advise("raise the limit (LimitNOFILE=), and restart the node"));
     }
     let free = percent(system.memory_available_bytes, system.memory_total_bytes);
     if system.memory_total_bytes > 0 && free < MEMORY_LOW_PERCENT {
@@ -456,35 +553,74 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
         let slow = duration_ms((slow_s * 1e3) as u64);
         let message = format!("node {node} has a p99 fsync latency of {slow} since it started");
         let cause = Cause::new("DISK_SLOW", message);
-        causes.push(cause.next("chronikctl status; check what else uses that disk"));
+        causes.push(
+            cause
+                .advise("check what else uses that disk")
+                .next("chronikctl status"),
+        );
     }
-    let timeouts = own.metric("chronik_io_timeouts_total");
+    let timeouts = count_disk_timeouts(own);
     if timeouts > 0.0 {
-        let message = format!("node {node} had {timeouts} disk or network timeouts");
+        let message = format!("node {node} had {timeouts} disk timeouts since it started");
         let cause = Cause::new("IO_TIMEOUTS", message);
-        causes.push(cause.next(format!("chronikctl api get node/log-digest node_id={node}")));
+        causes.push(cause.advise("check its disk; see docs/runbooks/high-latency.md"));
     }
     for (level, code) in [("ERROR", "LOG_ERRORS"), ("WARN", "LOG_WARNINGS")] {
         let summaries = own.digest.summaries.iter();
-        let summaries: Vec<_> = summaries.filter(|one| one.level == level).collect();
+        let summaries: Vec<_> = summaries
+            .filter(|one| one.level == level && !is_transient(one))
+            .collect();
         if summaries.is_empty() {
             continue;
         }
         let lines: u64 = summaries.iter().map(|one| one.count).sum();
         let kinds = plural(summaries.len() as u64, "kind");
         let message = format!("node {node} logged {lines} {level} lines of {kinds}");
-        let shown = summaries.iter().take(MAX_EXAMPLES).map(|one| {
-            let last = clock::rfc3339(one.last_at_ms);
-            format!(
-                "{}x, last {last}: {} {}",
-                one.count, one.message, one.last_fields
-            )
-        });
-        let shown = shown.map(|line| line.trim_end().to_owned());
+        let shown = summaries.into_iter().take(MAX_EXAMPLES).map(describe_log);
         let cause = Cause::new(code, message).with(shown);
-        causes.push(cause.next(format!("check the log of node {node}")));
+        let cause = cause.advise(format!("check the log of node {node}"));
+        causes.push(cause.next(format!("chronikctl api get node/log-digest node_id={node}")));
     }
     causes
+}
+
+/// Returns one note for the traces that failovers and restarts leave in logs and counters.
+fn summarize_past_events(of: &Evidence) -> Option<Cause> {
+    let mut lines = Vec::new();
+    for (node, own) in &of.nodes {
+        // The digest lists the most recent message first.
+        let latest = own.digest.summaries.iter().find(|one| is_transient(one));
+        lines.extend(latest.map(|one| format!("node {node}: {}", describe_log(one))));
+        let timeouts = own.metric(TIMEOUTS) - count_disk_timeouts(own);
+        if timeouts > 0.0 {
+            lines.push(format!(
+                "node {node}: {timeouts} network or commit timeouts since it started"
+            ));
+        }
+    }
+    let cause = Cause::new(
+        "PAST_EVENTS",
+        "the nodes recorded earlier failovers, warnings or timeouts",
+    );
+    (!lines.is_empty()).then(|| cause.with(lines).next("chronikctl raft history"))
+}
+
+/// Unlike the other timeouts, these are not caused by a client or by another node's failure.
+fn count_disk_timeouts(own: &NodeEvidence) -> f64 {
+    let count = |operation: &str| own.metric(&format!("{TIMEOUTS}{{operation=\"{operation}\"}}"));
+    count("wal_sync") + count("log_read")
+}
+
+fn is_transient(summary: &LogSummary) -> bool {
+    let mut parts = TRANSIENT_MESSAGES.iter();
+    parts.any(|part| summary.message.contains(part))
+}
+
+fn describe_log(summary: &LogSummary) -> String {
+    let last = clock::rfc3339(summary.last_at_ms);
+    let (count, message, fields) = (summary.count, &summary.message, &summary.last_fields);
+    let line = format!("{count}x, last {last}: {message} {fields}");
+    line.trim_end().to_owned()
 }
 
 /// `27 partitions and the metadata log`.
@@ -506,191 +642,4 @@ fn percent(part: u64, whole: u64) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use chronik_admin::v1::{
-        Clocks, LeaderChanged, LogDigest, LogSummary, NodeClock, NodeRow, NodeStatus, Progress,
-        Reason, SettingDiff, System,
-    };
-
-    use super::*;
-
-    fn codes(evidence: &Evidence) -> Vec<String> {
-        let causes = examine(evidence).into_iter();
-        causes.map(|cause| cause.code).collect()
-    }
-
-    fn healthy() -> Evidence {
-        let row = |node_id| NodeRow {
-            node_id,
-            reachable: true,
-            status: Some(NodeStatus {
-                node_id,
-                ready: true,
-                incarnation: 2,
-                cluster_id: "c-1".to_owned(),
-                version: "1.0.0".to_owned(),
-                ..NodeStatus::default()
-            }),
-            ..NodeRow::default()
-        };
-        let mut evidence = Evidence::default();
-        evidence.view.cluster_id = "c-1".to_owned();
-        evidence.view.nodes = vec![row(1), row(2)];
-        evidence
-    }
-
-    fn led(commit_of_follower: u64, last_of_leader: u64) -> RaftGroup {
-        let view = |node_id, role: &str| RaftView {
-            node_id,
-            reachable: true,
-            role: role.to_owned(),
-            term: Some(7),
-            since_ms: Some(60_000),
-            voters: vec![1, 2],
-            ..RaftView::default()
-        };
-        let leads = RaftView {
-            last: Some(last_of_leader),
-            ..view(1, "leader")
-        };
-        let follows = RaftView {
-            commit: Some(commit_of_follower),
-            ..view(2, "follower")
-        };
-        RaftGroup {
-            group_id: 1024,
-            name: "orders/0".to_owned(),
-            leader: Some(1),
-            term: Some(7),
-            views: vec![leads, follows],
-            ..RaftGroup::default()
-        }
-    }
-
-    #[test]
-    fn a_healthy_cluster_has_no_findings() {
-        let mut evidence = healthy();
-        evidence.raft.groups = vec![led(90, 100)];
-        evidence.later.groups = vec![led(120, 130)];
-        assert_eq!(codes(&evidence), Vec::<String>::new());
-    }
-
-    #[test]
-    fn invariant_violations_are_found() {
-        let mut evidence = healthy();
-        evidence.raft.groups = vec![led(150, 100)];
-        // If the leader has the entry in the second sample, it merely responded earlier than its follower.
-        evidence.later.groups = vec![led(150, 150)];
-        assert_eq!(codes(&evidence), Vec::<String>::new());
-        evidence.later.groups = vec![led(150, 140)];
-        assert_eq!(codes(&evidence), ["COMMIT_BEYOND_LEADER"]);
-
-        let mut stale_group = led(0, 0);
-        stale_group.views[1].term = Some(6);
-        stale_group.views[0].progress = vec![Progress {
-            node_id: 2,
-            incarnation: 1,
-            ..Progress::default()
-        }];
-        evidence.raft.groups = vec![stale_group];
-        evidence.view.health.get_or_insert_default().reasons = vec![Reason {
-            code: "OTHER_CLUSTER".to_owned(),
-            ..Reason::default()
-        }];
-        assert_eq!(
-            codes(&evidence),
-            ["OTHER_CLUSTER", "STALE_TERM", "STALE_INCARNATION"]
-        );
-    }
-
-    #[test]
-    fn elections_clocks_settings_and_logs_are_checked() {
-        let mut evidence = healthy();
-        let change = |at_ms, why: &str| LeaderChanged {
-            at_ms,
-            group: "orders/0".to_owned(),
-            leader: Some(1),
-            cause: why.to_owned(),
-            ..LeaderChanged::default()
-        };
-        evidence.history.changes = (1..=5).map(|at| change(at, "suspected")).collect();
-        let clock = |node_id, ahead_ms| NodeClock {
-            node_id,
-            ahead_ms: Some(ahead_ms),
-            uncertainty_ms: Some(1),
-            ..NodeClock::default()
-        };
-        evidence.clocks = Clocks {
-            nodes: vec![clock(1, 0), clock(2, 900)],
-            ..Clocks::default()
-        };
-        evidence.configs.settings = vec![SettingDiff {
-            name: "raft.tick".to_owned(),
-            differs: true,
-            values: [(1, "250ms".to_owned()), (2, "1s".to_owned())].into(),
-        }];
-        evidence.view.nodes[1].status.as_mut().unwrap().version = "1.1.0".to_owned();
-        let own = NodeEvidence {
-            system: System {
-                open_files: 900,
-                open_files_limit: 1024,
-                ..System::default()
-            },
-            digest: LogDigest {
-                summaries: vec![LogSummary {
-                    level: "ERROR".to_owned(),
-                    message: "the log stalls".to_owned(),
-                    count: 3,
-                    ..LogSummary::default()
-                }],
-                ..LogDigest::default()
-            },
-            metrics: "chronik_io_timeouts_total{operation=\"sync\"} 2\n\
-                      chronik_io_timeouts_total{operation=\"peer\"} 1\n\
-                      chronik_wal_sync_latency_seconds{quantile=\"0.5\"} 0.9\n\
-                      chronik_wal_sync_latency_seconds{quantile=\"0.99\"} 1.2\n\
-                      chronik_wal_sync_latency_seconds_count 900\n\
-                      chronik_wal_disk_full 0\n"
-                .to_owned(),
-        };
-        evidence.nodes.insert(2, own);
-        let expected = [
-            "ELECTION_STORM",
-            "CLOCK_SKEW",
-            "CONFIGS_DIFFER",
-            "VERSIONS_DIFFER",
-            "FILES_NEAR_LIMIT",
-            "DISK_SLOW",
-            "IO_TIMEOUTS",
-            "LOG_ERRORS",
-        ];
-        assert_eq!(codes(&evidence), expected);
-        let causes = examine(&evidence);
-        assert!(causes[5].message.contains("latency of 1.2s"), "{causes:?}");
-        assert!(
-            causes[6].message.contains("had 3 disk or network timeouts"),
-            "{causes:?}"
-        );
-        assert!(causes.iter().all(|cause| !cause.next.is_empty()));
-        evidence.history.changes = (1..=5).map(|at| change(at, "operator")).collect();
-        assert!(!codes(&evidence).contains(&"ELECTION_STORM".to_owned()));
-    }
-
-    #[test]
-    fn a_disk_too_slow_for_many_writes_is_slow_but_one_slow_write_is_not() {
-        let is_slow = |total_s: u32| {
-            let own = NodeEvidence {
-                metrics: format!(
-                    "chronik_wal_sync_latency_seconds{{quantile=\"0.99\"}} 2\n\
-                     chronik_wal_sync_latency_seconds_sum {total_s}\n\
-                     chronik_wal_sync_latency_seconds_count 40\n"
-                ),
-                ..NodeEvidence::default()
-            };
-            let causes = check_process(3, &own);
-            causes.iter().any(|cause| cause.code == "DISK_SLOW")
-        };
-        assert!(is_slow(60));
-        assert!(!is_slow(2));
-    }
-}
+mod tests;

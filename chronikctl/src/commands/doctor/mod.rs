@@ -1,10 +1,11 @@
-//! `chronikctl doctor`: a numbered list of all problems, each with its evidence and the next command to run.
+//! `chronikctl doctor`: a numbered list of causes, each with its evidence, its consequences and the next command to run.
 //!
 //! It collects the contents of a support bundle and examines only those, so that analyzing a bundle gives the same
 //! findings.
 
 mod evidence;
 mod examine;
+mod outage;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use serde::Serialize;
 use crate::args::duration;
 use crate::commands::bundle;
 use crate::commands::explain::Cause;
+use crate::config::Settings;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Report, Rows, Tone, plural};
 use crate::session::Session;
@@ -46,7 +48,30 @@ struct Finding {
     number: usize,
     severity: Severity,
     #[serde(flatten)]
+    problem: Problem,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct Problem {
+    #[serde(flatten)]
     cause: Cause,
+    /// The symptoms that this cause explains; they are not findings of their own.
+    consequences: Vec<Consequence>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct Consequence {
+    code: String,
+    message: String,
+}
+
+impl From<Cause> for Problem {
+    fn from(cause: Cause) -> Problem {
+        Problem {
+            cause,
+            consequences: Vec::new(),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -79,20 +104,27 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let mut evidence = Evidence::read(&files);
     evidence.taken_at = collected.taken_at;
     evidence.gaps.extend(gaps);
-    let mut report = render("live", &evidence);
+    let mut report = render(&session.settings, "live", &evidence);
     report.warnings = collected.warnings;
+    // The findings include the unreachable nodes.
+    report
+        .warnings
+        .retain(|warning| warning.code != "NODE_UNREACHABLE");
     Ok(report)
 }
 
 /// Builds the diagnosis from the collected evidence.
-pub(crate) fn render(source: &str, evidence: &Evidence) -> Report {
-    let mut causes = examine::examine(evidence);
-    causes.sort_by_key(|cause| severity(&cause.code));
-    let numbered = causes.into_iter().zip(1..);
-    let findings = numbered.map(|(cause, number)| Finding {
-        number,
-        severity: severity(&cause.code),
-        cause,
+pub(crate) fn render(settings: &Settings, source: &str, evidence: &Evidence) -> Report {
+    let mut problems = examine::examine(evidence);
+    problems.sort_by_key(|problem| severity(&problem.cause.code));
+    let numbered = problems.into_iter().zip(1..);
+    let findings = numbered.map(|(mut problem, number)| {
+        problem.cause.next = settings.with_cluster_flags(&problem.cause.next);
+        Finding {
+            number,
+            severity: severity(&problem.cause.code),
+            problem,
+        }
     });
     let diagnosis = Diagnosis {
         source: source.to_owned(),
@@ -117,7 +149,17 @@ pub(crate) fn render(source: &str, evidence: &Evidence) -> Report {
     for finding in &diagnosis.findings {
         report.footers.extend(lines(finding));
     }
-    for gap in &diagnosis.gaps {
+    // The finding about an unreachable node implies that its files are missing.
+    let unreachable = evidence
+        .view
+        .nodes
+        .iter()
+        .filter(|row| row.status.is_none());
+    let folders: Vec<String> = unreachable
+        .map(|row| format!("node-{}/", row.node_id))
+        .collect();
+    let is_implied = |gap: &Gap| folders.iter().any(|folder| gap.file.starts_with(folder));
+    for gap in diagnosis.gaps.iter().filter(|gap| !is_implied(gap)) {
         let line = format!("not checked: {} ({})", gap.file, gap.reason);
         report.footers.push((Tone::Dim, line));
     }
@@ -129,7 +171,10 @@ fn lines(finding: &Finding) -> Vec<(Tone, String)> {
     let Finding {
         number,
         severity,
-        cause,
+        problem: Problem {
+            cause,
+            consequences,
+        },
     } = finding;
     let (tone, word) = match severity {
         Severity::Critical => (Tone::Bad, "CRITICAL"),
@@ -139,9 +184,13 @@ fn lines(finding: &Finding) -> Vec<(Tone, String)> {
     let first = format!("{number}. {word} {}: {}", cause.code, cause.message);
     let evidence = cause.evidence.iter();
     let evidence = evidence.map(|line| (Tone::Plain, format!("     {line}")));
-    let next = (!cause.next.is_empty()).then(|| (Tone::Dim, format!("     ->  {}", cause.next)));
-    let lines = std::iter::once((tone, first)).chain(evidence);
-    lines.chain(next).collect()
+    let consequences = consequences.iter().map(|Consequence { code, message }| {
+        (Tone::Plain, format!("     causes {code}: {message}"))
+    });
+    let lines = std::iter::once((tone, first))
+        .chain(evidence)
+        .chain(consequences);
+    lines.chain(cause.remedy_lines("     ")).collect()
 }
 
 fn severity(code: &str) -> Severity {
@@ -163,6 +212,7 @@ fn severity(code: &str) -> Severity {
         | "LOW_REPLICATION_FACTOR"
         | "VERSIONS_DIFFER"
         | "REASSIGNING"
+        | "PAST_EVENTS"
         | "NO_ACTIVE_MEMBERS" => Severity::Note,
         _ => Severity::Warning,
     }

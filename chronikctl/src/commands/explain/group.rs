@@ -38,7 +38,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         ),
         causes: causes(&before, &after),
     };
-    Ok(render(&kafka.cluster_id, &explanation))
+    Ok(render(&session.settings, &kafka.cluster_id, explanation))
 }
 
 fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
@@ -53,7 +53,7 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
                 "NO_ACTIVE_MEMBERS",
                 format!("the group has no active members and lags by {records}"),
             )
-            .next("start its consumers"),
+            .advise("start its consumers"),
         );
     }
     let leaderless = after.partitions.iter().filter(|item| item.end.is_none());

@@ -6,15 +6,17 @@ mod node;
 mod operation;
 mod partition;
 
+use chronik_admin::v1::{ClusterView, Reason};
 use clap::Subcommand;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::config::Settings;
 use crate::exit::Failure;
 use crate::output::{Report, Tone, plural};
 use crate::session::Session;
 
-pub(crate) use node::{DISK_FULL_PERCENT, node_causes};
+pub(crate) use node::{DISK_FULL_PERCENT, MAX_LAG_MS, node_causes, unreachable_cause};
 pub(crate) use partition::remedy_for_lost_majority;
 
 #[derive(Debug, Subcommand)]
@@ -50,7 +52,9 @@ pub(crate) struct Cause {
     pub(crate) message: String,
     /// The evidence, one sentence per item.
     pub(crate) evidence: Vec<String>,
-    /// The next command to run; empty if no action is needed.
+    /// What to do that no command does; may be empty.
+    pub(crate) advice: String,
+    /// The next command to run; may be empty.
     pub(crate) next: String,
 }
 
@@ -69,6 +73,7 @@ impl Cause {
             code: code.to_owned(),
             message: message.into(),
             evidence: Vec::new(),
+            advice: String::new(),
             next: String::new(),
         }
     }
@@ -82,15 +87,48 @@ impl Cause {
         self.next = command.into();
         self
     }
+
+    pub(crate) fn advise(mut self, advice: impl Into<String>) -> Cause {
+        self.advice = advice.into();
+        self
+    }
+
+    /// Returns the advice and then the command, each on its own line so that the command can be copied.
+    pub(crate) fn remedy_lines(&self, indent: &str) -> Vec<(Tone, String)> {
+        let lines = [("->  ", &self.advice), ("$ ", &self.next)].into_iter();
+        let lines = lines.filter(|(_, text)| !text.is_empty());
+        let lines = lines.map(|(mark, text)| (Tone::Dim, format!("{indent}{mark}{text}")));
+        lines.collect()
+    }
 }
 
-fn render(cluster_id: &str, explanation: &Explanation) -> Report {
+impl From<&Reason> for Cause {
+    /// A node's hint is either a command or advice.
+    fn from(reason: &Reason) -> Cause {
+        let cause = Cause::new(&reason.code, &reason.message);
+        match reason.hint.starts_with("chronikctl ") {
+            true => cause.next(&reason.hint),
+            false => cause.advise(&reason.hint),
+        }
+    }
+}
+
+/// Returns the reason with this code for which the cluster is unhealthy.
+pub(crate) fn find_reason<'a>(view: &'a ClusterView, code: &str) -> Option<&'a Reason> {
+    let mut reasons = view.health.iter().flat_map(|health| &health.reasons);
+    reasons.find(|reason| reason.code == code)
+}
+
+fn render(settings: &Settings, cluster_id: &str, mut explanation: Explanation) -> Report {
+    for cause in &mut explanation.causes {
+        cause.next = settings.with_cluster_flags(&cause.next);
+    }
     let Explanation {
         subject,
         state,
         causes,
-    } = explanation;
-    let mut report = Report::of("Explanation", cluster_id, explanation);
+    } = &explanation;
+    let mut report = Report::of("Explanation", cluster_id, &explanation);
     let (tone, verdict) = match causes.len() as u64 {
         0 => (Tone::Good, "no problems found".to_owned()),
         count => (Tone::Strong, plural(count, "finding")),
@@ -103,10 +141,7 @@ fn render(cluster_id: &str, explanation: &Explanation) -> Report {
         let evidence = cause.evidence.iter();
         let lines = evidence.map(|line| (Tone::Plain, format!("    {line}")));
         report.footers.extend(lines);
-        if !cause.next.is_empty() {
-            let next = format!("    ->  {}", cause.next);
-            report.footers.push((Tone::Dim, next));
-        }
+        report.footers.extend(cause.remedy_lines("    "));
     }
     report
 }

@@ -2,7 +2,7 @@
 
 use chronik_admin::v1::{ClusterView, NodeRow, NodeStatus, Progress, RaftStatus};
 
-use super::{Cause, Explanation, render};
+use super::{Cause, Explanation, find_reason, render};
 use crate::commands::node;
 use crate::commands::raft::{leader, status};
 use crate::exit::Failure;
@@ -18,7 +18,7 @@ pub(crate) struct Args {
 /// The same threshold as in the health check.
 pub(crate) const DISK_FULL_PERCENT: u32 = 90;
 /// The same threshold as in the health check.
-const MAX_LAG_MS: u64 = 5_000;
+pub(crate) const MAX_LAG_MS: u64 = 5_000;
 /// Maximum number of Raft groups named as examples.
 const MAX_EXAMPLES: usize = 5;
 
@@ -38,7 +38,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         state,
         causes: causes(row, &view, &groups),
     };
-    Ok(render(&view.cluster_id, &explanation))
+    Ok(render(&session.settings, &view.cluster_id, explanation))
 }
 
 fn causes(row: &NodeRow, view: &ClusterView, groups: &RaftStatus) -> Vec<Cause> {
@@ -61,8 +61,13 @@ pub(crate) fn node_causes(row: &NodeRow, view: &ClusterView) -> Vec<Cause> {
     causes
 }
 
-fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Cause {
+/// Says why a node has no status: it does not respond, or it belongs to another cluster.
+pub(crate) fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Cause {
     let node = row.node_id;
+    let foreign = find_reason(view, "OTHER_CLUSTER");
+    if let Some(reason) = foreign.filter(|reason| reason.items.contains(&node.to_string())) {
+        return reason.into();
+    }
     let why = row.error.clone().into_iter();
     let since = row.unreachable_ms.map(duration_ms);
     let since = since.map(|since| {
@@ -86,7 +91,7 @@ fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Cause {
         others.filter(|line| !line.starts_with(&format!("node {} cannot", view.queried_node)));
     let cause = Cause::new("NODE_UNREACHABLE", format!("node {node} is unreachable"));
     let cause = cause.with(why.chain(since).chain(others));
-    cause.next(format!("check the process and the log of node {node}"))
+    cause.advise(format!("check the process and the log of node {node}"))
 }
 
 fn self_reported_causes(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
@@ -96,7 +101,9 @@ fn self_reported_causes(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
         let cause = Cause::new("NODE_NOT_READY", "it is not ready");
         let cause = cause.with(status.reasons.iter().cloned());
         causes.push(
-            cause.next("chronikctl wait healthy; if it stays so, see docs/runbooks/cold-start.md"),
+            cause
+                .advise("if it stays so, see docs/runbooks/cold-start.md")
+                .next("chronikctl wait healthy"),
         );
     }
     if status.leaderless > 0 {
@@ -114,7 +121,8 @@ fn self_reported_causes(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
         let message = format!("disk is {} % full", disk.used_percent);
         Cause::new("DISK_FULL", message)
             .with([format!("{free} of {total} free in {}", disk.path)])
-            .next(format!("chronikctl node drain {node} --dry-run"))
+            .advise("free space or grow the disk; see docs/runbooks/disk-full.md")
+            .next(format!("chronikctl node describe {node}"))
     }));
     // For a node that is unreachable anyway, it adds nothing that this node cannot reach it.
     let is_unreachable = |node: u64| {

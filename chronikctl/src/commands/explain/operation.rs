@@ -31,7 +31,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             .map(|one| reassignment_cause(id, one))
             .collect(),
     };
-    Ok(render(&list.cluster_id, &explanation))
+    Ok(render(&session.settings, &list.cluster_id, explanation))
 }
 
 /// Explains why a partition's reassignment is still in progress.
@@ -48,17 +48,17 @@ pub(super) fn reassignment_cause(operation: u64, one: &ReassignmentProgress) -> 
     }
     let message = format!("{} is being reassigned from {from} to {to}", one.group);
     let cause = Cause::new("REASSIGNING", message).with(evidence);
-    cause.next(next_step(operation, &one.waiting_for))
+    add_next_step(cause, operation, &one.waiting_for)
 }
 
 /// Waiting does not end a pause, nor a throttle that is lower than the write rate.
-fn next_step(operation: u64, waiting_for: &str) -> String {
+fn add_next_step(cause: Cause, operation: u64, waiting_for: &str) -> Cause {
     if waiting_for.ends_with("is paused") {
-        format!("chronikctl rebalance resume {operation}")
+        cause.next(format!("chronikctl rebalance resume {operation}"))
     } else if waiting_for.starts_with("throttled") {
-        "if the copy does not catch up: chronikctl rebalance throttle RATE".to_owned()
+        cause.advise("if the copy does not catch up: chronikctl rebalance throttle RATE")
     } else {
-        format!("chronikctl wait operation {operation}")
+        cause.next(format!("chronikctl wait operation {operation}"))
     }
 }
 
@@ -68,8 +68,17 @@ mod tests {
 
     #[test]
     fn the_next_step_removes_the_cause() {
-        assert!(next_step(7, "operation 7 is paused").ends_with("rebalance resume 7"));
-        assert!(next_step(7, "throttled on node 1").contains("rebalance throttle"));
-        assert!(next_step(7, "").ends_with("wait operation 7"));
+        let step = |waiting_for| add_next_step(Cause::new("", ""), 7, waiting_for);
+        assert!(
+            step("operation 7 is paused")
+                .next
+                .ends_with("rebalance resume 7")
+        );
+        assert!(
+            step("throttled on node 1")
+                .advice
+                .contains("rebalance throttle")
+        );
+        assert!(step("").next.ends_with("wait operation 7"));
     }
 }

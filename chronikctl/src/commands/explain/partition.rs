@@ -9,7 +9,7 @@ use super::{Cause, Explanation, operation, render};
 use crate::commands::raft::{self, in_term, status};
 use crate::commands::{node, rebalance};
 use crate::exit::Failure;
-use crate::output::{Report, duration_ms};
+use crate::output::{Report, duration_ms, operand};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -40,7 +40,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         state: format!("{leader}{}", in_term(group.term)),
         causes: causes(group, &view, &list.operations),
     };
-    Ok(render(&status.cluster_id, &explanation))
+    Ok(render(&session.settings, &status.cluster_id, explanation))
 }
 
 fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Vec<Cause> {
@@ -50,13 +50,12 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
     };
     let problems = group.problems.iter().map(|problem| {
         let cause = Cause::new(problem, describe_problem(problem, group));
-        let evidence = raft::evidence(problem, group);
-        let next = match problem.as_str() {
-            "DAMAGED" => remedy_for_damage(group),
-            "MAJORITY_LOST" => remedy_for_lost_majority(&group.name),
-            _ => format!("{} {}", next(problem), group.name),
-        };
-        cause.with(evidence).next(next)
+        let cause = cause.with(raft::evidence(problem, group));
+        match problem.as_str() {
+            "DAMAGED" => cause.advise(remedy_for_damage(group)),
+            "MAJORITY_LOST" => remedy_for_lost_majority(cause, &group.name),
+            _ => cause.next(format!("{} {}", next(problem), group.name)),
+        }
     });
     let unreachable = group.views.iter().filter(|view| !view.reachable);
     let unreachable = unreachable.filter_map(|unreachable| {
@@ -90,12 +89,20 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
         .collect()
 }
 
-pub(crate) fn remedy_for_lost_majority(group: &str) -> String {
-    let command = match group {
-        META => "chronik-server recover plan FILE (docs/runbooks/lost-majority.md)".to_owned(),
-        _ => format!("chronikctl partition recover {group} --dry-run"),
-    };
-    format!("start the nodes that are down; if their data is gone: {command}")
+/// Adds the way to recover a Raft group to its cause.
+pub(crate) fn remedy_for_lost_majority(cause: Cause, group: &str) -> Cause {
+    let start = "start the nodes that are down; if their data is gone";
+    match group {
+        META => cause.advise(format!(
+            "{start}, use `chronik-server recover plan` (docs/runbooks/lost-majority.md)"
+        )),
+        _ => cause
+            .advise(format!("{start}, see what a recovery would keep:"))
+            .next(format!(
+                "chronikctl partition recover --dry-run {}",
+                operand(group)
+            )),
+    }
 }
 
 /// If the metadata log can elect no leader, its recovery also covers the partitions.
@@ -104,7 +111,8 @@ fn lost_metadata_majority(view: &ClusterView) -> Option<Cause> {
     let lost = reasons.find(|reason| {
         reason.code == "MAJORITY_LOST" && reason.items.iter().any(|group| group == META)
     })?;
-    Some(Cause::new("MAJORITY_LOST", lost.message.clone()).next(remedy_for_lost_majority(META)))
+    let cause = Cause::new("MAJORITY_LOST", lost.message.clone());
+    Some(remedy_for_lost_majority(cause, META))
 }
 
 /// A damaged replica is replaced only while an undamaged one leads: otherwise it may be the best copy there is.

@@ -1,0 +1,131 @@
+//! Reports missing nodes as one finding, and decides which symptoms are its consequences.
+
+use std::collections::BTreeSet;
+
+use chronik_admin::v1::{ClusterView, RaftGroup};
+
+use super::{Consequence, Problem};
+use crate::commands::explain::{self, Cause};
+use crate::commands::raft::leader;
+use crate::output::nodes_are;
+use crate::quorum::{self, NO_QUORUM};
+
+/// The nodes that take no part in the cluster, and the symptoms attributed to them so far.
+pub(super) struct Outage {
+    unreachable: BTreeSet<u64>,
+    has_lost_quorum: bool,
+    /// A majority has lost its data, which explains every unavailable node and Raft group.
+    has_only_copy: bool,
+    /// The last cause receives the consequences.
+    causes: Vec<Cause>,
+    symptoms: Vec<Cause>,
+}
+
+impl Outage {
+    pub(super) fn of(view: &ClusterView) -> Outage {
+        let rows = view.nodes.iter().filter(|row| row.status.is_none());
+        let unreachable = rows.map(|row| row.node_id).collect();
+        let has_lost_quorum = quorum::reported_loss(view).is_some();
+        let reported = |code: &str| explain::find_reason(view, code).map(Cause::from);
+        let only_copy = reported("ONLY_COPY");
+        let has_only_copy = only_copy.is_some();
+        let foreign = only_copy.or_else(|| reported("OTHER_CLUSTER"));
+        let down = describe_down_nodes(view, has_lost_quorum && foreign.is_none());
+        let (causes, symptoms) = match has_only_copy {
+            true => (Vec::from_iter(foreign), Vec::from_iter(down)),
+            false => (foreign.into_iter().chain(down).collect(), Vec::new()),
+        };
+        Outage {
+            unreachable,
+            has_lost_quorum,
+            has_only_copy,
+            causes,
+            symptoms,
+        }
+    }
+
+    pub(super) fn is_ongoing(&self) -> bool {
+        !self.causes.is_empty()
+    }
+
+    /// Whether no node can be ready.
+    pub(super) fn stops_the_cluster(&self) -> bool {
+        self.is_ongoing() && (self.has_lost_quorum || self.has_only_copy)
+    }
+
+    /// Whether the missing nodes account for this problem of a Raft group, and no reachable replica does.
+    pub(super) fn explains_problem(&self, problem: &str, group: &RaftGroup) -> bool {
+        let is_missing = |node: u64| self.unreachable.contains(&node);
+        let is_affected = group.views.iter().any(|view| is_missing(view.node_id));
+        let progress = leader(group).into_iter().flat_map(|view| &view.progress);
+        let mut others = progress.filter(|peer| !is_missing(peer.node_id));
+        let is_explained = match problem {
+            "LEADERLESS" | "MAJORITY_LOST" => true,
+            "UNDER_REPLICATED" => others.all(|peer| peer.in_sync),
+            "LAGGING" => others.all(|peer| peer.lag_ms <= explain::MAX_LAG_MS),
+            _ => return false,
+        };
+        self.has_only_copy || (is_affected && is_explained)
+    }
+
+    /// Whether a reassignment waits for a missing node, or for the quorum.
+    pub(super) fn explains_wait(&self, waiting_for: &str) -> bool {
+        let is_named = |node: &u64| waiting_for.contains(&format!("node {node} is unreachable"));
+        self.stops_the_cluster() || self.unreachable.iter().any(is_named)
+    }
+
+    /// Records a symptom that this outage explains.
+    pub(super) fn attribute(&mut self, symptom: Cause) {
+        self.symptoms.push(symptom);
+    }
+
+    pub(super) fn into_problems(self) -> Vec<Problem> {
+        let mut problems: Vec<Problem> = self.causes.into_iter().map(Problem::from).collect();
+        let Some(Problem {
+            cause,
+            consequences,
+        }) = problems.last_mut()
+        else {
+            return problems;
+        };
+        for symptom in self.symptoms {
+            // Starting the nodes may not be enough, so the remedy includes the recovery.
+            if symptom.code == "MAJORITY_LOST" && cause.code == "NODE_UNREACHABLE" {
+                cause.advice = symptom.advice;
+                if !symptom.next.is_empty() {
+                    cause.next = symptom.next;
+                }
+            }
+            consequences.push(Consequence {
+                code: symptom.code,
+                message: symptom.message,
+            });
+        }
+        problems
+    }
+}
+
+/// Returns one cause for all nodes that do not respond, leaving out those that belong to another cluster.
+fn describe_down_nodes(view: &ClusterView, is_quorum_lost: bool) -> Option<Cause> {
+    let rows = view.nodes.iter().filter(|row| row.status.is_none());
+    let mut down: Vec<(u64, Cause)> = rows
+        .map(|row| (row.node_id, explain::unreachable_cause(row, view)))
+        .filter(|(_, cause)| cause.code == "NODE_UNREACHABLE")
+        .collect();
+    let next = format!("chronikctl explain node {}", down.first()?.0);
+    let prefix = if is_quorum_lost { NO_QUORUM } else { "" };
+    let subject = nodes_are(down.iter().map(|(node, _)| node));
+    let message = format!("{prefix}{subject} unreachable");
+    let cause = match down.len() {
+        1 => down.remove(0).1,
+        _ => {
+            let evidence = down.iter();
+            let evidence =
+                evidence.map(|(node, own)| format!("node {node}: {}", own.evidence.join("; ")));
+            Cause::new("NODE_UNREACHABLE", "")
+                .with(evidence)
+                .advise("check the processes and the logs of these nodes")
+        }
+    };
+    Some(Cause { message, ..cause }.next(next))
+}
