@@ -105,9 +105,9 @@ pub(crate) enum Command {
         after_help = "Examples:\n  chronikctl consume greetings\n  chronikctl consume orders --key customer-7 -o wide    # find the records with this key\n  chronikctl consume orders --last 10 -f\n  chronikctl consume orders --from 1h --until 10m --grep 'refund|cancel'\n  chronikctl consume orders --group billing -f\n  chronikctl consume orders --format '%p/%o %k=%v\\n'\n  chronikctl consume orders -o jsonl > orders.jsonl    # for produce --json"
     )]
     Consume(consume::Args),
-    /// Opens a live dashboard of the cluster
+    /// Opens a live dashboard: health, throughput, topics, messages and consumer lag
     #[command(
-        after_help = "Examples:\n  chronikctl tui\n  chronikctl tui --view partitions --read-only\n  chronikctl tui --snapshot --size 120x40\n  chronikctl tui --replay night.jsonl --speed 10"
+        after_help = "Examples:\n  chronikctl tui\n  chronikctl tui --view partitions --read-only\n  chronikctl tui --snapshot --size 120x40\n  chronikctl tui --snapshot --svg --for 1m > incident.svg\n  chronikctl tui --replay night.jsonl --speed 10"
     )]
     Tui(tui::Args),
     /// Starts and stops local clusters, and shows cluster status

@@ -147,6 +147,25 @@ impl Settings {
         let typed = typed.map(|(flag, _, value)| format!("{flag} {} ", quoted(value)));
         format!("chronikctl {}{arguments}", typed.collect::<String>())
     }
+
+    /// Returns these settings for another stored context, as if it had been chosen with `-c`.
+    pub(crate) fn with_context(&self, name: &str) -> Result<Settings, Failure> {
+        let mut known = read_contexts(&self.paths.contexts)?;
+        let context = known.contexts.remove(name);
+        let context =
+            context.ok_or_else(|| Failure::usage(format!("context {name} no longer exists")))?;
+        Ok(Settings {
+            context: Context {
+                name: name.to_owned(),
+                ..context
+            },
+            sources: Sources {
+                context: "-c".to_owned(),
+                ..Sources::default()
+            },
+            ..self.clone()
+        })
+    }
 }
 
 /// Builds the printer, which also reports failures that occur before the settings are complete.

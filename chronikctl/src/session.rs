@@ -14,7 +14,7 @@ use crate::kafka::Kafka;
 pub(crate) struct Session {
     pub(crate) settings: Settings,
     /// The equivalent command, for actions that do not come from the command line.
-    pub(crate) command_line: Option<String>,
+    pub(crate) command_line: Option<Vec<String>>,
 }
 
 impl Session {

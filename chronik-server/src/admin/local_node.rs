@@ -19,7 +19,7 @@ use crate::clock;
 use crate::config::{self, Origin};
 use crate::shard::inspect::{self, GroupView, Inspection, Role};
 use crate::telemetry::logging::{self, LogControl};
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::{FetchPhase, Metrics, ProducePhase, Seconds};
 
 /// The one key that operators change while the node runs.
 const LOG_LEVEL: &str = "log.level";
@@ -40,6 +40,7 @@ pub struct NodeInfo {
 pub(super) struct LocalNode {
     info: NodeInfo,
     started: Instant,
+    cpus: u32,
     metrics: Arc<Metrics>,
     readiness: watch::Receiver<Readiness>,
     log: LogControl,
@@ -55,6 +56,7 @@ impl LocalNode {
         LocalNode {
             info,
             started: Instant::now(),
+            cpus: std::thread::available_parallelism().map_or(0, |cpus| cpus.get() as u32),
             metrics,
             readiness,
             log,
@@ -104,6 +106,7 @@ impl LocalNode {
             inspection.groups.iter().filter(|view| is(view)).count() as u64
         };
         let leaders = count(|view| view.role == Role::Leader);
+        let process = self.metrics.process_usage().await;
         NodeStatus {
             node_id: info.node.0,
             incarnation: member.map_or(0, |member| member.incarnation),
@@ -123,13 +126,17 @@ impl LocalNode {
             followers: inspection.groups.len() as u64 - leaders,
             leaderless: count(|view| view.leader.is_none()),
             disk: Some(self.disk()),
-            resident_bytes: self.metrics.process_usage().await.resident_bytes,
+            resident_bytes: process.resident_bytes,
             log_level: self.log.level(),
             peers: inspection.liveness.iter().map(liveness_to_proto).collect(),
             now_ms: clock::wall_ms().unsigned_abs(),
             produced_records: self.metrics.produce.records.get(),
             produced_bytes: self.metrics.produce.bytes.get(),
             fetched_bytes: self.metrics.fetch.bytes.get(),
+            cpu_ms: process.cpu.as_millis() as u64,
+            cpus: self.cpus,
+            produce_latency: buckets_to_proto(self.metrics.produce.latency.at(ProducePhase::Total)),
+            fetch_latency: buckets_to_proto(self.metrics.fetch.latency.at(FetchPhase::Serve)),
         }
     }
 
@@ -176,12 +183,11 @@ impl LocalNode {
         let machine = uname();
         let kernel = [machine.sysname(), machine.release(), machine.machine()];
         let kernel = kernel.map(|part| part.to_string_lossy().into_owned());
-        let cpus = std::thread::available_parallelism().map_or(0, usize::from);
         let memory = parse_meminfo(&fs::read_to_string("/proc/meminfo").unwrap_or_default());
         System {
             node_id: self.info.node.0,
             kernel: kernel.join(" "),
-            cpus: cpus as u32,
+            cpus: self.cpus,
             memory_total_bytes: memory.total,
             memory_available_bytes: memory.available,
             open_files: process.open_files,
@@ -267,6 +273,16 @@ pub(super) fn levels_to_proto(levels: LevelRange) -> FeatureLevels {
         min: levels.min.0.into(),
         max: levels.max.0.into(),
     }
+}
+
+fn buckets_to_proto(histogram: &Seconds) -> Vec<LatencyBucket> {
+    let buckets = histogram.buckets().filter(|(_, _, count)| *count > 0);
+    let buckets = buckets.map(|(from_us, to_us, count)| LatencyBucket {
+        from_us,
+        to_us,
+        count,
+    });
+    buckets.collect()
 }
 
 fn liveness_to_proto(peer: &inspect::NodeLiveness) -> PeerLiveness {

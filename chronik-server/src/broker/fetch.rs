@@ -68,8 +68,9 @@ impl Fetcher {
     ) -> Vec<Result<Fetched, ReadError>> {
         let deadline = Instant::now() + limits.max_wait;
         loop {
+            let started_at = Instant::now();
             let may_wait =
-                !limits.max_wait.is_zero() && limits.min_bytes > 0 && Instant::now() < deadline;
+                !limits.max_wait.is_zero() && limits.min_bytes > 0 && started_at < deadline;
             let waiter = may_wait.then(|| Waiter::new(limits.min_bytes as u64));
             span.start_phase("fetch.plan");
             let found = self
@@ -78,7 +79,9 @@ impl Fetcher {
 
             let Some(waiter) = waiter.filter(|waiter| !waiter.is_satisfied()) else {
                 span.start_phase("fetch.read");
-                return self.load(found, &partitions, read_session).await;
+                let fetched = self.load(found, &partitions, read_session).await;
+                self.observe_phase(FetchPhase::Serve, started_at);
+                return fetched;
             };
             // After a wakeup or a timeout, read again, the last time without a waiter. This node may have lost
             // leadership since the first read, so it has to check again.

@@ -12,7 +12,7 @@ pub(crate) mod context;
 pub(crate) mod doctor;
 pub(crate) mod events;
 pub(crate) mod explain;
-mod field;
+pub(crate) mod field;
 pub(crate) mod group;
 pub(crate) mod health;
 pub(crate) mod help_json;

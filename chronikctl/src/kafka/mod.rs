@@ -23,7 +23,7 @@ use connection::Connection;
 pub(crate) use chronik_client::{text, topic_name};
 pub(crate) use errors::{check, is_retriable, outcome, rejection};
 pub(crate) use partition::for_key;
-pub(crate) use records::{FetchedRecord, decode};
+pub(crate) use records::{FetchedRecord, RecordRef, decode, visit_records};
 
 /// A client for one cluster, using the Kafka protocol.
 pub(crate) struct Kafka {

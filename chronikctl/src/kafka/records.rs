@@ -2,7 +2,14 @@
 
 use bytes::Bytes;
 use chronik_client::verified_batches;
-use chronik_records::{RecordsError, decompress_records};
+use chronik_records::{Record, RecordsError, decompress_records};
+
+/// One record within its batch.
+pub(crate) struct RecordRef<'a> {
+    pub(crate) offset: i64,
+    pub(crate) timestamp_ms: i64,
+    pub(crate) fields: Record<&'a [u8]>,
+}
 
 /// One record as it is shown.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,41 +34,61 @@ pub(crate) fn encode(records: &[(Option<Bytes>, Option<Bytes>)], timestamp_ms: i
     batch.build().into()
 }
 
-/// Decodes the records of complete batches, starting at `from`; an incomplete last batch, which brokers may send, is
-/// skipped. Also returns the offset after the last batch.
-pub(crate) fn decode(batches: Bytes, from: i64) -> Result<(Vec<FetchedRecord>, i64), RecordsError> {
-    let owned = |field: Option<&[u8]>| field.map(Bytes::copy_from_slice);
-    let mut records = Vec::new();
-    let mut next = from;
-    for batch in verified_batches(&batches) {
+/// Passes the records of complete batches to `accept`, starting at `next`, until it returns false; `next` advances over
+/// those that it accepted. An incomplete last batch, which brokers may send, is skipped. Only one batch at a time is
+/// held decompressed.
+pub(crate) fn visit_records(
+    batches: &[u8],
+    next: &mut i64,
+    mut accept: impl FnMut(&RecordRef<'_>) -> bool,
+) -> Result<(), RecordsError> {
+    for batch in verified_batches(batches) {
         let (header, batch) = batch?;
         let data = decompress_records(batch, MAX_DECOMPRESSED_BYTES)?;
-        for record in chronik_records::records(&header, &data) {
-            let record = record?;
-            let offset = record.offset(&header);
-            if header.is_control() || offset < from {
+        for fields in chronik_records::records(&header, &data) {
+            let fields = fields?;
+            let offset = fields.offset(&header);
+            if header.is_control() || offset < *next {
                 continue;
             }
-            let headers = record
-                .headers()
-                .map(|(name, value)| (String::from_utf8_lossy(name).into_owned(), owned(value)));
-            records.push(FetchedRecord {
+            let timestamp_ms = match header.is_log_append_time() {
+                true => header.max_timestamp,
+                false => fields.timestamp_ms,
+            };
+            if !accept(&RecordRef {
                 offset,
-                timestamp_ms: match header.is_log_append_time() {
-                    true => header.max_timestamp,
-                    false => record.timestamp_ms,
-                },
-                key: owned(record.key),
-                value: owned(record.value),
-                headers: headers.collect(),
-            });
+                timestamp_ms,
+                fields,
+            }) {
+                return Ok(());
+            }
+            *next = offset.saturating_add(1);
         }
-        next = next.max(
-            header
-                .base_offset
-                .saturating_add(header.offset_span().into()),
-        );
+        let end = header
+            .base_offset
+            .saturating_add(header.offset_span().into());
+        *next = end.max(*next);
     }
+    Ok(())
+}
+
+/// Copies the records from an offset on, and also returns the offset after the last batch.
+pub(crate) fn decode(batches: Bytes, from: i64) -> Result<(Vec<FetchedRecord>, i64), RecordsError> {
+    let owned = |field: Option<&[u8]>| field.map(Bytes::copy_from_slice);
+    let (mut records, mut next) = (Vec::new(), from);
+    visit_records(&batches, &mut next, |record| {
+        let headers = record.fields.headers();
+        let headers =
+            headers.map(|(name, value)| (String::from_utf8_lossy(name).into_owned(), owned(value)));
+        records.push(FetchedRecord {
+            offset: record.offset,
+            timestamp_ms: record.timestamp_ms,
+            key: owned(record.fields.key),
+            value: owned(record.fields.value),
+            headers: headers.collect(),
+        });
+        true
+    })?;
     Ok((records, next))
 }
 

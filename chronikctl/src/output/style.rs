@@ -10,6 +10,8 @@ pub(crate) enum Tone {
     Bad,
     Dim,
     Strong,
+    /// Titles, keys and other things to look at first that are neither good nor bad.
+    Accent,
 }
 
 /// Whether tones become colours.
@@ -27,6 +29,7 @@ impl Paint {
             Tone::Bad => "31;1",
             Tone::Dim => "2",
             Tone::Strong => "1",
+            Tone::Accent => "36",
         };
         match self.is_on && !text.is_empty() {
             true => format!("\x1b[{code}m{text}\x1b[0m"),

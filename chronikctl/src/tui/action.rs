@@ -1,125 +1,149 @@
-//! Actions available in the view: offered, planned, then confirmed. Each action runs the same code as its equivalent
-//! command.
+//! Actions: offered, planned, then confirmed. An action is a command line, which runs through the same parser and code
+//! as a typed one.
 
 use chronik_admin::v1::Operation;
 use ratatui::crossterm::event::{KeyCode, KeyEvent};
 
+use super::form::{Form, Purpose};
 use super::keys::{KeyCommand, key_command};
 use super::overlay::Overlay;
 use super::screens::Screen;
 use super::state::{Effect, Scope, State};
-use crate::args::{Rate, rate};
+use crate::commands::config::readable_value;
 use crate::commands::raft;
-use crate::output::Tone;
+use crate::output::{Tone, quoted};
 
 /// A change that the user can request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    StepDown {
-        group: String,
+    Command {
+        title: String,
+        /// The subcommand and its options.
+        words: Vec<String>,
+        /// The topic or consumer group, whose name may look like an option.
+        name: Option<String>,
     },
-    Transfer {
-        group: String,
-        to: u64,
-    },
-    Drain {
-        node: u64,
-    },
-    Undrain {
-        node: u64,
-    },
-    /// A snapshot of one Raft group on its leader, or of one node.
-    SnapshotGroup {
-        group: String,
-    },
-    SnapshotNode {
-        node: u64,
-    },
+    /// On the command line this takes two commands and a file.
     Rebalance,
-    Throttle {
-        rate: Rate,
-    },
-    Pause {
-        operation: u64,
-    },
-    Resume {
-        operation: u64,
-    },
-    Cancel {
-        operation: u64,
-    },
-    RollBack {
-        operation: u64,
-    },
+}
+
+/// A line of a menu.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Choice {
+    Act(Action),
+    /// An action that needs input first.
+    Fill(Form),
+    Context(String),
 }
 
 impl Action {
-    /// Returns the equivalent command line.
-    pub(crate) fn command(&self) -> String {
-        match self {
-            Action::StepDown { group } => format!("chronikctl raft step-down --group {group}"),
-            Action::Transfer { group, to } => {
-                format!("chronikctl raft transfer --group {group} --to {to}")
-            }
-            Action::Drain { node } => format!("chronikctl node drain {node} --no-wait"),
-            Action::Undrain { node } => format!("chronikctl node undrain {node} --no-wait"),
-            Action::SnapshotGroup { group } => {
-                format!("chronikctl raft snapshot --group {group} --no-wait")
-            }
-            Action::SnapshotNode { node } => {
-                format!("chronikctl snapshot create --node {node} --no-wait")
-            }
-            Action::Rebalance => "chronikctl rebalance plan --save plan.json && \
-                                  chronikctl rebalance apply plan.json --no-wait"
-                .to_owned(),
-            Action::Throttle { rate } => format!("chronikctl rebalance throttle {rate}"),
-            Action::Pause { operation } => format!("chronikctl rebalance pause {operation}"),
-            Action::Resume { operation } => format!("chronikctl rebalance resume {operation}"),
-            Action::Cancel { operation } => {
-                format!("chronikctl rebalance cancel {operation} --no-wait")
-            }
-            Action::RollBack { operation } => {
-                format!("chronikctl rebalance rollback {operation} --no-wait")
-            }
+    /// `line` has no values that contain spaces.
+    pub(super) fn new(title: String, line: &str, name: Option<&str>) -> Action {
+        Action::Command {
+            title,
+            words: line.split_whitespace().map(str::to_owned).collect(),
+            name: name.map(str::to_owned),
         }
     }
 
-    fn is_of_node(&self) -> bool {
-        matches!(
-            self,
-            Action::Drain { .. } | Action::Undrain { .. } | Action::SnapshotNode { .. }
-        )
+    /// Returns the command line with additional options.
+    pub(crate) fn arguments(&self, options: &[String]) -> Vec<String> {
+        let mut all = vec!["chronikctl".to_owned()];
+        let Action::Command { words, name, .. } = self else {
+            all.extend(["rebalance", "apply", "--no-wait"].map(str::to_owned));
+            return all;
+        };
+        all.extend(words.iter().chain(options).cloned());
+        match name {
+            Some(name) if name.starts_with('-') => all.extend(["--".to_owned(), name.clone()]),
+            Some(name) => all.insert(3, name.clone()),
+            None => {}
+        }
+        all
     }
 
+    /// Returns the equivalent command for a shell; `program` includes the options that select the cluster.
+    pub(crate) fn command(&self, program: &str) -> String {
+        if *self == Action::Rebalance {
+            return format!(
+                "{program} rebalance plan --save plan.json && {program} rebalance apply plan.json --no-wait"
+            );
+        }
+        let words: Vec<String> = self.arguments(&[])[1..]
+            .iter()
+            .map(|word| quoted(word).to_string())
+            .collect();
+        format!("{program} {}", words.join(" "))
+    }
+
+    pub(crate) fn title(&self) -> &str {
+        match self {
+            Action::Command { title, .. } => title,
+            Action::Rebalance => "rebalance replicas and leaders",
+        }
+    }
+
+    /// Whether the cluster chooses the changes, so that they must be the same when the action is confirmed. The plan
+    /// for a topic or consumer group follows from the command, and its record counts change all the time.
+    pub(crate) fn is_planned_by_cluster(&self) -> bool {
+        !matches!(self, Action::Command { name: Some(_), .. })
+    }
+}
+
+impl Choice {
     pub(crate) fn title(&self) -> String {
         match self {
-            Action::StepDown { group } => format!("{group}: make the leader step down"),
-            Action::Transfer { group, to } => format!("{group}: transfer leadership to node {to}"),
-            Action::Drain { node } => format!("drain node {node}: reassign all its replicas"),
-            Action::Undrain { node } => format!("undrain node {node}: rebalance replicas onto it"),
-            Action::SnapshotGroup { group } => format!("{group}: create a snapshot on its leader"),
-            Action::SnapshotNode { node } => format!("create a snapshot of node {node}"),
-            Action::Rebalance => "rebalance replicas and leaders".to_owned(),
-            Action::Throttle { rate } => format!("throttle reassignments: {rate}"),
-            Action::Pause { operation } => format!("operation {operation}: pause"),
-            Action::Resume { operation } => format!("operation {operation}: resume"),
-            Action::Cancel { operation } => {
-                format!("operation {operation}: cancel unfinished reassignments")
-            }
-            Action::RollBack { operation } => {
-                format!("operation {operation}: roll back all reassignments")
-            }
+            Choice::Act(action) => action.title().to_owned(),
+            Choice::Fill(form) => format!("{}…", form.title()),
+            Choice::Context(name) => format!("switch to context {name}"),
         }
     }
 }
 
-/// Returns the actions available for any node.
-fn node_actions(node: u64) -> [Action; 3] {
+fn command(title: String, line: &str) -> Choice {
+    Choice::Act(Action::new(title, line, None))
+}
+
+fn node_choices(node: u64) -> [Choice; 3] {
     [
-        Action::Drain { node },
-        Action::Undrain { node },
-        Action::SnapshotNode { node },
+        command(
+            format!("drain node {node}: reassign all its replicas"),
+            &format!("node drain {node} --no-wait"),
+        ),
+        command(
+            format!("undrain node {node}: rebalance replicas onto it"),
+            &format!("node undrain {node} --no-wait"),
+        ),
+        command(
+            format!("create a snapshot of node {node}"),
+            &format!("snapshot create --node {node} --no-wait"),
+        ),
     ]
+}
+
+fn pause_or_resume(operation: &Operation) -> Choice {
+    let (id, verb) = (
+        operation.operation_id,
+        if operation.paused { "resume" } else { "pause" },
+    );
+    command(
+        format!("operation {id}: {verb}"),
+        &format!("rebalance {verb} {id}"),
+    )
+}
+
+fn cancel(operation: &Operation) -> Choice {
+    let id = operation.operation_id;
+    command(
+        format!("operation {id}: cancel unfinished reassignments"),
+        &format!("rebalance cancel {id} --no-wait"),
+    )
+}
+
+/// The option that selects a Raft group.
+fn group_option(name: &str) -> String {
+    let separator = if name.starts_with('-') { '=' } else { ' ' };
+    format!("--group{separator}{name}")
 }
 
 impl State {
@@ -133,49 +157,90 @@ impl State {
     }
 
     /// Returns the actions for the current page and its selected row.
-    pub(super) fn available_actions(&self) -> Vec<Action> {
-        let mut available_actions = Vec::new();
+    pub(super) fn available_actions(&self) -> Vec<Choice> {
+        let mut choices = Vec::new();
         if self.read_only_reason().is_some() {
-            return available_actions;
+            return choices;
+        }
+        let fill = |purpose| Choice::Fill(Form::new(purpose, &[]));
+        if let Some(topic) = self.selected_topic() {
+            choices.push(Choice::Fill(self.setting_form(&topic)));
+            choices.push(fill(Purpose::AddPartitions(topic.clone())));
+            choices.push(Choice::Act(Action::new(
+                format!("delete topic {topic}"),
+                "topic delete",
+                Some(&topic),
+            )));
+        }
+        if let Some(group) = self.selected_consumer_group() {
+            choices.push(fill(Purpose::Seek(group.clone())));
+            choices.push(Choice::Act(Action::new(
+                format!("delete consumer group {group}"),
+                "group delete",
+                Some(&group),
+            )));
         }
         if let Some(group) = self.selected_raft_group() {
-            let group_name = &group.name;
-            available_actions.push(Action::StepDown {
-                group: group_name.clone(),
-            });
-            let leader = raft::leader(group).into_iter();
-            let others = leader.flat_map(|view| &view.voters);
-            let others = others.filter(|node| Some(**node) != group.leader);
-            available_actions.extend(others.map(|node| Action::Transfer {
-                group: group_name.clone(),
-                to: *node,
-            }));
-            available_actions.push(Action::SnapshotGroup {
-                group: group_name.clone(),
-            });
+            let (name, option) = (&group.name, group_option(&group.name));
+            choices.push(command(
+                format!("{name}: make the leader step down"),
+                &format!("raft step-down {option}"),
+            ));
+            let voters = raft::leader(group)
+                .into_iter()
+                .flat_map(|view| &view.voters);
+            choices.extend(
+                voters
+                    .filter(|node| Some(**node) != group.leader)
+                    .map(|node| {
+                        command(
+                            format!("{name}: transfer leadership to node {node}"),
+                            &format!("raft transfer {option} --to {node}"),
+                        )
+                    }),
+            );
+            choices.push(command(
+                format!("{name}: create a snapshot on its leader"),
+                &format!("raft snapshot {option} --no-wait"),
+            ));
         }
-        if let Some(node) = self.selected_node() {
-            available_actions.extend(node_actions(node));
-        }
+        choices.extend(self.selected_node().into_iter().flat_map(node_choices));
         if let Some(operation) = self.selected_operation() {
-            available_actions.push(pause_or_resume(operation));
-            let operation = operation.operation_id;
-            available_actions
-                .extend([Action::Cancel { operation }, Action::RollBack { operation }]);
+            let id = operation.operation_id;
+            let title = format!("operation {id}: roll back all reassignments");
+            let roll_back = command(title, &format!("rebalance rollback {id} --no-wait"));
+            choices.extend([pause_or_resume(operation), cancel(operation), roll_back]);
         }
-        available_actions.push(Action::Rebalance);
-        available_actions
+        choices.extend([fill(Purpose::CreateTopic), Choice::Act(Action::Rebalance)]);
+        choices
     }
 
-    /// Returns the actions for the selected Raft group and for every node.
-    pub(super) fn all_actions(&self) -> Vec<Action> {
-        let mut actions = self.available_actions();
-        actions.retain(|action| !action.is_of_node());
+    /// Returns the actions for the selected row and for every node.
+    pub(super) fn all_actions(&self) -> Vec<Choice> {
+        let mut choices = self.available_actions();
         if self.read_only_reason().is_none() {
-            let nodes = self.data().cluster.nodes.iter().map(|row| row.node_id);
-            actions.extend(nodes.flat_map(node_actions));
+            let (nodes, selected) = (self.data().cluster.nodes.iter(), self.selected_node());
+            let others = nodes
+                .map(|row| row.node_id)
+                .filter(|id| Some(*id) != selected);
+            choices.extend(others.flat_map(node_choices));
         }
-        actions
+        choices
+    }
+
+    /// The form that changes a topic's setting, filled in with the selected one.
+    pub(super) fn setting_form(&self, topic: &str) -> Form {
+        let id = self
+            .selected_id()
+            .filter(|_| self.page().screen == Screen::Config);
+        let detail = self.detail().and_then(|detail| detail.value.as_ref());
+        let mut settings = detail.into_iter().flat_map(|detail| &detail.settings);
+        let selected = settings.find(|setting| Some(&setting.name) == id.as_ref());
+        let purpose = Purpose::AlterTopic(topic.to_owned());
+        match selected {
+            Some(it) => Form::new(purpose, &[&it.name, &readable_value(&it.name, &it.value)]),
+            None => Form::new(purpose, &[]),
+        }
     }
 
     /// The node that the page or its selected row is about.
@@ -192,6 +257,22 @@ impl State {
         number.parse().ok()
     }
 
+    pub(super) fn selected_topic(&self) -> Option<String> {
+        match (self.page().screen, &self.page().scope) {
+            (Screen::Topics, _) => self.selected_id(),
+            (_, Some(Scope::Topic(topic) | Scope::Records { topic, .. })) => Some(topic.clone()),
+            _ => None,
+        }
+    }
+
+    fn selected_consumer_group(&self) -> Option<String> {
+        match (self.page().screen, &self.page().scope) {
+            (Screen::Groups, _) => self.selected_id(),
+            (_, Some(Scope::ConsumerGroup(group))) => Some(group.clone()),
+            _ => None,
+        }
+    }
+
     /// The operation that the selected row is part of.
     fn selected_operation(&self) -> Option<&Operation> {
         let group = self.selected_id()?;
@@ -202,89 +283,109 @@ impl State {
 
     /// Handles a key of the Reassign screen, or reports why it does not apply.
     pub(super) fn on_reassignment_key(&mut self, command: KeyCommand) -> Vec<Effect> {
-        let action = match (self.read_only_reason(), self.page().screen, command) {
-            (Some(why), ..) => Err(why),
-            (None, Screen::Reassign, KeyCommand::Throttle) => {
-                self.overlay = Some(Overlay::Rate {
-                    typed: String::new(),
-                });
-                return Vec::new();
+        let operation = self.selected_operation();
+        let choice = match (self.page().screen, command) {
+            (Screen::Reassign, KeyCommand::Throttle) => {
+                Ok(Choice::Fill(Form::new(Purpose::Throttle, &[])))
             }
-            (None, Screen::Reassign, KeyCommand::Cancel) => {
-                let chosen = self.selected_operation();
-                chosen
-                    .map(|known| Action::Cancel {
-                        operation: known.operation_id,
-                    })
-                    .ok_or("no operation in progress to cancel")
-            }
-            (None, Screen::Reassign, _) => {
-                let chosen = self.selected_operation();
-                chosen
-                    .map(pause_or_resume)
-                    .ok_or("no operation in progress to pause")
-            }
+            (Screen::Reassign, KeyCommand::Cancel) => operation
+                .map(cancel)
+                .ok_or("no operation in progress to cancel"),
+            (Screen::Reassign, _) => operation
+                .map(pause_or_resume)
+                .ok_or("no operation in progress to pause"),
             _ => Err("this key works only on the Reassign screen"),
         };
-        match action {
-            Ok(action) => self.request_plan(action),
-            Err(why) => {
-                self.status_line = Some((Tone::Plain, why.to_owned()));
+        match choice {
+            Ok(choice) => self.choose(choice),
+            Err(why) => self.decline(why),
+        }
+    }
+
+    /// Shows why a key did nothing.
+    pub(super) fn decline(&mut self, why: &str) -> Vec<Effect> {
+        self.status_line = Some((Tone::Warn, why.to_owned()));
+        Vec::new()
+    }
+
+    pub(super) fn open_actions(&mut self) -> Vec<Effect> {
+        self.open_menu(
+            "Actions",
+            self.available_actions(),
+            self.read_only_reason().unwrap_or_default(),
+        )
+    }
+
+    pub(super) fn open_contexts(&mut self) -> Vec<Effect> {
+        let why = "there is no other context; add one with: chronikctl context add NAME --admin HOST:PORT";
+        self.open_menu("Contexts", self.other_contexts().collect(), why)
+    }
+
+    pub(super) fn other_contexts(&self) -> impl Iterator<Item = Choice> {
+        self.options
+            .other_contexts
+            .iter()
+            .cloned()
+            .map(Choice::Context)
+    }
+
+    fn open_menu(
+        &mut self,
+        title: &'static str,
+        choices: Vec<Choice>,
+        why_empty: &str,
+    ) -> Vec<Effect> {
+        if choices.is_empty() {
+            return self.decline(why_empty);
+        }
+        self.overlay = Some(Overlay::Menu {
+            title,
+            choices,
+            at: 0,
+        });
+        Vec::new()
+    }
+
+    pub(super) fn on_menu_key(
+        &mut self,
+        title: &'static str,
+        mut choices: Vec<Choice>,
+        at: usize,
+        key: KeyEvent,
+    ) -> Vec<Effect> {
+        let last = choices.len() - 1;
+        let at = match key_command(key) {
+            Some(KeyCommand::Down) => (at + 1).min(last),
+            Some(KeyCommand::Up) => at.saturating_sub(1),
+            Some(KeyCommand::First) => 0,
+            Some(KeyCommand::Last) => last,
+            Some(KeyCommand::Open) => return self.choose(choices.swap_remove(at)),
+            Some(KeyCommand::Back | KeyCommand::Quit) => return Vec::new(),
+            _ => at,
+        };
+        self.overlay = Some(Overlay::Menu { title, choices, at });
+        Vec::new()
+    }
+
+    pub(super) fn choose(&mut self, choice: Choice) -> Vec<Effect> {
+        match (choice, self.read_only_reason()) {
+            _ if self.is_acting => self.decline("wait until the running action has ended"),
+            (Choice::Context(_), _) if self.options.is_recording || self.options.is_replay => {
+                self.decline("a recording holds one cluster, so the context cannot be switched")
+            }
+            (Choice::Context(name), _) => vec![Effect::SwitchContext(name)],
+            (_, Some(why)) => self.decline(why),
+            (Choice::Act(action), None) => self.request_plan(action, None),
+            (Choice::Fill(form), None) => {
+                self.overlay = Some(Overlay::Form(form));
                 Vec::new()
             }
         }
     }
 
-    pub(super) fn type_rate(&mut self, mut typed: String, key: KeyEvent) -> Vec<Effect> {
-        match key.code {
-            KeyCode::Esc => return Vec::new(),
-            KeyCode::Enter => match rate(&typed) {
-                Ok(rate) => return self.request_plan(Action::Throttle { rate }),
-                Err(why) => self.status_line = Some((Tone::Bad, why)),
-            },
-            KeyCode::Backspace => _ = typed.pop(),
-            KeyCode::Char(letter) => typed.push(letter),
-            _ => {}
-        }
-        self.overlay = Some(Overlay::Rate { typed });
-        Vec::new()
-    }
-
-    pub(super) fn actions(&self) -> Overlay {
-        match self.read_only_reason() {
-            Some(why) => Overlay::Text {
-                title: "Actions".to_owned(),
-                lines: vec![(Tone::Plain, why.to_owned())],
-                from: 0,
-            },
-            None => Overlay::Actions {
-                actions: self.available_actions(),
-                at: 0,
-            },
-        }
-    }
-
-    pub(super) fn on_actions_key(
-        &mut self,
-        mut actions: Vec<Action>,
-        at: usize,
-        key: KeyEvent,
-    ) -> Vec<Effect> {
-        let last = actions.len() - 1;
-        let at = match key_command(key) {
-            Some(KeyCommand::Down) => (at + 1).min(last),
-            Some(KeyCommand::Up) => at.saturating_sub(1),
-            Some(KeyCommand::Open) => return self.request_plan(actions.swap_remove(at)),
-            Some(KeyCommand::Back | KeyCommand::Quit) => return Vec::new(),
-            _ => at,
-        };
-        self.overlay = Some(Overlay::Actions { actions, at });
-        Vec::new()
-    }
-
-    /// Requests an action's plan, to be shown before confirmation.
-    pub(super) fn request_plan(&mut self, action: Action) -> Vec<Effect> {
-        self.overlay = Some(Overlay::Waiting(action.clone()));
+    /// Requests an action's plan, to be shown before confirmation. If it is rejected, its form is shown again.
+    pub(super) fn request_plan(&mut self, action: Action, form: Option<Form>) -> Vec<Effect> {
+        self.overlay = Some(Overlay::Waiting(action.clone(), form));
         vec![Effect::Plan(action)]
     }
 
@@ -292,46 +393,31 @@ impl State {
         &mut self,
         action: Action,
         lines: Vec<(Tone, String)>,
-        name: Option<String>,
         mut typed: String,
         key: KeyEvent,
     ) -> Vec<Effect> {
-        let is_yes = match (&name, key.code) {
-            (_, KeyCode::Esc) => {
-                self.status_line = Some((Tone::Plain, "nothing was changed".to_owned()));
-                return Vec::new();
+        let is_yes = match (self.options.is_protected, key.code) {
+            (_, KeyCode::Esc) | (false, KeyCode::Char('n' | 'q')) => {
+                return self.decline("nothing was changed");
             }
-            (None, KeyCode::Char('y')) => true,
-            (Some(name), KeyCode::Enter) => *name == typed,
-            (Some(_), KeyCode::Char(letter)) => {
-                typed.push(letter);
-                false
-            }
-            (Some(_), KeyCode::Backspace) => {
-                typed.pop();
+            (false, KeyCode::Char('y')) => true,
+            (true, KeyCode::Enter) => self.options.context == typed,
+            (true, _) => {
+                super::form::edit(&mut typed, key);
                 false
             }
             _ => false,
         };
         if is_yes {
-            self.status_line = Some((Tone::Plain, format!("{} ...", action.title())));
+            self.status_line = Some((Tone::Accent, format!("{}…", action.title())));
             self.is_acting = true;
             return vec![Effect::Act(action, lines)];
         }
         self.overlay = Some(Overlay::Confirm {
             action,
             lines,
-            name,
             typed,
         });
         Vec::new()
-    }
-}
-
-fn pause_or_resume(known: &Operation) -> Action {
-    let operation = known.operation_id;
-    match known.paused {
-        true => Action::Resume { operation },
-        false => Action::Pause { operation },
     }
 }

@@ -2,45 +2,41 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{
-    ClusterView, ClusterViewRequest, EventsRequest, OperationsRequest, RaftStatusRequest,
-    TopicListRequest,
+    ClusterView, ClusterViewRequest, EventsRequest, GroupLagRequest, GroupLags, OperationsRequest,
+    RaftStatusRequest, TopicListRequest,
 };
 use chronik_admin::{AdminError, Code};
 use futures_util::StreamExt;
 use tokio::sync::mpsc::Sender;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::action::Action;
-use super::data::{Data, GroupRow, OffsetRow, Update};
+use super::data::{Data, Detail, OffsetRow, Subject, Update};
+use super::form;
 use super::state::Event;
 use crate::args::Consent;
-use crate::clock;
-use crate::commands::group::{describe, list};
-use crate::commands::snapshot::{self, WaitOptions};
-use crate::commands::{events, node, raft, rebalance};
+use crate::commands::config::topic_settings;
+use crate::commands::topic::offset_bounds;
+use crate::commands::{CommandOutput, events, rebalance};
 use crate::exit::Failure;
 use crate::mutate::CHANGE;
-use crate::output::Tone;
+use crate::output::{Printer, Report, Tone};
 use crate::session::Session;
-
-/// Settings that the view shares with its tasks.
-#[derive(Debug)]
-pub(super) struct PollSettings {
-    pub(super) interval: Cell<Duration>,
-    /// Consumer groups take many requests, so they are polled only while displayed.
-    pub(super) groups: Cell<bool>,
-}
+use crate::{cli, clock};
 
 /// Maximum backoff after a failure.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 const MIN_BACKOFF: Duration = Duration::from_millis(500);
-const GROUPS_INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum number of consumer groups described; more would take too long.
-const MAX_GROUPS: usize = 100;
+/// Minimum interval for consumer groups and for the details of a topic or group.
+const SLOW_INTERVAL: Duration = Duration::from_secs(2);
+/// With many consumer groups, the pause is this many times as long as the request took.
+const GROUPS_PAUSE_FACTOR: u32 = 10;
+const MAX_GROUPS_PAUSE: Duration = Duration::from_secs(15);
 /// How far back events from before the view started are loaded.
 pub(super) const EVENTS_WITHIN: Duration = Duration::from_secs(3600);
 /// Window within which events are batched into one update.
@@ -50,7 +46,7 @@ const MAX_EVENT_BATCH: usize = 500;
 /// Polls until the view is closed, with at most one poll in flight.
 pub(super) async fn poll_all(
     session: Rc<Session>,
-    poll_settings: Rc<PollSettings>,
+    interval: Rc<Cell<Duration>>,
     out: Sender<Event>,
 ) {
     let mut connection = None;
@@ -64,7 +60,7 @@ pub(super) async fn poll_all(
             }
             _ => {
                 pause = MIN_BACKOFF;
-                poll_settings.interval.get()
+                interval.get()
             }
         };
         if out.send(Event::Update(update)).await.is_err() {
@@ -111,7 +107,7 @@ async fn fetch_data(client: &Client) -> Result<Data, AdminError> {
     }));
     let list = client.with_timeout(topics.list(TopicListRequest {
         internal: true,
-        usage: false,
+        usage: true,
     }));
     let operations =
         client.with_timeout(placement.operations(OperationsRequest { operation_id: None }));
@@ -126,53 +122,86 @@ async fn fetch_data(client: &Client) -> Result<Data, AdminError> {
     })
 }
 
-/// Polls consumer groups over the Kafka protocol while they are displayed.
+/// Polls the lag of all consumer groups.
 pub(super) async fn poll_groups(
     session: Rc<Session>,
-    poll_settings: Rc<PollSettings>,
+    interval: Rc<Cell<Duration>>,
     out: Sender<Event>,
 ) {
     loop {
-        if poll_settings.groups.get()
-            && let Ok(groups) = groups(&session).await
-            && out
-                .send(Event::Update(Update::Groups(groups)))
-                .await
-                .is_err()
+        let started = Instant::now();
+        let outcome = fetch_groups(&session).await;
+        let pause = match outcome {
+            Ok(_) => (started.elapsed() * GROUPS_PAUSE_FACTOR).min(MAX_GROUPS_PAUSE),
+            Err(_) => Duration::ZERO,
+        };
+        if out
+            .send(Event::Update(Update::Groups(outcome)))
+            .await
+            .is_err()
         {
             return;
         }
-        sleep(GROUPS_INTERVAL).await;
+        sleep(pause.max(SLOW_INTERVAL).max(interval.get())).await;
     }
 }
 
-pub(super) async fn groups(session: &Session) -> Result<Vec<GroupRow>, Failure> {
-    let mut kafka = session.kafka().await?;
-    let (known, _) = list::read(&mut kafka).await;
-    let mut rows = Vec::new();
-    for summary in known.iter().take(MAX_GROUPS) {
-        // A group that was deleted in the meantime is correctly omitted.
-        let Ok(group) = describe::read(&mut kafka, &summary.group).await else {
-            continue;
-        };
-        let positions = group.partitions.iter().map(|position| OffsetRow {
-            partition: format!("{}/{}", position.topic, position.partition),
-            committed: position.committed,
-            end: position.end,
-            lag: position.lag,
-            below_start: position.below_start,
-        });
-        rows.push(GroupRow {
-            group: group.group.clone(),
-            state: group.state.clone(),
-            members: group.members.len() as u64,
-            coordinator: group.coordinator,
-            lag: group.total_lag,
-            committed: group.partitions.iter().map(|one| one.committed).sum(),
-            partitions: positions.collect(),
-        });
+pub(super) async fn fetch_groups(session: &Session) -> Result<GroupLags, String> {
+    let fetch = |client: Client| async move {
+        let mut groups = client.groups();
+        client
+            .with_timeout(groups.lag(GroupLagRequest::default()))
+            .await
+    };
+    let lags = session.query(fetch).await.map(|(_, lags)| lags);
+    let lags = lags.and_then(|lags| session.check_cluster(&lags.cluster_id).map(|()| lags));
+    lags.map_err(|failure| failure.error.message)
+}
+
+/// Polls the details of the displayed topic or consumer group.
+pub(super) async fn poll_details(
+    session: Rc<Session>,
+    mut subjects: watch::Receiver<Option<Subject>>,
+    out: Sender<Event>,
+) {
+    loop {
+        let subject = subjects.borrow_and_update().clone();
+        if let Some(subject) = subject {
+            let outcome = fetch_detail(&session, &subject).await;
+            let update = Update::Detail(subject, outcome.map_err(|failure| failure.error.message));
+            _ = out.send(Event::Update(update)).await;
+        }
+        if let Ok(Err(_closed)) = timeout(SLOW_INTERVAL, subjects.changed()).await {
+            return;
+        }
     }
-    Ok(rows)
+}
+
+async fn fetch_detail(session: &Session, subject: &Subject) -> Result<Detail, Failure> {
+    let topic = match subject {
+        Subject::Topic(topic) => topic,
+        Subject::Group(group) => {
+            let describe = Action::new(String::new(), "group describe", Some(group));
+            let report = run_command(session, describe.arguments(&[])).await?;
+            let detail = serde_json::from_value(report.data);
+            return detail.map_err(|error| Failure::new(Code::Internal, error.to_string()));
+        }
+    };
+    let mut kafka = session.verified_kafka().await?;
+    let settings = topic_settings(&mut kafka, topic).await?;
+    let (start, end) = offset_bounds(&mut kafka, topic).await;
+    let partitions = end.into_iter().map(|(partition, end)| OffsetRow {
+        topic: topic.clone(),
+        partition,
+        start: start.get(&partition).copied(),
+        end: Some(end),
+        ..OffsetRow::default()
+    });
+    Ok(Detail {
+        partitions: partitions.collect(),
+        settings,
+        members: Vec::new(),
+    })
 }
 
 /// Follows events, starting in the recent past; when one node's stream ends, resumes on another.
@@ -218,11 +247,7 @@ pub(super) async fn plan(session: Rc<Session>, action: Action, out: Sender<Event
 }
 
 async fn planned(session: &Session, action: &Action) -> Result<Vec<(Tone, String)>, Failure> {
-    let consent = Consent {
-        dry_run: true,
-        ..Consent::default()
-    };
-    let report = execute(session, action, consent).await?;
+    let report = execute(session, action, true).await?;
     Ok([report.headlines, report.footers].concat())
 }
 
@@ -232,6 +257,9 @@ async fn check(
     action: &Action,
     confirmed: &[(Tone, String)],
 ) -> Result<(), Failure> {
+    if !action.is_planned_by_cluster() {
+        return Ok(());
+    }
     let now = planned(session, action).await?;
     let is_change = |(_, line): &&(Tone, String)| line.starts_with(CHANGE);
     match now
@@ -242,7 +270,7 @@ async fn check(
         true => Ok(()),
         false => Err(Failure::new(
             Code::Stale,
-            "nothing was changed: the plan is stale; press A to see the new one",
+            "nothing was changed: the plan is stale; press a to see the new one",
         )),
     }
 }
@@ -254,68 +282,70 @@ pub(super) async fn act(
     confirmed: Vec<(Tone, String)>,
     out: Sender<Event>,
 ) {
-    // The user has seen the plan, and has typed the context's name if required.
-    let consent = Consent {
-        dry_run: false,
-        yes: true,
-        confirm: Some(session.settings.context.name.clone()),
-        ..Consent::default()
-    };
     let session = Session {
         settings: session.settings.clone(),
-        command_line: Some(action.command()),
+        command_line: Some(action.arguments(&[])),
     };
     let outcome = match check(&session, &action, &confirmed).await {
-        Ok(()) => execute(&session, &action, consent).await,
+        Ok(()) => execute(&session, &action, false).await,
         Err(failure) => Err(failure),
     };
     let done = match outcome {
-        Ok(report) => {
-            let lines: Vec<&str> = report
-                .headlines
-                .iter()
-                .map(|(_, line)| line.as_str())
-                .collect();
-            match report.verdict.code() {
-                0 => Ok(lines.join("; ")),
-                _ => Err(lines.join("; ")),
-            }
-        }
+        Ok(report) if report.verdict.code() == 0 => Ok(summarize(&action, &report)),
+        Ok(report) => Err(summarize(&action, &report)),
         Err(failure) => Err(describe_failure(&failure)),
     };
     _ = out.send(Event::Done(done)).await;
 }
 
-async fn execute(
-    session: &Session,
-    action: &Action,
-    consent: Consent,
-) -> Result<crate::output::Report, Failure> {
-    match action {
-        Action::StepDown { group } => {
-            raft::transfer_leadership(session, group, None, consent).await
+/// Puts a command's output on one line.
+fn summarize(action: &Action, report: &Report) -> String {
+    let lines: Vec<String> = match (report.headlines.as_slice(), report.verdict.code()) {
+        ([], 0) => vec![format!("done: {}", action.title())],
+        ([], _) => {
+            let text = Printer::default().render(report).unwrap_or_default();
+            let squeeze = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+            text.lines().map(squeeze).collect()
         }
-        Action::Transfer { group, to } => {
-            raft::transfer_leadership(session, group, Some(*to), consent).await
-        }
-        Action::Drain { node } => node::drain_now(session, *node, consent).await,
-        Action::Undrain { node } => node::undrain_now(session, *node, consent).await,
-        Action::SnapshotGroup { group } => {
-            let max_wait = WaitOptions::none(consent);
-            snapshot::create(session, None, Some(group), &max_wait).await
-        }
-        Action::SnapshotNode { node } => {
-            let max_wait = WaitOptions::none(consent);
-            snapshot::create(session, Some(*node), None, &max_wait).await
-        }
-        Action::Rebalance => rebalance::balance_now(session, consent).await,
-        Action::Throttle { rate } => rebalance::throttle_now(session, *rate, consent).await,
-        Action::Pause { operation } => rebalance::pause_now(session, *operation, consent).await,
-        Action::Resume { operation } => rebalance::resume_now(session, *operation, consent).await,
-        Action::Cancel { operation } => rebalance::cancel_now(session, *operation, consent).await,
-        Action::RollBack { operation } => {
-            rebalance::roll_back_now(session, *operation, consent).await
-        }
+        (headlines, _) => headlines.iter().map(|(_, line)| line.clone()).collect(),
+    };
+    let warnings = report
+        .warnings
+        .iter()
+        .map(|warning| warning.message.clone());
+    lines
+        .into_iter()
+        .chain(warnings)
+        .collect::<Vec<_>>()
+        .join("; ")
+}
+
+/// Unless it is a dry run, the user has seen the plan, and has typed the context's name if that is required.
+async fn execute(session: &Session, action: &Action, dry_run: bool) -> Result<Report, Failure> {
+    let context = &session.settings.context.name;
+    if *action == Action::Rebalance {
+        let consent = Consent {
+            dry_run,
+            confirm: Some(context.clone()),
+            ..Consent::default()
+        };
+        return rebalance::balance_now(session, consent).await;
+    }
+    let consent = match dry_run {
+        true => "--dry-run".to_owned(),
+        false => format!("--confirm={context}"),
+    };
+    run_command(session, action.arguments(&[consent])).await
+}
+
+async fn run_command(session: &Session, arguments: Vec<String>) -> Result<Report, Failure> {
+    let parsed = form::parse(arguments).map_err(Failure::usage)?;
+    match Box::pin(cli::run(session, &parsed.command)).await? {
+        CommandOutput::Report(report) => Ok(*report),
+        CommandOutput::Printed(verdict) => Ok(Report {
+            verdict,
+            ..Report::default()
+        }),
     }
 }
 

@@ -1,7 +1,8 @@
-//! The state of a cluster at one moment, as plain serializable values.
+//! What is known about a cluster, as plain serializable values.
 
 use chronik_admin::v1::{
-    ClusterEvent, ClusterView, NodeRow, OperationList, RaftGroup, RaftStatus, TopicList,
+    ClusterEvent, ClusterView, GroupLags, NodeRow, OperationList, RaftGroup, RaftStatus, Setting,
+    TopicList, TopicSummary,
 };
 use serde::{Deserialize, Serialize};
 
@@ -16,40 +17,95 @@ pub(crate) struct Data {
     pub(crate) operations: OperationList,
 }
 
-/// The last observed state of a consumer group.
+/// A topic or consumer group whose details are polled while it is displayed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Subject {
+    Topic(String),
+    Group(String),
+}
+
+/// The details of a subject. A consumer group's are read from the output of `group describe`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct GroupRow {
-    pub(crate) group: String,
-    pub(crate) state: String,
-    pub(crate) members: u64,
-    pub(crate) coordinator: i32,
-    pub(crate) lag: i64,
-    pub(crate) committed: i64,
-    /// Partitions with a committed offset, and the lag of each.
+pub(crate) struct Detail {
     pub(crate) partitions: Vec<OffsetRow>,
+    pub(crate) settings: Vec<Setting>,
+    pub(crate) members: Vec<Member>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct OffsetRow {
-    pub(crate) partition: String,
-    pub(crate) committed: i64,
+    pub(crate) topic: String,
+    pub(crate) partition: i32,
+    pub(crate) start: Option<i64>,
     pub(crate) end: Option<i64>,
+    pub(crate) committed: Option<i64>,
     pub(crate) lag: Option<i64>,
+    pub(crate) lag_ms: Option<u64>,
     pub(crate) below_start: bool,
+    pub(crate) member_id: Option<String>,
 }
 
-/// External input other than key presses.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Member {
+    pub(crate) member_id: String,
+    pub(crate) client_id: String,
+    pub(crate) host: String,
+    /// As `TOPIC/PARTITION`.
+    pub(crate) assigned: Vec<String>,
+}
+
+/// What the cluster has reported; this is what a recording holds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Update {
     Polled(Box<Data>),
     /// No node responded to a poll; the previous data is kept.
     Failed(String),
-    Groups(Vec<GroupRow>),
+    Groups(Result<GroupLags, String>),
+    Detail(Subject, Result<Detail, String>),
     #[serde(rename = "happened")]
     Events(Vec<ClusterEvent>),
+}
+
+/// The last value that a repeated request returned, and why the newest request failed.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Polled<T> {
+    pub(crate) value: Option<T>,
+    pub(crate) failure: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Status<'a> {
+    Loading,
+    Failed(&'a str),
+    Current,
+}
+
+impl<T> Polled<T> {
+    pub(crate) fn status(&self) -> Status<'_> {
+        match (&self.failure, &self.value) {
+            (Some(why), _) => Status::Failed(why),
+            (None, None) => Status::Loading,
+            (None, Some(_)) => Status::Current,
+        }
+    }
+
+    pub(crate) fn record(&mut self, outcome: Result<T, String>) {
+        match outcome {
+            Ok(value) => (self.value, self.failure) = (Some(value), None),
+            Err(why) => self.failure = Some(why),
+        }
+    }
+}
+
+impl OffsetRow {
+    pub(crate) fn name(&self) -> String {
+        format!("{}/{}", self.topic, self.partition)
+    }
 }
 
 impl Data {
@@ -63,8 +119,7 @@ impl Data {
         self.raft.groups.iter().find(|group| group.name == name)
     }
 
-    /// Number of Raft groups that each node leads, in node order; none for an unreachable node.
-    pub(crate) fn leaders(&self) -> impl Iterator<Item = Option<u64>> {
-        self.raft.nodes.iter().map(|node| node.leaders)
+    pub(crate) fn topic(&self, name: &str) -> Option<&TopicSummary> {
+        self.topics.topics.iter().find(|topic| topic.name == name)
     }
 }

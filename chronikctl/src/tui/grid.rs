@@ -2,6 +2,7 @@
 
 use compact_str::{CompactString, ToCompactString};
 
+use super::series::Unit;
 use crate::output::Tone;
 
 #[derive(Clone, Debug, Default)]
@@ -13,7 +14,16 @@ pub(crate) struct Grid {
 #[derive(Clone, Debug)]
 pub(crate) struct Column {
     pub(crate) name: String,
-    pub(crate) is_number: bool,
+    pub(crate) kind: ColumnKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ColumnKind {
+    Text,
+    Number,
+    /// A bar for the cell's number, which is a percentage, followed by its text.
+    Gauge,
+    Sparkline,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -58,16 +68,37 @@ enum Condition {
 }
 
 impl Grid {
-    /// Creates columns by name; those that end with `#` are numeric.
+    /// Creates columns by name; a name ends with `#` for numbers, `%` for gauges, and `~` for sparklines.
     pub(crate) fn new(columns: &[&str]) -> Grid {
         let column = |name: &&str| Column {
-            name: name.trim_end_matches('#').to_owned(),
-            is_number: name.ends_with('#'),
+            name: name.trim_end_matches(['#', '%', '~']).to_owned(),
+            kind: match name.chars().next_back() {
+                Some('#') => ColumnKind::Number,
+                Some('%') => ColumnKind::Gauge,
+                Some('~') => ColumnKind::Sparkline,
+                _ => ColumnKind::Text,
+            },
         };
         Grid {
             columns: columns.iter().map(column).collect(),
             rows: Vec::new(),
         }
+    }
+
+    /// Keeps only the named columns.
+    pub(crate) fn narrowed(mut self, names: &[&str]) -> Grid {
+        let is_kept: Vec<bool> = self
+            .columns
+            .iter()
+            .map(|it| names.contains(&it.name.as_str()))
+            .collect();
+        self.columns
+            .retain(|column| names.contains(&column.name.as_str()));
+        for row in &mut self.rows {
+            let mut is_kept = is_kept.iter();
+            row.cells.retain(|_| is_kept.next() == Some(&true));
+        }
+        self
     }
 
     /// Returns the indices of the rows that pass a filter, sorted by a column.
@@ -90,7 +121,8 @@ impl Grid {
                 );
                 let ordering = match (one.number, other.number) {
                     (Some(one), Some(other)) => one.total_cmp(&other),
-                    _ => one.text.cmp(&other.text),
+                    (None, None) => one.text.cmp(&other.text),
+                    (one, other) => one.is_some().cmp(&other.is_some()),
                 };
                 if is_inverted {
                     ordering.reverse()
@@ -133,9 +165,21 @@ impl Cell {
         }
     }
 
+    /// A measurement with its unit; zero is dimmed.
+    pub(crate) fn quantity(unit: Unit, value: Option<f64>) -> Cell {
+        match value.filter(|value| !value.is_nan()) {
+            Some(value) if value < 0.5 && unit != Unit::Milliseconds => {
+                Cell::measured(value, unit.format(value)).toned(Tone::Dim)
+            }
+            Some(value) => Cell::measured(value, unit.format(value)),
+            None => Cell::none(),
+        }
+    }
+
     pub(crate) fn series(values: impl IntoIterator<Item = f64>) -> Cell {
         Cell {
             series: values.into_iter().collect(),
+            tone: Tone::Accent,
             ..Cell::default()
         }
     }

@@ -8,6 +8,7 @@ use super::replay::ReplayControl;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum KeyCommand {
     Screen(usize),
+    NextScreen(isize),
     Down,
     Up,
     PageDown,
@@ -27,6 +28,14 @@ pub(crate) enum KeyCommand {
     Explain,
     Json,
     Actions,
+    Contexts,
+    Messages,
+    /// Opens a topic's settings.
+    Config,
+    /// Prompts for the message browser's position.
+    Jump,
+    /// Changes how the map or a message's value is shown.
+    View,
     Faster,
     Slower,
     /// Pauses or resumes a replay or an operation.
@@ -43,7 +52,7 @@ pub(crate) enum KeyCommand {
 
 /// Keys and their descriptions.
 pub(crate) const KEYS: &[(&str, &str)] = &[
-    ("1 .. 8", "switch screens"),
+    ("1 .. 8, tab", "switch screens"),
     (
         "j k, arrows",
         "down, up; PgDn and PgUp by page, g and G first and last",
@@ -56,7 +65,23 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
     ("n, N", "go to the next problem, the previous problem"),
     ("f", "freeze the display; polling continues"),
     ("X, y", "explain why the row is red; the row as JSON"),
-    ("A", "actions for the selected row"),
+    (
+        "a",
+        "actions for the selected row; each shows its plan first",
+    ),
+    ("c", "switch to another context"),
+    (
+        "m, e",
+        "a topic's or partition's messages; a topic's settings",
+    ),
+    (
+        "o, g, G",
+        "in messages: jump to an offset or time, the start, live",
+    ),
+    (
+        "v",
+        "the map by state or leader; a value as JSON, hex or text",
+    ),
     (
         "T, p, C",
         "on Reassign: throttle, pause or resume, cancel an operation",
@@ -68,7 +93,46 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
         "< > { }",
         "in a replay: seek by a minute, by ten minutes; E to the end",
     ),
+    (
+        "mouse",
+        "the wheel scrolls; a click selects, a second click opens",
+    ),
     ("? ctrl-z q", "this help, suspend, quit"),
+];
+
+/// Symbols and their meanings.
+pub(crate) const SYMBOLS: &[(&str, &str)] = &[
+    ("▸", "the selected row"),
+    (
+        "■ ▲ ✖",
+        "map: in sync (ok), under-replicated (isr), offline (off)",
+    ),
+    (
+        "◆ ◇ ?",
+        "map: new leader in the last 10 s, reassigning, unknown",
+    ),
+    ("1 2 3", "map by leader: the last digit of its node ID"),
+    ("L f l c?", "Raft: leader, follower, learner, candidate"),
+    ("f-12 f!", "Raft: 12 entries behind, not in sync"),
+    (
+        "x . -",
+        "Raft: unreachable, no replica, replica not started",
+    ),
+    (
+        "↑ ↓",
+        "a trend: lag grows, shrinks; a header: the sort order",
+    ),
+    ("≥", "at least: the lag of some partitions is unknown"),
+    (
+        "━━──",
+        "a gauge from 0 to 100 %; for leaders, the node's share",
+    ),
+    (
+        "▁▃▆ ⣀⣤⣿",
+        "values over time, newest at the right; a gap is unknown",
+    ),
+    ("- …", "unknown or not applicable; text that was cut"),
+    ("! ●", "a problem; following new messages"),
 ];
 
 const MINUTE_MS: i64 = 60_000;
@@ -81,6 +145,8 @@ pub(crate) fn key_command(key: KeyEvent) -> Option<KeyCommand> {
         KeyCode::Char('z') if is_control => KeyCommand::Suspend,
         _ if is_control => return None,
         KeyCode::Char(digit @ '1'..='8') => KeyCommand::Screen(digit as usize - '1' as usize),
+        KeyCode::Tab => KeyCommand::NextScreen(1),
+        KeyCode::BackTab => KeyCommand::NextScreen(-1),
         KeyCode::Char('j') | KeyCode::Down => KeyCommand::Down,
         KeyCode::Char('k') | KeyCode::Up => KeyCommand::Up,
         KeyCode::PageDown | KeyCode::Char(' ') => KeyCommand::PageDown,
@@ -109,7 +175,12 @@ pub(crate) fn key_command(key: KeyEvent) -> Option<KeyCommand> {
         KeyCode::Char('E') => KeyCommand::ReplayControl(ReplayControl::End),
         KeyCode::Char('X') => KeyCommand::Explain,
         KeyCode::Char('y') => KeyCommand::Json,
-        KeyCode::Char('A') => KeyCommand::Actions,
+        KeyCode::Char('a' | 'A') => KeyCommand::Actions,
+        KeyCode::Char('c') => KeyCommand::Contexts,
+        KeyCode::Char('m') => KeyCommand::Messages,
+        KeyCode::Char('e') => KeyCommand::Config,
+        KeyCode::Char('o') => KeyCommand::Jump,
+        KeyCode::Char('v') => KeyCommand::View,
         KeyCode::Char('+') => KeyCommand::Faster,
         KeyCode::Char('-') => KeyCommand::Slower,
         KeyCode::Char('?') => KeyCommand::Help,

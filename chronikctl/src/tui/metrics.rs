@@ -1,49 +1,40 @@
-//! The screen of metrics over time.
+//! The list of metrics, of which the selected one is charted.
 
 use super::grid::{Cell, Grid, Row};
-use super::series::Metric;
-use super::state::State;
-use crate::output::{Tone, bytes, duration_ms};
+use super::series::{History, Metric};
+use crate::output::Tone;
 
-/// Builds a sparkline for each metric, cluster-wide ones first.
-pub(super) fn grid(state: &State) -> Grid {
-    let mut grid = Grid::new(&["metric", "scope", "now#", "max#", "history"]);
-    let is_known = |value: &f64| !value.is_nan();
-    for (metric, node, values) in state.history().iter() {
-        let now = values.back().copied().filter(is_known);
-        let max = values.iter().copied().filter(is_known).reduce(f64::max);
-        let cell = |value: Option<f64>| {
-            value.map_or_else(Cell::none, |value| {
-                Cell::measured(value, format_value(metric, value))
-            })
-        };
-        let is_bad = metric == Metric::LeaderlessGroups && now.is_some_and(|now| now > 0.0);
-        let is_unreachable = |node| state.data().node(node).is_some_and(|row| !row.reachable);
-        let now = match (node, now) {
-            (Some(node), None) if is_unreachable(node) => Cell::text("unknown").toned(Tone::Warn),
-            (_, now) => cell(now).toned(if is_bad { Tone::Bad } else { Tone::Plain }),
-        };
-        let of = match node {
-            None => Cell::text("cluster"),
-            Some(node) => Cell::text(format!("node {node}")).toned(Tone::Dim),
-        };
-        let series = Cell::series(values.iter().copied()).toned(Tone::Good);
-        let id = format!("{} of {}", metric.title(), of.text);
-        let cells = vec![Cell::text(metric.title()), of, now, cell(max), series];
+/// Builds a row for each series, cluster-wide ones first.
+pub(super) fn grid(history: &History) -> Grid {
+    let mut grid = Grid::new(&["metric", "scope", "now#", "max#"]);
+    let mut keys: Vec<_> = history.keys().collect();
+    keys.sort_by_key(|(_, node)| node.is_some());
+    for (metric, node) in keys {
+        let now = history.newest(metric, node);
+        let max = history
+            .samples(metric, node)
+            .map(|(_, value)| value)
+            .reduce(f64::max);
+        let is_bad = metric == Metric::Leaderless && now > 0.0;
+        let now = Cell::quantity(metric.unit(), Some(now));
+        let cells = vec![
+            Cell::text(metric.title()),
+            Cell::text(describe_scope(node)).toned(Tone::Dim),
+            if is_bad { now.toned(Tone::Bad) } else { now },
+            Cell::quantity(metric.unit(), max),
+        ];
         grid.rows.push(Row {
             is_problem: is_bad,
-            ..Row::new(id, cells)
+            ..Row::new(row_id(metric, node), cells)
         });
     }
-    grid.rows.sort_by_key(|row| row.cells[1].text != "cluster");
     grid
 }
 
-fn format_value(metric: Metric, value: f64) -> String {
-    match metric {
-        Metric::ProducedBytes | Metric::FetchedBytes | Metric::Memory => bytes(value as u64),
-        Metric::Disk => format!("{value:.0} %"),
-        Metric::ResponseTime => duration_ms(value as u64),
-        _ => format!("{value:.0}"),
-    }
+pub(super) fn row_id(metric: Metric, node: Option<u64>) -> String {
+    format!("{} of {}", metric.title(), describe_scope(node))
+}
+
+fn describe_scope(node: Option<u64>) -> String {
+    node.map_or("cluster".to_owned(), |node| format!("node {node}"))
 }

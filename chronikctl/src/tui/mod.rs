@@ -2,13 +2,18 @@
 //! drawn; required I/O is returned as effects.
 
 mod action;
+mod browser;
 mod conn;
 mod data;
+mod form;
 mod grid;
 mod keys;
+mod map;
+mod message;
 mod metrics;
 mod overlay;
 mod prompt;
+mod reader;
 mod record;
 mod replay;
 mod screen;
@@ -16,9 +21,12 @@ mod screens;
 mod series;
 mod snapshot;
 mod state;
+mod svg;
 #[cfg(test)]
 mod tests;
+mod topics;
 mod trend;
+mod verdict;
 mod view;
 
 use std::cell::Cell;
@@ -27,21 +35,25 @@ use std::rc::Rc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
-use tokio::task::LocalSet;
+use tokio::sync::watch;
+use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{interval, sleep_until};
 
 use crate::args::duration;
 use crate::clock;
+use crate::config::{self, Settings};
 use crate::exit::{Failure, Verdict};
 use crate::session::Session;
-use conn::PollSettings;
+use browser::PageRequest;
+use data::Subject;
 use record::Recorder;
 use replay::{Player, ReplayControl};
 use screen::Terminal;
 use screens::Screen;
 use state::{Effect, Event, Options, State};
-use view::Palette;
+use view::{Palette, Targets};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -54,9 +66,18 @@ pub(crate) struct Args {
     /// Disable all actions that change anything
     #[arg(long)]
     read_only: bool,
+    /// Leave the mouse to the terminal, for selecting text
+    #[arg(long)]
+    no_mouse: bool,
     /// Print one frame as text and exit
     #[arg(long)]
     snapshot: bool,
+    /// Print the frame as an SVG image
+    #[arg(long, requires = "snapshot")]
+    svg: bool,
+    /// Poll for this long before the frame is printed, to fill its charts
+    #[arg(long = "for", value_name = "TIME", value_parser = duration, requires = "snapshot", conflicts_with = "replay")]
+    within: Option<Duration>,
     /// Size of the frame
     #[arg(long, value_name = "COLUMNSxROWS", default_value = "120x40", value_parser = size, requires = "snapshot")]
     size: (u16, u16),
@@ -90,63 +111,64 @@ const FRAME: Duration = Duration::from_millis(100);
 const TICK: Duration = Duration::from_millis(500);
 
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failure> {
-    let mut state = begin(session, args);
+    let mut settings = session.settings.clone();
     if args.snapshot {
-        return snapshot::print(session, args, &mut state).await;
+        return snapshot::print(session, args, &mut create_state(&settings, args)).await;
     }
-    let session = Rc::new(Session::new(session.settings.clone()));
-    let poll_settings = Rc::new(PollSettings {
-        interval: Cell::new(state.interval),
-        groups: Cell::new(false),
-    });
-    let (sender, receiver) = channel(QUEUE);
+    let (sender, mut events) = channel(QUEUE);
     let (control, controls) = sync_channel(CONTROL_QUEUE);
-    let recorder = args.record.as_deref().map(Recorder::create).transpose()?;
-    let tasks = LocalSet::new();
-    match &args.replay {
-        Some(file) => {
-            let player = Player::open(file)?;
-            let (speed, sender) = (args.speed, sender.clone());
-            // Read the file, however large, on its own thread so that the view stays responsive.
-            std::thread::spawn(move || replay::play(player, speed, &controls, &sender));
-        }
-        None => {
-            let (polled, grouped) = (session.clone(), session.clone());
-            tasks.spawn_local(conn::poll_all(
-                polled,
-                poll_settings.clone(),
-                sender.clone(),
-            ));
-            tasks.spawn_local(conn::poll_groups(
-                grouped,
-                poll_settings.clone(),
-                sender.clone(),
-            ));
-            tasks.spawn_local(conn::follow_events(session.clone(), sender.clone()));
-        }
+    let mut recorder = args.record.as_deref().map(Recorder::create).transpose()?;
+    if let Some(file) = &args.replay {
+        let player = Player::open(file)?;
+        let (speed, sender) = (args.speed, sender.clone());
+        // Read the file, however large, on its own thread so that the view stays responsive.
+        std::thread::spawn(move || replay::play(player, speed, &controls, &sender));
     }
-    let palette = Palette {
-        is_coloured: session.settings.printer.paint.is_on,
-    };
-    let mut shell = Shell {
-        session,
-        poll_settings,
-        sender,
-        control,
-        recorder,
-        palette,
-    };
-    let ended = tasks.run_until(shell.run(&mut state, receiver)).await;
-    ended.map(|()| Verdict::Yes)
+    let mut terminal = Terminal::open(!args.no_mouse)?;
+    screen::read_keys(sender.clone());
+    let mut state = create_state(&settings, args);
+    loop {
+        let mut shell = Shell {
+            session: Rc::new(Session::new(settings)),
+            interval: Rc::new(Cell::new(state.interval)),
+            subject: watch::Sender::new(None),
+            pages: watch::Sender::new(None),
+            sender: sender.clone(),
+            control: control.clone(),
+            recorder: recorder.take(),
+        };
+        // The tasks of a context end with their set.
+        let tasks = LocalSet::new();
+        let ended = tasks
+            .run_until(shell.run(&mut state, &mut terminal, &mut events))
+            .await;
+        drop(tasks);
+        let Exit::Switch(next) = ended? else {
+            return Ok(Verdict::Yes);
+        };
+        // Nothing of the previous cluster may appear under the new context's name.
+        while events.try_recv().is_ok() {}
+        settings = *next;
+        let options = create_state(&settings, args).options;
+        state = State::new(options, state.pages()[0].screen, state.interval);
+    }
 }
 
-fn begin(session: &Session, args: &Args) -> State {
-    let context = &session.settings.context;
+fn create_state(settings: &Settings, args: &Args) -> State {
+    let context = &settings.context;
+    let known = config::read_contexts(&settings.paths.contexts).unwrap_or_default();
+    let is_other = |name: &String| context.is_ad_hoc || *name != context.name;
     let options = Options {
         context: context.name.clone(),
+        program: settings
+            .with_cluster_flags("chronikctl ")
+            .trim_end()
+            .to_owned(),
+        other_contexts: known.contexts.into_keys().filter(is_other).collect(),
         is_protected: context.protect,
         is_read_only: args.read_only || context.read_only,
         is_replay: args.replay.is_some(),
+        is_recording: args.record.is_some(),
     };
     let mut state = State::new(options, args.view, args.interval.max(SHORTEST_INTERVAL));
     state.page_mut().filter.clone_from(&args.filter);
@@ -154,82 +176,130 @@ fn begin(session: &Session, args: &Args) -> State {
     state
 }
 
-/// The I/O around the state: the screen, the tasks, and the recording file.
+/// The I/O around the state, for one context.
 struct Shell {
     session: Rc<Session>,
-    poll_settings: Rc<PollSettings>,
+    interval: Rc<Cell<Duration>>,
+    subject: watch::Sender<Option<Subject>>,
+    pages: watch::Sender<Option<PageRequest>>,
     sender: Sender<Event>,
     control: SyncSender<ReplayControl>,
     recorder: Option<Recorder>,
-    palette: Palette,
+}
+
+enum Exit {
+    Quit,
+    Switch(Box<Settings>),
 }
 
 impl Shell {
-    async fn run(&mut self, state: &mut State, mut events: Receiver<Event>) -> Result<(), Failure> {
-        let mut terminal = Terminal::open()?;
-        screen::read_keys(self.sender.clone());
+    async fn run(
+        &mut self,
+        state: &mut State,
+        terminal: &mut Terminal,
+        events: &mut Receiver<Event>,
+    ) -> Result<Exit, Failure> {
+        if !state.options.is_replay {
+            self.start_polling();
+        }
+        let palette = Palette {
+            is_coloured: self.session.settings.printer.paint.is_on,
+        };
+        let mut terminated = signal(SignalKind::terminate()).map_err(|error| {
+            Failure::new(
+                chronik_admin::Code::Internal,
+                format!("cannot handle signals: {error}"),
+            )
+        })?;
         let mut ticks = interval(TICK);
+        let mut targets = Targets::default();
         let mut due = Instant::now();
-        let mut is_stale = true;
+        let mut has_changed = true;
         loop {
             tokio::select! {
-                Some(event) = events.recv() => {
-                    // Redraw immediately after a key press; updates can wait for the next frame.
-                    if matches!(event, Event::Key(_)) {
+                Some(mut event) = events.recv() => {
+                    if let Event::Mouse(column, row) = event && let Some(click) = targets.find(column, row) {
+                        event = Event::Click(click);
+                    }
+                    // Redraw immediately after input; updates can wait for the next frame.
+                    if matches!(event, Event::Key(_) | Event::Click(_)) {
                         due = Instant::now();
                     }
-                    is_stale = true;
-                    if self.take(state, event, &mut terminal)? {
-                        return Ok(());
+                    has_changed = true;
+                    if let Some(exit) = self.handle(state, event, terminal)? {
+                        return Ok(exit);
                     }
-                    continue;
                 }
                 _ = ticks.tick(), if !state.options.is_replay => {
-                    state.update(Event::Tick(clock::wall_ms()));
-                    is_stale = true;
+                    self.handle(state, Event::Tick(clock::wall_ms()), terminal)?;
+                    has_changed = true;
                 }
-                () = sleep_until(due.into()), if is_stale => {
-                    terminal.draw(|frame| view::draw(frame, state, self.palette))?;
-                    is_stale = false;
+                () = sleep_until(due.into()), if has_changed => {
+                    terminal.draw(|frame| targets = view::render(frame.buffer_mut(), state, palette))?;
+                    has_changed = false;
                     due = Instant::now() + FRAME;
                 }
+                _ = terminated.recv() => return Ok(Exit::Quit),
             }
         }
     }
 
-    /// Handles one event; returns whether to quit.
-    fn take(
+    fn start_polling(&self) {
+        let (session, sender) = (|| self.session.clone(), || self.sender.clone());
+        spawn_local(conn::poll_all(session(), self.interval.clone(), sender()));
+        spawn_local(conn::poll_groups(
+            session(),
+            self.interval.clone(),
+            sender(),
+        ));
+        spawn_local(conn::poll_details(
+            session(),
+            self.subject.subscribe(),
+            sender(),
+        ));
+        spawn_local(conn::follow_events(session(), sender()));
+        spawn_local(reader::serve(session(), self.pages.subscribe(), sender()));
+    }
+
+    /// Applies one event and performs its effects.
+    fn handle(
         &mut self,
         state: &mut State,
         event: Event,
         terminal: &mut Terminal,
-    ) -> Result<bool, Failure> {
+    ) -> Result<Option<Exit>, Failure> {
         if let (Some(recorder), Event::Update(update)) = (&mut self.recorder, &event)
             && let Err(error) = recorder.write(clock::wall_ms(), update)
         {
             self.recorder = None;
-            state.update(Event::Done(Err(format!("recording stopped: {error}"))));
+            state.status_line = Some((
+                crate::output::Tone::Bad,
+                format!("recording stopped: {error}"),
+            ));
         }
         for effect in state.update(event) {
             let (session, sender) = (self.session.clone(), self.sender.clone());
             match effect {
-                Effect::Quit => return Ok(true),
+                Effect::Quit => return Ok(Some(Exit::Quit)),
                 Effect::Suspend => terminal.suspend()?,
-                Effect::Interval(interval) => self.poll_settings.interval.set(interval),
-                Effect::Plan(action) => {
-                    tokio::task::spawn_local(conn::plan(session, action, sender));
+                Effect::Interval(interval) => self.interval.set(interval),
+                Effect::Plan(action) => _ = spawn_local(conn::plan(session, action, sender)),
+                Effect::Act(action, confirmed) => {
+                    _ = spawn_local(conn::act(session, action, confirmed, sender))
                 }
                 // Keys that arrive faster than the recording can be read may be dropped.
                 Effect::ReplayControl(control) => _ = self.control.try_send(control),
-                Effect::Act(action, confirmed) => {
-                    tokio::task::spawn_local(conn::act(session, action, confirmed, sender));
-                }
+                Effect::ReadMessages(request) => _ = self.pages.send_replace(Some(request)),
+                Effect::SwitchContext(name) => match session.settings.with_context(&name) {
+                    Ok(settings) => return Ok(Some(Exit::Switch(Box::new(settings)))),
+                    Err(failure) => _ = state.decline(&failure.error.message),
+                },
             }
         }
-        let screen = state.page().screen;
-        let wants_groups = matches!(screen, Screen::Groups | Screen::ConsumerGroup);
-        self.poll_settings.groups.set(wants_groups);
-        Ok(false)
+        let subject = state.subject();
+        self.subject
+            .send_if_modified(|known| std::mem::replace(known, subject.clone()) != subject);
+        Ok(None)
     }
 }
 
@@ -237,7 +307,8 @@ impl Shell {
 fn size(text: &str) -> Result<(u16, u16), String> {
     let parse = || {
         let (columns, rows) = text.split_once('x')?;
-        Some((columns.parse().ok()?, rows.parse().ok()?))
+        let side = |text: &str| text.parse().ok().filter(|cells| (1..=1000).contains(cells));
+        Some((side(columns)?, side(rows)?))
     };
     parse().ok_or_else(|| format!("{text:?} is not a size; try 120x40"))
 }

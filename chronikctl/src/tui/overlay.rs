@@ -1,73 +1,84 @@
 //! Overlays on a page: help, filter input, explanations, and the row as JSON. Keys go to the topmost one.
 
+use std::cell::Cell;
+
 use chronik_admin::v1::RaftGroup;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use serde_json::Value;
 
-use super::action::Action;
+use super::action::{Action, Choice};
+use super::form::{self, Form, Purpose};
+use super::grid::ColumnKind;
 use super::keys::{KeyCommand, key_command};
 use super::screens::Screen;
-use super::state::{Effect, Page, Scope, State};
+use super::state::{Click, Effect, Page, Scope, State};
+use super::verdict;
+use crate::commands::position::LogPosition;
 use crate::commands::raft;
 use crate::output::Tone;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Overlay {
-    Help,
     /// Filter input, applied on every keystroke.
     Filter,
-    /// Text lines and their scroll position.
-    Text {
-        title: String,
-        lines: Vec<(Tone, String)>,
-        from: usize,
-    },
+    /// Something to read, and its first visible line, which drawing limits to the number of lines at that width.
+    Reading(Reading, Cell<usize>),
     /// The command palette: the typed text and the selected line.
     Prompt {
         typed: String,
         at: usize,
     },
-    /// Input for the reassignment throttle.
-    Rate {
-        typed: String,
-    },
-    Actions {
-        actions: Vec<Action>,
+    Form(Form),
+    Menu {
+        title: &'static str,
+        choices: Vec<Choice>,
         at: usize,
     },
-    /// An action whose plan is being made.
-    Waiting(Action),
+    /// An action whose plan is being made, and the form that it came from.
+    Waiting(Action, Option<Form>),
     Confirm {
         action: Action,
         lines: Vec<(Tone, String)>,
-        /// The name that must be typed to confirm in a protected context.
-        name: Option<String>,
+        /// In a protected context, its name must be typed.
         typed: String,
     },
 }
 
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Reading {
+    Help,
+    /// The message browser's selected message.
+    Message,
+    Text(String, Vec<(Tone, String)>),
+}
+
+const SCREENFUL: usize = 15;
+
 impl Overlay {
+    pub(super) fn text(title: String, lines: Vec<(Tone, String)>) -> Overlay {
+        Overlay::Reading(Reading::Text(title, lines), Cell::new(0))
+    }
+
     /// Shows a plan for confirmation, or the reason why it was rejected.
     pub(super) fn planned(
-        state: &State,
         action: Action,
+        form: Option<Form>,
         plan: Result<Vec<(Tone, String)>, String>,
     ) -> Overlay {
-        match plan {
-            Ok(lines) => Overlay::Confirm {
+        match (plan, form) {
+            (Ok(lines), _) => Overlay::Confirm {
                 action,
                 lines,
-                name: state
-                    .options
-                    .is_protected
-                    .then(|| state.options.context.clone()),
                 typed: String::new(),
             },
-            Err(why) => Overlay::Text {
-                title: format!("Rejected: {}", action.title()),
-                lines: vec![(Tone::Bad, why)],
-                from: 0,
-            },
+            (Err(why), Some(form)) => Overlay::Form(Form {
+                error: Some(why),
+                ..form
+            }),
+            (Err(why), None) => Overlay::text(
+                format!("Rejected: {}", action.title()),
+                vec![(Tone::Bad, why)],
+            ),
         }
     }
 }
@@ -84,47 +95,123 @@ impl State {
         }
         match self.overlay.take() {
             None => key_command(key).map_or_else(Vec::new, |command| self.run_command(command)),
-            Some(Overlay::Help) => Vec::new(),
             Some(Overlay::Filter) => {
                 self.type_filter(key);
                 Vec::new()
             }
-            Some(Overlay::Text { title, lines, from }) => {
-                self.scroll(title, lines, from, key);
+            Some(Overlay::Reading(reading, from)) => {
+                self.scroll(reading, from.get(), key);
                 Vec::new()
             }
             Some(Overlay::Prompt { typed, at }) => self.type_prompt(typed, at, key),
-            Some(Overlay::Rate { typed }) => self.type_rate(typed, key),
-            Some(Overlay::Actions { actions, at }) => self.on_actions_key(actions, at, key),
-            Some(Overlay::Waiting(action)) => {
+            Some(Overlay::Form(form)) => self.on_form_key(form, key),
+            Some(Overlay::Menu { title, choices, at }) => self.on_menu_key(title, choices, at, key),
+            Some(waiting @ Overlay::Waiting(..)) => {
                 // If the user stops waiting, planning continues in the background.
-                self.overlay = (key.code != KeyCode::Esc).then_some(Overlay::Waiting(action));
+                self.overlay = (key.code != KeyCode::Esc).then_some(waiting);
                 Vec::new()
             }
             Some(Overlay::Confirm {
                 action,
                 lines,
-                name,
                 typed,
-            }) => self.on_confirm_key(action, lines, name, typed, key),
+            }) => self.on_confirm_key(action, lines, typed, key),
         }
+    }
+
+    /// Applies a click. It can choose from a menu, but never confirms a plan.
+    pub(super) fn click(&mut self, click: Click) -> Vec<Effect> {
+        let enter = KeyEvent::from(KeyCode::Enter);
+        let selected = self.selected_id();
+        match (click, &mut self.overlay) {
+            (Click::Line(line), Some(Overlay::Menu { at, .. } | Overlay::Prompt { at, .. })) => {
+                let is_chosen = std::mem::replace(at, line) == line;
+                if is_chosen {
+                    return self.press(enter);
+                }
+            }
+            (Click::Line(line), Some(Overlay::Form(form))) => {
+                form.at = line.min(form.values.len() - 1)
+            }
+            (Click::Line(_), _) | (_, Some(_)) => {}
+            (Click::Key(command), None) => return self.run_command(command),
+            (Click::Sort(column), None) => {
+                let is_same = self.page().order.is_some_and(|(by, _)| by == column);
+                match is_same {
+                    true => return self.run_command(KeyCommand::Invert),
+                    false => self.sort_by(column),
+                }
+            }
+            (Click::Row(id), None) if selected.as_ref() == Some(&id) => {
+                return self.press(enter);
+            }
+            (Click::Row(id), None) => self.page_mut().selected = Some((id, 0)),
+            (Click::Open(screen, scope), None) => self.open(Page::new(screen, Some(scope))),
+        }
+        Vec::new()
+    }
+
+    /// Applies a command that has its own meaning in the message browser; returns whether it was one.
+    fn run_browser_command(&mut self, command: KeyCommand) -> bool {
+        let is_following = self.is_following();
+        let Some(browser) = &mut self.browser else {
+            return false;
+        };
+        let query = browser.query();
+        match command {
+            KeyCommand::Filter => {
+                self.overlay = Some(Overlay::Form(Form::new(Purpose::Search, &[&query.filter])))
+            }
+            KeyCommand::Jump => {
+                let partition = query.partition.map(|it| it.to_string()).unwrap_or_default();
+                let form = Form::new(Purpose::Jump, &["", &partition]);
+                self.overlay = Some(Overlay::Form(Form { at: 0, ..form }));
+            }
+            KeyCommand::Back if !query.filter.is_empty() => browser.search(""),
+            KeyCommand::First => browser.restart(Some(LogPosition::Start)),
+            KeyCommand::Freeze if is_following => self.select(|at, _| at),
+            KeyCommand::Last | KeyCommand::Freeze => browser.restart(None),
+            KeyCommand::View => browser.cycle_format(),
+            KeyCommand::Open | KeyCommand::Json => {
+                self.select(|at, _| at);
+                let is_selected = self.selected_id().is_some();
+                self.overlay =
+                    is_selected.then(|| Overlay::Reading(Reading::Message, Cell::new(0)));
+            }
+            KeyCommand::Sort
+            | KeyCommand::Invert
+            | KeyCommand::OnlyProblems
+            | KeyCommand::Messages => {}
+            _ => return false,
+        }
+        true
     }
 
     /// Applies a user command to the page.
     pub(super) fn run_command(&mut self, command: KeyCommand) -> Vec<Effect> {
-        const SCREENFUL: usize = 15;
+        if self.run_browser_command(command) {
+            return Vec::new();
+        }
         match command {
             KeyCommand::Screen(number) => self.go_to(Screen::NUMBERED[number]),
+            KeyCommand::NextScreen(step) => {
+                let mut screens = Screen::NUMBERED.iter();
+                let at = screens.position(|screen| *screen == self.pages()[0].screen);
+                let count = Screen::NUMBERED.len();
+                self.go_to(
+                    Screen::NUMBERED[(at.unwrap_or(0) + count).wrapping_add_signed(step) % count],
+                );
+            }
             KeyCommand::Down => self.select(|at, _| at + 1),
             KeyCommand::Up => self.select(|at, _| at.saturating_sub(1)),
             KeyCommand::PageDown => self.select(|at, _| at + SCREENFUL),
             KeyCommand::PageUp => self.select(|at, _| at.saturating_sub(SCREENFUL)),
             KeyCommand::First => self.select(|_, _| 0),
             KeyCommand::Last => self.select(|_, last| last),
-            KeyCommand::Open => self.enter(),
+            KeyCommand::Open => return self.enter(),
             KeyCommand::Back => self.back(),
             KeyCommand::Filter => self.overlay = Some(Overlay::Filter),
-            KeyCommand::Sort => self.sort(),
+            KeyCommand::Sort => self.sort_by(self.page().order.map_or(0, |(at, _)| at + 1)),
             KeyCommand::Invert => {
                 let order = self
                     .page()
@@ -140,9 +227,22 @@ impl State {
                 let typed = String::new();
                 self.overlay = Some(Overlay::Prompt { typed, at: 0 });
             }
-            KeyCommand::Explain => self.overlay = self.explanation(),
+            KeyCommand::Explain => self.overlay = Some(self.explanation()),
             KeyCommand::Json => self.overlay = self.json(),
-            KeyCommand::Actions => self.overlay = Some(self.actions()),
+            KeyCommand::Actions => return self.open_actions(),
+            KeyCommand::Contexts => return self.open_contexts(),
+            KeyCommand::Messages => match self.selected_records() {
+                Some(scope) => self.open(Page::new(Screen::Messages, Some(scope))),
+                None => {
+                    return self.decline("select a topic or a partition first; 4 lists the topics");
+                }
+            },
+            KeyCommand::Config => match self.selected_topic() {
+                Some(topic) => self.open(Page::new(Screen::Config, Some(Scope::Topic(topic)))),
+                None => return self.decline("select a topic first; 4 lists the topics"),
+            },
+            KeyCommand::Jump => return self.decline("this key works only in the message browser"),
+            KeyCommand::View => self.is_map_by_leader ^= true,
             KeyCommand::Faster => return self.change_speed(true),
             KeyCommand::Slower => return self.change_speed(false),
             KeyCommand::Pause if !self.options.is_replay => {
@@ -150,7 +250,7 @@ impl State {
             }
             KeyCommand::Pause | KeyCommand::ReplayControl(_) => return self.on_replay_key(command),
             KeyCommand::Throttle | KeyCommand::Cancel => return self.on_reassignment_key(command),
-            KeyCommand::Help => self.overlay = Some(Overlay::Help),
+            KeyCommand::Help => self.overlay = Some(Overlay::Reading(Reading::Help, Cell::new(0))),
             KeyCommand::Suspend => return vec![Effect::Suspend],
             KeyCommand::Quit => return self.quit(),
         }
@@ -158,28 +258,53 @@ impl State {
     }
 
     /// Opens the detail page of the selected row.
-    fn enter(&mut self) {
-        let Some(id) = self.selected_id() else { return };
+    fn enter(&mut self) -> Vec<Effect> {
+        let Some(id) = self.selected_id() else {
+            return Vec::new();
+        };
         let node = |id: &str| id.strip_prefix("node ")?.parse().ok();
         let page = match self.page().screen {
             Screen::Overview | Screen::RaftGroup => {
                 node(&id).map(|id| (Screen::Node, Scope::Node(id)))
             }
-            Screen::Raft | Screen::Partitions | Screen::Reassign => {
+            Screen::Raft | Screen::Partitions | Screen::Topic | Screen::Reassign => {
                 Some((Screen::RaftGroup, Scope::RaftGroup(id)))
             }
-            Screen::Topics => Some((Screen::Partitions, Scope::Topic(id))),
+            Screen::Topics => Some((Screen::Topic, Scope::Topic(id))),
             Screen::Groups => Some((Screen::ConsumerGroup, Scope::ConsumerGroup(id))),
             Screen::ConsumerGroup => Some((Screen::RaftGroup, Scope::RaftGroup(id))),
             Screen::Events => self.event_subject(&id),
             Screen::Metrics => self
                 .selected_node()
                 .map(|id| (Screen::Node, Scope::Node(id))),
-            Screen::Node => None,
+            Screen::Config => {
+                let form = self.setting_form(&self.selected_topic().unwrap_or_default());
+                return self.choose(Choice::Fill(form));
+            }
+            Screen::Node | Screen::Messages => None,
         };
         if let Some((screen, scope)) = page {
             self.open(Page::new(screen, Some(scope)));
         }
+        Vec::new()
+    }
+
+    /// The records of the selected topic or partition; for a consumer group, from its committed offset.
+    fn selected_records(&self) -> Option<Scope> {
+        if let Some(topic) = self.selected_topic() {
+            return Some(Scope::records(&topic, None, None));
+        }
+        if self.page().screen == Screen::ConsumerGroup {
+            let (id, detail) = (self.selected_id()?, self.detail()?.value.as_ref()?);
+            let row = detail.partitions.iter().find(|row| row.name() == id)?;
+            return Some(Scope::records(
+                &row.topic,
+                Some(row.partition),
+                row.committed,
+            ));
+        }
+        let (topic, partition) = self.selected_raft_group()?.name.rsplit_once('/')?;
+        Some(Scope::records(topic, partition.parse().ok(), None))
     }
 
     fn event_subject(&self, id: &str) -> Option<(Screen, Scope)> {
@@ -192,10 +317,11 @@ impl State {
         }
     }
 
-    fn sort(&mut self) {
-        let columns = self.rows().0.columns.len();
-        let next = self.page().order.map_or(0, |(at, _)| at + 1);
-        self.page_mut().order = (next < columns).then_some((next, false));
+    /// Sorts by a column, numbers from the largest; beyond the last column, restores the natural order.
+    fn sort_by(&mut self, column: usize) {
+        let kind = self.grid().columns.get(column).map(|column| column.kind);
+        let kind = kind.filter(|kind| *kind != ColumnKind::Sparkline && self.browser.is_none());
+        self.page_mut().order = kind.map(|kind| (column, kind != ColumnKind::Text));
     }
 
     fn type_filter(&mut self, key: KeyEvent) {
@@ -206,26 +332,23 @@ impl State {
                 filter.clear();
                 return;
             }
-            KeyCode::Backspace => _ = filter.pop(),
-            KeyCode::Char(letter) => filter.push(letter),
-            _ => {}
+            _ => form::edit(filter, key),
         }
         self.overlay = Some(Overlay::Filter);
     }
 
-    fn scroll(&mut self, title: String, lines: Vec<(Tone, String)>, from: usize, key: KeyEvent) {
-        let last = lines.len().saturating_sub(1);
+    fn scroll(&mut self, reading: Reading, from: usize, key: KeyEvent) {
         let from = match key_command(key) {
-            Some(KeyCommand::Down) => from + 1,
-            Some(KeyCommand::PageDown) => from + 10,
+            Some(KeyCommand::Down) => from.saturating_add(1),
+            Some(KeyCommand::PageDown) => from.saturating_add(SCREENFUL),
             Some(KeyCommand::Up) => from.saturating_sub(1),
-            Some(KeyCommand::PageUp) => from.saturating_sub(10),
+            Some(KeyCommand::PageUp) => from.saturating_sub(SCREENFUL),
             Some(KeyCommand::First) => 0,
-            Some(KeyCommand::Last) => last,
+            Some(KeyCommand::Last) => usize::MAX,
+            Some(KeyCommand::View) if self.run_browser_command(KeyCommand::View) => 0,
             _ => return,
         };
-        let from = from.min(last);
-        self.overlay = Some(Overlay::Text { title, lines, from });
+        self.overlay = Some(Overlay::Reading(reading, Cell::new(from)));
     }
 
     /// The Raft group that the page or its selected row is about.
@@ -233,7 +356,9 @@ impl State {
         let page = self.page();
         let name = match (page.screen, &page.scope) {
             (Screen::RaftGroup, Some(Scope::RaftGroup(name))) => name.clone(),
-            (Screen::Raft | Screen::Partitions | Screen::Reassign, _) => self.selected_id()?,
+            (Screen::Raft | Screen::Partitions | Screen::Topic | Screen::Reassign, _) => {
+                self.selected_id()?
+            }
             _ => return None,
         };
         self.data().group(&name)
@@ -245,11 +370,7 @@ impl State {
         let value = self.value_of(&id)?;
         let text = format!("{value:#}");
         let lines = text.lines().map(|line| (Tone::Plain, line.to_owned()));
-        Some(Overlay::Text {
-            title: id,
-            lines: lines.collect(),
-            from: 0,
-        })
+        Some(Overlay::text(id, lines.collect()))
     }
 
     fn value_of(&self, id: &str) -> Option<Value> {
@@ -259,17 +380,17 @@ impl State {
             (Screen::Overview | Screen::Node | Screen::Metrics, _) => {
                 serde_json::to_value(data.node(self.selected_node()?)?)
             }
-            (Screen::Topics, _) => {
-                let mut topics = data.topics.topics.iter();
-                serde_json::to_value(topics.find(|topic| topic.name == id)?)
-            }
+            (Screen::Topics, _) => serde_json::to_value(data.topic(id)?),
             (Screen::Groups, _) => {
                 serde_json::to_value(self.groups().iter().find(|group| group.group == id)?)
             }
-            (Screen::ConsumerGroup, Some(Scope::ConsumerGroup(name))) => {
-                let group = self.groups().iter().find(|group| group.group == *name)?;
-                let mut positions = group.partitions.iter();
-                serde_json::to_value(positions.find(|one| one.partition == id)?)
+            (Screen::ConsumerGroup, _) => {
+                let mut positions = self.detail()?.value.as_ref()?.partitions.iter();
+                serde_json::to_value(positions.find(|one| one.name() == id)?)
+            }
+            (Screen::Config, _) => {
+                let mut settings = self.detail()?.value.as_ref()?.settings.iter();
+                serde_json::to_value(settings.find(|one| one.name == id)?)
             }
             (Screen::Events, _) => {
                 let number: usize = id.split_once(' ')?.1.parse().ok()?;
@@ -291,8 +412,17 @@ impl State {
     }
 
     /// Explains why something is red, with the available evidence.
-    fn explanation(&self) -> Option<Overlay> {
+    fn explanation(&self) -> Overlay {
         let (title, lines) = match self.selected_raft_group() {
+            _ if self.is_stale() => {
+                let verdict = verdict::assess(self);
+                let lines = [
+                    (verdict.tone, verdict.cause),
+                    (Tone::Plain, verdict.effect),
+                    (Tone::Dim, verdict.next),
+                ];
+                (verdict.word.to_owned(), lines.into())
+            }
             Some(group) => (group.name.clone(), evidence(group)),
             None => {
                 let health = self.data().cluster.health.as_ref();
@@ -309,11 +439,7 @@ impl State {
             true => vec![(Tone::Good, "no problems found".to_owned())],
             false => lines,
         };
-        Some(Overlay::Text {
-            title,
-            lines,
-            from: 0,
-        })
+        Overlay::text(title, lines)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent};
 
-use super::action::Action;
+use super::action::Choice;
 use super::keys::KeyCommand;
 use super::overlay::Overlay;
 use super::screens::Screen;
@@ -19,7 +19,7 @@ pub(crate) struct Entry {
 enum Target {
     Open(Screen, Option<Scope>),
     KeyCommand(KeyCommand),
-    Act(Action),
+    Choose(Choice),
     /// Jumps to a problem by its index.
     Visit(usize),
 }
@@ -67,8 +67,8 @@ impl State {
         let problems = problems.map(move |(place, (code, item))| {
             entry(format!("problem {code} {item}"), Target::Visit(place))
         });
-        let actions = self.all_actions().into_iter();
-        let actions = actions.map(move |action| entry(action.title(), Target::Act(action)));
+        let actions = self.all_actions().into_iter().chain(self.other_contexts());
+        let actions = actions.map(move |choice| entry(choice.title(), Target::Choose(choice)));
         let commands = COMMANDS.iter();
         let commands = commands
             .map(move |(title, command)| entry((*title).to_owned(), Target::KeyCommand(*command)));
@@ -79,9 +79,13 @@ impl State {
         });
         let topics = data.topics.topics.iter().map(move |topic| {
             let scope = Scope::Topic(topic.name.clone());
+            open(format!("topic {}", topic.name), Screen::Topic, Some(scope))
+        });
+        let messages = data.topics.topics.iter().map(move |topic| {
+            let scope = Scope::records(&topic.name, None, None);
             open(
-                format!("topic {}", topic.name),
-                Screen::Partitions,
+                format!("messages of {}", topic.name),
+                Screen::Messages,
                 Some(scope),
             )
         });
@@ -101,7 +105,11 @@ impl State {
                 Some(scope),
             )
         });
-        let places = nodes.chain(topics).chain(consumers).chain(partitions);
+        let places = nodes
+            .chain(topics)
+            .chain(messages)
+            .chain(consumers)
+            .chain(partitions);
         screens
             .chain(problems)
             .chain(actions)
@@ -130,15 +138,10 @@ impl State {
                 at = (at + 1).min(last);
             }
             KeyCode::Up | KeyCode::BackTab => at = at.saturating_sub(1),
-            KeyCode::Backspace => {
-                typed.pop();
+            _ => {
+                super::form::edit(&mut typed, key);
                 at = 0;
             }
-            KeyCode::Char(letter) => {
-                typed.push(letter);
-                at = 0;
-            }
-            _ => {}
         }
         self.overlay = Some(Overlay::Prompt { typed, at });
         Vec::new()
@@ -150,7 +153,7 @@ impl State {
             Target::Open(screen, scope) => self.open(Page::new(screen, scope)),
             Target::Visit(place) => self.visit(place),
             Target::KeyCommand(command) => return self.run_command(command),
-            Target::Act(action) => return self.request_plan(action),
+            Target::Choose(choice) => return self.choose(choice),
         }
         Vec::new()
     }

@@ -3,7 +3,11 @@
 use std::io::{IsTerminal, stdin, stdout};
 use std::time::Duration;
 
-use ratatui::crossterm::event::{self, KeyEventKind};
+use ratatui::crossterm::event::{
+    self, DisableMouseCapture, EnableMouseCapture, KeyCode, KeyEventKind, MouseButton,
+    MouseEventKind,
+};
+use ratatui::crossterm::execute;
 use ratatui::{DefaultTerminal, Frame};
 use rustix::process::{Signal, getpid, kill_process};
 use tokio::sync::mpsc::Sender;
@@ -15,6 +19,7 @@ use crate::output::mute_notes;
 
 pub(super) struct Terminal {
     inner: DefaultTerminal,
+    has_mouse: bool,
 }
 
 /// Interval at which the key reader checks whether the view is still open.
@@ -22,14 +27,14 @@ const KEY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Terminal {
     /// Takes over the terminal; a panic restores it first.
-    pub(super) fn open() -> Result<Terminal, Failure> {
+    pub(super) fn open(has_mouse: bool) -> Result<Terminal, Failure> {
         if !stdout().is_terminal() || !stdin().is_terminal() {
             return Err(Failure::declined("the dashboard needs a terminal")
                 .hint("chronikctl tui --snapshot prints one frame"));
         }
-        let inner = ratatui::try_init().map_err(|error| terminal_error(&error))?;
+        let inner = take_over(has_mouse)?;
         mute_notes(true);
-        Ok(Terminal { inner })
+        Ok(Terminal { inner, has_mouse })
     }
 
     pub(super) fn draw(&mut self, draw: impl FnOnce(&mut Frame<'_>)) -> Result<(), Failure> {
@@ -41,18 +46,33 @@ impl Terminal {
 
     /// Restores the terminal and suspends until the program is brought to the foreground again.
     pub(super) fn suspend(&mut self) -> Result<(), Failure> {
-        ratatui::restore();
+        restore();
         kill_process(getpid(), Signal::TSTP).map_err(|error| terminal_error(&error.into()))?;
-        self.inner = ratatui::try_init().map_err(|error| terminal_error(&error))?;
+        self.inner = take_over(self.has_mouse)?;
         self.inner.clear().map_err(|error| terminal_error(&error))
     }
 }
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        ratatui::restore();
+        restore();
         mute_notes(false);
     }
+}
+
+fn take_over(has_mouse: bool) -> Result<DefaultTerminal, Failure> {
+    let terminal = ratatui::try_init().map_err(|error| terminal_error(&error))?;
+    if has_mouse {
+        // The keys work without it.
+        _ = execute!(stdout(), EnableMouseCapture);
+    }
+    Ok(terminal)
+}
+
+fn restore() {
+    // The terminal may be gone.
+    _ = execute!(stdout(), DisableMouseCapture);
+    _ = ratatui::try_restore();
 }
 
 /// Reads keys on a thread of its own, which ends soon after the view.
@@ -66,6 +86,14 @@ pub(super) fn read_keys(out: Sender<Event>) {
             };
             let event = match event {
                 Ok(event::Event::Key(key)) if key.kind != KeyEventKind::Release => Event::Key(key),
+                Ok(event::Event::Mouse(mouse)) => match mouse.kind {
+                    MouseEventKind::Down(MouseButton::Left) => {
+                        Event::Mouse(mouse.column, mouse.row)
+                    }
+                    MouseEventKind::ScrollDown => Event::Key(KeyCode::Down.into()),
+                    MouseEventKind::ScrollUp => Event::Key(KeyCode::Up.into()),
+                    _ => continue,
+                },
                 // The next frame is drawn at the new size.
                 Ok(event::Event::Resize(..)) => Event::Tick(clock::wall_ms()),
                 Ok(_) => continue,

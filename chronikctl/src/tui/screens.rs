@@ -1,16 +1,14 @@
 //! Builds the rows of each screen from the cluster state.
 
-use std::collections::BTreeMap;
-
-use chronik_admin::v1::{
-    ClusterEvent, NodeRow, RaftGroup, RaftView, ReassignmentProgress, TopicSummary,
-};
+use chronik_admin::v1::{ClusterEvent, NodeRow, RaftGroup, RaftView, ReassignmentProgress};
 use compact_str::{CompactString, ToCompactString};
 
-use super::data::{Data, GroupRow};
+use super::browser::Browser;
+use super::data::Data;
 use super::grid::{Cell, Grid, Row};
-use super::metrics;
+use super::series::{Metric, Unit};
 use super::state::{Scope, State};
+use super::{metrics, topics};
 use crate::clock;
 use crate::commands::events;
 use crate::commands::raft::leader;
@@ -36,6 +34,15 @@ pub(crate) enum Screen {
     /// One consumer group with its committed offsets; reached from a row.
     #[value(skip)]
     ConsumerGroup,
+    /// One topic with its partitions; reached from a row.
+    #[value(skip)]
+    Topic,
+    /// One topic's settings.
+    #[value(skip)]
+    Config,
+    /// The message browser.
+    #[value(skip)]
+    Messages,
 }
 
 impl Screen {
@@ -64,6 +71,9 @@ impl Screen {
             Screen::Node => "Node",
             Screen::RaftGroup => "Partition",
             Screen::ConsumerGroup => "Group",
+            Screen::Topic => "Topic",
+            Screen::Config => "Settings",
+            Screen::Messages => "Messages",
         }
     }
 }
@@ -74,31 +84,28 @@ pub(crate) fn grid(state: &State, screen: Screen, scope: Option<&Scope>) -> Grid
     match screen {
         Screen::Overview => nodes(state, data),
         Screen::Raft => raft(data),
-        Screen::Partitions => partitions(data, scope),
-        Screen::Topics => topics(data),
-        Screen::Groups => groups(state),
+        Screen::Partitions => partitions(data),
+        Screen::Topics => topics::topics(state.observed()),
+        Screen::Groups => topics::groups(state.observed()),
         Screen::Reassign => reassignments(data),
         Screen::Events => event_rows(state, scope),
-        Screen::Metrics => metrics::grid(state),
+        Screen::Metrics => metrics::grid(&state.observed().history),
         Screen::Node => scope.map(|scope| node(data, scope)).unwrap_or_default(),
         Screen::RaftGroup => scope.map(|scope| replicas(data, scope)).unwrap_or_default(),
-        Screen::ConsumerGroup => scope
-            .map(|scope| positions(state, scope))
+        Screen::ConsumerGroup => topics::positions(state),
+        Screen::Topic => topics::partitions(state, &state.selected_topic().unwrap_or_default()),
+        Screen::Config => topics::settings(state),
+        Screen::Messages => state
+            .browser
+            .as_ref()
+            .map(Browser::grid)
             .unwrap_or_default(),
     }
 }
 
 fn nodes(state: &State, data: &Data) -> Grid {
     let mut grid = Grid::new(&[
-        "node#",
-        "state",
-        "leaders#",
-        "followers#",
-        "leaderless#",
-        "disk#",
-        "memory#",
-        "uptime#",
-        "kafka",
+        "node#", "state", "disk%", "cpu%", "leaders%", "memory#", "uptime#",
     ]);
     for row in &data.cluster.nodes {
         grid.rows.push(node_row(state, row));
@@ -108,7 +115,7 @@ fn nodes(state: &State, data: &Data) -> Grid {
         let since = duration_ms(state.shown_ms().saturating_sub(*seen_ms));
         let mut cells = vec![
             Cell::number(*id),
-            Cell::text(format!("removed, last seen {since} ago")).toned(Tone::Dim),
+            Cell::text(format!("removed {since} ago")).toned(Tone::Dim),
         ];
         cells.resize_with(grid.columns.len(), Cell::none);
         grid.rows.push(Row {
@@ -121,23 +128,31 @@ fn nodes(state: &State, data: &Data) -> Grid {
 
 fn node_row(state: &State, row: &NodeRow) -> Row {
     let id = format!("node {}", row.node_id);
-    let Some(status) = &row.status else {
-        let seen = state.seen.get(&row.node_id);
-        let note = seen.map(|seen| {
-            let since = duration_ms(state.shown_ms().saturating_sub(*seen));
-            format!("{}, last seen {since} ago", row.kafka_address)
-        });
-        let state = Cell::text("UNREACHABLE").toned(Tone::Bad);
-        let mut cells = vec![Cell::number(row.node_id), state];
-        cells.resize_with(8, Cell::none);
-        cells.push(Cell::text(note.as_ref().unwrap_or(&row.kafka_address)));
+    let Some(status) = row.status.as_ref().filter(|_| !state.is_stale()) else {
+        let word = if state.is_stale() {
+            "unknown"
+        } else {
+            "UNREACHABLE"
+        };
+        let mut cells = vec![Cell::number(row.node_id), Cell::text(word).toned(Tone::Bad)];
+        cells.resize_with(7, Cell::none);
         return Row {
             is_problem: true,
             ..Row::new(id, cells)
         };
     };
-    let disk = status.disk.as_ref();
-    let full = disk.map_or(0, |disk| disk.used_percent);
+    let usage = |percent: Option<f64>| {
+        let cell = Cell::quantity(Unit::Percent, percent);
+        match percent {
+            Some(90.5..) => cell.toned(Tone::Bad),
+            Some(75.0..) => cell.toned(Tone::Warn),
+            Some(0.0..) => cell.toned(Tone::Good),
+            _ => cell,
+        }
+    };
+    let disk = usage(status.disk.as_ref().map(|disk| disk.used_percent.into()));
+    let is_full = disk.tone == Tone::Bad;
+    let share = 100.0 * status.leaders as f64 / state.data().raft.total_groups.max(1) as f64;
     let cells = vec![
         Cell::number(row.node_id),
         match (status.ready, row.drained) {
@@ -145,20 +160,19 @@ fn node_row(state: &State, row: &NodeRow) -> Row {
             (true, true) => Cell::text("DRAINED").toned(Tone::Warn),
             (false, _) => Cell::text("NOT READY").toned(Tone::Warn),
         },
-        Cell::number(status.leaders),
-        Cell::number(status.followers),
-        problem_count(status.leaderless),
-        Cell::measured(f64::from(full), format!("{full} %")).toned(if full > 90 {
-            Tone::Bad
-        } else {
-            Tone::Plain
-        }),
+        disk,
+        usage(Some(
+            state
+                .observed()
+                .history
+                .newest(Metric::Cpu, Some(row.node_id)),
+        )),
+        Cell::measured(share, status.leaders).toned(Tone::Accent),
         Cell::measured(status.resident_bytes as f64, bytes(status.resident_bytes)),
         Cell::measured(status.uptime_ms as f64, duration_ms(status.uptime_ms)),
-        Cell::text(&status.kafka_address),
     ];
     Row {
-        is_problem: !status.ready || status.leaderless > 0 || full > 90,
+        is_problem: !status.ready || status.leaderless > 0 || is_full,
         ..Row::new(id, cells)
     }
 }
@@ -210,7 +224,7 @@ fn role_cell(group: &RaftGroup, node: u64) -> Cell {
     }
 }
 
-fn partitions(data: &Data, scope: Option<&Scope>) -> Grid {
+fn partitions(data: &Data) -> Grid {
     // What matters comes first: narrow screens cut the rest.
     let mut grid = Grid::new(&[
         "partition",
@@ -223,11 +237,7 @@ fn partitions(data: &Data, scope: Option<&Scope>) -> Grid {
         "term#",
         "committed#",
     ]);
-    let prefix = match scope {
-        Some(Scope::Topic(topic)) => format!("{topic}/"),
-        _ => String::new(),
-    };
-    let is_wanted = |group: &&RaftGroup| group.name != "meta" && group.name.starts_with(&prefix);
+    let is_wanted = |group: &&RaftGroup| group.name != "meta";
     grid.rows.reserve(data.raft.groups.len());
     for group in data.raft.groups.iter().filter(is_wanted) {
         grid.rows.push(group_row(group, partition_cells(group)));
@@ -235,7 +245,7 @@ fn partitions(data: &Data, scope: Option<&Scope>) -> Grid {
     grid
 }
 
-fn partition_cells(group: &RaftGroup) -> Vec<Cell> {
+pub(super) fn partition_cells(group: &RaftGroup) -> Vec<Cell> {
     let view = leader(group);
     // Without a leader, any replica knows the voters.
     let knows = |view: &&RaftView| view.reachable && !view.voters.is_empty();
@@ -271,131 +281,13 @@ fn partition_cells(group: &RaftGroup) -> Vec<Cell> {
     ]
 }
 
-/// Topics, with their partitions' problems according to all nodes' views.
-fn topics(data: &Data) -> Grid {
-    let mut unhealthy: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for group in &data.raft.groups {
-        let has = |code: &str| u64::from(group.problems.iter().any(|known| known == code));
-        if let Some((topic, _)) = group.name.rsplit_once('/') {
-            let (leaderless, under_replicated) = unhealthy.entry(topic).or_default();
-            *leaderless += has("LEADERLESS");
-            *under_replicated += has("UNDER_REPLICATED");
-        }
-    }
-    let mut grid = Grid::new(&[
-        "topic",
-        "partitions#",
-        "replicas#",
-        "leaderless#",
-        "under-replicated#",
-        "type",
-    ]);
-    let row = |topic: &TopicSummary| {
-        let (leaderless, under_replicated) = unhealthy
-            .get(topic.name.as_str())
-            .copied()
-            .unwrap_or_default();
-        let cells = vec![
-            Cell::text(&topic.name),
-            Cell::number(topic.partitions.into()),
-            Cell::number(topic.replication_factor.into()),
-            problem_count(leaderless),
-            problem_count(under_replicated),
-            match topic.internal {
-                true => Cell::text("internal").toned(Tone::Dim),
-                false => Cell::text("user"),
-            },
-        ];
-        Row {
-            is_problem: leaderless + under_replicated > 0,
-            ..Row::new(&topic.name, cells)
-        }
-    };
-    grid.rows.extend(data.topics.topics.iter().map(row));
-    grid
-}
-
-fn groups(state: &State) -> Grid {
-    let mut grid = Grid::new(&[
-        "group",
-        "state",
-        "members#",
-        "lag#",
-        "consumed/s#",
-        "trend",
-        "eta#",
-        "coordinator#",
-    ]);
-    for group in state.groups() {
-        let lag_trend = state.lag_trend(&group.group);
-        let growth = lag_trend.map_or(0.0, |lag_trend| lag_trend.growth_per_s);
-        let consumed = lag_trend.map_or(0.0, |lag_trend| lag_trend.consumed_per_s);
-        let left = (growth < 0.0 && group.lag > 0).then(|| group.lag as f64 / -growth);
-        let is_stalled = group.lag > 0 && lag_trend.is_some_and(|lag_trend| lag_trend.is_stalled());
-        let cells = vec![
-            Cell::text(&group.group),
-            Cell::text(&group.state).toned(if is_stalled { Tone::Warn } else { Tone::Plain }),
-            Cell::number(group.members),
-            Cell::measured(group.lag as f64, group.lag),
-            Cell::measured(consumed, format!("{consumed:.0}")),
-            match (is_stalled, growth) {
-                (true, _) => Cell::text("STALLED").toned(Tone::Bad),
-                (_, growth) if growth > 0.5 => {
-                    Cell::text(format!("+{growth:.0}/s")).toned(Tone::Warn)
-                }
-                (_, growth) if growth < -0.5 => {
-                    Cell::text(format!("{growth:.0}/s")).toned(Tone::Good)
-                }
-                _ => Cell::text("steady").toned(Tone::Dim),
-            },
-            left.map_or_else(Cell::none, |seconds| {
-                Cell::measured(seconds, duration_ms((seconds * 1000.0) as u64))
-            }),
-            Cell::text(group.coordinator),
-        ];
-        grid.rows.push(Row {
-            is_problem: is_stalled,
-            ..Row::new(&group.group, cells)
-        });
-    }
-    grid
-}
-
-fn positions(state: &State, scope: &Scope) -> Grid {
-    let mut grid = Grid::new(&["partition", "committed#", "end#", "lag#", "note"]);
-    let Scope::ConsumerGroup(name) = scope else {
-        return grid;
-    };
-    let group: Option<&GroupRow> = state.groups().iter().find(|group| group.group == *name);
-    for position in group.into_iter().flat_map(|group| &group.partitions) {
-        let number = |number: Option<i64>| {
-            number.map_or_else(Cell::none, |number| Cell::measured(number as f64, number))
-        };
-        let cells = vec![
-            Cell::text(&position.partition),
-            number(Some(position.committed)),
-            number(position.end),
-            number(position.lag),
-            match position.below_start {
-                true => Cell::text("records were deleted before being consumed").toned(Tone::Bad),
-                false => Cell::none(),
-            },
-        ];
-        grid.rows.push(Row {
-            is_problem: position.below_start,
-            ..Row::new(&position.partition, cells)
-        });
-    }
-    grid
-}
-
 fn reassignments(data: &Data) -> Grid {
     let mut grid = Grid::new(&[
         "operation#",
         "partition",
         "from",
         "to",
-        "copied#",
+        "copied%",
         "entries#",
         "waiting for",
     ]);
@@ -416,7 +308,9 @@ fn reassignment_row(operation: u64, one: &ReassignmentProgress) -> Row {
         Cell::text(&one.group),
         Cell::text(listed(one.from.iter().copied())),
         Cell::text(listed(one.to.iter().copied())),
-        share.map_or_else(Cell::none, |share| Cell::measured(share, bar(share))),
+        share.map_or_else(Cell::none, |share| {
+            Cell::quantity(Unit::Percent, Some((share * 100.0).floor())).toned(Tone::Accent)
+        }),
         copied.map_or_else(Cell::none, |(done, total)| {
             Cell::measured(done as f64, format!("{done}/{total}"))
         }),
@@ -585,7 +479,7 @@ fn replicas(data: &Data, scope: &Scope) -> Grid {
     grid
 }
 
-fn group_row(group: &RaftGroup, cells: Vec<Cell>) -> Row {
+pub(super) fn group_row(group: &RaftGroup, cells: Vec<Cell>) -> Row {
     Row {
         is_problem: !group.problems.is_empty(),
         ..Row::new(&group.name, cells)
@@ -606,31 +500,18 @@ fn known(number: Option<u64>) -> Cell {
     number.map_or_else(Cell::none, Cell::number)
 }
 
-fn duration_cell(ms: Option<u64>) -> Cell {
+pub(super) fn duration_cell(ms: Option<u64>) -> Cell {
     ms.map_or_else(Cell::none, |ms| Cell::measured(ms as f64, duration_ms(ms)))
 }
 
 fn problems(group: &RaftGroup) -> Cell {
     match group.problems.is_empty() {
         true => Cell::default(),
-        false => Cell::text(group.problems.join(" ")).toned(Tone::Bad),
+        false => Cell::text(group.problems.join(" ")).toned(match group.leader {
+            Some(_) => Tone::Warn,
+            None => Tone::Bad,
+        }),
     }
-}
-
-fn problem_count(count: u64) -> Cell {
-    let tone = if count > 0 { Tone::Bad } else { Tone::Plain };
-    Cell::number(count).toned(tone)
-}
-
-fn bar(share: f64) -> String {
-    const WIDTH: usize = 10;
-    let full = ((share * WIDTH as f64) as usize).min(WIDTH);
-    let percent = (share * 100.0) as u64;
-    format!(
-        "{}{} {percent:>3} %",
-        "#".repeat(full),
-        ".".repeat(WIDTH - full)
-    )
 }
 
 fn listed(nodes: impl Iterator<Item = u64>) -> CompactString {

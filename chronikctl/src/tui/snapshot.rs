@@ -1,17 +1,17 @@
-//! One frame as text: for scripts, for pages that show what the view looks like, and for tests.
+//! One frame as text or as an image: for scripts, for pages that show what the view looks like, and for tests.
 
 use chronik_admin::v1::EventsRequest;
 use futures_util::StreamExt;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
-use tokio::time::{Duration, sleep, timeout};
+use tokio::time::{Duration, Instant, sleep, timeout};
 
 use super::data::Update;
 use super::replay::Player;
 use super::screens::Screen;
 use super::state::{Event, State};
 use super::view::{self, Palette};
-use super::{Args, conn, record};
+use super::{Args, conn, record, svg};
 use crate::clock;
 use crate::commands::events;
 use crate::exit::{Failure, Verdict};
@@ -36,18 +36,27 @@ pub(super) async fn print(
             });
             result.map_err(|error| record::file_error(file, &error))?;
         }
-        None => poll_once(session, state).await?,
+        None => poll(session, state, args.within).await?,
     }
     // A reader that closes the pipe early is not an error.
-    _ = print_frame(state, args.size);
+    _ = print_frame(state, args);
     Ok(Verdict::Yes)
 }
 
-fn print_frame(state: &State, size: (u16, u16)) -> Result<(), output::BrokenPipe> {
-    let area = Rect::new(0, 0, size.0, size.1);
-    let mut buffer = Buffer::empty(area);
-    view::render(&mut buffer, area, state, Palette::default());
-    output::print(&text(&buffer))
+fn print_frame(state: &State, args: &Args) -> Result<(), output::BrokenPipe> {
+    let mut buffer = Buffer::empty(Rect::new(0, 0, args.size.0, args.size.1));
+    view::render(
+        &mut buffer,
+        state,
+        Palette {
+            is_coloured: args.svg,
+        },
+    );
+    output::print(&if args.svg {
+        svg::render(&buffer)
+    } else {
+        text(&buffer)
+    })
 }
 
 /// Returns the characters of a frame, without colours.
@@ -60,10 +69,39 @@ pub(super) fn text(buffer: &Buffer) -> String {
     (0..area.height).map(line).collect()
 }
 
-async fn poll_once(session: &Session, state: &mut State) -> Result<(), Failure> {
-    let (_, data) = conn::connect(session).await?;
-    state.update(Event::Tick(data.at_ms));
-    state.update(Event::Update(Update::Polled(Box::new(data))));
+async fn poll(
+    session: &Session,
+    state: &mut State,
+    within: Option<Duration>,
+) -> Result<(), Failure> {
+    let (client, data) = conn::connect(session).await?;
+    let mut update = Update::Polled(Box::new(data));
+    // A rate needs two polls.
+    let has_rates = matches!(
+        state.page().screen,
+        Screen::Overview | Screen::Topics | Screen::Groups | Screen::Metrics
+    );
+    let within = within.unwrap_or(if has_rates {
+        state.interval
+    } else {
+        Duration::ZERO
+    });
+    let (mut connection, started) = (Some(client), Instant::now());
+    loop {
+        let is_last = started.elapsed() >= within;
+        state.update(Event::Tick(clock::wall_ms()));
+        state.update(Event::Update(update));
+        if has_rates {
+            state.update(Event::Update(Update::Groups(
+                conn::fetch_groups(session).await,
+            )));
+        }
+        if is_last {
+            break;
+        }
+        sleep(state.interval).await;
+        update = conn::poll(session, &mut connection).await;
+    }
     let within_ms = conn::EVENTS_WITHIN.as_millis();
     let request = EventsRequest {
         within_ms: u64::try_from(within_ms).unwrap_or(u64::MAX),
@@ -75,16 +113,5 @@ async fn poll_once(session: &Session, state: &mut State) -> Result<(), Failure> 
         recent.push(event);
     }
     state.update(Event::Update(Update::Events(recent)));
-    if state.page().screen == Screen::Metrics {
-        // A rate needs two polls.
-        sleep(state.interval).await;
-        let update = conn::poll(session, &mut None).await;
-        state.update(Event::Tick(clock::wall_ms()));
-        state.update(Event::Update(update));
-    }
-    if state.page().screen == Screen::Groups {
-        let groups = conn::groups(session).await?;
-        state.update(Event::Update(Update::Groups(groups)));
-    }
     Ok(())
 }

@@ -1,34 +1,42 @@
 //! The view's state as plain data, and the single function that updates it.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-use chronik_admin::v1::ClusterEvent;
+use chronik_admin::v1::{ClusterEvent, GroupLag, GroupLags};
 use ratatui::crossterm::event::KeyEvent;
 
 use super::action::Action;
-use super::data::{Data, GroupRow, Update};
+use super::browser::{Browser, MessagePage, PageRequest, Query};
+use super::data::{Data, Detail, Polled, Subject, Update};
 use super::grid::{Filter, Grid};
 use super::keys::KeyCommand;
+use super::map::PartitionMap;
+use super::message::Message;
 use super::overlay::Overlay;
 use super::replay::ReplayControl;
 use super::screens::{self, Screen};
 use super::series::History;
-use super::trend::Trend;
+use super::trend::Trends;
+use crate::commands::position::LogPosition;
 use crate::commands::rebalance::status;
 use crate::commands::rebalance::tracker::RateTracker;
 use crate::output::Tone;
 
-/// Settings that are fixed while the view runs.
+/// Settings that are fixed until the context is switched.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Options {
     pub(crate) context: String,
+    /// `chronikctl` with the options that a command needs to reach the same cluster.
+    pub(crate) program: String,
+    pub(crate) other_contexts: Vec<String>,
     pub(crate) is_protected: bool,
     pub(crate) is_read_only: bool,
     /// The data comes from a recording.
     pub(crate) is_replay: bool,
+    pub(crate) is_recording: bool,
 }
 
 #[derive(Debug, Default)]
@@ -36,12 +44,9 @@ pub(crate) struct State {
     pub(crate) options: Options,
     pub(crate) interval: Duration,
     pub(crate) now_ms: u64,
-    live: Data,
+    live: Observed,
     frozen: Option<Frozen>,
     events: VecDeque<ClusterEvent>,
-    groups: Vec<GroupRow>,
-    trends: BTreeMap<String, Trend>,
-    history: History,
     /// Progress rate of each operation.
     trackers: BTreeMap<u64, RateTracker>,
     /// When each node last responded.
@@ -50,6 +55,11 @@ pub(crate) struct State {
     pub(crate) failure: Option<String>,
     pages: Vec<Page>,
     pub(crate) overlay: Option<Overlay>,
+    /// Exists while the message browser is the current page.
+    pub(crate) browser: Option<Browser>,
+    /// The scope that the browser was opened for, and the generation of its last query.
+    browsed: (Option<Scope>, u64),
+    pub(crate) is_map_by_leader: bool,
     /// The outcome of the last action.
     pub(crate) status_line: Option<(Tone, String)>,
     /// Whether an action is running; it is journaled only when it ends.
@@ -60,6 +70,17 @@ pub(crate) struct State {
     pub(crate) play: Playback,
     /// A page's rows, cached until the next update: key presses are more frequent than updates.
     cached: RefCell<Option<CachedGrid>>,
+}
+
+/// What the polls have found, and what follows from successive ones.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Observed {
+    pub(crate) data: Data,
+    pub(crate) groups: Polled<GroupLags>,
+    pub(crate) history: History,
+    pub(crate) trends: Trends,
+    pub(crate) map: PartitionMap,
+    detail: Option<(Subject, Polled<Detail>)>,
 }
 
 /// Replay speed, as a multiple of real time.
@@ -89,9 +110,7 @@ impl Default for Playback {
 /// The frozen data that is shown while collection continues.
 #[derive(Debug)]
 struct Frozen {
-    data: Data,
-    groups: Vec<GroupRow>,
-    history: History,
+    observed: Observed,
     events: usize,
     since_ms: u64,
 }
@@ -106,6 +125,8 @@ pub(crate) struct Page {
     pub(crate) order: Option<(usize, bool)>,
     /// The selected row's identity and its last position.
     pub(crate) selected: Option<(String, usize)>,
+    /// The first visible row, which drawing moves just enough to show the selected one.
+    pub(crate) top: Cell<usize>,
 }
 
 /// What a page is about.
@@ -115,6 +136,23 @@ pub(crate) enum Scope {
     RaftGroup(String),
     Node(u64),
     ConsumerGroup(String),
+    Records {
+        topic: String,
+        partition: Option<i32>,
+        offset: Option<i64>,
+    },
+}
+
+/// What a click on a part of the screen means.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Click {
+    Key(KeyCommand),
+    /// A row of the page, by its identity.
+    Row(String),
+    Sort(usize),
+    Open(Screen, Scope),
+    /// A line of a menu, or a field of a form.
+    Line(usize),
 }
 
 /// Everything that changes the view.
@@ -122,6 +160,11 @@ pub(crate) enum Scope {
 pub(crate) enum Event {
     Update(Update),
     Key(KeyEvent),
+    /// A click at a column and row, which the last frame turns into a [`Click`].
+    Mouse(u16, u16),
+    Click(Click),
+    /// A page for the message browser's query of this generation.
+    Messages(u64, Result<MessagePage, String>),
     /// Time has advanced, or the screen was resized.
     Tick(u64),
     /// An action's plan.
@@ -143,8 +186,12 @@ pub(crate) enum Effect {
     /// Execute a confirmed action, with the plan as it was shown.
     Act(Action, Vec<(Tone, String)>),
     ReplayControl(ReplayControl),
+    ReadMessages(PageRequest),
+    SwitchContext(String),
 }
 
+/// Data is stale after three poll intervals, but no sooner than this.
+const MIN_STALE_MS: u64 = 5_000;
 const MAX_EVENTS: usize = 10_000;
 /// Maximum and minimum replay speed.
 const FASTEST: f64 = 1024.0;
@@ -163,21 +210,31 @@ impl State {
 
     /// Applies an event; the only way in which the state changes.
     pub(crate) fn update(&mut self, event: Event) -> Vec<Effect> {
+        let mut effects = Vec::new();
         match event {
             Event::Tick(now_ms) => {
                 self.now_ms = now_ms;
-                // Between polls, only the ages of unreachable nodes change.
-                let has_ages = |cached: &CachedGrid| cached.screen == Screen::Overview;
-                self.cached.get_mut().take_if(|cached| has_ages(cached));
+                // Between polls, only the nodes' rows depend on the time.
+                self.invalidate(|screen| screen == Screen::Overview);
             }
             Event::Update(update) => self.apply_update(update),
             Event::Seeked => self.clear_data(),
-            Event::Key(key) => return self.press(key),
-            // Ignore the plan if the user has moved on to something else.
-            Event::Planned(action, plan) if self.awaits(&action) => {
-                self.overlay = Some(Overlay::planned(self, action, plan))
+            Event::Key(key) => effects = self.press(key),
+            Event::Click(click) => effects = self.click(click),
+            Event::Mouse(..) => {}
+            Event::Messages(generation, page) => {
+                let browser = self.browser.as_mut();
+                if browser.is_some_and(|browser| browser.receive(generation, page)) {
+                    self.invalidate(|screen| screen == Screen::Messages);
+                }
             }
-            Event::Planned(..) => {}
+            // Ignore the plan if the user has moved on to something else.
+            Event::Planned(action, plan) => {
+                let is_awaited = |overlay: &mut Overlay| matches!(overlay, Overlay::Waiting(wanted, _) if *wanted == action);
+                if let Some(Overlay::Waiting(_, form)) = self.overlay.take_if(is_awaited) {
+                    self.overlay = Some(Overlay::planned(action, form, plan));
+                }
+            }
             Event::Done(done) => {
                 self.is_acting = false;
                 self.status_line = Some(match done {
@@ -186,41 +243,114 @@ impl State {
                 });
             }
         }
-        Vec::new()
+        effects.extend(self.advance_browser().map(Effect::ReadMessages));
+        effects
     }
 
-    fn awaits(&self, action: &Action) -> bool {
-        matches!(&self.overlay, Some(Overlay::Waiting(wanted)) if wanted == action)
+    fn invalidate(&mut self, is_affected: impl Fn(Screen) -> bool) {
+        self.cached
+            .get_mut()
+            .take_if(|cached| is_affected(cached.screen));
+    }
+
+    /// Opens or closes the message browser with its page, and requests the messages that it needs.
+    fn advance_browser(&mut self) -> Option<PageRequest> {
+        let scope = self
+            .page()
+            .scope
+            .clone()
+            .filter(|_| !self.options.is_replay);
+        let Some(Scope::Records {
+            topic,
+            partition,
+            offset,
+        }) = scope.clone()
+        else {
+            self.browser = None;
+            return None;
+        };
+        if self.browser.is_none() || self.browsed.0 != scope {
+            self.browser = Some(Browser::new(Query {
+                topic,
+                partition,
+                from: offset.map(LogPosition::Offset),
+                filter: String::new(),
+                generation: self.browsed.1 + 1,
+            }));
+        }
+        let generation = self.browser.as_ref()?.query().generation;
+        if generation != self.browsed.1 {
+            self.browsed = (scope, generation);
+            self.page_mut().selected = None;
+            self.invalidate(|_| true);
+        }
+        let selected = (!self.is_following()).then(|| self.selected_position().unwrap_or(0));
+        self.browser.as_mut()?.request_page(selected)
+    }
+
+    /// Whether the message browser shows the newest messages as they arrive.
+    pub(crate) fn is_following(&self) -> bool {
+        let page = self.page();
+        let is_tail = self
+            .browser
+            .as_ref()
+            .is_some_and(|browser| browser.query().from.is_none());
+        is_tail && page.screen == Screen::Messages && page.selected.is_none()
+    }
+
+    pub(crate) fn selected_message(&self) -> Option<&Message> {
+        self.browser.as_ref()?.message(self.selected_position()?)
+    }
+
+    fn selected_position(&self) -> Option<usize> {
+        let (grid, indices) = self.rows();
+        self.selected(&grid, &indices)
     }
 
     fn apply_update(&mut self, update: Update) {
         let concerns: fn(Screen) -> bool = match update {
-            Update::Polled(_) | Update::Failed(_) => |_| true,
-            Update::Groups(_) => |screen| matches!(screen, Screen::Groups | Screen::ConsumerGroup),
+            Update::Polled(_) | Update::Failed(_) => |screen| screen != Screen::Messages,
+            Update::Groups(_) => |screen| screen == Screen::Groups,
+            Update::Detail(..) => |screen| {
+                matches!(
+                    screen,
+                    Screen::Topic | Screen::Config | Screen::ConsumerGroup
+                )
+            },
             Update::Events(_) => |screen| screen == Screen::Events,
         };
-        if self.frozen.is_none() {
-            self.cached
-                .get_mut()
-                .take_if(|cached| concerns(cached.screen));
-        }
+        self.invalidate(concerns);
         match update {
             Update::Polled(data) => {
                 let rows = data.cluster.nodes.iter().filter(|row| row.reachable);
                 self.seen.extend(rows.map(|row| (row.node_id, data.at_ms)));
                 self.now_ms = self.now_ms.max(data.at_ms);
                 self.follow_operations(&data);
-                self.history.record(&data);
-                self.live = *data;
+                self.live.history.record(&data);
+                self.live.trends.record_topics(data.at_ms, &data.topics);
+                self.live.map.record(&data);
+                self.live.data = *data;
                 self.failure = None;
             }
-            Update::Failed(why) => self.failure = Some(why),
-            Update::Groups(groups) => {
-                for group in &groups {
-                    let trend = self.trends.entry(group.group.clone()).or_default();
-                    trend.record(self.now_ms, group.committed, group.lag);
+            Update::Failed(why) => {
+                self.live.history.record_failure(self.now_ms);
+                self.failure = Some(why);
+            }
+            Update::Groups(outcome) => {
+                if let Ok(lags) = &outcome {
+                    self.live.trends.record_groups(self.now_ms, lags);
                 }
-                self.groups = groups;
+                self.live.groups.record(outcome);
+            }
+            Update::Detail(subject, outcome) => {
+                let known = self
+                    .live
+                    .detail
+                    .take()
+                    .filter(|(known, _)| *known == subject);
+                let mut detail = known.map(|(_, detail)| detail).unwrap_or_default();
+                detail.record(outcome);
+                self.live.detail = Some((subject, detail));
             }
             Update::Events(events) => {
                 self.events.extend(events);
@@ -241,11 +371,9 @@ impl State {
         self.frozen = None;
         self.now_ms = 0;
         self.failure = None;
-        self.history = History::default();
+        self.live = Observed::default();
         self.seen.clear();
         self.events.clear();
-        self.groups.clear();
-        self.trends.clear();
         self.trackers.clear();
     }
 
@@ -273,11 +401,49 @@ impl State {
         lines.chain(status::speed(list)).collect()
     }
 
-    /// Returns the displayed data: the newest, or the frozen copy.
-    pub(crate) fn data(&self) -> &Data {
+    /// Returns what is displayed: the newest, or the frozen copy.
+    pub(crate) fn observed(&self) -> &Observed {
         self.frozen
             .as_ref()
-            .map_or(&self.live, |frozen| &frozen.data)
+            .map_or(&self.live, |frozen| &frozen.observed)
+    }
+
+    pub(crate) fn data(&self) -> &Data {
+        &self.observed().data
+    }
+
+    /// How old the displayed data is, or was when it was frozen.
+    pub(crate) fn age_ms(&self) -> u64 {
+        self.shown_ms().saturating_sub(self.data().at_ms)
+    }
+
+    /// Whether the displayed data may no longer be true: the last poll failed, or none has ended for a while.
+    pub(crate) fn is_stale(&self) -> bool {
+        let interval_ms = u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX);
+        // A recording may have been made at another interval.
+        let is_late = !self.options.is_replay
+            && self.age_ms() > interval_ms.saturating_mul(3).max(MIN_STALE_MS);
+        self.failure.is_some() || is_late
+    }
+
+    /// The topic or consumer group whose details the page shows.
+    pub(crate) fn subject(&self) -> Option<Subject> {
+        match self.page().scope.clone()? {
+            Scope::Topic(topic) => Some(Subject::Topic(topic)),
+            Scope::ConsumerGroup(group) => Some(Subject::Group(group)),
+            _ => None,
+        }
+    }
+
+    /// The details of the page's subject, once they have been polled.
+    pub(crate) fn detail(&self) -> Option<&Polled<Detail>> {
+        let subject = self.subject()?;
+        let mut known = [self.observed(), &self.live]
+            .into_iter()
+            .flat_map(|observed| &observed.detail);
+        known
+            .find(|(known, _)| *known == subject)
+            .map(|(_, detail)| detail)
     }
 
     /// The timestamp of the displayed data.
@@ -287,10 +453,9 @@ impl State {
             .map_or(self.now_ms, |frozen| frozen.since_ms)
     }
 
-    pub(crate) fn groups(&self) -> &[GroupRow] {
-        self.frozen
-            .as_ref()
-            .map_or(&self.groups, |frozen| &frozen.groups)
+    pub(crate) fn groups(&self) -> &[GroupLag] {
+        let lags = self.observed().groups.value.as_ref();
+        lags.map_or(&[], |lags| &lags.groups)
     }
 
     pub(crate) fn events(&self) -> impl DoubleEndedIterator<Item = &ClusterEvent> {
@@ -299,16 +464,6 @@ impl State {
             .as_ref()
             .map_or(usize::MAX, |frozen| frozen.events);
         self.events.iter().take(shown)
-    }
-
-    pub(crate) fn history(&self) -> &History {
-        self.frozen
-            .as_ref()
-            .map_or(&self.history, |frozen| &frozen.history)
-    }
-
-    pub(crate) fn lag_trend(&self, group: &str) -> Option<&Trend> {
-        self.trends.get(group)
     }
 
     pub(crate) fn frozen_for(&self) -> Option<Duration> {
@@ -328,8 +483,9 @@ impl State {
             .expect("the first page is never popped")
     }
 
-    pub(crate) fn depth(&self) -> usize {
-        self.pages.len()
+    /// The open pages, from the numbered screen to the current one.
+    pub(crate) fn pages(&self) -> &[Page] {
+        &self.pages
     }
 
     /// All rows of the page.
@@ -362,7 +518,7 @@ impl State {
     pub(crate) fn selected(&self, grid: &Grid, indices: &[usize]) -> Option<usize> {
         let last = indices.len().checked_sub(1)?;
         let Some((id, was)) = &self.page().selected else {
-            return Some(0);
+            return Some(if self.is_following() { last } else { 0 });
         };
         let found = indices.iter().position(|index| grid.rows[*index].id == *id);
         Some(found.unwrap_or(*was).min(last))
@@ -394,7 +550,7 @@ impl State {
     }
 
     pub(super) fn open(&mut self, page: Page) {
-        if *self.page() != page {
+        if (self.page().screen, &self.page().scope) != (page.screen, &page.scope) {
             self.pages.push(page);
         }
     }
@@ -417,9 +573,7 @@ impl State {
         self.frozen = match self.frozen.take() {
             Some(_) => None,
             None => Some(Frozen {
-                data: self.live.clone(),
-                groups: self.groups.clone(),
-                history: self.history.clone(),
+                observed: self.live.clone(),
                 events: self.events.len(),
                 since_ms: self.now_ms,
             }),
@@ -534,6 +688,16 @@ impl State {
     }
 }
 
+impl Scope {
+    pub(crate) fn records(topic: &str, partition: Option<i32>, offset: Option<i64>) -> Scope {
+        Scope::Records {
+            topic: topic.to_owned(),
+            partition,
+            offset,
+        }
+    }
+}
+
 impl Page {
     pub(crate) fn new(screen: Screen, scope: Option<Scope>) -> Page {
         Page {
@@ -543,6 +707,7 @@ impl Page {
             only_problems: false,
             order: None,
             selected: None,
+            top: Cell::new(0),
         }
     }
 
@@ -550,7 +715,10 @@ impl Page {
     pub(crate) fn title(&self) -> String {
         match &self.scope {
             None => self.screen.title().to_owned(),
-            Some(Scope::Topic(name)) => format!("{} of topic {name}", self.screen.title()),
+            Some(Scope::Topic(name)) if self.screen == Screen::Topic => format!("Topic {name}"),
+            Some(Scope::Topic(topic) | Scope::Records { topic, .. }) => {
+                format!("{} of {topic}", self.screen.title())
+            }
             Some(Scope::RaftGroup(name)) if name == "meta" => "Metadata Raft group".to_owned(),
             Some(Scope::RaftGroup(name) | Scope::ConsumerGroup(name)) => {
                 format!("{} {name}", self.screen.title())

@@ -1,4 +1,4 @@
-//! The live view, on its own terminal that `tmux` provides and captures.
+//! The dashboard, on its own terminal that `tmux` provides and captures.
 
 use std::process::{Command, Output};
 
@@ -43,6 +43,28 @@ impl Screen {
             let sent = self.tmux(&["send-keys", key]);
             assert!(sent.status.success(), "{sent:?}");
         }
+    }
+
+    /// Waits until the screen contains a text; returns the screen.
+    fn await_shown(&self, wanted: &'static str) -> String {
+        self.await_text(wanted, |text| text.contains(wanted))
+    }
+
+    /// Confirms the plan that the keys lead to, which must show this command.
+    fn act(&self, keys: &[&str], command: &str) {
+        self.keys(keys);
+        let plan = self.await_shown("y confirms");
+        let words = plan.split(|sign: char| sign.is_whitespace() || sign == '│');
+        let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+        assert!(
+            command.split(' ').all(|word| words.contains(&word)),
+            "{plan}"
+        );
+        self.keys(&["y"]);
+        self.await_text("the end of the action", |text| {
+            let status = text.lines().last().unwrap_or_default();
+            !text.contains("y confirms") && !status.ends_with('…')
+        });
     }
 
     fn text(&self) -> String {
@@ -205,6 +227,108 @@ fn replays(three: &Three, recording: &str) {
 }
 
 #[test]
+fn the_browser_shows_any_record_safely_and_a_dead_cluster_is_not_healthy() {
+    let mut three = Three::start();
+    let other = ["context", "add", "other", "--admin", "127.0.0.1:1"];
+    let added = super::run(three.command().args(other), &three.dir);
+    assert_eq!(added.code, 0, "{added:?}");
+    let screen = Screen::open(&three, &["--interval", "250ms"]);
+    screen.await_shown("No topics yet");
+    let form = [
+        ":",
+        "create a",
+        "Enter",
+        "odd",
+        "Tab",
+        "1",
+        "Tab",
+        "Tab",
+        "max.message.bytes=16MiB",
+        "Enter",
+    ];
+    screen.act(&form, "topic create odd --partitions 1");
+
+    let huge = format!(r#"{{"huge":"{}needle"}}"#, "x".repeat(10 << 20));
+    let records: [(&str, &[u8]); 4] = [
+        ("huge", huge.as_bytes()),
+        ("binary", b"\x00\xff\xfeAB"),
+        ("escape", b"\x1b]2;hijacked\x07\x1b[2Jcleared"),
+        ("json", br#"{"item":"tea"}"#),
+    ];
+    let produce = |(key, value): (&str, &[u8])| {
+        let file = three.dir.path().join(key);
+        std::fs::write(&file, value).unwrap();
+        let mut kcat = Command::new("kcat");
+        kcat.args([
+            "-P",
+            "-b",
+            &three.cluster.bootstrap(),
+            "-t",
+            "odd",
+            "-k",
+            key,
+        ]);
+        kcat.args(["-H", "origin=kcat", "-X", "message.max.bytes=16000000"]);
+        let produced = super::run(kcat.arg(file), &three.dir);
+        assert_eq!(produced.code, 0, "{produced:?}");
+    };
+    records[..3].iter().copied().for_each(produce);
+    screen.keys(&["4"]);
+    screen.await_shown("▸odd");
+    screen.keys(&["m"]);
+    screen.await_shown(r"\u{1b}]2;hijacked\u{7}\u{1b}[2Jcleared");
+    let title = screen.tmux(&["display-message", "-p", "#{pane_title}"]);
+    assert!(!String::from_utf8_lossy(&title.stdout).contains("hijacked"));
+    produce(records[3]);
+    assert!(
+        screen
+            .await_shown(r#""item": "tea""#)
+            .contains("origin = kcat")
+    );
+    screen.keys(&["o", "1", "Enter"]);
+    screen.await_shown("00 ff fe 41 42");
+    // The filter sees the part of a record that the browser does not keep.
+    screen.keys(&["g", "/", "needle", "Enter"]);
+    screen.await_text("only the huge record", |text| {
+        text.contains("JSON, 10.0 MiB; the first 64.0 KiB") && text.contains("searched 4 records")
+    });
+
+    let consumed = three.run(&["consume", "odd", "--group", "billing", "--from", "2"]);
+    assert_eq!(consumed.code, 0, "{consumed:?}");
+    screen.keys(&["5"]);
+    screen.await_shown("caught up");
+    screen.act(
+        &["a", "Enter", "start", "Enter"],
+        "group seek billing --to start",
+    );
+    screen.keys(&["Enter"]);
+    screen.await_text("the new offset", |text| {
+        let row = text.lines().find(|line| line.contains("▸odd/0"));
+        row.is_some_and(|row| row.split_whitespace().skip(1).take(3).eq(["0", "4", "4"]))
+    });
+    screen.act(&["a", "j", "Enter"], "group delete billing");
+    screen.keys(&["5"]);
+    screen.await_shown("No consumer groups");
+
+    for id in super::ALL {
+        three.cluster.node_mut(id).kill().unwrap();
+    }
+    screen.keys(&["1"]);
+    let dead = screen.await_text("a stale overview", |text| {
+        text.starts_with(" UNREACHABLE ") && text.contains("Nodes")
+    });
+    assert!(
+        dead.contains("nodes ?/3") && !dead.contains("ready"),
+        "{dead}"
+    );
+    screen.keys(&["c", "Enter"]);
+    let switched = screen.await_shown(" UNREACHABLE  other");
+    assert!(!switched.contains("odd"), "{switched}");
+    screen.keys(&["q"]);
+    screen.await_exit();
+}
+
+#[test]
 fn frames_are_printed_without_a_terminal() {
     let three = Three::with_topic("orders");
     let one = three.data(&["partition", "describe", "orders/0", "-o", "json"]);
@@ -240,7 +364,7 @@ fn frames_are_printed_without_a_terminal() {
 fn leader_in(text: &str) -> Option<usize> {
     let is_row = |line: &&str| line.split_whitespace().any(|word| word == "leader");
     let row = text.lines().find(is_row)?;
-    row.trim_start_matches('>')
+    row.trim_start_matches(['│', '▸'])
         .split_whitespace()
         .next()?
         .parse()

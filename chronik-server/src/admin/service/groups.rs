@@ -497,6 +497,10 @@ fn summarize_lag(group: &Group) -> GroupLag {
         members: group.members.len() as u64,
         lag: group.lag,
         lag_ms: group.lag_ms,
+        committed: offsets()
+            .map(|offset| offset.committed.max(0).unsigned_abs())
+            .fold(0, u64::saturating_add),
+        unknown: offsets().filter(|offset| offset.lag.is_none()).count() as u64,
         behind: behind.count() as u64,
         below_start: offsets().filter(|offset| offset.below_start).count() as u64,
         beyond_end: offsets()

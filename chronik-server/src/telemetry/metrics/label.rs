@@ -70,6 +70,8 @@ labels! {
         Wait = "wait",
         /// Reading files.
         Read = "read",
+        /// The last plan and the read together: the time of a fetch without its wait for records.
+        Serve = "serve",
         /// From the request's last byte to its response.
         Total = "total",
     }

@@ -207,6 +207,15 @@ impl<const PER_SECOND: u64> Histogram<PER_SECOND> {
         self.sum_us.fetch_add(duration_us, RELAXED);
     }
 
+    /// Returns the lower and upper bound in microseconds and the count of each bucket; the last one's bounds are equal.
+    pub fn buckets(&self) -> impl Iterator<Item = (u64, u64, u64)> {
+        self.counts.iter().enumerate().map(|(at, count)| {
+            let from_us = at.checked_sub(1).map_or(0, |before| BOUNDS_US[before]);
+            let to_us = BOUNDS_US.get(at).copied().unwrap_or(from_us);
+            (from_us, to_us, count.load(RELAXED))
+        })
+    }
+
     /// How many durations there were.
     pub fn count(&self) -> u64 {
         self.counts.iter().map(|count| count.load(RELAXED)).sum()

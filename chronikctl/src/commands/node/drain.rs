@@ -22,18 +22,6 @@ pub(crate) struct Args {
     consent: Consent,
 }
 
-impl Args {
-    /// Arguments for the dashboard: submit the request without waiting.
-    pub(super) fn without_waiting(node: u64, consent: Consent) -> Args {
-        Args {
-            node,
-            speed: ThrottleArgs::default(),
-            max_wait: WaitOptions::none(),
-            consent,
-        }
-    }
-}
-
 pub(super) async fn drain(session: &Session, args: &Args) -> Result<Report, Failure> {
     let action = format!("drain node {}", args.node);
     execute(session, args, "drain", &action).await

@@ -9,7 +9,6 @@ pub(crate) mod restart_check;
 
 use clap::Subcommand;
 
-use crate::args::Consent;
 use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
@@ -51,24 +50,6 @@ pub(crate) enum Node {
     /// Permanently removes a node that holds no replicas
     #[command(after_help = "Examples:\n  chronikctl node decommission 3 --yes")]
     Decommission(decommission::Args),
-}
-
-/// `node drain` for the dashboard, which shows reassignment progress itself.
-pub(crate) async fn drain_now(
-    session: &Session,
-    node: u64,
-    consent: Consent,
-) -> Result<Report, Failure> {
-    drain::drain(session, &drain::Args::without_waiting(node, consent)).await
-}
-
-/// `node undrain`, likewise.
-pub(crate) async fn undrain_now(
-    session: &Session,
-    node: u64,
-    consent: Consent,
-) -> Result<Report, Failure> {
-    drain::undrain(session, &drain::Args::without_waiting(node, consent)).await
 }
 
 pub(crate) async fn run(session: &Session, node: &Node) -> Result<Report, Failure> {

@@ -113,22 +113,6 @@ pub(super) async fn transfer(session: &Session, args: &Transfer) -> Result<Repor
     change(session, &args.group, Some(args.to), &args.options).await
 }
 
-/// Transfers leadership with default settings, for the dashboard.
-pub(crate) async fn transfer_leadership(
-    session: &Session,
-    group: &str,
-    to: Option<u64>,
-    consent: Consent,
-) -> Result<Report, Failure> {
-    let options = TransferOptions {
-        expect_term: None,
-        settle: Duration::from_secs(1),
-        within: Duration::from_secs(30),
-        consent,
-    };
-    change(session, group, to, &options).await
-}
-
 async fn change(
     session: &Session,
     group: &str,

@@ -13,7 +13,7 @@ use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
 
-pub(crate) use change_leader::{LeaderChange, transfer_leadership};
+pub(crate) use change_leader::LeaderChange;
 pub(crate) use evidence::{evidence, in_term, leader};
 pub(crate) use member::MemberChange;
 

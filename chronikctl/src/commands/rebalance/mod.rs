@@ -107,16 +107,6 @@ pub(crate) struct RevertArgs {
     consent: Consent,
 }
 
-impl RevertArgs {
-    fn without_waiting(operation: u64, consent: Consent) -> RevertArgs {
-        RevertArgs {
-            operation,
-            max_wait: WaitOptions::none(),
-            consent,
-        }
-    }
-}
-
 /// Throttle for the reassignments that a command starts.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct ThrottleArgs {
@@ -143,47 +133,6 @@ pub(crate) async fn balance_now(session: &Session, consent: Consent) -> Result<R
     };
     let action = "rebalance replicas and leaders";
     execute::run(session, request, action, &WaitOptions::none(), &consent).await
-}
-
-/// The operation commands for the dashboard, which shows reassignment progress itself.
-pub(crate) async fn throttle_now(
-    session: &Session,
-    rate: Rate,
-    consent: Consent,
-) -> Result<Report, Failure> {
-    throttle::run(session, &throttle::Args::new(rate, consent)).await
-}
-
-pub(crate) async fn pause_now(
-    session: &Session,
-    operation: u64,
-    consent: Consent,
-) -> Result<Report, Failure> {
-    pause::pause(session, &pause::Args::new(operation, consent)).await
-}
-
-pub(crate) async fn resume_now(
-    session: &Session,
-    operation: u64,
-    consent: Consent,
-) -> Result<Report, Failure> {
-    pause::resume(session, &pause::Args::new(operation, consent)).await
-}
-
-pub(crate) async fn cancel_now(
-    session: &Session,
-    operation: u64,
-    consent: Consent,
-) -> Result<Report, Failure> {
-    cancel::run(session, &RevertArgs::without_waiting(operation, consent)).await
-}
-
-pub(crate) async fn roll_back_now(
-    session: &Session,
-    operation: u64,
-    consent: Consent,
-) -> Result<Report, Failure> {
-    rollback::run(session, &RevertArgs::without_waiting(operation, consent)).await
 }
 
 /// Builds the request for a plan that acts on an operation.

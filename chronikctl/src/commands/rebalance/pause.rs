@@ -19,13 +19,6 @@ pub(crate) struct Args {
     consent: Consent,
 }
 
-impl Args {
-    /// Arguments for the dashboard.
-    pub(super) fn new(operation: u64, consent: Consent) -> Args {
-        Args { operation, consent }
-    }
-}
-
 pub(super) async fn pause(session: &Session, args: &Args) -> Result<Report, Failure> {
     let action = format!("pause operation {}", args.operation);
     let changes = ["no data is copied and no reassignment starts or completes until it is resumed"];

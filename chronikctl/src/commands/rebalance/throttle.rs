@@ -19,13 +19,6 @@ pub(crate) struct Args {
     consent: Consent,
 }
 
-impl Args {
-    /// Arguments for the dashboard.
-    pub(super) fn new(rate: Rate, consent: Consent) -> Args {
-        Args { rate, consent }
-    }
-}
-
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (client, list) = status::fetch(session, None).await?;
     let (current, requested) = (list.throttle_bytes_per_second, args.rate.0);

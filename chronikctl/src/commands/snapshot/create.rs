@@ -46,17 +46,6 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     create(session, args.node, args.group.as_deref(), &args.max_wait).await
 }
 
-impl WaitOptions {
-    /// For the dashboard, which shows the progress itself.
-    pub(crate) fn none(consent: Consent) -> WaitOptions {
-        WaitOptions {
-            no_wait: true,
-            within: Duration::ZERO,
-            consent,
-        }
-    }
-}
-
 /// Creates a snapshot on the given node, or else on the Raft group's leader, or else on every node.
 pub(crate) async fn create(
     session: &Session,

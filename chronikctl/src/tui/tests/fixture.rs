@@ -3,15 +3,18 @@
 use std::time::Duration;
 
 use chronik_admin::v1::{
-    ClusterEvent, ClusterView, Disk, Health, Leader, NodeRow, NodeStatus, Operation, OperationList,
-    Progress, RaftGroup, RaftNode, RaftStatus, RaftView, Reason, ReassignmentProgress, Sender,
-    TopicList, TopicSummary,
+    ClusterEvent, ClusterView, Disk, GroupLag, GroupLags, Health, LatencyBucket, Leader, NodeRow,
+    NodeStatus, Operation, OperationList, PartitionCounts, Progress, RaftGroup, RaftNode,
+    RaftStatus, RaftView, Reason, ReassignmentProgress, Sender, Setting, TopicList, TopicSummary,
+    TopicUsage,
 };
 use ratatui::buffer::Buffer;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use ratatui::layout::Rect;
 
-use crate::tui::data::{Data, GroupRow, OffsetRow, Update};
+use crate::tui::browser::MessagePage;
+use crate::tui::data::{Data, Detail, Member, OffsetRow, Subject, Update};
+use crate::tui::message::Message;
 use crate::tui::screens::Screen;
 use crate::tui::snapshot;
 use crate::tui::state::{Effect, Event, Options, State};
@@ -23,6 +26,8 @@ fn node(id: u64, is_reachable: bool) -> NodeRow {
     let status = NodeStatus {
         node_id: id,
         ready: true,
+        version: "0.1.0".to_owned(),
+        cpus: 4,
         leaders: 2,
         followers: 4,
         uptime_ms: 3_700_000,
@@ -148,6 +153,10 @@ pub(super) fn data(groups: u64, is_healthy: bool) -> Data {
                 reasons,
                 ..Health::default()
             }),
+            partition_counts: Some(PartitionCounts {
+                offline: u64::from(!is_healthy),
+                ..PartitionCounts::default()
+            }),
             ..ClusterView::default()
         },
         raft: RaftStatus {
@@ -163,6 +172,10 @@ pub(super) fn data(groups: u64, is_healthy: bool) -> Data {
                 name: "orders".to_owned(),
                 partitions: 4,
                 replication_factor: 3,
+                usage: Some(TopicUsage {
+                    size_bytes: 3 << 30,
+                    ..TopicUsage::default()
+                }),
                 ..TopicSummary::default()
             }],
             ..TopicList::default()
@@ -196,13 +209,21 @@ pub(super) fn copied(entries_done: u64) -> ReassignmentProgress {
     }
 }
 
-pub(super) fn with(data: Data, screen: Screen) -> State {
+/// A dashboard that has not had a response yet.
+pub(super) fn started(screen: Screen) -> State {
     let options = Options {
         context: "local".to_owned(),
+        program: "chronikctl".to_owned(),
+        other_contexts: vec!["prod".to_owned()],
         ..Options::default()
     };
     let mut state = State::new(options, screen, Duration::from_secs(1));
     state.update(Event::Tick(NOW_MS));
+    state
+}
+
+pub(super) fn with(data: Data, screen: Screen) -> State {
+    let mut state = started(screen);
     state.update(Event::Update(Update::Polled(Box::new(data))));
     let event = |at_ms: u64, kind: &str, group: Option<&str>, message: &str| ClusterEvent {
         at_ms,
@@ -232,6 +253,8 @@ pub(super) fn press(state: &mut State, keys: &str) -> Vec<Effect> {
     let key = |letter: char| match letter {
         '\n' => KeyCode::Enter,
         '\x1b' => KeyCode::Esc,
+        '\t' => KeyCode::Tab,
+        '\x08' => KeyCode::Backspace,
         letter => KeyCode::Char(letter),
     };
     let events = keys
@@ -244,7 +267,7 @@ pub(super) fn press(state: &mut State, keys: &str) -> Vec<Effect> {
 pub(super) fn frame(state: &State, width: u16, height: u16) -> Buffer {
     let area = Rect::new(0, 0, width, height);
     let mut buffer = Buffer::empty(area);
-    view::render(&mut buffer, area, state, Palette { is_coloured: true });
+    view::render(&mut buffer, state, Palette { is_coloured: true });
     buffer
 }
 
@@ -354,6 +377,7 @@ pub(super) fn page(scenario: Scenario, screen: Screen) -> State {
     let newest = scenario.data();
     // The reassignment rate is measured from the oldest poll on.
     let still = Data {
+        at_ms: NOW_MS - POLLS * 1_000,
         operations: OperationList::default(),
         ..newest.clone()
     };
@@ -371,16 +395,19 @@ pub(super) fn page(scenario: Scenario, screen: Screen) -> State {
                 status.produced_bytes += records * 100;
                 status.fetched_bytes += records * 200;
                 status.resident_bytes += poll << 18;
+                status.cpu_ms = records;
+                let bucket = |from_us, count| LatencyBucket {
+                    from_us,
+                    to_us: 2 * from_us,
+                    count,
+                };
+                status.produce_latency = vec![bucket(2_500, records), bucket(5_000, waves / 20)];
+                status.fetch_latency = vec![bucket(250, records)];
             }
         }
-        for view in data
-            .raft
-            .groups
-            .iter_mut()
-            .flat_map(|group| &mut group.views)
-        {
-            view.commit = view.commit.map(|commit| commit + poll * 40);
-        }
+        let usage = data.topics.topics[0].usage.get_or_insert_default();
+        (usage.bytes_in, usage.bytes_out, usage.records_in) =
+            (poll * 240_000, poll * 480_000, poll * 2_400);
         for one in data
             .operations
             .operations
@@ -393,47 +420,99 @@ pub(super) fn page(scenario: Scenario, screen: Screen) -> State {
         }
         state.update(Event::Tick(data.at_ms));
         state.update(Event::Update(Update::Polled(Box::new(data))));
-        state.update(Event::Update(Update::Groups(consumers(scenario, poll))));
+        state.update(Event::Update(Update::Groups(Ok(consumers(scenario, poll)))));
     }
     let keys = match screen {
         Screen::Node => "1G\n",
         Screen::RaftGroup => "3jj\n",
-        Screen::ConsumerGroup => "5\n",
+        Screen::ConsumerGroup => "5j\n",
+        Screen::Topic => "4\n",
+        Screen::Config => "4e",
+        Screen::Messages => "4m",
         _ => "",
     };
     press(&mut state, keys);
     assert_eq!(state.page().screen, screen);
+    if let Some(subject) = state.subject() {
+        let detail = detail(&subject);
+        state.update(Event::Update(Update::Detail(subject, Ok(detail))));
+    }
+    let message = |offset| Message::sample(offset, b"customer-7", br#"{"item":"tea","count":2}"#);
+    deliver(&mut state, (0..3).map(message).collect());
     state
 }
 
 /// One consumer group that catches up, and one that stalls while a node is dead.
-fn consumers(scenario: Scenario, poll: u64) -> Vec<GroupRow> {
-    let poll = poll.cast_signed();
-    let group = |name: &str, committed: i64, lag: i64, members: u64| GroupRow {
+fn consumers(scenario: Scenario, poll: u64) -> GroupLags {
+    let group = |name: &str, committed: u64, lag: u64| GroupLag {
         group: name.to_owned(),
         state: "Stable".to_owned(),
-        members,
-        coordinator: 2,
+        members: 1,
         lag,
+        lag_ms: Some(lag * 5),
         committed,
-        partitions: (0..3)
-            .map(|partition| OffsetRow {
-                partition: format!("orders/{partition}"),
-                committed: committed / 3,
-                end: Some(committed / 3 + lag / 3),
-                lag: Some(lag / 3),
-                below_start: scenario == Scenario::DeadNode && partition == 1,
-            })
-            .collect(),
+        ..GroupLag::default()
     };
-    let is_stalled = scenario == Scenario::DeadNode;
-    vec![
-        group(
-            "audit",
-            if is_stalled { 9_000 } else { 9_000 + poll * 30 },
-            if is_stalled { 1_200 } else { 0 },
-            1,
-        ),
-        group("billing", 50_000 + poll * 200, 30_000 - poll * 150, 3),
-    ]
+    let audit = match scenario {
+        Scenario::DeadNode => group("audit", 9_000, 1_200),
+        _ => group("audit", 9_000 + poll * 30, 0),
+    };
+    GroupLags {
+        groups: vec![
+            audit,
+            group("billing", 50_000 + poll * 200, 30_000 - poll * 150),
+        ],
+        ..GroupLags::default()
+    }
+}
+
+fn detail(subject: &Subject) -> Detail {
+    let row = |partition| OffsetRow {
+        topic: "orders".to_owned(),
+        partition,
+        start: Some(100),
+        end: Some(27_000),
+        committed: Some(20_000),
+        lag: Some(7_000),
+        lag_ms: Some(105_000),
+        below_start: false,
+        member_id: Some("billing-1".to_owned()),
+    };
+    let setting = |name: &str, value: &str, source: &str| Setting {
+        name: name.to_owned(),
+        value: value.to_owned(),
+        source: source.to_owned(),
+        ..Setting::default()
+    };
+    let mut detail = Detail {
+        partitions: (0..3).map(row).collect(),
+        ..Detail::default()
+    };
+    match subject {
+        Subject::Topic(_) => {
+            detail.settings = vec![
+                setting("cleanup.policy", "delete", "default"),
+                setting("retention.ms", "86400000", "topic"),
+            ];
+        }
+        Subject::Group(_) => detail.members.push(Member {
+            member_id: "billing-1".to_owned(),
+            client_id: "billing".to_owned(),
+            host: "/10.0.0.7".to_owned(),
+            assigned: detail.partitions.iter().map(OffsetRow::name).collect(),
+        }),
+    }
+    detail
+}
+
+/// Responds to the message browser's request, if it is open.
+pub(super) fn deliver(state: &mut State, messages: Vec<Message>) -> Vec<Effect> {
+    let Some(browser) = &state.browser else {
+        return Vec::new();
+    };
+    let page = MessagePage {
+        messages,
+        ..MessagePage::default()
+    };
+    state.update(Event::Messages(browser.query().generation, Ok(page)))
 }

@@ -1,4 +1,4 @@
-//! Golden frames of every screen at three sizes and in three cluster states, compared by character and style.
+//! Golden frames of every screen at two sizes and in three cluster states, compared by character and style.
 //!
 //! `RENEW_FRAMES=1 cargo test -p chronikctl frames` regenerates them; review the diff afterwards.
 
@@ -9,22 +9,35 @@ use ratatui::buffer::{Buffer, Cell};
 use ratatui::style::{Color, Modifier};
 
 use super::fixture::{Scenario, frame, page, press};
+use crate::output::Tone;
 use crate::tui::screens::Screen;
+use crate::tui::view::Palette;
 
-const SIZES: [(u16, u16); 3] = [(80, 24), (120, 40), (200, 60)];
+const SIZES: [(u16, u16); 2] = [(80, 24), (160, 48)];
 const RENEW: &str = "RENEW_FRAMES";
 const LEGEND: &str = "Lines that begin with | are the screen. Below them, lines that begin with : have a letter for each cell's style:
-g good, w warning, b bad, s strong, d dim; a capital letter, or - for plain, where it is reversed.
+g good, w warning, b bad, s strong, d dim, a accent, c a series; a capital letter for a badge, and # for the selection.
 ";
 
 #[test]
 fn screen_frames_match_their_goldens() {
-    let hidden = [Screen::Node, Screen::RaftGroup, Screen::ConsumerGroup];
+    let hidden = [
+        Screen::Node,
+        Screen::RaftGroup,
+        Screen::ConsumerGroup,
+        Screen::Topic,
+        Screen::Config,
+        Screen::Messages,
+    ];
     for screen in Screen::NUMBERED.into_iter().chain(hidden) {
         let name = format!("{screen:?}").to_lowercase();
         let mut text = LEGEND.to_owned();
         for scenario in Scenario::ALL {
-            for size in SIZES {
+            // The wide layout needs only one state.
+            for size in SIZES
+                .into_iter()
+                .take(1 + usize::from(scenario == Scenario::DeadNode))
+            {
                 let buffer = frame(&page(scenario, screen), size.0, size.1);
                 text.push_str(&format_frame(scenario.title(), size, &buffer));
             }
@@ -44,10 +57,11 @@ fn overlay_frames_match_their_goldens() {
         ("actions", "A"),
         ("waiting", "A\n"),
         ("frozen", "2f"),
+        ("form", ":create a topic\nevents\tx\n"),
     ];
     for (name, keys) in overlays {
         let mut text = LEGEND.to_owned();
-        for size in SIZES {
+        for size in SIZES.into_iter().take(1) {
             let mut state = page(Scenario::DeadNode, Screen::Overview);
             press(&mut state, keys);
             let buffer = frame(&state, size.0, size.1);
@@ -96,27 +110,26 @@ fn format_frame(state: &str, (width, height): (u16, u16), buffer: &Buffer) -> St
     text
 }
 
-/// Returns the letter for a style. A style without one is a bug.
 fn letter(cell: &Cell) -> char {
-    let is_bold = cell.modifier.contains(Modifier::BOLD);
-    let is_reversed = cell.modifier.contains(Modifier::REVERSED);
-    let known = Modifier::BOLD | Modifier::REVERSED;
-    assert!(
-        known.contains(cell.modifier) && cell.bg == Color::Reset,
-        "{cell:?}"
-    );
-    let letter = match (cell.fg, is_bold) {
-        (Color::Reset, false) if is_reversed => '-',
-        (Color::Reset, false) => ' ',
-        (Color::Reset, true) => 's',
-        (Color::DarkGray, false) => 'd',
-        (Color::Green, false) => 'g',
-        (Color::Yellow, false) => 'w',
-        (Color::Red, true) => 'b',
-        _ => panic!("no letter for {cell:?}"),
+    let palette = Palette { is_coloured: true };
+    let tones = [
+        (Tone::Good, 'g'),
+        (Tone::Warn, 'w'),
+        (Tone::Bad, 'b'),
+        (Tone::Dim, 'd'),
+        (Tone::Accent, 'a'),
+    ];
+    let of = |colour| {
+        tones
+            .iter()
+            .find(|(tone, _)| palette.style(*tone).fg == Some(colour))
     };
-    match is_reversed {
-        true => letter.to_ascii_uppercase(),
-        false => letter,
+    match (of(cell.bg), of(cell.fg)) {
+        (Some((_, letter)), _) => letter.to_ascii_uppercase(),
+        _ if cell.bg != Color::Reset => '#',
+        (_, Some((_, letter))) => *letter,
+        _ if cell.fg != Color::Reset => 'c',
+        _ if cell.modifier.contains(Modifier::BOLD) => 's',
+        _ => ' ',
     }
 }

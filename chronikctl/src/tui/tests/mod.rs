@@ -8,71 +8,134 @@ use std::time::Duration;
 
 use chronik_admin::v1::{OperationList, ReassignmentProgress};
 use proptest::prelude::*;
+use ratatui::buffer::Buffer;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-use ratatui::style::Modifier;
+use ratatui::layout::Rect;
+use ratatui::style::Color;
 
-use super::action::Action;
-use super::data::{GroupRow, OffsetRow, Update};
+use super::action::{Action, Choice};
+use super::data::Update;
+use super::message::Message;
 use super::overlay::Overlay;
 use super::replay::ReplayControl;
 use super::screens::Screen;
-use super::snapshot;
 use super::state::{Effect, Event, State};
-use crate::args::Rate;
+use super::view::{self, Palette};
+use super::{form, snapshot, svg};
+use crate::commands::position::LogPosition;
 use crate::output::Tone;
-use fixture::{NOW_MS, copied, data, frame, press, text, with};
+use fixture::{NOW_MS, Scenario, copied, data, deliver, frame, page, press, started, text, with};
 
-#[test]
-fn the_overview_of_a_cluster_with_a_dead_node() {
-    let state = with(data(4, false), Screen::Overview);
-    let expected = "\
-local | UNHEALTHY | nodes 2/3 | leaders 2/2/- | meta on 1, term 5 | every 1.0s, 0ms old
-! node 3 is unreachable   ! 1 partition has no leader   (n: next)
-[1 Overview] 2 Raft  3 Partitions  4 Topics  5 Groups  6 Reassign  7 Events  8 Metrics
-Overview  3 rows
-   NODE   STATE         LEADERS   FOLLOWERS   LEADERLESS   DISK     MEMORY   UPTIME  KAFKA
->     1  ready                2           4            0   41 %   64.0 MiB    1h01m  127.0.0.1:9091
-      2  ready                2           4            0   41 %   64.0 MiB    1h01m  127.0.0.1:9092
-      3  UNREACHABLE          -           -            -      -          -        -  127.0.0.1:9093
-Recent events
-  18:55:36.000  LEADER_CHANGED  orders/1: leader changed from node 3 to node 2 in term 7
-  18:55:35.000  NODE_UNREACHABLE     node 3 is unreachable
-";
-    let shown = snapshot::text(&frame(&state, 100, 24));
-    let shown: Vec<&str> = shown.lines().filter(|line| !line.is_empty()).collect();
-    let expected: Vec<&str> = expected.lines().collect();
-    let squeeze = |line: &&str| line.split_whitespace().collect::<Vec<_>>().join(" ");
-    let shown: Vec<String> = shown.iter().map(squeeze).collect();
-    let expected: Vec<String> = expected.iter().map(squeeze).collect();
-    assert_eq!(shown[..expected.len()], expected[..]);
+/// Returns the command of the one plan that was requested.
+fn requested(effects: &[Effect]) -> String {
+    match effects {
+        [Effect::Plan(action)] => action.command("chronikctl"),
+        _ => panic!("{effects:?}"),
+    }
+}
+
+/// Clicks on the first occurrence of a text.
+fn click(state: &mut State, wanted: &str) {
+    let mut buffer = Buffer::empty(Rect::new(0, 0, 120, 40));
+    let targets = view::render(&mut buffer, state, Palette::default());
+    let shown = snapshot::text(&buffer);
+    let mut lines = shown.lines().zip(0..);
+    let found = lines.find_map(|(line, y)| Some((line[..line.find(wanted)?].chars().count(), y)));
+    let (x, y) = found.unwrap_or_else(|| panic!("{shown}"));
+    state.update(Event::Click(targets.find(x as u16, y).unwrap()));
 }
 
 #[test]
-fn every_screen_fits_every_size_and_marks_the_selected_row() {
-    for is_healthy in [true, false] {
-        for screen in Screen::NUMBERED {
-            for (width, height) in [(80, 24), (120, 40), (200, 60)] {
-                let mut state = with(data(4, is_healthy), screen);
-                state.update(Event::Update(Update::Groups(vec![GroupRow {
-                    group: "billing".to_owned(),
-                    state: "Stable".to_owned(),
-                    lag: 12,
-                    partitions: vec![OffsetRow::default()],
-                    ..GroupRow::default()
-                }])));
-                let buffer = frame(&state, width, height);
-                let text = snapshot::text(&buffer);
-                assert!(text.starts_with("local | "), "{text}");
-                assert!(text.contains(&format!("{}]", screen.title())), "{text}");
-                assert!(text.lines().last().unwrap().contains("? help"), "{text}");
-                // An arrow marks the selection as well as the colours do.
-                let rows: Vec<u16> = (0..height)
-                    .filter(|y| buffer[(0, *y)].symbol() == ">")
-                    .collect();
-                assert_eq!(rows.len(), 1, "{screen:?}: {text}");
-                let style = buffer[(4, rows[0])].style();
-                assert!(style.add_modifier.contains(Modifier::REVERSED), "{text}");
-            }
+fn stale_data_never_looks_healthy() {
+    let green = Palette { is_coloured: true }.style(Tone::Good).fg;
+    let failure = Event::Update(Update::Failed("connection refused".to_owned()));
+    // A poll that hangs reports no failure.
+    for (event, word) in [
+        (failure, " UNREACHABLE "),
+        (Event::Tick(NOW_MS + 60_000), " STALE "),
+    ] {
+        let mut state = page(Scenario::Healthy, Screen::Overview);
+        assert!(text(&state).starts_with(" HEALTHY  local │ nodes 3/3"));
+        state.update(event);
+        for key in "12345678".chars() {
+            press(&mut state, &key.to_string());
+            let buffer = frame(&state, 120, 40);
+            let shown = snapshot::text(&buffer);
+            assert!(
+                shown.starts_with(word) && shown.contains("nodes ?/3"),
+                "{shown}"
+            );
+            assert!(
+                !shown.contains("HEALTHY") && !shown.contains("ready"),
+                "{shown}"
+            );
+            let mut colours = buffer.content.iter().flat_map(|cell| [cell.fg, cell.bg]);
+            assert!(colours.all(|colour| Some(colour) != green), "{shown}");
+        }
+        let fresh = super::data::Data {
+            at_ms: state.now_ms,
+            ..data(6, true)
+        };
+        state.update(Event::Update(Update::Polled(Box::new(fresh))));
+        assert!(text(&state).starts_with(" HEALTHY "));
+    }
+}
+
+#[test]
+fn loading_empty_and_unreachable_are_different_displays() {
+    let mut state = started(Screen::Topics);
+    assert!(text(&state).starts_with(" CONNECTING ") && text(&state).contains("Loading…"));
+    state.update(Event::Update(Update::Failed(
+        "connection refused".to_owned(),
+    )));
+    assert!(text(&state).contains("Unreachable; retrying") && !text(&state).contains("Loading"));
+    let mut empty = data(0, true);
+    empty.topics.topics.clear();
+    state.update(Event::Update(Update::Polled(Box::new(empty))));
+    assert!(text(&state).contains("No topics yet"));
+    press(&mut state, "5");
+    assert!(text(&state).contains("Loading…"));
+    state.update(Event::Update(Update::Groups(Err(
+        "no coordinator".to_owned()
+    ))));
+    assert!(text(&state).contains("no coordinator"));
+    state.update(Event::Update(Update::Groups(Ok(Default::default()))));
+    assert!(text(&state).contains("No consumer groups"));
+}
+
+#[test]
+fn the_map_shows_a_failover_for_ten_seconds_and_any_number_of_partitions() {
+    let mut state = with(data(4, true), Screen::Overview);
+    assert!(text(&state).contains("orders ■ ■ ■ ■"), "{}", text(&state));
+    for (after_ms, expected) in [(1_000, "orders ◆ ✖ ▲ ▲"), (11_000, "orders ▲ ✖ ▲ ▲")]
+    {
+        let mut later = data(4, false);
+        later.at_ms += after_ms;
+        later.raft.groups[0].leader = Some(2);
+        state.update(Event::Update(Update::Polled(Box::new(later))));
+        assert!(text(&state).contains(expected), "{}", text(&state));
+    }
+    press(&mut state, "v");
+    assert!(text(&state).contains("orders 2 ✖ 1 2"), "{}", text(&state));
+    let large = text(&with(data(10_000, false), Screen::Overview));
+    assert!(
+        large.contains(" per cell") && large.contains("✖▲▲"),
+        "{large}"
+    );
+}
+
+#[test]
+fn every_screen_has_one_selection_and_works_without_colour() {
+    for screen in Screen::NUMBERED {
+        let state = page(Scenario::Rebalance, screen);
+        for (width, height) in [(80, 24), (120, 40), (300, 90)] {
+            let mut buffer = Buffer::empty(Rect::new(0, 0, width, height));
+            view::render(&mut buffer, &state, Palette::default());
+            let text = snapshot::text(&buffer);
+            assert_eq!(text.matches('▸').count(), 1, "{text}");
+            assert!(text.lines().last().unwrap().contains("? help"), "{text}");
+            let mut colours = buffer.content.iter().flat_map(|cell| [cell.fg, cell.bg]);
+            assert!(colours.all(|colour| colour == Color::Reset));
         }
     }
     let small = snapshot::text(&frame(&with(data(4, true), Screen::Raft), 79, 24));
@@ -80,16 +143,179 @@ fn every_screen_fits_every_size_and_marks_the_selected_row() {
 }
 
 #[test]
+fn clicks_switch_screens_select_sort_and_open() {
+    let mut state = page(Scenario::Healthy, Screen::Overview);
+    click(&mut state, "billing");
+    assert_eq!(state.page().title(), "Group billing");
+    click(&mut state, "5 Groups");
+    click(&mut state, "billing");
+    assert_eq!(state.selected_id().as_deref(), Some("billing"));
+    click(&mut state, "LAG");
+    assert_eq!(state.rows().1, [1, 0]);
+    click(&mut state, "billing");
+    assert_eq!(state.page().title(), "Group billing");
+}
+
+#[test]
+fn the_browser_follows_pauses_and_stays_bounded() {
+    let mut state = with(data(4, true), Screen::Topics);
+    let is_request = |effects: &[Effect], is_tail| matches!(effects, [Effect::ReadMessages(it)] if it.is_tail == is_tail);
+    assert!(is_request(&press(&mut state, "m"), true));
+    let huge = vec![b'x'; 10 << 20];
+    for round in 0..20 {
+        let value: &[u8] = if round < 10 { b"small" } else { &huge };
+        let count = if round < 10 { 500 } else { 64 };
+        let messages = (0..count).map(|at| Message::sample(round * 500 + at, b"k", value));
+        assert!(is_request(&deliver(&mut state, messages.collect()), true));
+        assert!(state.grid().rows.len() <= if round < 17 { 2000 } else { 400 });
+    }
+    assert_eq!(state.selected_id().as_deref(), Some("0 9563"));
+    // Moving up stops following; reading stops a little further on, and the selected message stays.
+    press(&mut state, "k");
+    let messages = (0..150).map(|at| Message::sample(10_000 + at, b"k", b"v"));
+    assert_eq!(deliver(&mut state, messages.collect()), []);
+    assert_eq!(state.selected_id().as_deref(), Some("0 9562"));
+    assert!(
+        text(&state).contains("10.0 MiB; the first 64.0 KiB are shown"),
+        "{}",
+        text(&state)
+    );
+
+    let generation = state.browser.as_ref().unwrap().query().generation;
+    assert_eq!(press(&mut state, "osoon\n"), []);
+    assert!(text(&state).contains("is not a position"));
+    let effects = press(&mut state, "\x08\x08\x08\x0842\t3\n");
+    let [Effect::ReadMessages(request)] = effects.as_slice() else {
+        panic!("{effects:?}")
+    };
+    assert_eq!(
+        (request.query.from, request.query.partition),
+        (Some(LogPosition::Offset(42)), Some(3))
+    );
+    // A page of the previous query is dropped.
+    state.update(Event::Messages(generation, Err("late".to_owned())));
+    assert!(text(&state).contains("Loading…"), "{}", text(&state));
+}
+
+#[test]
+fn names_and_records_cannot_control_the_terminal_or_break_the_image() {
+    let hostile = "\x1b]0;owned\x07\x1b[2J\u{9b}</text>&";
+    let mut state = with(data(4, true), Screen::Topics);
+    state.options.context = hostile.to_owned();
+    press(&mut state, "m");
+    deliver(
+        &mut state,
+        vec![Message::sample(0, hostile.as_bytes(), hostile.as_bytes())],
+    );
+    for keys in ["", "\n", "v", "v"] {
+        press(&mut state, keys);
+        let buffer = frame(&state, 160, 48);
+        assert!(
+            !buffer
+                .content
+                .iter()
+                .any(|cell| cell.symbol().contains(char::is_control))
+        );
+        assert!(snapshot::text(&buffer).contains(r"\u{1b}]0;owned\u{7}"));
+        assert!(svg::render(&buffer).contains("&lt;/text&gt;&amp;"));
+    }
+}
+
+#[test]
+fn topics_and_groups_are_changed_by_their_equivalent_commands() {
+    for (screen, keys, expected) in [
+        (
+            Screen::Topics,
+            ":create a\nevents\t6\t\tretention.ms=1d\n",
+            "topic create events --partitions 6 --config retention.ms=1d",
+        ),
+        (
+            Screen::Topics,
+            ":create a\n--yes\n",
+            "topic create -- --yes",
+        ),
+        (
+            Screen::Topics,
+            "aj\n12\n",
+            "topic add-partitions orders --total 12",
+        ),
+        (Screen::Topic, "ajj\n", "topic delete orders"),
+        (
+            Screen::Config,
+            "\n\x08\x087d\n",
+            "topic alter orders --set retention.ms=7d",
+        ),
+        (
+            Screen::Config,
+            "\n\x08\x08\n",
+            "topic alter orders --reset retention.ms",
+        ),
+        (
+            Screen::Groups,
+            "a\n10m\torders\n",
+            "group seek audit --to 10m --topic orders",
+        ),
+        (Screen::ConsumerGroup, "aj\n", "group delete billing"),
+    ] {
+        let mut state = page(Scenario::Healthy, screen);
+        assert_eq!(
+            requested(&press(&mut state, keys)),
+            format!("chronikctl {expected}")
+        );
+    }
+    // Input that the command or the cluster rejects stays in the form.
+    let mut state = page(Scenario::Healthy, Screen::Topics);
+    assert_eq!(press(&mut state, "aj\nx\n"), []);
+    assert!(
+        text(&state).contains("invalid value 'x'"),
+        "{}",
+        text(&state)
+    );
+    let Some(Effect::Plan(action)) = press(&mut state, "\x082\n").pop() else {
+        panic!()
+    };
+    state.update(Event::Planned(action, Err("it has 4 already".to_owned())));
+    assert!(text(&state).contains("it has 4 already") && text(&state).contains("2_"));
+    assert_eq!(
+        press(&mut state, "\x1bc\n"),
+        [Effect::SwitchContext("prod".to_owned())]
+    );
+}
+
+#[test]
+fn every_action_is_a_valid_command_with_consent() {
+    for screen in [
+        Screen::RaftGroup,
+        Screen::Reassign,
+        Screen::Topics,
+        Screen::Groups,
+    ] {
+        for choice in page(Scenario::Rebalance, screen).all_actions() {
+            let Choice::Act(action @ Action::Command { .. }) = choice else {
+                continue;
+            };
+            for consent in ["--dry-run", "--confirm=local"] {
+                form::parse(action.arguments(&[consent.to_owned()])).unwrap();
+            }
+        }
+    }
+}
+
+#[test]
 fn the_raft_matrix_shows_each_role_as_a_letter() {
     let state = with(data(2, false), Screen::Raft);
     let text = text(&state);
     let row = |name: &str| {
-        let line = text.lines().find(|line| line.contains(name)).unwrap();
+        let line = text
+            .lines()
+            .find(|line| line.contains(name))
+            .unwrap()
+            .trim_matches('│');
         line.split_whitespace().collect::<Vec<_>>().join(" ")
     };
     assert_eq!(
         row("orders/0"),
-        "> orders/0 7 L f x 40 1m01s UNDER_REPLICATED"
+        "▸orders/0 7 L f x 40 1m01s UNDER_REPLICATED"
     );
     assert_eq!(row("orders/1"), "orders/1 7 f f x - - LEADERLESS");
 }
@@ -110,7 +336,7 @@ fn rows_are_filtered_drilled_into_and_left_again() {
     press(&mut state, "\x1b\x1b");
     assert_eq!(state.selected_id().as_deref(), Some("orders/10"));
     press(&mut state, "\x1b");
-    assert!(text(&state).contains("Partitions  20 rows"));
+    assert!(text(&state).contains("/20 "));
     press(&mut state, "z/leader=none\n");
     assert!(text(&state).contains("1 of 20 rows"));
 }
@@ -126,7 +352,7 @@ fn a_selection_follows_its_row_and_lost_nodes_stay() {
     without.cluster.nodes.remove(1);
     state.update(Event::Update(Update::Polled(Box::new(without))));
     assert_eq!(state.selected_id().as_deref(), Some("node 3"));
-    assert!(text(&state).contains("removed, last seen 12.0s ago"));
+    assert!(text(&state).contains("removed 12.0s ago"));
 }
 
 #[test]
@@ -151,12 +377,14 @@ fn a_frozen_view_is_unchanged_while_polling_continues() {
         "no node is reachable".to_owned(),
     )));
     let failed = text(&state);
-    assert!(failed.contains("POLL FAILED: no node is reachable") && failed.contains("orders/3"));
+    assert!(
+        failed.contains("no node responds: no node is reachable") && failed.contains("orders/3")
+    );
 }
 
 /// Delivers a plan that the view is waiting for.
 fn planned(state: &mut State, (action, plan): (Action, Result<Vec<(Tone, String)>, String>)) {
-    state.overlay = Some(Overlay::Waiting(action.clone()));
+    state.overlay = Some(Overlay::Waiting(action.clone(), None));
     state.update(Event::Planned(action, plan));
 }
 
@@ -169,10 +397,9 @@ fn an_action_is_planned_then_confirmed_then_done() {
         shown.contains("chronikctl raft step-down --group orders/0"),
         "{shown}"
     );
-    let step_down = Action::StepDown {
-        group: "orders/0".to_owned(),
+    let Some(Effect::Plan(step_down)) = press(&mut state, "\n").pop() else {
+        panic!()
     };
-    assert_eq!(press(&mut state, "\n"), [Effect::Plan(step_down.clone())]);
     let plan = vec![(Tone::Plain, "leader node 1 -> node 2".to_owned())];
     planned(&mut state, (step_down.clone(), Ok(plan.clone())));
     assert!(text(&state).contains("leader node 1 -> node 2"));
@@ -222,7 +449,7 @@ fn reassignments_show_progress_rate_and_stall_cause() {
         state.update(Event::Update(Update::Polled(Box::new(later))));
     }
     let shown = text(&state);
-    assert!(shown.contains("####......  46 %"), "{shown}");
+    assert!(shown.contains("━─") && shown.contains("46 %"), "{shown}");
     assert!(
         shown.contains("operation 77: 0/1 partition, 460 MiB of 1000 MiB, 10.0 MiB/s, 54.0s left"),
         "{shown}"
@@ -246,12 +473,12 @@ fn reassignments_are_throttled_paused_and_cancelled_as_actions() {
     assert!(text(&state).contains("5MiB_"), "{}", text(&state));
     // The input is invalid at first.
     assert_eq!(press(&mut state, "/h\n"), []);
-    assert!(text(&state).contains("is not a rate; try 50MiB/s"));
+    assert!(text(&state).contains("is not a rate"));
     let backspace = KeyEvent::new(KeyCode::Backspace, KeyModifiers::NONE);
     state.update(Event::Key(backspace));
-    let rate = Rate(Some(5 << 20));
-    let throttle = Action::Throttle { rate };
-    assert_eq!(press(&mut state, "s\n"), [Effect::Plan(throttle.clone())]);
+    let Some(Effect::Plan(throttle)) = press(&mut state, "s\n").pop() else {
+        panic!()
+    };
     let plan = vec![(
         Tone::Plain,
         "no limit -> 5.0 MiB/s from each node".to_owned(),
@@ -265,10 +492,9 @@ fn reassignments_are_throttled_paused_and_cancelled_as_actions() {
     assert_eq!(press(&mut state, "y"), [Effect::Act(throttle, plan)]);
     state.update(Event::Done(Ok("throttle set".to_owned())));
 
-    let operation = 77;
     assert_eq!(
-        press(&mut state, "p"),
-        [Effect::Plan(Action::Pause { operation })]
+        requested(&press(&mut state, "p")),
+        "chronikctl rebalance pause 77"
     );
     press(&mut state, "\x1b");
     let mut paused = data(4, true);
@@ -282,13 +508,13 @@ fn reassignments_are_throttled_paused_and_cancelled_as_actions() {
         "{shown}"
     );
     assert_eq!(
-        press(&mut state, "p"),
-        [Effect::Plan(Action::Resume { operation })]
+        requested(&press(&mut state, "p")),
+        "chronikctl rebalance resume 77"
     );
     press(&mut state, "\x1b");
     assert_eq!(
-        press(&mut state, "C"),
-        [Effect::Plan(Action::Cancel { operation })]
+        requested(&press(&mut state, "C")),
+        "chronikctl rebalance cancel 77 --no-wait"
     );
     press(&mut state, "\x1bAG");
     let shown = text(&state);
@@ -357,13 +583,13 @@ fn keys_change_the_poll_interval_and_quit() {
 fn the_palette_opens_pages_and_offers_actions() {
     let mut state = with(data(20, false), Screen::Overview);
     press(&mut state, ":");
-    assert!(text(&state).contains("> screen Overview"));
+    assert!(text(&state).contains("▸screen Overview"));
     press(&mut state, "part 17\n");
     assert_eq!(state.page().title(), "Partition orders/17");
     press(&mut state, ":problem leaderless\n");
     assert_eq!(state.selected_id().as_deref(), Some("orders/1"));
     press(&mut state, ":topic orders\n");
-    assert_eq!(state.page().title(), "Partitions of topic orders");
+    assert_eq!(state.page().title(), "Topic orders");
     press(&mut state, ":freeze\n");
     assert!(text(&state).contains("FROZEN"));
     press(&mut state, ":no such thing");
@@ -389,18 +615,18 @@ fn nodes_are_drained_and_undrained_as_actions() {
         "{shown}"
     );
     assert_eq!(
-        press(&mut state, "\n"),
-        [Effect::Plan(Action::Drain { node: 2 })]
+        requested(&press(&mut state, "\n")),
+        "chronikctl node drain 2 --no-wait"
     );
     press(&mut state, "\x1b\nAj");
     assert_eq!(
-        press(&mut state, "\n"),
-        [Effect::Plan(Action::Undrain { node: 2 })]
+        requested(&press(&mut state, "\n")),
+        "chronikctl node undrain 2 --no-wait"
     );
     press(&mut state, "\x1b\nAjj");
     assert_eq!(
-        press(&mut state, "\n"),
-        [Effect::Plan(Action::SnapshotNode { node: 2 })]
+        requested(&press(&mut state, "\n")),
+        "chronikctl snapshot create --node 2 --no-wait"
     );
     // A replica's row is about its node too.
     press(&mut state, "\x1b2j\nA");
@@ -456,9 +682,10 @@ proptest! {
     #[test]
     fn no_key_or_update_panics(
         steps in prop::collection::vec((any::<u8>(), 0u64..6, any::<bool>()), 1..60),
+        size in (80_u16..200, 24_u16..60),
     ) {
         let mut state = with(data(3, true), Screen::Overview);
-        const KEYS: &[u8] = b"12345678jkgG \n\x1b/SIzfnNXyA+-?ya>9!q:p,.ETC";
+        const KEYS: &[u8] = b"12345678jkgG \n\x1b/SIzfnNXyA+-?ya>9!q:p,.ETCmeovc\t";
         for (byte, groups, is_healthy) in steps {
             let key = char::from(KEYS[usize::from(byte) % KEYS.len()]);
             press(&mut state, &key.to_string());
@@ -468,7 +695,8 @@ proptest! {
             if byte > 200 {
                 state.update(Event::Update(Update::Polled(Box::new(data(groups, is_healthy)))));
             }
-            frame(&state, 80, 24);
+            deliver(&mut state, vec![Message::sample(byte.into(), &[byte], &[byte])]);
+            frame(&state, size.0, size.1);
         }
     }
 }

@@ -1,188 +1,253 @@
 //! Draws the overlays above a page.
 
-use ratatui::layout::Rect;
-use ratatui::widgets::{Block, Clear, Widget};
+use std::cell::Cell;
 
-use super::Canvas;
+use ratatui::layout::{Margin, Rect};
+
+use super::canvas::{Canvas, Piece, border, width, wrap};
+use super::table::ARROW;
 use crate::output::Tone;
-use crate::tui::action::Action;
-use crate::tui::keys::KEYS;
-use crate::tui::overlay::Overlay;
-use crate::tui::prompt::Entry;
-use crate::tui::state::State;
+use crate::tui::action::{Action, Choice};
+use crate::tui::form::Form;
+use crate::tui::keys::{KEYS, SYMBOLS};
+use crate::tui::overlay::{Overlay, Reading};
+use crate::tui::state::{Click, State};
 
-type TonedLine = (Tone, String);
+/// The content of a box.
+#[derive(Default)]
+struct Dialog {
+    title: String,
+    /// Lines that scroll or can be selected, each at most as wide as the box.
+    lines: Vec<Piece>,
+    from: usize,
+    selected: Option<usize>,
+    /// Lines at the bottom that are always visible.
+    footer: Vec<Piece>,
+    hint: &'static str,
+}
 
 const PALETTE_ROWS: usize = 14;
-const PALETTE_COLUMNS: usize = 56;
+/// Boxes for input have a constant width, so that they do not jump while the user types.
+const INPUT_WIDTH: usize = 72;
+const MAX_WIDTH: usize = 120;
+/// The border and one space on each side.
+const EDGES: u16 = 4;
 
 pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
-    let Some(overlay) = &state.overlay else {
-        return;
+    let space = usize::from(area.width - EDGES).min(MAX_WIDTH);
+    let command = |action: &Action| {
+        (
+            Tone::Accent,
+            format!("$ {}", action.command(&state.options.program)),
+        )
     };
-    let (title, lines, hint) = match overlay {
-        Overlay::Filter => return,
-        Overlay::Help => ("Keys".to_owned(), help(), "any key closes this"),
-        Overlay::Text { title, lines, from } => {
-            let rest = lines.iter().skip(*from).cloned();
-            (title.clone(), rest.collect(), "j k scroll, esc closes this")
+    let dialog = match &state.overlay {
+        None | Some(Overlay::Filter) => return,
+        Some(Overlay::Reading(reading, from)) => read(state, reading, from, space, area.height),
+        Some(Overlay::Prompt { typed, at }) => {
+            let titles = state.entries(typed).into_iter().map(|entry| entry.title);
+            let mut dialog = menu(
+                format!(":{typed}_"),
+                titles,
+                *at,
+                "type to search; enter opens",
+            );
+            dialog.from = at.saturating_sub(PALETTE_ROWS - 1);
+            dialog
+                .lines
+                .resize(dialog.from + PALETTE_ROWS, Piece::default());
+            dialog
         }
-        Overlay::Prompt { typed, at } => {
-            let space = usize::from(area.height).saturating_sub(5).min(PALETTE_ROWS);
-            let lines = palette(state, typed, *at, space);
-            let title = format!(":{typed}_");
-            (title, lines, "type to search; arrows select, enter opens")
-        }
-        Overlay::Rate { typed } => {
-            let line = (Tone::Strong, format!("{typed}_"));
-            let hint = "such as 50MiB/s from each node, or none; enter shows the plan";
-            ("Throttle reassignments".to_owned(), vec![line], hint)
-        }
-        Overlay::Actions { actions, at } => {
-            let line = |(number, action): (usize, &Action)| {
-                let (edge, tone) = match number == *at {
-                    true => ("> ", Tone::Strong),
-                    false => ("  ", Tone::Plain),
-                };
-                (tone, format!("{edge}{}", action.title()))
-            };
-            let mut lines: Vec<TonedLine> = actions.iter().enumerate().map(line).collect();
-            lines.push((Tone::Plain, String::new()));
-            lines.push((Tone::Dim, actions[*at].command()));
-            ("Actions".to_owned(), lines, "enter shows the plan")
-        }
-        Overlay::Waiting(action) => {
-            let line = (Tone::Dim, "requesting the plan".to_owned());
-            (action.title(), vec![line], "esc closes this")
-        }
-        Overlay::Confirm {
+        Some(Overlay::Menu { title, choices, at }) => Dialog {
+            footer: match &choices[*at] {
+                Choice::Act(action) => vec![command(action)],
+                _ => vec![Piece::default()],
+            },
+            ..menu(
+                (*title).to_owned(),
+                choices.iter().map(Choice::title),
+                *at,
+                "enter continues, esc closes",
+            )
+        },
+        Some(Overlay::Form(form)) => fill(form, form.action().as_ref().map(command)),
+        Some(Overlay::Waiting(action, _)) => Dialog {
+            title: action.title().to_owned(),
+            lines: vec![(Tone::Accent, "Requesting the plan…".to_owned())],
+            hint: "esc closes",
+            ..Dialog::default()
+        },
+        Some(Overlay::Confirm {
             action,
             lines,
-            name,
             typed,
-        } => {
-            let mut all = lines.clone();
-            all.push((Tone::Plain, String::new()));
-            all.push((Tone::Dim, action.command()));
-            all.push(match name {
-                None => (Tone::Strong, "y confirms, esc cancels".to_owned()),
-                Some(name) => {
-                    let line =
-                        format!("{name} is protected. Type its name and press enter: {typed}_");
-                    (Tone::Strong, line)
-                }
-            });
-            (action.title(), all, "nothing has been changed yet")
-        }
-    };
-    boxed(canvas, area, &title, &lines, hint);
-}
-
-/// Returns the entries around the selected one. As wide as the page allows, so that the box does not jump while the
-/// user types.
-fn palette(state: &State, typed: &str, at: usize, space: usize) -> Vec<TonedLine> {
-    let entries = state.entries(typed);
-    let last = entries.len().saturating_sub(space);
-    let from = at.saturating_sub(space / 2).min(last);
-    let line = |(number, entry): (usize, &Entry)| {
-        let (edge, tone) = match number == at {
-            true => ("> ", Tone::Strong),
-            false => ("  ", Tone::Plain),
-        };
-        let width = PALETTE_COLUMNS;
-        (tone, format!("{edge}{:<width$}", entry.title))
-    };
-    let shown = entries.iter().enumerate().skip(from).take(space);
-    let mut lines: Vec<TonedLine> = shown.map(line).collect();
-    if lines.is_empty() {
-        lines.push((Tone::Dim, format!("{:<PALETTE_COLUMNS$}", "  no matches")));
-    }
-    lines
-}
-
-fn help() -> Vec<TonedLine> {
-    let line = |(keys, what): &(&str, &str)| (Tone::Plain, format!("{keys:<14} {what}"));
-    KEYS.iter().map(line).collect()
-}
-
-/// Wraps long lines, keeping their indentation.
-fn wrapped(lines: &[TonedLine], width: usize) -> Vec<TonedLine> {
-    let mut all = Vec::new();
-    for (tone, line) in lines {
-        let depth = line.chars().take_while(|sign| *sign == ' ').count();
-        let mut rest: &str = line;
-        let mut edge = String::new();
-        loop {
-            let space = width.saturating_sub(edge.len()).max(1);
-            let Some((end, _)) = rest.char_indices().nth(space) else {
-                all.push((*tone, format!("{edge}{rest}")));
-                break;
+        }) => {
+            let question = match state.options.is_protected {
+                false => "y confirms, esc cancels".to_owned(),
+                true => format!(
+                    "{} is protected. Type its name and press enter: {typed}_",
+                    state.options.context
+                ),
             };
-            // Break between words where possible.
-            let cut = rest[..end].rfind(' ').filter(|at| *at > depth);
-            let cut = cut.unwrap_or(end);
-            all.push((*tone, format!("{edge}{}", &rest[..cut])));
-            rest = rest[cut..].trim_start();
-            edge = " ".repeat(depth.min(width / 2));
+            Dialog {
+                title: action.title().to_owned(),
+                lines: wrap(lines, space),
+                footer: vec![command(action), (Tone::Warn, question)],
+                hint: "nothing has been changed yet",
+                ..Dialog::default()
+            }
         }
-    }
-    all
+    };
+    draw_dialog(canvas, area, &dialog, space);
 }
 
-fn boxed(canvas: &mut Canvas<'_>, area: Rect, title: &str, lines: &[TonedLine], hint: &str) {
-    /// Width of the border plus one space on each side.
-    const EDGES: u16 = 4;
-    let lines = wrapped(lines, usize::from(area.width - EDGES));
-    let widest = lines.iter().map(|(_, line)| line.chars().count());
-    let widest = widest
+fn read(state: &State, reading: &Reading, from: &Cell<usize>, space: usize, height: u16) -> Dialog {
+    let mut hint = "j k scroll, esc closes";
+    let (title, lines) = match (
+        reading,
+        state.browser.as_ref().zip(state.selected_message()),
+    ) {
+        (Reading::Text(title, lines), _) => (title.clone(), wrap(lines, space)),
+        (Reading::Message, Some((browser, message))) => {
+            hint = "j k scroll, v changes the format, esc closes";
+            (message.title(), message.lines(browser.format(), space))
+        }
+        _ => {
+            let line = |(keys, what): &(&str, &str)| (Tone::Plain, format!("{keys:<12} {what}"));
+            let heading = [Piece::default(), (Tone::Strong, "Symbols".to_owned())];
+            (
+                "Keys".to_owned(),
+                KEYS.iter()
+                    .map(line)
+                    .chain(heading)
+                    .chain(SYMBOLS.iter().map(line))
+                    .collect(),
+            )
+        }
+    };
+    from.set(
+        from.get()
+            .min(lines.len().saturating_sub(usize::from(height) - 2)),
+    );
+    Dialog {
+        title,
+        lines,
+        from: from.get(),
+        hint,
+        ..Dialog::default()
+    }
+}
+
+fn menu(
+    title: String,
+    titles: impl Iterator<Item = String>,
+    at: usize,
+    hint: &'static str,
+) -> Dialog {
+    let mut lines: Vec<Piece> = titles.map(|title| (Tone::Plain, title)).collect();
+    let selected = (!lines.is_empty()).then_some(at);
+    if lines.is_empty() {
+        lines.push((Tone::Dim, "no matches".to_owned()));
+    }
+    Dialog {
+        title,
+        lines,
+        selected,
+        hint,
+        ..Dialog::default()
+    }
+}
+
+fn fill(form: &Form, command: Option<Piece>) -> Dialog {
+    let fields = form.fields().iter().zip(&form.values).enumerate();
+    let lines = fields.map(|(at, ((label, _), value))| {
+        // The end of a long input stays visible.
+        let hidden = value.chars().count().saturating_sub(INPUT_WIDTH - 14);
+        let value: String = value.chars().skip(hidden).collect();
+        (
+            Tone::Plain,
+            format!(
+                "{label:<11} {value}{}",
+                if at == form.at { "_" } else { "" }
+            ),
+        )
+    });
+    let mut footer = vec![(Tone::Dim, form.fields()[form.at].1.to_owned())];
+    let hint = match command {
+        Some(_) => "tab: next field, enter shows the plan, esc closes",
+        None => "enter applies, esc closes",
+    };
+    footer.extend(command);
+    footer.extend(form.error.clone().map(|error| (Tone::Bad, error)));
+    Dialog {
+        title: form.title(),
+        lines: lines.collect(),
+        from: 0,
+        selected: Some(form.at),
+        footer,
+        hint,
+    }
+}
+
+fn draw_dialog(canvas: &mut Canvas<'_>, area: Rect, dialog: &Dialog, space: usize) {
+    let all = dialog
+        .lines
+        .iter()
+        .chain(&dialog.footer)
+        .filter(|_| dialog.selected.is_none());
+    let columns = all
+        .map(|(_, line)| width(line))
         .max()
         .unwrap_or(0)
-        .max(title.chars().count())
-        .max(hint.len());
-    let width = u16::try_from(widest)
-        .unwrap_or(u16::MAX)
-        .saturating_add(EDGES)
-        .min(area.width);
-    let height = u16::try_from(lines.len() + 3)
-        .unwrap_or(u16::MAX)
-        .min(area.height);
-    let place = Rect {
-        x: area.x + (area.width - width) / 2,
-        y: area.y + (area.height - height) / 2,
+        .max(INPUT_WIDTH)
+        .min(space);
+    let mut footer = wrap(&dialog.footer, columns);
+    footer.truncate(usize::from(area.height) / 2);
+    if !footer.is_empty() {
+        footer.insert(0, Piece::default());
+    }
+    let rows = usize::from(area.height) - 2 - footer.len();
+    let from = dialog.from.max(
+        (dialog.selected.unwrap_or(0) + 1).saturating_sub(rows)
+            * usize::from(dialog.selected.is_some()),
+    );
+    let lines = &dialog.lines[from.min(dialog.lines.len())..];
+    let (shown, hidden) = lines.split_at(lines.len().min(rows));
+    let (width, height) = (
+        columns as u16 + EDGES,
+        (shown.len() + footer.len() + 2) as u16,
+    );
+    let place = Rect::new(
+        area.x + (area.width - width) / 2,
+        area.y + (area.height - height) / 3,
         width,
         height,
+    );
+    canvas.frame(place, Tone::Accent);
+    canvas.line(
+        border(place, place.y),
+        &[(Tone::Strong, format!(" {} ", dialog.title))],
+    );
+    let more = match hidden.len() {
+        0 => String::new(),
+        count => format!(" {count} more lines;"),
     };
-    Clear.render(place, canvas.buffer);
-    let block = Block::bordered().title(format!(" {title} "));
-    let inside = block.inner(place);
-    block.render(place, canvas.buffer);
-    let space = inside.height.saturating_sub(1);
-    let inner = Rect {
-        x: inside.x + 1,
-        width: inside.width.saturating_sub(2),
-        ..inside
+    canvas.caption(
+        place,
+        &[
+            (Tone::Warn, more),
+            (Tone::Dim, format!(" {} ", dialog.hint)),
+        ],
+    );
+    canvas.lines(place.inner(Margin::new(2, 1)), &[shown, &footer].concat());
+    let Some(selected) = dialog.selected else {
+        return;
     };
-    for (line, at) in lines.iter().zip(0..space) {
-        canvas.line(inner, inside.y + at, std::slice::from_ref(line));
-    }
-    let note = [(Tone::Dim, hint.to_owned())];
-    canvas.line(inner, inside.bottom() - 1, &note);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn wrapped_lines_keep_their_indentation() {
-        let wrap = |line: &str, width| {
-            let lines = wrapped(&[(Tone::Plain, line.to_owned())], width);
-            lines.into_iter().map(|(_, line)| line).collect::<Vec<_>>()
-        };
-        assert_eq!(wrap("short", 10), ["short"]);
-        assert_eq!(wrap("  one two three", 8), ["  one", "  two", "  three"]);
-        assert_eq!(wrap("abcdefghij", 4), ["abcd", "efgh", "ij"]);
-        assert_eq!(wrap("ähnlich wie üblich", 8), ["ähnlich", "wie", "üblich"]);
-        assert_eq!(wrap("", 4), [""]);
+    for (at, line) in (from..from + shown.len()).zip(place.inner(Margin::new(1, 1)).rows()) {
+        canvas.on_click(line, Click::Line(at));
+        if at == selected {
+            canvas.line(line, &[(Tone::Plain, ARROW.to_owned())]);
+            canvas.highlight(line);
+        }
     }
 }

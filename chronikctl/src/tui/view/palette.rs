@@ -1,4 +1,7 @@
 //! The colours shared by all screens. Text or a symbol always conveys the same information.
+//!
+//! The terminal's own foreground and background are kept, and every other colour is of medium brightness, so that one
+//! palette is legible on both light and dark terminals.
 
 use ratatui::style::{Color, Modifier, Style};
 
@@ -9,24 +12,58 @@ pub(crate) struct Palette {
     pub(crate) is_coloured: bool,
 }
 
+/// For charts and nodes. Green, amber and red are reserved for states.
+const SERIES: [u8; 7] = [32, 134, 37, 137, 169, 101, 67];
+const WHITE: Color = Color::Indexed(231);
+const BLACK: Color = Color::Indexed(16);
+
 impl Palette {
     pub(crate) fn style(self, tone: Tone) -> Style {
-        let plain = Style::default();
-        match (tone, self.is_coloured) {
-            (Tone::Plain, _) => plain,
-            (Tone::Strong, _) => plain.add_modifier(Modifier::BOLD),
-            (Tone::Dim, true) => plain.fg(Color::DarkGray),
-            (Tone::Dim, false) => plain.add_modifier(Modifier::DIM),
-            (Tone::Good, true) => plain.fg(Color::Green),
-            (Tone::Warn, true) => plain.fg(Color::Yellow),
-            (Tone::Bad, true) => plain.fg(Color::Red).add_modifier(Modifier::BOLD),
-            (Tone::Warn | Tone::Bad, false) => plain.add_modifier(Modifier::BOLD),
-            (Tone::Good, false) => plain,
+        let (colour, modifier, without_colour) = match tone {
+            Tone::Plain => return Style::new(),
+            Tone::Strong => return Style::new().add_modifier(Modifier::BOLD),
+            Tone::Dim => (244, Modifier::empty(), Modifier::DIM),
+            Tone::Accent => (32, Modifier::empty(), Modifier::empty()),
+            Tone::Good => (35, Modifier::empty(), Modifier::empty()),
+            Tone::Warn => (172, Modifier::empty(), Modifier::BOLD),
+            Tone::Bad => (196, Modifier::BOLD, Modifier::BOLD),
+        };
+        match self.is_coloured {
+            true => Style::new()
+                .fg(Color::Indexed(colour))
+                .add_modifier(modifier),
+            false => Style::new().add_modifier(without_colour),
         }
     }
 
-    /// Style of the selected row, which is also marked by an arrow at the edge.
+    /// The colour of the chart or node with this number.
+    pub(crate) fn series(self, number: u64) -> Style {
+        match self.is_coloured {
+            true => Style::new().fg(Color::Indexed(SERIES[number as usize % SERIES.len()])),
+            false => Style::new(),
+        }
+    }
+
+    /// A word on a background of the tone's colour.
+    pub(crate) fn badge(self, tone: Tone) -> Style {
+        let style = Style::reset().add_modifier(Modifier::BOLD);
+        match self.style(tone).fg {
+            Some(colour) if matches!(tone, Tone::Bad | Tone::Accent) => style.bg(colour).fg(WHITE),
+            Some(colour) => style.bg(colour).fg(BLACK),
+            None => style.add_modifier(Modifier::REVERSED),
+        }
+    }
+
+    /// The one highlight for the selected row, tab, menu line and field.
     pub(crate) fn selected(self) -> Style {
-        Style::default().add_modifier(Modifier::REVERSED)
+        match self.is_coloured {
+            true => Style::reset().fg(WHITE).bg(Color::Indexed(25)),
+            false => Style::reset().add_modifier(Modifier::REVERSED),
+        }
+    }
+
+    /// Replaces the style of data that may no longer be true.
+    pub(crate) fn stale(self) -> Style {
+        self.style(Tone::Dim).remove_modifier(Modifier::BOLD)
     }
 }

@@ -1,157 +1,245 @@
-//! Draws as many of a page's rows as fit, around the selected one.
+//! Draws as many rows of a grid as fit.
 
 use ratatui::layout::Rect;
 
-use super::Canvas;
-use crate::output::{Tone, plural};
-use crate::tui::grid::{Cell, Grid};
-use crate::tui::series::sparkline;
-use crate::tui::state::State;
+use super::canvas::{Canvas, shorten, skip, width};
+use super::chart::sparkline;
+use crate::output::Tone;
+use crate::tui::grid::{Cell, ColumnKind, Grid, Row};
+use crate::tui::state::Click;
 
-/// Gap between columns, normally and on narrow screens.
-const GAP: u16 = 2;
-const NARROW_GAP: u16 = 1;
-/// Marker in front of the selected row; the other rows are indented by its width.
-const ARROW: &str = "> ";
+/// A grid's rows as they are arranged.
+pub(super) struct Table<'a> {
+    pub(super) grid: &'a Grid,
+    pub(super) indices: &'a [usize],
+    pub(super) order: Option<(usize, bool)>,
+    /// Positions among the indices.
+    pub(super) top: usize,
+    pub(super) selected: Option<usize>,
+}
 
-/// Column widths and the gap between columns.
+/// The widths of the columns that fit.
 struct Layout {
+    /// For a gauge, that of its text.
     widths: Vec<usize>,
-    gap: u16,
+    bar: usize,
+    gap: usize,
 }
 
-pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
-    let (grid, indices) = state.rows();
-    canvas.line(area, area.y, &title(state, &grid, indices.len()));
-    if grid.columns.is_empty() || area.height < 3 {
-        return;
-    }
-    let order = state.page().order;
-    let layout = Layout::of(&grid, &indices, order, area.width);
-    head(canvas, area, &grid, &layout, order);
-    let space = usize::from(area.height - 2);
-    let selected = state.selected(&grid, &indices);
-    let from = first(selected.unwrap_or(0), indices.len(), space);
-    for (index, at) in indices.iter().skip(from).take(space).zip(0u16..) {
-        let row = &grid.rows[*index];
-        let y = area.y + 2 + at;
-        let is_selected = selected == Some(from + usize::from(at));
-        let mut x = area.x;
-        let edge = if is_selected { ARROW } else { "  " };
-        put(canvas, area, &mut x, y, edge, Tone::Strong);
-        for ((cell, width), column) in row.cells.iter().zip(&layout.widths).zip(&grid.columns) {
-            let tone = if row.is_gone { Tone::Dim } else { cell.tone };
-            let text = match cell.series.is_empty() {
-                true => padded(&cell.text, *width, column.is_number),
-                false => sparkline(&cell.series, usize::from(area.right().saturating_sub(x))),
-            };
-            put(canvas, area, &mut x, y, &text, tone);
-            x = x.saturating_add(layout.gap);
-        }
-        if is_selected {
-            let line = Rect {
-                y,
-                height: 1,
-                ..area
-            };
-            let style = canvas.palette.selected();
-            canvas.buffer.set_style(line, style);
-        }
-    }
-}
+/// Marker in front of the selected row; the other rows are indented by its width.
+pub(super) const ARROW: &str = "▸";
+/// A text column is not shortened below this.
+const MIN_TEXT: usize = 14;
+const MIN_BAR: usize = 3;
+const MAX_BAR: usize = 20;
+const SPARKLINE: std::ops::RangeInclusive<usize> = 7..=40;
 
-fn title(state: &State, grid: &Grid, shown: usize) -> Vec<(Tone, String)> {
-    let page = state.page();
-    let all = grid.rows.len();
-    let count = match shown == all {
-        true => plural(all as u64, "row"),
-        false => format!("{shown} of {}", plural(all as u64, "row")),
-    };
-    let mut pieces = vec![
-        (Tone::Strong, page.title()),
-        (Tone::Dim, format!("  {count}")),
-    ];
-    if !page.filter.is_empty() {
-        pieces.push((Tone::Warn, format!("  filter: {}", page.filter)));
-    }
-    if page.only_problems {
-        pieces.push((Tone::Warn, "  only problems (z)".to_owned()));
-    }
-    if all == 0 {
-        pieces.push((Tone::Dim, "  nothing to show".to_owned()));
-    }
-    pieces
-}
-
-fn head(
+/// Draws all rows of a grid that has no selection.
+pub(super) fn draw_static(
     canvas: &mut Canvas<'_>,
     area: Rect,
     grid: &Grid,
-    layout: &Layout,
-    order: Option<(usize, bool)>,
+    click: impl Fn(&Row) -> Option<Click>,
 ) {
-    let mut x = area.x;
-    let y = area.y + 1;
-    put(canvas, area, &mut x, y, "  ", Tone::Dim);
-    for (at, (column, width)) in grid.columns.iter().zip(&layout.widths).enumerate() {
-        let mark = match order {
-            Some((by, false)) if by == at => "^",
-            Some((by, true)) if by == at => "v",
-            _ => "",
-        };
-        let name = format!("{}{mark}", column.name.to_uppercase());
-        let text = padded(&name, *width, column.is_number);
-        put(canvas, area, &mut x, y, &text, Tone::Strong);
-        x = x.saturating_add(layout.gap);
+    let indices: Vec<usize> = (0..grid.rows.len()).collect();
+    let table = Table {
+        grid,
+        indices: &indices,
+        order: None,
+        top: 0,
+        selected: None,
+    };
+    draw(canvas, area, &table, click);
+}
+
+pub(super) fn draw(
+    canvas: &mut Canvas<'_>,
+    area: Rect,
+    table: &Table<'_>,
+    click: impl Fn(&Row) -> Option<Click>,
+) {
+    let layout = Layout::of(table, usize::from(area.width.saturating_sub(2)));
+    let mut lines = area.rows();
+    if let Some(line) = lines.next() {
+        draw_header(canvas, line, table, &layout);
+    }
+    for ((at, index), line) in table.indices.iter().enumerate().skip(table.top).zip(lines) {
+        let row = &table.grid.rows[*index];
+        let mut rest = skip(
+            Rect {
+                width: line.width.saturating_sub(1),
+                ..line
+            },
+            1,
+        );
+        for ((cell, width), column) in row
+            .cells
+            .iter()
+            .zip(&layout.widths)
+            .zip(&table.grid.columns)
+        {
+            let style = canvas
+                .palette
+                .style(if row.is_gone { Tone::Dim } else { cell.tone });
+            let text = match column.kind {
+                ColumnKind::Sparkline => sparkline(&cell.series, *width),
+                ColumnKind::Gauge => {
+                    rest = draw_gauge(canvas, rest, cell, layout.bar);
+                    pad(&cell.text, *width, true)
+                }
+                kind => pad(&cell.text, *width, kind == ColumnKind::Number),
+            };
+            rest = skip(canvas.put(rest, &text, style), layout.gap as u16);
+        }
+        if table.selected == Some(at) {
+            canvas.line(line, &[(Tone::Plain, ARROW.to_owned())]);
+            canvas.highlight(line);
+        }
+        if let Some(click) = click(row) {
+            canvas.on_click(line, click);
+        }
     }
 }
 
-fn put(canvas: &mut Canvas<'_>, area: Rect, x: &mut u16, y: u16, text: &str, tone: Tone) {
-    let left = usize::from(area.right().saturating_sub(*x));
-    if left > 0 {
-        let style = canvas.palette.style(tone);
-        *x = canvas.buffer.set_stringn(*x, y, text, left, style).0;
+fn draw_header(canvas: &mut Canvas<'_>, line: Rect, table: &Table<'_>, layout: &Layout) {
+    let mut rest = skip(line, 1);
+    for (at, (column, width)) in table.grid.columns.iter().zip(&layout.widths).enumerate() {
+        let width = width
+            + if column.kind == ColumnKind::Gauge {
+                layout.bar + 1
+            } else {
+                0
+            };
+        let name = pad(
+            &heading(table, at),
+            width,
+            column.kind == ColumnKind::Number,
+        );
+        if table.selected.is_some() {
+            canvas.on_click(
+                Rect {
+                    width: rest.width.min(width as u16),
+                    ..rest
+                },
+                Click::Sort(at),
+            );
+        }
+        rest = skip(canvas.line(rest, &[(Tone::Dim, name)]), layout.gap as u16);
     }
+}
+
+fn heading(table: &Table<'_>, at: usize) -> String {
+    let mark = match table.order {
+        Some((by, false)) if by == at => "↑",
+        Some((by, true)) if by == at => "↓",
+        _ => "",
+    };
+    format!("{}{mark}", table.grid.columns[at].name.to_uppercase())
+}
+
+fn draw_gauge(canvas: &mut Canvas<'_>, area: Rect, cell: &Cell, bar: usize) -> Rect {
+    let Some(percent) = cell.number else {
+        return skip(area, bar as u16 + 1);
+    };
+    let full = ((percent / 100.0 * bar as f64).round() as usize).min(bar);
+    let pieces = [
+        (cell.tone, "━".repeat(full)),
+        (Tone::Dim, "─".repeat(bar - full) + " "),
+    ];
+    canvas.line(area, &pieces)
 }
 
 impl Layout {
     /// Widths cover all rows that pass the filter, so that columns keep their width while scrolling.
-    fn of(grid: &Grid, indices: &[usize], order: Option<(usize, bool)>, space: u16) -> Layout {
-        let head = |at: usize| {
-            // The sort marker follows the name.
-            let mark = usize::from(order.is_some_and(|(by, _)| by == at));
-            grid.columns[at].name.chars().count() + mark
+    fn of(table: &Table<'_>, space: usize) -> Layout {
+        let kinds: Vec<ColumnKind> = table
+            .grid
+            .columns
+            .iter()
+            .map(|column| column.kind)
+            .collect();
+        let initial = |(at, kind): (usize, &ColumnKind)| match kind {
+            ColumnKind::Sparkline => *SPARKLINE.start(),
+            // The heading lies above the bar as well.
+            ColumnKind::Gauge => "99 %".len(),
+            _ => width(&heading(table, at)),
         };
-        let length = |cell: &Cell| match cell.text.is_ascii() {
-            true => cell.text.len(),
-            false => cell.text.chars().count(),
-        };
-        let mut widths: Vec<usize> = (0..grid.columns.len()).map(head).collect();
+        let mut widths: Vec<usize> = kinds.iter().enumerate().map(initial).collect();
         // Iterate row by row, in memory order: there may be many.
-        for index in indices {
-            for (width, cell) in widths.iter_mut().zip(&grid.rows[*index].cells) {
-                *width = (*width).max(length(cell));
+        for index in table.indices {
+            for (widest, cell) in widths.iter_mut().zip(&table.grid.rows[*index].cells) {
+                *widest = (*widest).max(width(&cell.text));
             }
         }
-        let gaps = usize::from(GAP) * widths.len().saturating_sub(1);
-        let needed = ARROW.len() + widths.iter().sum::<usize>() + gaps;
-        let gap = match needed <= usize::from(space) {
-            true => GAP,
-            false => NARROW_GAP,
+        let mut layout = Layout {
+            widths,
+            bar: MIN_BAR,
+            gap: 2,
         };
-        Layout { widths, gap }
+        layout.shrink(&kinds, space);
+        let mut spare = space.saturating_sub(layout.total(&kinds));
+        let shown = &kinds[..layout.widths.len()];
+        let gauges = shown
+            .iter()
+            .filter(|kind| **kind == ColumnKind::Gauge)
+            .count();
+        if let Some(share) = spare.checked_div(gauges) {
+            layout.bar = (MIN_BAR + share).min(MAX_BAR);
+            spare = 0;
+        }
+        if let Some(at) = shown.iter().position(|kind| *kind == ColumnKind::Sparkline) {
+            layout.widths[at] = (layout.widths[at] + spare).min(*SPARKLINE.end());
+        }
+        layout
+    }
+
+    /// Makes the columns fit: cuts the last text, narrows the gaps, shortens long names, and drops columns from the
+    /// right, so that no number is shown in part.
+    fn shrink(&mut self, kinds: &[ColumnKind], space: usize) {
+        let last = kinds.len().saturating_sub(1);
+        let mut texts: Vec<usize> = (0..last)
+            .filter(|at| kinds[*at] == ColumnKind::Text)
+            .collect();
+        texts.sort_by_key(|at| std::cmp::Reverse(self.widths[*at]));
+        if kinds.last() == Some(&ColumnKind::Text) {
+            self.shorten(last, MIN_TEXT, kinds, space);
+        }
+        if self.total(kinds) > space {
+            self.gap = 1;
+        }
+        for at in texts {
+            self.shorten(at, MIN_TEXT.max(space / 4), kinds, space);
+        }
+        while self.total(kinds) > space && self.widths.len() > 1 {
+            self.widths.pop();
+        }
+    }
+
+    fn shorten(&mut self, at: usize, least: usize, kinds: &[ColumnKind], space: usize) {
+        let excess = self.total(kinds).saturating_sub(space);
+        self.widths[at] = self.widths[at]
+            .saturating_sub(excess)
+            .max(least.min(self.widths[at]));
+    }
+
+    fn total(&self, kinds: &[ColumnKind]) -> usize {
+        let columns = self
+            .widths
+            .iter()
+            .zip(kinds)
+            .map(|(width, kind)| match kind {
+                ColumnKind::Gauge => width + self.bar + 1 + self.gap,
+                _ => width + self.gap,
+            });
+        columns.sum::<usize>().saturating_sub(self.gap)
     }
 }
 
-fn padded(text: &str, width: usize, is_number: bool) -> String {
-    match is_number {
-        true => format!("{text:>width$}"),
-        false => format!("{text:<width$}"),
+fn pad(text: &str, space: usize, is_right_aligned: bool) -> String {
+    let text = shorten(text, space);
+    let blanks = " ".repeat(space.saturating_sub(width(&text)));
+    match is_right_aligned {
+        true => blanks + &text,
+        false => text + &blanks,
     }
-}
-
-/// Returns the first row to show, so that the selected one is visible.
-fn first(selected: usize, count: usize, space: usize) -> usize {
-    let last = count.saturating_sub(space);
-    selected.saturating_sub(space / 2).min(last)
 }

@@ -1,0 +1,254 @@
+//! The message browser's state: a bounded window of a topic's records, which is filled one page at a time.
+
+use std::collections::VecDeque;
+
+use super::data::Status;
+use super::grid::{Cell, Grid, Row};
+use super::message::{Excerpt, Message, ValueFormat};
+use crate::commands::position::LogPosition;
+use crate::output::{Tone, bytes, plural};
+
+/// What is read.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Query {
+    pub(crate) topic: String,
+    pub(crate) partition: Option<i32>,
+    /// None for the newest records.
+    pub(crate) from: Option<LogPosition>,
+    pub(crate) filter: String,
+    /// Changes whenever reading starts over, so that a late page is recognized.
+    pub(crate) generation: u64,
+}
+
+/// A request for the next page.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct PageRequest {
+    pub(crate) query: Query,
+    /// Whether only the newest records are wanted, so that a backlog may be skipped.
+    pub(crate) is_tail: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct MessagePage {
+    pub(crate) messages: Vec<Message>,
+    pub(crate) scanned: u64,
+    pub(crate) skipped: u64,
+    /// Offsets between the reader and the end of the partitions.
+    pub(crate) remaining: u64,
+    /// Why some partitions are not being read.
+    pub(crate) warning: Option<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Browser {
+    query: Query,
+    messages: VecDeque<Message>,
+    footprint: usize,
+    is_waiting: bool,
+    /// The totals so far, without messages; none until the first page.
+    progress: Option<MessagePage>,
+    failure: Option<String>,
+    format: ValueFormat,
+}
+
+/// Bounds of the window; the oldest messages are dropped.
+const MAX_MESSAGES: usize = 2000;
+const MAX_BYTES: usize = 24 << 20;
+/// Reading stops this far beyond the selected message. With one more page, that still fits into the window.
+const READ_AHEAD: usize = 100;
+const PREVIEW_BYTES: usize = 200;
+const KEY_PREVIEW_BYTES: usize = 32;
+
+impl Browser {
+    pub(super) fn new(query: Query) -> Browser {
+        Browser {
+            query,
+            messages: VecDeque::new(),
+            footprint: 0,
+            is_waiting: false,
+            progress: None,
+            failure: None,
+            format: ValueFormat::default(),
+        }
+    }
+
+    pub(crate) fn query(&self) -> &Query {
+        &self.query
+    }
+
+    pub(crate) fn format(&self) -> ValueFormat {
+        self.format
+    }
+
+    pub(super) fn cycle_format(&mut self) {
+        self.format = self.format.next();
+    }
+
+    pub(crate) fn status(&self) -> Status<'_> {
+        match (&self.failure, &self.progress) {
+            (Some(why), _) => Status::Failed(why),
+            (
+                None,
+                Some(MessagePage {
+                    remaining: 0,
+                    warning: None,
+                    ..
+                }),
+            ) => Status::Current,
+            (
+                None,
+                Some(MessagePage {
+                    warning: Some(why), ..
+                }),
+            ) if self.messages.is_empty() => Status::Failed(why),
+            (None, _) => Status::Loading,
+        }
+    }
+
+    pub(crate) fn message(&self, at: usize) -> Option<&Message> {
+        self.messages.get(at)
+    }
+
+    /// Starts over at a position, or at the newest records.
+    pub(super) fn restart(&mut self, from: Option<LogPosition>) {
+        let query = Query {
+            from,
+            generation: self.query.generation + 1,
+            ..self.query.clone()
+        };
+        *self = Browser {
+            format: self.format,
+            ..Browser::new(query)
+        };
+    }
+
+    pub(super) fn jump(&mut self, position: &str, partition: &str) -> Result<(), String> {
+        let from = match position {
+            "" | "end" => None,
+            _ => Some(LogPosition::parse(position)?),
+        };
+        self.query.partition = match (partition, partition.parse()) {
+            ("", _) => None,
+            (_, Ok(partition)) => Some(partition),
+            (_, Err(_)) => return Err(format!("{partition:?} is not a partition number")),
+        };
+        self.restart(from);
+        Ok(())
+    }
+
+    pub(super) fn search(&mut self, filter: &str) {
+        filter.trim().clone_into(&mut self.query.filter);
+        self.restart(self.query.from);
+    }
+
+    /// Returns a request if the next page is needed; `selected` is none while the newest message is followed.
+    pub(super) fn request_page(&mut self, selected: Option<usize>) -> Option<PageRequest> {
+        if self.is_waiting || selected.is_some_and(|at| at + READ_AHEAD < self.messages.len()) {
+            return None;
+        }
+        self.is_waiting = true;
+        Some(PageRequest {
+            query: self.query.clone(),
+            is_tail: selected.is_none() && self.query.filter.is_empty(),
+        })
+    }
+
+    /// Adds a page; returns whether the window has changed.
+    pub(super) fn receive(
+        &mut self,
+        generation: u64,
+        outcome: Result<MessagePage, String>,
+    ) -> bool {
+        if generation != self.query.generation {
+            return false;
+        }
+        self.is_waiting = false;
+        self.failure = outcome.as_ref().err().cloned();
+        let Ok(mut page) = outcome else { return false };
+        let has_messages = !page.messages.is_empty();
+        for message in std::mem::take(&mut page.messages) {
+            self.footprint += message.footprint();
+            self.messages.push_back(message);
+        }
+        while (self.messages.len() > MAX_MESSAGES || self.footprint > MAX_BYTES)
+            && let Some(oldest) = self.messages.pop_front()
+        {
+            self.footprint -= oldest.footprint();
+        }
+        let before = self.progress.take().unwrap_or_default();
+        page.scanned += before.scanned;
+        page.skipped += before.skipped;
+        self.progress = Some(page);
+        has_messages
+    }
+
+    pub(super) fn grid(&self) -> Grid {
+        let mut grid = Grid::new(&["time", "partition#", "offset#", "size#", "key", "value"]);
+        let preview = |field: &Option<Excerpt>, limit| match field {
+            Some(field) => Cell::text(field.preview(limit)),
+            None => Cell::text("(null)").toned(Tone::Dim),
+        };
+        grid.rows.extend(self.messages.iter().map(|message| {
+            let size = message.value.as_ref().map_or(0, |value| value.length);
+            let time = message.time();
+            let cells = vec![
+                Cell::text(
+                    time.get("2026-".len().."2026-11-21 18:55:40".len())
+                        .unwrap_or(&time),
+                )
+                .toned(Tone::Dim),
+                Cell::text(message.partition),
+                Cell::text(message.offset),
+                Cell::text(bytes(size as u64)).toned(Tone::Dim),
+                preview(&message.key, KEY_PREVIEW_BYTES),
+                preview(&message.value, PREVIEW_BYTES),
+            ];
+            Row::new(message.id(), cells)
+        }));
+        grid
+    }
+
+    /// Says where the browser is reading and what it has left out.
+    pub(crate) fn describe(&self, is_following: bool) -> Vec<(Tone, String)> {
+        let mut notes = Vec::new();
+        notes.extend(
+            self.query
+                .partition
+                .map(|partition| (Tone::Plain, format!("partition {partition}"))),
+        );
+        if !self.query.filter.is_empty() {
+            notes.push((Tone::Warn, format!("filter: {}", self.query.filter)));
+        }
+        let Some(progress) = &self.progress else {
+            return notes;
+        };
+        notes.extend(progress.warning.clone().map(|warning| (Tone::Bad, warning)));
+        notes.push(match (is_following, progress.remaining) {
+            _ if let Some(why) = &self.failure => (Tone::Bad, format!("NOT UPDATING: {why}")),
+            (true, _) => (Tone::Good, "● live".to_owned()),
+            (false, 0) => (Tone::Accent, "at the end; G follows".to_owned()),
+            (false, _) => (Tone::Accent, "paused; G follows".to_owned()),
+        });
+        if !self.query.filter.is_empty() {
+            let scope = if self.query.from.is_none() {
+                " (g: from the start)"
+            } else {
+                ""
+            };
+            notes.push((
+                Tone::Plain,
+                format!("searched {}{scope}", plural(progress.scanned, "record")),
+            ));
+        }
+        if progress.remaining > 0 && !(is_following && self.query.filter.is_empty()) {
+            notes.push((Tone::Dim, format!("{} more to read", progress.remaining)));
+        }
+        if progress.skipped > 0 {
+            notes.push((
+                Tone::Warn,
+                format!("skipped {} to keep up", progress.skipped),
+            ));
+        }
+        notes
+    }
+}

@@ -1,0 +1,373 @@
+//! A record as the message browser keeps and shows it: bounded in size, and without control characters.
+
+use std::fmt::Write as _;
+
+use ratatui::text::Span;
+use serde::de::IgnoredAny;
+
+use crate::clock;
+use crate::commands::field::encode_hex;
+use crate::kafka::RecordRef;
+use crate::output::{Tone, bytes};
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Message {
+    pub(crate) partition: i32,
+    pub(crate) offset: i64,
+    pub(crate) timestamp_ms: i64,
+    pub(crate) key: Option<Excerpt>,
+    pub(crate) value: Option<Excerpt>,
+    headers: Vec<(Excerpt, Option<Excerpt>)>,
+    header_count: usize,
+}
+
+/// The beginning of a key, value or header.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Excerpt {
+    kept: Vec<u8>,
+    /// The length of the whole.
+    pub(crate) length: usize,
+}
+
+/// How a value is shown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ValueFormat {
+    /// JSON if it is JSON, else text if it is UTF-8, else hex.
+    #[default]
+    Detected,
+    Text,
+    Hex,
+}
+
+const MAX_VALUE_BYTES: usize = 64 << 10;
+const MAX_FIELD_BYTES: usize = 1 << 10;
+const MAX_HEADERS: usize = 32;
+/// Deeper levels of JSON are not indented further.
+const MAX_INDENT: usize = 16;
+
+impl Message {
+    pub(super) fn new(partition: i32, record: &RecordRef<'_>) -> Message {
+        let field = |data: &[u8]| Excerpt::new(data, MAX_FIELD_BYTES);
+        let headers = record.fields.headers().take(MAX_HEADERS);
+        Message {
+            partition,
+            offset: record.offset,
+            timestamp_ms: record.timestamp_ms,
+            key: record.fields.key.map(field),
+            value: record
+                .fields
+                .value
+                .map(|data| Excerpt::new(data, MAX_VALUE_BYTES)),
+            headers: headers
+                .map(|(name, value)| (field(name), value.map(field)))
+                .collect(),
+            header_count: record.fields.headers().count(),
+        }
+    }
+
+    /// The bytes that it holds in memory, roughly.
+    pub(super) fn footprint(&self) -> usize {
+        let headers = self
+            .headers
+            .iter()
+            .flat_map(|(name, value)| [Some(name), value.as_ref()]);
+        let excerpts = headers
+            .chain([self.key.as_ref(), self.value.as_ref()])
+            .flatten();
+        excerpts
+            .map(|excerpt| size_of::<Excerpt>() + excerpt.kept.len())
+            .sum()
+    }
+
+    pub(super) fn id(&self) -> String {
+        format!("{} {}", self.partition, self.offset)
+    }
+
+    pub(crate) fn title(&self) -> String {
+        format!("Partition {}, offset {}", self.partition, self.offset)
+    }
+
+    /// `2026-11-21 18:55:40.123`, in UTC.
+    pub(super) fn time(&self) -> String {
+        match u64::try_from(self.timestamp_ms) {
+            Ok(ms) => clock::rfc3339(ms).replace('T', " ").replace('Z', ""),
+            Err(_) => "-".to_owned(),
+        }
+    }
+
+    /// Returns the key, the headers and the value as lines of at most `width` columns.
+    pub(crate) fn lines(&self, format: ValueFormat, width: usize) -> Vec<(Tone, String)> {
+        let whole = |field: Option<&Excerpt>| {
+            field.map_or("(null)".to_owned(), |it| it.preview(MAX_FIELD_BYTES))
+        };
+        let mut lines = vec![
+            (Tone::Dim, format!("time    {} UTC", self.time())),
+            (
+                Tone::Strong,
+                format!("key     {}", whole(self.key.as_ref())),
+            ),
+        ];
+        for (name, value) in &self.headers {
+            lines.push((
+                Tone::Plain,
+                format!("header  {} = {}", whole(Some(name)), whole(value.as_ref())),
+            ));
+        }
+        if self.header_count > self.headers.len() {
+            lines.push((
+                Tone::Dim,
+                format!("header  … {} more", self.header_count - self.headers.len()),
+            ));
+        }
+        match &self.value {
+            None => lines.push((Tone::Warn, "value   (null): a tombstone".to_owned())),
+            Some(value) => {
+                let (name, body) = value.format(format, width);
+                let mut title = format!("value   {name}, {}", bytes(value.length as u64));
+                if value.is_cut() {
+                    _ = write!(
+                        title,
+                        "; the first {} are shown",
+                        bytes(value.kept.len() as u64)
+                    );
+                }
+                lines.push((Tone::Accent, title));
+                lines.extend(body.into_iter().map(|line| (Tone::Plain, line)));
+            }
+        }
+        let cut = |(tone, line): (Tone, String)| {
+            split_at_width(&line, width)
+                .into_iter()
+                .map(move |part| (tone, part))
+        };
+        lines.into_iter().flat_map(cut).collect()
+    }
+}
+
+impl Excerpt {
+    fn new(data: &[u8], limit: usize) -> Excerpt {
+        Excerpt {
+            kept: data[..data.len().min(limit)].to_vec(),
+            length: data.len(),
+        }
+    }
+
+    fn is_cut(&self) -> bool {
+        self.kept.len() < self.length
+    }
+
+    /// Returns the first `limit` bytes on one line: as text, or else in hex.
+    pub(super) fn preview(&self, limit: usize) -> String {
+        let data = &self.kept[..self.kept.len().min(limit)];
+        let is_cut = data.len() < self.length;
+        let more = if is_cut { "…" } else { "" };
+        match as_text(data, is_cut) {
+            Some(text) => format!("{}{more}", escape(text)),
+            None => format!("0x{}{more}", encode_hex(data)),
+        }
+    }
+
+    fn format(&self, format: ValueFormat, width: usize) -> (&'static str, Vec<String>) {
+        let lines = |text: &str| text.split('\n').map(escape).collect();
+        match (format, as_text(&self.kept, self.is_cut())) {
+            (ValueFormat::Detected, Some(text)) if is_json(text, self.is_cut()) => {
+                ("JSON", lines(&indent_json(text)))
+            }
+            (ValueFormat::Hex, _) | (ValueFormat::Detected, None) => {
+                ("hex", dump_hex(&self.kept, width))
+            }
+            _ => ("text", lines(&String::from_utf8_lossy(&self.kept))),
+        }
+    }
+}
+
+impl ValueFormat {
+    pub(super) fn next(self) -> ValueFormat {
+        match self {
+            ValueFormat::Detected => ValueFormat::Hex,
+            ValueFormat::Hex => ValueFormat::Text,
+            ValueFormat::Text => ValueFormat::Detected,
+        }
+    }
+}
+
+/// Returns the data as text unless it is binary; a cut may have split its last character.
+fn as_text(data: &[u8], is_cut: bool) -> Option<&str> {
+    let text = match str::from_utf8(data) {
+        Ok(text) => text,
+        Err(error) if is_cut && error.error_len().is_none() => {
+            str::from_utf8(&data[..error.valid_up_to()]).ok()?
+        }
+        Err(_) => return None,
+    };
+    // Integers and Avro records are often valid UTF-8 by accident.
+    (!text.contains('\0')).then_some(text)
+}
+
+/// Spells out control characters, and those that change the direction of text.
+fn escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for sign in text.chars() {
+        let is_directional = matches!(sign, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        match sign.is_control() || is_directional {
+            true => escaped.extend(sign.escape_default()),
+            false => escaped.push(sign),
+        }
+    }
+    escaped
+}
+
+fn is_json(text: &str, is_cut: bool) -> bool {
+    text.trim_start().starts_with(['{', '['])
+        && serde_json::from_str::<IgnoredAny>(text)
+            .map_or_else(|error| is_cut && error.is_eof(), |_| true)
+}
+
+/// Indents JSON without parsing it, which keeps the order of keys and the digits of numbers, and works on a prefix.
+fn indent_json(json: &str) -> String {
+    let mut text = String::with_capacity(json.len() * 2);
+    let (mut depth, mut is_in_string, mut is_escaped, mut previous) = (0_usize, false, false, ' ');
+    for sign in json.chars() {
+        if is_in_string {
+            is_in_string = is_escaped || sign != '"';
+            is_escaped = !is_escaped && sign == '\\';
+            text.push(sign);
+            continue;
+        }
+        if sign.is_whitespace() {
+            continue;
+        }
+        let (has_opened, is_closing) = (matches!(previous, '{' | '['), matches!(sign, '}' | ']'));
+        depth = (depth + usize::from(has_opened)).saturating_sub(usize::from(is_closing));
+        // An empty object or array stays on one line.
+        if has_opened != is_closing || previous == ',' {
+            text.push('\n');
+            text.push_str(&"  ".repeat(depth.min(MAX_INDENT)));
+        } else if previous == ':' {
+            text.push(' ');
+        }
+        text.push(sign);
+        (is_in_string, previous) = (sign == '"', sign);
+    }
+    text
+}
+
+fn dump_hex(data: &[u8], width: usize) -> Vec<String> {
+    let per_line = if width >= 72 { 16 } else { 8 };
+    let line = |(number, chunk): (usize, &[u8])| {
+        let mut line = format!("{:05x} ", number * per_line);
+        chunk
+            .iter()
+            .for_each(|byte| _ = write!(line, " {byte:02x}"));
+        line.push_str(&" ".repeat(2 + 3 * (per_line - chunk.len())));
+        line.extend(chunk.iter().map(|byte| match byte {
+            b' '..=b'~' => char::from(*byte),
+            _ => '.',
+        }));
+        line
+    };
+    data.chunks(per_line).enumerate().map(line).collect()
+}
+
+fn split_at_width(line: &str, width: usize) -> Vec<String> {
+    let (mut parts, mut part, mut used) = (Vec::new(), String::new(), 0);
+    for sign in line.chars() {
+        let columns = match sign.is_ascii() {
+            true => 1,
+            false => Span::raw(&*sign.encode_utf8(&mut [0; 4])).width(),
+        };
+        if used + columns > width && used > 0 {
+            parts.push(std::mem::take(&mut part));
+            used = 0;
+        }
+        part.push(sign);
+        used += columns;
+    }
+    parts.push(part);
+    parts
+}
+
+#[cfg(test)]
+impl Message {
+    pub(super) fn sample(offset: i64, key: &[u8], value: &[u8]) -> Message {
+        Message {
+            offset,
+            timestamp_ms: 1_795_287_340_000,
+            key: Some(Excerpt::new(key, MAX_FIELD_BYTES)),
+            value: Some(Excerpt::new(value, MAX_VALUE_BYTES)),
+            headers: vec![(Excerpt::new(b"trace", 9), Some(Excerpt::new(key, 9)))],
+            header_count: 1,
+            ..Message::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn show(value: &[u8], format: ValueFormat) -> Vec<String> {
+        let lines = Message::sample(0, b"k", value).lines(format, 76);
+        lines.into_iter().skip(3).map(|(_, line)| line).collect()
+    }
+
+    #[test]
+    fn json_is_indented_with_its_order_and_digits() {
+        let json = br#"{"z":123456789012345678901234567890, "a":[{},"x,\":{"]}"#;
+        let expected = [
+            "value   JSON, 55 B",
+            "{",
+            r#"  "z": 123456789012345678901234567890,"#,
+            r#"  "a": ["#,
+            "    {},",
+            r#"    "x,\":{""#,
+            "  ]",
+            "}",
+        ];
+        assert_eq!(show(json, ValueFormat::Detected), expected);
+        assert_eq!(
+            show(b"{oops", ValueFormat::Detected),
+            ["value   text, 5 B", "{oops"]
+        );
+    }
+
+    #[test]
+    fn binary_values_are_shown_in_hex() {
+        let lines = show(b"\x00\xffAB", ValueFormat::Detected);
+        assert_eq!(lines[0], "value   hex, 4 B");
+        assert!(lines[1].starts_with("00000  00 ff 41 42 ") && lines[1].ends_with(" ..AB"));
+    }
+
+    #[test]
+    fn a_huge_value_is_cut_and_still_recognized() {
+        let json = format!(r#"{{"blob":"{}"}}"#, "é".repeat(5 << 20));
+        assert!(Message::sample(0, b"k", json.as_bytes()).footprint() < 2 * MAX_VALUE_BYTES);
+        let lines = show(json.as_bytes(), ValueFormat::Detected);
+        assert_eq!(
+            lines[0],
+            "value   JSON, 10.0 MiB; the first 64.0 KiB are shown"
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn no_control_character_is_shown(
+            data in prop_oneof![
+                prop::collection::vec(any::<u8>(), 0..200),
+                "[\\[\\]{}\",:\\\\a\x1b\x07\r\n\u{9b}\u{202e}語 ]{0,60}".prop_map(String::into_bytes),
+            ],
+            width in 1_usize..100,
+        ) {
+            let message = Message::sample(0, &data, &data);
+            let formats = [ValueFormat::Detected, ValueFormat::Text, ValueFormat::Hex];
+            let lines = formats.into_iter().flat_map(|format| message.lines(format, width));
+            let preview = Excerpt::new(&data, 50).preview(20);
+            for line in lines.map(|(_, line)| line).chain([preview]) {
+                prop_assert!(!line.contains(|sign: char| sign.is_control() || sign == '\u{202e}'), "{line:?}");
+            }
+            indent_json(&String::from_utf8_lossy(&data));
+        }
+    }
+}

@@ -1,0 +1,370 @@
+//! Reads pages of records for the message browser, without joining a consumer group.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use chronik_admin::Code;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::fetch_response::PartitionData;
+use tokio::sync::mpsc::Sender;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use super::browser::{MessagePage, PageRequest, Query};
+use super::message::Message;
+use super::state::Event;
+use crate::commands::consume::{FETCH, fetch_request};
+use crate::commands::position::LogPosition;
+use crate::commands::topic::{Offsets, find, leaders, offset_bounds};
+use crate::exit::Failure;
+use crate::kafka::{Kafka, RecordRef, check, visit_records};
+use crate::output::plural;
+use crate::session::Session;
+
+/// Bounds of a page. A broker returns at least one batch, whatever its size.
+const PAGE_MESSAGES: usize = 500;
+const PAGE_BYTES: usize = 4 << 20;
+const FETCH_BYTES: i32 = 256 << 10;
+/// How many of the newest records a filter searches before it follows the topic.
+const SEARCH_DEPTH: usize = 10_000;
+/// The pause between pages at the end of the log, and after a failure.
+const IDLE: Duration = Duration::from_millis(250);
+const BACKOFF: Duration = Duration::from_secs(1);
+
+/// Where a query has got to.
+#[derive(Default)]
+struct Cursor {
+    next: Offsets,
+    /// Partitions with a batch that cannot be decoded, and why.
+    stopped: BTreeMap<i32, String>,
+    /// Counts pages, so that another partition and leader comes first each time.
+    turn: usize,
+}
+
+/// Terms that must all hold, on the whole record rather than on what is kept of it.
+#[derive(Clone)]
+struct Filter(Vec<(bool, Term)>);
+
+#[derive(Clone)]
+enum Term {
+    Key(String),
+    /// In lowercase ASCII.
+    Text(String),
+}
+
+/// Responds to each request with one page.
+pub(super) async fn serve(
+    session: Rc<Session>,
+    mut requests: watch::Receiver<Option<PageRequest>>,
+    out: Sender<Event>,
+) {
+    let (mut connection, mut cursor, mut generation) = (None, Cursor::default(), 0);
+    while requests.changed().await.is_ok() {
+        let Some(request) = requests.borrow_and_update().clone() else {
+            continue;
+        };
+        if generation != request.query.generation {
+            (cursor, generation) = (Cursor::default(), request.query.generation);
+        }
+        let read = async {
+            let mut kafka = match connection.take() {
+                Some(kafka) => kafka,
+                None => session.verified_kafka().await?,
+            };
+            let page = cursor.read_page(&mut kafka, &request).await?;
+            connection = Some(kafka);
+            Ok::<_, Failure>(page)
+        };
+        let outcome = read.await.map_err(|failure| failure.error.message);
+        let pause = match &outcome {
+            Err(_) => BACKOFF,
+            Ok(page) if request.is_tail || page.remaining == 0 || page.scanned == 0 => IDLE,
+            Ok(_) => Duration::ZERO,
+        };
+        if out
+            .send(Event::Messages(generation, outcome))
+            .await
+            .is_err()
+        {
+            return;
+        }
+        // A new query ends the pause.
+        let is_new = |next: &Option<PageRequest>| {
+            next.as_ref()
+                .is_some_and(|next| next.query.generation != generation)
+        };
+        _ = timeout(pause, requests.clone().wait_for(is_new)).await;
+        // Let the screen be drawn even while a search keeps this task busy.
+        sleep(Duration::ZERO).await;
+    }
+}
+
+impl Cursor {
+    async fn read_page(
+        &mut self,
+        kafka: &mut Kafka,
+        request: &PageRequest,
+    ) -> Result<MessagePage, Failure> {
+        let query = &request.query;
+        let topic = find(kafka, &query.topic).await?;
+        let all = topic
+            .partitions
+            .iter()
+            .map(|partition| partition.partition_index);
+        let mut wanted: Vec<i32> = all
+            .filter(|one| query.partition.is_none_or(|only| only == *one))
+            .collect();
+        if wanted.is_empty() {
+            let message = format!(
+                "{} has only {}",
+                query.topic,
+                plural(topic.partitions.len() as u64, "partition")
+            );
+            return Err(Failure::new(Code::NotFound, message));
+        }
+        let count = wanted.len();
+        let share = (PAGE_MESSAGES / count).max(1);
+        wanted.rotate_left(self.turn % count);
+        self.turn += 1;
+        let mut page = MessagePage::default();
+        let (start, mut end) = offset_bounds(kafka, &query.topic).await;
+        end.retain(|partition, _| wanted.contains(partition) && start.contains_key(partition));
+        self.position(kafka, request, (&start, &end), &mut page)
+            .await?;
+
+        let led = leaders(&topic);
+        let mut by_leader: Vec<(i32, Vec<(i32, i64)>)> = Vec::new();
+        for partition in wanted
+            .into_iter()
+            .filter(|one| !self.stopped.contains_key(one))
+        {
+            if let (Some(leader), Some(end)) = (led.get(&partition), end.get(&partition))
+                && let Some(next) = self.next.get(&partition).filter(|next| *next < end)
+            {
+                match by_leader.iter_mut().find(|(known, _)| known == leader) {
+                    Some((_, offsets)) => offsets.push((partition, *next)),
+                    None => by_leader.push((*leader, vec![(partition, *next)])),
+                }
+            }
+        }
+        let filter = Filter::parse(&query.filter);
+        for (leader, offsets) in by_leader {
+            let fetch = fetch_request(
+                &query.topic,
+                &offsets.into_iter().collect(),
+                Duration::ZERO,
+                FETCH_BYTES,
+            );
+            // The positions have advanced over the messages in the page, so the page must be delivered.
+            match kafka.call(leader, FETCH, &fetch).await {
+                Ok(response) => {
+                    for data in response
+                        .responses
+                        .into_iter()
+                        .flat_map(|topic| topic.partitions)
+                    {
+                        self.scan(data, &filter, share, &mut page).await;
+                    }
+                }
+                Err(failure) => page.warning = Some(failure.error.message),
+            }
+        }
+        if count > 1 {
+            page.messages.sort_by_key(|message| message.timestamp_ms);
+        }
+        let open = end
+            .iter()
+            .filter(|(partition, _)| !self.stopped.contains_key(partition));
+        let behind = open.filter_map(|(partition, end)| Some(end - self.next.get(partition)?));
+        page.remaining = behind.map(|behind| behind.max(0).unsigned_abs()).sum();
+        if end.len() < count {
+            page.warning = Some(format!(
+                "no leader for {}",
+                plural((count - end.len()) as u64, "partition")
+            ));
+        }
+        page.warning = page
+            .warning
+            .take()
+            .or_else(|| self.stopped.values().next().cloned());
+        Ok(page)
+    }
+
+    /// Gives each reachable partition a position within its log, and near its end if the newest records are wanted.
+    async fn position(
+        &mut self,
+        kafka: &mut Kafka,
+        request: &PageRequest,
+        (start, end): (&Offsets, &Offsets),
+        page: &mut MessagePage,
+    ) -> Result<(), Failure> {
+        let Query {
+            topic,
+            from,
+            filter,
+            ..
+        } = &request.query;
+        let depth = if filter.is_empty() {
+            PAGE_MESSAGES
+        } else {
+            SEARCH_DEPTH
+        };
+        let depth = (depth / end.len().max(1)).max(1) as i64;
+        let new = end
+            .keys()
+            .filter(|partition| !self.next.contains_key(partition));
+        let new: Offsets = new
+            .map(|partition| (*partition, start[partition]))
+            .collect();
+        if !new.is_empty() {
+            let resolved = from
+                .unwrap_or(LogPosition::End)
+                .resolve(kafka, topic, &new, end)
+                .await?;
+            let back = if from.is_none() { depth } else { 0 };
+            self.next.extend(
+                resolved
+                    .into_iter()
+                    .map(|(partition, it)| (partition, it.at - back)),
+            );
+        }
+        for (partition, next) in &mut self.next {
+            let Some(end) = end.get(partition) else {
+                continue;
+            };
+            // Retention may have deleted the next record, and a topic that was created again ends earlier.
+            *next = (*next).min(*end).max(start[partition]);
+            if request.is_tail && *next < end - depth {
+                page.skipped += (end - depth - *next).unsigned_abs();
+                *next = end - depth;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds up to `share` of a partition's matching records to the page.
+    async fn scan(
+        &mut self,
+        data: PartitionData,
+        filter: &Filter,
+        share: usize,
+        page: &mut MessagePage,
+    ) {
+        let partition = data.partition_index;
+        if let Err(failure) = check(data.error_code, &format!("partition {partition}"), None) {
+            // The next page corrects the position.
+            if data.error_code != ResponseError::OffsetOutOfRange.code() {
+                page.warning = Some(failure.error.message);
+            }
+            return;
+        }
+        let Some(mut next) = self.next.get(&partition).copied() else {
+            return;
+        };
+        let mut space =
+            PAGE_BYTES.saturating_sub(page.messages.iter().map(Message::footprint).sum());
+        let share = share.min(PAGE_MESSAGES.saturating_sub(page.messages.len()));
+        let filter = filter.clone();
+        // Decompressing and searching a large batch must not delay key presses.
+        let scanned = spawn_blocking(move || {
+            let (mut messages, mut scanned) = (Vec::new(), 0);
+            let outcome = visit_records(&data.records.unwrap_or_default(), &mut next, |record| {
+                let has_space = messages.len() < share && space > 0;
+                scanned += u64::from(has_space);
+                if has_space && filter.matches(record) {
+                    let message = Message::new(partition, record);
+                    space = space.saturating_sub(message.footprint());
+                    messages.push(message);
+                }
+                has_space
+            });
+            (messages, scanned, next, outcome)
+        });
+        let Ok((messages, scanned, next, outcome)) = scanned.await else {
+            return;
+        };
+        page.messages.extend(messages);
+        page.scanned += scanned;
+        self.next.insert(partition, next);
+        if let Err(error) = outcome {
+            self.stopped.insert(
+                partition,
+                format!("partition {partition}, offset {next}: {error}; o jumps past it"),
+            );
+        }
+    }
+}
+
+impl Filter {
+    fn parse(text: &str) -> Filter {
+        let terms = text.split_whitespace().map(|word| {
+            let rest = word.strip_prefix('!').filter(|rest| !rest.is_empty());
+            let (is_wanted, word) = (rest.is_none(), rest.unwrap_or(word));
+            match word.strip_prefix("key=") {
+                Some(key) => (is_wanted, Term::Key(key.to_owned())),
+                None => (is_wanted, Term::Text(word.to_ascii_lowercase())),
+            }
+        });
+        Filter(terms.collect())
+    }
+
+    fn matches(&self, record: &RecordRef<'_>) -> bool {
+        let fields = &record.fields;
+        self.0.iter().all(|(is_wanted, term)| {
+            *is_wanted
+                == match term {
+                    Term::Key(key) => fields.key == Some(key.as_bytes()),
+                    Term::Text(text) => {
+                        let headers = fields
+                            .headers()
+                            .flat_map(|(name, value)| [Some(name), value]);
+                        let mut all = [fields.key, fields.value]
+                            .into_iter()
+                            .chain(headers)
+                            .flatten();
+                        all.any(|data| {
+                            data.windows(text.len())
+                                .any(|it| it.eq_ignore_ascii_case(text.as_bytes()))
+                        })
+                    }
+                }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_records::BatchBuilder;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn matching_offsets(filter: &str) -> Vec<i64> {
+        let mut batch = BatchBuilder::default();
+        batch.push(0, Some(b"user-1"), Some(b"Paid \xff"), &[]);
+        batch.push(0, Some(b"user-12"), None, &[]);
+        let (filter, mut offsets) = (Filter::parse(filter), Vec::new());
+        visit_records(&batch.build(), &mut 0, |record| {
+            offsets.extend(filter.matches(record).then_some(record.offset));
+            true
+        })
+        .unwrap();
+        offsets
+    }
+
+    #[test]
+    fn a_filter_matches_text_or_an_exact_key() {
+        assert_eq!(matching_offsets("USER-1"), [0, 1]);
+        assert_eq!(matching_offsets("key=user-1"), [0]);
+        assert_eq!(matching_offsets("user !paid"), [1]);
+    }
+
+    proptest! {
+        #[test]
+        fn no_filter_panics(filter in "[!key= aé]{0,12}") {
+            matching_offsets(&filter);
+        }
+    }
+}

@@ -1,0 +1,287 @@
+//! The rows of the screens about topics and consumer groups.
+
+use std::collections::HashMap;
+
+use chronik_admin::v1::{GroupLag, TopicSummary};
+
+use super::data::{Detail, OffsetRow};
+use super::grid::{Cell, Grid, Row};
+use super::screens::{duration_cell, group_row, partition_cells};
+use super::series::Unit;
+use super::state::{Observed, State};
+use super::trend::{GroupTrend, TopicTrend};
+use crate::commands::config::readable_value;
+use crate::output::Tone;
+
+/// Lag that changes by less than this per second is steady.
+const STEADY_PER_SECOND: f64 = 0.5;
+
+pub(super) fn topics(observed: &Observed) -> Grid {
+    let mut topics: Vec<&TopicSummary> = observed.data.topics.topics.iter().collect();
+    topics.sort_by_key(|topic| topic.internal);
+    topic_grid(observed, topics)
+}
+
+pub(super) fn topic_grid(observed: &Observed, topics: Vec<&TopicSummary>) -> Grid {
+    let mut grid = Grid::new(&[
+        "topic",
+        "size#",
+        "in#",
+        "out#",
+        "records#",
+        "partitions#",
+        "replicas#",
+        "problems",
+        "traffic~",
+    ]);
+    let row = |topic: &TopicSummary| topic_row(topic, observed.trends.topic(&topic.topic_id));
+    grid.rows.extend(topics.into_iter().map(row));
+    grid
+}
+
+fn topic_row(topic: &TopicSummary, trend: Option<&TopicTrend>) -> Row {
+    let rates = trend.and_then(|trend| trend.rates);
+    let history = trend
+        .into_iter()
+        .flat_map(|trend| trend.bytes_in.iter().copied());
+    let cells = vec![
+        Cell::text(&topic.name).toned(if topic.internal {
+            Tone::Dim
+        } else {
+            Tone::Plain
+        }),
+        Cell::quantity(
+            Unit::Bytes,
+            topic.usage.map(|usage| usage.size_bytes as f64),
+        ),
+        Cell::quantity(Unit::BytesPerSecond, rates.map(|rates| rates.bytes_in)),
+        Cell::quantity(Unit::BytesPerSecond, rates.map(|rates| rates.bytes_out)),
+        Cell::quantity(Unit::PerSecond, rates.map(|rates| rates.records_in)),
+        Cell::number(topic.partitions.into()),
+        Cell::number(topic.replication_factor.into()),
+        match (topic.leaderless, topic.under_replicated) {
+            (0, 0) => Cell::default(),
+            (0, count) => Cell::text(format!("{count} under-replicated")).toned(Tone::Warn),
+            (count, _) => Cell::text(format!("{count} offline")).toned(Tone::Bad),
+        },
+        Cell::series(history),
+    ];
+    Row {
+        is_problem: topic.leaderless + topic.under_replicated > 0,
+        ..Row::new(&topic.name, cells)
+    }
+}
+
+fn detail(state: &State) -> Option<&Detail> {
+    state.detail()?.value.as_ref()
+}
+
+fn offset_cell(offset: Option<i64>) -> Cell {
+    offset.map_or_else(Cell::none, |offset| Cell::measured(offset as f64, offset))
+}
+
+/// A topic's partitions with their offsets.
+pub(super) fn partitions(state: &State, topic: &str) -> Grid {
+    let mut grid = Grid::new(&[
+        "partition",
+        "leader#",
+        "replicas",
+        "isr",
+        "start#",
+        "end#",
+        "records#",
+        "problems",
+    ]);
+    let offsets = detail(state)
+        .into_iter()
+        .flat_map(|detail| &detail.partitions);
+    let offsets: HashMap<String, &OffsetRow> = offsets.map(|row| (row.name(), row)).collect();
+    let prefix = format!("{topic}/");
+    for group in state
+        .data()
+        .raft
+        .groups
+        .iter()
+        .filter(|group| group.name.starts_with(&prefix))
+    {
+        let (start, end) = offsets
+            .get(&group.name)
+            .map_or((None, None), |row| (row.start, row.end));
+        let mut cells = partition_cells(group);
+        let problems = cells.swap_remove(6);
+        cells.truncate(4);
+        let records = start.zip(end).map(|(start, end)| end - start);
+        cells.extend([
+            offset_cell(start),
+            offset_cell(end),
+            offset_cell(records),
+            problems,
+        ]);
+        grid.rows.push(group_row(group, cells));
+    }
+    grid
+}
+
+/// A topic's settings, those that it overrides first.
+pub(super) fn settings(state: &State) -> Grid {
+    let mut grid = Grid::new(&["setting", "value", "source"]);
+    let mut settings: Vec<_> = detail(state)
+        .into_iter()
+        .flat_map(|detail| &detail.settings)
+        .collect();
+    settings.sort_by_key(|setting| setting.source != "topic");
+    for setting in settings {
+        let (tone, source) = match setting.source == "topic" {
+            true => (Tone::Strong, Tone::Accent),
+            false => (Tone::Plain, Tone::Dim),
+        };
+        let cells = vec![
+            Cell::text(&setting.name).toned(tone),
+            Cell::text(readable_value(&setting.name, &setting.value)).toned(tone),
+            Cell::text(&setting.source).toned(source),
+        ];
+        grid.rows.push(Row::new(&setting.name, cells));
+    }
+    grid
+}
+
+pub(super) fn groups(observed: &Observed) -> Grid {
+    group_grid(
+        observed,
+        observed.groups.value.iter().flat_map(|lags| &lags.groups),
+    )
+}
+
+pub(super) fn group_grid<'a>(
+    observed: &Observed,
+    groups: impl Iterator<Item = &'a GroupLag>,
+) -> Grid {
+    let mut grid = Grid::new(&[
+        "group",
+        "state",
+        "members#",
+        "lag#",
+        "behind#",
+        "trend#",
+        "consumed#",
+        "eta#",
+        "history~",
+    ]);
+    grid.rows
+        .extend(groups.map(|group| consumer_group_row(group, observed.trends.group(&group.group))));
+    grid
+}
+
+fn consumer_group_row(group: &GroupLag, trend: Option<&GroupTrend>) -> Row {
+    let rates = trend
+        .and_then(GroupTrend::rates)
+        .filter(|_| group.unknown == 0);
+    let growth = rates.map(|(_, growth)| growth);
+    let is_stalled =
+        group.lag > 0 && group.members > 0 && trend.is_some_and(GroupTrend::is_stalled);
+    let shrinking = growth.filter(|growth| *growth < -STEADY_PER_SECOND && group.lag > 0);
+    let (lag, speed) = (Unit::Count.format(group.lag as f64), |growth: f64| {
+        Unit::PerSecond.format(growth.abs())
+    });
+    let (tone, course) = match growth {
+        _ if group.below_start > 0 => (Tone::Bad, "MISSED RECORDS".to_owned()),
+        _ if group.unknown > 0 => (Tone::Warn, "partly unknown".to_owned()),
+        _ if is_stalled => (Tone::Bad, "STALLED".to_owned()),
+        _ if group.lag == 0 => (Tone::Good, "caught up".to_owned()),
+        None => (Tone::Dim, "-".to_owned()),
+        Some(growth) if growth > STEADY_PER_SECOND => (Tone::Warn, format!("↑ {}", speed(growth))),
+        Some(growth) if growth < -STEADY_PER_SECOND => (Tone::Good, format!("↓ {}", speed(growth))),
+        Some(_) => (Tone::Dim, "steady".to_owned()),
+    };
+    let cells = vec![
+        Cell::text(&group.group),
+        Cell::text(&group.state).toned(match group.state.as_str() {
+            "Stable" => Tone::Plain,
+            "Empty" | "Dead" => Tone::Dim,
+            _ => Tone::Warn,
+        }),
+        Cell::number(group.members),
+        Cell::measured(
+            group.lag as f64,
+            if group.unknown > 0 {
+                format!("≥ {lag}")
+            } else {
+                lag
+            },
+        ),
+        duration_cell(group.lag_ms),
+        Cell::measured(growth.unwrap_or(0.0), course).toned(tone),
+        Cell::quantity(Unit::PerSecond, rates.map(|(consumed, _)| consumed)),
+        duration_cell(shrinking.map(|growth| (group.lag as f64 / -growth * 1000.0) as u64)),
+        Cell::series(trend.into_iter().flat_map(GroupTrend::lags)),
+    ];
+    Row {
+        is_problem: is_stalled || group.below_start > 0,
+        ..Row::new(&group.group, cells)
+    }
+}
+
+/// A consumer group's committed offsets.
+pub(super) fn positions(state: &State) -> Grid {
+    let mut grid = Grid::new(&[
+        "partition",
+        "committed#",
+        "end#",
+        "lag#",
+        "behind#",
+        "note",
+        "member",
+    ]);
+    for position in detail(state)
+        .into_iter()
+        .flat_map(|detail| &detail.partitions)
+    {
+        let cells = vec![
+            Cell::text(position.name()),
+            offset_cell(position.committed),
+            offset_cell(position.end),
+            offset_cell(position.lag),
+            duration_cell(position.lag_ms),
+            match position.below_start {
+                true => Cell::text("deleted before they were consumed").toned(Tone::Bad),
+                false => Cell::default(),
+            },
+            position
+                .member_id
+                .as_ref()
+                .map_or_else(Cell::none, Cell::text),
+        ];
+        grid.rows.push(Row {
+            is_problem: position.below_start,
+            ..Row::new(position.name(), cells)
+        });
+    }
+    grid
+}
+
+pub(super) fn members(state: &State) -> Grid {
+    let mut grid = Grid::new(&["member", "client", "host", "assigned"]);
+    for member in detail(state).into_iter().flat_map(|detail| &detail.members) {
+        let (mut assigned, mut previous) = (String::new(), "");
+        for (topic, partition) in member
+            .assigned
+            .iter()
+            .filter_map(|name| name.rsplit_once('/'))
+        {
+            assigned += &match topic == previous {
+                true => format!(",{partition}"),
+                false => format!(" {topic}/{partition}"),
+            };
+            previous = topic;
+        }
+        let cells = [
+            &member.member_id,
+            &member.client_id,
+            &member.host,
+            assigned.trim_start(),
+        ];
+        grid.rows
+            .push(Row::new(&member.member_id, cells.map(Cell::text).into()));
+    }
+    grid
+}
