@@ -119,6 +119,19 @@ fn the_down_command_printed_by_up_works_with_any_directory_and_binary_name() {
 }
 
 #[test]
+fn demo_traffic_is_refused_in_a_restricted_context() {
+    let dir = test_dir();
+    let ctl = |line: &str| run(command(&dir).args(line.split(' ')), &dir);
+    for flag in ["protect", "read-only"] {
+        let added = ctl(&format!("context add {flag} --admin 127.0.0.1:1 --{flag}"));
+        assert_eq!(added.code, 0, "{added:?}");
+        // There is no such program, so no node is left behind if the check fails.
+        let up = ctl(&format!("cluster up --demo --name {flag} --program none"));
+        assert_eq!(up.code, 11, "{up:?}");
+    }
+}
+
+#[test]
 #[ignore = "full: waits for two consumer groups to form and for a failover"]
 fn demo_traffic_survives_a_killed_node_and_ends_with_the_cluster() {
     let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);

@@ -46,6 +46,9 @@ const ADMIN_PORT: u16 = 9292;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    if args.demo {
+        demo::check_context(session, &args.target.name)?;
+    }
     let directory = args.target.directory(session);
     let known = LocalCluster::read(&directory);
     let nodes = usize::from(args.nodes);
@@ -278,6 +281,7 @@ fn render(cluster: &LocalCluster, place: &ClusterArgs, started: usize) -> Report
             ]
         }
         None => vec![
+            format!("chronikctl -c {name} topic create greetings --yes"),
             format!("echo hello | chronikctl -c {name} produce greetings"),
             format!("chronikctl -c {name} consume greetings"),
         ],

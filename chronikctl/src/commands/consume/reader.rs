@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
-use chronik_client::millis;
+use chronik_client::{complete_batches, millis};
+use chronik_records::RecordsError;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
@@ -291,13 +292,29 @@ impl<'a> Reader<'a> {
         open.map(|(partition, _)| *partition).collect()
     }
 
-    /// Prints a partition's fetched records, and advances its position only over those that were written.
+    /// Prints a partition's fetched records one batch at a time: a whole fetch can decompress to gigabytes.
     fn print_records(&mut self, data: PartitionData) -> Result<(), Failure> {
-        let (topic, partition) = (&self.args.topic, data.partition_index);
-        let what = format!("{topic}/{partition}");
+        let partition = data.partition_index;
+        let what = format!("{}/{partition}", self.args.topic);
         check(data.error_code, &what, None)?;
-        let (records, next) = decode(data.records.unwrap_or_default(), self.next[&partition])
-            .map_err(|error| Failure::new(Code::Internal, format!("{what}: {error}")))?;
+        let invalid =
+            |error: RecordsError| Failure::new(Code::Internal, format!("{what}: {error}"));
+        let batches = data.records.unwrap_or_default();
+        for batch in complete_batches(&batches) {
+            if self.is_satisfied() {
+                break;
+            }
+            let (_, batch) = batch.map_err(RecordsError::from).map_err(invalid)?;
+            let (records, next) =
+                decode(batches.slice_ref(batch), self.next[&partition]).map_err(invalid)?;
+            self.print_batch(partition, &records, next);
+        }
+        Ok(())
+    }
+
+    /// Advances the position towards `next`, the end of the batch, only over the records that were written.
+    fn print_batch(&mut self, partition: i32, records: &[FetchedRecord], next: i64) {
+        let topic = &self.args.topic;
         let end = self.ends.get(&partition).copied().unwrap_or(i64::MAX);
         let mut next = next.min(end);
         let mut output = Vec::new();
@@ -316,7 +333,6 @@ impl<'a> Reader<'a> {
             Ok(()) => _ = self.next.insert(partition, next),
             Err(_) => self.is_output_closed = true,
         }
-        Ok(())
     }
 
     fn passes_filters(&self, record: &FetchedRecord) -> bool {

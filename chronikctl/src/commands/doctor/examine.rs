@@ -35,18 +35,21 @@ const WRITES_TOTAL_MIN_S: f64 = 15.0;
 
 /// Parts of log messages about conditions that other checks examine directly. If such a condition lasts, it is a
 /// finding already; otherwise it is over.
-const TRANSIENT_MESSAGES: [&str; 10] = [
+const TRANSIENT_MESSAGES: [&str; 9] = [
     "is suspected of failure",
     "electing new leaders",
     "stepping down as leader",
     "no longer ready",
     "some partitions have no leader",
-    "cannot create the internal topic",
     "forming a new, empty cluster without",
     "clusters never mix",
     "the disk is full; rejecting writes",
     "the disk has space again",
 ];
+/// Fewer stalls of the event loop than this are past events, such as one pause of a virtual machine.
+const MANY_STALLS: u64 = 5;
+/// Parts of the errors for which creating an internal topic fails until an operator acts.
+const LASTING_ERRORS: [&str; 2] = ["replication factor", "partition"];
 const TIMEOUTS: &str = "chronik_io_timeouts_total";
 
 /// Returns all problems and informational findings.
@@ -612,8 +615,16 @@ fn count_disk_timeouts(own: &NodeEvidence) -> f64 {
 }
 
 fn is_transient(summary: &LogSummary) -> bool {
-    let mut parts = TRANSIENT_MESSAGES.iter();
-    parts.any(|part| summary.message.contains(part))
+    let says = |part: &str| summary.message.contains(part);
+    // No other check examines these two conditions.
+    if says("event loop stalled") {
+        return summary.count < MANY_STALLS;
+    }
+    if says("cannot create the internal topic") {
+        let mut errors = LASTING_ERRORS.iter();
+        return !errors.any(|error| summary.last_fields.contains(error));
+    }
+    TRANSIENT_MESSAGES.into_iter().any(says)
 }
 
 fn describe_log(summary: &LogSummary) -> String {

@@ -1,4 +1,4 @@
-//! `chronikctl topic list`: prints a row for each topic, with its size, traffic and counts of unhealthy partitions.
+//! `chronikctl topic list`: prints a row for each topic, with its health, size and traffic.
 
 use std::cmp::Reverse;
 
@@ -59,18 +59,7 @@ struct TopicSummary {
     usage: Usage,
 }
 
-const COLUMNS: [Column; 10] = [
-    Column::text("topic"),
-    Column::number("partitions"),
-    Column::number("replicas"),
-    Column::number(SIZE),
-    Column::number(RATES[0]),
-    Column::number(RATES[1]),
-    Column::number(RATES[2]),
-    Column::number("leaderless"),
-    Column::number("under-replicated"),
-    Column::number(LAGGING),
-];
+const HEALTH: &str = "health";
 // The columns that only the admin API fills.
 const LAGGING: &str = "lagging";
 const SIZE: &str = "size";
@@ -83,8 +72,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let topics = topics.filter(|topic| args.internal || !topic.is_internal);
     let mut topics: Vec<TopicSummary> = topics.map(summary).collect();
     topics.sort_by(|one, other| one.name.cmp(&other.name));
+    // Both columns count the lagging partitions, but only one is empty without them.
+    let needs_lag = match session.settings.printer.shows(LAGGING) {
+        true => [LAGGING],
+        false => [HEALTH],
+    };
     let (groups, usage_warning) = tokio::join!(
-        lag::groups(session, &[LAGGING], false),
+        lag::groups(session, &needs_lag, false),
         add_usage(session, args, &mut topics)
     );
     topics.sort_by_key(|topic| {
@@ -101,7 +95,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             .iter_mut()
             .for_each(|topic| topic.lagging = Some(lagging(groups, &topic.name)));
     }
-    let mut table = Table::new(&COLUMNS);
+    let mut table = Table::new(&table_columns(args.sort));
     for topic in &topics {
         let count = |count: usize| match count {
             0 => Cell::from(0),
@@ -109,6 +103,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         };
         table.row(vec![
             topic.name.as_str().into(),
+            health(topic),
             topic.partitions.into(),
             topic.replication_factor.into(),
             Cell::maybe(topic.usage.size_bytes.map(bytes)),
@@ -129,6 +124,40 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     report.warnings.extend(groups.err());
     report.warnings.extend(usage_warning);
     Ok(report)
+}
+
+/// The default columns fit a terminal of 80; health comes first so that a long name does not push it out.
+fn table_columns(sort: Order) -> [Column; 11] {
+    let byte_rate = |name: &'static str, order: Order| match sort == order {
+        true => Column::number(name),
+        false => Column::number(name).wide(),
+    };
+    [
+        Column::text("topic"),
+        Column::text(HEALTH),
+        Column::number("partitions"),
+        Column::number("replicas").wide(),
+        Column::number(SIZE),
+        Column::number(RATES[0]),
+        byte_rate(RATES[1], Order::In),
+        byte_rate(RATES[2], Order::Out),
+        Column::number("leaderless").wide(),
+        Column::number("under-replicated").wide(),
+        Column::number(LAGGING).wide(),
+    ]
+}
+
+/// Names the topic's worst problem, with the number of partitions that have it.
+fn health(topic: &TopicSummary) -> Cell {
+    let problems = [
+        (topic.leaderless, "leaderless"),
+        (topic.under_replicated, "under-replicated"),
+        (topic.lagging.unwrap_or(0), "lagging"),
+    ];
+    match problems.into_iter().find(|(count, _)| *count > 0) {
+        Some((count, problem)) => Cell::toned(Tone::Bad, format!("{count} {problem}")),
+        None => Cell::toned(Tone::Good, "ok"),
+    }
 }
 
 /// Adds the sizes and rates if they are needed. The warning says why they are missing or too low.

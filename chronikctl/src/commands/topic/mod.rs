@@ -35,7 +35,7 @@ pub(crate) use trim::Trimmed;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Topic {
-    /// Lists all topics with their size and traffic; --sort finds the largest or the busiest
+    /// Lists all topics with their health, size and traffic; --sort finds the largest or the busiest
     #[command(
         after_help = "Examples:\n  chronikctl topic list\n  chronikctl topic list --sort size    # the largest topic first\n  chronikctl topic list --sort rate    # the busiest topic first\n  chronikctl topic list -o tsv --columns topic --no-headers"
     )]

@@ -21,6 +21,7 @@ use self::shop::{RETENTION, STREAMS, SUBSCRIBERS, Stream};
 use super::local::LocalCluster;
 use crate::commands::consume::Member;
 use crate::commands::topic::{CREATE_TOPICS, Offsets};
+use crate::config;
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{outcome, text, topic_name};
 use crate::output::note;
@@ -40,6 +41,18 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 const NODE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A single check can fail while `cluster up` rewrites the cluster's description.
 const NODE_CHECKS: usize = 3;
+
+/// Rejects a cluster whose own context restricts changes; the current context does not matter.
+pub(super) fn check_context(session: &Session, name: &str) -> Result<(), Failure> {
+    let known = config::read_contexts(&session.settings.paths.contexts)?;
+    let (code, state) = match known.contexts.get(name) {
+        Some(context) if context.read_only => ("READ_ONLY", "read-only"),
+        Some(context) if context.protect => ("PROTECTED", "protected"),
+        _ => return Ok(()),
+    };
+    let message = format!("{code}: context {name} is {state}, and --demo writes to its cluster");
+    Err(Failure::new(Code::Blocked, message).hint("chronikctl cluster up --demo --name OTHER"))
+}
 
 /// Creates the topics, and returns the command line of the process.
 pub(super) async fn prepare(

@@ -356,6 +356,25 @@ fn what_a_finished_restart_explains_is_only_a_note() {
     assert_eq!(codes(&evidence), ["PAST_EVENTS"]);
 }
 
+#[test]
+fn repeated_stalls_and_a_refused_internal_topic_are_not_past_events() {
+    let stall = "event loop stalled; stepping down as leader";
+    let topic = "cannot create the internal topic; clients find no coordinator and retry";
+    for (message, count, fields, expected) in [
+        (stall, 1, "", "PAST_EVENTS"),
+        (stall, MANY_STALLS, "", "LOG_WARNINGS"),
+        (topic, 9, "error=not committed in time", "PAST_EVENTS"),
+        (topic, 9, "error=replication factor 3", "LOG_WARNINGS"),
+    ] {
+        let mut own = logged(message);
+        own.digest.summaries[0].count = count;
+        own.digest.summaries[0].last_fields = fields.to_owned();
+        let mut evidence = healthy();
+        evidence.nodes.insert(1, own);
+        assert_eq!(codes(&evidence), [expected], "{message} {fields}");
+    }
+}
+
 /// Covers the findings that the other tests do not produce, with names that a shell or the parser could misread.
 #[test]
 fn every_suggested_command_parses_as_printed() {
