@@ -11,5 +11,8 @@ trap 'exit 130' INT TERM
 
 ctl cluster up --demo
 echo "watching the demo traffic for 75 seconds"
+# A leader change shortly before the end shows in the map and the events.
+(sleep 69 && ctl raft step-down --group shop.orders/2 --yes) &
 ctl tui --snapshot --svg --size 160x44 --for 75s > "$home/overview.svg"
+wait
 mv "$home/overview.svg" docs/overview.svg

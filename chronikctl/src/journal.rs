@@ -11,8 +11,8 @@ use crate::session::Session;
 
 /// Records a change and its outcome. A failure to write the journal is reported but is not fatal.
 pub(crate) fn write(session: &Session, cluster_id: &str, request_id: &str, outcome: &str) {
-    let command = match &session.command_line {
-        Some(command) => command.clone(),
+    let command = match &session.dashboard {
+        Some(dashboard) => dashboard.command_line.clone(),
         None => std::env::args().collect::<Vec<String>>(),
     };
     let entry = json!({

@@ -5,6 +5,7 @@ use std::future::Future;
 use chronik_admin::Code;
 use schemars::JsonSchema;
 use serde::Serialize;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::args::{Checks, Consent};
 use crate::exit::Failure;
@@ -39,8 +40,18 @@ pub(crate) struct Check {
     pub(crate) message: String,
 }
 
-/// Prefix of a line that describes a change.
-pub(crate) const CHANGE: &str = "  change   ";
+/// The dashboard shows the plan of a command that it runs, and asks for confirmation.
+pub(crate) struct Dashboard {
+    pub(crate) command_line: Vec<String>,
+    pub(crate) proposals: mpsc::Sender<Proposal>,
+}
+
+/// A plan that waits for confirmation; dropping it declines it.
+#[derive(Debug)]
+pub(crate) struct Proposal {
+    pub(crate) lines: Vec<(Tone, String)>,
+    pub(crate) confirm: oneshot::Sender<()>,
+}
 
 impl Plan {
     pub(crate) fn new(session: &Session, cluster_id: &str, action: impl Into<String>) -> Plan {
@@ -88,7 +99,7 @@ impl Plan {
             ),
         });
         let changes = self.changes.iter();
-        let changes = changes.map(|change| (Tone::Plain, format!("{CHANGE}{change}")));
+        let changes = changes.map(|change| (Tone::Plain, format!("  change   {change}")));
         checks.chain(changes).collect()
     }
 }
@@ -106,7 +117,10 @@ pub(crate) async fn execute(
     if consent.dry_run {
         return Ok(plan.report());
     }
-    confirm(session, consent, &plan)?;
+    match &session.dashboard {
+        Some(dashboard) => propose(session, dashboard, &plan).await?,
+        None => confirm(session, consent, &plan)?,
+    }
     let outcome = tokio::select! {
         biased;
         // Polled first: the action knows best how to resume after an interruption.
@@ -192,6 +206,16 @@ fn check_context(session: &Session, typed: Option<&str>) -> Result<bool, Failure
         )),
         _ => Ok(typed.is_some()),
     }
+}
+
+async fn propose(session: &Session, dashboard: &Dashboard, plan: &Plan) -> Result<(), Failure> {
+    check_context(session, None)?;
+    let (confirm, confirmed) = oneshot::channel();
+    let lines = plan.lines();
+    _ = dashboard.proposals.send(Proposal { lines, confirm }).await;
+    confirmed
+        .await
+        .map_err(|_| Failure::declined("nothing was changed: declined"))
 }
 
 fn confirm(session: &Session, consent: &Consent, plan: &Plan) -> Result<(), Failure> {

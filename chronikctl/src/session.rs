@@ -9,19 +9,20 @@ use crate::config::{self, Settings};
 use crate::context::Kind;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
+use crate::mutate::Dashboard;
 
 /// Settings, and access to the cluster.
 pub(crate) struct Session {
     pub(crate) settings: Settings,
-    /// The equivalent command, for actions that do not come from the command line.
-    pub(crate) command_line: Option<Vec<String>>,
+    /// Set if the command is an action of the dashboard.
+    pub(crate) dashboard: Option<Dashboard>,
 }
 
 impl Session {
     pub(crate) fn new(settings: Settings) -> Session {
         Session {
             settings,
-            command_line: None,
+            dashboard: None,
         }
     }
 

@@ -53,7 +53,7 @@ pub(crate) struct Args {
     #[arg(short, long)]
     follow: bool,
     /// Join this consumer group and commit what was read; --from applies only where it has no committed offset
-    #[arg(short, long, conflicts_with_all = ["partitions", "last"])]
+    #[arg(short, long, conflicts_with_all = ["partitions", "last", "key", "grep"])]
     group: Option<String>,
     /// The context's name, to join a group in a protected context in scripts
     #[arg(long, value_name = "CONTEXT", requires = "group")]

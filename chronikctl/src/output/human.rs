@@ -4,6 +4,27 @@ use std::fmt::Display;
 
 use bytesize::ByteSize;
 
+/// Control characters that only lay out text.
+pub(crate) const LAYOUT: &[char] = &['\n', '\t'];
+
+/// Replaces control characters other than `kept`, and those that reorder text, with their JSON escapes.
+pub(crate) fn escape(text: &str, kept: &[char]) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character {
+            _ if kept.contains(&character) => escaped.push(character),
+            '\n' => escaped.push_str(r"\n"),
+            '\r' => escaped.push_str(r"\r"),
+            '\t' => escaped.push_str(r"\t"),
+            '\0'..' ' | '\x7f'..='\u{9f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+                escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
+            }
+            _ => escaped.push(character),
+        }
+    }
+    escaped
+}
+
 /// `1.4 GiB`, `120 KiB`, `7 B`.
 pub(crate) fn bytes(bytes: u64) -> String {
     let size = ByteSize(bytes).display().iec();
@@ -47,7 +68,7 @@ pub(crate) fn nodes_are(nodes: impl IntoIterator<Item = impl Display>) -> String
 
 /// Quotes text as a single shell word.
 pub(crate) fn quoted(text: &str) -> String {
-    let is_plain = |letter: char| letter.is_alphanumeric() || "/._-:,".contains(letter);
+    let is_plain = |letter: char| letter.is_alphanumeric() || "/._-:,=".contains(letter);
     match !text.is_empty() && text.chars().all(is_plain) {
         true => text.to_owned(),
         false => format!("'{}'", text.replace('\'', r"'\''")),

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::clock;
 use crate::exit::{Failure, Verdict};
 
-pub(crate) use human::{bytes, duration_ms, nodes_are, operand, plural, quoted};
+pub(crate) use human::{LAYOUT, bytes, duration_ms, escape, nodes_are, operand, plural, quoted};
 pub(crate) use progress::{PROGRESS_DELAY, Progress, STALLED_AFTER, Steps, stalled};
 pub(crate) use prompt::prompt;
 pub(crate) use style::{Paint, Tone};
@@ -253,7 +253,9 @@ impl Printer {
 
     fn page(&self, report: &Report) -> String {
         let mut text = String::new();
-        let line = |(tone, line): &(Tone, String)| format!("{}\n", self.paint.paint(*tone, line));
+        let line = |(tone, line): &(Tone, String)| {
+            format!("{}\n", self.paint.paint(*tone, &escape(line, LAYOUT)))
+        };
         text.extend(report.headlines.iter().map(line));
         // Skip empty tables: column headers alone say nothing.
         for table in report.tables.iter().filter(|table| !table.is_empty()) {

@@ -57,7 +57,8 @@ impl Column {
 impl Cell {
     pub(crate) fn toned(tone: Tone, text: impl ToString) -> Cell {
         Cell {
-            text: text.to_string(),
+            // Clients choose the names of consumer groups and members.
+            text: super::escape(&text.to_string(), super::LAYOUT),
             tone,
         }
     }

@@ -1,12 +1,14 @@
 //! Actions: offered, planned, then confirmed. An action is a command line, which runs through the same parser and code
 //! as a typed one.
 
+use std::cell::Cell;
+
 use chronik_admin::v1::Operation;
 use ratatui::crossterm::event::{KeyCode, KeyEvent};
 
 use super::form::{Form, Purpose};
 use super::keys::{KeyCommand, key_command};
-use super::overlay::Overlay;
+use super::overlay::{Overlay, scrolled};
 use super::screens::Screen;
 use super::state::{Effect, Scope, State};
 use crate::commands::config::readable_value;
@@ -46,14 +48,13 @@ impl Action {
         }
     }
 
-    /// Returns the command line with additional options.
-    pub(crate) fn arguments(&self, options: &[String]) -> Vec<String> {
+    pub(crate) fn arguments(&self) -> Vec<String> {
         let mut all = vec!["chronikctl".to_owned()];
         let Action::Command { words, name, .. } = self else {
             all.extend(["rebalance", "apply", "--no-wait"].map(str::to_owned));
             return all;
         };
-        all.extend(words.iter().chain(options).cloned());
+        all.extend(words.iter().cloned());
         match name {
             Some(name) if name.starts_with('-') => all.extend(["--".to_owned(), name.clone()]),
             Some(name) => all.insert(3, name.clone()),
@@ -69,9 +70,9 @@ impl Action {
                 "{program} rebalance plan --save plan.json && {program} rebalance apply plan.json --no-wait"
             );
         }
-        let words: Vec<String> = self.arguments(&[])[1..]
+        let words: Vec<String> = self.arguments()[1..]
             .iter()
-            .map(|word| quoted(word).to_string())
+            .map(|word| quoted(word))
             .collect();
         format!("{program} {}", words.join(" "))
     }
@@ -81,12 +82,6 @@ impl Action {
             Action::Command { title, .. } => title,
             Action::Rebalance => "rebalance replicas and leaders",
         }
-    }
-
-    /// Whether the cluster chooses the changes, so that they must be the same when the action is confirmed. The plan
-    /// for a topic or consumer group follows from the command, and its record counts change all the time.
-    pub(crate) fn is_planned_by_cluster(&self) -> bool {
-        !matches!(self, Action::Command { name: Some(_), .. })
     }
 }
 
@@ -394,8 +389,12 @@ impl State {
         action: Action,
         lines: Vec<(Tone, String)>,
         mut typed: String,
+        from: Cell<usize>,
         key: KeyEvent,
     ) -> Vec<Effect> {
+        if !matches!(key.code, KeyCode::Char(_)) || !self.options.is_protected {
+            from.set(scrolled(from.get(), key).unwrap_or(from.get()));
+        }
         let is_yes = match (self.options.is_protected, key.code) {
             (_, KeyCode::Esc) | (false, KeyCode::Char('n' | 'q')) => {
                 return self.decline("nothing was changed");
@@ -411,12 +410,13 @@ impl State {
         if is_yes {
             self.status_line = Some((Tone::Accent, format!("{}…", action.title())));
             self.is_acting = true;
-            return vec![Effect::Act(action, lines)];
+            return vec![Effect::Confirm];
         }
         self.overlay = Some(Overlay::Confirm {
             action,
             lines,
             typed,
+            from,
         });
         Vec::new()
     }

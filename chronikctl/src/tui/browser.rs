@@ -37,6 +37,8 @@ pub(crate) struct MessagePage {
     pub(crate) remaining: u64,
     /// Why some partitions are not being read.
     pub(crate) warning: Option<String>,
+    /// Why reading does not go on where it was asked to.
+    pub(crate) notice: Option<String>,
 }
 
 #[derive(Debug)]
@@ -208,9 +210,26 @@ impl Browser {
         grid
     }
 
-    /// Says where the browser is reading and what it has left out.
+    /// Says what the browser is reading, and whether that is current.
     pub(crate) fn describe(&self, is_following: bool) -> Vec<(Tone, String)> {
-        let mut notes = Vec::new();
+        let remaining = self.progress.as_ref().map(|progress| progress.remaining);
+        let mut notes = Vec::from_iter(match (is_following, remaining) {
+            _ if let Some(why) = &self.failure => Some((Tone::Bad, format!("NOT UPDATING: {why}"))),
+            (_, None) => None,
+            _ if self
+                .progress
+                .as_ref()
+                .is_some_and(|it| it.warning.is_some()) =>
+            {
+                Some((Tone::Bad, "INCOMPLETE".to_owned()))
+            }
+            (true, Some(0)) => Some((Tone::Good, "● live".to_owned())),
+            (true, Some(behind)) => Some((Tone::Warn, format!("● {behind} behind"))),
+            (false, Some(0)) if self.is_waiting => {
+                Some((Tone::Accent, "read to the end".to_owned()))
+            }
+            (false, _) => Some((Tone::Accent, "paused".to_owned())),
+        });
         notes.extend(
             self.query
                 .partition
@@ -219,29 +238,27 @@ impl Browser {
         if !self.query.filter.is_empty() {
             notes.push((Tone::Warn, format!("filter: {}", self.query.filter)));
         }
+        notes
+    }
+
+    /// Says what the browser has searched and what it has left out.
+    pub(crate) fn describe_progress(&self) -> Vec<(Tone, String)> {
+        let mut notes = Vec::new();
         let Some(progress) = &self.progress else {
             return notes;
         };
         notes.extend(progress.warning.clone().map(|warning| (Tone::Bad, warning)));
-        notes.push(match (is_following, progress.remaining) {
-            _ if let Some(why) = &self.failure => (Tone::Bad, format!("NOT UPDATING: {why}")),
-            (true, _) => (Tone::Good, "● live".to_owned()),
-            (false, 0) => (Tone::Accent, "at the end; G follows".to_owned()),
-            (false, _) => (Tone::Accent, "paused; G follows".to_owned()),
-        });
+        notes.extend(progress.notice.clone().map(|notice| (Tone::Warn, notice)));
         if !self.query.filter.is_empty() {
-            let scope = if self.query.from.is_none() {
-                " (g: from the start)"
-            } else {
-                ""
+            let scope = match (self.query.from, progress.remaining) {
+                (None, 0) => "; g searches from the start".to_owned(),
+                (_, 0) => String::new(),
+                (_, remaining) => format!(", {remaining} to go"),
             };
             notes.push((
                 Tone::Plain,
                 format!("searched {}{scope}", plural(progress.scanned, "record")),
             ));
-        }
-        if progress.remaining > 0 && !(is_following && self.query.filter.is_empty()) {
-            notes.push((Tone::Dim, format!("{} more to read", progress.remaining)));
         }
         if progress.skipped > 0 {
             notes.push((

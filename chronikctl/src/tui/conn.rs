@@ -1,18 +1,19 @@
 //! Background tasks that poll the cluster and forward the results. The view never blocks on them.
 
 use std::cell::Cell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{
-    ClusterView, ClusterViewRequest, EventsRequest, GroupLagRequest, GroupLags, OperationsRequest,
-    RaftStatusRequest, TopicListRequest,
+    ClusterEvent, ClusterView, ClusterViewRequest, EventsRequest, GroupLagRequest, GroupLags,
+    OperationsRequest, RaftStatusRequest, TopicListRequest,
 };
 use chronik_admin::{AdminError, Code};
 use futures_util::StreamExt;
-use tokio::sync::mpsc::Sender;
-use tokio::sync::watch;
+use tokio::sync::mpsc::{Sender, channel};
+use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::action::Action;
@@ -24,8 +25,8 @@ use crate::commands::config::topic_settings;
 use crate::commands::topic::offset_bounds;
 use crate::commands::{CommandOutput, events, rebalance};
 use crate::exit::Failure;
-use crate::mutate::CHANGE;
-use crate::output::{Printer, Report, Tone};
+use crate::mutate::{Dashboard, Proposal};
+use crate::output::{Printer, Report};
 use crate::session::Session;
 use crate::{cli, clock};
 
@@ -42,6 +43,7 @@ pub(super) const EVENTS_WITHIN: Duration = Duration::from_secs(3600);
 /// Window within which events are batched into one update.
 const EVENT_BATCH_WINDOW: Duration = Duration::from_millis(50);
 const MAX_EVENT_BATCH: usize = 500;
+const REPEAT_MS: u64 = 1000;
 
 /// Polls until the view is closed, with at most one poll in flight.
 pub(super) async fn poll_all(
@@ -155,7 +157,13 @@ pub(super) async fn fetch_groups(session: &Session) -> Result<GroupLags, String>
     };
     let lags = session.query(fetch).await.map(|(_, lags)| lags);
     let lags = lags.and_then(|lags| session.check_cluster(&lags.cluster_id).map(|()| lags));
-    lags.map_err(|failure| failure.error.message)
+    let lags = lags.map_err(|failure| failure.error.message)?;
+    match lags.groups.is_empty() && !lags.unreachable_nodes.is_empty() {
+        true => {
+            Err("a node is unreachable, and the others coordinate no consumer group".to_owned())
+        }
+        false => Ok(lags),
+    }
 }
 
 /// Polls the details of the displayed topic or consumer group.
@@ -182,7 +190,7 @@ async fn fetch_detail(session: &Session, subject: &Subject) -> Result<Detail, Fa
         Subject::Topic(topic) => topic,
         Subject::Group(group) => {
             let describe = Action::new(String::new(), "group describe", Some(group));
-            let report = run_command(session, describe.arguments(&[])).await?;
+            let report = run_command(session, describe.arguments()).await?;
             let detail = serde_json::from_value(report.data);
             return detail.map_err(|error| Failure::new(Code::Internal, error.to_string()));
         }
@@ -211,8 +219,17 @@ pub(super) async fn follow_events(session: Rc<Session>, out: Sender<Event>) {
         within_ms,
         after_ms: 0,
     };
+    let mut newest: Vec<ClusterEvent> = Vec::new();
     loop {
         if let Ok(mut stream) = events::open(&session, request).await {
+            // Another node has observed the last events at a slightly different time.
+            let repeated = newest.clone();
+            let is_repeated = |event: &ClusterEvent| {
+                let is_same = |known: &ClusterEvent| {
+                    known.message == event.message && event.at_ms < known.at_ms + REPEAT_MS
+                };
+                repeated.iter().any(is_same)
+            };
             while let Some(Ok(first)) = stream.next().await {
                 let mut gathered = vec![first];
                 while gathered.len() < MAX_EVENT_BATCH
@@ -225,6 +242,8 @@ pub(super) async fn follow_events(session: Rc<Session>, out: Sender<Event>) {
                     within_ms: 0,
                     after_ms: last.unwrap_or(request.after_ms),
                 };
+                newest.clone_from(&gathered);
+                gathered.retain(|event| !is_repeated(event));
                 if out
                     .send(Event::Update(Update::Events(gathered)))
                     .await
@@ -238,64 +257,55 @@ pub(super) async fn follow_events(session: Rc<Session>, out: Sender<Event>) {
     }
 }
 
-/// Plans an action by running the equivalent command as a dry run.
-pub(super) async fn plan(session: Rc<Session>, action: Action, out: Sender<Event>) {
-    let lines = planned(&session, &action).await;
-    let plan = lines.map_err(|failure| describe_failure(&failure));
-    // The view may have been closed meanwhile.
-    _ = out.send(Event::Planned(action, plan)).await;
-}
-
-async fn planned(session: &Session, action: &Action) -> Result<Vec<(Tone, String)>, Failure> {
-    let report = execute(session, action, true).await?;
-    Ok([report.headlines, report.footers].concat())
-}
-
-/// Checks that the plan is still the confirmed one; the cluster may have changed while the user was reading it.
-async fn check(
-    session: &Session,
-    action: &Action,
-    confirmed: &[(Tone, String)],
-) -> Result<(), Failure> {
-    if !action.is_planned_by_cluster() {
-        return Ok(());
-    }
-    let now = planned(session, action).await?;
-    let is_change = |(_, line): &&(Tone, String)| line.starts_with(CHANGE);
-    match now
-        .iter()
-        .filter(is_change)
-        .eq(confirmed.iter().filter(is_change))
-    {
-        true => Ok(()),
-        false => Err(Failure::new(
-            Code::Stale,
-            "nothing was changed: the plan is stale; press a to see the new one",
-        )),
-    }
-}
-
-/// Executes a confirmed action.
-pub(super) async fn act(
-    session: Rc<Session>,
-    action: Action,
-    confirmed: Vec<(Tone, String)>,
-    out: Sender<Event>,
-) {
+/// Runs an action's command, which waits with its plan until the user confirms or declines it.
+pub(super) async fn run_action(session: Rc<Session>, action: Action, out: Sender<Event>) {
+    let (proposals, mut proposed) = channel(1);
+    let command_line = action.arguments();
     let session = Session {
         settings: session.settings.clone(),
-        command_line: Some(action.arguments(&[])),
+        dashboard: Some(Dashboard {
+            command_line,
+            proposals,
+        }),
     };
-    let outcome = match check(&session, &action, &confirmed).await {
-        Ok(()) => execute(&session, &action, false).await,
-        Err(failure) => Err(failure),
+    let mut command = pin!(async {
+        match &action {
+            Action::Rebalance => rebalance::balance_now(&session, Consent::default()).await,
+            Action::Command { .. } => run_command(&session, action.arguments()).await,
+        }
+    });
+    let mut is_confirmed = false;
+    let outcome = loop {
+        let Proposal { lines, confirm } = tokio::select! {
+            outcome = &mut command => break outcome,
+            Some(proposal) = proposed.recv() => proposal,
+        };
+        let (relay, answer) = oneshot::channel();
+        _ = out
+            .send(Event::Proposed(
+                action.clone(),
+                Proposal {
+                    lines,
+                    confirm: relay,
+                },
+            ))
+            .await;
+        if answer.await.is_err() {
+            return;
+        }
+        is_confirmed = confirm.send(()).is_ok();
     };
-    let done = match outcome {
+    let outcome = match outcome {
         Ok(report) if report.verdict.code() == 0 => Ok(summarize(&action, &report)),
         Ok(report) => Err(summarize(&action, &report)),
         Err(failure) => Err(describe_failure(&failure)),
     };
-    _ = out.send(Event::Done(done)).await;
+    let event = match outcome {
+        outcome if is_confirmed => Event::Done(outcome),
+        Ok(why) => Event::NothingToDo(action.clone(), why),
+        Err(why) => Event::Planned(action.clone(), Err(why)),
+    };
+    _ = out.send(event).await;
 }
 
 /// Puts a command's output on one line.
@@ -320,24 +330,6 @@ fn summarize(action: &Action, report: &Report) -> String {
         .join("; ")
 }
 
-/// Unless it is a dry run, the user has seen the plan, and has typed the context's name if that is required.
-async fn execute(session: &Session, action: &Action, dry_run: bool) -> Result<Report, Failure> {
-    let context = &session.settings.context.name;
-    if *action == Action::Rebalance {
-        let consent = Consent {
-            dry_run,
-            confirm: Some(context.clone()),
-            ..Consent::default()
-        };
-        return rebalance::balance_now(session, consent).await;
-    }
-    let consent = match dry_run {
-        true => "--dry-run".to_owned(),
-        false => format!("--confirm={context}"),
-    };
-    run_command(session, action.arguments(&[consent])).await
-}
-
 async fn run_command(session: &Session, arguments: Vec<String>) -> Result<Report, Failure> {
     let parsed = form::parse(arguments).map_err(Failure::usage)?;
     match Box::pin(cli::run(session, &parsed.command)).await? {
@@ -352,6 +344,8 @@ async fn run_command(session: &Session, arguments: Vec<String>) -> Result<Report
 fn describe_failure(failure: &Failure) -> String {
     match failure.error.hint.as_str() {
         "" => failure.error.message.clone(),
+        // The dashboard cannot override a check.
+        _ if failure.error.code == Code::Blocked => failure.error.message.clone(),
         hint => format!("{}  (next: {hint})", failure.error.message),
     }
 }

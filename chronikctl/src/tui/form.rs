@@ -86,7 +86,7 @@ impl Form {
             ],
             Purpose::Search => &[(
                 "filter",
-                "text in the key, value or headers; key=TEXT for an exact key; !text",
+                "words in the key, value or headers; !word; or key=TEXT for an exact key",
             )],
         }
     }
@@ -192,7 +192,7 @@ impl State {
 
     fn submit(&mut self, form: &Form) -> Result<Vec<Effect>, String> {
         if let Some(action) = form.action() {
-            parse(action.arguments(&[]))?;
+            parse(action.arguments())?;
             return Ok(self.request_plan(action, Some(form.clone())));
         }
         if let Some(browser) = &mut self.browser {

@@ -80,7 +80,7 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
     ),
     (
         "v",
-        "the map by state or leader; a value as JSON, hex or text",
+        "the map by leader; a value as hex or text; a group's members",
     ),
     (
         "T, p, C",

@@ -8,7 +8,7 @@ use serde::de::IgnoredAny;
 use crate::clock;
 use crate::commands::field::encode_hex;
 use crate::kafka::RecordRef;
-use crate::output::{Tone, bytes};
+use crate::output::{Tone, bytes, escape};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Message {
@@ -95,8 +95,14 @@ impl Message {
         }
     }
 
-    /// Returns the key, the headers and the value as lines of at most `width` columns.
-    pub(crate) fn lines(&self, format: ValueFormat, width: usize) -> Vec<(Tone, String)> {
+    /// Returns the key, the headers and the value as lines of at most `width` columns; of the value, only
+    /// what can fill `height` lines is formatted.
+    pub(crate) fn lines(
+        &self,
+        format: ValueFormat,
+        width: usize,
+        height: usize,
+    ) -> Vec<(Tone, String)> {
         let whole = |field: Option<&Excerpt>| {
             field.map_or("(null)".to_owned(), |it| it.preview(MAX_FIELD_BYTES))
         };
@@ -122,7 +128,11 @@ impl Message {
         match &self.value {
             None => lines.push((Tone::Warn, "value   (null): a tombstone".to_owned())),
             Some(value) => {
-                let (name, body) = value.format(format, width);
+                let (name, body) = value.format(
+                    format,
+                    width,
+                    width.saturating_mul(height).saturating_mul(4),
+                );
                 let mut title = format!("value   {name}, {}", bytes(value.length as u64));
                 if value.is_cut() {
                     _ = write!(
@@ -162,21 +172,28 @@ impl Excerpt {
         let is_cut = data.len() < self.length;
         let more = if is_cut { "…" } else { "" };
         match as_text(data, is_cut) {
-            Some(text) => format!("{}{more}", escape(text)),
+            Some(text) => format!("{}{more}", escape(text, &[])),
             None => format!("0x{}{more}", encode_hex(data)),
         }
     }
 
-    fn format(&self, format: ValueFormat, width: usize) -> (&'static str, Vec<String>) {
-        let lines = |text: &str| text.split('\n').map(escape).collect();
+    fn format(
+        &self,
+        format: ValueFormat,
+        width: usize,
+        limit: usize,
+    ) -> (&'static str, Vec<String>) {
+        let shown = &self.kept[..self.kept.len().min(limit)];
+        let lines = |text: &str| text.split('\n').map(|line| escape(line, &[])).collect();
         match (format, as_text(&self.kept, self.is_cut())) {
-            (ValueFormat::Detected, Some(text)) if is_json(text, self.is_cut()) => {
-                ("JSON", lines(&indent_json(text)))
-            }
+            (ValueFormat::Detected, Some(text)) if is_json(text, self.is_cut()) => (
+                "JSON",
+                lines(&indent_json(&text[..text.floor_char_boundary(limit)])),
+            ),
             (ValueFormat::Hex, _) | (ValueFormat::Detected, None) => {
-                ("hex", dump_hex(&self.kept, width))
+                ("hex", dump_hex(shown, width))
             }
-            _ => ("text", lines(&String::from_utf8_lossy(&self.kept))),
+            _ => ("text", lines(&String::from_utf8_lossy(shown))),
         }
     }
 }
@@ -202,19 +219,6 @@ fn as_text(data: &[u8], is_cut: bool) -> Option<&str> {
     };
     // Integers and Avro records are often valid UTF-8 by accident.
     (!text.contains('\0')).then_some(text)
-}
-
-/// Spells out control characters, and those that change the direction of text.
-fn escape(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for sign in text.chars() {
-        let is_directional = matches!(sign, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        match sign.is_control() || is_directional {
-            true => escaped.extend(sign.escape_default()),
-            false => escaped.push(sign),
-        }
-    }
-    escaped
 }
 
 fn is_json(text: &str, is_cut: bool) -> bool {
@@ -309,7 +313,7 @@ mod tests {
     use super::*;
 
     fn show(value: &[u8], format: ValueFormat) -> Vec<String> {
-        let lines = Message::sample(0, b"k", value).lines(format, 76);
+        let lines = Message::sample(0, b"k", value).lines(format, 76, 100);
         lines.into_iter().skip(3).map(|(_, line)| line).collect()
     }
 
@@ -362,7 +366,7 @@ mod tests {
         ) {
             let message = Message::sample(0, &data, &data);
             let formats = [ValueFormat::Detected, ValueFormat::Text, ValueFormat::Hex];
-            let lines = formats.into_iter().flat_map(|format| message.lines(format, width));
+            let lines = formats.into_iter().flat_map(|format| message.lines(format, width, 9));
             let preview = Excerpt::new(&data, 50).preview(20);
             for line in lines.map(|(_, line)| line).chain([preview]) {
                 prop_assert!(!line.contains(|sign: char| sign.is_control() || sign == '\u{202e}'), "{line:?}");

@@ -32,7 +32,7 @@ pub(super) fn grid(history: &History) -> Grid {
 }
 
 pub(super) fn row_id(metric: Metric, node: Option<u64>) -> String {
-    format!("{} of {}", metric.title(), describe_scope(node))
+    format!("{}: {}", metric.title(), describe_scope(node))
 }
 
 fn describe_scope(node: Option<u64>) -> String {

@@ -37,7 +37,7 @@ use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{interval, sleep_until};
 
@@ -48,6 +48,7 @@ use crate::exit::{Failure, Verdict};
 use crate::session::Session;
 use browser::PageRequest;
 use data::Subject;
+use overlay::Overlay;
 use record::Recorder;
 use replay::{Player, ReplayControl};
 use screen::Terminal;
@@ -136,6 +137,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
             sender: sender.clone(),
             control: control.clone(),
             recorder: recorder.take(),
+            confirm: None,
         };
         // The tasks of a context end with their set.
         let tasks = LocalSet::new();
@@ -185,6 +187,8 @@ struct Shell {
     sender: Sender<Event>,
     control: SyncSender<ReplayControl>,
     recorder: Option<Recorder>,
+    /// Confirms the plan that is shown; dropping it declines the plan.
+    confirm: Option<oneshot::Sender<()>>,
 }
 
 enum Exit {
@@ -277,16 +281,24 @@ impl Shell {
                 format!("recording stopped: {error}"),
             ));
         }
+        let event = match event {
+            Event::Proposed(action, proposal) => {
+                if matches!(&state.overlay, Some(Overlay::Waiting(wanted, _)) if *wanted == action)
+                {
+                    self.confirm = Some(proposal.confirm);
+                }
+                Event::Planned(action, Ok(proposal.lines))
+            }
+            event => event,
+        };
         for effect in state.update(event) {
             let (session, sender) = (self.session.clone(), self.sender.clone());
             match effect {
                 Effect::Quit => return Ok(Some(Exit::Quit)),
                 Effect::Suspend => terminal.suspend()?,
                 Effect::Interval(interval) => self.interval.set(interval),
-                Effect::Plan(action) => _ = spawn_local(conn::plan(session, action, sender)),
-                Effect::Act(action, confirmed) => {
-                    _ = spawn_local(conn::act(session, action, confirmed, sender))
-                }
+                Effect::Plan(action) => _ = spawn_local(conn::run_action(session, action, sender)),
+                Effect::Confirm => _ = self.confirm.take().map(|confirm| confirm.send(())),
                 // Keys that arrive faster than the recording can be read may be dropped.
                 Effect::ReplayControl(control) => _ = self.control.try_send(control),
                 Effect::ReadMessages(request) => _ = self.pages.send_replace(Some(request)),
@@ -296,6 +308,8 @@ impl Shell {
                 },
             }
         }
+        self.confirm
+            .take_if(|_| !matches!(state.overlay, Some(Overlay::Confirm { .. })));
         let subject = state.subject();
         self.subject
             .send_if_modified(|known| std::mem::replace(known, subject.clone()) != subject);

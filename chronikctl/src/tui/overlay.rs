@@ -12,7 +12,7 @@ use super::grid::ColumnKind;
 use super::keys::{KeyCommand, key_command};
 use super::screens::Screen;
 use super::state::{Click, Effect, Page, Scope, State};
-use super::verdict;
+use super::{topics, verdict};
 use crate::commands::position::LogPosition;
 use crate::commands::raft;
 use crate::output::Tone;
@@ -41,6 +41,7 @@ pub(crate) enum Overlay {
         lines: Vec<(Tone, String)>,
         /// In a protected context, its name must be typed.
         typed: String,
+        from: Cell<usize>,
     },
 }
 
@@ -70,6 +71,7 @@ impl Overlay {
                 action,
                 lines,
                 typed: String::new(),
+                from: Cell::new(0),
             },
             (Err(why), Some(form)) => Overlay::Form(Form {
                 error: Some(why),
@@ -115,7 +117,8 @@ impl State {
                 action,
                 lines,
                 typed,
-            }) => self.on_confirm_key(action, lines, typed, key),
+                from,
+            }) => self.on_confirm_key(action, lines, typed, from, key),
         }
     }
 
@@ -124,6 +127,8 @@ impl State {
         let enter = KeyEvent::from(KeyCode::Enter);
         let selected = self.selected_id();
         match (click, &mut self.overlay) {
+            // The frame that was clicked may have shown another overlay.
+            (Click::Line(line), Some(Overlay::Menu { choices, .. })) if line >= choices.len() => {}
             (Click::Line(line), Some(Overlay::Menu { at, .. } | Overlay::Prompt { at, .. })) => {
                 let is_chosen = std::mem::replace(at, line) == line;
                 if is_chosen {
@@ -242,6 +247,12 @@ impl State {
                 None => return self.decline("select a topic first; 4 lists the topics"),
             },
             KeyCommand::Jump => return self.decline("this key works only in the message browser"),
+            KeyCommand::View if self.page().screen == Screen::ConsumerGroup => {
+                self.overlay = Some(Overlay::text(
+                    "Members".to_owned(),
+                    topics::describe_members(self),
+                ));
+            }
             KeyCommand::View => self.is_map_by_leader ^= true,
             KeyCommand::Faster => return self.change_speed(true),
             KeyCommand::Slower => return self.change_speed(false),
@@ -338,14 +349,9 @@ impl State {
     }
 
     fn scroll(&mut self, reading: Reading, from: usize, key: KeyEvent) {
-        let from = match key_command(key) {
-            Some(KeyCommand::Down) => from.saturating_add(1),
-            Some(KeyCommand::PageDown) => from.saturating_add(SCREENFUL),
-            Some(KeyCommand::Up) => from.saturating_sub(1),
-            Some(KeyCommand::PageUp) => from.saturating_sub(SCREENFUL),
-            Some(KeyCommand::First) => 0,
-            Some(KeyCommand::Last) => usize::MAX,
-            Some(KeyCommand::View) if self.run_browser_command(KeyCommand::View) => 0,
+        let from = match (scrolled(from, key), key_command(key)) {
+            (Some(from), _) => from,
+            (_, Some(KeyCommand::View)) if self.run_browser_command(KeyCommand::View) => 0,
             _ => return,
         };
         self.overlay = Some(Overlay::Reading(reading, Cell::new(from)));
@@ -441,6 +447,19 @@ impl State {
         };
         Overlay::text(title, lines)
     }
+}
+
+/// Returns the first visible line after a key that scrolls.
+pub(super) fn scrolled(from: usize, key: KeyEvent) -> Option<usize> {
+    Some(match key_command(key)? {
+        KeyCommand::Down => from.saturating_add(1),
+        KeyCommand::PageDown => from.saturating_add(SCREENFUL),
+        KeyCommand::Up => from.saturating_sub(1),
+        KeyCommand::PageUp => from.saturating_sub(SCREENFUL),
+        KeyCommand::First => 0,
+        KeyCommand::Last => usize::MAX,
+        _ => return None,
+    })
 }
 
 fn evidence(group: &RaftGroup) -> Vec<(Tone, String)> {

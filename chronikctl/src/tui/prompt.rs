@@ -41,7 +41,7 @@ const COMMANDS: [(&str, KeyCommand); 10] = [
 ];
 
 impl State {
-    /// Returns the entries that contain every typed word, screens first.
+    /// Returns the entries that contain every typed word: first those that begin with the text, then screens.
     pub(crate) fn entries(&self, typed: &str) -> Vec<Entry> {
         let typed = typed.to_lowercase();
         let words: Vec<&str> = typed.split_whitespace().collect();
@@ -49,10 +49,13 @@ impl State {
             let title = entry.title.to_lowercase();
             words.iter().all(|word| title.contains(word))
         };
-        self.all_entries()
+        let mut entries: Vec<Entry> = self
+            .all_entries()
             .filter(is_wanted)
             .take(MAX_ENTRIES)
-            .collect()
+            .collect();
+        entries.sort_by_key(|entry| !entry.title.starts_with(&typed));
+        entries
     }
 
     fn all_entries(&self) -> impl Iterator<Item = Entry> {

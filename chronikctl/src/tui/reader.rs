@@ -16,6 +16,7 @@ use super::browser::{MessagePage, PageRequest, Query};
 use super::message::Message;
 use super::state::Event;
 use crate::commands::consume::{FETCH, fetch_request};
+use crate::commands::field::encode_hex;
 use crate::commands::position::LogPosition;
 use crate::commands::topic::{Offsets, find, leaders, offset_bounds};
 use crate::exit::Failure;
@@ -27,10 +28,12 @@ use crate::session::Session;
 const PAGE_MESSAGES: usize = 500;
 const PAGE_BYTES: usize = 4 << 20;
 const FETCH_BYTES: i32 = 256 << 10;
+const PARTITIONS_PER_FETCH: usize = 4;
 /// How many of the newest records a filter searches before it follows the topic.
 const SEARCH_DEPTH: usize = 10_000;
 /// The pause between pages at the end of the log, and after a failure.
 const IDLE: Duration = Duration::from_millis(250);
+const MAX_HASTE: u32 = 9;
 const BACKOFF: Duration = Duration::from_secs(1);
 
 /// Where a query has got to.
@@ -41,6 +44,12 @@ struct Cursor {
     stopped: BTreeMap<i32, String>,
     /// Counts pages, so that another partition and leader comes first each time.
     turn: usize,
+    /// Set while batches are large or a fetch has failed: each partition is then fetched on its own.
+    is_cautious: bool,
+    /// Halvings of the backlog that a live tail accepts; it grows while the tail cannot keep up.
+    haste: u32,
+    /// The last correction of a position.
+    notice: Option<String>,
 }
 
 /// Terms that must all hold, on the whole record rather than on what is kept of it.
@@ -149,28 +158,7 @@ impl Cursor {
                 }
             }
         }
-        let filter = Filter::parse(&query.filter);
-        for (leader, offsets) in by_leader {
-            let fetch = fetch_request(
-                &query.topic,
-                &offsets.into_iter().collect(),
-                Duration::ZERO,
-                FETCH_BYTES,
-            );
-            // The positions have advanced over the messages in the page, so the page must be delivered.
-            match kafka.call(leader, FETCH, &fetch).await {
-                Ok(response) => {
-                    for data in response
-                        .responses
-                        .into_iter()
-                        .flat_map(|topic| topic.partitions)
-                    {
-                        self.scan(data, &filter, share, &mut page).await;
-                    }
-                }
-                Err(failure) => page.warning = Some(failure.error.message),
-            }
-        }
+        self.fetch(kafka, query, by_leader, share, &mut page).await;
         if count > 1 {
             page.messages.sort_by_key(|message| message.timestamp_ms);
         }
@@ -179,6 +167,11 @@ impl Cursor {
             .filter(|(partition, _)| !self.stopped.contains_key(partition));
         let behind = open.filter_map(|(partition, end)| Some(end - self.next.get(partition)?));
         page.remaining = behind.map(|behind| behind.max(0).unsigned_abs()).sum();
+        self.haste = match page.remaining {
+            0 => self.haste.saturating_sub(1),
+            _ => (self.haste + 3).min(MAX_HASTE),
+        };
+        page.notice.clone_from(&self.notice);
         if end.len() < count {
             page.warning = Some(format!(
                 "no leader for {}",
@@ -190,6 +183,53 @@ impl Cursor {
             .take()
             .or_else(|| self.stopped.values().next().cloned());
         Ok(page)
+    }
+
+    async fn fetch(
+        &mut self,
+        kafka: &mut Kafka,
+        query: &Query,
+        by_leader: Vec<(i32, Vec<(i32, i64)>)>,
+        share: usize,
+        page: &mut MessagePage,
+    ) {
+        let filter = Filter::parse(&query.filter);
+        let width = if std::mem::take(&mut self.is_cautious) {
+            1
+        } else {
+            PARTITIONS_PER_FETCH
+        };
+        for (leader, offsets) in by_leader {
+            for offsets in offsets.chunks(width) {
+                if free_space(page).is_none() {
+                    return;
+                }
+                let fetch = fetch_request(
+                    &query.topic,
+                    &offsets.iter().copied().collect(),
+                    Duration::ZERO,
+                    FETCH_BYTES,
+                );
+                // The positions have advanced over the messages in the page, so the page must be delivered.
+                let response = match kafka.call(leader, FETCH, &fetch).await {
+                    Ok(response) => response,
+                    Err(failure) => {
+                        (page.warning, self.is_cautious) = (Some(failure.error.message), true);
+                        break;
+                    }
+                };
+                for data in response
+                    .responses
+                    .into_iter()
+                    .flat_map(|topic| topic.partitions)
+                {
+                    // A batch that exceeds the limit is returned only for the first partition of a fetch.
+                    let size = data.records.as_ref().map_or(0, |records| records.len());
+                    self.is_cautious |= size == 0 || size > FETCH_BYTES as usize;
+                    self.scan(data, &filter, share, page).await;
+                }
+            }
+        }
     }
 
     /// Gives each reachable partition a position within its log, and near its end if the newest records are wanted.
@@ -223,22 +263,36 @@ impl Cursor {
                 .unwrap_or(LogPosition::End)
                 .resolve(kafka, topic, &new, end)
                 .await?;
-            let back = if from.is_none() { depth } else { 0 };
-            self.next.extend(
-                resolved
-                    .into_iter()
-                    .map(|(partition, it)| (partition, it.at - back)),
-            );
+            for (partition, log) in resolved {
+                if matches!(from, Some(LogPosition::Offset(offset)) if *offset != log.at) {
+                    self.notice = Some(format!(
+                        "partition {partition} starts at {} and ends at {}",
+                        log.start, log.end
+                    ));
+                }
+                let back = if from.is_none() { depth } else { 0 };
+                self.next.insert(partition, log.start.max(log.at - back));
+            }
         }
+        let backlog = (depth >> self.haste).max(1);
         for (partition, next) in &mut self.next {
-            let Some(end) = end.get(partition) else {
+            let Some((&start, &end)) = start.get(partition).zip(end.get(partition)) else {
                 continue;
             };
-            // Retention may have deleted the next record, and a topic that was created again ends earlier.
-            *next = (*next).min(*end).max(start[partition]);
-            if request.is_tail && *next < end - depth {
-                page.skipped += (end - depth - *next).unsigned_abs();
-                *next = end - depth;
+            if request.is_tail && *next < end - backlog {
+                page.skipped += (end - backlog - *next).unsigned_abs();
+                *next = end - backlog;
+            }
+            if *next < start {
+                self.notice = Some(format!(
+                    "offsets {next} to {} of partition {partition} were deleted",
+                    start - 1
+                ));
+                *next = start;
+            } else if *next > end {
+                self.notice = Some(format!(
+                    "partition {partition} now ends at {end}; g starts over"
+                ));
             }
         }
         Ok(())
@@ -263,9 +317,8 @@ impl Cursor {
         let Some(mut next) = self.next.get(&partition).copied() else {
             return;
         };
-        let mut space =
-            PAGE_BYTES.saturating_sub(page.messages.iter().map(Message::footprint).sum());
-        let share = share.min(PAGE_MESSAGES.saturating_sub(page.messages.len()));
+        let (messages, mut space) = free_space(page).unwrap_or_default();
+        let share = share.min(messages);
         let filter = filter.clone();
         // Decompressing and searching a large batch must not delay key presses.
         let scanned = spawn_blocking(move || {
@@ -297,8 +350,19 @@ impl Cursor {
     }
 }
 
+/// Returns how many more messages and bytes fit into a page, unless it is full.
+fn free_space(page: &MessagePage) -> Option<(usize, usize)> {
+    let bytes = PAGE_BYTES.saturating_sub(page.messages.iter().map(Message::footprint).sum());
+    let messages = PAGE_MESSAGES.saturating_sub(page.messages.len());
+    (messages > 0 && bytes > 0).then_some((messages, bytes))
+}
+
 impl Filter {
     fn parse(text: &str) -> Filter {
+        // A key may contain spaces.
+        if let Some(key) = text.strip_prefix("key=") {
+            return Filter(vec![(true, Term::Key(key.to_owned()))]);
+        }
         let terms = text.split_whitespace().map(|word| {
             let rest = word.strip_prefix('!').filter(|rest| !rest.is_empty());
             let (is_wanted, word) = (rest.is_none(), rest.unwrap_or(word));
@@ -315,7 +379,12 @@ impl Filter {
         self.0.iter().all(|(is_wanted, term)| {
             *is_wanted
                 == match term {
-                    Term::Key(key) => fields.key == Some(key.as_bytes()),
+                    Term::Key(wanted) => fields.key.is_some_and(|key| {
+                        let hex = wanted
+                            .strip_prefix("0x")
+                            .filter(|hex| hex.len() == 2 * key.len());
+                        key == wanted.as_bytes() || hex.is_some_and(|hex| encode_hex(key) == hex)
+                    }),
                     Term::Text(text) => {
                         let headers = fields
                             .headers()
@@ -358,6 +427,7 @@ mod tests {
     fn a_filter_matches_text_or_an_exact_key() {
         assert_eq!(matching_offsets("USER-1"), [0, 1]);
         assert_eq!(matching_offsets("key=user-1"), [0]);
+        assert_eq!(matching_offsets("key=0x757365722d31"), [0]);
         assert_eq!(matching_offsets("user !paid"), [1]);
     }
 

@@ -115,7 +115,7 @@ fn nodes(state: &State, data: &Data) -> Grid {
         let since = duration_ms(state.shown_ms().saturating_sub(*seen_ms));
         let mut cells = vec![
             Cell::number(*id),
-            Cell::text(format!("removed {since} ago")).toned(Tone::Dim),
+            Cell::text(format!("gone for {since}")).toned(Tone::Dim),
         ];
         cells.resize_with(grid.columns.len(), Cell::none);
         grid.rows.push(Row {

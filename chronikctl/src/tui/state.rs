@@ -23,6 +23,7 @@ use super::trend::Trends;
 use crate::commands::position::LogPosition;
 use crate::commands::rebalance::status;
 use crate::commands::rebalance::tracker::RateTracker;
+use crate::mutate::Proposal;
 use crate::output::Tone;
 
 /// Settings that are fixed until the context is switched.
@@ -64,6 +65,7 @@ pub(crate) struct State {
     pub(crate) status_line: Option<(Tone, String)>,
     /// Whether an action is running; it is journaled only when it ends.
     pub(super) is_acting: bool,
+    is_quit_warned: bool,
     /// Index of the last visited problem in the problem strip.
     problem: Option<usize>,
     /// Replay settings.
@@ -167,8 +169,12 @@ pub(crate) enum Event {
     Messages(u64, Result<MessagePage, String>),
     /// Time has advanced, or the screen was resized.
     Tick(u64),
-    /// An action's plan.
+    /// A running command's plan, which becomes `Planned` while the means to confirm it stay outside the state.
+    Proposed(Action, Proposal),
+    /// An action's plan, or why it has none.
     Planned(Action, Result<Vec<(Tone, String)>, String>),
+    /// An action has ended without a plan, for this reason.
+    NothingToDo(Action, String),
     /// An action's outcome.
     Done(Result<String, String>),
     /// The replay has seeked: the following updates come from the new position.
@@ -181,10 +187,10 @@ pub(crate) enum Effect {
     Quit,
     Suspend,
     Interval(Duration),
-    /// Compute an action's plan.
+    /// Start an action, which stops at its plan.
     Plan(Action),
-    /// Execute a confirmed action, with the plan as it was shown.
-    Act(Action, Vec<(Tone, String)>),
+    /// Let the action whose plan is shown continue.
+    Confirm,
     ReplayControl(ReplayControl),
     ReadMessages(PageRequest),
     SwitchContext(String),
@@ -221,7 +227,7 @@ impl State {
             Event::Seeked => self.clear_data(),
             Event::Key(key) => effects = self.press(key),
             Event::Click(click) => effects = self.click(click),
-            Event::Mouse(..) => {}
+            Event::Mouse(..) | Event::Proposed(..) => {}
             Event::Messages(generation, page) => {
                 let browser = self.browser.as_mut();
                 if browser.is_some_and(|browser| browser.receive(generation, page)) {
@@ -230,21 +236,37 @@ impl State {
             }
             // Ignore the plan if the user has moved on to something else.
             Event::Planned(action, plan) => {
-                let is_awaited = |overlay: &mut Overlay| matches!(overlay, Overlay::Waiting(wanted, _) if *wanted == action);
-                if let Some(Overlay::Waiting(_, form)) = self.overlay.take_if(is_awaited) {
+                if let Some(Overlay::Waiting(_, form)) = self.take_waiting(&action) {
                     self.overlay = Some(Overlay::planned(action, form, plan));
                 }
             }
+            Event::NothingToDo(action, why) => {
+                if self.take_waiting(&action).is_some() {
+                    self.status_line = Some((Tone::Good, why));
+                }
+            }
             Event::Done(done) => {
-                self.is_acting = false;
+                (self.is_acting, self.is_quit_warned) = (false, false);
                 self.status_line = Some(match done {
                     Ok(line) => (Tone::Good, line),
                     Err(line) => (Tone::Bad, line),
                 });
             }
         }
+        // Details are not polled while their page is closed.
+        let subject = self.subject();
+        let is_replay = self.options.is_replay;
+        self.live
+            .detail
+            .take_if(|(known, _)| !is_replay && subject.as_ref() != Some(known));
         effects.extend(self.advance_browser().map(Effect::ReadMessages));
         effects
+    }
+
+    /// Closes the overlay that waits for this action's plan, if it is still open.
+    fn take_waiting(&mut self, action: &Action) -> Option<Overlay> {
+        self.overlay
+            .take_if(|overlay| matches!(overlay, Overlay::Waiting(wanted, _) if wanted == action))
     }
 
     fn invalidate(&mut self, is_affected: impl Fn(Screen) -> bool) {
@@ -322,6 +344,11 @@ impl State {
         self.invalidate(concerns);
         match update {
             Update::Polled(data) => {
+                let known = &self.live.data.cluster.cluster_id;
+                if !known.is_empty() && *known != data.cluster.cluster_id {
+                    // An address that no context pins now belongs to another cluster.
+                    self.clear_data();
+                }
                 let rows = data.cluster.nodes.iter().filter(|row| row.reachable);
                 self.seen.extend(rows.map(|row| (row.node_id, data.at_ms)));
                 self.now_ms = self.now_ms.max(data.at_ms);
@@ -582,10 +609,10 @@ impl State {
 
     /// Quits; while an action is running, this takes a second key press.
     pub(super) fn quit(&mut self) -> Vec<Effect> {
-        if !self.is_acting {
+        if !self.is_acting || self.is_quit_warned {
             return vec![Effect::Quit];
         }
-        self.is_acting = false;
+        self.is_quit_warned = true;
         let line = "an action is running: press q again to quit without journaling it";
         self.status_line = Some((Tone::Warn, line.to_owned()));
         Vec::new()

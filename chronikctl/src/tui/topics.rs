@@ -15,6 +15,8 @@ use crate::output::Tone;
 
 /// Lag that changes by less than this per second is steady.
 const STEADY_PER_SECOND: f64 = 0.5;
+/// Consumers commit every five seconds by default, so this much lag is normal.
+const KEEPING_UP_MS: u64 = 6_000;
 
 pub(super) fn topics(observed: &Observed) -> Grid {
     let mut topics: Vec<&TopicSummary> = observed.data.topics.topics.iter().collect();
@@ -29,9 +31,9 @@ pub(super) fn topic_grid(observed: &Observed, topics: Vec<&TopicSummary>) -> Gri
         "in#",
         "out#",
         "records#",
+        "problems",
         "partitions#",
         "replicas#",
-        "problems",
         "traffic~",
     ]);
     let row = |topic: &TopicSummary| topic_row(topic, observed.trends.topic(&topic.topic_id));
@@ -57,13 +59,13 @@ fn topic_row(topic: &TopicSummary, trend: Option<&TopicTrend>) -> Row {
         Cell::quantity(Unit::BytesPerSecond, rates.map(|rates| rates.bytes_in)),
         Cell::quantity(Unit::BytesPerSecond, rates.map(|rates| rates.bytes_out)),
         Cell::quantity(Unit::PerSecond, rates.map(|rates| rates.records_in)),
-        Cell::number(topic.partitions.into()),
-        Cell::number(topic.replication_factor.into()),
         match (topic.leaderless, topic.under_replicated) {
             (0, 0) => Cell::default(),
-            (0, count) => Cell::text(format!("{count} under-replicated")).toned(Tone::Warn),
+            (0, count) => Cell::text(format!("{count} under-repl.")).toned(Tone::Warn),
             (count, _) => Cell::text(format!("{count} offline")).toned(Tone::Bad),
         },
+        Cell::number(topic.partitions.into()),
+        Cell::number(topic.replication_factor.into()),
         Cell::series(history),
     ];
     Row {
@@ -179,7 +181,9 @@ fn consumer_group_row(group: &GroupLag, trend: Option<&GroupTrend>) -> Row {
     let growth = rates.map(|(_, growth)| growth);
     let is_stalled =
         group.lag > 0 && group.members > 0 && trend.is_some_and(GroupTrend::is_stalled);
-    let shrinking = growth.filter(|growth| *growth < -STEADY_PER_SECOND && group.lag > 0);
+    let is_keeping_up = group.members > 0 && group.lag_ms.is_some_and(|ms| ms < KEEPING_UP_MS);
+    let shrinking =
+        growth.filter(|growth| *growth < -STEADY_PER_SECOND && group.lag > 0 && !is_keeping_up);
     let (lag, speed) = (Unit::Count.format(group.lag as f64), |growth: f64| {
         Unit::PerSecond.format(growth.abs())
     });
@@ -188,6 +192,7 @@ fn consumer_group_row(group: &GroupLag, trend: Option<&GroupTrend>) -> Row {
         _ if group.unknown > 0 => (Tone::Warn, "partly unknown".to_owned()),
         _ if is_stalled => (Tone::Bad, "STALLED".to_owned()),
         _ if group.lag == 0 => (Tone::Good, "caught up".to_owned()),
+        _ if is_keeping_up => (Tone::Good, "keeping up".to_owned()),
         None => (Tone::Dim, "-".to_owned()),
         Some(growth) if growth > STEADY_PER_SECOND => (Tone::Warn, format!("↑ {}", speed(growth))),
         Some(growth) if growth < -STEADY_PER_SECOND => (Tone::Good, format!("↓ {}", speed(growth))),
@@ -259,8 +264,24 @@ pub(super) fn positions(state: &State) -> Grid {
     grid
 }
 
+/// Every member with its whole assignment.
+pub(super) fn describe_members(state: &State) -> Vec<(Tone, String)> {
+    let members = detail(state).into_iter().flat_map(|detail| &detail.members);
+    let lines = members.flat_map(|member| {
+        [
+            (Tone::Strong, member.member_id.clone()),
+            (
+                Tone::Dim,
+                format!("  client {}, host {}", member.client_id, member.host),
+            ),
+            (Tone::Plain, format!("  {}", member.assigned.join(" "))),
+        ]
+    });
+    lines.collect()
+}
+
 pub(super) fn members(state: &State) -> Grid {
-    let mut grid = Grid::new(&["member", "client", "host", "assigned"]);
+    let mut grid = Grid::new(&["client", "host", "assigned", "member"]);
     for member in detail(state).into_iter().flat_map(|detail| &detail.members) {
         let (mut assigned, mut previous) = (String::new(), "");
         for (topic, partition) in member
@@ -275,10 +296,10 @@ pub(super) fn members(state: &State) -> Grid {
             previous = topic;
         }
         let cells = [
-            &member.member_id,
             &member.client_id,
             &member.host,
             assigned.trim_start(),
+            &member.member_id,
         ];
         grid.rows
             .push(Row::new(&member.member_id, cells.map(Cell::text).into()));

@@ -18,7 +18,7 @@ pub(crate) struct Trends {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TopicTrend {
     counters: Option<TopicUsage>,
-    /// Per second, smoothed so that rows sorted by them stay in place. None until the second poll.
+    /// Per second, smoothed so that rows sorted by them stay in place. None unless the last two polls are comparable.
     pub(crate) rates: Option<Rates>,
     pub(crate) bytes_in: VecDeque<f64>,
 }
@@ -100,8 +100,9 @@ impl TopicTrend {
         });
         let sample = measured.map_or(f64::NAN, |rates| rates.bytes_in);
         push_bounded(&mut self.bytes_in, sample, SAMPLES);
+        let before = self.rates.take();
         let Some(new) = measured else { return };
-        let old = self.rates.unwrap_or(new);
+        let old = before.unwrap_or(new);
         let weight = (seconds / SMOOTHING_SECONDS).min(1.0);
         let mix = |old: f64, new: f64| old + (new - old) * weight;
         self.rates = Some(Rates {
@@ -181,7 +182,7 @@ mod tests {
             };
             trends.record_topics(second * 1000, &list);
         }
-        let rates = trends.topic("").unwrap().rates.unwrap();
-        assert_eq!(rates.bytes_in, 10.0);
+        let samples = &trends.topic("").unwrap().bytes_in;
+        assert!(samples[1] == 10.0 && samples[2].is_nan());
     }
 }

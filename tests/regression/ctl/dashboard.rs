@@ -137,7 +137,7 @@ fn the_dashboard_filters_shows_a_failover_and_transfers_leadership() {
     let moved = wait::until("a leader that stepped down", CHANGE_BOUND, || {
         screen.keys(&["A"]);
         screen.await_text("actions", |text| {
-            text.contains("step-down --group orders/0")
+            text.contains("▸orders/0: make the leader step down")
         });
         screen.keys(&["Enter"]);
         let plan = screen.await_text("a plan", |text| {
@@ -174,7 +174,9 @@ fn the_dashboard_filters_shows_a_failover_and_transfers_leadership() {
     screen.keys(&["Escape"]);
     screen.await_text("a closed plan", |text| !text.contains("Rejected"));
     screen.keys(&["8"]);
-    screen.await_text("the metrics screen", |text| text.contains("leader count"));
+    screen.await_text("the metrics screen", |text| {
+        text.contains("throughput in: cluster")
+    });
     screen.keys(&["q"]);
     screen.await_exit();
     replays(&three, &recording);
@@ -229,14 +231,16 @@ fn replays(three: &Three, recording: &str) {
 #[test]
 fn the_browser_shows_any_record_safely_and_a_dead_cluster_is_not_healthy() {
     let mut three = Three::start();
-    let other = ["context", "add", "other", "--admin", "127.0.0.1:1"];
-    let added = super::run(three.command().args(other), &three.dir);
-    assert_eq!(added.code, 0, "{added:?}");
+    for name in ["first", "other"] {
+        let add = ["context", "add", name, "--admin", "127.0.0.1:1"];
+        let added = super::run(three.command().args(add), &three.dir);
+        assert_eq!(added.code, 0, "{added:?}");
+    }
     let screen = Screen::open(&three, &["--interval", "250ms"]);
     screen.await_shown("No topics yet");
     let form = [
         ":",
-        "create a",
+        "create topic",
         "Enter",
         "odd",
         "Tab",
@@ -276,7 +280,7 @@ fn the_browser_shows_any_record_safely_and_a_dead_cluster_is_not_healthy() {
     screen.keys(&["4"]);
     screen.await_shown("▸odd");
     screen.keys(&["m"]);
-    screen.await_shown(r"\u{1b}]2;hijacked\u{7}\u{1b}[2Jcleared");
+    screen.await_shown(r"\u001b]2;hijacked\u0007\u001b[2Jcleared");
     let title = screen.tmux(&["display-message", "-p", "#{pane_title}"]);
     assert!(!String::from_utf8_lossy(&title.stdout).contains("hijacked"));
     produce(records[3]);
@@ -321,7 +325,7 @@ fn the_browser_shows_any_record_safely_and_a_dead_cluster_is_not_healthy() {
         dead.contains("nodes ?/3") && !dead.contains("ready"),
         "{dead}"
     );
-    screen.keys(&["c", "Enter"]);
+    screen.keys(&["c", "j", "Enter"]);
     let switched = screen.await_shown(" UNREACHABLE  other");
     assert!(!switched.contains("odd"), "{switched}");
     screen.keys(&["q"]);

@@ -11,7 +11,7 @@ use crate::clock;
 use crate::commands::field::{Field, encode_hex};
 use crate::exit::Failure;
 use crate::kafka::FetchedRecord;
-use crate::output::Format;
+use crate::output::{Format, LAYOUT, escape};
 
 /// One record in JSON, as `produce --json` reads it.
 #[derive(Serialize, JsonSchema)]
@@ -127,9 +127,6 @@ impl Template {
     }
 }
 
-/// Control characters that only lay out text.
-const LAYOUT: &[char] = &['\n', '\t'];
-
 pub(super) enum Renderer {
     Value,
     /// Partition, offset, time, key and value, with this separator.
@@ -211,24 +208,6 @@ fn format_time(record: &FetchedRecord) -> String {
 /// Returns text unchanged, and anything else as hex.
 pub(super) fn readable(bytes: &[u8]) -> Cow<'_, str> {
     str::from_utf8(bytes).map_or_else(|_| format!("0x{}", encode_hex(bytes)).into(), Cow::from)
-}
-
-/// Replaces control characters other than `kept`, and those that reorder text, with their JSON escapes.
-fn escape(text: &str, kept: &[char]) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for character in text.chars() {
-        match character {
-            _ if kept.contains(&character) => escaped.push(character),
-            '\n' => escaped.push_str(r"\n"),
-            '\r' => escaped.push_str(r"\r"),
-            '\t' => escaped.push_str(r"\t"),
-            '\0'..' ' | '\x7f'..='\u{9f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
-                escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
-            }
-            _ => escaped.push(character),
-        }
-    }
-    escaped
 }
 
 #[cfg(test)]

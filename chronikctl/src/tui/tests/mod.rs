@@ -106,7 +106,7 @@ fn loading_empty_and_unreachable_are_different_displays() {
 #[test]
 fn the_map_shows_a_failover_for_ten_seconds_and_any_number_of_partitions() {
     let mut state = with(data(4, true), Screen::Overview);
-    assert!(text(&state).contains("orders ■ ■ ■ ■"), "{}", text(&state));
+    assert!(text(&state).contains("orders ■ ■ ◇ ■"), "{}", text(&state));
     for (after_ms, expected) in [(1_000, "orders ◆ ✖ ▲ ▲"), (11_000, "orders ▲ ✖ ▲ ▲")]
     {
         let mut later = data(4, false);
@@ -216,7 +216,7 @@ fn names_and_records_cannot_control_the_terminal_or_break_the_image() {
                 .iter()
                 .any(|cell| cell.symbol().contains(char::is_control))
         );
-        assert!(snapshot::text(&buffer).contains(r"\u{1b}]0;owned\u{7}"));
+        assert!(snapshot::text(&buffer).contains(r"\u001b]0;owned\u0007"));
         assert!(svg::render(&buffer).contains("&lt;/text&gt;&amp;"));
     }
 }
@@ -283,7 +283,7 @@ fn topics_and_groups_are_changed_by_their_equivalent_commands() {
 }
 
 #[test]
-fn every_action_is_a_valid_command_with_consent() {
+fn every_action_is_a_valid_command() {
     for screen in [
         Screen::RaftGroup,
         Screen::Reassign,
@@ -294,9 +294,7 @@ fn every_action_is_a_valid_command_with_consent() {
             let Choice::Act(action @ Action::Command { .. }) = choice else {
                 continue;
             };
-            for consent in ["--dry-run", "--confirm=local"] {
-                form::parse(action.arguments(&[consent.to_owned()])).unwrap();
-            }
+            form::parse(action.arguments()).unwrap();
         }
     }
 }
@@ -352,7 +350,7 @@ fn a_selection_follows_its_row_and_lost_nodes_stay() {
     without.cluster.nodes.remove(1);
     state.update(Event::Update(Update::Polled(Box::new(without))));
     assert_eq!(state.selected_id().as_deref(), Some("node 3"));
-    assert!(text(&state).contains("removed 12.0s ago"));
+    assert!(text(&state).contains("gone for 12.0s"));
 }
 
 #[test]
@@ -408,12 +406,10 @@ fn an_action_is_planned_then_confirmed_then_done() {
     state.update(Event::Planned(step_down.clone(), Ok(plan.clone())));
     assert_eq!(state.overlay, None);
     planned(&mut state, (step_down.clone(), Ok(plan.clone())));
-    assert_eq!(
-        press(&mut state, "y"),
-        [Effect::Act(step_down.clone(), plan.clone())]
-    );
+    assert_eq!(press(&mut state, "y"), [Effect::Confirm]);
     assert_eq!(press(&mut state, "q"), []);
     assert!(text(&state).contains("q again"));
+    assert_eq!(press(&mut state, "c\n"), []);
     state.update(Event::Done(Ok("orders/0: node 2 leads".to_owned())));
     assert!(text(&state).contains("orders/0: node 2 leads"));
 
@@ -423,10 +419,7 @@ fn an_action_is_planned_then_confirmed_then_done() {
     press(&mut state, "\x1b");
     let again = vec![];
     planned(&mut state, (step_down.clone(), Ok(again)));
-    assert_eq!(
-        press(&mut state, "local\n"),
-        [Effect::Act(step_down.clone(), vec![])]
-    );
+    assert_eq!(press(&mut state, "local\n"), [Effect::Confirm]);
     planned(&mut state, (step_down, Err("TARGET_LAGGING".to_owned())));
     assert!(text(&state).contains("TARGET_LAGGING"));
 
@@ -489,7 +482,7 @@ fn reassignments_are_throttled_paused_and_cancelled_as_actions() {
         shown.contains("chronikctl rebalance throttle 5MiB/s"),
         "{shown}"
     );
-    assert_eq!(press(&mut state, "y"), [Effect::Act(throttle, plan)]);
+    assert_eq!(press(&mut state, "y"), [Effect::Confirm]);
     state.update(Event::Done(Ok("throttle set".to_owned())));
 
     assert_eq!(

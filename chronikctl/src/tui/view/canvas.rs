@@ -130,6 +130,12 @@ impl<'a> Canvas<'a> {
         self.buffer.set_style(area, self.palette.selected());
     }
 
+    /// Fades the page behind a dialog.
+    pub(super) fn recede(&mut self, area: Rect) {
+        self.buffer
+            .set_style(area, Style::reset().patch(self.palette.stale()));
+    }
+
     /// Takes the colours out of everything but the selection.
     pub(super) fn fade(&mut self, area: Rect) {
         for position in area.intersection(self.buffer.area).positions() {

@@ -42,9 +42,8 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, chart: &Chart<'_>) {
     let values = resample(chart, seconds * 1000, columns * 2);
     let top = round_up(values.iter().copied().fold(0.0, f64::max), unit);
     for (row, line) in (0..rows).rev().zip(area.rows()) {
-        // A label belongs to the upper edge of its row.
-        let is_labelled = row + 1 == rows || (rows >= 4 && row + 1 == rows / 2);
-        let value = top * f64::from(row + 1) / f64::from(rows);
+        let is_labelled = row + 1 == rows || (rows >= 4 && row == (rows - 1) / 2);
+        let value = if row + 1 == rows { top } else { top / 2.0 };
         let (label, tick) = match is_labelled {
             true => (format_label(unit, value, margin), '┤'),
             false => (String::new(), '│'),
@@ -63,14 +62,14 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, chart: &Chart<'_>) {
         &[(Tone::Dim, format!("{:>margin$}└{}", 0, "─".repeat(columns)))],
     );
     let axis = skip(axis, margin as u16 + 1);
-    canvas.line(axis, &[(Tone::Dim, format_age(seconds))]);
+    canvas.line(axis, &[(Tone::Dim, format!("{} ", format_age(seconds)))]);
     if columns >= 20 {
         canvas.line(
-            skip(axis, axis.width / 2 - 2),
-            &[(Tone::Dim, format_age(seconds / 2))],
+            skip(axis, axis.width / 2 - 3),
+            &[(Tone::Dim, format!(" {} ", format_age(seconds / 2)))],
         );
     }
-    canvas.line_at_right(axis, &[(Tone::Dim, "now".to_owned())]);
+    canvas.line_at_right(axis, &[(Tone::Dim, " now".to_owned())]);
 }
 
 /// Returns one value per slice of the window, oldest first: the worst latency, or else the mean.

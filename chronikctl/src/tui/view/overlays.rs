@@ -15,11 +15,13 @@ use crate::tui::state::{Click, State};
 
 /// The content of a box.
 #[derive(Default)]
-struct Dialog {
+struct Dialog<'a> {
     title: String,
     /// Lines that scroll or can be selected, each at most as wide as the box.
     lines: Vec<Piece>,
     from: usize,
+    /// The scroll position, instead of `from`.
+    scroll: Option<&'a Cell<usize>>,
     selected: Option<usize>,
     /// Lines at the bottom that are always visible.
     footer: Vec<Piece>,
@@ -43,7 +45,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     };
     let dialog = match &state.overlay {
         None | Some(Overlay::Filter) => return,
-        Some(Overlay::Reading(reading, from)) => read(state, reading, from, space, area.height),
+        Some(Overlay::Reading(reading, from)) => read(state, reading, from, space),
         Some(Overlay::Prompt { typed, at }) => {
             let titles = state.entries(typed).into_iter().map(|entry| entry.title);
             let mut dialog = menu(
@@ -81,6 +83,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
             action,
             lines,
             typed,
+            from,
         }) => {
             let question = match state.options.is_protected {
                 false => "y confirms, esc cancels".to_owned(),
@@ -92,16 +95,18 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
             Dialog {
                 title: action.title().to_owned(),
                 lines: wrap(lines, space),
+                scroll: Some(from),
                 footer: vec![command(action), (Tone::Warn, question)],
                 hint: "nothing has been changed yet",
                 ..Dialog::default()
             }
         }
     };
+    canvas.recede(area);
     draw_dialog(canvas, area, &dialog, space);
 }
 
-fn read(state: &State, reading: &Reading, from: &Cell<usize>, space: usize, height: u16) -> Dialog {
+fn read<'a>(state: &State, reading: &Reading, from: &'a Cell<usize>, space: usize) -> Dialog<'a> {
     let mut hint = "j k scroll, esc closes";
     let (title, lines) = match (
         reading,
@@ -110,7 +115,10 @@ fn read(state: &State, reading: &Reading, from: &Cell<usize>, space: usize, heig
         (Reading::Text(title, lines), _) => (title.clone(), wrap(lines, space)),
         (Reading::Message, Some((browser, message))) => {
             hint = "j k scroll, v changes the format, esc closes";
-            (message.title(), message.lines(browser.format(), space))
+            (
+                message.title(),
+                message.lines(browser.format(), space, usize::MAX),
+            )
         }
         _ => {
             let line = |(keys, what): &(&str, &str)| (Tone::Plain, format!("{keys:<12} {what}"));
@@ -125,14 +133,11 @@ fn read(state: &State, reading: &Reading, from: &Cell<usize>, space: usize, heig
             )
         }
     };
-    from.set(
-        from.get()
-            .min(lines.len().saturating_sub(usize::from(height) - 2)),
-    );
+
     Dialog {
         title,
         lines,
-        from: from.get(),
+        scroll: Some(from),
         hint,
         ..Dialog::default()
     }
@@ -143,7 +148,7 @@ fn menu(
     titles: impl Iterator<Item = String>,
     at: usize,
     hint: &'static str,
-) -> Dialog {
+) -> Dialog<'static> {
     let mut lines: Vec<Piece> = titles.map(|title| (Tone::Plain, title)).collect();
     let selected = (!lines.is_empty()).then_some(at);
     if lines.is_empty() {
@@ -158,7 +163,7 @@ fn menu(
     }
 }
 
-fn fill(form: &Form, command: Option<Piece>) -> Dialog {
+fn fill(form: &Form, command: Option<Piece>) -> Dialog<'static> {
     let fields = form.fields().iter().zip(&form.values).enumerate();
     let lines = fields.map(|(at, ((label, _), value))| {
         // The end of a long input stays visible.
@@ -183,13 +188,14 @@ fn fill(form: &Form, command: Option<Piece>) -> Dialog {
         title: form.title(),
         lines: lines.collect(),
         from: 0,
+        scroll: None,
         selected: Some(form.at),
         footer,
         hint,
     }
 }
 
-fn draw_dialog(canvas: &mut Canvas<'_>, area: Rect, dialog: &Dialog, space: usize) {
+fn draw_dialog(canvas: &mut Canvas<'_>, area: Rect, dialog: &Dialog<'_>, space: usize) {
     let all = dialog
         .lines
         .iter()
@@ -207,10 +213,15 @@ fn draw_dialog(canvas: &mut Canvas<'_>, area: Rect, dialog: &Dialog, space: usiz
         footer.insert(0, Piece::default());
     }
     let rows = usize::from(area.height) - 2 - footer.len();
-    let from = dialog.from.max(
-        (dialog.selected.unwrap_or(0) + 1).saturating_sub(rows)
-            * usize::from(dialog.selected.is_some()),
+    let mut from = dialog.from.max(
+        dialog
+            .selected
+            .map_or(0, |at| (at + 1).saturating_sub(rows)),
     );
+    if let Some(scroll) = dialog.scroll {
+        from = scroll.get().min(dialog.lines.len().saturating_sub(rows));
+        scroll.set(from);
+    }
     let lines = &dialog.lines[from.min(dialog.lines.len())..];
     let (shown, hidden) = lines.split_at(lines.len().min(rows));
     let (width, height) = (
@@ -230,7 +241,7 @@ fn draw_dialog(canvas: &mut Canvas<'_>, area: Rect, dialog: &Dialog, space: usiz
     );
     let more = match hidden.len() {
         0 => String::new(),
-        count => format!(" {count} more lines;"),
+        count => format!(" ↓ {count} more lines;"),
     };
     canvas.caption(
         place,

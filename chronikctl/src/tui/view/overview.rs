@@ -47,16 +47,30 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     let [health, rest] = Layout::vertical([Length(health), Fill(1)]).areas(area);
     let nodes = state.grid().rows.len().min(99) as u16 + 3;
     let nodes = nodes.max(rest.height / 5).max(6).min(rest.height / 3);
-    let events = if has_events { Fill(2) } else { Length(0) };
-    let [charts, nodes, lists, events] = Layout::vertical([
-        Fill(3),
-        Length(nodes),
-        Fill(2 + u16::from(!has_events)),
-        events,
-    ])
-    .areas(rest);
+    let listed = state
+        .data()
+        .topics
+        .topics
+        .len()
+        .max(state.groups().len())
+        .min(99) as u16
+        + 3;
+    let lists = listed
+        .max(6)
+        .min(rest.height * if has_events { 5 } else { 7 } / 21);
+    let events = if has_events { rest.height / 6 + 1 } else { 0 };
+    let [charts, nodes, lists, events] =
+        Layout::vertical([Fill(1), Length(nodes), Length(lists), Length(events)]).areas(rest);
     draw_health(canvas, health, state);
-    let areas = Layout::horizontal([Fill(1); 4]).areas::<4>(charts);
+    let areas: [Rect; 4] = match charts.height >= 16 {
+        true => {
+            let columns = Layout::horizontal([Fill(1); 2]).areas::<2>(charts);
+            let [[bytes_in, bytes_out], [produce, fetch]] =
+                columns.map(|column| Layout::vertical([Fill(1); 2]).areas(column));
+            [bytes_in, bytes_out, produce, fetch]
+        }
+        false => Layout::horizontal([Fill(1); 4]).areas(charts),
+    };
     for (number, area) in areas.into_iter().enumerate() {
         draw_chart(canvas, area, state, number);
     }
@@ -193,10 +207,7 @@ fn draw_busiest(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     }
     canvas.caption(
         area,
-        &[(
-            Tone::Dim,
-            format!(" {} of {count}; 4 lists all ", busiest.len()),
-        )],
+        &[(Tone::Dim, format!(" {} of {count} ", busiest.len()))],
     );
     let columns: &[&str] = match area.width {
         ..56 => &["topic", "size", "in"],
@@ -232,11 +243,7 @@ fn draw_lagging(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         area,
         &[(
             Tone::Dim,
-            format!(
-                " {} of {}; 5 lists all ",
-                lagging.len(),
-                state.groups().len()
-            ),
+            format!(" {} of {} ", lagging.len(), state.groups().len()),
         )],
     );
     let columns: &[&str] = match area.width {

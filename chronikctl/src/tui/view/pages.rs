@@ -4,7 +4,7 @@ use chronik_admin::v1::ClusterEvent;
 use ratatui::layout::Constraint::{Fill, Length};
 use ratatui::layout::{Layout, Margin, Rect};
 
-use super::canvas::{Canvas, Piece};
+use super::canvas::{Canvas, Piece, border};
 use super::chart::{self, Chart};
 use super::table::{self, Table};
 use crate::clock;
@@ -20,8 +20,7 @@ use crate::tui::{metrics, topics};
 
 pub(super) const NO_TOPICS: &str = "No topics yet; press a to create one";
 pub(super) const NO_GROUPS: &str = "No consumer groups";
-const RAFT_LEGEND: &str =
-    " L leader  f follower  l learner  c? candidate  x unreachable  ? for more ";
+const RAFT_LEGEND: &str = "L leader  f follower  l learner  c? candidate  x down";
 /// Wider screens show the second panel beside the rows.
 const WIDE: u16 = 130;
 const METRICS_SECONDS: u64 = 3600;
@@ -37,6 +36,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         Screen::Metrics if area.width >= WIDE => beside(62),
         Screen::Messages | Screen::Metrics => stack(area.height / 2),
         Screen::Raft if area.height < 30 => stack(area.height),
+        Screen::Reassign if state.operations().is_empty() => stack(area.height),
         Screen::Raft
         | Screen::RaftGroup
         | Screen::Reassign
@@ -79,7 +79,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
             canvas,
             second,
             state,
-            "Members",
+            "Members (v)",
             &topics::members(state),
             "No members",
         ),
@@ -107,6 +107,16 @@ pub(super) fn draw_rows(canvas: &mut Canvas<'_>, area: Rect, state: &State, titl
         ),
         _ => None,
     };
+    let footnotes = match (page.screen, &state.browser) {
+        (Screen::Raft, _) => vec![(Tone::Dim, RAFT_LEGEND.to_owned())],
+        (_, Some(browser)) => browser.describe_progress(),
+        _ => Vec::new(),
+    };
+    let footnotes: Vec<Piece> = footnotes
+        .into_iter()
+        .map(|(tone, note)| (tone, format!(" {note} ")))
+        .collect();
+    canvas.line(border(area, area.bottom() - 1), &footnotes);
     if indices.is_empty() {
         let empty = match grid.rows.is_empty() {
             true => describe_empty(state),
@@ -143,7 +153,6 @@ pub(super) fn draw_rows(canvas: &mut Canvas<'_>, area: Rect, state: &State, titl
         ),
     };
     match page.screen {
-        Screen::Raft => canvas.caption(area, &[(Tone::Dim, RAFT_LEGEND.to_owned())]),
         Screen::Overview if indices.len() <= space => {}
         _ => canvas.caption(area, &[(Tone::Dim, count)]),
     }
@@ -165,8 +174,15 @@ pub(super) fn draw_absence(
     };
     let lines = match (status.unwrap_or(main), main) {
         (Status::Failed(why), _) | (Status::Loading, Status::Failed(why)) => {
-            let details = (area.height >= 10).then(|| (Tone::Plain, why.to_owned()));
-            [(Tone::Bad, "Unreachable; retrying".to_owned())]
+            // The overview gives the cause once, in its first panel.
+            let details =
+                (state.page().screen != Screen::Overview).then(|| (Tone::Plain, why.to_owned()));
+            let heading = if state.failure.is_some() {
+                "Unreachable; retrying"
+            } else {
+                "The request failed; retrying"
+            };
+            [(Tone::Bad, heading.to_owned())]
                 .into_iter()
                 .chain(details)
                 .collect()
@@ -193,7 +209,7 @@ fn describe_empty(state: &State) -> &'static str {
         Screen::Topics | Screen::Partitions => NO_TOPICS,
         Screen::Groups => NO_GROUPS,
         Screen::Reassign => "No reassignment is in progress",
-        Screen::Events => "No events in the last hour",
+        Screen::Events => "No events yet",
         Screen::ConsumerGroup => "No committed offsets",
         Screen::Messages if is_filtered => {
             "No message matches so far; g searches from the start, esc clears the filter"
@@ -333,7 +349,7 @@ fn draw_message(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     let inner = canvas
         .panel(area, &message.title(), &[])
         .inner(Margin::new(1, 0));
-    let lines = message.lines(browser.format(), inner.width.into());
+    let lines = message.lines(browser.format(), inner.width.into(), inner.height.into());
     canvas.lines(inner, &lines);
     if lines.len() > inner.height.into() {
         canvas.caption(area, &[(Tone::Dim, " enter shows all of it ".to_owned())]);
@@ -352,7 +368,7 @@ pub(super) fn draw_events(
     let is_wanted = |event: &&ClusterEvent| group.is_none() || event.group.as_deref() == group;
     let mut newest = state.events().rev().filter(is_wanted).peekable();
     if newest.peek().is_none() {
-        return draw_absence(canvas, inner, state, None, "No events in the last hour");
+        return draw_absence(canvas, inner, state, None, "No events yet");
     }
     for line in inner.inner(Margin::new(1, 0)).rows() {
         let Some(event) = newest.next() else { break };

@@ -244,7 +244,7 @@ fn log_digest(cluster: &FakeCluster, node: u64) -> LogDigest {
     let summary = LogSummary {
         level: "WARN".to_owned(),
         target: "chronik_server::peer::link".to_owned(),
-        message: "peer is unreachable".to_owned(),
+        message: "peer is suspected of failure".to_owned(),
         count: 2,
         first_at_ms: FIXED_TIME_MS,
         last_at_ms: FIXED_TIME_MS,
