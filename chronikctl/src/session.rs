@@ -77,12 +77,14 @@ impl Session {
                     let call = cluster.view(chronik_admin::v1::ClusterViewRequest {});
                     client.with_timeout(call).await
                 };
-                let (_, view) = self.query(view).await?;
+                let response = self.query(view).await;
+                let (_, view) = response.map_err(|failure| self.name_context(failure))?;
                 let nodes = view.nodes.into_iter().filter(|node| node.reachable);
                 nodes.map(|node| node.kafka_address).collect()
             }
         };
-        Kafka::connect(&bootstrap, self.settings.timeouts).await
+        let connected = Kafka::connect(&bootstrap, self.settings.timeouts).await;
+        connected.map_err(|failure| self.name_context(failure))
     }
 
     /// Connects a Kafka client and checks that the cluster is the context's.
@@ -90,6 +92,16 @@ impl Session {
         let kafka = self.kafka().await?;
         self.check_cluster(&kafka.cluster_id)?;
         Ok(kafka)
+    }
+
+    /// Says which context supplied the addresses that did not respond.
+    fn name_context(&self, mut failure: Failure) -> Failure {
+        let (context, error) = (&self.settings.context, &mut failure.error);
+        if !context.is_ad_hoc && matches!(error.code, Code::Unreachable | Code::Deadline) {
+            error.message = format!("context {}: {}", context.name, error.message);
+            error.hint = self.settings.with_cluster_flags(&error.hint);
+        }
+        failure
     }
 
     fn pin(&self, cluster_id: &str) -> Result<(), Failure> {

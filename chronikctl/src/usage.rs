@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, Command, CommandFactory, ValueEnum};
 
 use crate::cli::Cli;
@@ -27,12 +27,17 @@ pub(crate) fn report_clap_error(error: &clap::Error, environment: &Environment) 
         _ = error.print();
         return ExitCode::SUCCESS;
     }
-    let partial = parse_leniently(std::env::args().skip(1));
+    let words: Vec<String> = std::env::args().skip(1).collect();
+    let partial = parse_leniently(words.iter().cloned());
     let format = config::format(partial.format, environment).unwrap_or_default();
     let printer = Printer {
         format,
         ..Printer::default()
     };
+    if let Some(failure) = explain_rpk_syntax(error, &partial.path, &words) {
+        printer.failure(&failure);
+        return ExitCode::from(failure.code());
+    }
     let failure = failure(error, &partial.path);
     if partial.path.first().is_some_and(|noun| noun == check::NAME) {
         return ExitCode::from(check::report_failure(&printer, &failure));
@@ -53,6 +58,58 @@ fn failure(error: &clap::Error, path: &[String]) -> Failure {
     };
     let words = [&["chronikctl".to_owned()], path, &["--help".to_owned()]].concat();
     Failure::usage(message).hint(words.join(" "))
+}
+
+/// Names the equivalent of a command line that was written for rpk. It replaces clap's tips, which would mislead.
+fn explain_rpk_syntax(error: &clap::Error, path: &[String], words: &[String]) -> Option<Failure> {
+    let kinds = [
+        ContextKind::InvalidValue,
+        ContextKind::InvalidSubcommand,
+        ContextKind::InvalidArg,
+    ];
+    let rejected = kinds
+        .into_iter()
+        .filter_map(|kind| error.get(kind))
+        .map(ToString::to_string)
+        .find(|word| !word.is_empty())?;
+    let word_after = |flag: &str| {
+        let pair = words.windows(2).find(|pair| pair[0] == flag);
+        pair.map_or("", |pair| pair[1].as_str())
+    };
+    let output = word_after("-o");
+    let is_offset = ["start", "end", "oldest", "newest"].contains(&output)
+        || output.contains(|letter: char| letter.is_ascii_digit());
+    let is_extra_operand = error.kind() == ErrorKind::UnknownArgument && !rejected.starts_with('-');
+    let (advice, hint) = match (path.join(" ").as_str(), rejected.as_str()) {
+        ("topic", "consume") => ("consume is a top-level command", "chronikctl consume TOPIC"),
+        ("topic", "produce") => ("produce is a top-level command", "chronikctl produce TOPIC"),
+        ("cluster", "logdirs") => (
+            "`topic list` shows the size of each topic",
+            "chronikctl topic list --sort size",
+        ),
+        // Of `-o -10m`, clap rejects only `-1`.
+        ("consume", word) if is_offset && output.starts_with(word) => (
+            "-o is the output format; to choose where to start, use --from start|end|OFFSET|AGE|@EPOCH_MS or --last COUNT",
+            "chronikctl consume TOPIC --last 5",
+        ),
+        ("consume", _) if is_extra_operand && word_after("-f").contains('%') => (
+            "-f is --follow; the template goes to --format",
+            r"chronikctl consume TOPIC --format '%p %o %v\n'",
+        ),
+        // rpk's -c and -s are global flags here, which then lack their value.
+        ("topic describe", "-p" | "-a" | "--context <NAME>" | "--server <HOST:PORT,..>")
+            if error.kind() != ErrorKind::ArgumentConflict =>
+        {
+            (
+                "partitions and config overrides are shown by default, and `config get` lists all settings",
+                "chronikctl config get --topic TOPIC",
+            )
+        }
+        _ => return None,
+    };
+    let rendered = error.render().to_string();
+    let problem = sentence(rendered.lines().next()?);
+    Some(Failure::usage(format!("{problem}; {advice}")).hint(hint))
 }
 
 /// Returns the text before the usage, on one line.
@@ -158,6 +215,49 @@ mod tests {
         assert_eq!(read("status -- -o json").1, None);
         assert_eq!(read("topics lst -o xml"), ("topic".to_owned(), None));
         assert_eq!(read("chek check raft"), (String::new(), None));
+    }
+
+    fn explain(line: &str) -> Option<String> {
+        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        let typed = std::iter::once("chronikctl").chain(line.split(' '));
+        let error = Cli::try_parse_from(typed).unwrap_err();
+        let partial = parse_leniently(words.iter().cloned());
+        let failure = explain_rpk_syntax(&error, &partial.path, &words)?;
+        Some(format!("{}\n{}", failure.error.message, failure.error.hint))
+    }
+
+    #[test]
+    fn rpk_syntax_gets_a_hint_to_the_equivalent() {
+        for (line, expected) in [
+            ("topic consume a -o start", "chronikctl consume TOPIC"),
+            ("topic produce a", "chronikctl produce TOPIC"),
+            ("cluster logdirs describe", "topic list --sort size"),
+            ("consume a -o start", "--from"),
+            ("consume a -o end", "--from"),
+            ("consume a -o 17", "--from"),
+            ("consume a -o @1764331200000", "--from"),
+            ("consume a -o -5", "--last"),
+            ("consume a -f %p -o start", "-f is --follow"),
+            ("consume -f %p a", "--format"),
+            ("topic describe a -p", "config get --topic"),
+            ("topic describe a -a", "config get --topic"),
+            ("topic describe a -c", "config get --topic"),
+            ("topic describe a -s", "config get --topic"),
+        ] {
+            let text = explain(line).unwrap_or_default();
+            assert!(text.contains(expected), "{line}: {text}");
+            assert!(!text.contains("tip:"), "{line}: {text}");
+        }
+        for line in [
+            "topic lst",
+            "consume a -o xml",
+            "consume a --from -5",
+            "consume a -f b",
+            "topic describe a -x",
+            "topic list -p",
+        ] {
+            assert_eq!(explain(line), None, "{line}");
+        }
     }
 
     #[test]

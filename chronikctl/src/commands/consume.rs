@@ -58,8 +58,8 @@ pub(crate) struct Args {
     /// The context's name, to join a group in a protected context in scripts
     #[arg(long, value_name = "CONTEXT", requires = "group")]
     confirm: Option<String>,
-    /// Print each record as this template: %t topic, %p partition, %o offset, %k key, %v value, %h headers, %d time,
-    /// %T epoch ms, %K and %V sizes, %%, \n, \t. A pipe or file gets the exact bytes
+    /// Print each record as this template: %t topic, %p partition, %o offset, %k key, %v value, %h headers as
+    /// NAME=VALUE pairs, %d time, %T epoch ms, %K and %V sizes, %%, \n, \t, \{. A pipe or file gets the exact bytes
     #[arg(long, value_name = "TEMPLATE", value_parser = Template::parse)]
     format: Option<Template>,
 }

@@ -56,6 +56,13 @@ impl Template {
                 parts.push(Part::Literal(first));
                 continue;
             }
+            // rpk's modifiers, as in `%h{%k=%v}`, would otherwise be printed as text.
+            let mut ahead = characters.clone();
+            if first == '%' && ahead.next() != Some('%') && ahead.next() == Some('{') {
+                return Err(
+                    r"directives take no {...}; %h prints the headers as NAME=VALUE pairs, and \{ prints a brace".to_owned(),
+                );
+            }
             parts.push(match (first, characters.next()) {
                 ('%', Some('t')) => Part::Topic,
                 ('%', Some('p')) => Part::Partition,
@@ -70,6 +77,7 @@ impl Template {
                 ('%', Some('V' | 'S')) => Part::ValueSize,
                 ('\\', Some('n')) => Part::Literal('\n'),
                 ('\\', Some('t')) => Part::Literal('\t'),
+                ('\\', Some(brace @ ('{' | '}'))) => Part::Literal(brace),
                 (_, Some(second)) if second == first => Part::Literal(first),
                 (_, second) => {
                     let found: String = [first].into_iter().chain(second).collect();
@@ -129,8 +137,10 @@ impl Template {
 
 pub(super) enum Renderer {
     Value,
-    /// Partition, offset, time, key and value, with this separator.
-    Columns(&'static str),
+    /// Partition, offset, time, key, headers and value.
+    Wide,
+    /// Partition, offset, time, key and value.
+    Tsv,
     Json,
     Template {
         template: Template,
@@ -146,8 +156,8 @@ impl Renderer {
                 is_terminal: io::stdout().is_terminal(),
             },
             (None, Format::Table) => Renderer::Value,
-            (None, Format::Wide) => Renderer::Columns("  "),
-            (None, Format::Tsv) => Renderer::Columns("\t"),
+            (None, Format::Wide) => Renderer::Wide,
+            (None, Format::Tsv) => Renderer::Tsv,
             (None, Format::Jsonl) => Renderer::Json,
             (None, Format::Json | Format::Yaml) => {
                 let message = "records are a stream, which -o json and -o yaml cannot represent";
@@ -161,6 +171,15 @@ impl Renderer {
             Some(bytes) => escape(&readable(bytes), kept),
             None => "-".to_owned(),
         };
+        let up_to_key = |separator: &str| {
+            [
+                partition.to_string(),
+                record.offset.to_string(),
+                format_time(record),
+                show(&record.key, &[]),
+            ]
+            .join(separator)
+        };
         let line = match self {
             Renderer::Template {
                 template,
@@ -169,14 +188,18 @@ impl Renderer {
                 return template.fill(topic, partition, record, *is_terminal);
             }
             Renderer::Value => show(&record.value, LAYOUT),
-            Renderer::Columns(separator) => [
-                partition.to_string(),
-                record.offset.to_string(),
-                format_time(record),
-                show(&record.key, &[]),
-                show(&record.value, &[]),
-            ]
-            .join(separator),
+            Renderer::Wide => {
+                let pair = |(name, value): &(String, Option<Bytes>)| {
+                    format!("{}={}", escape(name, &[]), show(value, &[]))
+                };
+                let pairs: Vec<String> = record.headers.iter().map(pair).collect();
+                let headers = match pairs.is_empty() {
+                    true => "-".to_owned(),
+                    false => pairs.join(","),
+                };
+                [up_to_key("  "), headers, show(&record.value, &[])].join("  ")
+            }
+            Renderer::Tsv => [up_to_key("\t"), show(&record.value, &[])].join("\t"),
             Renderer::Json => {
                 let field = |bytes: &Option<Bytes>| bytes.as_deref().map(Field::of);
                 let headers = record.headers.iter();
@@ -238,13 +261,33 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_brace_after_a_directive_must_be_escaped() {
+        for modified in ["%h{%k=%v}", "%v{hex}", "%a{compression}"] {
+            let error = Template::parse(modified).unwrap_err();
+            assert!(error.contains("NAME=VALUE"), "{modified}: {error}");
+        }
+        let template = Template::parse(r"{%o\{%h}%%{").unwrap();
+        assert_eq!(template.fill("a", 1, &record(b"x"), false), b"{5{x=x}%{");
+    }
+
+    #[test]
+    fn wide_output_has_the_headers_and_tsv_does_not() {
+        let mut fetched = record(b"x");
+        let (wide, tsv) = (Renderer::Wide, Renderer::Tsv);
+        assert!(wide.render("a", 1, &fetched).ends_with(b"Z  x  x=x  x\n"));
+        assert!(tsv.render("a", 1, &fetched).ends_with(b"Z\tx\tx\n"));
+        fetched.headers.clear();
+        assert!(wide.render("a", 1, &fetched).ends_with(b"Z  x  -  x\n"));
+    }
+
     proptest! {
         #[test]
         fn no_control_character_is_printed(text in "[\\x00-\\xff]{0,20}", bytes in any::<Vec<u8>>()) {
             let template = Template::parse("%k %v %h").unwrap();
             let on_terminal = Renderer::Template { template, is_terminal: true };
             for data in [text.as_bytes(), &bytes[..]] {
-                for renderer in [&Renderer::Value, &Renderer::Columns(" "), &Renderer::Json, &on_terminal] {
+                for renderer in [&Renderer::Value, &Renderer::Wide, &Renderer::Tsv, &Renderer::Json, &on_terminal] {
                     let line = String::from_utf8(renderer.render("a", 0, &record(data))).unwrap();
                     prop_assert!(!line.replace(LAYOUT, "").contains(char::is_control));
                 }
@@ -256,7 +299,7 @@ mod tests {
         }
 
         #[test]
-        fn no_template_panics(text in "[%\\\\a-zA-Zé]{0,12}") {
+        fn no_template_panics(text in "[%\\\\a-zA-Zé{}]{0,12}") {
             if let Ok(template) = Template::parse(&text) {
                 template.fill("a", 0, &record(b"\xff"), true);
             }

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use super::usage::{self, Sampling, Usage};
 use super::{lag, trim};
 use crate::commands::config::{readable_value, topic_settings};
+use crate::commands::explain::MAX_LAG_MS;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, topic_name};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes, duration_ms};
@@ -83,24 +84,25 @@ const LIST_OFFSETS: i16 = 5;
 /// Retry interval while a partition has no leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The default columns fit a terminal of 80 with three replicas and offsets of ten digits.
 const COLUMNS: [Column; 12] = [
     Column::number("partition"),
     Column::number("leader"),
-    Column::number("epoch"),
+    Column::number("epoch").wide(),
     Column::text("replicas"),
     Column::text("isr"),
     Column::number("start"),
     Column::number("end"),
-    Column::number("records"),
+    Column::number("records").wide(),
     Column::number("size"),
     Column::number(RATE),
-    Column::number(LAG),
-    Column::text(BEHIND),
+    Column::number(LAG).wide(),
+    Column::text(BEHIND).wide(),
 ];
 const RATE: &str = "records/s";
 /// The columns that only the admin API fills.
-const LAG: &str = "lag";
-const BEHIND: &str = "lag time";
+const LAG: &str = "replica lag";
+const BEHIND: &str = "replica lag time";
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let mut kafka = session.verified_kafka().await?;
@@ -155,8 +157,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     });
     let mut report = Report::of("Topic", &kafka.cluster_id, &described);
     report.rows = Rows::Field("partitions");
-    report.headlines = headlines(&described);
+    report.headlines = headlines(&described, args.sampling.sample);
     report.tables.push(table(&described));
+    report.footers = described.partitions.iter().filter_map(lag_footer).collect();
     report.warnings.extend(groups.err());
     report.warnings.extend(usage_warning);
     Ok(report)
@@ -285,7 +288,7 @@ pub(crate) async fn offsets_with_retry(
     }
 }
 
-fn headlines(topic: &TopicDescription) -> Vec<(Tone, String)> {
+fn headlines(topic: &TopicDescription, sample: Duration) -> Vec<(Tone, String)> {
     let mut lines = vec![(Tone::Strong, format!("topic {}", topic.name))];
     let usage = topic.usage;
     let figures = [
@@ -298,6 +301,11 @@ fn headlines(topic: &TopicDescription) -> Vec<(Tone, String)> {
     if !figures.is_empty() {
         lines.push((Tone::Plain, figures.join(", ")));
     }
+    let sample = duration_ms(u64::try_from(sample.as_millis()).unwrap_or(u64::MAX));
+    lines.push((
+        Tone::Dim,
+        format!("rates were sampled over {sample}; --sample sets this time"),
+    ));
     if !topic.configs.is_empty() {
         let set = topic
             .configs
@@ -309,6 +317,14 @@ fn headlines(topic: &TopicDescription) -> Vec<(Tone, String)> {
         ));
     }
     lines
+}
+
+/// Reports a lagging replica, which may still be in the ISR.
+fn lag_footer(partition: &Partition) -> Option<(Tone, String)> {
+    let behind = duration_ms(partition.lag_ms.filter(|ms| *ms > MAX_LAG_MS)?);
+    let index = partition.partition;
+    let line = format!("partition {index}: a replica is {behind} behind the leader");
+    Some((Tone::Warn, line))
 }
 
 fn table(topic: &TopicDescription) -> Table {

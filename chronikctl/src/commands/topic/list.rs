@@ -61,7 +61,7 @@ struct TopicSummary {
 
 const HEALTH: &str = "health";
 // The columns that only the admin API fills.
-const LAGGING: &str = "lagging";
+const LAGGING: &str = "replica-lagging";
 const SIZE: &str = "size";
 const RATES: [&str; 3] = ["records/s", "in/s", "out/s"];
 
@@ -152,7 +152,7 @@ fn health(topic: &TopicSummary) -> Cell {
     let problems = [
         (topic.leaderless, "leaderless"),
         (topic.under_replicated, "under-replicated"),
-        (topic.lagging.unwrap_or(0), "lagging"),
+        (topic.lagging.unwrap_or(0), LAGGING),
     ];
     match problems.into_iter().find(|(count, _)| *count > 0) {
         Some((count, problem)) => Cell::toned(Tone::Bad, format!("{count} {problem}")),

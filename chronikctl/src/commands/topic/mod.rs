@@ -42,7 +42,7 @@ pub(crate) enum Topic {
     List(list::Args),
     /// Shows a topic's size, traffic, partitions, offsets and settings
     #[command(
-        after_help = "Examples:\n  chronikctl topic describe orders\n  chronikctl topic describe orders --sort size"
+        after_help = "Examples:\n  chronikctl topic describe orders\n  chronikctl topic describe orders --sort size\n  chronikctl topic describe orders -o wide    # also leader epochs, record counts and replica lag"
     )]
     Describe(describe::Args),
     /// Creates topics
