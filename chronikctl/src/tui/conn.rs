@@ -317,6 +317,8 @@ fn summarize(action: &Action, report: &Report) -> String {
             let squeeze = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
             text.lines().map(squeeze).collect()
         }
+        // The screen shows an operation's progress.
+        (_, 0) if report.kind == "OperationList" => vec![format!("submitted: {}", action.title())],
         (headlines, _) => headlines.iter().map(|(_, line)| line.clone()).collect(),
     };
     let warnings = report

@@ -23,7 +23,15 @@ pub(crate) fn assess(state: &State) -> Verdict {
         _ => format!("What is shown is {age} old; still trying."),
     };
     let (word, tone, cause) = match &state.failure {
-        Some(why) => ("UNREACHABLE", Tone::Bad, format!("no node responds: {why}")),
+        Some(why) => (
+            "UNREACHABLE",
+            Tone::Bad,
+            format!(
+                "no node responds: {}",
+                why.split_once(" nodes: ")
+                    .map_or(why.as_str(), |(_, causes)| causes)
+            ),
+        ),
         None if data.at_ms == 0 => (
             "CONNECTING",
             Tone::Accent,
