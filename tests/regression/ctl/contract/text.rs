@@ -70,6 +70,7 @@ pub(super) fn normalized(text: &str, names: &BTreeMap<String, String>) -> String
         normalized = normalized.replace(present.as_str(), name);
     }
     let normalized = replace_shape(&normalized, "####-##-##T##:##:##.###Z", "NOW", is_now);
+    let normalized = replace_shape(&normalized, "##:##:## UTC", "HH:MM:SS UTC", |_| true);
     let uuid = "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx";
     let normalized = replace_shape(&normalized, uuid, "UUID", |_| true);
     let lines = normalized.lines().map(|line| spans(line) + "\n");
