@@ -215,6 +215,7 @@ fn run_chronikctl(cluster: &Cluster, home: &std::path::Path, arguments: &[&str])
     let node = cluster.node(1);
     let output = Command::new(chronikctl())
         .env_clear()
+        .envs(crate::support::coverage_environment())
         .env("HOME", home)
         .args(["--admin", &node.admin_address().unwrap().to_string()])
         .args(["--server", &node.bootstrap()])

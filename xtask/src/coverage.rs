@@ -17,17 +17,17 @@ const TARGET_PERCENT: f64 = 95.0;
 /// Name, path prefixes, and the percentage below which the command fails. A file counts for its first match. Raise a
 /// minimum when tests raise the figure; it lies a little below, because races decide which error paths a run takes.
 const AREAS: &[(&str, &[&str], f64)] = &[
-    ("chronik-core", &["crates/chronik-core/"], 0.0),
-    ("chronik-wal", &["crates/chronik-wal/"], 0.0),
-    ("server: protocol", &["chronik-server/src/kafka/"], 0.0),
-    ("server: shard", &["chronik-server/src/shard/"], 0.0),
+    ("chronik-core", &["crates/chronik-core/"], 97.0),
+    ("chronik-wal", &["crates/chronik-wal/"], 95.0),
+    ("server: protocol", &["chronik-server/src/kafka/"], 92.0),
+    ("server: shard", &["chronik-server/src/shard/"], 93.0),
     (
         "server: peer",
         &["chronik-server/src/peer/", "chronik-server/src/rpc/"],
-        0.0,
+        96.0,
     ),
-    ("server: other", &["chronik-server/"], 0.0),
-    ("chronikctl", &["chronikctl/"], 0.0),
+    ("server: other", &["chronik-server/"], 91.0),
+    ("chronikctl", &["chronikctl/"], 92.0),
 ];
 
 #[derive(Args)]

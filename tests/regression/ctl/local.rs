@@ -102,6 +102,7 @@ fn the_down_command_printed_by_up_works_with_any_directory_and_binary_name() {
     let typed = |line: &str| {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", line]).current_dir(dir.path()).env_clear();
+        shell.envs(crate::support::coverage_environment());
         shell.env("HOME", dir.path());
         run(shell.env("PATH", server().parent().unwrap()), &dir)
     };

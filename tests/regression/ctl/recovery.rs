@@ -537,7 +537,10 @@ fn apply(three: &Three, id: usize, plan: &Path, lost: &str) -> Ended {
 
 fn recover_in(three: &Three, data_dir: &Path, arguments: &[&str]) -> Ended {
     let mut command = Command::new(server());
-    command.env_clear().arg("--node-data-dir").arg(data_dir);
+    command
+        .env_clear()
+        .envs(crate::support::coverage_environment());
+    command.arg("--node-data-dir").arg(data_dir);
     run(command.arg("recover").args(arguments), &three.dir)
 }
 
