@@ -1,0 +1,1 @@
+//! TLS, certificates, SCRAM and JWT, shared by the server and the tools.
