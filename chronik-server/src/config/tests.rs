@@ -146,17 +146,18 @@ fn an_unknown_variable_is_a_warning() {
 }
 
 #[test]
-fn tracing_needs_a_plain_http_url_and_a_fraction() {
+fn tracing_needs_an_http_url_and_a_fraction() {
     let file = |url: &str| format!("tracing.endpoint = \"{url}\"");
     for (given, used) in [
         ("http://collector:4318", "http://collector:4318/v1/traces"),
+        ("https://collector", "https://collector/v1/traces"),
         ("http://[::1]:4318/otlp", "http://[::1]:4318/otlp"),
     ] {
         let endpoint = accepted(&file(given)).tracing.endpoint;
         assert_eq!(endpoint.expect("a URL").to_string(), used);
     }
     for (given, expected) in [
-        ("https://collector:4318", "TLS is not supported"),
+        ("ftp://collector:4318", "like http://localhost:4318"),
         ("http://me:pw@collector", "OTEL_EXPORTER_OTLP_HEADERS"),
         ("collector:4318", "like http://localhost:4318"),
         ("http://collector:0", "like http://localhost:4318"),

@@ -459,11 +459,6 @@ impl Value for CollectorUrl {
         let Ok(mut url) = reqwest::Url::parse(text) else {
             return reject(syntax);
         };
-        if url.scheme() == "https" {
-            return reject(
-                "an http:// URL: TLS is not supported; export to a local collector, which can forward over TLS",
-            );
-        }
         // The configuration is shown to operators and copied into support bundles.
         if !url.username().is_empty() || url.password().is_some() || url.query().is_some() {
             return reject(
@@ -474,7 +469,7 @@ impl Value for CollectorUrl {
             url.set_path("/v1/traces");
         }
         let is_uri = url.as_str().parse::<hyper::Uri>().is_ok();
-        match url.scheme() == "http" && url.port() != Some(0) && is_uri {
+        match matches!(url.scheme(), "http" | "https") && url.port() != Some(0) && is_uri {
             true => Ok(Self(url.into())),
             false => reject(syntax),
         }

@@ -62,7 +62,8 @@ pub fn http_post(address: SocketAddr, path: &str, json: &str) -> reqwest::Result
 /// A client opens its sockets on a thread of its own, which inherits the caller's network namespace and ends when the
 /// client is dropped. A shared client would send every request from the namespace of its first user.
 pub fn http_client(timeout: Duration) -> reqwest::Result<Client> {
-    Client::builder().no_proxy().timeout(timeout).build()
+    let builder = chronik_security::http::client_builder(None).expect("plain HTTP needs no file");
+    builder.timeout(timeout).build()
 }
 
 fn send(request: RequestBuilder) -> reqwest::Result<(u16, String)> {

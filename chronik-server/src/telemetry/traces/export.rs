@@ -9,6 +9,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use chronik_security::tls::TlsFiles;
 use futures_util::FutureExt;
 use opentelemetry::trace::{SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceState};
 use opentelemetry::{InstrumentationScope, KeyValue};
@@ -172,8 +173,11 @@ impl ExportLoop {
 /// Every option is explicit, so that the library takes only `OTEL_EXPORTER_OTLP_HEADERS` from the environment. Those
 /// headers hold credentials, and go neither to a proxy nor to the target of a redirect.
 fn build_exporter(endpoint: &CollectorUrl) -> Result<SpanExporter, Box<dyn Error>> {
-    let client = reqwest::blocking::Client::builder()
-        .no_proxy()
+    let system_roots = endpoint
+        .to_string()
+        .starts_with("https:")
+        .then(TlsFiles::default);
+    let client = chronik_security::http::client_builder(system_roots.as_ref())?
         .redirect(reqwest::redirect::Policy::none())
         .timeout(EXPORT_TIMEOUT)
         .build()?;
