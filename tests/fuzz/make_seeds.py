@@ -3,6 +3,7 @@
 Usage: python3 make_seeds.py KAFKA_CLIENTS_JAR (for the list of versions of every request)
 """
 
+import base64
 import gzip
 import json
 import pathlib
@@ -68,6 +69,28 @@ def batch(codec, count, folded):
     return head + folded
 
 
+def security():
+    save("sasl_message", "plain", b"alice\0alice\0password")
+    save("sasl_message", "oauth", b"n,a=alice,\1auth=Bearer a.b.c\1trace=1\1\1")
+    save("sasl_message", "scram_client", b"n,a=a=2Cb,n=a=2Cb,r=C,x=y\nc=biws,r=CS,p=" + base64.b64encode(bytes(32)))
+    save("sasl_message", "scram_server", b"r=clientS,s=c2FsdA==,i=4096\nv=AAAA")
+
+    def encode(data):
+        return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+
+    claims = json.dumps({"iss": "i", "aud": ["a"], "sub": "alice", "exp": 2e9, "nbf": 0, "iat": 1}).encode()
+    save("jwt", "claims", claims)
+    for algorithm, key, signature_len in [
+        ("RS256", {"kty": "RSA", "n": encode(b"\xc1" * 256), "e": "AQAB", "use": "sig"}, 256),
+        ("ES256", {"kty": "EC", "crv": "P-256", "x": encode(b"x" * 32), "y": encode(b"y" * 32), "key_ops": ["verify"]}, 64),
+    ]:
+        names = {"alg": algorithm, "kid": "k"}
+        token = ".".join(map(encode, [json.dumps(names).encode(), claims, b"s" * signature_len]))
+        save("jwt", algorithm.lower(), (json.dumps({"keys": [key | names]}) + "\n" + token).encode())
+    save("principal", "rules", rb"RULE:^CN=(?<n>.*?),O=(a|\/)$/${n}@$2\$/L, RULE:(x*).*/$1/U,DEFAULT")
+    save("principal", "subject", bytes.fromhex("3020310a300806035504030c01233112301006092a864886f70d0109011603614062"))
+
+
 def main():
     save("kafka_frame", "eight_bytes_of_metadata", bytes.fromhex("0003000000000001") + b"\xff\xff\x7f\xff\xff\xff")
     save("kafka_frame", "short", b"\0\x03\0")
@@ -93,6 +116,7 @@ def main():
     group_value = struct.pack(">hh", 3, 8) + b"consumer" + struct.pack(">ihhqi", 1, -1, -1, 0, 0x7FFFFFFF)
     save("consumer_offsets_record", "group_with_many_members", bytes([len(group_key)]) + group_key + group_value)
     save("wal_segment", "zeros", bytes(8192))
+    security()
 
 
 main()
