@@ -4,11 +4,12 @@ use std::fs;
 
 use xtask::{XtaskError, output, step, target_dir, workspace_dir};
 
-use crate::{Outcome, dashboards};
+use crate::{Outcome, dashboards, setup};
 
 const BENCH_SCHEMA: &str = "docs/chronik-bench-result.schema.json";
 
 pub(crate) fn run() -> Outcome {
+    setup::install_missing(setup::TO_TEST)?;
     for (file, text) in dashboards::files() {
         write(&file, &text)?;
     }

@@ -35,8 +35,16 @@ pub(crate) const TO_RUN: &[Requirement] = &[program("kcat", "kcat")];
 pub(crate) const TO_TEST: &[Requirement] = &[
     program("g++", "g++"),
     program("make", "make"),
+    program("pkg-config", "pkg-config"),
+    Requirement {
+        name: "the headers of OpenSSL",
+        debian_package: "libssl-dev",
+        program: "pkg-config",
+        probe: &["--exists", "openssl"],
+    },
     program("git", "git"),
     program("curl", "curl"),
+    program("openssl", "openssl"),
     program("kcat", "kcat"),
     program("tmux", "tmux"),
     program("dnsmasq", "dnsmasq-base"),
