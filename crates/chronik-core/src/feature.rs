@@ -22,11 +22,12 @@ impl FeatureLevel {
     /// The formats from before there were feature levels.
     pub const V1: FeatureLevel = FeatureLevel(1);
     pub const V2: FeatureLevel = FeatureLevel(2);
+    pub const V3: FeatureLevel = FeatureLevel(3);
 
     /// The highest level that this program supports, at which new clusters begin.
     pub fn newest() -> FeatureLevel {
         let cap = FeatureFaults::installed().max_level;
-        cap.map_or(FeatureLevel::V2, FeatureLevel)
+        cap.map_or(FeatureLevel::V3, FeatureLevel)
     }
 
     /// Reads a level, and rejects one that this program does not support.
@@ -148,6 +149,8 @@ features! {
     NodeVersions V2 "registering each node's version and supported feature levels",
     ReplicaSizes V2 "reporting the size of each replica, to rebalance by bytes",
     Recovery V2 "recovering from the loss of a majority",
+    Security V3 "managing users, API tokens, ACLs, roles and quotas",
+    NamedListeners V3 "advertising named Kafka listeners",
 }
 
 /// A feature was used before the cluster reached its level.
@@ -174,6 +177,7 @@ mod tests {
             voters: vec![NodeId(1)],
             seen: Vec::new(),
             feature_level,
+            security: Default::default(),
         }
     }
 
@@ -199,21 +203,25 @@ mod tests {
     #[test]
     fn the_bootstrap_command_has_its_golden_bytes_at_each_level() {
         let fields = "01000000 63 01000000 0100000000000000 00000000";
-        for (level, header) in [
-            (FeatureLevel::V1, "02 11"),
-            (FeatureLevel::V2, "02 40 0200"),
+        for (level, header, security) in [
+            (FeatureLevel::V1, "02 11", ""),
+            (FeatureLevel::V2, "02 40 0200", ""),
+            (FeatureLevel::V3, "02 40 0300", "00 00 00000000"),
         ] {
             let bytes = bootstrap(level).encode();
-            assert_eq!(hex(&bytes), [header, fields].concat().replace(' ', ""));
+            assert_eq!(
+                hex(&bytes),
+                [header, fields, security].concat().replace(' ', "")
+            );
             assert_eq!(Command::decode(&bytes), Ok(bootstrap(level)));
         }
     }
 
     #[test]
-    fn a_catalog_at_level_1_has_its_golden_bytes() {
+    fn a_catalog_has_its_golden_bytes_below_level_3() {
         let golden = [
-            // Format, catalog version and cluster id.
-            "05 0100000000000000 01000000 63",
+            // Catalog version and cluster id.
+            "0100000000000000 01000000 63",
             // The next Raft group and producer ids.
             "0004000000000000 0100000000000000",
             // Metadata voters.
@@ -223,13 +231,23 @@ mod tests {
             // Nodes, topics, drained nodes, the throttle and paused operations.
             "00000000 00000000 00000000 00 00000000",
         ];
-        let bytes = catalog_at(FeatureLevel::V1).encode();
-        assert_eq!(hex(&bytes), golden.concat().replace(' ', ""));
+        // Level 2 adds the versions, and the events, survivors and leaders of recoveries.
+        for (level, header, added) in [
+            (FeatureLevel::V1, "05", ""),
+            (
+                FeatureLevel::V2,
+                "06 0200",
+                "00000000 00000000 00000000 00000000",
+            ),
+        ] {
+            let expected = [header, &golden.concat(), added].concat();
+            assert_eq!(hex(&catalog_at(level).encode()), expected.replace(' ', ""));
+        }
     }
 
     #[test]
     fn a_catalog_keeps_its_level_and_an_unsupported_level_is_rejected() {
-        for level in [FeatureLevel::V1, FeatureLevel::newest()] {
+        for level in [FeatureLevel::V1, FeatureLevel::V2, FeatureLevel::newest()] {
             let catalog = catalog_at(level);
             assert_eq!(catalog.feature_level, level);
             assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));

@@ -14,7 +14,8 @@
 //! - [`consumer_group`]: the classic group coordinator.
 //! - [`discovery`]: the addresses of members, and when nodes found through DNS form a cluster.
 //! - [`plan`]: replica placement, and the steps from a Raft group's current membership to its target.
-//! - [`throttle`]: the byte rate limit for reassignments.
+//! - [`security`]: users, ACLs, roles and quotas, and the decisions that follow from them.
+//! - [`throttle`]: token buckets, for reassignments and for the rate limits of clients.
 //! - [`wire`]: the small bounded reader and writer that the disk formats above share.
 
 pub mod catalog;
@@ -28,5 +29,6 @@ pub mod ids;
 pub mod partition;
 pub mod plan;
 pub mod raft;
+pub mod security;
 pub mod throttle;
 pub mod wire;

@@ -1,18 +1,48 @@
-//! A bytes-per-second rate limiter: whether the caller may send now, and if not, when. Time is passed in as
-//! milliseconds.
+//! Rate limiters: whether the caller may go on now, and if not, when. Time is passed in as milliseconds.
+
+use std::collections::BTreeMap;
 
 /// A token bucket. A sender may overdraw it while any credit is left, and the next sender then waits longer: messages
 /// of any size pass, and the long-term throughput does not exceed the rate.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Throttle {
     bytes_per_second: Option<u64>,
     as_of_ms: u64,
     /// Thousandths of a byte, so that nothing is lost by rounding.
     credit: i64,
+    /// Maximum burst after an idle period, in milliseconds' worth of the rate.
+    burst_ms: i64,
 }
 
-/// Maximum burst after an idle period, in milliseconds' worth of the rate.
-const BURST_MS: i64 = 100;
+/// A token bucket for each key, such as a client or an address, in bounded memory.
+///
+/// Only a full bucket is dropped, so no flood of new keys makes it forget usage. While there is no room, the new keys
+/// with the same rate share one bucket.
+#[derive(Debug)]
+pub struct Buckets<K> {
+    capacity: usize,
+    burst_ms: u32,
+    by_key: BTreeMap<K, Throttle>,
+    /// By rate. Rates come from the configuration, so there are few.
+    shared: BTreeMap<u64, Throttle>,
+    next_sweep_ms: u64,
+}
+
+/// [`Buckets`] counts in thousandths, because a rate may be a fraction.
+const SCALE: f64 = 1000.0;
+/// Limits the time that a flood of new keys makes [`Buckets`] spend on looking for room.
+const SWEEP_INTERVAL_MS: u64 = 100;
+
+impl Default for Throttle {
+    fn default() -> Self {
+        Throttle {
+            bytes_per_second: None,
+            as_of_ms: 0,
+            credit: 0,
+            burst_ms: 100,
+        }
+    }
+}
 
 impl Throttle {
     pub fn bytes_per_second(&self) -> Option<u64> {
@@ -54,6 +84,35 @@ impl Throttle {
         }
     }
 
+    /// Returns a bucket that starts with its whole burst.
+    fn full(now_ms: u64, per_second: u64, burst_ms: u32) -> Throttle {
+        Throttle {
+            bytes_per_second: Some(per_second),
+            as_of_ms: now_ms,
+            // The next fill cuts it to the burst.
+            credit: i64::MAX,
+            burst_ms: burst_ms.into(),
+        }
+    }
+
+    fn is_full(&mut self, now_ms: u64) -> bool {
+        self.fill(now_ms);
+        self.credit >= self.max_credit()
+    }
+
+    /// Spends at a positive rate, and returns the time until the overdrawn credit is paid back.
+    fn charge(&mut self, now_ms: u64, per_second: u64, amount: u64) -> u64 {
+        self.limit(now_ms, Some(per_second));
+        self.fill(now_ms);
+        self.spend(amount);
+        self.credit.min(0).unsigned_abs().div_ceil(per_second)
+    }
+
+    fn max_credit(&self) -> i64 {
+        let rate = i64::try_from(self.bytes_per_second.unwrap_or(0)).unwrap_or(i64::MAX);
+        rate.saturating_mul(self.burst_ms)
+    }
+
     fn fill(&mut self, now_ms: u64) {
         let elapsed = now_ms.saturating_sub(self.as_of_ms);
         self.as_of_ms = self.as_of_ms.max(now_ms);
@@ -62,12 +121,63 @@ impl Throttle {
         };
         let rate = i64::try_from(rate).unwrap_or(i64::MAX);
         let elapsed = i64::try_from(elapsed).unwrap_or(i64::MAX);
-        let max = rate.saturating_mul(BURST_MS);
         self.credit = self
             .credit
             .saturating_add(rate.saturating_mul(elapsed))
-            .min(max);
+            .min(self.max_credit());
     }
+}
+
+impl<K: Ord + Clone> Buckets<K> {
+    /// Keeps at most `capacity` keys. An idle key may use `burst_ms` worth of its rate at once.
+    pub fn new(capacity: usize, burst_ms: u32) -> Self {
+        Buckets {
+            capacity,
+            burst_ms,
+            by_key: BTreeMap::new(),
+            shared: BTreeMap::new(),
+            next_sweep_ms: 0,
+        }
+    }
+
+    /// Records usage, and returns the throttle time in milliseconds: 0 unless the key has overdrawn its bucket.
+    pub fn charge(&mut self, key: &K, per_second: f64, amount: f64, now_ms: u64) -> u64 {
+        let (rate, amount) = (scale(per_second).max(1), scale(amount));
+        if let Some(bucket) = self.by_key.get_mut(key) {
+            return bucket.charge(now_ms, rate, amount);
+        }
+        let full = Throttle::full(now_ms, rate, self.burst_ms);
+        let bucket = match self.make_room(now_ms) {
+            true => self.by_key.entry(key.clone()).or_insert(full),
+            false => self.shared.entry(rate).or_insert(full),
+        };
+        bucket.charge(now_ms, rate, amount)
+    }
+
+    /// Returns the throttle time that is left. It records no usage, and adds no key.
+    pub fn throttle_ms(&mut self, key: &K, per_second: f64, now_ms: u64) -> u64 {
+        let rate = scale(per_second).max(1);
+        let is_shared = !self.by_key.contains_key(key) && !self.make_room(now_ms);
+        let bucket = match is_shared {
+            true => self.shared.get_mut(&rate),
+            false => self.by_key.get_mut(key),
+        };
+        bucket.map_or(0, |bucket| bucket.charge(now_ms, rate, 0))
+    }
+
+    /// Returns whether there is room for a new key.
+    fn make_room(&mut self, now_ms: u64) -> bool {
+        if self.by_key.len() >= self.capacity && now_ms >= self.next_sweep_ms {
+            self.next_sweep_ms = now_ms.saturating_add(SWEEP_INTERVAL_MS);
+            self.by_key.retain(|_, bucket| !bucket.is_full(now_ms));
+            self.shared.retain(|_, bucket| !bucket.is_full(now_ms));
+        }
+        self.by_key.len() < self.capacity
+    }
+}
+
+fn scale(value: f64) -> u64 {
+    (value * SCALE).round() as u64
 }
 
 #[cfg(test)]
@@ -104,6 +214,31 @@ mod tests {
         assert!(!throttle.is_open(1_000_000));
         throttle.limit(1_000_000, Some(0));
         assert_eq!(throttle.opens_in_ms(), None);
+    }
+
+    #[test]
+    fn a_key_gets_its_burst_and_then_a_throttle_time_at_its_current_rate() {
+        let mut buckets = Buckets::new(10, 4000);
+        assert_eq!(buckets.charge(&"a", 0.5, 2.0, 0), 0);
+        assert_eq!(buckets.charge(&"a", 0.5, 3.0, 0), 6000);
+        assert_eq!(buckets.charge(&"b", 0.5, 1.0, 0), 0);
+        assert_eq!(buckets.throttle_ms(&"a", 0.5, 2000), 4000);
+        assert_eq!(buckets.throttle_ms(&"a", 2.0, 2000), 1000);
+        assert_eq!(buckets.throttle_ms(&"a", 2.0, 3000), 0);
+    }
+
+    #[test]
+    fn a_flood_of_keys_shares_one_bucket_and_erases_no_debt() {
+        let mut buckets = Buckets::new(10, 1000);
+        assert_eq!(buckets.charge(&0, 1.0, 61.0, 0), 60_000);
+        let passed = (1..10_000).filter(|key| buckets.charge(key, 1.0, 1.0, 0) == 0);
+        // Nine have their own bucket, and one empties the shared bucket.
+        assert_eq!(passed.count(), 10);
+        assert_eq!((buckets.by_key.len(), buckets.shared.len()), (10, 1));
+        assert!(buckets.throttle_ms(&10_000, 1.0, 0) > 0);
+        // The buckets that have filled up make room.
+        assert_eq!(buckets.charge(&10_000, 1.0, 1.0, 1000), 0);
+        assert_eq!(buckets.throttle_ms(&0, 1.0, 1000), 59_000);
     }
 
     proptest! {

@@ -96,6 +96,17 @@ impl<'a> Reader<'a> {
         Ok(text.to_owned())
     }
 
+    pub fn option<T>(
+        &mut self,
+        read: impl FnOnce(&mut Self) -> Result<T, WireError>,
+    ) -> Result<Option<T>, WireError> {
+        match self.u8()? {
+            0 => Ok(None),
+            1 => read(self).map(Some),
+            other => Err(self.unknown("option", other.into())),
+        }
+    }
+
     /// Reads a count of elements that take at least `min_bytes` each, which bounds what the caller may allocate.
     pub fn count(&mut self, min_bytes: usize) -> Result<usize, WireError> {
         let count = self.u32()? as usize;
@@ -181,6 +192,17 @@ impl Writer {
 
     pub fn text(&mut self, text: &str) -> &mut Self {
         self.blob(text.as_bytes())
+    }
+
+    pub fn option<T>(
+        &mut self,
+        value: Option<T>,
+        write: impl FnOnce(&mut Self, T) -> &mut Self,
+    ) -> &mut Self {
+        match value {
+            Some(value) => write(self.u8(1), value),
+            None => self.u8(0),
+        }
     }
 
     pub fn count(&mut self, count: usize) -> &mut Self {

@@ -60,6 +60,7 @@ faults! {
     DedupWindowLost "dedup-window-lost" "installing a snapshot loses the producer state",
     FailoverNotScheduled "failover-not-scheduled" "no campaign is scheduled when the leader's node is suspected",
     CampaignNotRetried "campaign-not-retried" "a campaign that gets no votes is not retried",
+    AuthorizationSkipped "authorization-skipped" "DeleteRecords is served without checking the ACLs",
 }
 
 /// The injected fault: none, unless a test sets one.

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
-use super::{Node, NodeVersion, PartitionRecovery};
+use super::{Listeners, Node, NodeVersion, PartitionRecovery};
 use crate::feature::{Feature, FeatureLevel};
 use crate::ids::{NodeId, TopicId};
+use crate::security::{Founding, SecurityChange};
 use crate::wire::{Reader, WireError, Writer};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,6 +18,8 @@ pub enum Command {
         /// The voters whose empty data directories were seen. They may start late and still count as bootstrap voters.
         seen: Vec<(NodeId, [u8; 16])>,
         feature_level: FeatureLevel,
+        /// Dropped below the level of [`Feature::Security`].
+        security: Founding,
     },
     /// A node with an empty data directory asks to join.
     Admit {
@@ -84,6 +87,11 @@ pub enum Command {
     SetMetaVoters {
         present: Vec<NodeId>,
         wanted: Vec<NodeId>,
+    },
+    ChangeSecurity {
+        /// Random, so that only the first copy of a resent proposal takes effect.
+        id: u64,
+        change: SecurityChange,
     },
 }
 
@@ -191,6 +199,10 @@ impl Command {
         match self {
             Command::RegisterVersion(_) => Some(Feature::NodeVersions),
             Command::RecoverPartitions { .. } => Some(Feature::Recovery),
+            Command::ChangeSecurity { .. } => Some(Feature::Security),
+            Command::RegisterNode(node) if node.listeners != Listeners::default() => {
+                Some(Feature::NamedListeners)
+            }
             Command::Bootstrap { .. }
             | Command::FinalizeUpgrade { .. }
             | Command::Admit { .. }
@@ -218,6 +230,7 @@ impl Command {
                 voters,
                 seen,
                 feature_level,
+                security,
             } => {
                 match *feature_level {
                     FeatureLevel::V1 => out.u8(17),
@@ -228,13 +241,19 @@ impl Command {
                 for (node, directory) in seen {
                     out.u64(node.0).raw(directory);
                 }
+                if *feature_level >= FeatureLevel::V3 {
+                    security.write(&mut out);
+                }
             }
             Command::Admit { node, directory } => {
                 out.u8(8).u64(node.0).raw(directory);
             }
+            Command::RegisterNode(node) if node.listeners == Listeners::default() => {
+                write_node(out.u8(2), node);
+            }
             Command::RegisterNode(node) => {
-                out.u8(2);
-                write_node(&mut out, node);
+                write_node(out.u8(96), node);
+                node.listeners.write(&mut out);
             }
             Command::RegisterVersion(version) => version.write(out.u8(66)),
             Command::FinalizeUpgrade { level, nodes } => {
@@ -266,7 +285,7 @@ impl Command {
             Command::SetConfigs { topic, changes } => {
                 out.u8(6).raw(&topic.0).count(changes.len());
                 for (key, value) in changes {
-                    write_option(out.text(key), value.as_deref());
+                    out.text(key).option(value.as_deref(), Writer::text);
                 }
             }
             Command::TakeProducerIds { count } => {
@@ -304,6 +323,7 @@ impl Command {
                 write_replicas(out.u8(16), present);
                 write_replicas(&mut out, wanted);
             }
+            Command::ChangeSecurity { id, change } => change.write(out.u8(97).u64(*id)),
         }
         out.finish()
     }
@@ -321,12 +341,22 @@ impl Command {
                 voters: read_replicas(&mut input)?,
                 seen: Vec::new(),
                 feature_level: FeatureLevel::V1,
+                security: Founding::default(),
             },
             8 => Command::Admit {
                 node: NodeId(input.u64()?),
                 directory: input.array()?,
             },
             2 => Command::RegisterNode(read_node(&mut input)?),
+            96 => {
+                let node = read_node(&mut input)?;
+                let listeners = Listeners::read(&mut input)?;
+                Command::RegisterNode(Node { listeners, ..node })
+            }
+            97 => Command::ChangeSecurity {
+                id: input.u64()?,
+                change: SecurityChange::read(&mut input)?,
+            },
             65 => Command::FinalizeUpgrade {
                 level: FeatureLevel::read(&mut input)?,
                 nodes: NodeVersion::read_all(&mut input)?,
@@ -348,7 +378,7 @@ impl Command {
             6 => Command::SetConfigs {
                 topic: TopicId(input.array()?),
                 changes: read_all(&mut input, 5, |input| {
-                    Ok((input.text()?, read_option(input)?))
+                    Ok((input.text()?, input.option(Reader::text)?))
                 })?,
             },
             7 => Command::TakeProducerIds {
@@ -390,17 +420,24 @@ impl Command {
                 present: read_replicas(&mut input)?,
                 wanted: read_replicas(&mut input)?,
             },
-            tag @ (17 | 64) => Command::Bootstrap {
-                feature_level: match tag {
+            tag @ (17 | 64) => {
+                let feature_level = match tag {
                     17 => FeatureLevel::V1,
                     _ => FeatureLevel::read(&mut input)?,
-                },
-                cluster_id: input.text()?,
-                voters: read_replicas(&mut input)?,
-                seen: read_all(&mut input, 24, |input| {
-                    Ok((NodeId(input.u64()?), input.array()?))
-                })?,
-            },
+                };
+                Command::Bootstrap {
+                    feature_level,
+                    cluster_id: input.text()?,
+                    voters: read_replicas(&mut input)?,
+                    seen: read_all(&mut input, 24, |input| {
+                        Ok((NodeId(input.u64()?), input.array()?))
+                    })?,
+                    security: match feature_level >= FeatureLevel::V3 {
+                        true => Founding::read(&mut input)?,
+                        false => Founding::default(),
+                    },
+                }
+            }
             other => return Err(input.unknown("command", other.into())),
         };
         // True only for a test's stand-in for an older program.
@@ -412,13 +449,14 @@ impl Command {
     }
 }
 
+/// Writes the fields of feature level 1: all but the listeners.
 pub(super) fn write_node(out: &mut Writer, node: &Node) {
     out.u64(node.id.0)
         .u64(node.incarnation)
         .text(&node.peer_address)
         .text(&node.kafka_host)
         .u16(node.kafka_port);
-    write_option(out, node.rack.as_deref());
+    out.option(node.rack.as_deref(), Writer::text);
 }
 
 pub(super) fn read_node(input: &mut Reader<'_>) -> Result<Node, WireError> {
@@ -428,7 +466,8 @@ pub(super) fn read_node(input: &mut Reader<'_>) -> Result<Node, WireError> {
         peer_address: input.text()?,
         kafka_host: input.text()?,
         kafka_port: input.u16()?,
-        rack: read_option(input)?,
+        listeners: Listeners::default(),
+        rack: input.option(Reader::text)?,
     })
 }
 
@@ -572,22 +611,7 @@ fn write_placement(out: &mut Writer, placement: &[Vec<NodeId>]) {
         .for_each(|replicas| write_replicas(out, replicas));
 }
 
-fn write_option(out: &mut Writer, value: Option<&str>) {
-    match value {
-        Some(text) => out.u8(1).text(text),
-        None => out.u8(0),
-    };
-}
-
-fn read_option(input: &mut Reader<'_>) -> Result<Option<String>, WireError> {
-    match input.u8()? {
-        0 => Ok(None),
-        1 => Ok(Some(input.text()?)),
-        other => Err(input.unknown("option", other.into())),
-    }
-}
-
-pub(super) fn read_all<'a, T>(
+pub(crate) fn read_all<'a, T>(
     input: &mut Reader<'a>,
     min_bytes: usize,
     read: impl Fn(&mut Reader<'a>) -> Result<T, WireError>,

@@ -3,6 +3,7 @@
 //! Cloning a [`Catalog`] is cheap (the maps share their parts), so that every change can be published whole.
 
 pub mod command;
+mod listener;
 pub mod name;
 mod reassignment;
 mod recovery;
@@ -21,11 +22,13 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::feature::{Feature, FeatureDisabled, FeatureLevel};
 use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
+use crate::security::{Founding, Security, SecurityError, SecurityOutcome};
 use crate::wire::{Reader, WireError, Writer};
 pub use command::{
     Command, Destination, DrainMark, NewTopic, Origin, Precondition, Proposal, Reassignment,
     ReassignmentPlan,
 };
+pub use listener::{DEFAULT_LISTENER, Listener, Listeners, SecurityProtocol};
 pub use recovery::{ForcedLeader, PartitionRecovery, Recoveries, RecoveryEvent};
 pub use upgrade::{NodeVersion, UpgradeError};
 
@@ -53,6 +56,8 @@ pub struct Catalog {
     /// Paused reassignment operations, identified by the catalog version at which they started.
     pub paused: OrdSet<u64>,
     pub recoveries: Recoveries,
+    /// Empty below feature level 3.
+    pub security: Security,
     /// The latest incarnation of each node that was ever a member.
     incarnations: OrdMap<NodeId, Incarnation>,
     next_uid: u64,
@@ -87,8 +92,11 @@ pub struct Node {
     pub incarnation: u64,
     /// Where other nodes reach it, as `HOST:PORT`.
     pub peer_address: String,
+    /// The address of the listener `default`, or of the first named one if that is disabled. Clients get
+    /// [`Node::kafka_address`] of their own listener.
     pub kafka_host: String,
     pub kafka_port: u16,
+    pub listeners: Listeners,
     pub rack: Option<String>,
 }
 
@@ -133,6 +141,7 @@ pub enum Outcome {
     Admitted {
         incarnation: u64,
     },
+    Security(SecurityOutcome),
     Rejected(CatalogError),
 }
 
@@ -156,6 +165,8 @@ pub enum CatalogError {
     FeatureDisabled(#[from] FeatureDisabled),
     #[error(transparent)]
     Upgrade(#[from] UpgradeError),
+    #[error(transparent)]
+    Security(#[from] SecurityError),
     #[error("topic {0} already exists")]
     TopicExists(Arc<str>),
     #[error(
@@ -233,6 +244,7 @@ impl Default for Catalog {
             throttle: None,
             paused: OrdSet::new(),
             recoveries: Recoveries::default(),
+            security: Security::default(),
             incarnations: OrdMap::new(),
             next_uid: GroupUid::FIRST_PARTITION.0,
             next_producer_id: 1,
@@ -374,7 +386,8 @@ impl Catalog {
                 voters,
                 seen,
                 feature_level,
-            } => self.bootstrap(cluster_id, voters, &seen, feature_level),
+                security,
+            } => self.bootstrap(cluster_id, voters, &seen, feature_level, security),
             Command::Admit { node, directory } => self.admit(node, directory),
             Command::RegisterNode(node) => self.register(node),
             Command::RegisterVersion(version) => self.register_version(version),
@@ -421,6 +434,10 @@ impl Catalog {
             Command::RecoverPartitions { at_ms, partitions } => {
                 self.recover_partitions(at_ms, &partitions)
             }
+            Command::ChangeSecurity { id, change } => match self.security.apply(id, change) {
+                Ok(outcome) => Outcome::Security(outcome),
+                Err(error) => Outcome::Rejected(error.into()),
+            },
             Command::TakeProducerIds { count } => {
                 let first = self.next_producer_id;
                 self.next_producer_id += i64::from(count);
@@ -466,6 +483,12 @@ impl Catalog {
             }
             self.recoveries.encode(&mut out);
         }
+        if self.feature_level >= FeatureLevel::V3 {
+            for node in self.nodes.values() {
+                node.listeners.write(&mut out);
+            }
+            self.security.write(&mut out);
+        }
         out.finish()
     }
 
@@ -497,10 +520,7 @@ impl Catalog {
             };
             catalog.incarnations.insert(node, latest);
         }
-        for _ in 0..input.count(16)? {
-            let node = command::read_node(&mut input)?;
-            catalog.nodes.insert(node.id, Arc::new(node));
-        }
+        let mut nodes = command::read_all(&mut input, 16, command::read_node)?;
         for _ in 0..input.count(24)? {
             let topic = Arc::new(read_topic(&mut input, version)?);
             catalog.user_partitions += topic.user_partitions();
@@ -521,6 +541,15 @@ impl Catalog {
             }
             catalog.recoveries = Recoveries::decode(&mut input)?;
         }
+        if catalog.feature_level >= FeatureLevel::V3 {
+            for node in &mut nodes {
+                node.listeners = Listeners::read(&mut input)?;
+            }
+            catalog.security = Security::read(&mut input)?;
+        }
+        for node in nodes {
+            catalog.nodes.insert(node.id, Arc::new(node));
+        }
         input.end()?;
         Ok(catalog)
     }
@@ -531,12 +560,16 @@ impl Catalog {
         voters: Vec<NodeId>,
         seen: &[(NodeId, [u8; 16])],
         feature_level: FeatureLevel,
+        security: Founding,
     ) -> Outcome {
         if !self.cluster_id.is_empty() {
             return Outcome::Rejected(CatalogError::AlreadyBootstrapped(self.cluster_id.clone()));
         }
         self.cluster_id = cluster_id.into();
         self.feature_level = feature_level;
+        if self.require(Feature::Security).is_ok() {
+            self.security.found(security);
+        }
         for node in &voters {
             let directory = seen.iter().find(|(voter, _)| voter == node);
             let first = Incarnation {

@@ -69,6 +69,7 @@ impl Catalog {
             throttle: self.throttle,
             paused: OrdSet::new(),
             recoveries: super::Recoveries::default(),
+            security: self.security.clone(),
             incarnations: OrdMap::unit(first, latest),
             next_uid: self.next_uid,
             next_producer_id: self.next_producer_id + SKIPPED_PRODUCER_IDS,

@@ -74,6 +74,7 @@ fn a_late_bootstrap_voter_keeps_its_incarnation_unless_it_was_wiped() {
         cluster_id: "c".to_owned(),
         voters: vec![NodeId(1), NodeId(2), NodeId(3)],
         seen: vec![(NodeId(3), [3; 16])],
+        security: Default::default(),
     });
     let mut admit = |node, directory| {
         let node = NodeId(node);
@@ -93,6 +94,7 @@ fn a_wiped_node_gets_a_new_incarnation_and_the_old_one_is_rejected() {
         cluster_id: "c".to_owned(),
         voters: vec![NodeId(1), NodeId(2)],
         seen: Vec::new(),
+        security: Default::default(),
     });
     let node = |incarnation| node(2, incarnation);
     assert_eq!(catalog.apply(Command::RegisterNode(node(1))), Outcome::Done);
@@ -555,6 +557,7 @@ fn four_nodes() -> Catalog {
         cluster_id: "c".to_owned(),
         voters: voters.clone(),
         seen: Vec::new(),
+        security: Default::default(),
     });
     catalog.apply(Command::Admit {
         node: NodeId(4),
@@ -578,6 +581,7 @@ pub(super) fn node(id: u64, incarnation: u64) -> Node {
         peer_address: format!("node-{id}:9192"),
         kafka_host: format!("node-{id}"),
         kafka_port: 9092,
+        listeners: Default::default(),
         rack: None,
     }
 }
@@ -657,7 +661,7 @@ proptest! {
     #[test]
     fn a_catalog_survives_the_round_trip(names in prop::collection::btree_set("[a-z]{1,9}", 0..9), count in 1usize..5) {
         let mut catalog = Catalog::default();
-        catalog.apply(Command::Bootstrap { feature_level: FeatureLevel::V1, cluster_id: "c".to_owned(), voters: vec![NodeId(1), NodeId(2)], seen: Vec::new() });
+        catalog.apply(Command::Bootstrap { feature_level: FeatureLevel::V1, cluster_id: "c".to_owned(), voters: vec![NodeId(1), NodeId(2)], seen: Vec::new(), security: Default::default() });
         catalog.apply(Command::Admit { node: NodeId(2), directory: [7; 16] });
         let create = Command::CreateTopics { topics: names.iter().map(|name| topic(name, count)).collect(), max_partitions: u32::MAX };
         prop_assert_eq!(&Command::decode(&create.encode()).unwrap(), &create);
@@ -680,7 +684,7 @@ proptest! {
             unmarked(Vec::new()),
             Command::FinishReassignment { topic: TopicId([1; 16]), partition: 3, reassigned_at: 9 },
             Command::RemoveNode(NodeId(4)),
-            Command::Bootstrap { feature_level: FeatureLevel::V1, cluster_id: "d".to_owned(), voters: vec![NodeId(3)], seen: vec![(NodeId(3), [3; 16])] },
+            Command::Bootstrap { feature_level: FeatureLevel::V1, cluster_id: "d".to_owned(), voters: vec![NodeId(3)], seen: vec![(NodeId(3), [3; 16])], security: Default::default() },
         ] {
             prop_assert_eq!(&Command::decode(&command.encode()).unwrap(), &command);
             catalog.apply(command);
@@ -703,6 +707,7 @@ fn a_restored_cluster_starts_on_one_node_and_regains_its_replicas() {
         cluster_id: "old".to_owned(),
         voters: vec![NodeId(1), NodeId(2), NodeId(3)],
         seen: Vec::new(),
+        security: Default::default(),
     });
     let mut orders = topic("orders", 0);
     orders.partitions = vec![

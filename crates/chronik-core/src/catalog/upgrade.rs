@@ -146,6 +146,7 @@ mod tests {
             voters: vec![NodeId(1), NodeId(2)],
             seen: Vec::new(),
             feature_level: V1,
+            security: Default::default(),
         });
         catalog
     }
@@ -229,6 +230,45 @@ mod tests {
             outcome,
             Outcome::Rejected(CatalogError::FeatureDisabled(_))
         ));
+    }
+
+    #[test]
+    fn a_node_registers_in_the_old_format_until_its_listeners_are_allowed() {
+        use crate::catalog::{Listener, Listeners, Node, SecurityProtocol};
+
+        let own = Listeners {
+            default_protocol: None,
+            named: vec![Listener {
+                name: "outside".to_owned(),
+                host: "h".to_owned(),
+                port: 9093,
+                protocol: SecurityProtocol::SaslSsl,
+            }],
+        };
+        let register = |listeners| {
+            let node = crate::catalog::tests::node(1, 1);
+            Command::RegisterNode(Node { listeners, ..node })
+        };
+        let mut catalog = two_nodes_at_level_1();
+        for (level, tag, addresses) in [
+            (V2, 2, [Some(("node-1", 9092)), None]),
+            (FeatureLevel::V3, 96, [None, Some(("h", 9093))]),
+        ] {
+            assert!(catalog.check_feature(&register(own.clone())).is_err());
+            catalog.apply(finalize(level, &[version(1, level), version(2, level)]));
+            let bytes = register(catalog.registrable_listeners(&own)).encode();
+            assert_eq!(bytes[1], tag);
+            assert_eq!(
+                catalog.apply(Command::decode(&bytes).unwrap()),
+                Outcome::Done
+            );
+            assert_eq!(Catalog::decode(&catalog.encode()).as_ref(), Ok(&catalog));
+            let node = &catalog.nodes[&NodeId(1)];
+            assert_eq!(
+                ["default", "outside"].map(|it| node.kafka_address(it)),
+                addresses
+            );
+        }
     }
 
     #[test]

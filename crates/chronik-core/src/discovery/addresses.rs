@@ -270,6 +270,7 @@ mod tests {
                 peer_address,
                 kafka_host: String::new(),
                 kafka_port: 0,
+                listeners: Default::default(),
                 rack: None,
             };
             catalog.nodes.insert(id, Arc::new(node));

@@ -36,6 +36,7 @@ fn catalog(feature_level: FeatureLevel) -> Catalog {
         voters: nodes(&FIVE),
         seen: Vec::new(),
         feature_level,
+        security: Default::default(),
     });
     create_topic(&mut catalog, "t");
     catalog

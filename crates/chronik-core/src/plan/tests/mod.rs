@@ -23,6 +23,7 @@ fn cluster(nodes: u64, racks: u64) -> Catalog {
             peer_address: format!("node-{id}:9192"),
             kafka_host: format!("node-{id}"),
             kafka_port: 9092,
+            listeners: Default::default(),
             rack: (racks > 0).then(|| format!("rack-{}", id % racks)),
         };
         catalog.nodes.insert(node.id, Arc::new(node));

@@ -1,0 +1,74 @@
+//! Defines an enum whose variants have a number in the protocol and on disk, and a name for operators.
+
+macro_rules! named_enum {
+    (
+        $(#[$attribute:meta])*
+        $name:ident $what:literal {
+            $($(#[$variant_attribute:meta])* $variant:ident $code:literal $text:literal,)+
+        }
+    ) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        $(#[$attribute])*
+        pub enum $name {
+            $($(#[$variant_attribute])* $variant),+
+        }
+
+        impl $name {
+            pub const ALL: &'static [$name] = &[$($name::$variant),+];
+
+            /// Its number on disk, and in the Kafka protocol if that has one.
+            pub const fn code(self) -> i8 {
+                match self {
+                    $($name::$variant => $code),+
+                }
+            }
+
+            pub fn from_code(code: i8) -> Result<$name, $crate::security::SecurityError> {
+                let known = Self::ALL.iter().copied().find(|one| one.code() == code);
+                known.ok_or_else(Self::unknown)
+            }
+
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $($name::$variant => $text),+
+                }
+            }
+
+            pub fn write(self, out: &mut $crate::wire::Writer) -> &mut $crate::wire::Writer {
+                out.u8(self.code().cast_unsigned())
+            }
+
+            pub fn read(
+                input: &mut $crate::wire::Reader<'_>,
+            ) -> Result<$name, $crate::wire::WireError> {
+                let code = input.u8()?;
+                Self::from_code(code.cast_signed()).map_err(|_| input.unknown($what, code.into()))
+            }
+
+            fn unknown() -> $crate::security::SecurityError {
+                let names = [$($text),+].join(", ");
+                $crate::security::SecurityError::Invalid(format!("invalid {}; use one of {names}", $what))
+            }
+        }
+
+        /// Ignores case, `-` and `_`, so that Kafka's spellings are accepted too.
+        impl std::str::FromStr for $name {
+            type Err = $crate::security::SecurityError;
+
+            fn from_str(text: &str) -> Result<$name, Self::Err> {
+                let plain = |text: &str| text.replace(['-', '_'], "").to_ascii_lowercase();
+                let wanted = plain(text);
+                let known = Self::ALL.iter().copied().find(|one| plain(one.name()) == wanted);
+                known.ok_or_else(Self::unknown)
+            }
+        }
+
+        impl std::fmt::Display for $name {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.pad(self.name())
+            }
+        }
+    };
+}
+
+pub(crate) use named_enum;
