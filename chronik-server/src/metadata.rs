@@ -18,6 +18,9 @@ const ADVERTISED_AFTER_FAILURE: Duration = Duration::from_secs(9);
 #[derive(Clone, Debug, Default)]
 pub struct View {
     pub catalog: Catalog,
+    /// The catalog is that of a bootstrapped cluster, and has everything that was committed when this process started.
+    /// Until then it may lack a user or a revocation. It never becomes false again.
+    pub is_caught_up: bool,
     pub groups: OrdMap<GroupUid, Arc<GroupStatus>>,
     /// Nodes that clients cannot reach, as seen from this node, and since when.
     pub unreachable: BTreeMap<NodeId, Instant>,
@@ -234,6 +237,7 @@ mod tests {
                 peer_address: String::new(),
                 kafka_host: String::new(),
                 kafka_port: 0,
+                listeners: Default::default(),
                 rack: None,
             };
             view.catalog.nodes.insert(id, Arc::new(node));

@@ -8,6 +8,7 @@ use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{Catalog, CatalogError, Command, Outcome};
 use chronik_core::feature::FeatureDisabled;
 use chronik_core::ids::NodeId;
+use chronik_core::security::SecurityError;
 
 use crate::broker::ProposeError;
 
@@ -65,6 +66,16 @@ pub(super) fn catalog_error(error: CatalogError) -> AdminError {
         CatalogError::Upgrade(_) => {
             blocked("UPGRADE_BLOCKED", &error).hint("chronikctl upgrade status")
         }
+        CatalogError::Security(cause) => match cause {
+            SecurityError::NoCredential { .. }
+            | SecurityError::UnknownToken(_)
+            | SecurityError::NoRole(_) => with_code(Code::NotFound),
+            SecurityError::TokenExists(_) => with_code(Code::AlreadyExists),
+            SecurityError::TooMany { .. } => blocked("TOO_MANY_ENTRIES", cause),
+            SecurityError::NoAdministrator => blocked("NO_ADMINISTRATOR", cause),
+            SecurityError::AlreadyApplied => with_code(Code::Deadline),
+            _ => with_code(Code::InvalidArgument),
+        },
         CatalogError::UnknownNode(_) => with_code(Code::NotFound).hint("chronikctl node list"),
         CatalogError::UnknownTopic => with_code(Code::NotFound).hint("chronikctl topic list"),
         CatalogError::UnknownPartition

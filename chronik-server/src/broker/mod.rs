@@ -11,9 +11,11 @@ mod metadata_watch;
 mod offsets;
 mod proposals;
 mod reassignments;
+mod security;
 mod topics;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use chronik_core::catalog::Topic;
 use chronik_core::ids::NodeId;
@@ -35,6 +37,7 @@ use metadata_watch::MetadataWatch;
 pub use offsets::{BatchFound, EpochEnd, Offsets};
 pub use proposals::Proposals;
 pub use reassignments::Reassignments;
+pub use security::{SecurityChangeError, SecurityChanges, new_salt_key};
 pub use topics::{AddPartitionsError, CreateTopicError, MIN_INSYNC_REPLICAS, TopicSpec, Topics};
 
 use crate::peer::Peers;
@@ -153,6 +156,11 @@ impl Broker {
         &self.reassignments
     }
 
+    /// Returns the operations that change users, ACLs, roles and quotas. Each waits at most `timeout`.
+    pub fn security(&self, timeout: Duration) -> SecurityChanges<'_> {
+        SecurityChanges::new(&self.proposals, &self.metadata, timeout)
+    }
+
     pub fn leadership(&self) -> &Leadership {
         &self.leadership
     }
@@ -172,6 +180,12 @@ impl Broker {
     /// The state of the cluster as this node knows it now.
     pub fn view(&self) -> Arc<View> {
         self.metadata.view()
+    }
+
+    /// Waits until [`View::is_caught_up`]. Returns false if the node stops first.
+    pub async fn await_caught_up(&self) -> bool {
+        let mut changes = self.view_changes();
+        changes.wait_for(|view| view.is_caught_up).await.is_ok()
     }
 
     /// Returns a receiver that is notified when a group on this node changes leader.

@@ -1,4 +1,4 @@
-//! Node registration: keeps this node's address registered in the catalog.
+//! Node registration: keeps this node's addresses registered in the catalog.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,7 +63,12 @@ impl Registration {
             let view = changes.borrow_and_update().clone();
             self.on_view_change(&view).await;
             let ending = view.catalog.ending(self.node.id, self.node.incarnation);
-            let must_register = ending.is_none() && !self.is_registered(&view);
+            let node = Node {
+                listeners: view.catalog.registrable_listeners(&self.node.listeners),
+                ..self.node.clone()
+            };
+            let known = view.catalog.nodes.get(&node.id);
+            let must_register = ending.is_none() && known.is_none_or(|known| **known != node);
             let update = tokio::select! {
                 biased;
                 () = stopped(&mut stopping) => return,
@@ -72,7 +77,7 @@ impl Registration {
                     Err(_) => return,
                 },
                 update = updates.recv() => update,
-                () = register(&self.broker, &self.peers, &self.node), if must_register => None,
+                () = register(&self.broker, &self.peers, &node), if must_register => None,
             };
             if let Some(update) = update {
                 self.broadcast(&view, update).await;
@@ -104,11 +109,6 @@ impl Registration {
                 incarnation: self.identity.incarnation,
             });
         }
-    }
-
-    fn is_registered(&self, view: &View) -> bool {
-        let known = view.catalog.nodes.get(&self.node.id);
-        known.is_some_and(|known| **known == self.node)
     }
 
     /// Broadcasts to all nodes concurrently. An unreachable node catches up with the next full broadcast.

@@ -3,12 +3,13 @@
 use chronik_core::catalog::CatalogError;
 use chronik_core::consumer_group;
 use chronik_core::partition::producers::SequenceError;
+use chronik_core::security::SecurityError;
 use chronik_records::BatchError;
 use chronik_records::{InvalidBatch, RecordsError};
 
 use crate::broker::{
     AddPartitionsError, AppendError, CreateTopicError, GroupError, ProposeError, ReadError,
-    TrimError,
+    SecurityChangeError, TrimError,
 };
 
 /// The Kafka error codes that this node returns.
@@ -39,6 +40,7 @@ pub(crate) enum ErrorCode {
     RebalanceInProgress = 27,
     InvalidCommitOffsetSize = 28,
     InvalidTimestamp = 32,
+    UnsupportedSaslMechanism = 33,
     UnsupportedVersion = 35,
     TopicAlreadyExists = 36,
     InvalidPartitions = 37,
@@ -69,6 +71,9 @@ pub(crate) enum ErrorCode {
     GroupSubscribedToTopic = 86,
     InvalidRecord = 87,
     UnstableOffsetCommit = 88,
+    ResourceNotFound = 91,
+    DuplicateResource = 92,
+    UnacceptableCredential = 93,
     UnknownTopicId = 100,
     BrokerIdNotRegistered = 102,
     MismatchedEndpointType = 114,
@@ -183,6 +188,7 @@ impl From<&CatalogError> for ErrorCode {
             CatalogError::FeatureDisabled(_) | CatalogError::Upgrade(_) => {
                 ErrorCode::UnsupportedVersion
             }
+            CatalogError::Security(error) => error.into(),
             CatalogError::TopicExists(_) => ErrorCode::TopicAlreadyExists,
             CatalogError::NameCollides(_) => ErrorCode::InvalidTopic,
             CatalogError::UnknownTopic => ErrorCode::UnknownTopicOrPartition,
@@ -205,6 +211,36 @@ impl From<&CatalogError> for ErrorCode {
             CatalogError::AlreadyBootstrapped(_)
             | CatalogError::StaleIncarnation { .. }
             | CatalogError::VotersChanged => ErrorCode::UnknownServerError,
+        }
+    }
+}
+
+impl From<&SecurityError> for ErrorCode {
+    fn from(error: &SecurityError) -> Self {
+        match error {
+            SecurityError::Invalid(_) => ErrorCode::InvalidRequest,
+            SecurityError::UnacceptableCredential(_) => ErrorCode::UnacceptableCredential,
+            SecurityError::UnknownMechanism => ErrorCode::UnsupportedSaslMechanism,
+            SecurityError::UnsupportedEntityType => ErrorCode::UnsupportedVersion,
+            SecurityError::DuplicateUser | SecurityError::TokenExists(_) => {
+                ErrorCode::DuplicateResource
+            }
+            SecurityError::NoCredential { .. }
+            | SecurityError::UnknownToken(_)
+            | SecurityError::NoRole(_) => ErrorCode::ResourceNotFound,
+            SecurityError::TooMany { .. } | SecurityError::NoAdministrator => {
+                ErrorCode::PolicyViolation
+            }
+            SecurityError::AlreadyApplied => ErrorCode::RequestTimedOut,
+        }
+    }
+}
+
+impl From<&SecurityChangeError> for ErrorCode {
+    fn from(error: &SecurityChangeError) -> Self {
+        match error {
+            SecurityChangeError::Catalog(error) => error.into(),
+            SecurityChangeError::Propose(error) => error.into(),
         }
     }
 }

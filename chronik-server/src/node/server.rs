@@ -5,10 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::catalog::Node;
+use chronik_core::catalog::{self, Node};
 use chronik_core::consumer_group;
 use chronik_core::feature::UnsupportedLevel;
 use chronik_core::ids::{NodeId, ReplicaId};
+use chronik_core::security::{AuthorizationMode, Founding};
 use chronik_fault::{Fault, Planted};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -419,10 +420,10 @@ impl NodeLifecycle {
             self.health,
             self.waiting_for.clone(),
         );
-        let (node, data_dir) = (self.config.node.id, self.data_dir.clone());
+        let (id, data_dir) = (self.config.node.id, self.data_dir.clone());
         let fence = async {
             match monitor.run().await {
-                Fenced::IdInUse => _ = exit.send(Err(ServerError::IdInUse(node))),
+                Fenced::IdInUse => _ = exit.send(Err(ServerError::IdInUse(id))),
                 Fenced::RolledBack => _ = exit.send(prepare_rejoin(data_dir).await),
                 Fenced::Barred => {
                     self.stop_clients.send_replace(true);
@@ -438,11 +439,12 @@ impl NodeLifecycle {
             }
             std::future::pending().await
         };
+        let node = this_node(&self.config, &identity, &self.addresses);
         self.shard
-            .set_membership(membership(&self.config, &identity));
+            .set_membership(membership(&self.config, &identity, &node));
         let version = version::keep_registered(self.broker.clone(), identity.incarnation);
         let registration = Registration::new(
-            this_node(&self.config, &identity, &self.addresses),
+            node,
             identity,
             self.data_dir,
             self.broker,
@@ -509,7 +511,7 @@ async fn prepare_rejoin(data_dir: Arc<DataDir>) -> Result<Exit, ServerError> {
 }
 
 /// Returns this node's identity in the Raft groups of its cluster.
-fn membership(config: &Config, identity: &Identity) -> Membership {
+fn membership(config: &Config, identity: &Identity, node: &Node) -> Membership {
     let voters = identity
         .bootstrap_voters
         .iter()
@@ -528,6 +530,17 @@ fn membership(config: &Config, identity: &Identity) -> Membership {
         cluster_id: cluster_id
             .cloned()
             .unwrap_or_else(|| uuid::Uuid::new_v4().to_string()),
+        founding: founding(),
+        listeners: node.listeners.clone(),
+    }
+}
+
+/// Returns the security state with which this node bootstraps a new cluster.
+fn founding() -> Founding {
+    Founding {
+        mode: AuthorizationMode::Off,
+        first_user: None,
+        salt_key: broker::new_salt_key(),
     }
 }
 
@@ -746,6 +759,7 @@ fn this_node(config: &Config, identity: &Identity, listening: &Addresses) -> Nod
         peer_address: peer_address(config, listening),
         kafka_host,
         kafka_port,
+        listeners: catalog::Listeners::default(),
         rack: config.node.rack.clone(),
     }
 }

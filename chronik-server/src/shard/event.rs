@@ -93,7 +93,7 @@ pub(crate) enum LogEvent {
 #[derive(Debug)]
 pub(crate) enum ControlEvent {
     /// This node is now a member of a cluster.
-    SetMembership(Membership),
+    SetMembership(Box<Membership>),
     /// Registers the caller waiting for a proposal of this node, before the proposal is sent anywhere.
     AwaitProposal {
         number: u64,

@@ -276,7 +276,7 @@ impl Shard {
 
     fn on_control(&mut self, event: ControlEvent) -> Option<oneshot::Sender<()>> {
         match event {
-            ControlEvent::SetMembership(membership) => self.set_membership(membership),
+            ControlEvent::SetMembership(membership) => self.set_membership(*membership),
             ControlEvent::AwaitProposal { number, reply } => {
                 self.metadata.await_proposal(number, reply)
             }

@@ -6,9 +6,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
-use chronik_core::catalog::{Command, Origin, Outcome, Proposal, TopicOutcome};
+use chronik_core::catalog::{Command, Listeners, Origin, Outcome, Proposal, TopicOutcome};
 use chronik_core::feature::FeatureLevel;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::security::Founding;
 use imbl::OrdMap;
 use tokio::sync::{oneshot, watch};
 
@@ -49,6 +50,10 @@ pub(crate) struct Membership {
     pub(crate) meta: MetaBootstrap,
     /// The cluster id to use if this node bootstraps the cluster.
     pub(crate) cluster_id: String,
+    /// The security state to begin with if this node bootstraps the cluster.
+    pub(crate) founding: Founding,
+    /// The node is not ready until they are registered.
+    pub(crate) listeners: Listeners,
 }
 
 /// How a node becomes a member of the metadata group.
@@ -163,6 +168,7 @@ impl MetadataService {
             && let Some(Membership {
                 meta: MetaBootstrap::Founded { founders, seen },
                 cluster_id,
+                founding,
                 ..
             }) = self.membership.clone()
         {
@@ -171,6 +177,7 @@ impl MetadataService {
                 voters: founders,
                 seen,
                 feature_level: FeatureLevel::newest(),
+                security: founding,
             };
             self.has_proposed_bootstrap = self.propose_unawaited(command, replicas);
         }
@@ -282,14 +289,24 @@ impl MetadataService {
         unreachable: BTreeMap<NodeId, Instant>,
         failover_pending: BTreeMap<NodeId, Instant>,
     ) {
-        if let Some(catalog) = replicas.catalog() {
+        if let Some(metadata) = replicas.metadata() {
+            let is_caught_up = self.view.borrow().is_caught_up || metadata.is_caught_up();
             self.view.send_replace(Arc::new(View {
-                catalog: catalog.clone(),
+                catalog: metadata.catalog().clone(),
+                is_caught_up,
                 groups: self.statuses.clone(),
                 unreachable,
                 failover_pending,
             }));
         }
+    }
+
+    /// Whether the catalog has caught up, and the published view does not say so yet.
+    pub(crate) fn has_just_caught_up(&self, replicas: &ReplicaTable) -> bool {
+        !self.view.borrow().is_caught_up
+            && replicas
+                .metadata()
+                .is_some_and(MetadataReplica::is_caught_up)
     }
 
     pub(crate) fn notify_leader_change(&self) {

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use chronik_core::catalog::{Listeners, Node};
 use chronik_core::ids::{GroupUid, ReplicaId};
 use chronik_core::raft::RaftGroup;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -19,6 +20,8 @@ pub(crate) struct Readiness {
     /// Since when the metadata replica has been current without interruption. Before that, the list of partitions may be
     /// incomplete, and a missing leader may be this node's own isolation.
     metadata_current_since: Option<Instant>,
+    /// This node's Kafka listeners. A new node registers without them first, because it does not know the feature level.
+    listeners: Listeners,
     is_ready: bool,
 }
 
@@ -29,8 +32,13 @@ impl Readiness {
             pending: FxHashMap::default(),
             without_old_voter: FxHashSet::default(),
             metadata_current_since: None,
+            listeners: Listeners::default(),
             is_ready: false,
         }
+    }
+
+    pub(crate) fn set_listeners(&mut self, listeners: Listeners) {
+        self.listeners = listeners;
     }
 
     pub(crate) fn is_ready(&self) -> bool {
@@ -97,7 +105,7 @@ impl Readiness {
         if self.is_ready {
             return false;
         }
-        if missing_in_metadata(me, replicas).is_some() {
+        if missing_in_metadata(me, &self.listeners, replicas).is_some() {
             self.metadata_current_since = None;
             return false;
         }
@@ -133,10 +141,12 @@ impl Readiness {
             return None;
         }
         let count = self.pending.len();
-        Some(missing_in_metadata(me, replicas).map_or_else(
-            || format!("it is not yet a caught-up voter in {count} of its partitions"),
-            str::to_owned,
-        ))
+        Some(
+            missing_in_metadata(me, &self.listeners, replicas).map_or_else(
+                || format!("it is not yet a caught-up voter in {count} of its partitions"),
+                str::to_owned,
+            ),
+        )
     }
 
     /// Partitions that are being moved to or from this node and may still count on data that it lost in a wipe.
@@ -157,16 +167,24 @@ impl Readiness {
     }
 }
 
-fn missing_in_metadata(me: ReplicaId, replicas: &ReplicaTable) -> Option<&'static str> {
+fn missing_in_metadata(
+    me: ReplicaId,
+    listeners: &Listeners,
+    replicas: &ReplicaTable,
+) -> Option<&'static str> {
     let Some(meta) = replicas.metadata() else {
         return Some("it has not joined a cluster yet");
     };
     let registered = meta.catalog().nodes.get(&me.node());
+    let is_own = |node: &Node| {
+        node.incarnation == me.incarnation()
+            && node.listeners == meta.catalog().registrable_listeners(listeners)
+    };
     if meta.group().leadership().leader == 0 {
         Some("it knows no leader of the metadata log")
-    } else if !meta.group().is_caught_up() {
+    } else if !meta.is_caught_up() {
         Some("it has not caught up with the metadata log")
-    } else if registered.is_none_or(|node| node.incarnation != me.incarnation()) {
+    } else if registered.is_none_or(|node| !is_own(node)) {
         Some("it is not registered in its cluster yet")
     } else if meta.catalog().meta_voters.contains(&me.node()) && !is_voter(meta.group()) {
         Some("it is not yet a voter of the metadata log")

@@ -59,7 +59,7 @@ impl ShardRouter {
 
     /// Notifies the shard that this node is now a member of a cluster.
     pub(crate) fn set_membership(&self, membership: Membership) {
-        self.send(ControlEvent::SetMembership(membership));
+        self.send(ControlEvent::SetMembership(Box::new(membership)));
     }
 
     /// Transfers leadership of these groups to these nodes, where that is possible immediately.

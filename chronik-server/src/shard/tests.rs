@@ -204,6 +204,7 @@ fn the_catalog_is_recovered_with_its_unapplied_proposals() {
         cluster_id: "c".to_owned(),
         voters: vec![NodeId(7)],
         seen: Vec::new(),
+        security: Default::default(),
     };
     let mut catalog = Catalog::default();
     catalog.apply(command.clone());
@@ -234,6 +235,7 @@ fn metadata_leader(commands: Vec<Command>) -> Replica {
         cluster_id: "c".to_owned(),
         voters: vec![NodeId(7)],
         seen: Vec::new(),
+        security: Default::default(),
     });
     commands.into_iter().for_each(|one| _ = catalog.apply(one));
     let group = RaftGroup::new(&settings(GroupUid::META, ME), Stored::new(vec![ME.0]));

@@ -98,6 +98,10 @@ impl Shard {
                 self.metadata.bootstrap_if_new(&mut self.replicas);
             }
         }
+        // The leader may confirm its commit index without any entry being applied.
+        if group == GroupUid::META && self.metadata.has_just_caught_up(&self.replicas) {
+            self.publish_view();
+        }
         self.check_readiness(group);
         if let Some(replica) = self.replicas.get(group) {
             self.commit_notifier.schedule(replica);
@@ -162,6 +166,8 @@ impl Shard {
             MetaBootstrap::Founded { founders, .. } => founders.clone(),
             MetaBootstrap::Joined => Vec::new(),
         };
+        let listeners = membership.listeners.clone();
+        self.health.readiness().set_listeners(listeners);
         self.metadata.set_membership(membership);
         if !self.replicas.contains(GroupUid::META) {
             // Restore the partitions first, so that the snapshot is no longer needed if a restart finds the metadata

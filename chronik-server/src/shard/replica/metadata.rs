@@ -72,6 +72,11 @@ impl MetadataReplica {
             && self.applied == self.group.last_index()
     }
 
+    /// See [`crate::metadata::View::is_caught_up`]. The first leader commits an entry before it bootstraps the cluster.
+    pub(crate) fn is_caught_up(&self) -> bool {
+        self.group.is_caught_up() && !self.catalog.cluster_id.is_empty()
+    }
+
     /// Applies a committed entry; `None` if it holds no proposal.
     pub(crate) fn apply(&mut self, entry: &Entry) -> Option<Applied> {
         self.applied = entry.index;

@@ -60,6 +60,7 @@ pub(crate) fn meta() -> Part {
         cluster_id: "green".to_owned(),
         voters: vec![NodeId(1), NodeId(2), NodeId(3)],
         seen: Vec::new(),
+        security: Default::default(),
     });
     catalog.apply(Command::CreateTopics {
         topics: vec![NewTopic {

@@ -203,6 +203,7 @@ mod tests {
                 peer_address: String::new(),
                 kafka_host: String::new(),
                 kafka_port: 9092,
+                listeners: Default::default(),
                 rack: None,
             };
             catalog.nodes.insert(id, Arc::new(node));
