@@ -26,7 +26,7 @@ fn kafka_features_describes_the_levels() {
     tool.args(["--bootstrap-server", &broker.bootstrap(), "describe"]);
     let described = ctl::run(&mut tool, &dir);
     let words: Vec<&str> = described.stdout.split_whitespace().collect();
-    let expected = "Feature: chronik.version SupportedMinVersion: 1 SupportedMaxVersion: 2 FinalizedVersionLevel: 2";
+    let expected = "Feature: chronik.version SupportedMinVersion: 1 SupportedMaxVersion: 3 FinalizedVersionLevel: 3";
     assert!(words.join(" ").contains(expected), "{described:?}");
     broker.finish();
 }
@@ -38,10 +38,10 @@ fn assert_newest_level(broker: &Broker) {
     let response = Wire::connect_to(broker.kafka_address()).call(3, &request);
     let supported = &response.supported_features[0];
     assert_eq!(supported.name.as_str(), "chronik.version");
-    assert_eq!((supported.min_version, supported.max_version), (1, 2));
-    assert_eq!(response.finalized_features[0].max_version_level, 2);
+    assert_eq!((supported.min_version, supported.max_version), (1, 3));
+    assert_eq!(response.finalized_features[0].max_version_level, 3);
     wait::until("the metric", Duration::from_secs(60), || {
-        (counter(broker, "chronik_feature_level") == 2).then_some(())
+        (counter(broker, "chronik_feature_level") == 3).then_some(())
     })
     .unwrap();
 }

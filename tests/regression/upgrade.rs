@@ -1,4 +1,4 @@
-//! Rolling upgrades between two programs. The older one is this source with its highest feature level capped at 1.
+//! Rolling upgrades between two programs. The older one is this source with its highest feature level capped.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,11 +16,12 @@ use crate::support::{TestDir, chaos_server, server, test_dir};
 const ALL: [usize; 3] = [1, 2, 3];
 const BOUND: Duration = Duration::from_secs(120);
 const TOPIC_ALREADY_EXISTS: i16 = 36;
-const REFUSAL: &str = "the cluster is at feature level 2, and this program supports only level 1";
+const REFUSAL: &str = "the cluster is at feature level 3, and this program supports only level";
 
 #[derive(Clone, Copy, Debug)]
 enum Program {
-    Older,
+    /// Supports no level above this one.
+    Older(&'static str),
     Newer,
     /// The newer one with one feature gate removed.
     Ungated,
@@ -40,14 +41,24 @@ enum Shutdown {
 #[test]
 #[ignore = "full: builds a second server"]
 fn upgrade_roll_back_upgrade_and_finalize_under_load_lose_nothing() {
+    assert_upgrade_loses_nothing("2");
+}
+
+#[test]
+#[ignore = "full: builds a second server"]
+fn an_upgrade_from_level_1_loses_nothing_either() {
+    assert_upgrade_loses_nothing("1");
+}
+
+fn assert_upgrade_loses_nothing(level: &'static str) {
     use Shutdown::{Graceful, Kill, Wipe};
     let dir = test_dir();
-    assert_nothing_is_lost_with(&older_options(&dir), |cluster| {
+    assert_nothing_is_lost_with(&older_options(&dir, level), |cluster| {
         let mut topics = Vec::new();
         // Node 1 is first, so that after a wipe its snapshots come from the other version.
         for (program, shutdowns) in [
             (Program::Newer, [Wipe, Graceful, Kill]),
-            (Program::Older, [Wipe, Kill, Graceful]),
+            (Program::Older(level), [Wipe, Kill, Graceful]),
             (Program::Newer, [Graceful, Kill, Graceful]),
         ] {
             for (id, shutdown) in ALL.into_iter().zip(shutdowns) {
@@ -61,9 +72,9 @@ fn upgrade_roll_back_upgrade_and_finalize_under_load_lose_nothing() {
                 topics.push(format!("step-{}", topics.len()));
                 create_topic(cluster.node(id), topics.last().unwrap());
                 if id == 2 {
-                    assert_finalize_is_blocked(cluster, "supports only feature level 1");
+                    assert_finalize_is_blocked(cluster, "supports only feature level");
                 }
-                assert_eq!(upgrade_status(cluster.node(id))["level"], 1);
+                assert_eq!(upgrade_status(cluster.node(id))["level"].to_string(), level);
                 assert_eq!(cluster.unexpected_errors(&[]).unwrap(), [""; 0]);
             }
         }
@@ -71,7 +82,7 @@ fn upgrade_roll_back_upgrade_and_finalize_under_load_lose_nothing() {
         assert_finalize_is_blocked(cluster, "node 3 has not reported");
         cluster.node_mut(3).start().unwrap();
         finalize(cluster);
-        assert_older_program_is_refused(cluster);
+        assert_older_program_is_refused(cluster, level);
         for id in ALL {
             let has_all = |found: &Metadata| {
                 let mut topics = topics.iter();
@@ -84,12 +95,12 @@ fn upgrade_roll_back_upgrade_and_finalize_under_load_lose_nothing() {
     });
 }
 
-/// The first step of the test above with a faulty program: the logs have errors, and the older nodes are not ready.
+/// The first step of an upgrade with a faulty program: the logs have errors, and the older nodes are not ready.
 #[test]
 #[ignore = "full: builds a second server"]
 fn a_removed_gate_is_caught_and_the_unknown_command_aborts_no_node() {
     let dir = test_dir();
-    let mut cluster = older_options(&dir).cluster(ALL.len()).unwrap();
+    let mut cluster = older_options(&dir, "1").cluster(ALL.len()).unwrap();
     cluster.start().unwrap();
     replace(cluster.node_mut(1), Program::Ungated, Shutdown::Graceful);
     let reason = "this version does not know command 66";
@@ -108,11 +119,11 @@ fn a_removed_gate_is_caught_and_the_unknown_command_aborts_no_node() {
     assert_eq!(cluster.unexpected_errors(&[reason]).unwrap(), [""; 0]);
 }
 
-fn older_options(dir: &TestDir) -> ChronikOptions {
+fn older_options(dir: &TestDir, level: &str) -> ChronikOptions {
     // Compiles the newer program before any node runs.
     server();
     ChronikOptions::new(chaos_server(), dir.path())
-        .with("chaos.max_feature_level", "1")
+        .with("chaos.max_feature_level", level)
         .with("peer.failure_timeout", "5s")
         .with("raft.election_ticks", "20")
 }
@@ -126,10 +137,10 @@ fn replace(node: &mut Node, program: Program, shutdown: Shutdown) {
         Shutdown::Wipe => node.kill().and_then(|()| node.wipe()).unwrap(),
     }
     let (path, max_level, skips_gate) = match program {
-        Program::Older => (chaos_server(), "1", ""),
+        Program::Older(level) => (chaos_server(), level, ""),
         // The ordinary build ignores the cap.
         Program::Newer => (server(), "1", ""),
-        Program::Ungated => (chaos_server(), "2", "1"),
+        Program::Ungated => (chaos_server(), "3", "1"),
     };
     let variables = [
         ("CHRONIK_CHAOS_MAX_FEATURE_LEVEL", max_level),
@@ -164,7 +175,7 @@ fn create_topic(node: &Node, name: &str) {
 /// On a busy machine the first reason may be that another node was too slow to report.
 fn assert_finalize_is_blocked(cluster: &Cluster, reason: &str) {
     wait::until("the reason why finalizing is blocked", BOUND, || {
-        let arguments = ["finalize", "--level", "2", "--yes", "--checks", "warn"];
+        let arguments = ["finalize", "--level", "3", "--yes", "--checks", "warn"];
         let blocked = run_upgrade(cluster.node(1), &arguments);
         assert!(matches!(blocked.code, 3 | 11), "{blocked:?}");
         blocked.stdout.contains(reason).then_some(())
@@ -178,10 +189,10 @@ fn finalize(cluster: &Cluster) {
         (finalized.code == 0).then_some(())
     })
     .unwrap();
-    wait::until("level 2 in every data directory", BOUND, || {
+    wait::until("level 3 in every data directory", BOUND, || {
         let has_level = |id: usize| {
             let identity = fs::read_to_string(cluster.node(id).data_dir().join("meta.toml"));
-            identity.unwrap().contains("feature_level = 2")
+            identity.unwrap().contains("feature_level = 3")
         };
         ALL.into_iter().all(has_level).then_some(())
     })
@@ -189,15 +200,15 @@ fn finalize(cluster: &Cluster) {
 }
 
 /// The older program neither starts on the data of node 3 nor joins in its place; the newer one then does.
-fn assert_older_program_is_refused(cluster: &mut Cluster) {
+fn assert_older_program_is_refused(cluster: &mut Cluster, level: &'static str) {
     cluster.node_mut(3).stop().unwrap();
     let absent = &upgrade_status(cluster.node(1))["nodes"][2];
     assert_eq!(absent["reachable"], false, "{absent}");
-    assert_eq!(absent["levels"]["max"], 2, "{absent}");
+    assert_eq!(absent["levels"]["max"], 3, "{absent}");
 
     let node = cluster.node_mut(3);
     let assert_refused = |node: &mut Node, shutdown: Shutdown, action: &str| {
-        replace(node, Program::Older, shutdown);
+        replace(node, Program::Older(level), shutdown);
         wait::until("the exit", BOUND, || (!node.is_running()).then_some(())).unwrap();
         let errors = node.unexpected_errors(&[]).unwrap();
         let is_refusal = |line: &String| line.contains(action) && line.contains(REFUSAL);
