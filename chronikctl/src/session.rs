@@ -44,8 +44,13 @@ impl Session {
                 Failure::usage(message).hint("chronikctl context add NAME --admin HOST:PORT")
             );
         }
-        let response =
-            client::first_response(&context.admin, self.settings.timeouts, request).await;
+        let response = client::first_response(
+            &context.admin,
+            self.settings.timeouts,
+            &Default::default(),
+            request,
+        )
+        .await;
         response.map_err(|errors| combine(errors, &context.admin))
     }
 

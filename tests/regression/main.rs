@@ -46,6 +46,7 @@ mod reassignment;
 mod restart;
 mod runbooks;
 mod secrets;
+mod security;
 mod soak;
 mod state_limits;
 mod steady_state;

@@ -195,7 +195,7 @@ pub(crate) fn tolerant_options(dir: &TestDir) -> ChronikOptions {
 
 /// Returns a node's counter. Only a series with labels may be missing: it appears with its first event.
 pub(crate) fn counter(node: &Node, series: &str) -> u64 {
-    let admin = node.admin_address().expect("an admin listener");
+    let admin = node.admin_endpoint().expect("an admin listener");
     let page = probe::http_ok(admin, "/metrics").expect("metrics");
     let value = page
         .lines()

@@ -13,9 +13,18 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Wire(Connection);
 
+impl From<Connection> for Wire {
+    fn from(connection: Connection) -> Wire {
+        Wire(connection)
+    }
+}
+
 impl Wire {
+    /// Logs in as the administrator, if the broker is secured.
     pub(crate) fn connect(broker: &Broker) -> Wire {
-        Self::connect_to(broker.kafka_address())
+        let endpoint = broker.kafka_endpoint();
+        let opened = Connection::open_with(endpoint.address, "wire", TIMEOUT, &endpoint.connector);
+        Wire(opened.expect("the broker listens"))
     }
 
     pub(crate) fn connect_to(address: SocketAddr) -> Wire {

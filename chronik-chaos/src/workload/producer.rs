@@ -278,14 +278,16 @@ pub(crate) fn attempt_result(
             base_offset,
         }) => (AttemptResult::Ok, u64::try_from(*base_offset).ok()),
         Ok(Produced { error, .. }) => (AttemptResult::Error(KafkaError::from_code(*error)), None),
-        Err(ClientError::NotSent(_) | ClientError::InvalidRequest(_)) => {
-            (AttemptResult::NotSent, None)
-        }
+        Err(
+            ClientError::NotSent(_)
+            | ClientError::InvalidRequest(_)
+            | ClientError::Authentication(_),
+        ) => (AttemptResult::NotSent, None),
         Err(ClientError::Timeout) => (AttemptResult::Timeout, None),
         // An undecodable response is as indeterminate as none.
-        Err(ClientError::Disconnected(_) | ClientError::InvalidResponse(_)) => {
-            (AttemptResult::Disconnected, None)
-        }
+        Err(
+            ClientError::Disconnected(_) | ClientError::InvalidResponse(_) | ClientError::Tls(_),
+        ) => (AttemptResult::Disconnected, None),
     }
 }
 

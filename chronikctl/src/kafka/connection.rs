@@ -44,7 +44,10 @@ fn failure(error: &ClientError, address: &str, timeout: Duration) -> Failure {
             Code::Deadline,
             format!("{address} did not respond within {timeout:?}"),
         ),
-        ClientError::Disconnected(_) => {
+        ClientError::Authentication(_) => {
+            Failure::new(Code::Unauthenticated, format!("{address}: {error}"))
+        }
+        ClientError::Disconnected(_) | ClientError::Tls(_) => {
             Failure::new(Code::Unreachable, format!("{address}: {error}"))
         }
         ClientError::InvalidResponse(_) => {

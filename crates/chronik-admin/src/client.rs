@@ -1,22 +1,29 @@
 //! The admin API client: tries nodes until one responds, follows the leader for changes, and never exceeds the caller's
 //! timeout.
 
+mod watched;
+
+use std::error::Error;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use chronik_security::credentials::Connector;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
+use tonic::codegen::http::header::AUTHORIZATION;
 use tonic::codegen::http::{Request, Response, Uri};
+use tower_service::Service;
 
+use self::watched::Watched;
 use crate::error::{AdminError, Code};
 use crate::v1::cluster_client::ClusterClient;
 use crate::v1::configs_client::ConfigsClient;
@@ -49,7 +56,12 @@ pub struct Client {
 #[derive(Clone, Debug)]
 pub struct Channel {
     sender: SendRequest<Body>,
+    connector: Connector,
+    /// Why TLS ended the connection.
+    refusal: Arc<OnceLock<String>>,
 }
+
+type ChannelError = Box<dyn Error + Send + Sync>;
 
 /// A stream of cluster events.
 pub type Events = tonic::Streaming<crate::v1::ClusterEvent>;
@@ -92,13 +104,14 @@ services! {
 pub async fn first_response<T, F>(
     addresses: &[String],
     timeouts: Timeouts,
+    connector: &Connector,
     call: impl Fn(Client) -> F,
 ) -> Result<(Client, T), Vec<AdminError>>
 where
     F: Future<Output = Result<T, AdminError>>,
 {
     let attempt = async |address: &String| {
-        let client = Client::connect(address, timeouts).await?;
+        let client = Client::connect_with(address, timeouts, connector).await?;
         let response = call(client.clone()).await?;
         Ok::<_, AdminError>((client, response))
     };
@@ -123,40 +136,55 @@ where
 }
 
 impl Client {
-    /// Connects to `HOST:PORT`.
+    /// Connects to `HOST:PORT` in plaintext.
     pub async fn connect(address: &str, timeouts: Timeouts) -> Result<Client, AdminError> {
+        Client::connect_with(address, timeouts, &Connector::default()).await
+    }
+
+    /// Connects to `HOST:PORT`. A password or token goes with every request, but only over TLS. A failure of TLS is
+    /// [`Code::Unreachable`], because other nodes may have better certificates.
+    pub async fn connect_with(
+        address: &str,
+        timeouts: Timeouts,
+        connector: &Connector,
+    ) -> Result<Client, AdminError> {
         let unreachable = |cause: String| {
             AdminError::new(
                 Code::Unreachable,
                 format!("{address} cannot be reached: {cause}"),
             )
         };
-        let dial = async {
-            let stream = TcpStream::connect(address)
-                .await
-                .map_err(|error| unreachable(error.to_string()))?;
-            // A call is one small packet, so Nagle's algorithm must not delay it.
-            stream
-                .set_nodelay(true)
-                .map_err(|error| unreachable(error.to_string()))?;
-            http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
-                .await
-                .map_err(|error| unreachable(error.to_string()))
-        };
-        let (sender, connection) = timeout(timeouts.connect, dial)
+        let stream = connector
+            .connect_async(address, &["h2"], timeouts.connect)
+            .await;
+        let (stream, refusal) =
+            Watched::new(stream.map_err(|error| unreachable(error.to_string()))?);
+        // It writes the preface into an empty socket buffer, and does not wait for the node.
+        let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
             .await
-            .map_err(|_| unreachable(format!("no connection within {:?}", timeouts.connect)))??;
+            .map_err(|error| unreachable(error.to_string()))?;
         // The task ends when the last sender is dropped; its error reaches the callers that await a response.
         tokio::spawn(connection);
-        let origin = format!("http://{address}").parse().map_err(|_| {
+        let scheme = connector.credentials().scheme();
+        let origin = format!("{scheme}://{address}").parse().map_err(|_| {
             AdminError::new(Code::InvalidArgument, format!("{address} is not HOST:PORT"))
         })?;
         Ok(Client {
             address: address.to_owned(),
             origin,
             timeouts,
-            channel: Channel { sender },
+            channel: Channel {
+                sender,
+                connector: connector.clone(),
+                refusal,
+            },
         })
+    }
+
+    /// Connects to a node with the same timeouts and credentials. With TLS, the node gets a request only after it has
+    /// shown a certificate for `address`, so an address from a response is safe to follow.
+    pub async fn connect_to(&self, address: &str) -> Result<Client, AdminError> {
+        Client::connect_with(address, self.timeouts, &self.channel.connector).await
     }
 
     pub fn address(&self) -> &str {
@@ -173,18 +201,19 @@ impl Client {
         let failed = |cause: &dyn std::fmt::Display| {
             AdminError::new(Code::Unreachable, format!("{}: {cause}", self.address))
         };
+        let scheme = self.channel.connector.credentials().scheme();
         let request = Request::builder()
             .method(verb)
-            .uri(format!("http://{}{path}", self.address))
+            .uri(format!("{scheme}://{}{path}", self.address))
             .header("content-type", "application/json")
             .body(Body::new(Full::new(Bytes::from(body))))
             .map_err(|error| AdminError::new(Code::InvalidArgument, error.to_string()))?;
-        let mut sender = self.channel.sender.clone();
+        let mut channel = self.channel.clone();
         let attempt = async move {
-            sender.ready().await?;
-            let response = sender.send_request(request).await?;
+            std::future::poll_fn(|context| channel.poll_ready(context)).await?;
+            let response = channel.call(request).await?;
             let status = response.status().as_u16();
-            Ok::<_, hyper::Error>((status, response.into_body().collect().await?.to_bytes()))
+            Ok::<_, ChannelError>((status, response.into_body().collect().await?.to_bytes()))
         };
         match timeout(self.timeouts.call, attempt).await {
             Ok(response) => response.map_err(|error| failed(&error)),
@@ -215,14 +244,15 @@ impl Client {
         // Boxed: the future holds a call to each leader, which is too large for the caller's future.
         let follow = Box::pin(async {
             // Reconnect: nodes close old connections, and the operator may have spent a long time reading the plan.
-            let mut leader = Client::connect(&self.address, self.timeouts).await?;
+            let mut leader = self.connect_to(&self.address).await?;
             for _ in 0..MAX_HOPS {
                 let rejection = match command(&leader).await {
                     Err(rejection) if rejection.leader.is_some() => rejection,
                     outcome => return outcome,
                 };
                 let address = rejection.leader.unwrap_or_default();
-                leader = Client::connect(&address, self.timeouts)
+                leader = self
+                    .connect_to(&address)
                     .await
                     .map_err(|error| error.hint(rejection.hint))?;
             }
@@ -239,18 +269,39 @@ impl Client {
     }
 }
 
-impl tower_service::Service<Request<Body>> for Channel {
+impl Service<Request<Body>> for Channel {
     type Response = Response<Incoming>;
-    type Error = hyper::Error;
+    type Error = ChannelError;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), hyper::Error>> {
-        self.sender.poll_ready(context)
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), ChannelError>> {
+        // A closed connection also fails the call, and there the generated clients keep the error's text as it is.
+        match self.refusal.get() {
+            Some(_) => Poll::Ready(Ok(())),
+            None => self
+                .sender
+                .poll_ready(context)
+                .map_err(|error| explain_failure(&self.refusal, error)),
+        }
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        Box::pin(self.sender.send_request(request))
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        if let Some(value) = self.connector.authorization() {
+            request.headers_mut().insert(AUTHORIZATION, value.clone());
+        }
+        let (response, refusal) = (self.sender.send_request(request), self.refusal.clone());
+        Box::pin(async move {
+            response
+                .await
+                .map_err(|error| explain_failure(&refusal, error))
+        })
     }
+}
+
+fn explain_failure(refusal: &OnceLock<String>, error: hyper::Error) -> ChannelError {
+    refusal
+        .get()
+        .map_or(error.into(), |refusal| refusal.as_str().into())
 }
 
 #[cfg(test)]

@@ -161,6 +161,8 @@ impl From<Status> for AdminError {
             // Unknown means that the connection broke in the middle of a response.
             Grpc::Unavailable | Grpc::Unknown => Code::Unreachable,
             Grpc::InvalidArgument | Grpc::Unimplemented => Code::InvalidArgument,
+            Grpc::Unauthenticated => Code::Unauthenticated,
+            Grpc::PermissionDenied => Code::PermissionDenied,
             Grpc::ResourceExhausted => Code::Overloaded,
             _ => Code::Internal,
         };

@@ -3,6 +3,7 @@
 use std::marker::PhantomData;
 
 use bytes::Bytes;
+use chronik_security::tls::{EXPECTS_TLS, starts_tls_record};
 use kafka_protocol::messages::{RequestHeader, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
 
@@ -35,6 +36,11 @@ impl Codec {
             client_id,
             correlation_id: 0,
         }
+    }
+
+    /// Whether no request was encoded after this one.
+    pub(crate) fn is_latest<R>(&self, in_flight: &InFlight<R>) -> bool {
+        in_flight.correlation_id == self.correlation_id
     }
 
     /// Encodes a request with its length and header.
@@ -87,6 +93,7 @@ pub(crate) fn response_buffer(length: [u8; LENGTH_BYTES]) -> Result<Vec<u8>, Cli
     let len = i32::from_be_bytes(length);
     match usize::try_from(len) {
         Ok(len) if len <= MAX_RESPONSE_BYTES => Ok(vec![0; len]),
+        _ if starts_tls_record(&length) => Err(ClientError::Tls(EXPECTS_TLS.to_owned())),
         _ => Err(ClientError::InvalidResponse(format!("length {len}"))),
     }
 }

@@ -1,41 +1,74 @@
 //! The blocking and the async connection to one broker; no other code opens a Kafka connection.
 //!
 //! After an error a connection must be dropped: the late response to the failed request may still arrive on it.
+//!
+//! A SASL session that nears its end is renewed before the next request that has none in flight before it.
 
+use std::fmt::Display;
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use chronik_security::credentials::Connector;
+use chronik_security::tls::{self, AsyncStream, Stream};
 use kafka_protocol::protocol::Request;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::codec::{Codec, InFlight, LENGTH_BYTES, response_buffer};
 use crate::error::ClientError;
+use crate::login::{self, Login};
 
 /// A blocking connection. It uses no other thread, so its socket is in the caller's network namespace.
 #[derive(Debug)]
 pub struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     codec: Codec,
+    connector: Connector,
+    /// When to log in again.
+    renewal: Option<Instant>,
+    /// The response to the latest request was read.
+    is_idle: bool,
 }
 
 /// A connection for tokio, with one request in flight.
 #[derive(Debug)]
 pub struct AsyncConnection {
-    stream: tokio::net::TcpStream,
+    stream: AsyncStream,
     codec: Codec,
+    connector: Connector,
+    /// When to log in again.
+    renewal: Option<Instant>,
 }
 
 impl Connection {
+    /// Connects in plaintext.
     pub fn open(
         address: SocketAddr,
         client_id: &'static str,
         timeout: Duration,
     ) -> Result<Self, ClientError> {
-        let stream = TcpStream::connect_timeout(&address, timeout).map_err(ClientError::NotSent)?;
-        stream.set_nodelay(true).map_err(ClientError::NotSent)?;
-        let codec = Codec::new(client_id);
-        Ok(Self { stream, codec })
+        Self::open_with(address, client_id, timeout, &Connector::default())
+    }
+
+    /// Connects to `HOST:PORT` and logs in; the timeout covers both.
+    pub fn open_with(
+        address: impl Display,
+        client_id: &'static str,
+        timeout: Duration,
+        connector: &Connector,
+    ) -> Result<Self, ClientError> {
+        let deadline = Instant::now() + timeout;
+        let mut connection = Self {
+            stream: connector.connect(&address.to_string(), timeout)?,
+            codec: Codec::new(client_id),
+            connector: connector.clone(),
+            renewal: None,
+            is_idle: true,
+        };
+        connection
+            .log_in(deadline)
+            .map_err(ClientError::during_login)?;
+        Ok(connection)
     }
 
     /// Sends a request and waits for its response; the timeout covers both.
@@ -57,7 +90,11 @@ impl Connection {
         request: &R,
         deadline: Instant,
     ) -> Result<InFlight<R>, ClientError> {
+        if self.is_idle && self.renewal.take_if(|at| *at <= Instant::now()).is_some() {
+            self.log_in(deadline).map_err(ClientError::during_login)?;
+        }
         let (frame, in_flight) = self.codec.encode(version, request)?;
+        self.is_idle = false;
         self.write_all(&frame, deadline)?;
         Ok(in_flight)
     }
@@ -72,59 +109,72 @@ impl Connection {
         self.read_exact(&mut length, deadline)?;
         let mut frame = response_buffer(length)?;
         self.read_exact(&mut frame, deadline)?;
+        self.is_idle = self.codec.is_latest(&in_flight);
         in_flight.decode_response(frame)
     }
 
+    fn log_in(&mut self, deadline: Instant) -> Result<(), ClientError> {
+        let Some(sasl) = &self.connector.credentials().sasl else {
+            return Ok(());
+        };
+        let mut login = Login::start(sasl)?;
+        let in_flight = self.send(login::VERSION, &login.handshake(), deadline)?;
+        login.accept_handshake(&self.receive(in_flight, deadline)?)?;
+        while let Some(request) = login.next_request() {
+            let in_flight = self.send(login::VERSION, &request, deadline)?;
+            login.accept(&self.receive(in_flight, deadline)?)?;
+        }
+        self.renewal = login.renewal();
+        Ok(())
+    }
+
     fn write_all(&mut self, frame: &[u8], deadline: Instant) -> Result<(), ClientError> {
+        self.stream.set_deadline(deadline);
         let mut written = 0;
         while written < frame.len() {
-            let step = time_left(deadline)
-                .and_then(|left| self.stream.set_write_timeout(Some(left)))
-                .and_then(|()| self.stream.write(&frame[written..]));
-            match step {
+            match self.stream.write(&frame[written..]) {
                 Ok(0) => return Err(classify(written > 0, io::ErrorKind::WriteZero.into())),
                 Ok(count) => written += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(classify(written > 0, error)),
             }
         }
-        Ok(())
+        self.stream.flush().map_err(|error| classify(true, error))
     }
 
     fn read_exact(&mut self, buffer: &mut [u8], deadline: Instant) -> Result<(), ClientError> {
-        let mut filled = 0;
-        while filled < buffer.len() {
-            let step = time_left(deadline)
-                .and_then(|left| self.stream.set_read_timeout(Some(left)))
-                .and_then(|()| self.stream.read(&mut buffer[filled..]));
-            match step {
-                Ok(0) => return Err(classify(true, io::ErrorKind::UnexpectedEof.into())),
-                Ok(count) => filled += count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(classify(true, error)),
-            }
-        }
-        Ok(())
+        self.stream.set_deadline(deadline);
+        self.stream
+            .read_exact(buffer)
+            .map_err(|error| classify(true, error))
     }
 }
 
 impl AsyncConnection {
-    /// Connects to `host:port`.
+    /// Connects to `HOST:PORT` in plaintext.
     pub async fn open(
         address: &str,
         client_id: &'static str,
         timeout: Duration,
     ) -> Result<Self, ClientError> {
-        let timed_out = |_| {
-            let cause = format!("no connection within {timeout:?}");
-            Err(io::Error::new(io::ErrorKind::TimedOut, cause))
+        Self::open_with(address, client_id, timeout, &Connector::default()).await
+    }
+
+    /// Connects to `HOST:PORT` and logs in; the timeout applies to each of the two.
+    pub async fn open_with(
+        address: &str,
+        client_id: &'static str,
+        timeout: Duration,
+        connector: &Connector,
+    ) -> Result<Self, ClientError> {
+        let mut connection = Self {
+            stream: connector.connect_async(address, &[], timeout).await?,
+            codec: Codec::new(client_id),
+            connector: connector.clone(),
+            renewal: None,
         };
-        let connect = tokio::time::timeout(timeout, tokio::net::TcpStream::connect(address));
-        let stream = connect.await.unwrap_or_else(timed_out);
-        let stream = stream.map_err(ClientError::NotSent)?;
-        stream.set_nodelay(true).map_err(ClientError::NotSent)?;
-        let codec = Codec::new(client_id);
-        Ok(Self { stream, codec })
+        connection.log_in(timeout).await?;
+        Ok(connection)
     }
 
     /// Sends a request and waits for its response; the timeout covers both. Every I/O error counts as an unknown
@@ -133,36 +183,65 @@ impl AsyncConnection {
         &mut self,
         version: i16,
         request: &R,
-        timeout: Duration,
+        mut timeout: Duration,
     ) -> Result<R::Response, ClientError> {
-        let (frame, in_flight) = self.codec.encode(version, request)?;
-        let response = tokio::time::timeout(timeout, self.exchange(&frame)).await;
-        in_flight.decode_response(response.map_err(|_| ClientError::Timeout)??)
+        let now = Instant::now();
+        if self.renewal.is_some_and(|at| at <= now) {
+            self.log_in(timeout).await?;
+            timeout = timeout.saturating_sub(now.elapsed());
+        }
+        let response = tokio::time::timeout(timeout, self.exchange(version, request)).await;
+        response.unwrap_or(Err(ClientError::Timeout))
     }
 
-    async fn exchange(&mut self, request: &[u8]) -> Result<Vec<u8>, ClientError> {
-        let lost = ClientError::Disconnected;
-        self.stream.write_all(request).await.map_err(lost)?;
+    async fn log_in(&mut self, timeout: Duration) -> Result<(), ClientError> {
+        let Some(sasl) = &self.connector.credentials().sasl else {
+            return Ok(());
+        };
+        let mut login = Login::start(sasl)?;
+        // Boxed, so that it does not add to the future of every call.
+        let exchanges = Box::pin(async move {
+            let response = self.exchange(login::VERSION, &login.handshake()).await?;
+            login.accept_handshake(&response)?;
+            while let Some(request) = login.next_request() {
+                let response = self.exchange(login::VERSION, &request).await?;
+                login.accept(&response)?;
+            }
+            self.renewal = login.renewal();
+            Ok(())
+        });
+        let outcome = tokio::time::timeout(timeout, exchanges).await;
+        outcome
+            .unwrap_or(Err(ClientError::Timeout))
+            .map_err(ClientError::during_login)
+    }
+
+    async fn exchange<R: Request>(
+        &mut self,
+        version: i16,
+        request: &R,
+    ) -> Result<R::Response, ClientError> {
+        let (request, in_flight) = self.codec.encode(version, request)?;
+        let lost = |error| classify(true, error);
+        self.stream.write_all(&request).await.map_err(lost)?;
+        self.stream.flush().await.map_err(lost)?;
         let mut length = [0; LENGTH_BYTES];
         self.stream.read_exact(&mut length).await.map_err(lost)?;
         let mut frame = response_buffer(length)?;
         self.stream.read_exact(&mut frame).await.map_err(lost)?;
-        Ok(frame)
+        in_flight.decode_response(frame)
     }
-}
-
-fn time_left(deadline: Instant) -> io::Result<Duration> {
-    let left = deadline.saturating_duration_since(Instant::now());
-    if left.is_zero() {
-        return Err(io::ErrorKind::TimedOut.into());
-    }
-    Ok(left)
 }
 
 fn classify(has_written: bool, error: io::Error) -> ClientError {
+    if let Some(explanation) = tls::explain(&error) {
+        return ClientError::Tls(explanation);
+    }
     match error.kind() {
         _ if !has_written => ClientError::NotSent(error),
-        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => ClientError::Timeout,
+        io::ErrorKind::TimedOut => ClientError::Timeout,
+        // Without the advice to programmers that TLS adds.
+        kind @ io::ErrorKind::UnexpectedEof => ClientError::Disconnected(kind.into()),
         _ => ClientError::Disconnected(error),
     }
 }
@@ -172,7 +251,14 @@ mod tests {
     use std::net::TcpListener;
     use std::thread;
 
-    use kafka_protocol::messages::ApiVersionsRequest;
+    use bytes::Bytes;
+    use chronik_security::credentials::{Credentials, Sasl};
+    use chronik_security::scram::{ClientFirst, Hash, Record};
+    use kafka_protocol::messages::{
+        ApiVersionsRequest, RequestHeader, SaslAuthenticateRequest, SaslAuthenticateResponse,
+        SaslHandshakeRequest,
+    };
+    use kafka_protocol::protocol::{Decodable, Encodable};
 
     use super::*;
 
@@ -205,6 +291,88 @@ mod tests {
             Err(error) => Err(error),
         };
         [blocking, on_tokio].map(|response| Ok(response?.error_code))
+    }
+
+    /// A broker with the password "right" and sessions of a millisecond. The error code of its ApiVersions responses is
+    /// the number of logins so far.
+    fn scram_broker() -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let (mut length, mut exchange, mut logins) = ([0; LENGTH_BYTES], None, 0);
+            while stream.read_exact(&mut length).is_ok() {
+                let mut frame = response_buffer(length).unwrap();
+                stream.read_exact(&mut frame).unwrap();
+                let mut frame = Bytes::from(frame);
+                let header = RequestHeader::decode(&mut frame, 1).unwrap();
+                let mut response = header.correlation_id.to_be_bytes().to_vec();
+                match header.request_api_key {
+                    SaslHandshakeRequest::KEY => response.extend([0; 6]),
+                    ApiVersionsRequest::KEY => response.extend([0, logins, 0, 0, 0, 0]),
+                    _ => {
+                        let message = SaslAuthenticateRequest::decode(&mut frame, 1)
+                            .unwrap()
+                            .auth_bytes;
+                        let reply = match exchange.take() {
+                            None => {
+                                let record =
+                                    Record::from_password(Hash::Sha256, &"right".into(), 4096)
+                                        .unwrap();
+                                let (server, reply) =
+                                    ClientFirst::parse(&message).unwrap().challenge(record);
+                                exchange = Some(server);
+                                Ok(reply)
+                            }
+                            Some(server) => server.finish(&message).inspect(|_| logins += 1),
+                        };
+                        let body = SaslAuthenticateResponse::default()
+                            .with_error_code(if reply.is_ok() { 0 } else { 58 })
+                            .with_auth_bytes(reply.unwrap_or_default().into())
+                            .with_session_lifetime_ms(1);
+                        body.encode(&mut response, 1).unwrap();
+                    }
+                }
+                let length = (response.len() as u32).to_be_bytes();
+                stream
+                    .write_all(&[&length[..], &response].concat())
+                    .unwrap();
+            }
+        });
+        address
+    }
+
+    /// 85 % of one millisecond is rounded down to none, so a renewal is always due.
+    #[tokio::test]
+    async fn a_session_is_renewed_when_nothing_is_in_flight() {
+        let with_password = |password: &str| {
+            let sasl = Some(Sasl::scram("alice", password.into()));
+            Connector::new(Credentials { tls: None, sasl }).unwrap()
+        };
+        let refused = Connection::open_with(scram_broker(), "test", LONG, &with_password("wrong"));
+        assert!(matches!(refused, Err(ClientError::Authentication(_))));
+        let (request, right) = (ApiVersionsRequest::default(), with_password("right"));
+        let mut blocking = Connection::open_with(scram_broker(), "test", LONG, &right).unwrap();
+        let deadline = Instant::now() + LONG;
+        for in_flight in [(); 2].map(|()| blocking.send(0, &request, deadline).unwrap()) {
+            assert_eq!(blocking.receive(in_flight, deadline).unwrap().error_code, 2);
+        }
+        assert_eq!(blocking.call(0, &request, LONG).unwrap().error_code, 3);
+        let address = scram_broker().to_string();
+        let mut on_tokio = AsyncConnection::open_with(&address, "test", LONG, &right)
+            .await
+            .unwrap();
+        assert_eq!(
+            on_tokio.call(0, &request, LONG).await.unwrap().error_code,
+            2
+        );
+    }
+
+    #[tokio::test]
+    async fn a_tls_alert_is_recognised() {
+        for result in call_both(|| broker(b"\x15\x03\x03\0\x02\x02\x32", true)).await {
+            assert!(matches!(result, Err(ClientError::Tls(_))));
+        }
     }
 
     #[tokio::test]

@@ -8,6 +8,7 @@ mod codec;
 mod connection;
 mod decode;
 mod error;
+mod login;
 mod topics;
 
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The requests that several tools share: Metadata and CreateTopics.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -122,6 +122,14 @@ impl Metadata {
 }
 
 impl Broker {
+    /// `HOST:PORT` as advertised. TLS verifies that name, and not what it resolves to.
+    pub fn endpoint(&self) -> String {
+        match self.host.parse::<Ipv6Addr>() {
+            Ok(_) => format!("[{}]:{}", self.host, self.port),
+            Err(_) => format!("{}:{}", self.host, self.port),
+        }
+    }
+
     /// Resolves the advertised host, which may be a name or an IP address.
     pub fn address(&self) -> Option<SocketAddr> {
         let port = u16::try_from(self.port).ok()?;

@@ -5,11 +5,15 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use chronik_security::credentials::{Connector, Credentials};
+
 use crate::cluster::Cluster;
 use crate::error::LocalError;
 use crate::node::Node;
 use crate::ports::free_port;
+use crate::probe::Endpoint;
 use crate::process::Launch;
+use crate::security::Security;
 
 /// The slowest startup to allow for is recovery of a full disk on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,6 +34,9 @@ pub struct ChronikOptions {
     settings: Vec<(String, String)>,
     /// Keys that differ between the nodes of a cluster, each with the prefix that precedes the node id.
     numbered: Vec<(String, String)>,
+    /// The named Kafka listeners that get a free port.
+    named_listeners: Vec<String>,
+    security: Option<Security>,
 }
 
 impl Listeners {
@@ -62,6 +69,8 @@ impl ChronikOptions {
             dir: dir.into(),
             settings: Vec::new(),
             numbered: Vec::new(),
+            named_listeners: Vec::new(),
+            security: None,
         }
     }
 
@@ -79,13 +88,24 @@ impl ChronikOptions {
         self
     }
 
+    /// Secures all ports, and issues each node a certificate for its addresses. Other settings override these.
+    #[must_use]
+    pub fn secured(mut self, security: &Security) -> Self {
+        self.security = Some(security.clone());
+        self
+    }
+
+    /// Adds a Kafka listener on a free port, which [`Node::listener`] returns. Its other keys are `listener.NAME.KEY`.
+    #[must_use]
+    pub fn with_listener(mut self, name: &str, protocol: &str) -> Self {
+        self.named_listeners.push(name.to_owned());
+        self.with(&format!("listener.{name}.protocol"), protocol)
+    }
+
     /// Starts the node on free loopback ports and waits until it is ready.
     pub fn start(&self) -> Result<Node, LocalError> {
         let listeners = Listeners::free()?;
-        let launch = self.launch(listeners)?;
-        let data_dir = self.dir.join("data");
-        let (kafka, admin) = (listeners.kafka, Some(listeners.admin));
-        let mut node = Node::new(launch, kafka, admin, data_dir, READY_TIMEOUT);
+        let mut node = self.node(self.launch(listeners)?, listeners)?;
         node.start()?;
         Ok(node)
     }
@@ -115,7 +135,7 @@ impl ChronikOptions {
             let variables = settings.map(|(key, value)| (environment_name(key), value));
             launch.environment.extend(variables);
         }
-        Ok(cluster(launches, listeners))
+        self.assemble(launches, listeners)
     }
 
     fn cluster_of(
@@ -123,10 +143,7 @@ impl ChronikOptions {
         listeners: &[Listeners],
         initial_nodes: usize,
     ) -> Result<Cluster, LocalError> {
-        Ok(cluster(
-            self.launches_of(listeners, initial_nodes)?,
-            listeners,
-        ))
+        self.assemble(self.launches_of(listeners, initial_nodes)?, listeners)
     }
 
     /// Creates a cluster bootstrapped by `initial_nodes` nodes, plus nodes that may join later and are not in the initial
@@ -192,36 +209,98 @@ impl ChronikOptions {
             flag("--admin-listen", listeners.admin.to_string()),
             flag("--node-data-dir", data_dir.display().to_string()),
         ];
+        let mut environment = self.security_environment(listeners)?;
+        for name in &self.named_listeners {
+            let address = SocketAddr::new(listeners.kafka.ip(), free_port()?);
+            environment.push((
+                environment_name(&format!("listener.{name}.listen")),
+                address.to_string(),
+            ));
+        }
+        let settings = self.settings.iter();
+        environment.extend(settings.map(|(key, value)| (environment_name(key), value.clone())));
         Ok(Launch {
             name: "chronik-server".into(),
             program: self.program.clone(),
             args: args.into_iter().flatten().collect(),
-            environment: self
-                .settings
-                .iter()
-                .map(|(key, value)| (environment_name(key), value.clone()))
-                .collect(),
+            environment,
             working_dir: self.dir.clone(),
             log: log_path(&self.dir),
         })
     }
-}
 
-fn cluster(launches: Vec<Launch>, listeners: &[Listeners]) -> Cluster {
-    let nodes = launches
-        .into_iter()
-        .zip(listeners)
-        .map(|(launch, listeners)| {
-            let data_dir = launch.working_dir.join("data");
-            Node::new(
-                launch,
-                listeners.kafka,
-                Some(listeners.admin),
-                data_dir,
-                READY_TIMEOUT,
-            )
-        });
-    Cluster::new(nodes.collect())
+    /// Issues the node's certificate, if it is secured.
+    fn security_environment(
+        &self,
+        listeners: Listeners,
+    ) -> Result<Vec<(String, String)>, LocalError> {
+        let Some(security) = &self.security else {
+            return Ok(Vec::new());
+        };
+        let id = self
+            .setting("node.id")
+            .and_then(|id| id.parse().ok())
+            .unwrap_or(1);
+        let addresses = listeners.all().map(|address| address.ip().to_string());
+        let advertised = self
+            .settings
+            .iter()
+            .filter(|(key, _)| key.ends_with(".advertised"));
+        let mut hosts = vec!["localhost"];
+        hosts.extend(addresses.iter().map(String::as_str));
+        hosts.extend(advertised.filter_map(|(_, address)| Some(address.rsplit_once(':')?.0)));
+        security.ensure_node(
+            id,
+            self.setting("cluster.name").unwrap_or("default"),
+            &hosts,
+        )?;
+        let settings = security.chronik_settings(id).into_iter();
+        Ok(settings
+            .map(|(key, value)| (environment_name(key), value))
+            .collect())
+    }
+
+    fn setting(&self, key: &str) -> Option<&str> {
+        let (_, value) = self.settings.iter().rfind(|(known, _)| known == key)?;
+        Some(value)
+    }
+
+    fn assemble(
+        &self,
+        launches: Vec<Launch>,
+        listeners: &[Listeners],
+    ) -> Result<Cluster, LocalError> {
+        let nodes = launches.into_iter().zip(listeners);
+        let nodes = nodes.map(|(launch, listeners)| self.node(launch, *listeners));
+        Ok(Cluster::new(nodes.collect::<Result<_, _>>()?))
+    }
+
+    /// A node that is probed with as much of the administrator's credentials as its ports take.
+    fn node(&self, launch: Launch, listeners: Listeners) -> Result<Node, LocalError> {
+        let all = self
+            .security
+            .as_ref()
+            .map(Security::admin)
+            .unwrap_or_default();
+        let protocol = self.setting("kafka.protocol").unwrap_or(all.protocol());
+        let kafka = Connector::new(Credentials {
+            tls: all.tls.clone().filter(|_| protocol.ends_with("ssl")),
+            sasl: all.sasl.filter(|_| protocol.starts_with("sasl")),
+        })?;
+        // Unlike the password, the certificate works without a quorum.
+        let tls = all.tls.filter(|_| self.setting("admin.tls") != Some("off"));
+        let admin = Connector::new(Credentials { tls, sasl: None })?;
+        let kafka = Endpoint::new(listeners.kafka, &kafka);
+        let admin = Endpoint::new(listeners.admin, &admin);
+        let data_dir = launch.working_dir.join("data");
+        Ok(Node::new(
+            launch,
+            kafka,
+            Some(admin),
+            data_dir,
+            READY_TIMEOUT,
+        ))
+    }
 }
 
 fn loopback(port: u16) -> SocketAddr {
@@ -233,7 +312,7 @@ fn log_path(dir: &Path) -> PathBuf {
 }
 
 /// `raft.election_ticks` is `CHRONIK_RAFT_ELECTION_TICKS`.
-fn environment_name(key: &str) -> String {
+pub(crate) fn environment_name(key: &str) -> String {
     format!("CHRONIK_{}", key.replace('.', "_").to_uppercase())
 }
 

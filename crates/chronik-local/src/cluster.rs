@@ -74,7 +74,7 @@ impl Cluster {
 
     /// The cluster as a running node sees it.
     pub fn metadata(&self, id: usize, topics: Option<&[&str]>) -> Option<Metadata> {
-        probe::metadata(self.node(id).kafka_address(), topics).ok()
+        probe::metadata(self.node(id).kafka_endpoint(), topics).ok()
     }
 
     /// Waits until a node's metadata satisfies a condition, and returns it.

@@ -58,6 +58,8 @@ pub enum LocalError {
     },
     #[error(transparent)]
     TimedOut(#[from] crate::wait::TimedOut),
+    #[error(transparent)]
+    Tls(#[from] chronik_security::tls::TlsError),
     #[error("no free port between {first} and {last}")]
     NoFreePort { first: u16, last: u16 },
     #[error("cannot parse the stored result {path}; remove it, or run without --resume")]

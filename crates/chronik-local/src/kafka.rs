@@ -7,18 +7,26 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use chronik_security::certificate::{Validity, write_private};
+use chronik_security::credentials::Connector;
+use chronik_security::tls::node_name;
+
 use crate::cluster::Cluster;
 use crate::error::LocalError;
 use crate::foreign::{maven, run};
 use crate::node::Node;
 use crate::ports::free_port;
+use crate::probe::Endpoint;
 use crate::process::Launch;
+use crate::security::{Security, SecurityLevel};
 
 /// The current release, from Maven Central.
 pub const VERSION: &str = "4.3.0";
 
 /// Allows for JVM startup on a busy two-core machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
+/// The name in the certificate that the nodes of a secured cluster share.
+const CLUSTER_NAME: &str = "kafka";
 /// `KAFKA_HEAP_OPTS` of the shipped `kafka-server-start.sh`.
 const SERVER_HEAP: [&str; 2] = ["-Xmx1G", "-Xms1G"];
 /// `KAFKA_HEAP_OPTS` of the shipped performance tools.
@@ -55,6 +63,7 @@ impl Listeners {
 pub struct KafkaOptions {
     dir: PathBuf,
     settings: Vec<(String, String)>,
+    security: Option<Security>,
 }
 
 impl KafkaOptions {
@@ -63,12 +72,21 @@ impl KafkaOptions {
         Self {
             dir: dir.into(),
             settings: Vec::new(),
+            security: None,
         }
     }
 
     #[must_use]
     pub fn with(mut self, key: &str, value: &str) -> Self {
         self.settings.push((key.to_owned(), value.to_owned()));
+        self
+    }
+
+    /// Puts TLS on all listeners. [`SecurityLevel::Full`] adds SCRAM, and the StandardAuthorizer with the administrator
+    /// as a super user.
+    #[must_use]
+    pub fn secured(mut self, security: &Security) -> Self {
+        self.security = Some(security.clone());
         self
     }
 
@@ -101,9 +119,28 @@ impl KafkaOptions {
         let data_dir = self.dir.join("data");
         let properties = self.dir.join("server.properties");
         let logging = self.dir.join("log4j2.yaml");
-        write(&properties, &self.properties(id, listeners, &data_dir))?;
+        write_private(
+            &properties,
+            &self.properties(id, listeners, &data_dir).into(),
+        )?;
         write(&logging, LOGGING)?;
-        format(&class_path, &properties, &logging, listeners.len())?;
+        let mut connector = Connector::default();
+        if let Some(security) = &self.security {
+            let hosts = ["127.0.0.1", "localhost"];
+            let issued = security.authority()?.issue_node(
+                None,
+                CLUSTER_NAME,
+                &hosts,
+                Validity::days(365),
+            )?;
+            issued.write_keystore(&self.keystore())?;
+            connector = Connector::new(security.admin())?;
+        }
+        let full = self
+            .security
+            .as_ref()
+            .filter(|security| security.level() == SecurityLevel::Full);
+        format(&class_path, &properties, &logging, listeners.len(), full)?;
         let mut args: Vec<OsString> = Vec::new();
         args.extend(SERVER_HEAP.map(OsString::from));
         args.extend(PERFORMANCE.map(OsString::from));
@@ -118,7 +155,7 @@ impl KafkaOptions {
             working_dir: self.dir.clone(),
             log: self.dir.join("kafka.log"),
         };
-        let kafka = listeners[id - 1].kafka;
+        let kafka = Endpoint::new(listeners[id - 1].kafka, &connector);
         Ok(Node::new(launch, kafka, None, data_dir, READY_TIMEOUT))
     }
 
@@ -128,15 +165,20 @@ impl KafkaOptions {
         let quorum = quorum(listeners);
         let factor = listeners.len().min(3);
         let in_sync = factor.min(2);
+        let (protocol, controller_protocol) = match self.security.as_ref().map(Security::level) {
+            None => ("PLAINTEXT", "PLAINTEXT"),
+            Some(SecurityLevel::Tls) => ("SSL", "SSL"),
+            Some(SecurityLevel::Full) => ("SASL_SSL", "SSL"),
+        };
         let mut text = format!(
             "process.roles=broker,controller\n\
              node.id={id}\n\
              {quorum}\n\
-             listeners=PLAINTEXT://{kafka},CONTROLLER://{controller}\n\
-             inter.broker.listener.name=PLAINTEXT\n\
-             advertised.listeners=PLAINTEXT://{kafka},CONTROLLER://{controller}\n\
+             listeners={protocol}://{kafka},CONTROLLER://{controller}\n\
+             inter.broker.listener.name={protocol}\n\
+             advertised.listeners={protocol}://{kafka},CONTROLLER://{controller}\n\
              controller.listener.names=CONTROLLER\n\
-             listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT\n\
+             listener.security.protocol.map=CONTROLLER:{controller_protocol},{protocol}:{protocol}\n\
              num.network.threads=3\n\
              num.io.threads=8\n\
              socket.send.buffer.bytes=102400\n\
@@ -155,10 +197,47 @@ impl KafkaOptions {
              log.retention.check.interval.ms=300000\n",
             data_dir.display()
         );
+        text.extend(
+            self.security
+                .as_ref()
+                .map(|security| self.security_properties(security)),
+        );
         for (key, value) in &self.settings {
             text.push_str(&format!("{key}={value}\n"));
         }
         text
+    }
+
+    /// Brokers show their certificate to controllers, and log in to each other as the administrator.
+    fn security_properties(&self, security: &Security) -> String {
+        let mut text = format!(
+            "ssl.keystore.type=PEM\n\
+             ssl.keystore.location={}\n\
+             ssl.truststore.type=PEM\n\
+             ssl.truststore.location={}\n\
+             listener.name.controller.ssl.client.auth=required\n",
+            self.keystore().display(),
+            security.ca().display()
+        );
+        if security.level() == SecurityLevel::Full {
+            let (admin, password) = (Security::ADMIN, security.password().expose());
+            let node = node_name(None, CLUSTER_NAME);
+            let module = "org.apache.kafka.common.security.scram.ScramLoginModule required";
+            text.push_str(&format!(
+                "sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512\n\
+                 sasl.mechanism.inter.broker.protocol=SCRAM-SHA-256\n\
+                 listener.name.sasl_ssl.scram-sha-256.sasl.jaas.config={module} username=\"{admin}\" password=\"{password}\";\n\
+                 listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config={module};\n\
+                 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
+                 allow.everyone.if.no.acl.found=false\n\
+                 super.users=User:{admin};User:CN={admin};User:CN={node}\n"
+            ));
+        }
+        text
+    }
+
+    fn keystore(&self) -> PathBuf {
+        self.dir.join("keystore.pem")
     }
 }
 
@@ -228,6 +307,7 @@ fn format(
     properties: &Path,
     logging: &Path,
     nodes: usize,
+    administrator: Option<&Security>,
 ) -> Result<(), LocalError> {
     let standalone = (nodes == 1).then_some("--standalone");
     let mut tool = Command::new("java");
@@ -241,6 +321,15 @@ fn format(
     .args(standalone)
     .args(["-t", "MkU3OEVBNTcwNTJENDM2Qg", "-c"])
     .arg(properties);
+    if let Some(security) = administrator {
+        let (name, password) = (Security::ADMIN, security.password().expose());
+        for mechanism in ["SCRAM-SHA-256", "SCRAM-SHA-512"] {
+            tool.args([
+                "--add-scram",
+                &format!("{mechanism}=[name={name},password={password}]"),
+            ]);
+        }
+    }
     run("kafka-storage format", &mut tool).map(drop)
 }
 

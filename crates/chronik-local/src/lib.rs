@@ -16,6 +16,7 @@ mod paths;
 mod ports;
 pub mod probe;
 mod process;
+mod security;
 mod store;
 pub mod wait;
 
@@ -27,4 +28,5 @@ pub use node::Node;
 pub use paths::{checkout_commit, target_dir, workspace_dir};
 pub use ports::free_port;
 pub use process::{Launch, Process, Sample, pause, process_exists, terminate};
+pub use security::{Security, SecurityLevel};
 pub use store::Store;

@@ -6,9 +6,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::chronik::environment_name;
 use crate::error::LocalError;
 use crate::log_check;
-use crate::probe;
+use crate::probe::{self, Endpoint};
 use crate::process::{Launch, Process, Sample};
 use crate::wait;
 
@@ -19,8 +20,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Node {
     launch: Launch,
-    kafka: SocketAddr,
-    admin: Option<SocketAddr>,
+    kafka: Endpoint,
+    admin: Option<Endpoint>,
     data_dir: PathBuf,
     ready_timeout: Duration,
     process: Option<Process>,
@@ -31,8 +32,8 @@ impl Node {
     /// Creates a node without starting it.
     pub(crate) fn new(
         launch: Launch,
-        kafka: SocketAddr,
-        admin: Option<SocketAddr>,
+        kafka: Endpoint,
+        admin: Option<Endpoint>,
         data_dir: PathBuf,
         ready_timeout: Duration,
     ) -> Self {
@@ -49,16 +50,51 @@ impl Node {
 
     /// Returns the `bootstrap.servers` value.
     pub fn bootstrap(&self) -> String {
-        self.kafka.to_string()
+        self.kafka.address.to_string()
     }
 
     pub fn kafka_address(&self) -> SocketAddr {
-        self.kafka
+        self.kafka.address
     }
 
     /// Apache Kafka has no admin port.
     pub fn admin_address(&self) -> Option<SocketAddr> {
-        self.admin
+        self.admin.as_ref().map(|admin| admin.address)
+    }
+
+    /// The default Kafka listener, with the administrator's credentials if it is secured.
+    pub fn kafka_endpoint(&self) -> &Endpoint {
+        &self.kafka
+    }
+
+    /// The admin port, with the administrator's certificate if it is secured.
+    pub fn admin_endpoint(&self) -> Option<&Endpoint> {
+        self.admin.as_ref()
+    }
+
+    /// Changes how the node is probed, to follow a change of its settings.
+    pub fn set_endpoints(&mut self, kafka: Endpoint, admin: Endpoint) {
+        (self.kafka, self.admin) = (kafka, Some(admin));
+    }
+
+    /// The address of a named Kafka listener of a Chronik node.
+    pub fn listener(&self, name: &str) -> SocketAddr {
+        let variable = environment_name(&format!("listener.{name}.listen"));
+        let setting = self
+            .launch
+            .environment
+            .iter()
+            .rfind(|(known, _)| *known == variable);
+        let address = setting.and_then(|(_, address)| address.parse().ok());
+        address.expect("the node has this listener")
+    }
+
+    /// Sets a key of a Chronik node's configuration from the next start on.
+    pub fn set(&mut self, key: &str, value: &str) {
+        self.set_program(
+            self.launch.program.clone(),
+            &[(&environment_name(key), value)],
+        );
     }
 
     pub fn data_dir(&self) -> &Path {
@@ -214,22 +250,19 @@ impl Node {
 
     /// Waits until the node responds to Kafka requests, ready or not.
     pub fn await_listening(&mut self) -> Result<(), LocalError> {
-        let kafka = self.kafka;
+        let kafka = self.kafka.clone();
         self.await_condition("the first Kafka response", move || {
-            probe::serves_kafka(kafka)
+            probe::serves_kafka(&kafka)
         })
     }
 
     /// Waits until the node serves Kafka requests and its admin port, if it has one, reports ready.
     pub fn await_ready(&mut self) -> Result<(), LocalError> {
-        let kafka = self.kafka;
-        self.await_condition("the first Kafka response", move || {
-            probe::serves_kafka(kafka)
-        })?;
+        self.await_listening()?;
         self.time_to_serve = self.running().started().elapsed();
-        if let Some(admin) = self.admin {
+        if let Some(admin) = self.admin.clone() {
             self.await_condition("readiness", move || {
-                probe::http_ok(admin, "/readyz").is_some()
+                probe::http_ok(&admin, "/readyz").is_some()
             })?;
         }
         Ok(())
@@ -238,7 +271,7 @@ impl Node {
     /// Returns the `/readyz` result: whether the node is ready, and the text with its reasons. `None` if it does not
     /// respond.
     pub fn readiness(&self) -> Option<(bool, String)> {
-        let (status, body) = probe::http(self.admin?, "/readyz").ok()?;
+        let (status, body) = probe::http(self.admin.as_ref()?, "/readyz").ok()?;
         Some((status == 200, body))
     }
 

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use chronik_client::{ClientError, Connection};
+use chronik_security::credentials::Connector;
 use kafka_protocol::messages::ApiVersionsRequest;
 use reqwest::blocking::{Client, RequestBuilder};
 use reqwest::header::CONTENT_TYPE;
@@ -16,43 +17,99 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Allows for thousands of partitions on a busy machine.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Whether a Kafka broker responds to an ApiVersions request now.
-pub fn serves_kafka(address: SocketAddr) -> bool {
-    connect(address)
+/// A port and the credentials for it. A bare address converts into one for plaintext.
+#[derive(Clone, Debug)]
+pub struct Endpoint {
+    pub address: SocketAddr,
+    pub connector: Connector,
+}
+
+impl Endpoint {
+    pub fn new(address: SocketAddr, connector: &Connector) -> Self {
+        let connector = connector.clone();
+        Self { address, connector }
+    }
+
+    /// Connects to a Kafka port and logs in.
+    pub fn connect(&self, timeout: Duration) -> Result<Connection, ClientError> {
+        Connection::open_with(self.address, "probe", timeout, &self.connector)
+    }
+
+    /// The URL of a path on an admin port.
+    pub fn url(&self, path: &str) -> String {
+        let scheme = self.connector.credentials().scheme();
+        format!("{scheme}://{}{path}", self.address)
+    }
+
+    /// Like [`http_client`], with the credentials.
+    pub fn http_client(&self, timeout: Duration) -> reqwest::Result<Client> {
+        self.connector
+            .http_client_builder()
+            .timeout(timeout)
+            .build()
+    }
+}
+
+impl From<SocketAddr> for Endpoint {
+    fn from(address: SocketAddr) -> Self {
+        Self::new(address, &Connector::default())
+    }
+}
+
+impl From<&Endpoint> for Endpoint {
+    fn from(endpoint: &Endpoint) -> Self {
+        endpoint.clone()
+    }
+}
+
+/// Whether a Kafka broker responds to an ApiVersions request now. That needs no login, and so no quorum.
+pub fn serves_kafka(kafka: impl Into<Endpoint>) -> bool {
+    let kafka = kafka.into();
+    Endpoint::new(kafka.address, &kafka.connector.without_login())
+        .connect(TIMEOUT)
         .and_then(|mut connection| connection.call(0, &ApiVersionsRequest::default(), TIMEOUT))
         .is_ok_and(|response| response.error_code == 0)
 }
 
 /// Requests metadata for all topics or the named ones, without auto-creating any.
-pub fn metadata(address: SocketAddr, topics: Option<&[&str]>) -> Result<Metadata, ClientError> {
-    chronik_client::metadata(&mut connect(address)?, topics, TIMEOUT)
+pub fn metadata(
+    kafka: impl Into<Endpoint>,
+    topics: Option<&[&str]>,
+) -> Result<Metadata, ClientError> {
+    chronik_client::metadata(&mut kafka.into().connect(TIMEOUT)?, topics, TIMEOUT)
 }
 
 /// Creates a topic and returns the Kafka error code; 0 means success.
 pub fn create_topic(
-    address: SocketAddr,
+    kafka: impl Into<Endpoint>,
     name: &str,
     partitions: i32,
     replicas: i16,
 ) -> Result<i16, ClientError> {
-    let connection = &mut connect(address)?;
+    let connection = &mut kafka.into().connect(CREATE_TIMEOUT)?;
     chronik_client::create_topic(connection, name, partitions, replicas, &[], CREATE_TIMEOUT)
 }
 
 /// The body of a `GET` when the status is 200; `None` otherwise.
-pub fn http_ok(address: SocketAddr, path: &str) -> Option<String> {
-    let (status, body) = http(address, path).ok()?;
+pub fn http_ok(admin: impl Into<Endpoint>, path: &str) -> Option<String> {
+    let (status, body) = http(admin, path).ok()?;
     (status == 200).then_some(body)
 }
 
 /// Status and body of a `GET`.
-pub fn http(address: SocketAddr, path: &str) -> reqwest::Result<(u16, String)> {
-    send(http_client(TIMEOUT)?.get(format!("http://{address}{path}")))
+pub fn http(admin: impl Into<Endpoint>, path: &str) -> reqwest::Result<(u16, String)> {
+    let admin = admin.into();
+    send(admin.http_client(TIMEOUT)?.get(admin.url(path)))
 }
 
 /// Status and body of a `POST` of some JSON.
-pub fn http_post(address: SocketAddr, path: &str, json: &str) -> reqwest::Result<(u16, String)> {
-    let request = http_client(TIMEOUT)?.post(format!("http://{address}{path}"));
+pub fn http_post(
+    admin: impl Into<Endpoint>,
+    path: &str,
+    json: &str,
+) -> reqwest::Result<(u16, String)> {
+    let admin = admin.into();
+    let request = admin.http_client(TIMEOUT)?.post(admin.url(path));
     let request = request.header(CONTENT_TYPE, "application/json");
     send(request.body(json.to_owned()))
 }
@@ -62,17 +119,15 @@ pub fn http_post(address: SocketAddr, path: &str, json: &str) -> reqwest::Result
 /// A client opens its sockets on a thread of its own, which inherits the caller's network namespace and ends when the
 /// client is dropped. A shared client would send every request from the namespace of its first user.
 pub fn http_client(timeout: Duration) -> reqwest::Result<Client> {
-    let builder = chronik_security::http::client_builder(None).expect("plain HTTP needs no file");
-    builder.timeout(timeout).build()
+    Connector::default()
+        .http_client_builder()
+        .timeout(timeout)
+        .build()
 }
 
 fn send(request: RequestBuilder) -> reqwest::Result<(u16, String)> {
     let response = request.send()?;
     Ok((response.status().as_u16(), response.text()?))
-}
-
-fn connect(address: SocketAddr) -> Result<Connection, ClientError> {
-    Connection::open(address, "probe", TIMEOUT)
 }
 
 #[cfg(test)]

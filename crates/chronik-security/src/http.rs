@@ -9,16 +9,25 @@ use crate::tls::{TlsError, TlsFiles, provider};
 
 /// Starts a blocking client that ignores proxy settings. With `tls` it requests only `https` URLs, also after a redirect,
 /// and `TlsFiles::default()` trusts the system's CAs. Without, it reads no file and trusts no `https` server.
-#[expect(clippy::disallowed_methods, reason = "this is the replacement")]
 pub fn client_builder(tls: Option<&TlsFiles>) -> Result<ClientBuilder, TlsError> {
     let config = match tls {
         Some(files) => Arc::unwrap_or_clone(files.load()?.client_config(&["http/1.1"])?),
-        None => ClientConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
-            .map_err(|error| TlsError::new(error.to_string()))?
-            .with_root_certificates(RootCertStore::empty())
-            .with_no_client_auth(),
+        None => without_trust(),
     };
-    let builder = Client::builder().no_proxy().https_only(tls.is_some());
-    Ok(builder.tls_backend_preconfigured(config))
+    Ok(builder_with(config).https_only(tls.is_some()))
+}
+
+#[expect(clippy::disallowed_methods, reason = "this is the replacement")]
+pub(crate) fn builder_with(config: ClientConfig) -> ClientBuilder {
+    Client::builder()
+        .no_proxy()
+        .tls_backend_preconfigured(config)
+}
+
+pub(crate) fn without_trust() -> ClientConfig {
+    ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions")
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth()
 }

@@ -8,6 +8,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use prost::Message;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::*;
@@ -103,7 +104,7 @@ async fn node_id(client: &Client) -> Result<u64, AdminError> {
 async fn query(nodes: &[&Node], timeouts: Timeouts) -> Result<u64, Vec<AdminError>> {
     let addresses: Vec<String> = nodes.iter().map(|node| node.address.clone()).collect();
     let call = |client: Client| async move { node_id(&client).await };
-    let (_, id) = first_response(&addresses, timeouts, call).await?;
+    let (_, id) = first_response(&addresses, timeouts, &Connector::default(), call).await?;
     Ok(id)
 }
 
@@ -171,4 +172,22 @@ async fn a_command_that_may_have_been_executed_is_not_resent() {
         Code::Deadline
     );
     assert_eq!(hanging.requests(), 1);
+}
+
+#[tokio::test]
+async fn a_tls_alert_from_the_node_is_explained() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        stream.read_u8().await.unwrap();
+        stream
+            .write_all(b"\x15\x03\x03\0\x02\x02\x32")
+            .await
+            .unwrap();
+    });
+    let client = Client::connect(&address, TIMEOUTS).await.unwrap();
+    let error = node_id(&client).await.unwrap_err();
+    assert_eq!(error.code, Code::Unreachable);
+    assert!(error.message.contains("the port expects TLS"), "{error}");
 }

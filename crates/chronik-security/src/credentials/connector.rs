@@ -5,12 +5,14 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use reqwest::header::{AUTHORIZATION, HeaderValue};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
 use super::Credentials;
-use crate::tls::{AsyncStream, Stream, TlsError, TlsSet, explain, server_name};
+use crate::http;
+use crate::tls::{AsyncStream, Fingerprint, Stream, TlsError, TlsFiles, explain, server_name};
 
 /// Credentials with their files loaded; cheap to clone. The default is plaintext.
 ///
@@ -19,7 +21,14 @@ use crate::tls::{AsyncStream, Stream, TlsError, TlsSet, explain, server_name};
 pub struct Connector {
     credentials: Arc<Credentials>,
     /// The last files that were usable.
-    loaded: Option<Arc<Mutex<Arc<TlsSet>>>>,
+    loaded: Option<Arc<Mutex<Loaded>>>,
+    authorization: Option<HeaderValue>,
+}
+
+#[derive(Clone, Debug)]
+struct Loaded {
+    fingerprint: Fingerprint,
+    config: Arc<ClientConfig>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -33,23 +42,54 @@ pub enum ConnectError {
 }
 
 impl Connector {
-    /// Fails if the TLS files are not usable.
+    /// Fails if the TLS files or the token are not usable.
     pub fn new(credentials: Credentials) -> Result<Self, TlsError> {
-        let mut loaded = None;
-        if let Some(files) = &credentials.tls {
-            let set = files.load()?;
-            set.client_config(&[])?;
-            loaded = Some(Arc::new(Mutex::new(Arc::new(set))));
+        let loaded = credentials.tls.as_ref().map(load).transpose()?;
+        let mut authorization = None;
+        if let Some(text) = credentials.authorization() {
+            let mut value = HeaderValue::from_str(text.expose()).map_err(|_| {
+                TlsError::new("the token contains a control character; it must be one line")
+            })?;
+            value.set_sensitive(true);
+            authorization = Some(value);
         }
-        let credentials = Arc::new(credentials);
         Ok(Self {
-            credentials,
-            loaded,
+            credentials: Arc::new(credentials),
+            loaded: loaded.map(|loaded| Arc::new(Mutex::new(loaded))),
+            authorization,
         })
     }
 
     pub fn credentials(&self) -> &Credentials {
         &self.credentials
+    }
+
+    /// [`Credentials::authorization`] as a header value that is never printed.
+    pub fn authorization(&self) -> Option<&HeaderValue> {
+        self.authorization.as_ref()
+    }
+
+    /// The same TLS settings without the password or token.
+    pub fn without_login(&self) -> Self {
+        let tls = self.credentials.tls.clone();
+        Self {
+            credentials: Arc::new(Credentials { tls, sasl: None }),
+            loaded: self.loaded.clone(),
+            authorization: None,
+        }
+    }
+
+    /// Starts a blocking HTTP client for the admin port. It keeps the files as they are now.
+    pub fn http_client_builder(&self) -> reqwest::blocking::ClientBuilder {
+        let config = self.tls_config(&["http/1.1"]);
+        let is_tls = config.is_some();
+        let headers = self
+            .authorization
+            .iter()
+            .map(|value| (AUTHORIZATION, value.clone()));
+        http::builder_with(config.unwrap_or_else(http::without_trust))
+            .https_only(is_tls)
+            .default_headers(headers.collect())
     }
 
     /// Connects to `HOST:PORT`, with a TLS handshake that verifies `HOST`. It uses no other thread.
@@ -110,23 +150,38 @@ impl Connector {
         address: &str,
         alpn: &[&str],
     ) -> Result<Option<(Arc<ClientConfig>, ServerName<'static>)>, TlsError> {
-        let (Some(files), Some(loaded)) = (&self.credentials.tls, &self.loaded) else {
+        let Some(config) = self.tls_config(alpn) else {
             return Ok(None);
         };
-        let mut set = lock(loaded).clone();
-        // Between the replacement of a key and of its certificate the files do not load; the old ones still work.
-        if files.fingerprint() != set.fingerprint()
-            && let Ok(newer) = files.load()
-        {
-            set = Arc::new(newer);
-            *lock(loaded) = set.clone();
-        }
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        Ok(Some((set.client_config(alpn)?, server_name(host)?)))
+        Ok(Some((Arc::new(config), server_name(host)?)))
+    }
+
+    fn tls_config(&self, alpn: &[&str]) -> Option<ClientConfig> {
+        let (files, shared) = (self.credentials.tls.as_ref()?, self.loaded.as_ref()?);
+        let mut loaded = lock(shared).clone();
+        // Between the replacement of a key and of its certificate the files do not load; the old ones still work.
+        if files.fingerprint() != loaded.fingerprint
+            && let Ok(newer) = load(files)
+        {
+            *lock(shared) = newer.clone();
+            loaded = newer;
+        }
+        let mut config = Arc::unwrap_or_clone(loaded.config);
+        config.alpn_protocols = alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
+        Some(config)
     }
 }
 
-fn lock(loaded: &Mutex<Arc<TlsSet>>) -> MutexGuard<'_, Arc<TlsSet>> {
+fn load(files: &TlsFiles) -> Result<Loaded, TlsError> {
+    let set = files.load()?;
+    Ok(Loaded {
+        fingerprint: set.fingerprint(),
+        config: set.client_config(&[])?,
+    })
+}
+
+fn lock(loaded: &Mutex<Loaded>) -> MutexGuard<'_, Loaded> {
     loaded.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
