@@ -11,6 +11,17 @@ const JSON: &str = "#[derive(serde::Serialize, serde::Deserialize, schemars::Jso
 
 const CONTRACT: &str = "proto/chronik/admin/v1/admin.proto";
 
+/// Messages with a password or a token; `lib.rs` gives them a `Debug` without their fields.
+const SECRET: [&str; 3] = ["SetUserRequest", "SaltedPassword", "TokenCreated"];
+/// Messages of requests whose names do not end in `Request`.
+const REQUEST_PARTS: [&str; 5] = [
+    "Expect",
+    "Acl",
+    "AclFilter",
+    "QuotaEntityPart",
+    "SaltedPassword",
+];
+
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed={CONTRACT}");
     let files = protox::compile([CONTRACT], ["proto"])?;
@@ -24,6 +35,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .build_transport(false)
         .type_attribute(".", JSON)
         .message_attribute(".", "#[serde(default)]")
+        .skip_debug(SECRET.map(|name| format!(".chronik.admin.v1.{name}")))
         .btree_map(".");
     // A misspelt field in a request must not be silently ignored.
     for request in request_messages(&files) {
@@ -38,9 +50,9 @@ fn request_messages(files: &FileDescriptorSet) -> Vec<String> {
     let messages = files.file.iter().flat_map(|file| {
         let package = file.package().to_owned();
         let names = file.message_type.iter().map(|message| message.name());
-        names.map(move |name| format!("{package}.{name}"))
+        names
+            .filter(|name| name.ends_with("Request") || REQUEST_PARTS.contains(name))
+            .map(move |name| format!("{package}.{name}"))
     });
-    messages
-        .filter(|name| name.ends_with("Request") || name.ends_with("Expect"))
-        .collect()
+    messages.collect()
 }

@@ -44,6 +44,11 @@ pub(super) fn overloaded() -> AdminError {
     AdminError::new(Code::Overloaded, "the node is overloaded or shutting down")
 }
 
+pub(super) fn catching_up() -> AdminError {
+    let message = "the node is starting: its catalog has not caught up with the metadata leader";
+    AdminError::new(Code::NotReady, message).hint("chronikctl health --wait")
+}
+
 pub(super) fn unknown_node(node: NodeId) -> AdminError {
     AdminError::new(Code::NotFound, format!("there is no node {node}")).hint("chronikctl node list")
 }

@@ -37,6 +37,12 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         true => args.path.clone(),
         false => format!("/v1/{}", args.path),
     };
+    let method = Method::at(&path);
+    if method.is_some_and(|method| method.takes_secret) {
+        return Err(Failure::usage(
+            "this request contains a password, which must not be on a command line; use `chronikctl user`",
+        ));
+    }
     let fields = args.fields.iter().map(|field| {
         let pair = field.split_once('=');
         pair.ok_or_else(|| Failure::usage(format!("{field:?} is not in the form NAME=VALUE")))
@@ -46,7 +52,6 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         let target = format!("{path}?{}", query(&fields));
         return call(session, "GET", &target, "").await;
     }
-    let method = Method::at(&path);
     let body = object(&fields);
     let is_read_only = method.is_some_and(|method| method.impact == Impact::Read);
     match is_read_only || body["dry_run"] == true {

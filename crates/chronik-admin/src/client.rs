@@ -31,6 +31,7 @@ use crate::v1::groups_client::GroupsClient;
 use crate::v1::node_client::NodeClient;
 use crate::v1::placement_client::PlacementClient;
 use crate::v1::raft_client::RaftClient;
+use crate::v1::security_client::SecurityClient;
 use crate::v1::snapshots_client::SnapshotsClient;
 use crate::v1::topics_client::TopicsClient;
 use crate::v1::upgrade_client::UpgradeClient;
@@ -96,6 +97,7 @@ services! {
     groups: GroupsClient,
     snapshots: SnapshotsClient,
     upgrade: UpgradeClient,
+    security: SecurityClient,
 }
 
 /// Tries one node after another until one responds; an unresponsive node adds little delay if others are up. Only for

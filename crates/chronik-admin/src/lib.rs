@@ -25,6 +25,18 @@ pub mod v1 {
     tonic::include_proto!("chronik.admin.v1");
 }
 
+macro_rules! hide_fields {
+    ($($message:ident),+) => {
+        $(impl std::fmt::Debug for v1::$message {
+            fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                formatter.debug_struct(stringify!($message)).finish_non_exhaustive()
+            }
+        })+
+    };
+}
+
+hide_fields!(SetUserRequest, SaltedPassword, TokenCreated);
+
 /// Every `kind` of a [`v1::ClusterEvent`].
 pub const EVENT_KINDS: [&str; 20] = [
     "LEADER_CHANGED",

@@ -26,7 +26,7 @@ pub enum Impact {
     Destructive,
 }
 
-/// The role required to call a method, once callers are authenticated; each role includes those before it.
+/// The role required to call a method; each role includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
@@ -55,7 +55,10 @@ pub struct Method {
     pub path: &'static str,
     pub impact: Impact,
     pub form: Form,
-    pub role: Role,
+    /// `None` admits every authenticated caller.
+    pub role: Option<Role>,
+    /// The request contains a password, so no part of it may be repeated in an error, a log or a journal.
+    pub takes_secret: bool,
     pub summary: &'static str,
     pub request: fn() -> Schema,
     pub response: fn() -> Schema,
@@ -346,8 +349,10 @@ pub const METHODS: &[Method] = &[
         "/v1/snapshots/verify",
         "Reads a whole snapshot and checks its integrity.",
     ),
+    // A snapshot contains the users' credentials.
     Method {
         form: Form::Bytes,
+        role: Some(Role::Admin),
         ..read::<v1::SnapshotDownloadRequest, v1::SnapshotChunk>(
             "Snapshots",
             "Download",
@@ -366,6 +371,138 @@ pub const METHODS: &[Method] = &[
         "Delete",
         "/v1/snapshots/delete",
         "Permanently deletes a snapshot.",
+    ),
+    Method {
+        role: None,
+        ..read::<v1::WhoAmIRequest, v1::Identity>(
+            "Security",
+            "WhoAmI",
+            "/v1/security/whoami",
+            "The caller's principal and role.",
+        )
+    },
+    Method {
+        role: None,
+        ..read::<v1::CanIRequest, v1::AccessDecision>(
+            "Security",
+            "CanI",
+            "/v1/security/can-i",
+            "Whether the ACLs allow an operation, and which one decides; asking about another principal needs the admin role.",
+        )
+    },
+    read::<v1::SecurityStatusRequest, v1::SecurityStatus>(
+        "Security",
+        "Status",
+        "/v1/security/status",
+        "The authorization mode, and each node's ports with their certificates and plaintext clients.",
+    ),
+    read::<v1::UserListRequest, v1::UserList>(
+        "Security",
+        "ListUsers",
+        "/v1/security/users",
+        "All SCRAM users, without their credentials.",
+    )
+    .for_admins(),
+    Method {
+        takes_secret: true,
+        ..write::<v1::SetUserRequest, v1::UserChanged>(
+            "Security",
+            "SetUser",
+            "/v1/security/users/set",
+            "Creates a SCRAM user, or replaces all its credentials.",
+        )
+        .for_admins()
+    },
+    destructive::<v1::DeleteUserRequest, v1::UserChanged>(
+        "Security",
+        "DeleteUser",
+        "/v1/security/users/delete",
+        "Deletes a user with its API tokens and closes its connections; its ACLs, role and quotas stay.",
+    ),
+    read::<v1::TokenListRequest, v1::TokenList>(
+        "Security",
+        "ListTokens",
+        "/v1/security/tokens",
+        "All API tokens, expired ones included, without the tokens themselves.",
+    )
+    .for_admins(),
+    write::<v1::CreateTokenRequest, v1::TokenCreated>(
+        "Security",
+        "CreateToken",
+        "/v1/security/tokens/create",
+        "Creates a bearer token for the admin API; only this response contains it.",
+    )
+    .for_admins(),
+    destructive::<v1::DeleteTokenRequest, v1::TokenDeleted>(
+        "Security",
+        "DeleteToken",
+        "/v1/security/tokens/delete",
+        "Revokes an API token.",
+    ),
+    read::<v1::AclFilter, v1::AclList>(
+        "Security",
+        "ListAcls",
+        "/v1/security/acls",
+        "The ACLs that match a filter.",
+    )
+    .for_admins(),
+    write::<v1::CreateAclsRequest, v1::AclsChanged>(
+        "Security",
+        "CreateAcls",
+        "/v1/security/acls/create",
+        "Creates the ACLs that do not exist yet.",
+    )
+    .for_admins(),
+    destructive::<v1::DeleteAclsRequest, v1::AclsChanged>(
+        "Security",
+        "DeleteAcls",
+        "/v1/security/acls/delete",
+        "Deletes the ACLs that match any of the filters.",
+    ),
+    read::<v1::RoleListRequest, v1::RoleList>(
+        "Security",
+        "ListRoles",
+        "/v1/security/roles",
+        "The principals that have a role in the admin API.",
+    )
+    .for_admins(),
+    write::<v1::SetRoleRequest, v1::RoleChanged>(
+        "Security",
+        "SetRole",
+        "/v1/security/roles/set",
+        "Gives a principal a role in the admin API, replacing its previous one.",
+    )
+    .for_admins(),
+    destructive::<v1::DeleteRoleRequest, v1::RoleChanged>(
+        "Security",
+        "DeleteRole",
+        "/v1/security/roles/delete",
+        "Removes a principal's role, and with it its access to the admin API.",
+    ),
+    read::<v1::QuotaListRequest, v1::QuotaList>(
+        "Security",
+        "ListQuotas",
+        "/v1/security/quotas",
+        "All client quotas.",
+    ),
+    write::<v1::AlterQuotaRequest, v1::QuotaChanged>(
+        "Security",
+        "AlterQuota",
+        "/v1/security/quotas/alter",
+        "Sets and removes the quotas of a user, a client id or an IP address.",
+    ),
+    write::<v1::SetModeRequest, v1::ModeChanged>(
+        "Security",
+        "SetMode",
+        "/v1/security/mode",
+        "Sets the authorization mode of the Kafka listeners.",
+    )
+    .for_admins(),
+    write::<v1::ReloadCertificatesRequest, v1::CertificatesReloaded>(
+        "Security",
+        "ReloadCertificates",
+        "/v1/security/reload-certificates",
+        "Reads the TLS files again, on one node or on all; a port whose files are refused keeps the old ones.",
     ),
 ];
 
@@ -394,6 +531,13 @@ impl Method {
         let mut methods = METHODS.iter();
         methods.find(|method| method.service == service && method.rpc == rpc)
     }
+
+    const fn for_admins(self) -> Method {
+        Method {
+            role: Some(Role::Admin),
+            ..self
+        }
+    }
 }
 
 const fn read<Request: JsonSchema, Response: JsonSchema>(
@@ -409,7 +553,8 @@ const fn read<Request: JsonSchema, Response: JsonSchema>(
         path,
         impact: Impact::Read,
         form: Form::Object,
-        role: Role::Viewer,
+        role: Some(Role::Viewer),
+        takes_secret: false,
         summary,
         request: schema::<Request>,
         response: schema::<Response>,
@@ -425,7 +570,7 @@ const fn write<Request: JsonSchema, Response: JsonSchema>(
     Method {
         verb: Verb::Post,
         impact: Impact::Write,
-        role: Role::Operator,
+        role: Some(Role::Operator),
         ..read::<Request, Response>(service, rpc, path, summary)
     }
 }
@@ -438,7 +583,7 @@ const fn destructive<Request: JsonSchema, Response: JsonSchema>(
 ) -> Method {
     Method {
         impact: Impact::Destructive,
-        role: Role::Admin,
+        role: Some(Role::Admin),
         ..write::<Request, Response>(service, rpc, path, summary)
     }
 }

@@ -33,7 +33,7 @@ fn operation(method: &Method) -> Value {
         "summary": method.summary,
         "tags": [method.service],
         "x-impact": method.impact,
-        "x-role": method.role,
+        "x-role": method.role.map_or("none".to_owned(), |role| role.to_string()),
         "responses": responses(method),
     });
     let request = (method.request)().to_value();

@@ -51,7 +51,9 @@ fn every_rpc_has_a_route_schemas_an_impact_and_a_role() {
             Impact::Write => Role::Operator,
             Impact::Destructive => Role::Admin,
         };
-        assert_eq!(method.role, minimum, "{grpc}");
+        let is_about_caller = service == "Security" && matches!(name, "WhoAmI" | "CanI");
+        assert!(is_about_caller || method.role >= Some(minimum), "{grpc}");
+        assert_eq!(method.takes_secret, fields.contains("password"), "{grpc}");
         for field in ["expect", "dry_run", "request_id"] {
             assert_eq!(fields.contains(field), writes, "{grpc}: {field}");
         }
@@ -79,6 +81,25 @@ fn numbers_of_64_bits_are_numbers_in_json() {
     };
     let json = serde_json::to_value(progress).unwrap();
     assert_eq!(json["lag_entries"], 12_000);
+}
+
+#[test]
+fn passwords_and_tokens_are_not_printed() {
+    let salted = v1::SaltedPassword {
+        salted_password: vec![123; 32],
+        ..v1::SaltedPassword::default()
+    };
+    let user = v1::SetUserRequest {
+        password: "hunter2".to_owned(),
+        salted_passwords: vec![salted.clone()],
+        ..v1::SetUserRequest::default()
+    };
+    let created = v1::TokenCreated {
+        token: "hunter2".to_owned(),
+        ..v1::TokenCreated::default()
+    };
+    let text = format!("{salted:?} {user:?} {created:?}");
+    assert!(!text.contains("hunter2") && !text.contains("123"), "{text}");
 }
 
 #[test]

@@ -25,6 +25,12 @@ fn every_route_conforms_to_openapi_for_valid_and_malformed_requests() {
     let (status, text) = http(&address, "GET", "/openapi.json", "");
     assert_eq!(status, 200);
     let document: Value = serde_json::from_str(&text).unwrap();
+    // What the requests below delete.
+    for path in ["users/set", "tokens/create", "roles/set"] {
+        let path = format!("/v1/security/{path}");
+        let body = valid_request(&path).1.replace("billing", "former");
+        assert_eq!(http(&address, "POST", &path, &body).0, 200, "{path}");
+    }
     let made = three.snapshots(&["snapshot", "create", "--node", "1", "--yes"]);
     let (_, snapshot) = made[0].0.split_once('/').unwrap();
     for (path, operations) in document["paths"].as_object().unwrap() {
@@ -139,6 +145,26 @@ fn valid_request(path: &str) -> (&'static str, &'static str) {
         "/v1/groups/delete" => ("", r#"{"group":"billing","dry_run":true}"#),
         "/v1/snapshots/inspect" | "/v1/snapshots/verify" => ("?node_id=1&snapshot_id=SNAPSHOT", ""),
         "/v1/snapshots/delete" => ("", r#"{"node_id":1,"snapshot_id":SNAPSHOT,"dry_run":true}"#),
+        "/v1/security/can-i" => (
+            "?operation=read&resource_type=topic&resource_name=orders",
+            "",
+        ),
+        "/v1/security/users/set" => ("", r#"{"name":"billing","password":"hunter2"}"#),
+        "/v1/security/tokens/create" => ("", r#"{"name":"billing","principal":"User:robot"}"#),
+        "/v1/security/users/delete" | "/v1/security/tokens/delete" => ("", r#"{"name":"former"}"#),
+        "/v1/security/roles/set" => ("", r#"{"principal":"User:billing","role":"viewer"}"#),
+        "/v1/security/roles/delete" => ("", r#"{"principal":"User:former"}"#),
+        "/v1/security/acls/create" => (
+            "",
+            r#"{"acls":[{"principal":"User:billing","resource_type":"cluster","operation":"describe","permission":"allow"}]}"#,
+        ),
+        "/v1/security/acls/delete" => ("", r#"{"filters":[{}],"dry_run":true}"#),
+        "/v1/security/quotas/alter" => (
+            "",
+            r#"{"entity":[{"entity_type":"user"}],"set":{"producer_byte_rate":1000000}}"#,
+        ),
+        "/v1/security/mode" => ("", r#"{"mode":"audit","dry_run":true}"#),
+        "/v1/security/reload-certificates" => ("", "{}"),
         _ => ("", r#"{"group":"orders/0","dry_run":true}"#),
     }
 }

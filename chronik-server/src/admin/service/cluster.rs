@@ -93,15 +93,23 @@ impl ClusterService {
         let nodes = responses.iter().map(|(node, response)| {
             let member = catalog.nodes.get(node);
             let report = response.result.as_ref().ok();
+            let listeners = member.iter().flat_map(|member| member.kafka_listeners());
+            let listeners = listeners.map(|listener| KafkaListener {
+                address: format!("{}:{}", listener.host, listener.port),
+                protocol: listener.protocol.to_string(),
+                name: listener.name,
+            });
+            let kafka_listeners: Vec<KafkaListener> = listeners.collect();
             NodeRow {
                 node_id: node.0,
                 reachable: report.is_some(),
                 error: response.result.as_ref().err().cloned(),
                 unreachable_ms: unreachable_ms.get(&node.0).copied(),
                 response_time_ms: report.map(|_| response.elapsed.as_millis() as u64),
-                kafka_address: member
-                    .map(|member| format!("{}:{}", member.kafka_host, member.kafka_port))
+                kafka_address: (kafka_listeners.first())
+                    .map(|listener| listener.address.clone())
                     .unwrap_or_default(),
+                kafka_listeners,
                 peer_address: member
                     .map(|member| member.peer_address.clone())
                     .unwrap_or_default(),

@@ -11,6 +11,7 @@ mod placement;
 mod raft;
 mod rebalancer;
 mod sampler;
+mod security;
 mod snapshots;
 mod startup;
 mod topics;
@@ -43,6 +44,7 @@ use node::NodeService;
 use placement::PlacementService;
 use raft::RaftService;
 use sampler::MetricSampler;
+use security::SecurityService;
 use snapshots::SnapshotService;
 use topics::TopicService;
 use upgrade::UpgradeService;
@@ -97,6 +99,7 @@ pub(crate) struct AdminServices {
     configs: ConfigService,
     groups: GroupService,
     snapshots: SnapshotService,
+    security: SecurityService,
     sampler: MetricSampler,
 }
 
@@ -129,6 +132,7 @@ impl AdminServices {
             topics: TopicService::new(fanout.clone(), broker.clone()),
             configs: ConfigService::new(fanout.clone(), broker.clone(), local.clone()),
             groups: GroupService::new(fanout.clone(), broker.clone(), coordinator),
+            security: SecurityService::new(broker.clone()),
             sampler: MetricSampler::new(metric_limits, broker.clone()),
             snapshots: SnapshotService::new(fanout.clone(), broker, snapshots),
             local,
@@ -146,6 +150,7 @@ impl AdminServices {
         configs: ConfigService,
         groups: GroupService,
         snapshots: SnapshotService,
+        security: SecurityService,
         sampler: MetricSampler
     );
 

@@ -41,8 +41,8 @@ impl AuthorizedCall {
         headers: &HeaderMap,
     ) -> Result<AuthorizedCall, AdminError> {
         let Method { service, rpc, .. } = method;
-        if caller.role < method.role {
-            let message = format!("{service}.{rpc} requires the {} role", method.role);
+        if let Some(role) = method.role.filter(|role| caller.role < *role) {
+            let message = format!("{service}.{rpc} requires the {role} role");
             return Err(AdminError::new(Code::PermissionDenied, message)
                 .hint("use credentials that have this role"));
         }

@@ -39,6 +39,8 @@ const ROUTES: &[(&str, &str)] = &[
 enum RawRequest {
     Query(String),
     Body(Bytes),
+    /// A body with a password, which a parser's error message could quote.
+    SecretBody(Bytes),
 }
 
 /// Serves the routes that are not admin API methods.
@@ -77,6 +79,7 @@ pub(super) async fn serve_method(
     let raw = match expected {
         "GET" => RawRequest::Query(request.uri().query().unwrap_or_default().to_owned()),
         _ => match read_body(request).await {
+            Ok(body) if method.takes_secret => RawRequest::SecretBody(body),
             Ok(body) => RawRequest::Body(body),
             Err(error) => return error,
         },
@@ -140,6 +143,10 @@ fn parse<T: DeserializeOwned>(raw: &RawRequest) -> Result<T, AdminError> {
             serde_urlencoded::from_str(query).map_err(|error| error.to_string())
         }
         RawRequest::Body(body) => serde_json::from_slice(body).map_err(|error| error.to_string()),
+        RawRequest::SecretBody(body) => serde_json::from_slice(body).map_err(|error| {
+            let (line, column) = (error.line(), error.column());
+            format!("bad syntax, an unknown field or a wrong type at line {line} column {column}")
+        }),
     };
     parsed.map_err(|error| {
         AdminError::new(Code::InvalidArgument, format!("invalid request: {error}"))

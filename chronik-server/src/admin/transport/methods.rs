@@ -70,6 +70,27 @@ macro_rules! for_each_method {
                 Create: create(SnapshotCreateRequest) -> SnapshotList;
                 Delete: delete(SnapshotDeleteRequest) -> SnapshotDeleted;
             }
+            Security in security {
+                WhoAmI: who_am_i(WhoAmIRequest) -> Identity;
+                CanI: can_i(CanIRequest) -> AccessDecision;
+                Status: status(SecurityStatusRequest) -> SecurityStatus;
+                ListUsers: list_users(UserListRequest) -> UserList;
+                SetUser: set_user(SetUserRequest) -> UserChanged;
+                DeleteUser: delete_user(DeleteUserRequest) -> UserChanged;
+                ListTokens: list_tokens(TokenListRequest) -> TokenList;
+                CreateToken: create_token(CreateTokenRequest) -> TokenCreated;
+                DeleteToken: delete_token(DeleteTokenRequest) -> TokenDeleted;
+                ListAcls: list_acls(AclFilter) -> AclList;
+                CreateAcls: create_acls(CreateAclsRequest) -> AclsChanged;
+                DeleteAcls: delete_acls(DeleteAclsRequest) -> AclsChanged;
+                ListRoles: list_roles(RoleListRequest) -> RoleList;
+                SetRole: set_role(SetRoleRequest) -> RoleChanged;
+                DeleteRole: delete_role(DeleteRoleRequest) -> RoleChanged;
+                ListQuotas: list_quotas(QuotaListRequest) -> QuotaList;
+                AlterQuota: alter_quota(AlterQuotaRequest) -> QuotaChanged;
+                SetMode: set_mode(SetModeRequest) -> ModeChanged;
+                ReloadCertificates: reload_certificates(ReloadCertificatesRequest) -> CertificatesReloaded;
+            }
         }
     };
 }

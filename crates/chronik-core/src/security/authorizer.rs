@@ -190,7 +190,7 @@ impl Acls {
         })
     }
 
-    pub(super) fn contains(&self, acl: &Acl) -> bool {
+    pub fn contains(&self, acl: &Acl) -> bool {
         let own = self.by_principal.get(&acl.principal);
         let list = own.and_then(|own| own.by_name.get(&acl.name));
         list.is_some_and(|list| list.binary_search(acl).is_ok())

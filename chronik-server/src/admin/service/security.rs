@@ -1,0 +1,408 @@
+//! The `Security` service: users, API tokens, ACLs, role bindings, quotas, the authorization mode and certificates.
+
+mod convert;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_admin::v1::*;
+use chronik_admin::{AdminError, Code};
+use chronik_core::security::{
+    self, ApiToken, Principal, QuotaChange, QuotaEntity, QuotaKey, Role, SecurityError, UserChange,
+};
+use chronik_security::api_token;
+
+use crate::admin::errors::{
+    PROPOSE_TIMEOUT, catalog_error, catching_up, check_cluster, overloaded, propose_error,
+};
+use crate::broker::{Broker, SecurityChangeError, SecurityChanges};
+use crate::clock;
+use convert::{invalid, parse};
+
+pub(in crate::admin) struct SecurityService {
+    broker: Broker,
+}
+
+impl SecurityService {
+    pub(super) fn new(broker: Broker) -> Self {
+        SecurityService { broker }
+    }
+
+    pub(in crate::admin) async fn who_am_i(
+        &self,
+        _: WhoAmIRequest,
+    ) -> Result<Identity, AdminError> {
+        Err(super::startup::not_ready())
+    }
+
+    pub(in crate::admin) async fn can_i(
+        &self,
+        _: CanIRequest,
+    ) -> Result<AccessDecision, AdminError> {
+        Err(super::startup::not_ready())
+    }
+
+    pub(in crate::admin) async fn status(
+        &self,
+        _: SecurityStatusRequest,
+    ) -> Result<SecurityStatus, AdminError> {
+        Err(super::startup::not_ready())
+    }
+
+    pub(in crate::admin) async fn reload_certificates(
+        &self,
+        _: ReloadCertificatesRequest,
+    ) -> Result<CertificatesReloaded, AdminError> {
+        Err(super::startup::not_ready())
+    }
+
+    pub(in crate::admin) async fn list_users(
+        &self,
+        _: UserListRequest,
+    ) -> Result<UserList, AdminError> {
+        let state = self.state()?;
+        let users = state.users();
+        let users = users.filter_map(|(name, all)| convert::user_to_proto(&state, name, all));
+        Ok(UserList {
+            users: users.collect(),
+        })
+    }
+
+    pub(in crate::admin) async fn set_user(
+        &self,
+        request: SetUserRequest,
+    ) -> Result<UserChanged, AdminError> {
+        let changes = self.changes(request.expect.as_ref(), request.dry_run)?;
+        let (name, dry_run) = (request.name.clone(), request.dry_run);
+        let derived = tokio::task::spawn_blocking(|| convert::derive_credentials(request)).await;
+        let set = derived.map_err(|_| overloaded())??;
+        let state = self.state()?;
+        let before = state.credentials(&name);
+        let changed = UserChanged {
+            before: convert::user_to_proto(&state, &name, before),
+            after: convert::user_to_proto(&state, &name, &set),
+            dry_run,
+            ..UserChanged::default()
+        };
+        // A credential that stayed would keep the previous password valid.
+        let delete = before.iter().map(|old| old.mechanism);
+        let delete = delete.filter(|old| set.iter().all(|new| new.mechanism != *old));
+        let delete = delete.collect();
+        all_items(
+            changes
+                .alter_users(vec![Ok(UserChange { name, set, delete })])
+                .await,
+        )?;
+        Ok(UserChanged {
+            catalog_version: self.catalog_version(),
+            ..changed
+        })
+    }
+
+    pub(in crate::admin) async fn delete_user(
+        &self,
+        request: DeleteUserRequest,
+    ) -> Result<UserChanged, AdminError> {
+        let changes = self.changes(request.expect.as_ref(), request.dry_run)?;
+        let (state, name) = (self.state()?, request.name);
+        let credentials = state.credentials(&name);
+        let before = convert::user_to_proto(&state, &name, credentials).ok_or_else(|| {
+            AdminError::new(Code::NotFound, format!("there is no user {name:?}"))
+                .hint("chronikctl user list")
+        })?;
+        let principal = Principal::user(&name);
+        let tokens = state.tokens().filter(|token| token.principal == principal);
+        let deleted_tokens: BTreeSet<String> = tokens.map(|token| token.name.to_string()).collect();
+        let change = UserChange {
+            name,
+            set: Vec::new(),
+            delete: credentials.iter().map(|old| old.mechanism).collect(),
+        };
+        all_items(changes.alter_users(vec![Ok(change)]).await)?;
+        Ok(UserChanged {
+            before: Some(before),
+            after: None,
+            deleted_tokens: deleted_tokens.into_iter().collect(),
+            dry_run: request.dry_run,
+            catalog_version: self.catalog_version(),
+        })
+    }
+
+    pub(in crate::admin) async fn list_tokens(
+        &self,
+        _: TokenListRequest,
+    ) -> Result<TokenList, AdminError> {
+        let mut tokens: Vec<_> = self
+            .state()?
+            .tokens()
+            .map(convert::token_to_proto)
+            .collect();
+        tokens.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        Ok(TokenList { tokens })
+    }
+
+    pub(in crate::admin) async fn create_token(
+        &self,
+        request: CreateTokenRequest,
+    ) -> Result<TokenCreated, AdminError> {
+        let changes = self.changes(request.expect.as_ref(), request.dry_run)?;
+        let (secret, now_ms) = (api_token::generate(), clock::wall_ms());
+        let token = ApiToken {
+            name: request.name.into(),
+            principal: parse(&request.principal)?,
+            hash: api_token::hash(&secret).as_slice().into(),
+            created_at_ms: now_ms,
+            expires_at_ms: request
+                .lifetime_ms
+                .map(|ms| now_ms.saturating_add_unsigned(ms)),
+        };
+        let summary = convert::token_to_proto(&token);
+        changes.create_token(token).await.map_err(change_error)?;
+        Ok(TokenCreated {
+            summary: Some(summary),
+            token: if request.dry_run { "" } else { secret.expose() }.to_owned(),
+            dry_run: request.dry_run,
+            catalog_version: self.catalog_version(),
+        })
+    }
+
+    pub(in crate::admin) async fn delete_token(
+        &self,
+        request: DeleteTokenRequest,
+    ) -> Result<TokenDeleted, AdminError> {
+        let changes = self.changes(request.expect.as_ref(), request.dry_run)?;
+        changes
+            .delete_token(request.name.clone())
+            .await
+            .map_err(change_error)?;
+        Ok(TokenDeleted {
+            name: request.name,
+            dry_run: request.dry_run,
+            catalog_version: self.catalog_version(),
+        })
+    }
+
+    pub(in crate::admin) async fn list_acls(
+        &self,
+        filter: AclFilter,
+    ) -> Result<AclList, AdminError> {
+        let (filter, state) = (convert::parse_filter(filter)?, self.state()?);
+        Ok(AclList {
+            acls: state
+                .acls()
+                .matching(&filter)
+                .map(convert::acl_to_proto)
+                .collect(),
+            authorization_mode: state.mode().to_string(),
+        })
+    }
+
+    pub(in crate::admin) async fn create_acls(
+        &self,
+        request: CreateAclsRequest,
+    ) -> Result<AclsChanged, AdminError> {
+        let changes = self.changes(request.expect.as_ref(), request.dry_run)?;
+        let acls = request.acls.iter().map(convert::parse_acl);
+        let acls = acls.collect::<Result<BTreeSet<_>, _>>()?;
+        if acls.is_empty() {
+            return Err(invalid("the request contains no ACL"));
+        }
+        let state = self.state()?;
+        let new = acls.iter().filter(|acl| !state.acls().contains(acl));
+        let new = new.map(convert::acl_to_proto).collect();
+        // This node's catalog may be stale, so those that seem to exist are proposed too.
+        all_items(
+            changes
+                .create_acls(acls.into_iter().map(Ok).collect())
+                .await,
+        )?;
+        Ok(AclsChanged {
+            acls: new,
+            dry_run: request.dry_run,
+            catalog_version: self.catalog_version(),
+        })
+    }
+
+    pub(in crate::admin) async fn delete_acls(
+        &self,
+        request: DeleteAclsRequest,
+    ) -> Result<AclsChanged, AdminError> {
+        let changes = self.changes(request.expect.as_ref(), request.dry_run)?;
+        let filters = request.filters.into_iter().map(convert::parse_filter);
+        let filters = filters.collect::<Result<Vec<_>, _>>()?;
+        if filters.is_empty() {
+            return Err(invalid("the request contains no filter"));
+        }
+        let matches = all_items(
+            changes
+                .delete_acls(filters.into_iter().map(Ok).collect())
+                .await,
+        )?;
+        let deleted: BTreeSet<&security::Acl> = matches.iter().flatten().collect();
+        Ok(AclsChanged {
+            acls: deleted.into_iter().map(convert::acl_to_proto).collect(),
+            dry_run: request.dry_run,
+            catalog_version: self.catalog_version(),
+        })
+    }
+
+    pub(in crate::admin) async fn list_roles(
+        &self,
+        _: RoleListRequest,
+    ) -> Result<RoleList, AdminError> {
+        let state = self.state()?;
+        let bindings = state.roles().map(|(principal, role)| RoleBinding {
+            principal: principal.to_string(),
+            role: role.to_string(),
+        });
+        Ok(RoleList {
+            bindings: bindings.collect(),
+            super_users: Vec::new(),
+        })
+    }
+
+    pub(in crate::admin) async fn set_role(
+        &self,
+        request: SetRoleRequest,
+    ) -> Result<RoleChanged, AdminError> {
+        let role = Some(parse(&request.role)?);
+        self.bind_role(&request.principal, role, request.expect, request.dry_run)
+            .await
+    }
+
+    pub(in crate::admin) async fn delete_role(
+        &self,
+        request: DeleteRoleRequest,
+    ) -> Result<RoleChanged, AdminError> {
+        self.bind_role(&request.principal, None, request.expect, request.dry_run)
+            .await
+    }
+
+    async fn bind_role(
+        &self,
+        principal: &str,
+        role: Option<Role>,
+        expect: Option<Expect>,
+        dry_run: bool,
+    ) -> Result<RoleChanged, AdminError> {
+        let changes = self.changes(expect.as_ref(), dry_run)?;
+        let principal: Principal = parse(principal)?;
+        let previous = self.state()?.role(&principal);
+        changes
+            .set_role(principal.clone(), role)
+            .await
+            .map_err(change_error)?;
+        Ok(RoleChanged {
+            principal: principal.to_string(),
+            previous_role: previous.map(|role| role.to_string()),
+            role: role.map(|role| role.to_string()),
+            dry_run,
+            catalog_version: self.catalog_version(),
+        })
+    }
+
+    pub(in crate::admin) async fn list_quotas(
+        &self,
+        _: QuotaListRequest,
+    ) -> Result<QuotaList, AdminError> {
+        let state = self.state()?;
+        let quotas = state.quotas().iter().map(|(entity, values)| Quota {
+            entity: convert::entity_to_proto(entity),
+            values: convert::values_to_proto(values),
+        });
+        Ok(QuotaList {
+            quotas: quotas.collect(),
+        })
+    }
+
+    pub(in crate::admin) async fn alter_quota(
+        &self,
+        request: AlterQuotaRequest,
+    ) -> Result<QuotaChanged, AdminError> {
+        let changes = self.changes(request.expect.as_ref(), request.dry_run)?;
+        let parts = request.entity.iter();
+        let parts = parts.map(|part| (part.entity_type.as_str(), part.name.as_deref()));
+        let entity = QuotaEntity::new(parts).map_err(invalid)?;
+        let set = request.set.iter().map(|(key, value)| (key, Some(*value)));
+        let edits = set.chain(request.remove.iter().map(|key| (key, None)));
+        let edits = edits.map(|(key, value)| Ok((parse::<QuotaKey>(key)?.name(), value)));
+        let edits = edits.collect::<Result<Vec<_>, AdminError>>()?;
+        if edits.is_empty() {
+            return Err(invalid("the request contains no changes"));
+        }
+        let change = QuotaChange::new(entity.clone(), edits.clone()).map_err(invalid)?;
+        let state = self.state()?;
+        let previous = state.quotas().iter().find(|(other, _)| **other == entity);
+        let previous = previous.map(|(_, values)| convert::values_to_proto(values));
+        let previous_values: BTreeMap<String, f64> = previous.unwrap_or_default();
+        all_items(changes.alter_quotas(vec![Ok(change)]).await)?;
+        let mut values = previous_values.clone();
+        for (key, value) in edits {
+            match value {
+                Some(value) => values.insert(key.to_owned(), value),
+                None => values.remove(key),
+            };
+        }
+        Ok(QuotaChanged {
+            entity: convert::entity_to_proto(&entity),
+            previous_values,
+            values,
+            dry_run: request.dry_run,
+            catalog_version: self.catalog_version(),
+        })
+    }
+
+    pub(in crate::admin) async fn set_mode(
+        &self,
+        request: SetModeRequest,
+    ) -> Result<ModeChanged, AdminError> {
+        let changes = self.changes(request.expect.as_ref(), request.dry_run)?;
+        let (mode, previous) = (parse(&request.mode)?, self.state()?.mode());
+        changes
+            .set_mode(mode, false, None)
+            .await
+            .map_err(change_error)?;
+        Ok(ModeChanged {
+            previous_mode: previous.to_string(),
+            mode: mode.to_string(),
+            dry_run: request.dry_run,
+            catalog_version: self.catalog_version(),
+        })
+    }
+
+    /// Until the catalog has caught up, it may lack users or show the wrong mode.
+    fn state(&self) -> Result<security::Security, AdminError> {
+        let view = self.broker.view();
+        match view.is_caught_up {
+            true => Ok(view.catalog.security.clone()),
+            false => Err(catching_up()),
+        }
+    }
+
+    fn changes(
+        &self,
+        expect: Option<&Expect>,
+        dry_run: bool,
+    ) -> Result<SecurityChanges<'_>, AdminError> {
+        check_cluster(&self.broker.view().catalog, expect)?;
+        Ok(self.broker.security(PROPOSE_TIMEOUT).dry_run(dry_run))
+    }
+
+    fn catalog_version(&self) -> u64 {
+        self.broker.view().catalog.version
+    }
+}
+
+fn change_error(error: SecurityChangeError) -> AdminError {
+    match error {
+        SecurityChangeError::Catalog(error) => catalog_error(error),
+        SecurityChangeError::Propose(error) => propose_error(error),
+    }
+}
+
+/// Returns the first error, of the request or of one of its items.
+fn all_items<T>(
+    results: Result<Vec<Result<T, SecurityError>>, SecurityChangeError>,
+) -> Result<Vec<T>, AdminError> {
+    let items: Result<_, SecurityError> = results.map_err(change_error)?.into_iter().collect();
+    items.map_err(|error| catalog_error(error.into()))
+}
