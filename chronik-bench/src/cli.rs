@@ -32,13 +32,22 @@ Example: five runs before and after a change
 
 const AGENT_HELP: &str = "\
 Example: one load from two hosts, with one result
-  load1$ chronik-bench agent --listen 10.0.0.1:9500
-  load2$ chronik-bench agent --listen 10.0.0.2:9500
-  here$  chronik-bench -b broker:9092 --rate 200k --agents 10.0.0.1:9500,10.0.0.2:9500
+  load1$ chronik-bench agent --listen 10.0.0.1:9500 --token-file token --cert load1.crt --key load1.key
+  load2$ chronik-bench agent --listen 10.0.0.2:9500 --token-file token --cert load2.crt --key load2.key
+  here$  chronik-bench -b broker:9092 --rate 200k --agents 10.0.0.1:9500,10.0.0.2:9500 \\
+           --agent-token-file token --agent-ca ca.crt
 
-Any client that reaches the port can make this host load any cluster as hard as it can.
-There is no password: listen only on a trusted network.
+A client that has the token can make this host load any cluster as hard as it can.
+Credentials are never sent to an agent: for a secured cluster, give each agent its own --client-config.
 An agent reads no local files for its clients and writes only below --out.";
+
+/// This process's command line, which holds no secret: see [`crate::secrets::refuse_in_arguments`].
+pub(crate) fn argv() -> Vec<String> {
+    let words = std::env::args_os();
+    words
+        .map(|word| word.to_string_lossy().into_owned())
+        .collect()
+}
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Action {
@@ -81,10 +90,8 @@ pub(crate) enum Action {
 pub(crate) struct RunArguments {
     #[command(flatten)]
     pub(crate) load: LoadArguments,
-    /// Hosts running `chronik-bench agent` that generate the load instead of this one, in equal shares; their results
-    /// are merged
-    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT")]
-    pub(crate) agents: Vec<String>,
+    #[command(flatten)]
+    pub(crate) agents: AgentsArguments,
     /// Number of times to run, each with its own result; default 1, or 5 against a baseline or another cluster
     #[arg(long, value_name = "K")]
     pub(crate) repeat: Option<u32>,
@@ -189,10 +196,10 @@ pub(crate) struct LoadArguments {
     /// Use transactions, each of this many messages
     #[arg(long, value_name = "MESSAGES", num_args = 0..=1, default_missing_value = "1000")]
     pub(crate) transactional: Option<u64>,
-    /// A librdkafka property; overrides all other settings
+    /// A librdkafka property; overrides all other settings. Secrets belong in --client-config
     #[arg(short = 'X', value_name = "KEY=VALUE")]
     pub(crate) properties: Vec<String>,
-    /// A file with lines of `key=value` for librdkafka
+    /// A file with lines of `key=value` for librdkafka, such as its TLS and SASL settings
     #[arg(long, value_name = "FILE")]
     pub(crate) client_config: Option<PathBuf>,
     /// Warm-up before measuring: a duration, or auto to wait for a steady rate (at most 2 minutes); default 5s, none in
@@ -215,7 +222,7 @@ pub(crate) struct LoadArguments {
     /// Record verification: `counts` compares with broker offsets, `full` reads every record back
     #[arg(long, value_enum, default_value_t = Verify::Counts)]
     pub(crate) verify: Verify,
-    /// Broker metrics endpoints to scrape, as http://HOST:PORT/PATH,..
+    /// Broker metrics endpoints to scrape, as http://HOST:PORT/PATH,..; https uses the credentials of --client-config
     #[arg(long, value_delimiter = ',', value_name = "URL")]
     pub(crate) brokers_metrics: Vec<String>,
     /// Local broker processes to sample, as pid:N,..; auto finds the processes listening on the bootstrap ports
@@ -344,8 +351,38 @@ pub(crate) struct MergeArguments {
     pub(crate) output: OutputArguments,
 }
 
+/// The agents of a run, and how to reach them.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct AgentsArguments {
+    /// Hosts running `chronik-bench agent` that generate the load instead of this one, in equal shares; their results
+    /// are merged
+    #[arg(long = "agents", value_delimiter = ',', value_name = "HOST:PORT")]
+    pub(crate) addresses: Vec<String>,
+    /// Connect to the agents with TLS, and trust this CA
+    #[arg(long, value_name = "FILE", requires = "addresses")]
+    pub(crate) agent_ca: Option<PathBuf>,
+    /// A file with the token that the agents require
+    #[arg(long, value_name = "FILE", requires = "agent_ca")]
+    pub(crate) agent_token_file: Option<PathBuf>,
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct AgentArguments {
+    /// A file with a token that every run must present; needs TLS
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    pub(crate) token_file: Option<PathBuf>,
+    /// Serve TLS with this PEM certificate
+    #[arg(long, value_name = "FILE", requires = "key")]
+    pub(crate) cert: Option<PathBuf>,
+    /// The certificate's key
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    pub(crate) key: Option<PathBuf>,
+    /// Listen beyond loopback without a token and TLS
+    #[arg(long)]
+    pub(crate) insecure: bool,
+    /// A file with lines of `key=value` for librdkafka: this host's TLS and SASL settings for the cluster
+    #[arg(long, value_name = "FILE")]
+    pub(crate) client_config: Option<PathBuf>,
     /// Address to listen on; the default accepts only local connections, and port 0 picks a free port
     #[arg(long, default_value = "127.0.0.1:9500", value_name = "HOST:PORT")]
     pub(crate) listen: String,
@@ -364,6 +401,9 @@ pub(crate) struct VerifyArguments {
     /// A librdkafka property
     #[arg(short = 'X', value_name = "KEY=VALUE")]
     pub(crate) properties: Vec<String>,
+    /// A file with lines of `key=value` for librdkafka, such as its TLS and SASL settings
+    #[arg(long, value_name = "FILE")]
+    pub(crate) client_config: Option<PathBuf>,
     /// Maximum time without a record before giving up
     #[arg(long, value_parser = units::duration, default_value = "30s")]
     pub(crate) max_wait: Duration,
@@ -520,6 +560,9 @@ pub(crate) struct CalibrateArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct DoctorArguments {
+    /// A file with lines of `key=value` for librdkafka, such as its TLS and SASL settings
+    #[arg(long, value_name = "FILE")]
+    pub(crate) client_config: Option<PathBuf>,
     /// Also check this cluster
     #[arg(short, long)]
     pub(crate) bootstrap_servers: Option<String>,

@@ -1,12 +1,16 @@
 //! The librdkafka configuration: every default that would silently change the experiment is set here.
 
 use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
 
+use chronik_security::credentials::{Connector, Credentials};
 use rdkafka::ClientConfig;
 
 use crate::cli::LoadArguments;
+use crate::error::BenchError;
 use crate::plan::Drive;
-use crate::secrets::redact_value;
+use crate::secrets::{is_secret, redact_malformed, redact_value};
 
 /// Properties read back from librdkafka for the result, set by us or not.
 const SHOWN_PRODUCER: [&str; 18] = [
@@ -48,7 +52,7 @@ const STATISTICS_INTERVAL_MS: u128 = 5_000;
 const STICKY_PER_LINGER: f64 = 2.0;
 
 /// Configuration of the producers, the consumers and the admin client.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct ClientSettings {
     common: BTreeMap<String, String>,
     producer: BTreeMap<String, String>,
@@ -134,6 +138,20 @@ impl ClientSettings {
         self
     }
 
+    /// The same TLS and SASL settings, for connections that librdkafka does not make.
+    pub(crate) fn connector(&self) -> Result<Connector, BenchError> {
+        let user = self.user.iter();
+        let properties = user.map(|(key, value)| (key.as_str(), value.as_str()));
+        let credentials = Credentials::from_kafka_properties(properties, None)
+            .map_err(|wrong| BenchError::Usage(wrong.to_string()))?;
+        Ok(Connector::new(credentials)?)
+    }
+
+    /// The user's properties without those that say how to connect securely.
+    pub(crate) fn tuning(&self) -> impl Iterator<Item = &(String, String)> {
+        self.user.iter().filter(|(key, _)| !is_of_security(key))
+    }
+
     pub(crate) fn producer(&self, index: u32, transactional_id: Option<String>) -> ClientConfig {
         let mut config = self.config(&self.producer, "producer");
         config.set("client.id", format!("chronik-bench-producer-{index}"));
@@ -163,7 +181,9 @@ impl ClientSettings {
             &SHOWN_CONSUMER,
             "consumer.",
         ));
+        // The paths of certificates differ between clusters without changing the workload.
         let user = self.user.iter();
+        let user = user.filter(|(key, _)| !key.ends_with(".location"));
         shown.extend(user.map(|(key, value)| (format!("user.{key}"), redact_value(key, value))));
         shown
     }
@@ -181,6 +201,42 @@ impl ClientSettings {
         }
         config
     }
+}
+
+/// The user's properties include passwords.
+impl std::fmt::Debug for ClientSettings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ClientSettings").finish_non_exhaustive()
+    }
+}
+
+/// Reads the properties of `--client-config`, followed by those of `-X`.
+pub(crate) fn read_properties(
+    file: Option<&Path>,
+    flags: &[String],
+) -> Result<Vec<(String, String)>, BenchError> {
+    let read = |path| fs::read_to_string(path).map_err(BenchError::file("read", path));
+    let text = file.map(read).transpose()?.unwrap_or_default();
+    let lines = text.lines().map(str::trim);
+    lines
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .chain(flags.iter().map(String::as_str))
+        .map(|line| match line.split_once('=') {
+            Some((key, value)) => Ok((key.trim().to_owned(), value.trim().to_owned())),
+            None => Err(BenchError::Usage(format!(
+                "property {:?} is not KEY=VALUE",
+                redact_malformed(line)
+            ))),
+        })
+        .collect()
+}
+
+/// Whether a property configures TLS or SASL.
+pub(crate) fn is_of_security(key: &str) -> bool {
+    is_secret(key)
+        || ["ssl", "sasl", "security"]
+            .iter()
+            .any(|part| key.contains(part))
 }
 
 /// librdkafka warns when a consumer gets a producer property; these prefixes are known to belong to one role.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use chronik_local::LocalError;
+use chronik_security::tls::TlsError;
 use rdkafka::error::KafkaError;
 
 use crate::exit::Exit;
@@ -27,7 +28,7 @@ pub(crate) enum BenchError {
     },
     #[error(
         "no Kafka broker responded at {bootstrap} within {timeout:?} ({reason}); check that the cluster is running \
-         and that --bootstrap-servers names its Kafka port; TLS and SASL need -X security.protocol=..."
+         and that --bootstrap-servers names its Kafka port; TLS and SASL are set with --client-config FILE"
     )]
     Unreachable {
         bootstrap: String,
@@ -57,6 +58,8 @@ pub(crate) enum BenchError {
     NoResults(PathBuf),
     #[error(transparent)]
     Local(Box<LocalError>),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
     #[error("interrupted")]
     Interrupted,
     #[error("no response from agent {address}, which serves one run at a time")]
@@ -108,9 +111,11 @@ impl BenchError {
 
     pub(crate) fn exit(&self) -> Exit {
         match self {
-            Self::Usage(_) | Self::Unit(_) | Self::NotAResult { .. } | Self::NoResults(_) => {
-                Exit::Usage
-            }
+            Self::Usage(_)
+            | Self::Unit(_)
+            | Self::Tls(_)
+            | Self::NotAResult { .. }
+            | Self::NoResults(_) => Exit::Usage,
             Self::Interrupted => Exit::Interrupted,
             _ => Exit::CouldNotRun,
         }

@@ -55,6 +55,7 @@ fn main() -> ExitCode {
 }
 
 fn dispatch(cli: &Cli) -> Result<Exit, BenchError> {
+    secrets::refuse_in_arguments(&cli::argv())?;
     match &cli.action {
         None => commands::run::run(&cli.run, &signals()?),
         Some(Action::Run(arguments)) => commands::run::run(arguments, &signals()?),

@@ -1,17 +1,15 @@
 //! The validated arguments of a load; later code does not check them again.
 
-use std::fs;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use crate::cli::{LoadArguments, Mode, Verify};
-use crate::client::ClientSettings;
+use crate::client::{ClientSettings, read_properties};
 use crate::clock::wall_now;
 use crate::error::BenchError;
 use crate::load::StartBarrier;
 use crate::pacer::{Arrival, Pacing, Profile};
-use crate::secrets;
 use crate::units::share;
 use crate::workload::{KeySpec, SizeSpec};
 
@@ -103,7 +101,8 @@ impl Plan {
         let size = arguments.message_size.clone();
         let drive = drive(arguments, size.mean_bytes())?;
         let producers = producer_count(&arguments.producers, &drive)?;
-        let properties = properties(arguments)?;
+        let properties =
+            read_properties(arguments.client_config.as_deref(), &arguments.properties)?;
         let transaction_messages = arguments.transactional;
         if transaction_messages == Some(0) {
             return Err(usage("--transactional needs at least one message"));
@@ -263,31 +262,6 @@ fn producer_count(text: &str, drive: &Drive) -> Result<u32, BenchError> {
         Drive::Closed { concurrency } => Ok(producers.min(*concurrency)),
         Drive::Open { .. } => Ok(producers),
     }
-}
-
-fn properties(arguments: &LoadArguments) -> Result<Vec<(String, String)>, BenchError> {
-    let mut properties = Vec::new();
-    let mut add = |line: &str| match line.split_once('=') {
-        Some((key, value)) => {
-            properties.push((key.trim().to_owned(), value.trim().to_owned()));
-            Ok(())
-        }
-        None => Err(usage(&format!(
-            "property {:?} is not KEY=VALUE",
-            secrets::redact_malformed(line)
-        ))),
-    };
-    if let Some(path) = &arguments.client_config {
-        let text = fs::read_to_string(path).map_err(BenchError::file("read", path))?;
-        let lines = text.lines().map(str::trim);
-        for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
-            add(line)?;
-        }
-    }
-    for line in &arguments.properties {
-        add(line)?;
-    }
-    Ok(properties)
 }
 
 fn topic_names(topic: &str, count: u32) -> Vec<String> {

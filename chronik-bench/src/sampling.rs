@@ -3,21 +3,25 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::SyncSender;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use chronik_local::{Sample, probe};
+use chronik_local::Sample;
+use chronik_security::credentials::Connector;
 use rustix::fs::statvfs;
 use serde::{Deserialize, Serialize};
 
+use crate::error::BenchError;
 use crate::load::Shared;
+use crate::plan::Plan;
 use crate::topic::BrokerAddress;
 
 /// Subject name of this process.
 pub(crate) const GENERATOR: &str = "generator";
+const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Prefixes of the metrics that are kept; a page may have thousands.
@@ -59,13 +63,15 @@ pub(crate) struct Subjects {
     /// Their data directories.
     folders: BTreeMap<u32, PathBuf>,
     urls: Vec<String>,
+    /// The credentials for pages at `https` URLs.
+    connector: Connector,
 }
 
 impl Subjects {
     /// `auto` finds the local processes that listen on the advertised broker addresses.
-    pub(crate) fn new(host_sample: &[String], urls: &[String], brokers: &[BrokerAddress]) -> Self {
+    pub(crate) fn new(plan: &Plan, brokers: &[BrokerAddress]) -> Result<Self, BenchError> {
         let mut found = BTreeMap::new();
-        for text in host_sample {
+        for text in &plan.host_sample {
             match text.strip_prefix("pid:").unwrap_or(text) {
                 "auto" => found.extend(listeners(brokers)),
                 number => found.extend(number.parse().ok().map(|pid| (pid, format!("pid:{pid}")))),
@@ -74,11 +80,17 @@ impl Subjects {
         let folders = found
             .keys()
             .filter_map(|pid| Some((*pid, data_folder(*pid)?)));
-        Self {
+        let urls = plan.metrics_urls.clone();
+        let connector = match urls.iter().any(|url| url.starts_with("https://")) {
+            true => plan.client.connector()?,
+            false => Connector::default(),
+        };
+        Ok(Self {
             folders: folders.collect(),
             brokers: found,
-            urls: urls.to_vec(),
-        }
+            urls,
+            connector,
+        })
     }
 
     /// Whether a broker runs on this machine, and so shares it with the generator.
@@ -126,7 +138,7 @@ impl Subjects {
         rows.extend(
             self.urls
                 .iter()
-                .filter_map(|url| HostRow::of_page(at_s, url)),
+                .filter_map(|url| HostRow::of_page(at_s, url, &self.connector)),
         );
         rows
     }
@@ -160,10 +172,13 @@ impl HostRow {
         Some((value("sum")?, value("count")?))
     }
 
-    fn of_page(at_s: f64, url: &str) -> Option<Self> {
-        let (host, path) = url.strip_prefix("http://")?.split_once('/')?;
-        let address: SocketAddr = host.to_socket_addrs().ok()?.next()?;
-        let page = probe::http_ok(address, &format!("/{path}"))?;
+    fn of_page(at_s: f64, url: &str, secured: &Connector) -> Option<Self> {
+        let client = match url.starts_with("https://") {
+            true => secured.http_client_builder(),
+            false => Connector::default().http_client_builder(),
+        };
+        let response = client.timeout(PAGE_TIMEOUT).build().ok()?.get(url).send();
+        let page = response.ok()?.error_for_status().ok()?.text().ok()?;
         let metrics = parse_metrics(&page);
         let value = |name: &str| metrics.get(name).copied();
         Some(Self {

@@ -1,9 +1,11 @@
-//! Keeps the values of secret librdkafka properties out of results, reports and error messages.
+//! Keeps the values of secret librdkafka properties out of command lines, results, reports and error messages.
 
 use rdkafka::error::KafkaError;
 
+use crate::error::BenchError;
+
 /// What is shown instead of a secret.
-pub(crate) const REDACTED: &str = "***";
+const REDACTED: &str = "***";
 
 /// Substrings of secret property names. They cover what librdkafka marks as sensitive, except file paths, plus Java's
 /// JAAS line.
@@ -42,9 +44,15 @@ pub(crate) fn redact_word(word: &str) -> String {
     word.to_owned()
 }
 
-/// Returns this process's command line with secrets redacted.
-pub(crate) fn redacted_argv() -> Vec<String> {
-    std::env::args().map(|word| redact_word(&word)).collect()
+/// Refuses a command line with a secret, which other users of the machine can read and which results record.
+pub(crate) fn refuse_in_arguments(words: &[String]) -> Result<(), BenchError> {
+    match words.iter().find(|word| redact_word(word) != **word) {
+        None => Ok(()),
+        Some(word) => Err(BenchError::Usage(format!(
+            "{}: a secret is not accepted on the command line; put it in a file and pass --client-config FILE",
+            redact_word(word)
+        ))),
+    }
 }
 
 /// Redacts a property that is not `KEY=VALUE`: of `sasl.password: hunter2` only the key is kept.

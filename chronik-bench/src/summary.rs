@@ -19,7 +19,6 @@ use crate::model::{
 use crate::plan::{Drive, Plan};
 use crate::recorder::Tag;
 use crate::sampling::HostRow;
-use crate::secrets;
 use crate::stats;
 use crate::topic::TopicLayout;
 
@@ -53,7 +52,7 @@ pub(crate) fn summarize(
                 measurement.end,
                 EndReason::Interrupted | EndReason::Running | EndReason::Silence
             ),
-        argv: secrets::redacted_argv(),
+        argv: crate::cli::argv(),
         time: time(measurement),
         tool: Tool {
             version: env!("CARGO_PKG_VERSION").to_owned(),

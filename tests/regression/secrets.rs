@@ -4,33 +4,87 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use chronik_local::{Security, wait};
+
+use crate::bench::Load;
+use crate::security::{TIMEOUT, secured_options};
 use crate::support::{Broker, bench, test_dir};
 
 const SECRET: &str = "hunter2";
 const SHORT_LOAD: &str = "--rate 100 --warmup 100ms --duration 1s";
 
 #[test]
-fn results_and_reports_hold_no_secret() {
-    let broker = Broker::start();
+fn a_secured_cluster_is_loaded_and_results_hold_no_secret() {
+    let dir = test_dir();
+    let (options, security) = secured_options(&dir);
+    fs::write(
+        security.dir().join("bootstrap-user"),
+        format!("admin:{SECRET}"),
+    )
+    .unwrap();
+    fs::write(security.password_file(), SECRET).unwrap();
+    let security = Security::open(security.dir(), security.level()).unwrap();
+    let broker = Broker::of(options.secured(&security).start().unwrap(), dir);
     let out = broker.dir().join("out");
-    let secrets = format!(
-        "-X sasl.password={SECRET} -Xsasl.password={SECRET} -X=sasl.password={SECRET} -X sasl.username={SECRET}"
+    let write_config = |name: &str, password: &str| {
+        let file = broker.dir().join(name);
+        let properties = security.user("admin", password).kafka_properties();
+        let lines = properties
+            .iter()
+            .map(|(key, value)| format!("{key}={}\n", value.expose()));
+        fs::write(&file, lines.collect::<String>()).unwrap();
+        format!("--client-config {}", file.display())
+    };
+    let config = write_config("right", SECRET);
+    let load = format!("-b {} {SHORT_LOAD} {config}", broker.bootstrap());
+    for (name, line) in [
+        ("run", format!("{load} --mode e2e")),
+        ("connections", format!("{load} --mode connect")),
+        ("soak", format!("soak {load}")),
+    ] {
+        let printed = run(&out.join(name), &line);
+        assert!(!printed.contains("error:"), "{printed}");
+        assert!(read_all(&out.join(name)).contains("user.sasl.password"));
+    }
+    let wrong = write_config("wrong", &format!("{SECRET}!"));
+    let line = format!(
+        "-b {} {wrong} -X socket.connection.setup.timeout.ms=3000",
+        broker.bootstrap()
     );
-    let load = format!("-b {} {SHORT_LOAD} {secrets}", broker.bootstrap());
-    run(&out.join("run"), &load);
-    assert!(read_all(&out.join("run")).contains("sasl.password=***"));
+    assert!(run(&out, &line).contains("error:"));
 
-    run(&out.join("soak"), &format!("soak {load}"));
-    let soak = fs::read_dir(out.join("soak"))
-        .unwrap()
-        .next()
-        .unwrap()
-        .unwrap()
-        .path();
-    let resume = format!("soak --resume {}", soak.display());
-    let repeat = "repeat -X sasl.password";
-    assert!(run(&out, &resume).contains(repeat));
-    assert!(!run(&out, &format!("{resume} {secrets}")).contains("error:"));
+    // An agent has its own credentials, and serves only callers with its token.
+    let token = broker.dir().join("token");
+    fs::write(&token, format!("{SECRET}-token")).unwrap();
+    let [cert, key] = security.node_paths(1);
+    let line = format!(
+        "agent --listen 127.0.0.1:0 {config} --token-file {} --cert {} --key {}",
+        token.display(),
+        cert.display(),
+        key.display()
+    );
+    let agent = Load::subcommand(broker.dir(), &line);
+    let address = wait::until("an agent", TIMEOUT, || {
+        let log = agent.log();
+        Some(
+            log.lines()
+                .find_map(|line| line.strip_prefix("listening on "))?
+                .to_owned(),
+        )
+    })
+    .unwrap();
+    let plaintext = format!("{load} --agents {address}");
+    assert!(run(&out, &plaintext).contains("error:"));
+    let without_token = format!("{plaintext} --agent-ca {}", security.ca().display());
+    assert!(run(&out, &without_token).contains("wrong or missing token"));
+    let printed = run(
+        &out,
+        &format!("{without_token} --agent-token-file {}", token.display()),
+    );
+    assert!(!printed.contains("error:"), "{printed}");
+    assert!(!agent.log().contains(SECRET));
+    assert!(!agent.result().to_string().contains(SECRET));
+    assert!(run(&out, "agent --listen 0.0.0.0:0").contains("--insecure"));
     broker.finish();
 }
 
@@ -39,6 +93,7 @@ fn error_messages_hold_no_secret() {
     let dir = test_dir();
     let out = dir.path().join("out");
     for property in [
+        format!("sasl.password={SECRET}"),
         format!("sasl.pasword.secret={SECRET}"),
         format!("sasl.password:{SECRET}"),
     ] {

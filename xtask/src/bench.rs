@@ -19,6 +19,8 @@ pub(crate) struct Options {
 enum Benchmark {
     /// Three nodes against three nodes of Apache Kafka, loaded by Kafka's own tools
     Cluster,
+    /// The same with TLS on every port
+    Tls,
     /// One node against one node of Apache Kafka, loaded by Kafka's own tools
     Single,
     /// Every kind of load against Apache Kafka, on one node and on three
@@ -48,6 +50,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     };
     let mut command = match options.benchmark {
         Benchmark::Cluster => suite("cluster")?,
+        Benchmark::Tls => suite("tls")?,
         Benchmark::Single => suite("single")?,
         Benchmark::SideBySide => suite("side-by-side")?,
         Benchmark::Builds => suite("builds")?,

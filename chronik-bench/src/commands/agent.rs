@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
@@ -10,10 +10,15 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crate::cli::{AgentArguments, OutputArguments, ProgressStyle};
+use chronik_security::Secret;
+use chronik_security::tls::{self, ClientAuth, TlsFiles};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+
+use crate::cli::{AgentArguments, LoadArguments, OutputArguments, ProgressStyle};
+use crate::client::read_properties;
 use crate::clock::{unix_s, wall_now};
 use crate::commands::run::run_plan;
-use crate::distributed::{self, FILES, Request, Response};
+use crate::distributed::{self, FILES, Hello, Request, Response};
 use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::load::StartBarrier;
@@ -23,7 +28,14 @@ use crate::signals::Signals;
 
 /// Idle timeout. The client polls several times a second; after this long without a request the load is stopped.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Shorter, because a silent stranger keeps every run waiting.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A connection with or without TLS.
+trait Duplex: Read + Write {}
+
+impl<T: Read + Write> Duplex for T {}
 
 /// State of the work for the connected run.
 enum Work {
@@ -44,32 +56,92 @@ pub(crate) fn run(arguments: &AgentArguments) -> Result<Exit, BenchError> {
         BenchError::CouldNotRun(format!("cannot listen on {}: {problem}", arguments.listen))
     };
     Signals::exit_immediately().map_err(failed)?;
+    // A mistake in these files is reported now, not to the first run.
+    read_properties(arguments.client_config.as_deref(), &[])?;
+    let token = arguments
+        .token_file
+        .as_deref()
+        .map(distributed::read_token)
+        .transpose()?;
+    let tls = tls_config(arguments)?;
     let listener = TcpListener::bind(&arguments.listen).map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?;
+    if !address.ip().is_loopback() && token.is_none() && !arguments.insecure {
+        return Err(BenchError::Usage(format!(
+            "any host that reaches {address} could use this agent; pass --token-file, --cert and --key, or --insecure"
+        )));
+    }
     output::line(&format!("listening on {address}"));
     loop {
         // Other clients wait in the listen backlog meanwhile.
-        let (stream, caller) = listener.accept().map_err(failed)?;
+        let (socket, caller) = listener.accept().map_err(failed)?;
         output::note(&format!("{caller} connected"));
         let mut work = Work::None;
-        let Err(end) = serve(&stream, &mut work, &arguments.out);
+        let Err(end) = admit(&socket, tls.clone(), token.as_ref())
+            .and_then(|mut stream| serve(&mut stream, &mut work, arguments));
         work.end();
-        output::note(&format!("{caller} disconnected: {end}"));
+        let reason = tls::explain(&end).unwrap_or_else(|| end.to_string());
+        output::note(&format!("{caller} disconnected: {reason}"));
     }
 }
 
+fn tls_config(arguments: &AgentArguments) -> Result<Option<Arc<ServerConfig>>, BenchError> {
+    if arguments.cert.is_none() {
+        return Ok(None);
+    }
+    let files = TlsFiles {
+        cert: arguments.cert.clone(),
+        key: arguments.key.clone(),
+        ..TlsFiles::default()
+    };
+    Ok(Some(files.load()?.server_config(ClientAuth::None, &[])?))
+}
+
+/// Starts TLS and checks the caller's token.
+fn admit<'a>(
+    socket: &'a TcpStream,
+    tls: Option<Arc<ServerConfig>>,
+    token: Option<&Secret>,
+) -> io::Result<Box<dyn Duplex + 'a>> {
+    let set_timeouts = |timeout| {
+        socket.set_read_timeout(Some(timeout))?;
+        socket.set_write_timeout(Some(timeout))
+    };
+    socket.set_nodelay(true)?;
+    set_timeouts(HELLO_TIMEOUT)?;
+    let mut stream: Box<dyn Duplex> = match tls {
+        Some(config) => {
+            let connection = ServerConnection::new(config).map_err(io::Error::other)?;
+            Box::new(StreamOwned::new(connection, socket))
+        }
+        None => Box::new(socket),
+    };
+    let hello: Hello = distributed::read(&mut stream)?;
+    if token.is_some() && token != hello.token.map(Secret::from).as_ref() {
+        let reason = "wrong or missing token; pass the agent's token with --agent-token-file";
+        distributed::write(&mut stream, &reject(reason.to_owned()))?;
+        return Err(io::Error::other("wrong or missing token"));
+    }
+    distributed::write(&mut stream, &Response::Welcome)?;
+    set_timeouts(IDLE_TIMEOUT)?;
+    Ok(stream)
+}
+
 /// Serves requests until the connection closes.
-fn serve(mut stream: &TcpStream, work: &mut Work, out: &Path) -> io::Result<Infallible> {
-    distributed::set_timeouts(stream, IDLE_TIMEOUT)?;
+fn serve(
+    stream: &mut impl Duplex,
+    work: &mut Work,
+    arguments: &AgentArguments,
+) -> io::Result<Infallible> {
     loop {
-        match (distributed::read(&mut stream)?, &*work) {
+        match (distributed::read(stream)?, &*work) {
             (Request::Files, Work::Done(dir)) => send_files(stream, dir)?,
-            (request, _) => distributed::write(&mut stream, &work.handle(request, out))?,
+            (request, _) => distributed::write(stream, &work.handle(request, arguments))?,
         }
     }
 }
 
-fn send_files(mut stream: &TcpStream, dir: &Path) -> io::Result<()> {
+fn send_files(stream: &mut impl Write, dir: &Path) -> io::Result<()> {
     let mut files = Vec::new();
     let mut lengths = [0; FILES.len()];
     for (name, length) in FILES.iter().zip(&mut lengths) {
@@ -77,14 +149,15 @@ fn send_files(mut stream: &TcpStream, dir: &Path) -> io::Result<()> {
         *length = file.metadata()?.len();
         files.push(file.take(*length));
     }
-    distributed::write(&mut stream, &Response::Files { lengths })?;
-    files
-        .iter_mut()
-        .try_for_each(|file| io::copy(file, &mut stream).map(drop))
+    distributed::write(stream, &Response::Files { lengths })?;
+    for file in &mut files {
+        io::copy(file, stream)?;
+    }
+    stream.flush()
 }
 
 impl Work {
-    fn handle(&mut self, request: Request, out: &Path) -> Response {
+    fn handle(&mut self, request: Request, arguments: &AgentArguments) -> Response {
         match (request, &*self) {
             (Request::Clock, _) => Response::Clock {
                 unix_s: unix_s(wall_now()),
@@ -96,9 +169,9 @@ impl Work {
                     generators,
                 },
                 Self::None | Self::Done(_),
-            ) => match plan(&args, index, generators) {
+            ) => match plan(&args, index, generators, arguments) {
                 Ok(plan) => {
-                    *self = Self::Load(Load::prepare(plan, out.to_path_buf()));
+                    *self = Self::Load(Load::prepare(plan, arguments.out.clone()));
                     Response::Preparing
                 }
                 Err(failed) => reject(output::chain(&failed)),
@@ -195,12 +268,17 @@ impl Load {
     }
 }
 
-fn plan(args: &[String], index: u32, generators: NonZeroU32) -> Result<Plan, BenchError> {
-    Plan::of(&distributed::share_of(
-        distributed::parse(args)?,
-        index,
-        generators,
-    ))
+fn plan(
+    args: &[String],
+    index: u32,
+    generators: NonZeroU32,
+    own: &AgentArguments,
+) -> Result<Plan, BenchError> {
+    let load = LoadArguments {
+        client_config: own.client_config.clone(),
+        ..distributed::parse(args)?
+    };
+    Plan::of(&distributed::share_of(load, index, generators))
 }
 
 fn reject(reason: String) -> Response {

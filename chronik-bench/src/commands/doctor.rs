@@ -1,13 +1,14 @@
 //! `doctor`: finds conditions on this machine that would distort a measurement, and suggests fixes.
 
 use std::fs;
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use rdkafka::util::get_rdkafka_version;
 
 use crate::cli::DoctorArguments;
-use crate::commands::run::tool_client;
+use crate::client::{ClientSettings, read_properties};
 use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::fingerprint;
@@ -51,7 +52,7 @@ pub(crate) fn run(arguments: &DoctorArguments) -> Result<Exit, BenchError> {
         drift(),
     ];
     if let Some(bootstrap) = &arguments.bootstrap_servers {
-        checks.push(cluster(bootstrap));
+        checks.push(cluster(bootstrap, arguments.client_config.as_deref()));
     }
     for check in &checks {
         let word = if check.is_good { "good" } else { "BAD " };
@@ -166,8 +167,9 @@ fn drift() -> Check {
     }
 }
 
-fn cluster(bootstrap: &str) -> Check {
-    let brokers = tool_client(bootstrap, &[])
+fn cluster(bootstrap: &str, config: Option<&Path>) -> Check {
+    let brokers = read_properties(config, &[])
+        .map(|user| ClientSettings::for_tools(bootstrap).with_user(user))
         .and_then(|client| Cluster::connect(bootstrap, &client))
         .and_then(|cluster| cluster.brokers());
     let (is_good, what) = match brokers {

@@ -4,8 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::calibration::Calibration;
-use crate::cli::{LoadArguments, Mode, OutputArguments, RunArguments};
-use crate::client::ClientSettings;
+use crate::cli::{AgentsArguments, LoadArguments, Mode, OutputArguments, RunArguments};
 use crate::clock::wall_now;
 use crate::collect::{Interval, Row};
 use crate::commands::backlog;
@@ -21,7 +20,6 @@ use crate::output::{self, Progress};
 use crate::plan::{Plan, Warmup};
 use crate::report;
 use crate::sampling::HostRow;
-use crate::secrets;
 use crate::signals::Signals;
 use crate::slo::Slo;
 use crate::store::{self, Store};
@@ -34,7 +32,7 @@ struct Side<'a> {
     name: String,
     slo: Option<&'a Slo>,
     /// Agents that generate the load, if this host does not.
-    agents: &'a [String],
+    agents: &'a AgentsArguments,
     results: Vec<BenchResult>,
     dirs: Vec<PathBuf>,
 }
@@ -125,7 +123,12 @@ pub(crate) fn alternate(sides: usize, rounds: u32) -> impl Iterator<Item = usize
 }
 
 impl<'a> Side<'a> {
-    fn new(load: LoadArguments, name: String, slo: Option<&'a Slo>, agents: &'a [String]) -> Self {
+    fn new(
+        load: LoadArguments,
+        name: String,
+        slo: Option<&'a Slo>,
+        agents: &'a AgentsArguments,
+    ) -> Self {
         Self {
             load,
             name,
@@ -143,7 +146,7 @@ impl<'a> Side<'a> {
                 name: part.name(&self.name),
                 ..output.clone()
             };
-            let mut done = match self.agents.is_empty() {
+            let mut done = match self.agents.addresses.is_empty() {
                 true => run_plan(&part.plan, &output, None, signals)?,
                 false => distributed::run(self.agents, &part.plan, &output, signals)?,
             };
@@ -442,24 +445,6 @@ fn expected(plan: &Plan) -> Option<Duration> {
         (Warmup::Fixed(warmup), None) => Some(warmup + plan.duration),
         _ => None,
     }
-}
-
-/// Client settings for queries only, without a load.
-pub(crate) fn tool_client(
-    bootstrap: &str,
-    properties: &[String],
-) -> Result<ClientSettings, BenchError> {
-    let user = properties
-        .iter()
-        .map(|line| match line.split_once('=') {
-            Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
-            None => Err(BenchError::Usage(format!(
-                "property {:?} is not KEY=VALUE",
-                secrets::redact_malformed(line)
-            ))),
-        })
-        .collect::<Result<Vec<_>, _>>()?;
-    Ok(ClientSettings::for_tools(bootstrap).with_user(user))
 }
 
 #[cfg(test)]

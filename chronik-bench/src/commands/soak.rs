@@ -73,7 +73,7 @@ pub(crate) fn run(arguments: &SoakArguments, signals: &Signals) -> Result<Exit, 
         let dir = arguments.output.out.join(folder);
         fs::create_dir_all(&dir).map_err(BenchError::file("create the directory", &dir))?;
         let state = State {
-            argv: secrets::redacted_argv(),
+            argv: crate::cli::argv(),
             total_s: arguments.load.duration.as_secs_f64(),
             incarnations: Vec::new(),
         };
@@ -83,32 +83,11 @@ pub(crate) fn run(arguments: &SoakArguments, signals: &Signals) -> Result<Exit, 
     let cli =
         Cli::try_parse_from(&state.argv).map_err(|wrong| BenchError::Usage(wrong.to_string()))?;
     match cli.action {
-        Some(Action::Soak(mut original)) => {
-            restore_secrets(&mut original.load.properties, &arguments.load.properties)?;
-            run_incarnation(dir, state, &original, signals)
-        }
+        Some(Action::Soak(original)) => run_incarnation(dir, state, &original, signals),
         _ => Err(BenchError::Usage(
             "the stored command is not a soak".to_owned(),
         )),
     }
-}
-
-/// Secrets are not stored with a soak, so the command that resumes it has to repeat them.
-fn restore_secrets(stored: &mut [String], given: &[String]) -> Result<(), BenchError> {
-    for property in stored
-        .iter_mut()
-        .filter(|property| property.ends_with(secrets::REDACTED))
-    {
-        let repeated = given
-            .iter()
-            .rfind(|given| secrets::redact_word(given) == *property);
-        *property = repeated.cloned().ok_or_else(|| {
-            BenchError::Usage(format!(
-                "secrets are not stored with a soak: repeat -X {property} with its value"
-            ))
-        })?;
-    }
-    Ok(())
 }
 
 /// Runs the remaining time, then reports over all incarnations.

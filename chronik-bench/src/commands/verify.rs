@@ -5,8 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::cli::VerifyArguments;
-use crate::client::ClientSettings;
-use crate::commands::run::tool_client;
+use crate::client::{ClientSettings, read_properties};
 use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::load::{self, Outcome, ReadBack, RunVerifications, VerifierEvent};
@@ -29,7 +28,8 @@ pub(crate) struct TopicVerification<'a> {
 }
 
 pub(crate) fn run(arguments: &VerifyArguments, signals: &Signals) -> Result<Exit, BenchError> {
-    let client = tool_client(&arguments.bootstrap_servers, &arguments.properties)?;
+    let user = read_properties(arguments.client_config.as_deref(), &arguments.properties)?;
+    let client = ClientSettings::for_tools(&arguments.bootstrap_servers).with_user(user);
     let reading = TopicVerification {
         bootstrap: &arguments.bootstrap_servers,
         client: &client,

@@ -6,6 +6,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, CommandFactory, FromArgMatches};
 
 use crate::cli::{Cli, LoadArguments, Mode};
+use crate::client::is_of_security;
 use crate::error::BenchError;
 use crate::secrets;
 use crate::units::share;
@@ -39,16 +40,8 @@ const PROPERTIES: [&str; 24] = [
     "socket",
     "sticky",
 ];
-/// Security properties that are equally harmless.
-const PROPERTIES_OF_SECURITY: [&str; 5] = [
-    "sasl.mechanism",
-    "sasl.mechanisms",
-    "sasl.password",
-    "sasl.username",
-    "security.protocol",
-];
 
-/// Returns the load arguments of this command line; output and verdict options are not forwarded.
+/// Returns the load arguments of this command line; output and verdict options and client properties are left out.
 pub(super) fn of_this_command() -> Vec<String> {
     args(&Cli::command().get_matches())
 }
@@ -58,7 +51,8 @@ fn args(matches: &ArgMatches) -> Vec<String> {
     let mut args = Vec::new();
     for argument in command().get_arguments() {
         let id = argument.get_id().as_str();
-        if matches.value_source(id) != Some(ValueSource::CommandLine) {
+        let is_property = ["properties", "client_config"].contains(&id);
+        if is_property || matches.value_source(id) != Some(ValueSource::CommandLine) {
             continue;
         }
         let option = match (argument.get_long(), argument.get_short()) {
@@ -98,7 +92,8 @@ pub(crate) fn parse(args: &[String]) -> Result<LoadArguments, BenchError> {
     let is_harmless = |property: &&String| {
         let name = property.split('=').next().unwrap_or_default().trim();
         let first = name.split('.').next().unwrap_or_default();
-        PROPERTIES.contains(&first) || PROPERTIES_OF_SECURITY.contains(&name)
+        // With weaker TLS or SASL settings, this host's password would go to any broker that the client names.
+        PROPERTIES.contains(&first) && !is_of_security(name)
     };
     if let Some(property) = load.properties.iter().find(|found| !is_harmless(found)) {
         return reject(&format!("-X {}", secrets::redact_word(property)));
@@ -155,7 +150,7 @@ mod tests {
         assert_eq!(arrived.rate, Some(Rate::Messages(3_000.0)));
         assert_eq!(arrived.transactional, Some(1_000));
         assert!(arrived.idempotent);
-        assert_eq!(arrived.properties, ["linger.ms=3", "acks=all"]);
+        assert!(arrived.properties.is_empty());
         assert_eq!(arrived.brokers_metrics, ["http://a", "http://b"]);
         let other = [args, vec!["--bootstrap-servers=c:3".to_owned()]].concat();
         assert_eq!(parse(&other).unwrap().bootstrap_servers, "c:3");
@@ -173,6 +168,8 @@ mod tests {
             "-X plugin.library.paths=evil",
             "-Xsasl.kerberos.kinit.cmd=evil",
             "-Xssl.key.location=/etc/passwd",
+            "-Xsecurity.protocol=sasl_plaintext",
+            "-Xenable.ssl.certificate.verification=false",
             "--mode=backlog",
             "--help",
             "find-max",

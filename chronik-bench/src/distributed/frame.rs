@@ -12,7 +12,8 @@ pub(crate) fn write(writer: &mut impl Write, message: &impl Serialize) -> io::Re
     let text = serde_json::to_vec(message)?;
     let length = u32::try_from(text.len()).unwrap_or(u32::MAX);
     check(length)?;
-    writer.write_all(&[&length.to_be_bytes(), text.as_slice()].concat())
+    writer.write_all(&[&length.to_be_bytes(), text.as_slice()].concat())?;
+    writer.flush()
 }
 
 pub(crate) fn read<Message: DeserializeOwned>(reader: &mut impl Read) -> io::Result<Message> {

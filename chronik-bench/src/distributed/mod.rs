@@ -8,16 +8,18 @@ pub(crate) use frame::{read, write};
 
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::num::NonZeroU32;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use chronik_security::Secret;
+use chronik_security::credentials::{Connector, Credentials};
+use chronik_security::tls::{Stream, TlsFiles};
 use serde::{Deserialize, Serialize};
 
 use crate::audit::{Entry, Light};
-use crate::cli::OutputArguments;
+use crate::cli::{AgentsArguments, OutputArguments};
 use crate::clock::{unix_s, wall_now};
 use crate::commands::merge::{self, Part};
 use crate::commands::run::{FinishedRun, topics};
@@ -25,7 +27,6 @@ use crate::error::BenchError;
 use crate::output;
 use crate::plan::Plan;
 use crate::report;
-use crate::secrets;
 use crate::signals::Signals;
 use crate::store;
 use crate::topic::Cluster;
@@ -39,9 +40,17 @@ pub(crate) const FILES: [&str; 4] = [
 ];
 /// Several times the size of a day of per-second rows.
 const FILE_BYTES_MAX: u64 = 4 << 30;
+/// The slowest transfer of such a file that is waited for.
+const BYTES_PER_SECOND_MIN: u64 = 100 << 10;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CLOCK_PROBES: usize = 16;
+
+/// The first message of a connection. It is not `Debug`, so that the token cannot be printed.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Hello {
+    pub(crate) token: Option<String>,
+}
 
 /// Requests from a run to its agents. Each has one response.
 #[derive(Debug, Serialize, Deserialize)]
@@ -64,6 +73,7 @@ pub(crate) enum Request {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Response {
+    Welcome,
     Clock {
         unix_s: f64,
     },
@@ -82,7 +92,7 @@ pub(crate) enum Response {
 
 struct Agent<'a> {
     address: &'a str,
-    stream: TcpStream,
+    stream: Stream,
     clock: ClockOffset,
 }
 
@@ -96,16 +106,27 @@ struct ClockOffset {
 
 /// Runs a load on all agents at once and stores one merged result.
 pub(crate) fn run(
-    addresses: &[String],
+    arguments: &AgentsArguments,
     plan: &Plan,
     output: &OutputArguments,
     signals: &Signals,
 ) -> Result<FinishedRun, BenchError> {
     // Create the topics here, or the agent that creates them would treat all records in them as its own.
     topics(plan, &Cluster::connect(&plan.bootstrap, &plan.client)?)?;
-    let mut agents: Vec<Agent<'_>> = addresses
+    let tls = arguments.agent_ca.clone().map(|ca| TlsFiles {
+        ca: Some(ca),
+        ..TlsFiles::default()
+    });
+    let connector = Connector::new(Credentials { tls, sasl: None })?;
+    let token = arguments
+        .agent_token_file
+        .as_deref()
+        .map(read_token)
+        .transpose()?;
+    let mut agents: Vec<Agent<'_>> = arguments
+        .addresses
         .iter()
-        .map(|address| Agent::connect(address))
+        .map(|address| Agent::connect(address, &connector, token.as_ref()))
         .collect::<Result<_, _>>()?;
     let clocks: Vec<String> = agents.iter().map(Agent::describe_clock).collect();
     clocks.iter().for_each(|clock| output::note(clock));
@@ -134,7 +155,7 @@ pub(crate) fn run(
     }
     let mut data = merge::merge(&parts, &output.name)?;
     merge::check_offsets(&mut data.result, &parts);
-    data.result.argv = secrets::redacted_argv();
+    data.result.argv = crate::cli::argv();
     data.result.audit.entries.push(Entry {
         name: "clocks of generators".to_owned(),
         light: Light::Green,
@@ -151,6 +172,10 @@ pub(crate) fn run(
     })
 }
 
+pub(crate) fn read_token(path: &Path) -> Result<Secret, BenchError> {
+    Secret::read(path).map_err(BenchError::file("read the token in", path))
+}
+
 fn prepare(agents: &mut [Agent<'_>], plan: &Plan) -> Result<(), BenchError> {
     let generators = u32::try_from(agents.len())
         .ok()
@@ -158,6 +183,8 @@ fn prepare(agents: &mut [Agent<'_>], plan: &Plan) -> Result<(), BenchError> {
         .ok_or_else(|| BenchError::Usage("--agents lists no agent".to_owned()))?;
     let mut args = arguments::of_this_command();
     args.push(format!("--bootstrap-servers={}", plan.bootstrap));
+    let tuning = plan.client.tuning();
+    args.extend(tuning.map(|(key, value)| format!("-X{key}={value}")));
     for (index, agent) in (0..).zip(agents.iter_mut()) {
         agent.call(&Request::Load {
             args: args.clone(),
@@ -191,15 +218,25 @@ fn await_all(
 }
 
 impl<'a> Agent<'a> {
-    fn connect(address: &'a str) -> Result<Self, BenchError> {
+    fn connect(
+        address: &'a str,
+        connector: &Connector,
+        token: Option<&Secret>,
+    ) -> Result<Self, BenchError> {
+        let stream = connector
+            .connect(address, REQUEST_TIMEOUT)
+            .map_err(io::Error::other);
         let mut agent = Self {
             address,
-            stream: connect(address).map_err(BenchError::agent(address))?,
+            stream: stream.map_err(BenchError::agent(address))?,
             clock: ClockOffset {
                 offset_s: 0.0,
                 error_s: f64::INFINITY,
             },
         };
+        let token = token.map(|token| token.expose().to_owned());
+        agent.send(&Hello { token })?;
+        agent.receive()?;
         for _ in 0..CLOCK_PROBES {
             let sent_s = unix_s(wall_now());
             let begin = Instant::now();
@@ -230,7 +267,8 @@ impl<'a> Agent<'a> {
         self.receive()
     }
 
-    fn send(&mut self, request: &Request) -> Result<(), BenchError> {
+    fn send(&mut self, request: &impl Serialize) -> Result<(), BenchError> {
+        self.stream.set_deadline(Instant::now() + REQUEST_TIMEOUT);
         write(&mut self.stream, request).map_err(BenchError::agent(self.address))
     }
 
@@ -261,7 +299,10 @@ impl<'a> Agent<'a> {
         for (name, length) in FILES.iter().zip(lengths) {
             let path = dir.join(name);
             let mut file = File::create(&path).map_err(BenchError::file("create", &path))?;
-            let mut body = (&self.stream).take(length.min(FILE_BYTES_MAX));
+            let allowed = REQUEST_TIMEOUT
+                + Duration::from_secs(length.min(FILE_BYTES_MAX) / BYTES_PER_SECOND_MIN);
+            self.stream.set_deadline(Instant::now() + allowed);
+            let mut body = (&mut self.stream).take(length.min(FILE_BYTES_MAX));
             let copied = io::copy(&mut body, &mut file).map_err(BenchError::agent(self.address))?;
             if copied < length {
                 let cut = io::Error::from(io::ErrorKind::UnexpectedEof);
@@ -272,25 +313,4 @@ impl<'a> Agent<'a> {
         part.started_unix_s -= self.clock.offset_s;
         Ok(part)
     }
-}
-
-/// Connects to the first resolved address that accepts the connection.
-fn connect(address: &str) -> io::Result<TcpStream> {
-    let mut outcome = Err(io::Error::from(io::ErrorKind::NotFound));
-    for found in address.to_socket_addrs()? {
-        outcome = TcpStream::connect_timeout(&found, REQUEST_TIMEOUT);
-        if outcome.is_ok() {
-            break;
-        }
-    }
-    let stream = outcome?;
-    set_timeouts(&stream, REQUEST_TIMEOUT)?;
-    Ok(stream)
-}
-
-/// Sets the read and write timeouts, and disables Nagle's algorithm so that small messages are sent at once.
-pub(crate) fn set_timeouts(stream: &TcpStream, max_wait: Duration) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(max_wait))?;
-    stream.set_write_timeout(Some(max_wait))
 }

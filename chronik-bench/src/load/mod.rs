@@ -74,7 +74,7 @@ pub(crate) fn execute(
     sink: &mut dyn Sink,
 ) -> Result<Measurement, BenchError> {
     let brokers = context.cluster.brokers()?;
-    let subjects = Subjects::new(&plan.host_sample, &plan.metrics_urls, &brokers);
+    let subjects = Subjects::new(plan, &brokers)?;
     let before = Measurement {
         brokers,
         is_co_located: subjects.are_local(),

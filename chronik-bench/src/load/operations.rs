@@ -1,11 +1,12 @@
 //! Loads without records: connection churn, group joins and leaves, and topic creation, lookup and deletion.
 
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use chronik_client::Connection;
+use chronik_security::credentials;
+use kafka_protocol::messages::ApiVersionsRequest;
 use rdkafka::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext, Rebalance};
@@ -21,16 +22,14 @@ use crate::recorder::{Recorder, Tag};
 use crate::topic::{BrokerAddress, Cluster};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// ApiVersions (18) version 0, correlation id 7, client id "bench".
-const API_VERSIONS: &[u8] = b"\x00\x00\x00\x0f\x00\x12\x00\x00\x00\x00\x00\x07\x00\x05bench";
-const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 /// Kafka waits three seconds for further members of a new group.
 const JOIN_TIMEOUT_NS: u64 = 60_000_000_000;
 const JOIN_SLICE: Duration = Duration::from_millis(5);
 
-/// Repeatedly opens a connection, sends ApiVersions and closes it.
+/// Repeatedly opens a connection, logs in if SASL is configured, sends ApiVersions and closes it.
 pub(crate) struct Connector {
-    pub(crate) addresses: Vec<SocketAddr>,
+    pub(crate) addresses: Vec<String>,
+    pub(crate) security: credentials::Connector,
     pub(crate) shared: Arc<Shared>,
     pub(crate) recorder: Recorder,
     /// `None` is the closed loop.
@@ -66,12 +65,12 @@ struct Membership {
     has_joined: AtomicBool,
 }
 
-pub(crate) fn addresses(brokers: &[BrokerAddress]) -> Vec<SocketAddr> {
-    brokers
-        .iter()
-        .filter_map(|broker| (broker.host.as_str(), broker.port).to_socket_addrs().ok())
-        .flatten()
-        .collect()
+pub(crate) fn addresses(brokers: &[BrokerAddress]) -> Vec<String> {
+    let address = |BrokerAddress { host, port, .. }: &BrokerAddress| match host.contains(':') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    };
+    brokers.iter().map(address).collect()
 }
 
 impl Connector {
@@ -81,9 +80,7 @@ impl Connector {
         while let Some(intended_ns) = self.next_instant() {
             let phase = self.shared.window.phase_of(intended_ns);
             let outcome = match self.addresses.get(number % self.addresses.len().max(1)) {
-                Some(address) => {
-                    request_api_versions(*address).map_err(|error| error.kind().to_string())
-                }
+                Some(address) => request_api_versions(address, &self.security),
                 None => Err("no broker has an address".to_owned()),
             };
             number += 1;
@@ -254,18 +251,11 @@ fn record_operation(
     }
 }
 
-fn request_api_versions(address: SocketAddr) -> io::Result<()> {
-    let mut stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
-    stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
-    stream.set_write_timeout(Some(CONNECT_TIMEOUT))?;
-    stream.set_nodelay(true)?;
-    stream.write_all(API_VERSIONS)?;
-    let mut length = [0; 4];
-    stream.read_exact(&mut length)?;
-    let length = u32::from_be_bytes(length) as usize;
-    if !(6..=RESPONSE_BYTES_MAX).contains(&length) {
-        return Err(io::ErrorKind::InvalidData.into());
-    }
-    let mut response = vec![0; length];
-    stream.read_exact(&mut response)
+fn request_api_versions(address: &str, connector: &credentials::Connector) -> Result<(), String> {
+    Connection::open_with(address, "chronik-bench", CONNECT_TIMEOUT, connector)
+        .and_then(|mut connection| {
+            connection.call(0, &ApiVersionsRequest::default(), CONNECT_TIMEOUT)
+        })
+        .map(drop)
+        .map_err(|error| error.to_string())
 }

@@ -431,6 +431,7 @@ impl WorkersBuilder<'_> {
         for index in 0..self.workers() {
             let connector = Connector {
                 addresses: addresses.clone(),
+                security: self.plan.client.connector()?,
                 shared: self.workers.shared(),
                 recorder: self.recorder(),
                 schedule: self.worker_schedule(index),

@@ -11,6 +11,7 @@ use crate::chronik::ChronikOptions;
 use crate::cluster::Cluster;
 use crate::error::LocalError;
 use crate::kafka::KafkaOptions;
+use crate::security::Security;
 
 /// The software of a broker. On a command line it is `kafka` or `chronik`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,32 +69,31 @@ impl Contender {
         dir: &Path,
         settings: &BTreeMap<String, String>,
     ) -> Result<Cluster, LocalError> {
-        let mut cluster = self.spawn(server, dir, settings)?;
+        let mut cluster = self.spawn(server, dir, settings, None)?;
         let ids = cluster.ids();
         cluster.await_ready(&ids)?;
         Ok(cluster)
     }
 
-    /// Like [`Self::start`], but does not wait.
+    /// Like [`Self::start`], but does not wait, and can secure the nodes.
     pub fn spawn(
         self,
         server: &Path,
         dir: &Path,
         settings: &BTreeMap<String, String>,
+        security: Option<&Security>,
     ) -> Result<Cluster, LocalError> {
-        let settings = settings.iter();
+        let mut kafka = KafkaOptions::new(dir);
+        let mut chronik = ChronikOptions::with_server_defaults(server, dir);
+        if let Some(security) = security {
+            (kafka, chronik) = (kafka.secured(security), chronik.secured(security));
+        }
+        for (key, value) in settings {
+            (kafka, chronik) = (kafka.with(key, value), chronik.with(key, value));
+        }
         let mut cluster = match self.kind {
-            Kind::Kafka => settings
-                .fold(KafkaOptions::new(dir), |options, (key, value)| {
-                    options.with(key, value)
-                })
-                .cluster(self.nodes)?,
-            Kind::Chronik => settings
-                .fold(
-                    ChronikOptions::with_server_defaults(server, dir),
-                    |options, (key, value)| options.with(key, value),
-                )
-                .cluster(self.nodes)?,
+            Kind::Kafka => kafka.cluster(self.nodes)?,
+            Kind::Chronik => chronik.cluster(self.nodes)?,
         };
         cluster.spawn(&cluster.ids())?;
         Ok(cluster)

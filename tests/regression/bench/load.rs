@@ -26,7 +26,7 @@ const TOLERATED_AUDITS: [&str; 3] = [
 ];
 
 /// The tool, running or ended.
-pub(super) struct Load {
+pub(crate) struct Load {
     child: Child,
     out: PathBuf,
 }
@@ -43,7 +43,7 @@ impl Load {
     }
 
     /// Like [`Self::start`], with a leading subcommand.
-    pub(super) fn subcommand(dir: &Path, line: &str) -> Self {
+    pub(crate) fn subcommand(dir: &Path, line: &str) -> Self {
         let out = tempfile::tempdir_in(dir).expect("a folder").keep();
         let line = format!("{line} --out {}", out.display());
         Self::spawn(out, &line)
@@ -124,7 +124,7 @@ impl Load {
         result
     }
 
-    pub(super) fn result(&self) -> Value {
+    pub(crate) fn result(&self) -> Value {
         serde_json::from_str(&self.read("result.json")).expect("a JSON document")
     }
 
@@ -148,7 +148,7 @@ impl Load {
     }
 
     /// The tool's output.
-    pub(super) fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.out.join("output.log")).unwrap_or_default()
     }
 }

@@ -18,7 +18,8 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use cluster::TestCluster;
-use load::{Load, assert_valid, count, number, schema};
+pub(crate) use load::Load;
+use load::{assert_valid, count, number, schema};
 use tampering_proxy::Tampering;
 
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -335,7 +335,7 @@ fn agents_share_a_load_and_their_results_add_up() {
     next.end_with(0);
 
     let file = cluster.dir().join("client.properties");
-    fs::write(&file, "linger.ms=1").expect("a file");
+    fs::write(&file, "statistics.interval.ms=1000").expect("a file");
     let mut rejected = cluster.load(&format!("{line} --client-config {}", file.display()));
     assert_eq!(rejected.end(), COULD_NOT_RUN);
     assert!(

@@ -25,7 +25,7 @@ macro_rules! builtins {
 }
 
 builtins! {
-    "smoke", "modes", "baseline", "single", "cluster", "side-by-side", "builds", "topics", "clients",
+    "smoke", "modes", "baseline", "single", "cluster", "tls", "side-by-side", "builds", "topics", "clients",
     "cluster-vs-standalone", "fanout", "cold-read", "txn", "10k-partitions",
 }
 
@@ -56,6 +56,9 @@ pub(super) struct Target {
     /// Broker settings that override the defaults.
     #[serde(default)]
     pub(super) settings: BTreeMap<String, String>,
+    /// Starts the cluster with TLS on all its ports.
+    #[serde(default)]
+    pub(super) tls: bool,
     /// Bootstrap address of an existing cluster.
     pub(super) bootstrap: Option<String>,
 }
@@ -189,13 +192,8 @@ impl Suite {
         }
         for workload in &self.workloads {
             // The definition is stored next to the results, for --resume.
-            let mut words = workload.arguments.split_whitespace();
-            if words.any(|word| secrets::redact_word(word) != word) {
-                return usage(format!(
-                    "workload {} has a secret in its arguments: pass it in a file with --client-config",
-                    workload.name
-                ));
-            }
+            let words = workload.arguments.split_whitespace().map(str::to_owned);
+            secrets::refuse_in_arguments(&words.collect::<Vec<_>>())?;
             workload.parts("localhost:1", 0)?;
         }
         Ok(self)

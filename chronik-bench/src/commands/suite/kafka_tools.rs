@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use chronik_local::cpu_steal::CpuTimes;
 use chronik_local::kafka;
+use tempfile::NamedTempFile;
 
 use crate::cli::{Mode, OutputArguments};
 use crate::clock::{utc_ms, wall_now};
@@ -51,10 +52,12 @@ pub(super) fn run(
         true => stored_before,
         false => plan.messages.unwrap_or_default(),
     };
-    let subjects = Subjects::new(&plan.host_sample, &plan.metrics_urls, &cluster.brokers()?);
+    let subjects = Subjects::new(plan, &cluster.brokers()?)?;
     let started = wall_now();
     let dir = store::create_dir(&output.out, &output.name, started)?;
     let mut tool = command(plan, requested, &dir)?;
+    let credentials = write_credentials(plan)?;
+    tool.arg("--command-config").arg(credentials.path());
     let cpu_before = CpuTimes::now();
     let (text, hosts) = execute(&mut tool, &subjects, &dir, signals)?;
     let found = match is_consumer {
@@ -112,6 +115,17 @@ pub(super) fn run(
     store::write_lines(&dir.join("hosts.ndjson"), &hosts)?;
     report::write(&dir, &[])?;
     Ok(FinishedRun { result, dir })
+}
+
+/// Writes the TLS and SASL settings for Java to a private file outside the results.
+fn write_credentials(plan: &Plan) -> Result<NamedTempFile, BenchError> {
+    let text = plan.client.connector()?.credentials().java_properties();
+    let text = text.map_err(|wrong| BenchError::Usage(wrong.to_string()))?;
+    let write = || {
+        let file = NamedTempFile::new()?;
+        std::fs::write(&file, text.expose()).map(|()| file)
+    };
+    write().map_err(BenchError::file("write", "a temporary file"))
 }
 
 fn command(plan: &Plan, records: u64, dir: &Path) -> Result<Command, BenchError> {

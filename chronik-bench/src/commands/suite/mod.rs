@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use chronik_local::contender::Contender;
-use chronik_local::{Cluster, checkout_commit, probe, target_dir};
+use chronik_local::{Cluster, Security, SecurityLevel, checkout_commit, probe, target_dir};
 use serde::{Deserialize, Serialize};
 
 use self::definition::{Source, Suite, Target, Workload};
@@ -57,6 +57,8 @@ struct Session<'a> {
 /// A running target; if the suite started it, dropping its handle stops it.
 struct RunningTarget {
     bootstrap: String,
+    /// The client properties that its TLS needs.
+    properties: Vec<(String, String)>,
     cluster: Option<(Cluster, PathBuf)>,
 }
 
@@ -146,7 +148,8 @@ impl Session<'_> {
         let mut exit = Exit::Pass;
         let workloads = self.state.suite.workloads.clone();
         for (number, workload) in workloads.iter().enumerate() {
-            for part in workload.parts(&running.bootstrap, number)? {
+            for mut part in workload.parts(&running.bootstrap, number)? {
+                part.plan.client = part.plan.client.with_user(running.properties.clone());
                 let key = Key::new(&part.name(&workload.name), &target.name, round);
                 let has_failed = self.state.failures.contains_key(&key.to_string());
                 if exit == Exit::Pass && !has_failed {
@@ -225,6 +228,7 @@ impl Session<'_> {
         let (Some(kind), None) = (target.kind, &target.bootstrap) else {
             return Ok(RunningTarget {
                 bootstrap: target.bootstrap.clone().unwrap_or_default(),
+                properties: Vec::new(),
                 cluster: None,
             });
         };
@@ -246,7 +250,9 @@ impl Session<'_> {
             kind,
             nodes: target.nodes,
         };
-        let mut cluster = contender.spawn(&server, &data, &target.settings)?;
+        let open = || Security::open(&data.join("certs"), SecurityLevel::Tls);
+        let security = target.tls.then(open).transpose()?;
+        let mut cluster = contender.spawn(&server, &data, &target.settings, security.as_ref())?;
         let spawned = Instant::now();
         self.await_ready(&mut cluster)?;
         let starts = self.state.startup_s.entry(target.name.clone()).or_default();
@@ -254,6 +260,11 @@ impl Session<'_> {
         write_json(&self.dir.join(STATE), &self.state)?;
         Ok(RunningTarget {
             bootstrap: cluster.bootstrap(),
+            properties: security
+                .iter()
+                .flat_map(|security| security.anonymous().kafka_properties())
+                .map(|(key, value)| (key.to_owned(), value.expose().to_owned()))
+                .collect(),
             cluster: Some((cluster, data)),
         })
     }
@@ -262,10 +273,13 @@ impl Session<'_> {
     fn await_ready(&self, cluster: &mut Cluster) -> Result<(), BenchError> {
         for id in cluster.ids() {
             let node = cluster.node_mut(id);
-            let (kafka, admin) = (node.kafka_address(), node.admin_address());
+            let (kafka, admin) = (
+                node.kafka_endpoint().clone(),
+                node.admin_endpoint().cloned(),
+            );
             let is_ready = || {
                 let says_so = |admin| probe::http_ok(admin, "/readyz").is_some();
-                probe::serves_kafka(kafka) && admin.is_none_or(says_so)
+                probe::serves_kafka(&kafka) && admin.as_ref().is_none_or(says_so)
             };
             let outcome = node.await_condition("ready", || self.signals.is_over() || is_ready());
             if self.signals.is_over() {
