@@ -9,17 +9,25 @@ pub mod docs;
 mod file;
 pub(crate) mod layers;
 pub(crate) mod nearest;
+mod security;
 pub(crate) mod value;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use chronik_security::Mechanism;
+
 use crate::chaos;
-use definition::config_table;
+use definition::{config_section, config_table};
 
 pub use definition::{Definition, Mutability, Section};
 pub use layers::{ConfigError, Loaded, Origin, Problem, Setting, Sources};
+pub use security::{
+    ADMIN_PORT, AdminTls, ClientAuth, DEFAULT_LISTENER, FreeText, InitialAuthorization, JwksSource, KafkaListener, PEER_PORT,
+    PeerIdentity, PeerTls, Principals, Protocol, TlsFiles, TlsMode, UnsecuredPort,
+};
 pub use value::{
     AutoRebalance, Bootstrap, CollectorUrl, DiscoveryMode, Endpoint, IoMode, LogFilter, LogFormat,
     PartitionSeries, Peer, Size, SnapshotCompression, ValueError,
@@ -38,13 +46,21 @@ config_table! {
         watchdog: bool = "true", change Restart;
     }
 
-    /// The listener for Kafka clients.
+    /// The listener for Kafka clients that is named `default`; `[listener.NAME]` adds others.
     kafka: Kafka {
+        /// Whether this listener exists. Turn it off once all clients use a `[listener.NAME]`.
+        enabled: bool = "true", change Restart;
         /// Address on which Kafka clients are served; port 0 selects a free port.
         listen: Endpoint = "127.0.0.1:9092", change Restart;
         /// Address advertised to clients; empty means the listening address. It must be reachable by clients.
         advertised: Option<Endpoint> = "", change Restart;
-        /// Socket send buffer size per connection, which the kernel doubles for its own overhead; 0 leaves the size to the kernel. Larger buffers help on high-latency links, where a consumer receives at most one buffer per round trip.
+        /// How clients connect, like their `security.protocol`: `ssl` is TLS with the files of `[tls]`, and `sasl_` adds a login.
+        protocol: Protocol = "plaintext", change Restart;
+        /// SASL mechanisms that a `sasl_` protocol offers: `SCRAM-SHA-256`, `SCRAM-SHA-512`, `PLAIN` and `OAUTHBEARER`.
+        mechanisms: Vec<Mechanism> = "SCRAM-SHA-256,SCRAM-SHA-512", change Restart;
+        /// Whether a TLS client presents a certificate of `tls.ca`. Its subject is the principal, unless the client also logs in with SASL.
+        client_auth: ClientAuth = "none", change Restart;
+        /// Socket send buffer size per connection of every Kafka listener, which the kernel doubles for its own overhead; 0 leaves the size to the kernel. Larger buffers help on high-latency links, where a consumer receives at most one buffer per round trip.
         send_buffer_bytes: Size = "512KiB", range "0B" to "64MiB", change Restart;
     }
 
@@ -54,6 +70,16 @@ config_table! {
         listen: Endpoint = "127.0.0.1:9192", change Restart;
         /// Address advertised to other nodes; empty means this node's entry in `cluster.peers`, or else the listening address, with the host of `kafka.advertised` in place of a wildcard.
         advertised: Option<Endpoint> = "", change Restart;
+        /// Mutual TLS between nodes. `accept` serves TLS and plain text and dials in plain text, `prefer` serves both and dials with TLS, `require` uses only TLS; a running cluster takes these steps by rolling restarts. `auto` is `require` if the port has a certificate, and otherwise `off`.
+        tls: PeerTls = "auto", change Restart;
+        /// Which name a node's certificate must have. `node`: `node-ID.CLUSTERNAME.chronik`, so that no node can pose as another. `any-node`: all nodes may share one certificate for `node.CLUSTERNAME.chronik`.
+        identity: PeerIdentity = "node", change Restart;
+        /// Certificate chain of this port; empty means `tls.cert`.
+        cert: Option<PathBuf> = "", change Restart;
+        /// Private key of `peer.cert`.
+        key: Option<PathBuf> = "", change Restart;
+        /// Certificate authorities of the nodes; empty means `tls.ca`.
+        ca: Option<PathBuf> = "", change Restart;
         /// Interval between the heartbeats that nodes send each other.
         heartbeat_interval: Duration = "200ms", range "10ms" to "10s", change Restart;
         /// Time without a heartbeat response from a node after which the Raft groups it leads elect another leader; at least three node heartbeats. A node whose disk stalls for that long transfers leadership by itself.
@@ -64,12 +90,86 @@ config_table! {
     admin: Admin {
         /// Address of the admin API (gRPC, and HTTP as `/openapi.json` describes it), of `/metrics`, `/healthz` and `/readyz`; port 0 selects a free port.
         listen: Endpoint = "127.0.0.1:9292", change Restart;
+        /// Address advertised to `chronikctl` and other callers; empty means the listening address, with the host advertised to Kafka clients in place of a wildcard.
+        advertised: Option<Endpoint> = "", change Restart;
+        /// TLS on this port. Callers over TLS authenticate and need a role; callers in plain text are administrators. `accept` serves both, `require` only TLS. `auto` is `require` if the port has a certificate, and otherwise `off`.
+        tls: AdminTls = "auto", change Restart;
+        /// Certificate chain of this port; empty means `tls.cert`.
+        cert: Option<PathBuf> = "", change Restart;
+        /// Private key of `admin.cert`.
+        key: Option<PathBuf> = "", change Restart;
+        /// Certificate authorities of callers that authenticate with a certificate; empty means `tls.ca`.
+        ca: Option<PathBuf> = "", change Restart;
+        /// Whether `/metrics` is served over TLS without authentication; otherwise it needs the viewer role.
+        metrics_open: bool = "false", change Restart;
+    }
+
+    /// PEM files for all ports that have none of their own. A change of their content takes effect within ten seconds, or at once on SIGHUP.
+    tls: Tls {
+        /// This node's certificate, followed by its intermediate authorities. It must contain the advertised host names.
+        cert: Option<PathBuf> = "", change Restart;
+        /// Private key of `tls.cert`, without a passphrase.
+        key: Option<PathBuf> = "", change Restart;
+        /// Certificate authorities that sign the certificates of nodes and clients; it holds two while one is being replaced.
+        ca: Option<PathBuf> = "", change Restart;
+        /// Certificate revocation lists. Connections with a certificate that becomes revoked are closed.
+        crl: Option<PathBuf> = "", change Restart;
+    }
+
+    /// Principals and the first administrator; see docs/security.md.
+    security: Security {
+        /// Whether the node starts although a port that is not bound to loopback lacks TLS or authentication; the flag `--insecure` says the same. Any host that reaches such a port can read and destroy data.
+        insecure: bool = "false", change Restart;
+        /// Principals that bypass ACLs and have the admin role, like `User:admin` or `User:CN=admin,O=example`. With a certificate they also work without a quorum.
+        super_users: Principals = "", change Restart;
+        /// File with one line `NAME:PASSWORD`: the first administrator of a new cluster, as a SCRAM user. It is read only until the cluster is formed, and can then be deleted.
+        bootstrap_user_file: Option<PathBuf> = "", change Immutable;
+        /// How the subject of a client's certificate becomes a user name, in the syntax of Kafka's `ssl.principal.mapping.rules`. `DEFAULT` keeps the whole subject; `RULE:^CN=([^,]+).*$/$1/` takes the common name.
+        principal_mapping_rules: FreeText = "DEFAULT", change Restart;
+        /// Authorization mode with which a new cluster is formed: `off`, `audit` (log what ACLs would deny) or `enforce`. `auto` is `enforce` if there is a super user or a bootstrap user, and otherwise `off`.
+        initial_authorization: InitialAuthorization = "auto", change Immutable;
+    }
+
+    /// SASL logins of Kafka clients.
+    sasl: Sasl {
+        /// Time after which a client must log in again on its connection, like Kafka's `connections.max.reauth.ms`; `0s` means never. A token's expiry ends a session in either case.
+        session_max: Duration = "0s", range "0s" to "365d", change Restart;
+        /// Whether a `sasl_plaintext` listener may offer PLAIN, which then sends passwords unencrypted.
+        allow_plain_without_tls: bool = "false", change Restart;
+    }
+
+    /// JSON Web Tokens, for OAUTHBEARER and the admin API. `jwks`, `issuer` and `audience` are set together.
+    oauth: Oauth {
+        /// The provider's public keys: a file, or an `https://` URL. The last good keys are kept while it cannot be read.
+        jwks: Option<JwksSource> = "", change Restart;
+        /// The value that a token's `iss` claim must have.
+        issuer: Option<FreeText> = "", change Restart;
+        /// The value that a token's `aud` claim must contain.
+        audience: Option<FreeText> = "", change Restart;
+        /// The claim that holds the user name.
+        principal_claim: String = "sub", change Restart;
+        /// Certificate authorities of the server of `oauth.jwks`; empty means those of the operating system.
+        ca: Option<PathBuf> = "", change Restart;
+    }
+
+    /// The audit log: changes, denials, failed logins, downloads and reloads, one event per line.
+    audit: Audit {
+        /// File for the events, as JSON; empty means the node's log, under the target `audit` and regardless of `log.level`.
+        file: Option<PathBuf> = "", change Restart;
+        /// Size at which the file is renamed to `FILE.1` and a new one is started.
+        max_file_size: Size = "100MiB", range "4KiB" to "64GiB", change Restart;
+        /// Number of renamed files that are kept.
+        keep_files: u32 = "10", range "1" to "1000", change Restart;
+        /// Whether allowed reads and writes of topics are recorded too, as one count per minute, principal, address and topic.
+        data_requests: bool = "false", change Restart;
     }
 
     /// The cluster this node belongs to.
     cluster: Cluster {
         /// Id of the cluster; empty means that it is generated at bootstrap. If set, a data directory of another cluster is rejected, and the cluster bootstraps only once all its nodes are reachable.
         id: Option<String> = "", change Immutable;
+        /// Name of the cluster in the certificates of its nodes, `node-ID.CLUSTERNAME.chronik`. Clusters that share a certificate authority need different names.
+        name: String = "default", change Restart;
         /// Nodes of the cluster as `ID@HOST:PEERPORT`, this one included; empty means a single node, unless `cluster.join` or DNS names others. If every address differs from the stored one, the cluster was moved and the stored addresses are never dialed again.
         peers: Vec<Peer> = "", change Restart;
         /// Peer addresses of nodes of an existing cluster; one is enough. A node with this key never forms a new cluster: with an empty data directory it waits until it can join.
@@ -182,6 +282,14 @@ config_table! {
         max_request_bytes: Size = "100MiB", range "1MiB" to "1GiB", change Restart;
         /// Maximum number of open Kafka connections. It is lowered so that all listeners together use at most half of the hard limit of open files; the log shows the result at start. At the limit, a new connection replaces one that has not sent a request yet, or else is closed.
         connections: u32 = "10000", range "1" to "1000000", change Restart;
+        /// Maximum number of open Kafka connections from one IP address; 0 means no limit. Clients behind one NAT address or proxy count together.
+        connections_per_address: u32 = "5000", range "0" to "1000000", change Restart;
+        /// Wrong passwords per minute from one IP address; 0 means no limit. Beyond it, logins from there are slowed to this rate, but only for user names that have failed.
+        failed_logins_per_address: u32 = "120", range "0" to "1000000", change Restart;
+        /// Admin API requests per second from one IP address; 0 means no limit.
+        admin_requests_per_address: u32 = "2000", range "0" to "1000000", change Restart;
+        /// Requests per second that change metadata, such as topics, configs or ACLs, from one principal, or from one IP address without authentication; 0 means no limit.
+        metadata_changes: u32 = "1000", range "0" to "1000000", change Restart;
         /// Memory for requests that were read and not yet responded to; at least `limits.max_request_bytes`. Half is for requests up to 2MiB, an eighth for those up to 16MiB and the rest for larger ones; each part is raised to hold one such request. While a part is exhausted and stalled clients hold a large share of it, their connections are closed.
         queued_request_bytes: Size = "256MiB", range "1MiB" to "64GiB", change Restart;
     }
@@ -230,6 +338,28 @@ config_table! {
         endpoint: Option<CollectorUrl> = "", change Restart;
         /// Fraction of requests that are traced. For an admin call with a `traceparent` header the caller decides instead, also at 0.
         sample_ratio: f64 = "0.01", range "0" to "1", change Restart;
+    }
+}
+
+config_section! {
+    /// A further listener for Kafka clients, such as one for another network. NAME consists of lowercase letters, digits and `_`. Clients learn the other nodes' addresses for the same name, so every node needs the listener.
+    listener.NAME: NamedListener {
+        /// Address on which clients are served; required.
+        listen: Option<Endpoint> = "", change Restart;
+        /// Address advertised to the clients of this listener; empty means the listening address.
+        advertised: Option<Endpoint> = "", change Restart;
+        /// How clients connect; see `kafka.protocol`.
+        protocol: Protocol = "plaintext", change Restart;
+        /// SASL mechanisms that a `sasl_` protocol offers; see `kafka.mechanisms`.
+        mechanisms: Vec<Mechanism> = "SCRAM-SHA-256,SCRAM-SHA-512", change Restart;
+        /// Whether a TLS client presents a certificate; see `kafka.client_auth`.
+        client_auth: ClientAuth = "none", change Restart;
+        /// Certificate chain of this listener; empty means `tls.cert`.
+        cert: Option<PathBuf> = "", change Restart;
+        /// Private key of this listener's `cert`.
+        key: Option<PathBuf> = "", change Restart;
+        /// Certificate authorities of this listener's clients; empty means `tls.ca`.
+        ca: Option<PathBuf> = "", change Restart;
     }
 }
 
@@ -333,12 +463,20 @@ impl Config {
 
     /// The same once the peer listener is bound to `bound_port`, and without a wildcard.
     pub(crate) fn advertised_peer_address(&self, bound_port: u16) -> Endpoint {
-        let address = self.peer_address();
-        let kafka = self.kafka.advertised.as_ref().unwrap_or(&self.kafka.listen);
-        let host = if address.is_wildcard() {
-            kafka
-        } else {
-            address
+        self.complete_address(self.peer_address(), bound_port)
+    }
+
+    /// The address at which operators reach this node once the admin listener is bound to `bound_port`.
+    pub(crate) fn advertised_admin_address(&self, bound_port: u16) -> Endpoint {
+        let advertised = self.admin.advertised.as_ref();
+        self.complete_address(advertised.unwrap_or(&self.admin.listen), bound_port)
+    }
+
+    /// Replaces port 0, and a wildcard with the host that the first Kafka listener advertises.
+    fn complete_address(&self, address: &Endpoint, bound_port: u16) -> Endpoint {
+        let host = match self.kafka_listeners().first() {
+            Some(kafka) if address.is_wildcard() => kafka.advertised_address(0),
+            _ => address.clone(),
         };
         host.with_port(match address.port() {
             0 => bound_port,

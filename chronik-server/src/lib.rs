@@ -4,6 +4,8 @@
 
 mod accept;
 pub mod admin;
+pub mod audit;
+pub mod auth;
 pub mod backup;
 pub mod broker;
 pub mod chaos;
@@ -20,3 +22,4 @@ pub mod rpc;
 mod shard;
 pub mod storage;
 pub mod telemetry;
+pub mod tls;

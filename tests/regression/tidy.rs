@@ -45,16 +45,16 @@ const UNBOUNDED_CHANNELS: [&str; 6] = [
 /// The top-level modules of `chronik-server`, from the lowest layer up.
 const SERVER_LAYERS: [&[&str]; 8] = [
     &["chaos", "clock", "config", "limits", "telemetry"],
-    &["accept", "storage"],
+    &["accept", "audit", "storage", "tls"],
     &["metadata", "peer", "rpc"],
     &["shard"],
     &["broker"],
-    &["backup", "cluster", "coordinator"],
+    &["auth", "backup", "cluster", "coordinator"],
     &["admin", "kafka"],
     &["node"],
 ];
 /// The imports that are allowed within a layer.
-const SAME_LAYER_IMPORTS: [(&str, &str); 6] = [
+const SAME_LAYER_IMPORTS: [(&str, &str); 7] = [
     // Fault injection can shift the wall clock.
     ("clock", "chaos"),
     // Only `config` reads the environment, which also selects the injected faults.
@@ -63,6 +63,8 @@ const SAME_LAYER_IMPORTS: [(&str, &str); 6] = [
     ("telemetry", "clock"),
     // Logging is set up from the `log` section.
     ("telemetry", "config"),
+    // Reloads of certificates are audited.
+    ("tls", "audit"),
     // Requests are sent over the transport, which treats them as bytes.
     ("rpc", "peer"),
     // A snapshot includes the offsets of consumer groups.

@@ -16,6 +16,8 @@ pub(super) fn launch(
 ) -> Result<Launch, LocalError> {
     let mut options = ChronikOptions::new(server, dir)
         .with("node.id", &number.to_string())
+        // The hosts of a simulated network are not on loopback.
+        .with("security.insecure", "true")
         .with("topic.auto_create", "false")
         .with("group.initial_rebalance_delay", "0ms")
         // Small segments, so that they roll, are reused and fill a small disk within one scenario.

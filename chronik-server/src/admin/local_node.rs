@@ -155,7 +155,7 @@ impl LocalNode {
     fn setting_to_proto(&self, setting: &config::Setting) -> Setting {
         let definition = setting.definition;
         let configured = Setting {
-            name: definition.path.to_owned(),
+            name: setting.path.clone(),
             value: setting.text.clone(),
             default: definition.default.to_owned(),
             source: source_name(&setting.origin).to_owned(),

@@ -1,16 +1,16 @@
 //! Cross-key validation: each rule reports what is wrong with a combination of values and how to fix it.
 
 mod discovery;
+mod listeners;
 mod peers;
+mod security;
 
 use super::layers::{Layers, Problem};
-use super::value::Endpoint;
 use super::{Config, REPLICATION_FACTOR, Size};
 
 /// Every rule that the configuration breaks.
 pub(super) fn problems(config: &Config, layers: &Layers) -> Vec<Problem> {
     let violations = [
-        advertised_address(config),
         in_sync_replicas(config),
         metadata_replicas(config),
         election_timeout(config),
@@ -24,9 +24,11 @@ pub(super) fn problems(config: &Config, layers: &Layers) -> Vec<Problem> {
         .flatten()
         .chain(peers::violations(config))
         .chain(discovery::violations(config))
-        .chain(colliding_listeners(config))
+        .map(|(path, message)| (path.to_owned(), message))
+        .chain(listeners::violations(config))
+        .chain(security::violations(config))
         .map(|(path, message)| Problem {
-            origin: layers.origin_of(path),
+            origin: layers.origin_of(&path),
             message,
         })
         .collect()
@@ -53,42 +55,15 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         .chain(no_tolerance)
         .chain(too_few_nodes(config))
         .chain(peers::warning(config))
+        .chain(security::warnings(config))
         .collect()
 }
 
 /// The offending key and the error message.
-type Violation = (&'static str, String);
+type Violation<Key = &'static str> = (Key, String);
 
 /// Direct writes and frames start and end on multiples of this.
 const BLOCK_BYTES: u64 = 4096;
-
-fn advertised_address(config: &Config) -> Option<Violation> {
-    let kafka = &config.kafka;
-    match &kafka.advertised {
-        Some(advertised) if advertised.is_wildcard() => Some((
-            "kafka.advertised",
-            format!(
-                "`kafka.advertised` = \"{advertised}\" is an address that cannot be connected to; \
-                 write the name by which clients reach this node, like \"broker-1.example:{}\"",
-                advertised.port()
-            ),
-        )),
-        Some(advertised) if advertised.port() == 0 => Some((
-            "kafka.advertised",
-            format!("`kafka.advertised` = \"{advertised}\" needs the port that clients connect to"),
-        )),
-        None if kafka.listen.is_wildcard() => Some((
-            "kafka.listen",
-            format!(
-                "`kafka.listen` = \"{}\" listens on every address, so one of them must be advertised to clients: \
-                 set `kafka.advertised`, like \"broker-1.example:{}\"",
-                kafka.listen,
-                kafka.listen.port()
-            ),
-        )),
-        _ => None,
-    }
-}
 
 /// Only a warning: the cluster may have grown beyond the configured nodes.
 fn too_few_nodes(config: &Config) -> Option<String> {
@@ -188,24 +163,4 @@ fn segment_size(config: &Config) -> Option<Violation> {
         );
         ("wal.segment_size", message)
     })
-}
-
-fn colliding_listeners(config: &Config) -> Vec<Violation> {
-    let listeners: [(&'static str, &Endpoint); 3] = [
-        ("kafka.listen", &config.kafka.listen),
-        ("peer.listen", &config.peer.listen),
-        ("admin.listen", &config.admin.listen),
-    ];
-    let mut violations = Vec::new();
-    for (position, (path, listener)) in listeners.iter().enumerate() {
-        for (other_path, other) in &listeners[..position] {
-            if listener.collides_with(other) {
-                let message = format!(
-                    "`{path}` = \"{listener}\" collides with `{other_path}` = \"{other}\"; give each listener its own port"
-                );
-                violations.push((*path, message));
-            }
-        }
-    }
-    violations
 }

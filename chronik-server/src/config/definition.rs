@@ -1,5 +1,6 @@
 //! The shape of one key's definition, and the macro that turns the table into types.
 
+use super::NamedListener;
 use super::layers::Reader;
 use super::value::Kind;
 
@@ -65,12 +66,17 @@ impl Mutability {
 impl Definition {
     /// The environment variable of this key.
     pub fn variable(&self) -> String {
-        format!("CHRONIK_{}_{}", self.section, self.key).to_uppercase()
+        format!("CHRONIK_{}", self.path.replace('.', "_")).to_uppercase()
     }
 
     /// The flag of this key, without its leading dashes.
     pub fn flag(&self) -> String {
-        format!("{}-{}", self.section, self.key).replace('_', "-")
+        flag_of(self.path)
+    }
+
+    /// The path of this key in the section of one listener.
+    pub(super) fn path_in(&self, listener: &str) -> String {
+        self.path.replace("NAME", listener)
     }
 
     /// The default for display, with a placeholder for the empty string.
@@ -83,16 +89,45 @@ impl Definition {
     }
 }
 
-/// All keys in the order of the table.
-pub(crate) fn definitions() -> impl Iterator<Item = &'static Definition> {
-    super::SECTIONS
-        .iter()
-        .flat_map(|section| section.definitions)
+/// The template of the `[listener.NAME]` sections.
+pub(crate) const LISTENER: &Section = &NamedListener::SECTION;
+
+/// All sections in the order of the documentation, with the template of the listeners last.
+pub(crate) fn sections() -> impl Iterator<Item = &'static Section> {
+    super::SECTIONS.iter().chain([LISTENER])
 }
 
-/// The definition of a path, if there is one.
+/// All keys in the order of the table.
+pub(crate) fn definitions() -> impl Iterator<Item = &'static Definition> {
+    sections().flat_map(|section| section.definitions)
+}
+
+/// The definition of a path, if there is one. `listener.inside.listen` has that of `listener.NAME.listen`.
 pub(crate) fn find(path: &str) -> Option<&'static Definition> {
-    definitions().find(|definition| definition.path == path)
+    match split_listener_path(path) {
+        Some((_, key)) => LISTENER.definitions.iter().find(|known| known.key == key),
+        None => definitions().find(|definition| definition.path == path),
+    }
+}
+
+/// The name and the key in `listener.NAME.KEY`.
+pub(super) fn split_listener_path(path: &str) -> Option<(&str, &str)> {
+    path.strip_prefix("listener.")?.rsplit_once('.')
+}
+
+/// The path of the flag `listener-NAME-KEY` or, without its prefix, of the variable `LISTENER_NAME_KEY`.
+pub(crate) fn listener_path(written: &str) -> Option<String> {
+    let written = written.to_ascii_lowercase().replace('-', "_");
+    let rest = written.strip_prefix("listener_")?;
+    LISTENER.definitions.iter().find_map(|definition| {
+        let name = rest.strip_suffix(definition.key)?.strip_suffix('_')?;
+        Some(definition.path_in(name))
+    })
+}
+
+/// The flag of a path, without its leading dashes.
+pub(crate) fn flag_of(path: &str) -> String {
+    path.replace(['.', '_'], "-")
 }
 
 /// A section's struct can be read from the merged layers.
@@ -103,67 +138,91 @@ pub(super) trait ReadSection: Sized {
 /// Turns the table into one struct per section, the whole configuration, and the list of definitions.
 macro_rules! config_table {
     ($(
+        $(#[doc = $description:literal])+
+        $section:ident: $Section:ident { $($keys:tt)+ }
+    )+) => {
+        /// The whole configuration, validated.
+        #[derive(Clone, Debug, PartialEq)]
+        pub struct Config {
+            $($(#[doc = $description])+ pub $section: $Section,)+
+            /// The `[listener.NAME]` sections; see [`Config::kafka_listeners`].
+            listeners: BTreeMap<String, NamedListener>,
+        }
+
+        /// Every section with a fixed name, in the order of the documentation.
+        pub const SECTIONS: &[Section] = &[$($Section::SECTION,)+];
+
+        impl definition::ReadSection for Config {
+            fn read(reader: &mut layers::Reader<'_>) -> Self {
+                Self {
+                    $($section: definition::ReadSection::read(reader),)+
+                    listeners: reader.listeners(),
+                }
+            }
+        }
+
+        $(config_section! { $(#[doc = $description])+ $section: $Section { $($keys)+ } })+
+    };
+}
+
+/// Turns one section of the table into its struct and its definitions.
+macro_rules! config_section {
+    (
         $(#[doc = $section_description:literal])+
-        $section:ident: $Section:ident {
+        $($name:ident).+: $Section:ident { $($keys:tt)+ }
+    ) => {
+        config_section! {
+            @named config_section!(@path $($name).+),
+            $(#[doc = $section_description])+ $Section { $($keys)+ }
+        }
+    };
+    (
+        @named $section:expr,
+        $(#[doc = $section_description:literal])+
+        $Section:ident {
             $(
                 $(#[doc = $description:literal])+
                 $key:ident: $type:ty = $default:literal
                     $(, range $low:literal to $high:literal)?, change $change:ident;
             )+
         }
-    )+) => {
-        /// The whole configuration, validated.
+    ) => {
+        $(#[doc = $section_description])+
         #[derive(Clone, Debug, PartialEq)]
-        pub struct Config {
-            $($(#[doc = $section_description])+ pub $section: $Section,)+
+        pub struct $Section {
+            $($(#[doc = $description])+ pub $key: $type,)+
         }
 
-        /// Every section with its keys, in the order of the documentation.
-        pub const SECTIONS: &[Section] = &[$(
-            Section {
-                name: stringify!($section),
+        impl $Section {
+            const SECTION: Section = Section {
+                name: $section,
                 description: concat!($($section_description),+).trim_ascii(),
                 definitions: &[$(
                     Definition {
-                        path: concat!(stringify!($section), ".", stringify!($key)),
-                        section: stringify!($section),
+                        path: concat!($section, ".", stringify!($key)),
+                        section: $section,
                         key: stringify!($key),
                         kind: <$type as value::Value>::KIND,
                         default: $default,
-                        range: config_table!(@range $($low $high)?),
+                        range: config_section!(@range $($low $high)?),
                         change: Mutability::$change,
                         description: concat!($($description),+).trim_ascii(),
                     },
                 )+],
-            },
-        )+];
+            };
+        }
 
-        impl definition::ReadSection for Config {
+        impl definition::ReadSection for $Section {
             fn read(reader: &mut layers::Reader<'_>) -> Self {
                 Self {
-                    $($section: definition::ReadSection::read(reader),)+
+                    $($key: reader.value(concat!($section, ".", stringify!($key))),)+
                 }
             }
         }
-
-        $(
-            $(#[doc = $section_description])+
-            #[derive(Clone, Debug, PartialEq)]
-            pub struct $Section {
-                $($(#[doc = $description])+ pub $key: $type,)+
-            }
-
-            impl definition::ReadSection for $Section {
-                fn read(reader: &mut layers::Reader<'_>) -> Self {
-                    Self {
-                        $($key: reader.value(concat!(stringify!($section), ".", stringify!($key))),)+
-                    }
-                }
-            }
-        )+
     };
+    (@path $first:ident $(. $rest:ident)*) => { concat!(stringify!($first) $(, ".", stringify!($rest))*) };
     (@range) => { None };
     (@range $low:literal $high:literal) => { Some(($low, $high)) };
 }
 
-pub(crate) use config_table;
+pub(crate) use {config_section, config_table};

@@ -5,13 +5,13 @@ use std::fmt::Write as _;
 use chronik_core::catalog::topic_config;
 
 use super::SECTIONS;
-use super::definition::{Definition, Section, find};
+use super::definition::{Definition, LISTENER, Section, find, sections};
 use super::value::Literal;
 
 /// The reference, as Markdown.
 pub fn reference() -> String {
     let mut text = String::from(REFERENCE_HEAD);
-    for section in SECTIONS {
+    for section in sections() {
         let _ = write!(text, "\n## {}\n\n{}\n\n", section.name, section.description);
         text.push_str("| key | type | default | range | meaning |\n|---|---|---|---|---|\n");
         for definition in section.definitions {
@@ -42,6 +42,11 @@ pub fn default_file() -> String {
         }
         text.pop();
     }
+    // An empty listener is an error, so this section is only an example.
+    let _ = write!(text, "\n# {}\n# [{}]\n", LISTENER.description, LISTENER.name);
+    for definition in LISTENER.definitions {
+        let _ = writeln!(text, "# {}  # {}", file_line(definition), definition.description);
+    }
     text
 }
 
@@ -50,9 +55,11 @@ pub(crate) fn explain(written: &str) -> Option<String> {
     if let Some(definition) = find(written) {
         return Some(explain_key(definition));
     }
-    SECTIONS
-        .iter()
-        .find(|section| section.name == written)
+    // `listener` and `listener.inside` are both the template.
+    let is_listener = written.split('.').count() <= 2 && written.split('.').next() == Some("listener");
+    let name = if is_listener { LISTENER.name } else { written };
+    sections()
+        .find(|section| section.name == name)
         .map(explain_section)
 }
 
@@ -64,7 +71,8 @@ const REFERENCE_HEAD: &str = "\
 Every key can be given in a file (`--config FILE` or `CHRONIK_CONFIG`; no file is read otherwise), as an environment
 variable and as a flag. Precedence, highest first: flag, environment variable, file, default.
 The key `kafka.listen` is `listen` in the section `[kafka]` of the file, the variable `CHRONIK_KAFKA_LISTEN`, and the
-flag `--kafka-listen`.
+flag `--kafka-listen`. Likewise `listen` in `[listener.inside]` is `CHRONIK_LISTENER_INSIDE_LISTEN` and
+`--listener-inside-listen`.
 
 Durations carry a unit (`us`, `ms`, `s`, `m`, `h`, `d`), sizes too (`B`, `KiB`, `MiB`, `GiB`, `TiB`). Lists are arrays
 in the file and separated by commas elsewhere. An unknown key in a file or flag is an error; an unknown variable with

@@ -4,13 +4,13 @@ use std::ops::Range;
 
 use toml::de::{DeTable, DeValue};
 
-use super::definition::{Definition, definitions, find};
+use super::definition::{LISTENER, definitions, find, split_listener_path};
 use super::nearest::did_you_mean;
 
 /// A key, its value as text, and its line in the file.
 #[derive(Debug)]
 pub(super) struct Assignment {
-    pub(super) definition: &'static Definition,
+    pub(super) path: String,
     pub(super) text: String,
     pub(super) line: usize,
 }
@@ -46,11 +46,27 @@ impl Parsed {
     fn parse_sections(&mut self, text: &str, table: &DeTable<'_>) {
         for (name, value) in table {
             match value.get_ref() {
+                DeValue::Table(listeners) if name.get_ref() == "listener" => {
+                    self.parse_listeners(text, listeners);
+                }
                 DeValue::Table(keys) if !keys.is_empty() => {
                     self.parse_keys(text, name.get_ref(), keys);
                 }
                 DeValue::Table(_) => self.check_empty_section(text, name.span(), name.get_ref()),
                 _ => self.reject_unknown(text, name.span(), name.get_ref()),
+            }
+        }
+    }
+
+    fn parse_listeners(&mut self, text: &str, listeners: &DeTable<'_>) {
+        for (name, value) in listeners {
+            let section = format!("listener.{}", name.get_ref());
+            match value.get_ref() {
+                DeValue::Table(keys) if !keys.is_empty() => self.parse_keys(text, &section, keys),
+                _ => {
+                    let message = format!("`{section}` is not a listener; write `[{}]` with at least the key `listen`", LISTENER.name);
+                    self.reject(text, name.span(), message);
+                }
             }
         }
     }
@@ -65,7 +81,7 @@ impl Parsed {
             let line = line_of(text, name.span().start);
             match text_of(value.get_ref()) {
                 Some(text) => self.assignments.push(Assignment {
-                    definition,
+                    path,
                     text,
                     line,
                 }),
@@ -87,7 +103,9 @@ impl Parsed {
     }
 
     fn reject_unknown(&mut self, text: &str, span: Range<usize>, path: &str) {
-        let hint = did_you_mean(path, definitions().map(|definition| definition.path));
+        let listener = split_listener_path(path).map_or("NAME", |(name, _)| name);
+        let known: Vec<String> = definitions().map(|known| known.path_in(listener)).collect();
+        let hint = did_you_mean(path, known.iter().map(String::as_str));
         self.reject(text, span, format!("unknown key `{path}`; {hint}"));
     }
 

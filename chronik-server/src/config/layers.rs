@@ -1,14 +1,14 @@
 //! The four sources of values, merged: default, file, environment, flag.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
-use super::definition::{Definition, ReadSection, definitions, find};
+use super::definition::{Definition, LISTENER, ReadSection, definitions, find, flag_of, listener_path, split_listener_path};
 use super::value::{Value, ValueError};
-use super::{Config, Environment, check, file, nearest};
+use super::{Config, Environment, NamedListener, SECTIONS, UnsecuredPort, check, file, nearest};
 
 /// Where configuration comes from, before any of it is read.
 #[derive(Clone, Debug, Default)]
@@ -18,7 +18,7 @@ pub struct Sources {
     /// The process environment.
     pub environment: Environment,
     /// Paths of keys with the texts of their flags.
-    pub flags: Vec<(&'static str, String)>,
+    pub flags: Vec<(String, String)>,
 }
 
 /// A valid configuration and its warnings.
@@ -37,6 +37,8 @@ pub struct Loaded {
 /// The effective value of a key, as it was written.
 #[derive(Clone, Debug)]
 pub struct Setting {
+    /// The definition's path, with a listener's name in place of `NAME`.
+    pub path: String,
     pub definition: &'static Definition,
     pub text: String,
     pub origin: Origin,
@@ -59,6 +61,18 @@ pub enum ConfigError {
     Invalid {
         /// What is wrong, in the order of the file or the table.
         problems: Vec<Problem>,
+    },
+    /// Other hosts can reach a port that is not secured, and `security.insecure` is not set.
+    #[error(
+        "refusing to start: other hosts can reach these ports without TLS and authentication:\n{}\n\
+         either secure them: create certificates with `chronikctl cert`, set `tls.cert`, `tls.key` and `tls.ca`, \
+         and give each Kafka listener `protocol = \"sasl_ssl\"` (docs/security.md)\n\
+         or, on a trusted network, start with --insecure or CHRONIK_SECURITY_INSECURE=true",
+        join_lines(ports)
+    )]
+    Insecure {
+        /// Those ports.
+        ports: Vec<UnsecuredPort>,
     },
 }
 
@@ -139,7 +153,7 @@ impl fmt::Display for Origin {
 /// Values by path; the source with the highest precedence wins.
 #[derive(Debug, Default)]
 pub(super) struct Layers {
-    values: BTreeMap<&'static str, RawValue>,
+    values: BTreeMap<String, RawValue>,
     problems: Vec<Problem>,
     warnings: Vec<String>,
     host_name: String,
@@ -154,7 +168,9 @@ struct RawValue {
 
 /// Hands typed values to the sections and remembers what could not be parsed.
 pub(super) struct Reader<'layers> {
-    values: &'layers BTreeMap<&'static str, RawValue>,
+    values: &'layers BTreeMap<String, RawValue>,
+    /// The listener whose section is being read.
+    listener: &'layers str,
     problems: Vec<Problem>,
 }
 
@@ -167,24 +183,34 @@ pub(super) fn defaults() -> Config {
 }
 
 impl Layers {
-    /// Where the value of a key comes from.
+    /// Where the value of a key comes from; for a section, that of one of its keys.
     pub(super) fn origin_of(&self, path: &str) -> Origin {
-        self.values
-            .get(path)
-            .map_or(Origin::Default, |raw| raw.origin.clone())
+        let is_at_path = |key: &str| {
+            let rest = key.strip_prefix(path);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+        };
+        let found = self.values.iter().find(|(key, _)| is_at_path(key));
+        found.map_or(Origin::Default, |(_, raw)| raw.origin.clone())
     }
 
     fn settings(&self) -> Vec<Setting> {
-        let setting = |definition: &'static Definition| {
-            let raw = self.values.get(definition.path);
+        let setting = |definition: &'static Definition, listener: &str| {
+            let path = definition.path_in(listener);
+            let raw = self.values.get(&path);
             let text = raw.map_or(definition.default, |raw| &raw.text);
             Setting {
                 definition,
                 text: text.to_owned(),
-                origin: self.origin_of(definition.path),
+                origin: self.origin_of(&path),
+                path,
             }
         };
-        definitions().map(setting).collect()
+        let fixed = SECTIONS.iter().flat_map(|section| section.definitions);
+        let mut settings: Vec<Setting> = fixed.map(|key| setting(key, "")).collect();
+        for listener in listener_names(&self.values) {
+            settings.extend(LISTENER.definitions.iter().map(|key| setting(key, listener)));
+        }
+        settings
     }
 
     pub(super) fn add_text(&mut self, path: PathBuf, text: &str) {
@@ -198,26 +224,25 @@ impl Layers {
             self.problems.push(Problem { origin, message });
         }
         for assignment in parsed.assignments {
-            self.set(assignment.definition, assignment.text, at(assignment.line));
+            self.set(assignment.path, assignment.text, at(assignment.line));
         }
     }
 
     pub(super) fn add_environment(&mut self, environment: &Environment) {
         self.host_name.clone_from(&environment.host_name);
         for (variable, text) in &environment.variables {
-            match definition_of_variable(variable) {
-                Some(definition) => self.add_variable(definition, variable, text),
+            match path_of_variable(variable) {
+                Some(path) => self.add_variable(path, variable, text),
                 None if variable == FILE_VARIABLE => {}
                 None => self.warnings.push(unknown_variable(variable)),
             }
         }
     }
 
-    pub(super) fn add_flags(&mut self, flags: Vec<(&'static str, String)>) {
+    pub(super) fn add_flags(&mut self, flags: Vec<(String, String)>) {
         for (path, text) in flags {
-            let definition = find(path).expect("flags are generated from the table");
-            let flag = format!("--{}", definition.flag());
-            self.set(definition, text, Origin::Flag { flag });
+            let flag = format!("--{}", flag_of(&path));
+            self.set(path, text, Origin::Flag { flag });
         }
     }
 
@@ -225,6 +250,7 @@ impl Layers {
         self.resolve_ordinal();
         let mut reader = Reader {
             values: &self.values,
+            listener: "",
             problems: Vec::new(),
         };
         let config = Config::read(&mut reader);
@@ -268,7 +294,7 @@ impl Layers {
             return;
         }
         let (text, origin) = ("0".to_owned(), id.origin.clone());
-        let first = self.values.entry("cluster.first_node_id");
+        let first = self.values.entry("cluster.first_node_id".to_owned());
         first.or_insert(RawValue { text, origin });
     }
 
@@ -282,12 +308,12 @@ impl Layers {
         }
     }
 
-    fn add_variable(&mut self, definition: &'static Definition, variable: &str, text: &OsString) {
+    fn add_variable(&mut self, path: String, variable: &str, text: &OsString) {
         let origin = Origin::Environment {
             variable: variable.to_owned(),
         };
         match text.to_str() {
-            Some(text) => self.set(definition, text.to_owned(), origin),
+            Some(text) => self.set(path, text.to_owned(), origin),
             None => self.problems.push(Problem {
                 origin,
                 message: "the value is not UTF-8".to_owned(),
@@ -295,19 +321,34 @@ impl Layers {
         }
     }
 
-    fn set(&mut self, definition: &'static Definition, text: String, origin: Origin) {
-        self.values
-            .insert(definition.path, RawValue { text, origin });
+    fn set(&mut self, path: String, text: String, origin: Origin) {
+        self.values.insert(path, RawValue { text, origin });
     }
 }
 
 impl Reader<'_> {
+    /// Reads the section of every listener of which a key is set.
+    pub(super) fn listeners(&mut self) -> BTreeMap<String, NamedListener> {
+        let mut listeners = BTreeMap::new();
+        for name in listener_names(self.values) {
+            self.listener = name;
+            listeners.insert(name.to_owned(), NamedListener::read(self));
+        }
+        listeners
+    }
+
     /// Returns the value of a key. If it cannot be parsed, records a problem and returns the default.
     pub(super) fn value<T: Value>(&mut self, path: &'static str) -> T {
         let definition = find(path).expect("a section reads only its own keys");
-        if let Some(raw) = self.values.get(path) {
+        let path = definition.path_in(self.listener);
+        if let Some(raw) = self.values.get(&path) {
             match parse(definition, &raw.text) {
                 Ok(value) => return value,
+                // The text is not repeated, because it may hold a password.
+                Err(error @ ValueError::Credentials) => self.problems.push(Problem {
+                    origin: raw.origin.clone(),
+                    message: format!("`{path}`: {error}"),
+                }),
                 Err(error) => self.problems.push(Problem {
                     origin: raw.origin.clone(),
                     message: format!("`{path}` = \"{}\": {error}", raw.text.escape_debug()),
@@ -347,8 +388,16 @@ fn parse<T: Value>(definition: &Definition, text: &str) -> Result<T, ValueError>
     Ok(value)
 }
 
-fn definition_of_variable(variable: &str) -> Option<&'static Definition> {
-    definitions().find(|definition| definition.variable() == variable)
+fn listener_names(values: &BTreeMap<String, RawValue>) -> BTreeSet<&str> {
+    let keys = values.keys().filter_map(|path| split_listener_path(path));
+    keys.map(|(name, _)| name).collect()
+}
+
+fn path_of_variable(variable: &str) -> Option<String> {
+    listener_path(variable.strip_prefix("CHRONIK_")?).or_else(|| {
+        let definition = definitions().find(|definition| definition.variable() == variable)?;
+        Some(definition.path.to_owned())
+    })
 }
 
 fn unknown_variable(variable: &str) -> String {
@@ -357,7 +406,7 @@ fn unknown_variable(variable: &str) -> String {
     format!("unknown environment variable {variable} is ignored; {hint}")
 }
 
-fn join_lines(problems: &[Problem]) -> String {
-    let lines: Vec<String> = problems.iter().map(Problem::to_string).collect();
+fn join_lines(items: &[impl ToString]) -> String {
+    let lines: Vec<String> = items.iter().map(ToString::to_string).collect();
     lines.join("\n")
 }

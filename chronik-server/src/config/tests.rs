@@ -1,5 +1,7 @@
 //! Tests which configurations are accepted or rejected, and the error messages.
 
+mod security;
+
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use super::*;
 fn load(
     file: &str,
     variables: &[(&str, &str)],
-    flags: &[(&'static str, &str)],
+    flags: &[(&str, &str)],
 ) -> Result<(Config, Vec<String>), ConfigError> {
     let mut layers = Layers::default();
     layers.add_text("chronik.toml".into(), file);
@@ -29,7 +31,7 @@ fn load(
     layers.add_flags(
         flags
             .iter()
-            .map(|(path, text)| (*path, (*text).to_owned()))
+            .map(|(path, text)| ((*path).to_owned(), (*text).to_owned()))
             .collect(),
     );
     layers.into_config()

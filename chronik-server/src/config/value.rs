@@ -54,6 +54,9 @@ pub enum ValueError {
         /// Every unit of this quantity.
         known: &'static str,
     },
+    /// The configuration is shown to operators and copied into support bundles.
+    #[error("expected a URL without a user or a password")]
+    Credentials,
     /// The value has the right form but is too small or too large.
     #[error("must lie between {low} and {high}")]
     OutOfRange {
@@ -506,8 +509,18 @@ macro_rules! enum_value {
                 }
             }
         }
+
+        impl std::fmt::Display for $Enum {
+            fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                formatter.pad(match self {
+                    $(Self::$Variant => $text,)+
+                })
+            }
+        }
     };
 }
+
+pub(super) use enum_value;
 
 enum_value!(IoMode, "auto, direct or buffered", "MODE", "auto" => Auto, "direct" => Direct, "buffered" => Buffered);
 enum_value!(Bootstrap, "majority or all", "NODES", "majority" => Majority, "all" => All);

@@ -1,5 +1,6 @@
 //! The command line: a flag for every key, and the commands that only read and print.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,10 +10,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use crate::backup::restore::RestoreRequest;
-use crate::config::definition::{Definition, definitions};
+use crate::config::definition::{Definition, definitions, find, flag_of, listener_path, sections};
 use crate::config::layers::Sources;
 use crate::config::value::{Kind, Literal};
-use crate::config::{Environment, SECTIONS, docs, nearest};
+use crate::config::{Environment, docs, nearest};
 use crate::node::recover::{self, RecoverRequest};
 use crate::node::wal::{self, WalRequest};
 use crate::node::watchdog::WatchdogArgs;
@@ -65,12 +66,17 @@ pub fn parse(
     arguments: impl IntoIterator<Item = OsString>,
     environment: Environment,
 ) -> Result<Invocation, clap::Error> {
-    let matches = command()
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    let paths = paths_of_flags(&arguments);
+    let matches = command(&paths)
         .try_get_matches_from(arguments)
         .map_err(add_hint)?;
-    let mut flags = flags_of(&matches);
+    let mut flags = flags_of(&matches, &paths);
     if let Some(start) = matches.subcommand_matches("start") {
-        flags.extend(flags_of(start));
+        flags.extend(flags_of(start, &paths));
+    }
+    if matches.get_flag("insecure") {
+        flags.push(("security.insecure".to_owned(), "true".to_owned()));
     }
     let sources = Sources {
         file: matches.get_one::<PathBuf>("config").cloned(),
@@ -129,8 +135,20 @@ fn add_hint(error: clap::Error) -> clap::Error {
     )
 }
 
+/// The keys that have a flag: those of the table, and those of the listeners that the arguments name.
+fn paths_of_flags(arguments: &[OsString]) -> Vec<String> {
+    let mut paths: Vec<String> = definitions().map(|known| known.path.to_owned()).collect();
+    let listener_key = |argument: &OsString| {
+        let flag = argument.to_str()?.strip_prefix("--")?;
+        listener_path(flag.split('=').next()?)
+    };
+    paths.extend(arguments.iter().filter_map(listener_key).collect::<BTreeSet<_>>());
+    paths
+}
+
 /// The whole command line.
-pub(crate) fn command() -> Command {
+fn command(paths: &[String]) -> Command {
+    let flags = || paths.iter().filter_map(|path| Some(flag(path, find(path)?)));
     Command::new("chronik-server")
         .version(env!("CARGO_PKG_VERSION"))
         .about("A Kafka-compatible log. Without arguments it serves 127.0.0.1:9092 and keeps its data in ./chronik-data.")
@@ -138,8 +156,9 @@ pub(crate) fn command() -> Command {
         .styles(Styles::styled())
         .disable_help_subcommand(true)
         .arg(config_file_argument())
-        .args(definitions().map(flag))
-        .subcommand(Command::new("start").about("Run the node; the default without a command").args(definitions().map(flag)))
+        .arg(insecure_argument())
+        .args(flags())
+        .subcommand(Command::new("start").about("Run the node; the default without a command").args(flags()))
         .subcommand(config_command())
         .subcommand(restore_command())
         .subcommand(recover::command())
@@ -154,8 +173,13 @@ const EXAMPLES: &str = "\
 Examples:
   chronik-server
       a single node on this machine, with all defaults
-  chronik-server --node-data-dir /var/lib/chronik --kafka-listen 0.0.0.0:9092 --kafka-advertised broker-1:9092
-      one node that other machines reach as broker-1
+  chronik-server --insecure --kafka-listen 0.0.0.0:9092 --kafka-advertised broker-1:9092
+      one node that the machines of a trusted network reach as broker-1
+  chronik-server --tls-cert node.crt --tls-key node.key --tls-ca ca.crt --security-bootstrap-user-file admin.txt \\
+      --kafka-protocol sasl_ssl --kafka-listen 0.0.0.0:9092 --kafka-advertised broker-1:9092
+      the same with TLS and passwords
+  chronik-server --insecure --listener-containers-listen 0.0.0.0:19092 --listener-containers-advertised chronik:19092
+      a second Kafka listener, named containers
   chronik-server config default > chronik.toml && chronik-server --config chronik.toml
       the same from a file
   chronik-server config explain raft.election_ticks
@@ -173,10 +197,18 @@ fn config_file_argument() -> Arg {
         .global(true)
 }
 
-fn flag(definition: &'static Definition) -> Arg {
+fn insecure_argument() -> Arg {
+    Arg::new("insecure")
+        .long("insecure")
+        .help("Start although other hosts can reach a port without TLS and authentication [env: CHRONIK_SECURITY_INSECURE=true]")
+        .action(ArgAction::SetTrue)
+        .global(true)
+}
+
+fn flag(path: &str, definition: &'static Definition) -> Arg {
     let default = definition.default_shown();
-    let flag = Arg::new(definition.path)
-        .long(definition.flag())
+    let flag = Arg::new(path.to_owned())
+        .long(flag_of(path))
         .value_name(definition.kind.placeholder)
         .help(format!("{} [default: {default}]", definition.description))
         .help_heading(definition.section)
@@ -209,7 +241,7 @@ fn config_command() -> Command {
         )
         .subcommand(
             Command::new("check")
-                .about("Validate the configuration from file, environment and flags"),
+                .about("Validate the configuration from file, environment and flags, and the certificates that it names"),
         )
         .subcommand(Command::new("docs").about("Print the reference as Markdown"))
 }
@@ -298,12 +330,13 @@ fn watchdog_args(matches: &ArgMatches) -> WatchdogArgs {
     }
 }
 
-fn flags_of(matches: &ArgMatches) -> Vec<(&'static str, String)> {
-    definitions()
-        .filter_map(|definition| {
-            let texts = matches.get_many::<String>(definition.path)?;
+fn flags_of(matches: &ArgMatches, paths: &[String]) -> Vec<(String, String)> {
+    paths
+        .iter()
+        .filter_map(|path| {
+            let texts = matches.get_many::<String>(path)?;
             let texts: Vec<&str> = texts.map(String::as_str).collect();
-            Some((definition.path, texts.join(",")))
+            Some((path.clone(), texts.join(",")))
         })
         .collect()
 }
@@ -315,7 +348,7 @@ fn explanation(matches: &ArgMatches) -> Result<Document, clap::Error> {
     docs::explain(written)
         .map(Document::Explanation)
         .ok_or_else(|| {
-            let sections = SECTIONS.iter().map(|section| section.name);
+            let sections = sections().map(|section| section.name);
             let known = definitions()
                 .map(|definition| definition.path)
                 .chain(sections);
@@ -332,7 +365,7 @@ mod tests {
 
     #[test]
     fn the_command_line_has_a_flag_for_every_key() {
-        command().debug_assert();
+        command(&paths_of_flags(&[])).debug_assert();
         let arguments = ["chronik-server", "--wal-io", "direct", "--node-id=7"];
         let invocation = parse(arguments.map(OsString::from), Environment::default());
         let Ok(Invocation::Serve(sources)) = invocation else {
@@ -358,6 +391,22 @@ mod tests {
             panic!("the arguments ask to serve");
         };
         assert_eq!(sources.file, Some(PathBuf::from("a.toml")));
+    }
+
+    #[test]
+    fn a_listener_has_flags_under_its_name_and_insecure_is_a_switch() {
+        let line = "chronik-server --listener-in-side-listen=0.0.0.0:1 start --listener-in-side-advertised a:1 --insecure";
+        let parsed = parse(line.split(' ').map(OsString::from), Environment::default());
+        let Ok(Invocation::Serve(sources)) = parsed else {
+            panic!("the arguments ask to serve");
+        };
+        let loaded = sources.load().expect("valid");
+        assert!(loaded.config.security.insecure);
+        let listener = &loaded.config.kafka_listeners()[1];
+        assert_eq!(&*listener.name, "in_side");
+        assert_eq!(listener.advertised_address(1).to_string(), "a:1");
+        let mut paths = loaded.settings.iter().map(|setting| setting.path.as_str());
+        assert!(paths.any(|path| path == "listener.in_side.protocol"));
     }
 
     #[test]

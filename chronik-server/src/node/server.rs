@@ -1,7 +1,7 @@
 //! Binds all listeners first, then builds the components, and sequences the shutdown.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ use crate::telemetry::traces::Exporter;
 pub enum ServerError {
     #[error("cannot listen on {address} ({key}); is another server running there?")]
     Listen {
-        key: &'static str,
+        key: String,
         address: String,
         #[source]
         source: io::Error,
@@ -608,7 +608,8 @@ struct Addresses {
 
 impl Listeners {
     async fn bind(config: &Config) -> Result<Listeners, ServerError> {
-        let kafka = bind("kafka.listen", &config.kafka.listen).await?;
+        let first = &config.kafka_listeners()[0];
+        let kafka = bind(&first.path("listen"), &first.listen).await?;
         bound_send_buffers(&kafka, config.kafka.send_buffer_bytes.in_memory());
         let peer = bind("peer.listen", &config.peer.listen).await?;
         let admin = bind("admin.listen", &config.admin.listen).await?;
@@ -628,14 +629,14 @@ impl Listeners {
     }
 }
 
-async fn bind(key: &'static str, endpoint: &Endpoint) -> Result<TcpListener, ServerError> {
+async fn bind(key: &str, endpoint: &Endpoint) -> Result<TcpListener, ServerError> {
     let address = endpoint.to_string();
     let listener = TcpListener::bind(&address).await.and_then(|listener| {
         rustix::net::listen(&listener, limits::LISTEN_BACKLOG)?;
         Ok(listener)
     });
     listener.map_err(|source| ServerError::Listen {
-        key,
+        key: key.to_owned(),
         address,
         source,
     })
@@ -767,17 +768,12 @@ fn this_node(config: &Config, identity: &Identity, listening: &Addresses) -> Nod
 /// Returns the node information that is available to operators in any state.
 fn node_info(config: &Config, settings: Vec<Setting>, listening: &Addresses) -> NodeInfo {
     let (kafka_host, kafka_port) = kafka_address(config, listening);
-    // A node that listens on a wildcard address is reached at the host advertised to clients.
-    let listens_everywhere = |ip: IpAddr| ip.is_unspecified();
-    let admin_host = match config.admin.listen.host() {
-        host if host.parse().is_ok_and(listens_everywhere) => &kafka_host,
-        host => host,
-    };
+    let admin_address = config.advertised_admin_address(listening.admin.port());
     NodeInfo {
         node: NodeId(config.node.id.into()),
         kafka_address: format!("{kafka_host}:{kafka_port}"),
         peer_address: peer_address(config, listening),
-        admin_address: format!("{admin_host}:{}", listening.admin.port()),
+        admin_address: admin_address.to_string(),
         rack: config.node.rack.clone(),
         data_dir: config.node.data_dir.clone(),
         settings,
@@ -793,13 +789,8 @@ fn peer_address(config: &Config, listening: &Addresses) -> String {
 
 /// Returns the address advertised to clients.
 fn kafka_address(config: &Config, listening: &Addresses) -> (String, u16) {
-    match &config.kafka.advertised {
-        Some(endpoint) => (endpoint.host().to_owned(), endpoint.port()),
-        None => (
-            config.kafka.listen.host().to_owned(),
-            listening.kafka.port(),
-        ),
-    }
+    let address = config.kafka_listeners()[0].advertised_address(listening.kafka.port());
+    (address.host().to_owned(), address.port())
 }
 
 fn broker_settings(

@@ -8,7 +8,7 @@ use std::panic::{self, PanicHookInfo};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tracing::error;
-use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::filter::{FilterExt, LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::reload::{self, Handle};
 use tracing_subscriber::util::SubscriberInitExt;
@@ -17,6 +17,9 @@ use tracing_subscriber::{Layer, Registry};
 use crate::config::{Log, LogFilter, LogFormat, ValueError};
 
 pub use digest::{Digest, LogSummary};
+
+/// The target of audit events. No log level silences it, since an operator may change the level at run time.
+pub(crate) const AUDIT_TARGET: &str = "audit";
 
 /// Starts logging, for the whole process and once. A panic becomes a log line like any other.
 pub fn start(log: &Log, no_color: bool) -> LogControl {
@@ -33,6 +36,7 @@ pub fn start(log: &Log, no_color: bool) -> LogControl {
         lines.json().flatten_event(true).boxed()
     };
     let (filter, handle) = reload::Layer::new(log.level.targets());
+    let filter = filter.or(Targets::new().with_target(AUDIT_TARGET, LevelFilter::INFO));
     let digest = Arc::new(Digest::default());
     let digest_layer = digest::DigestLayer(digest.clone()).with_filter(LevelFilter::WARN);
     tracing_subscriber::registry()

@@ -23,7 +23,7 @@ pub use label::{
     ProducePhase, Queue, SegmentState, SeriesKind, TopicPhase, Version,
 };
 pub use sampled::{
-    FollowerLabels, GroupLabels, LabelSet, PartitionLabels, Sampled, SampledCounter, SampledGauge,
+    FollowerLabels, GroupLabels, LabelSet, ListenerLabels, PartitionLabels, Sampled, SampledCounter, SampledGauge,
     TopicLabels,
 };
 pub use series::{
@@ -78,6 +78,46 @@ metrics_table! {
         connection_cap: Family<Listener, Gauge> = "chronik_listener_connection_cap";
         /// Connections that arrived at the cap; for each, an older connection or the new one was closed.
         full: Family<Listener, Counter> = "chronik_listener_full_total";
+    }
+
+    /// TLS, by the name of the Kafka listener, `peer` or `admin`.
+    tls: TlsMetrics {
+        /// When the first certificate of the chain in use expires, in seconds since the Unix epoch.
+        certificate_expiry: SampledGauge<ListenerLabels> = "chronik_tls_certificate_expiry_timestamp_seconds";
+        /// Times that a port began to use changed certificate files.
+        reloads: Counter = "chronik_tls_reloads_total";
+        /// Times that a port refused changed certificate files and kept the previous ones.
+        reload_failures: Counter = "chronik_tls_reload_failures_total";
+        /// Handshakes of incoming connections that failed or timed out; all Kafka listeners count as `kafka`.
+        handshake_failures: Family<Listener, Counter> = "chronik_tls_handshake_failures_total";
+    }
+
+    /// Authentication and authorization, on the Kafka listeners and the admin port.
+    auth: AuthMetrics {
+        /// Logins with a password or a token that succeeded. On the admin port every request is one.
+        logins: Counter = "chronik_auth_logins_total";
+        /// Logins that were refused because of their password, token or certificate.
+        failed_logins: Counter = "chronik_auth_failed_logins_total";
+        /// Logins that were delayed or turned away because of `limits.failed_logins_per_address`.
+        throttled_logins: Counter = "chronik_auth_throttled_logins_total";
+        /// Operations that were denied.
+        denials: Counter = "chronik_auth_denials_total";
+        /// Operations that were allowed only because the authorization mode is `audit`.
+        would_deny: Counter = "chronik_auth_would_deny_total";
+        /// Failed attempts to read `oauth.jwks`.
+        jwks_failures: Counter = "chronik_auth_jwks_failures_total";
+    }
+
+    /// The audit log.
+    audit: AuditMetrics {
+        /// Lines written; one may stand for many repeats of an event.
+        written: Counter = "chronik_audit_events_total";
+        /// Events other than changes that were dropped because the queue was full.
+        dropped: Counter = "chronik_audit_events_dropped_total";
+        /// Changes that were refused because the queue was full.
+        refused_changes: Counter = "chronik_audit_refused_changes_total";
+        /// Failed writes to `audit.file`; their events went to the node's log.
+        write_failures: Counter = "chronik_audit_write_failures_total";
     }
 
     /// Producing.

@@ -14,19 +14,33 @@ use crate::admin::fanout::Fanout;
 use crate::admin::local_node::LocalNode;
 use crate::admin::names::find_topic;
 use crate::broker::Broker;
+use crate::config::definition;
 
 /// Keys whose values are specific to each node.
-const PER_NODE_KEYS: [&str; 10] = [
+const PER_NODE_KEYS: &[&str] = &[
+    "admin.advertised",
+    "admin.cert",
+    "admin.key",
     "admin.listen",
+    "audit.file",
     "cluster.join",
     "kafka.advertised",
     "kafka.listen",
+    "listener.NAME.advertised",
+    "listener.NAME.cert",
+    "listener.NAME.key",
+    "listener.NAME.listen",
     "log.level",
     "node.data_dir",
     "node.id",
     "node.rack",
     "peer.advertised",
+    "peer.cert",
+    "peer.key",
     "peer.listen",
+    "security.bootstrap_user_file",
+    "tls.cert",
+    "tls.key",
 ];
 
 pub(in crate::admin) struct ConfigService {
@@ -185,9 +199,10 @@ fn diff_configs(configs: &[NodeConfig]) -> Vec<SettingDiff> {
         let counts = |value: &&String| !is_optional || !value.is_empty();
         let distinct: BTreeSet<&String> = values.values().filter(counts).collect();
         let is_everywhere = values.len() == configs.len();
+        let is_per_node = definition::find(name).is_some_and(|key| PER_NODE_KEYS.contains(&key.path));
         SettingDiff {
             name: name.to_owned(),
-            differs: !PER_NODE_KEYS.contains(&name) && (distinct.len() > 1 || !is_everywhere),
+            differs: !is_per_node && (distinct.len() > 1 || !is_everywhere),
             values,
         }
     };
@@ -197,7 +212,6 @@ fn diff_configs(configs: &[NodeConfig]) -> Vec<SettingDiff> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::SECTIONS;
 
     fn config(node_id: u64, pairs: &[(&str, &str)]) -> NodeConfig {
         let settings = pairs.iter().map(|(name, value)| Setting {
@@ -231,10 +245,8 @@ mod tests {
 
     #[test]
     fn per_node_keys_exist() {
-        let known = SECTIONS.iter().flat_map(|section| section.definitions);
-        let known: Vec<&str> = known.map(|definition| definition.path).collect();
         for key in PER_NODE_KEYS {
-            assert!(known.contains(&key), "{key}");
+            assert!(definition::find(key).is_some(), "{key}");
         }
     }
 

@@ -13,12 +13,12 @@ const PROBES: [&str; 2] = ["/healthz", "/readyz"];
 
 #[derive(Clone, Debug)]
 pub(super) struct CrossSitePolicy {
-    /// On a loopback listener: the host of `admin.listen`. Other listeners are reached under names the node cannot know.
+    /// On a loopback listener: the advertised host. Other listeners are reached under names the node cannot know.
     loopback_host: Option<Arc<str>>,
 }
 
 impl CrossSitePolicy {
-    /// `address` is the listener's configured `HOST:PORT`.
+    /// `address` is the listener's advertised `HOST:PORT`.
     pub(super) fn new(is_loopback: bool, address: &str) -> CrossSitePolicy {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         CrossSitePolicy {
@@ -42,7 +42,7 @@ impl CrossSitePolicy {
         }
         if !self.accepts_host(request) {
             return reject(
-                "a loopback listener accepts only localhost, an IP address or the host of `admin.listen` as Host",
+                "a loopback listener accepts only localhost, an IP address or the host of `admin.advertised` (by default, of `admin.listen`) as Host",
                 "connect to 127.0.0.1, or let the proxy rewrite the Host header",
             );
         }

@@ -18,7 +18,7 @@ fn scratch() -> (TempDir, Config) {
     let scratch = tempfile::tempdir().unwrap();
     let peers = "1@127.0.0.1:9192,2@127.0.0.1:9193,3@127.0.0.1:9194".to_owned();
     let sources = Sources {
-        flags: vec![("cluster.peers", peers)],
+        flags: vec![("cluster.peers".to_owned(), peers)],
         ..Sources::default()
     };
     let mut config = sources.load().unwrap().config;

@@ -42,6 +42,8 @@ macro_rules! label_sets {
 }
 
 label_sets! {
+    /// A Kafka listener, or the peer or admin port.
+    ListenerLabels { listener: Arc<str> }
     /// A topic.
     TopicLabels { topic: Arc<str> }
     /// A partition.

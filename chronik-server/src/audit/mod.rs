@@ -1,0 +1,279 @@
+//! The audit log: who changed what, and who was refused. Events wait in a bounded queue for a thread that writes them.
+
+mod queue;
+mod sink;
+#[cfg(test)]
+mod tests;
+
+use std::fmt::{self, Display, Write as _};
+use std::io;
+use std::net::IpAddr;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+
+use crate::telemetry::metrics::Metrics;
+use crate::{clock, config};
+use queue::Queue;
+use sink::Sink;
+
+/// Repeats of an event are written as one count at this interval.
+const FOLD_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a node that stops waits for the last events to be written.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum length of each text of an event; clients choose most of them.
+const MAX_TEXT_BYTES: usize = 512;
+
+/// A cheap handle for recording events.
+#[derive(Clone)]
+pub struct Audit(Arc<Shared>);
+
+/// Writes the remaining events when it is dropped.
+pub struct AuditWriter(Audit);
+
+/// Who did what to which resource. It must not contain a secret.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize)]
+pub struct Event {
+    #[serde(skip_serializing_if = "String::is_empty")]
+    principal: String,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    mechanism: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    address: Option<IpAddr>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    listener: String,
+    action: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    resource: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    request_id: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    detail: String,
+}
+
+/// How an event ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Outcome {
+    Succeeded,
+    Failed,
+    /// The caller went away before the change had a result; it may have been applied.
+    Unknown,
+    /// A read or write of records.
+    Allowed,
+    Denied,
+    /// Allowed only because the authorization mode is `audit`.
+    WouldDeny,
+    LoginFailed,
+}
+
+/// A change that is being made, with its place in the queue. It is recorded when it is dropped.
+#[must_use = "call `finish` with the result of the change"]
+pub struct Change {
+    audit: Audit,
+    event: Event,
+    outcome: Outcome,
+}
+
+/// A change must be refused, because it could not be recorded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the change was refused because the node cannot write its audit log fast enough; try again")]
+pub struct AuditFull;
+
+struct Shared {
+    state: Mutex<State>,
+    /// Wakes the writer, and at the end the thread that waits for the writer.
+    changed: Condvar,
+    metrics: Arc<Metrics>,
+}
+
+#[derive(Default)]
+struct State {
+    queue: Queue,
+    is_flushed: bool,
+}
+
+/// One line of the log.
+#[derive(Debug)]
+struct Record {
+    at_ms: i64,
+    event: Event,
+    outcome: Outcome,
+    count: u64,
+}
+
+impl Audit {
+    /// Opens the log and starts its thread.
+    pub fn start(settings: &config::Audit, metrics: Arc<Metrics>) -> io::Result<(Audit, AuditWriter)> {
+        let sink = Sink::open(settings, metrics.clone())?;
+        let audit = Audit(Arc::new(Shared {
+            state: Mutex::default(),
+            changed: Condvar::new(),
+            metrics,
+        }));
+        let writer = audit.clone();
+        let thread = thread::Builder::new().name("audit".to_owned());
+        thread.spawn(move || writer.write_until_closed(sink))?;
+        Ok((audit.clone(), AuditWriter(audit)))
+    }
+
+    /// Records an event that changes nothing, without waiting. Repeats are counted, except those that succeeded, and the
+    /// event is dropped if the queue is full.
+    pub fn record(&self, event: Event, outcome: Outcome) {
+        let pushed = self.state().queue.push(Record::new(event, outcome));
+        match pushed {
+            Ok(true) => self.0.changed.notify_all(),
+            Ok(false) => {}
+            Err(AuditFull) => self.0.metrics.audit.dropped.increment(),
+        }
+    }
+
+    /// Call this before making a change, and refuse the change if it fails.
+    pub fn begin_change(&self, event: Event) -> Result<Change, AuditFull> {
+        let reserved = self.state().queue.reserve();
+        reserved.inspect_err(|_| self.0.metrics.audit.refused_changes.increment())?;
+        Ok(Change {
+            audit: self.clone(),
+            event,
+            outcome: Outcome::Unknown,
+        })
+    }
+
+    fn write_until_closed(&self, mut sink: Sink) {
+        let mut fold_at = Instant::now() + FOLD_INTERVAL;
+        loop {
+            let timeout = fold_at.saturating_duration_since(Instant::now());
+            let is_idle = |state: &mut State| state.queue.is_empty() && !state.queue.is_finished();
+            let waited = self.0.changed.wait_timeout_while(self.state(), timeout, is_idle);
+            let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+            let (mut records, is_last) = (state.queue.take_records(), state.queue.is_finished());
+            if is_last || Instant::now() >= fold_at {
+                records.extend(state.queue.take_repeats(clock::wall_ms()));
+                fold_at = Instant::now() + FOLD_INTERVAL;
+            }
+            drop(state);
+            sink.write(&records);
+            if is_last {
+                self.state().is_flushed = true;
+                return self.0.changed.notify_all();
+            }
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for AuditWriter {
+    fn drop(&mut self) {
+        let AuditWriter(audit) = self;
+        let (mut state, changed) = (audit.state(), &audit.0.changed);
+        state.queue.close();
+        changed.notify_all();
+        drop(changed.wait_timeout_while(state, FLUSH_TIMEOUT, |state| !state.is_flushed));
+    }
+}
+
+impl Event {
+    /// An event of the node itself; that of a client comes from its identity. A resource looks like `Topic:orders`.
+    pub fn new(action: impl Display, resource: impl Display) -> Event {
+        Event {
+            action: truncate(action),
+            resource: truncate(resource),
+            ..Event::default()
+        }
+    }
+
+    #[must_use]
+    pub fn by(self, principal: impl Display, mechanism: &'static str) -> Event {
+        let principal = truncate(principal);
+        Event { principal, mechanism, ..self }
+    }
+
+    #[must_use]
+    pub fn via(self, listener: &str, address: IpAddr) -> Event {
+        let (listener, address) = (truncate(listener), Some(address));
+        Event { listener, address, ..self }
+    }
+
+    #[must_use]
+    pub fn request_id(self, id: impl Display) -> Event {
+        let request_id = truncate(id);
+        Event { request_id, ..self }
+    }
+
+    /// What was changed, or why it was refused.
+    #[must_use]
+    pub fn detail(self, detail: impl Display) -> Event {
+        let detail = truncate(detail);
+        Event { detail, ..self }
+    }
+}
+
+impl Change {
+    /// Records the change with its result.
+    pub fn finish(mut self, result: Result<(), impl Display>) {
+        self.outcome = Outcome::Succeeded;
+        if let Err(error) = result {
+            self.outcome = Outcome::Failed;
+            self.event.detail = match self.event.detail.as_str() {
+                "" => truncate(error),
+                detail => truncate(format_args!("{error} ({detail})")),
+            };
+        }
+    }
+}
+
+impl Drop for Change {
+    fn drop(&mut self) {
+        let record = Record::new(std::mem::take(&mut self.event), self.outcome);
+        self.audit.state().queue.push_reserved(record);
+        self.audit.0.changed.notify_all();
+    }
+}
+
+impl Outcome {
+    fn name(self) -> &'static str {
+        match self {
+            Outcome::Succeeded => "succeeded",
+            Outcome::Failed => "failed",
+            Outcome::Unknown => "unknown",
+            Outcome::Allowed => "allowed",
+            Outcome::Denied => "denied",
+            Outcome::WouldDeny => "would_deny",
+            Outcome::LoginFailed => "login_failed",
+        }
+    }
+}
+
+impl Record {
+    fn new(event: Event, outcome: Outcome) -> Record {
+        Record {
+            at_ms: clock::wall_ms(),
+            event,
+            outcome,
+            count: 1,
+        }
+    }
+}
+
+/// Formats at most [`MAX_TEXT_BYTES`] of a value, without ever holding more.
+fn truncate(value: impl Display) -> String {
+    struct Bounded(String);
+
+    impl fmt::Write for Bounded {
+        fn write_str(&mut self, text: &str) -> fmt::Result {
+            let end = text.floor_char_boundary(MAX_TEXT_BYTES.saturating_sub(self.0.len()));
+            self.0.push_str(&text[..end]);
+            (end == text.len()).then_some(()).ok_or(fmt::Error)
+        }
+    }
+
+    let mut text = Bounded(String::new());
+    if write!(text, "{value}").is_err() {
+        text.0.push('…');
+    }
+    text.0
+}

@@ -1,0 +1,109 @@
+//! Tests folding, backpressure and rotation.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::queue::{CAPACITY, DISTINCT_LOGINS};
+use super::*;
+use crate::config::{Config, Size};
+
+fn event(user: impl Display) -> Event {
+    let event = Event::new("Write", "Topic:orders").by(user, "PLAIN");
+    event.via("default", [10, 0, 0, 1].into())
+}
+
+/// Records into `audit.log` in a directory, and closes the log.
+fn with_file(dir: &Path, record: impl FnOnce(&Audit)) {
+    let settings = config::Audit {
+        file: Some(dir.join("audit.log")),
+        max_file_size: Size(4096),
+        keep_files: 2,
+        ..Config::default().audit
+    };
+    let (audit, writer) = Audit::start(&settings, Arc::default()).unwrap();
+    record(&audit);
+    drop(writer);
+    // A slow disk may outlast the writer's timeout.
+    drop(audit.0.changed.wait_while(audit.state(), |state| !state.is_flushed));
+}
+
+fn lines(path: &Path) -> Vec<Value> {
+    let text = fs::read_to_string(path).unwrap();
+    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+#[test]
+fn repeats_are_counted_and_every_change_is_written() {
+    let dir = tempfile::tempdir().unwrap();
+    with_file(dir.path(), |audit| {
+        for id in 0..100 {
+            audit.record(event("User:a\n").request_id(id), Outcome::Denied);
+        }
+        let begin = || audit.begin_change(event("User:a")).unwrap();
+        let long = audit.begin_change(event("é".repeat(1000))).unwrap();
+        long.finish(Ok::<(), &str>(()));
+        begin().finish(Err("no quorum"));
+        drop(begin());
+    });
+    let path = dir.path().join("audit.log");
+    let lines = lines(&path);
+    let summary = |line: &Value| format!("{} {}", line["outcome"].as_str().unwrap(), line["count"]);
+    assert_eq!(
+        lines.iter().map(summary).collect::<Vec<_>>(),
+        ["denied 1", "succeeded 1", "failed 1", "unknown 1", "denied 99"]
+    );
+    assert_eq!([&lines[0]["principal"], &lines[0]["address"], &lines[0]["request_id"]], ["User:a\n", "10.0.0.1", "0"]);
+    assert_eq!(lines[1]["principal"], format!("{}…", "é".repeat(256)));
+    assert_eq!(lines[2]["detail"], "no quorum");
+    assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o600);
+}
+
+#[test]
+fn varied_names_are_counted_by_address() {
+    let mut queue = Queue::default();
+    for user in 0..100_000 {
+        queue.push(Record::new(event(user), Outcome::LoginFailed)).unwrap();
+    }
+    let mut records = queue.take_records();
+    records.extend(queue.take_repeats(0));
+    assert_eq!(records.len(), DISTINCT_LOGINS + 2);
+    assert_eq!(records.iter().map(|record| record.count).sum::<u64>(), 100_000);
+    assert!(records.iter().all(|record| record.event.address.is_some()));
+}
+
+#[test]
+fn a_full_queue_drops_events_before_it_refuses_changes() {
+    let mut queue = Queue::default();
+    let download = || Record::new(event("User:a"), Outcome::Succeeded);
+    let queued = (0..CAPACITY).filter(|_| queue.push(download()).is_ok());
+    assert_eq!(queued.count(), CAPACITY / 2);
+    let reserved = (0..CAPACITY).filter(|_| queue.reserve().is_ok());
+    assert_eq!(reserved.count(), CAPACITY / 2);
+    queue.push_reserved(download());
+    assert_eq!(queue.reserve(), Err(AuditFull));
+    assert_eq!(queue.take_records().len(), CAPACITY / 2 + 1);
+    assert_eq!(queue.reserve(), Ok(()));
+}
+
+#[test]
+fn the_file_is_rotated_and_the_oldest_is_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    with_file(dir.path(), |audit| {
+        for id in 0..100 {
+            audit.record(event("User:a").request_id(id), Outcome::Succeeded);
+        }
+    });
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3);
+    let mut ids = Vec::new();
+    for name in ["audit.log.2", "audit.log.1", "audit.log"] {
+        let path = dir.path().join(name);
+        assert!(fs::metadata(&path).unwrap().len() <= 4096);
+        let id = |line: Value| line["request_id"].as_str().unwrap().parse::<u32>().unwrap();
+        ids.extend(lines(&path).into_iter().map(id));
+    }
+    assert!(ids[0] > 0);
+    assert_eq!(ids, (ids[0]..100).collect::<Vec<_>>());
+}
