@@ -17,7 +17,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use chronik_core::catalog::SecurityProtocol;
 use chronik_security::Mechanism;
+use chronik_security::tls::ClientAuth;
 
 use crate::chaos;
 use definition::{config_section, config_table};
@@ -25,8 +27,8 @@ use definition::{config_section, config_table};
 pub use definition::{Definition, Mutability, Section};
 pub use layers::{ConfigError, Loaded, Origin, Problem, Setting, Sources};
 pub use security::{
-    ADMIN_PORT, AdminTls, ClientAuth, DEFAULT_LISTENER, FreeText, InitialAuthorization, JwksSource, KafkaListener, PEER_PORT,
-    PeerIdentity, PeerTls, Principals, Protocol, TlsFiles, TlsMode, UnsecuredPort,
+    ADMIN_PORT, AdminTls, FreeText, InitialAuthorization, JwksSource, KafkaListener, PEER_PORT,
+    PeerIdentity, PeerTls, Principals, TlsMode, UnsecuredPort,
 };
 pub use value::{
     AutoRebalance, Bootstrap, CollectorUrl, DiscoveryMode, Endpoint, IoMode, LogFilter, LogFormat,
@@ -55,7 +57,7 @@ config_table! {
         /// Address advertised to clients; empty means the listening address. It must be reachable by clients.
         advertised: Option<Endpoint> = "", change Restart;
         /// How clients connect, like their `security.protocol`: `ssl` is TLS with the files of `[tls]`, and `sasl_` adds a login.
-        protocol: Protocol = "plaintext", change Restart;
+        protocol: SecurityProtocol = "plaintext", change Restart;
         /// SASL mechanisms that a `sasl_` protocol offers: `SCRAM-SHA-256`, `SCRAM-SHA-512`, `PLAIN` and `OAUTHBEARER`.
         mechanisms: Vec<Mechanism> = "SCRAM-SHA-256,SCRAM-SHA-512", change Restart;
         /// Whether a TLS client presents a certificate of `tls.ca`. Its subject is the principal, unless the client also logs in with SASL.
@@ -349,7 +351,7 @@ config_section! {
         /// Address advertised to the clients of this listener; empty means the listening address.
         advertised: Option<Endpoint> = "", change Restart;
         /// How clients connect; see `kafka.protocol`.
-        protocol: Protocol = "plaintext", change Restart;
+        protocol: SecurityProtocol = "plaintext", change Restart;
         /// SASL mechanisms that a `sasl_` protocol offers; see `kafka.mechanisms`.
         mechanisms: Vec<Mechanism> = "SCRAM-SHA-256,SCRAM-SHA-512", change Restart;
         /// Whether a TLS client presents a certificate; see `kafka.client_auth`.

@@ -6,6 +6,8 @@ use std::time::Duration;
 pub const RUNTIME_WORKERS: usize = 2;
 /// Threads for blocking file I/O.
 pub const RUNTIME_BLOCKING_THREADS: usize = 4;
+/// Threads that hash passwords, in addition to those.
+pub const PASSWORD_THREADS: usize = 2;
 
 /// Decompressed size up to which a batch counts as small. No client's default settings make larger ones.
 pub const SMALL_BATCH_BYTES: usize = 2 << 20;

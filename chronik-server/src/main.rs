@@ -17,7 +17,7 @@ use chronik_server::node::watchdog::{self, WatchdogArgs};
 use chronik_server::storage::data_dir::DataDirError;
 use chronik_server::telemetry::logging;
 use chronik_server::telemetry::metrics::{self, Metrics};
-use chronik_server::{chaos, limits};
+use chronik_server::{auth, chaos, limits, tls};
 use serde_json::json;
 use tokio::runtime::{Builder, Runtime};
 use tracing::{error, warn};
@@ -35,7 +35,7 @@ pub(crate) fn main() -> ExitCode {
     let environment = Environment::of_this_process();
     let (no_color, chaos) = (environment.no_color, environment.chaos.clone());
     match cli::parse(std::env::args_os(), environment) {
-        Ok(Invocation::Serve(sources)) => match sources.load() {
+        Ok(Invocation::Serve(sources)) => match load_for_serving(sources) {
             Ok(loaded) => serve(loaded, no_color, &chaos),
             Err(error) => report_config_error(&error),
         },
@@ -58,6 +58,12 @@ pub(crate) fn main() -> ExitCode {
             ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(USAGE_ERROR))
         }
     }
+}
+
+fn load_for_serving(sources: Sources) -> Result<Loaded, ConfigError> {
+    let loaded = sources.load()?;
+    loaded.config.check_exposure()?;
+    Ok(loaded)
 }
 
 fn serve(loaded: Loaded, no_color: bool, chaos: &chaos::FaultSettings) -> ExitCode {
@@ -122,20 +128,29 @@ fn run_watchdog(args: WatchdogArgs) -> ExitCode {
 }
 
 fn check(sources: Sources) -> ExitCode {
-    match sources.load() {
-        Ok(loaded) => {
-            let warnings = loaded.warnings.iter();
-            let warnings: String = warnings
-                .map(|warning| format!("warning: {warning}\n"))
-                .collect();
-            let file = loaded.file.map_or_else(
-                || "no file was read".to_owned(),
-                |file| format!("with {}", file.display()),
-            );
-            print(&format!("{warnings}the configuration is valid ({file})\n"))
-        }
-        Err(error) => report_config_error(&error),
+    let loaded = match load_for_serving(sources) {
+        Ok(loaded) => loaded,
+        Err(error) => return report_config_error(&error),
+    };
+    let mut warnings = loaded.warnings;
+    match tls::check(&loaded.config) {
+        Ok(more) => warnings.extend(more),
+        Err(error) => return report_config_error(&error),
     }
+    if let Err(error) = auth::check(&loaded.config) {
+        return report_config_error(&error);
+    }
+    let exposed = loaded.config.exposed_ports().into_iter();
+    warnings.extend(exposed.map(|port| format!("other hosts can reach {port}")));
+    let warnings: String = warnings
+        .iter()
+        .map(|warning| format!("warning: {warning}\n"))
+        .collect();
+    let file = loaded.file.map_or_else(
+        || "no file was read".to_owned(),
+        |file| format!("with {}", file.display()),
+    );
+    print(&format!("{warnings}the configuration is valid ({file})\n"))
 }
 
 /// Prints the result or the error as one JSON object, for both programs and people.
@@ -205,7 +220,11 @@ fn text_of(document: Document) -> String {
 fn runtime() -> io::Result<Runtime> {
     Builder::new_multi_thread()
         .worker_threads(limits::RUNTIME_WORKERS)
-        .max_blocking_threads(limits::RUNTIME_BLOCKING_THREADS + limits::DECOMPRESSION_THREADS)
+        .max_blocking_threads(
+            limits::RUNTIME_BLOCKING_THREADS
+                + limits::DECOMPRESSION_THREADS
+                + limits::PASSWORD_THREADS,
+        )
         .thread_name("chronik-worker")
         .enable_all()
         .build()
@@ -219,6 +238,9 @@ fn exit_code(error: &ServerError) -> u8 {
             | DataDirError::UnsupportedLevel { .. },
         )
         | ServerError::UnsupportedLevel(_)
+        | ServerError::Tls(_)
+        | ServerError::Auth(_)
+        | ServerError::AuditFile { .. }
         | ServerError::IdInUse(_) => USAGE_ERROR,
         ServerError::DataDir(DataDirError::InUse { .. }) => FAILED,
         ServerError::DataDir(_) | ServerError::Start(_) => STORAGE_FAILED,
@@ -227,7 +249,7 @@ fn exit_code(error: &ServerError) -> u8 {
 }
 
 /// Prints configuration errors, before logging is initialized.
-fn report_config_error(error: &ConfigError) -> ExitCode {
+fn report_config_error(error: &dyn std::error::Error) -> ExitCode {
     for line in logging::chain(error).lines() {
         let _ = writeln!(io::stderr(), "chronik-server: {line}");
     }

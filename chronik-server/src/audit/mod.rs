@@ -30,8 +30,9 @@ const MAX_TEXT_BYTES: usize = 512;
 #[derive(Clone)]
 pub struct Audit(Arc<Shared>);
 
-/// Writes the remaining events when it is dropped.
-pub struct AuditWriter(Audit);
+/// When it is dropped, the remaining events are written and the thread ends.
+#[must_use = "dropping it closes the log"]
+pub struct AuditGuard(Audit);
 
 /// Who did what to which resource. It must not contain a secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize)]
@@ -78,7 +79,9 @@ pub struct Change {
 
 /// A change must be refused, because it could not be recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the change was refused because the node cannot write its audit log fast enough; try again")]
+#[error(
+    "the change was refused because the node cannot write its audit log fast enough; try again"
+)]
 pub struct AuditFull;
 
 struct Shared {
@@ -105,7 +108,7 @@ struct Record {
 
 impl Audit {
     /// Opens the log and starts its thread.
-    pub fn start(settings: &config::Audit, metrics: Arc<Metrics>) -> io::Result<(Audit, AuditWriter)> {
+    pub fn start(settings: &config::Audit, metrics: Arc<Metrics>) -> io::Result<Audit> {
         let sink = Sink::open(settings, metrics.clone())?;
         let audit = Audit(Arc::new(Shared {
             state: Mutex::default(),
@@ -115,7 +118,11 @@ impl Audit {
         let writer = audit.clone();
         let thread = thread::Builder::new().name("audit".to_owned());
         thread.spawn(move || writer.write_until_closed(sink))?;
-        Ok((audit.clone(), AuditWriter(audit)))
+        Ok(audit)
+    }
+
+    pub fn close_on_drop(&self) -> AuditGuard {
+        AuditGuard(self.clone())
     }
 
     /// Records an event that changes nothing, without waiting. Repeats are counted, except those that succeeded, and the
@@ -145,7 +152,10 @@ impl Audit {
         loop {
             let timeout = fold_at.saturating_duration_since(Instant::now());
             let is_idle = |state: &mut State| state.queue.is_empty() && !state.queue.is_finished();
-            let waited = self.0.changed.wait_timeout_while(self.state(), timeout, is_idle);
+            let waited = self
+                .0
+                .changed
+                .wait_timeout_while(self.state(), timeout, is_idle);
             let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
             let (mut records, is_last) = (state.queue.take_records(), state.queue.is_finished());
             if is_last || Instant::now() >= fold_at {
@@ -166,9 +176,9 @@ impl Audit {
     }
 }
 
-impl Drop for AuditWriter {
+impl Drop for AuditGuard {
     fn drop(&mut self) {
-        let AuditWriter(audit) = self;
+        let AuditGuard(audit) = self;
         let (mut state, changed) = (audit.state(), &audit.0.changed);
         state.queue.close();
         changed.notify_all();
@@ -177,7 +187,7 @@ impl Drop for AuditWriter {
 }
 
 impl Event {
-    /// An event of the node itself; that of a client comes from its identity. A resource looks like `Topic:orders`.
+    /// An event of the node itself; that of a client comes from its identity. A resource looks like `topic:orders`.
     pub fn new(action: impl Display, resource: impl Display) -> Event {
         Event {
             action: truncate(action),
@@ -189,13 +199,21 @@ impl Event {
     #[must_use]
     pub fn by(self, principal: impl Display, mechanism: &'static str) -> Event {
         let principal = truncate(principal);
-        Event { principal, mechanism, ..self }
+        Event {
+            principal,
+            mechanism,
+            ..self
+        }
     }
 
     #[must_use]
     pub fn via(self, listener: &str, address: IpAddr) -> Event {
         let (listener, address) = (truncate(listener), Some(address));
-        Event { listener, address, ..self }
+        Event {
+            listener,
+            address,
+            ..self
+        }
     }
 
     #[must_use]

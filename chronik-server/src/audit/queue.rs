@@ -75,7 +75,12 @@ impl Queue {
     pub(super) fn take_repeats(&mut self, at_ms: i64) -> impl Iterator<Item = Record> + use<> {
         let repeats = mem::take(&mut self.repeats).into_iter();
         let repeats = repeats.filter(|(_, count)| *count > 0);
-        repeats.map(move |((event, outcome), count)| Record { at_ms, event, outcome, count })
+        repeats.map(move |((event, outcome), count)| Record {
+            at_ms,
+            event,
+            outcome,
+            count,
+        })
     }
 
     /// What the repeats of a record have in common. Once there are many different events, a new one loses its details: a
@@ -84,9 +89,21 @@ impl Queue {
         let request_id = mem::take(&mut record.event.request_id);
         let mut key = (record.event.clone(), record.outcome);
         let is_login = record.outcome == Outcome::LoginFailed;
-        let exceeds = |key: &(Event, Outcome), limit| self.repeats.len() >= limit && !self.repeats.contains_key(key);
-        if exceeds(&key, if is_login { DISTINCT_LOGINS } else { DISTINCT_EVENTS }) {
-            (key.0.resource, key.0.detail) = (String::new(), "too many different events to list".to_owned());
+        let exceeds = |key: &(Event, Outcome), limit| {
+            self.repeats.len() >= limit && !self.repeats.contains_key(key)
+        };
+        if exceeds(
+            &key,
+            if is_login {
+                DISTINCT_LOGINS
+            } else {
+                DISTINCT_EVENTS
+            },
+        ) {
+            (key.0.resource, key.0.detail) = (
+                String::new(),
+                "too many different events to list".to_owned(),
+            );
             if is_login {
                 key.0.principal.clear();
             }

@@ -88,7 +88,8 @@ impl RotatedFile {
                 (file, size) = (open(&self.path)?, 0);
             }
             // Half a line would spoil the next one too.
-            file.write_all(&line).inspect_err(|_| _ = file.set_len(size))?;
+            file.write_all(&line)
+                .inspect_err(|_| _ = file.set_len(size))?;
             size += line.len() as u64;
         }
         file.sync_data()
@@ -115,7 +116,11 @@ fn open(path: &Path) -> io::Result<File> {
     if fs::symlink_metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
         return Err(io::Error::other("it is not a regular file"));
     }
-    OpenOptions::new().append(true).create(true).mode(FILE_MODE).open(path)
+    OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(FILE_MODE)
+        .open(path)
 }
 
 fn to_json_line(record: &Record) -> io::Result<Vec<u8>> {

@@ -23,16 +23,23 @@ fn with_file(dir: &Path, record: impl FnOnce(&Audit)) {
         keep_files: 2,
         ..Config::default().audit
     };
-    let (audit, writer) = Audit::start(&settings, Arc::default()).unwrap();
+    let audit = Audit::start(&settings, Arc::default()).unwrap();
     record(&audit);
-    drop(writer);
-    // A slow disk may outlast the writer's timeout.
-    drop(audit.0.changed.wait_while(audit.state(), |state| !state.is_flushed));
+    drop(audit.close_on_drop());
+    // A slow disk may outlast the guard's timeout.
+    drop(
+        audit
+            .0
+            .changed
+            .wait_while(audit.state(), |state| !state.is_flushed),
+    );
 }
 
 fn lines(path: &Path) -> Vec<Value> {
     let text = fs::read_to_string(path).unwrap();
-    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    text.lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
 }
 
 #[test]
@@ -53,24 +60,45 @@ fn repeats_are_counted_and_every_change_is_written() {
     let summary = |line: &Value| format!("{} {}", line["outcome"].as_str().unwrap(), line["count"]);
     assert_eq!(
         lines.iter().map(summary).collect::<Vec<_>>(),
-        ["denied 1", "succeeded 1", "failed 1", "unknown 1", "denied 99"]
+        [
+            "denied 1",
+            "succeeded 1",
+            "failed 1",
+            "unknown 1",
+            "denied 99"
+        ]
     );
-    assert_eq!([&lines[0]["principal"], &lines[0]["address"], &lines[0]["request_id"]], ["User:a\n", "10.0.0.1", "0"]);
+    assert_eq!(
+        [
+            &lines[0]["principal"],
+            &lines[0]["address"],
+            &lines[0]["request_id"]
+        ],
+        ["User:a\n", "10.0.0.1", "0"]
+    );
     assert_eq!(lines[1]["principal"], format!("{}…", "é".repeat(256)));
     assert_eq!(lines[2]["detail"], "no quorum");
-    assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        fs::metadata(path).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
 }
 
 #[test]
 fn varied_names_are_counted_by_address() {
     let mut queue = Queue::default();
     for user in 0..100_000 {
-        queue.push(Record::new(event(user), Outcome::LoginFailed)).unwrap();
+        queue
+            .push(Record::new(event(user), Outcome::LoginFailed))
+            .unwrap();
     }
     let mut records = queue.take_records();
     records.extend(queue.take_repeats(0));
     assert_eq!(records.len(), DISTINCT_LOGINS + 2);
-    assert_eq!(records.iter().map(|record| record.count).sum::<u64>(), 100_000);
+    assert_eq!(
+        records.iter().map(|record| record.count).sum::<u64>(),
+        100_000
+    );
     assert!(records.iter().all(|record| record.event.address.is_some()));
 }
 

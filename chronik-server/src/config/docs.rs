@@ -43,9 +43,18 @@ pub fn default_file() -> String {
         text.pop();
     }
     // An empty listener is an error, so this section is only an example.
-    let _ = write!(text, "\n# {}\n# [{}]\n", LISTENER.description, LISTENER.name);
+    let _ = write!(
+        text,
+        "\n# {}\n# [{}]\n",
+        LISTENER.description, LISTENER.name
+    );
     for definition in LISTENER.definitions {
-        let _ = writeln!(text, "# {}  # {}", file_line(definition), definition.description);
+        let _ = writeln!(
+            text,
+            "# {}  # {}",
+            file_line(definition),
+            definition.description
+        );
     }
     text
 }
@@ -56,7 +65,8 @@ pub(crate) fn explain(written: &str) -> Option<String> {
         return Some(explain_key(definition));
     }
     // `listener` and `listener.inside` are both the template.
-    let is_listener = written.split('.').count() <= 2 && written.split('.').next() == Some("listener");
+    let is_listener =
+        written.split('.').count() <= 2 && written.split('.').next() == Some("listener");
     let name = if is_listener { LISTENER.name } else { written };
     sections()
         .find(|section| section.name == name)

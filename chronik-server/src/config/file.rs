@@ -64,7 +64,10 @@ impl Parsed {
             match value.get_ref() {
                 DeValue::Table(keys) if !keys.is_empty() => self.parse_keys(text, &section, keys),
                 _ => {
-                    let message = format!("`{section}` is not a listener; write `[{}]` with at least the key `listen`", LISTENER.name);
+                    let message = format!(
+                        "`{section}` is not a listener; write `[{}]` with at least the key `listen`",
+                        LISTENER.name
+                    );
                     self.reject(text, name.span(), message);
                 }
             }
@@ -80,11 +83,7 @@ impl Parsed {
             };
             let line = line_of(text, name.span().start);
             match text_of(value.get_ref()) {
-                Some(text) => self.assignments.push(Assignment {
-                    path,
-                    text,
-                    line,
-                }),
+                Some(text) => self.assignments.push(Assignment { path, text, line }),
                 None => {
                     let expected = definition.kind.name;
                     let message = format!("`{path}` takes one value ({expected})");

@@ -6,7 +6,10 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
-use super::definition::{Definition, LISTENER, ReadSection, definitions, find, flag_of, listener_path, split_listener_path};
+use super::definition::{
+    Definition, LISTENER, ReadSection, definitions, find, flag_of, listener_path,
+    split_listener_path,
+};
 use super::value::{Value, ValueError};
 use super::{Config, Environment, NamedListener, SECTIONS, UnsecuredPort, check, file, nearest};
 
@@ -208,7 +211,12 @@ impl Layers {
         let fixed = SECTIONS.iter().flat_map(|section| section.definitions);
         let mut settings: Vec<Setting> = fixed.map(|key| setting(key, "")).collect();
         for listener in listener_names(&self.values) {
-            settings.extend(LISTENER.definitions.iter().map(|key| setting(key, listener)));
+            settings.extend(
+                LISTENER
+                    .definitions
+                    .iter()
+                    .map(|key| setting(key, listener)),
+            );
         }
         settings
     }

@@ -5,14 +5,14 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use chronik_core::catalog::{DEFAULT_LISTENER, SecurityProtocol};
 use chronik_security::Mechanism;
+use chronik_security::tls::{ClientAuth, TlsFiles};
 
 use super::value::{Endpoint, Kind, Literal, Value, ValueError, enum_value};
 use super::{Config, ConfigError};
 
-/// The name of the listener of the `kafka` section.
-pub const DEFAULT_LISTENER: &str = "default";
-/// The names of the other two ports in metrics and the audit log. No Kafka listener may have them.
+/// The names of the peer and the admin port in metrics and the audit log. No Kafka listener may have them.
 pub const PEER_PORT: &str = "peer";
 pub const ADMIN_PORT: &str = "admin";
 
@@ -22,21 +22,12 @@ pub struct KafkaListener {
     pub name: Arc<str>,
     pub listen: Endpoint,
     pub advertised: Option<Endpoint>,
-    pub protocol: Protocol,
+    pub protocol: SecurityProtocol,
     /// Empty unless the protocol has SASL.
     pub mechanisms: Vec<Mechanism>,
     pub client_auth: ClientAuth,
     /// Present exactly if the protocol has TLS.
     pub tls: Option<TlsFiles>,
-}
-
-/// The PEM files of one port.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TlsFiles {
-    pub cert: PathBuf,
-    pub key: PathBuf,
-    pub ca: Option<PathBuf>,
-    pub crl: Option<PathBuf>,
 }
 
 /// A port that can be used without TLS or without authentication.
@@ -48,23 +39,6 @@ pub struct UnsecuredPort {
     pub listen: Endpoint,
     /// The setting that is the cause, and what it allows.
     pub reason: String,
-}
-
-/// Kafka's `security.protocol`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
-    Plaintext,
-    Ssl,
-    SaslPlaintext,
-    SaslSsl,
-}
-
-/// Whether a TLS client presents a certificate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientAuth {
-    None,
-    Optional,
-    Required,
 }
 
 /// What the peer or the admin port speaks.
@@ -176,10 +150,23 @@ impl Config {
     /// The ports that lack TLS or authentication, on loopback or not.
     pub fn unsecured_ports(&self) -> Vec<UnsecuredPort> {
         let listeners = self.kafka_listeners();
-        let mut ports: Vec<_> = listeners.iter().filter_map(KafkaListener::as_unsecured).collect();
+        let mut ports: Vec<_> = listeners
+            .iter()
+            .filter_map(KafkaListener::as_unsecured)
+            .collect();
         for (name, listen, mode, consequence) in [
-            (PEER_PORT, &self.peer.listen, self.peer_tls(), "can pose as a node"),
-            (ADMIN_PORT, &self.admin.listen, self.admin_tls(), "is an administrator"),
+            (
+                PEER_PORT,
+                &self.peer.listen,
+                self.peer_tls(),
+                "can pose as a node",
+            ),
+            (
+                ADMIN_PORT,
+                &self.admin.listen,
+                self.admin_tls(),
+                "is an administrator",
+            ),
         ] {
             ports.extend((mode != TlsMode::Require).then(|| UnsecuredPort {
                 name: name.to_owned(),
@@ -208,7 +195,8 @@ impl Config {
 
     /// Whether any setting lets a client authenticate, or names an administrator.
     pub fn has_security_settings(&self) -> bool {
-        let is_plaintext = |listener: &KafkaListener| listener.protocol == Protocol::Plaintext;
+        let is_plaintext =
+            |listener: &KafkaListener| listener.protocol == SecurityProtocol::Plaintext;
         !self.kafka_listeners().iter().all(is_plaintext)
             || self.admin_tls() != TlsMode::Off
             || self.has_administrator()
@@ -227,14 +215,19 @@ impl Config {
     }
 
     /// A port's own files, or else those of `[tls]`. A certificate and its key come from the same section.
-    fn tls_files(&self, cert: &Option<PathBuf>, key: &Option<PathBuf>, ca: &Option<PathBuf>) -> Option<TlsFiles> {
+    fn tls_files(
+        &self,
+        cert: &Option<PathBuf>,
+        key: &Option<PathBuf>,
+        ca: &Option<PathBuf>,
+    ) -> Option<TlsFiles> {
         let (cert, key) = match cert {
             Some(_) => (cert, key),
             None => (&self.tls.cert, &self.tls.key),
         };
         Some(TlsFiles {
-            cert: cert.clone()?,
-            key: key.clone()?,
+            cert: Some(cert.clone()?),
+            key: Some(key.clone()?),
             ca: ca.clone().or_else(|| self.tls.ca.clone()),
             crl: self.tls.crl.clone(),
         })
@@ -257,38 +250,42 @@ impl KafkaListener {
     }
 
     fn as_unsecured(&self) -> Option<UnsecuredPort> {
-        let (key, value, consequence) = match (self.protocol, self.client_auth) {
-            (Protocol::SaslSsl, _) | (Protocol::Ssl, ClientAuth::Required) => return None,
-            (Protocol::Ssl, auth) => ("client_auth", auth.to_string(), "clients need not authenticate"),
-            (protocol @ Protocol::SaslPlaintext, _) => ("protocol", protocol.to_string(), "traffic is not encrypted"),
-            (protocol @ Protocol::Plaintext, _) => ("protocol", protocol.to_string(), "clients do not authenticate and traffic is not encrypted"),
+        let consequence = match (self.protocol, self.client_auth) {
+            (SecurityProtocol::SaslSsl, _) | (SecurityProtocol::Ssl, ClientAuth::Required) => {
+                return None;
+            }
+            (SecurityProtocol::Ssl, _) => {
+                " and `client_auth` is not \"required\", so clients need not authenticate"
+            }
+            (SecurityProtocol::SaslPlaintext, _) => ", so traffic is not encrypted",
+            (SecurityProtocol::Plaintext, _) => {
+                ", so clients do not authenticate and traffic is not encrypted"
+            }
         };
         Some(UnsecuredPort {
             name: self.name.to_string(),
             listen: self.listen.clone(),
-            reason: format!("`{}` is \"{value}\", so {consequence}", self.path(key)),
+            reason: format!(
+                "`{}` is \"{}\"{consequence}",
+                self.path("protocol"),
+                self.protocol
+            ),
         })
-    }
-}
-
-impl Protocol {
-    pub fn has_tls(self) -> bool {
-        matches!(self, Self::Ssl | Self::SaslSsl)
-    }
-
-    pub fn has_sasl(self) -> bool {
-        matches!(self, Self::SaslPlaintext | Self::SaslSsl)
     }
 }
 
 impl fmt::Display for UnsecuredPort {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{} (listener {}): {}", self.listen, self.name, self.reason)
+        write!(
+            formatter,
+            "{} (listener {}): {}",
+            self.listen, self.name, self.reason
+        )
     }
 }
 
-enum_value!(Protocol, "plaintext, ssl, sasl_plaintext or sasl_ssl", "PROTOCOL", "plaintext" => Plaintext, "ssl" => Ssl, "sasl_plaintext" => SaslPlaintext, "sasl_ssl" => SaslSsl);
-enum_value!(ClientAuth, "none, optional or required", "MODE", "none" => None, "optional" => Optional, "required" => Required);
+enum_value!(@parse SecurityProtocol, "plaintext, ssl, sasl_plaintext or sasl_ssl", "PROTOCOL", "plaintext" => Plaintext, "ssl" => Ssl, "sasl_plaintext" => SaslPlaintext, "sasl_ssl" => SaslSsl);
+enum_value!(@parse ClientAuth, "none, optional or required", "MODE", "none" => None, "optional" => Optional, "required" => Required);
 enum_value!(TlsMode, "auto, off, accept, prefer or require", "MODE", "off" => Off, "accept" => Accept, "prefer" => Prefer, "require" => Require);
 enum_value!(PeerIdentity, "node or any-node", "WHICH", "node" => Node, "any-node" => AnyNode);
 enum_value!(InitialAuthorization, "auto, off, audit or enforce", "MODE", "auto" => Auto, "off" => Off, "audit" => Audit, "enforce" => Enforce);
@@ -359,7 +356,8 @@ impl Value for JwksSource {
             return Err(ValueError::Credentials);
         }
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-        let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let is_loopback =
+            host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         match url.scheme() {
             "https" => Ok(Self::Url(url.into())),
             "http" if is_loopback => Ok(Self::Url(url.into())),
@@ -386,11 +384,15 @@ impl Value for Principals {
             match (part.trim_start(), principals.last_mut()) {
                 (first, _) if first.starts_with("User:") => principals.push(first.to_owned()),
                 // The next attribute of a subject, or the text after an escaped comma.
-                (_, Some(subject)) if part.contains('=') || subject.ends_with('\\') => subject.extend([",", part]),
+                (_, Some(subject)) if part.contains('=') || subject.ends_with('\\') => {
+                    subject.extend([",", part])
+                }
                 _ => return Err(rejection),
             }
         }
-        let names_no_user = |principal: &String| matches!(principal.as_str(), "User:" | "User:*" | "User:ANONYMOUS");
+        let names_no_user = |principal: &String| {
+            matches!(principal.as_str(), "User:" | "User:*" | "User:ANONYMOUS")
+        };
         match principals.iter().any(names_no_user) {
             true => Err(rejection),
             false => Ok(Self(principals)),

@@ -498,7 +498,7 @@ impl Value for Peer {
 }
 
 macro_rules! enum_value {
-    ($Enum:ty, $name:literal, $placeholder:literal, $($text:literal => $Variant:ident),+) => {
+    (@parse $Enum:ty, $name:literal, $placeholder:literal, $($text:literal => $Variant:ident),+) => {
         impl Value for $Enum {
             const KIND: Kind = Kind { name: $name, placeholder: $placeholder, literal: Literal::Quoted };
 
@@ -509,6 +509,9 @@ macro_rules! enum_value {
                 }
             }
         }
+    };
+    ($Enum:ty, $name:literal, $placeholder:literal, $($text:literal => $Variant:ident),+) => {
+        enum_value!(@parse $Enum, $name, $placeholder, $($text => $Variant),+);
 
         impl std::fmt::Display for $Enum {
             fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -142,13 +142,22 @@ fn paths_of_flags(arguments: &[OsString]) -> Vec<String> {
         let flag = argument.to_str()?.strip_prefix("--")?;
         listener_path(flag.split('=').next()?)
     };
-    paths.extend(arguments.iter().filter_map(listener_key).collect::<BTreeSet<_>>());
+    paths.extend(
+        arguments
+            .iter()
+            .filter_map(listener_key)
+            .collect::<BTreeSet<_>>(),
+    );
     paths
 }
 
 /// The whole command line.
 fn command(paths: &[String]) -> Command {
-    let flags = || paths.iter().filter_map(|path| Some(flag(path, find(path)?)));
+    let flags = || {
+        paths
+            .iter()
+            .filter_map(|path| Some(flag(path, find(path)?)))
+    };
     Command::new("chronik-server")
         .version(env!("CARGO_PKG_VERSION"))
         .about("A Kafka-compatible log. Without arguments it serves 127.0.0.1:9092 and keeps its data in ./chronik-data.")

@@ -2,14 +2,15 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::catalog::{self, Node};
+use chronik_core::catalog::{self, DEFAULT_LISTENER, Node};
 use chronik_core::consumer_group;
 use chronik_core::feature::UnsupportedLevel;
 use chronik_core::ids::{NodeId, ReplicaId};
-use chronik_core::security::{AuthorizationMode, Founding};
+use chronik_core::security::Founding;
 use chronik_fault::{Fault, Planted};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -18,8 +19,10 @@ use tokio::task::JoinSet;
 use tracing::{debug, error, info, warn};
 
 use crate::admin::{self, Admin, AdminServices, NodeInfo, Readiness, Rebalancer};
+use crate::audit::Audit;
+use crate::auth::{self, Auth};
 use crate::backup::{self, Sources};
-use crate::broker::{self, Broker};
+use crate::broker::{self, Broker, View};
 use crate::cluster::bootstrap::{self, Bootstrapper, JoinError};
 use crate::cluster::discovery::Discovery;
 use crate::cluster::fencing::{FenceMonitor, Fenced};
@@ -42,6 +45,7 @@ use crate::storage::snapshot::Restored;
 use crate::telemetry::logging::LogControl;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::traces::Exporter;
+use crate::tls::{self, Tls};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
@@ -54,6 +58,16 @@ pub enum ServerError {
     },
     #[error(transparent)]
     DataDir(#[from] DataDirError),
+    #[error(transparent)]
+    Tls(#[from] tls::LoadError),
+    #[error(transparent)]
+    Auth(#[from] auth::SetupError),
+    #[error("cannot write the audit log {}; check `audit.file`, and that its directory exists", path.display())]
+    AuditFile {
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
     #[error("cannot recover the node from its data directory")]
     Start(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("cannot get a listener's address, install a signal handler or start a thread")]
@@ -96,6 +110,9 @@ pub async fn run(
         config, settings, ..
     } = loaded;
     let caps = ConnectionCaps::establish(&config);
+    let (auth, tls) = start_security(&config, &metrics)?;
+    // Declared before the tasks, so that it is dropped after them on every way out.
+    let _audit = auth.audit().close_on_drop();
     let listeners = Listeners::bind(&config).await?;
     let mut signals = Signals::new().map_err(ServerError::System)?;
     let (stop, stopping) = watch::channel(false);
@@ -103,6 +120,10 @@ pub async fn run(
     // These run until the very end: the admin API reports that the node is stopping, and peer messages are still
     // received.
     let mut background = JoinSet::new();
+    if !tls.certificates().is_empty() {
+        let hangup = signal(SignalKind::hangup()).map_err(ServerError::System)?;
+        background.spawn(tls.clone().keep_reloading(hangup));
+    }
     let peer_runtime = PeerRuntime::start().map_err(ServerError::System)?;
     let info = node_info(&config, settings, &listeners.addresses);
     let admin = Admin::new(info, metrics.clone(), ready.clone(), log);
@@ -162,6 +183,8 @@ pub async fn run(
     // The shard has published it when it responds to its first request.
     _ = shard.node_liveness().await;
     discovery.follow_catalog(&broker.view().catalog).await?;
+    let founding = auth::founding(&config, may_found(&identity, &broker.view(), &config))?;
+    background.spawn(auth.follow(broker.view_changes()));
     let (groups, coordinators) =
         coordinator::new(broker.clone(), coordinator_options(&config, planted));
     let sources = Sources {
@@ -197,6 +220,7 @@ pub async fn run(
     let lifecycle = NodeLifecycle {
         config: config.clone(),
         identity,
+        founding,
         data_dir,
         addresses,
         peer_context,
@@ -291,6 +315,23 @@ pub async fn run(
     outcome
 }
 
+/// Reads the files of the security settings, so that a bad one refuses the start before a port is bound.
+fn start_security(config: &Config, metrics: &Arc<Metrics>) -> Result<(Auth, Tls), ServerError> {
+    auth::check(config)?;
+    let audit = Audit::start(&config.audit, metrics.clone()).map_err(|source| {
+        match config.audit.file.clone() {
+            Some(path) => ServerError::AuditFile { path, source },
+            None => ServerError::System(source),
+        }
+    })?;
+    let tls = Tls::load(config, audit.clone(), metrics.clone())?;
+    for port in config.exposed_ports() {
+        // Not a warning: the operator chose it, and `chronikctl doctor` has a finding of its own for it.
+        info!("running with `security.insecure`; other hosts can reach {port}");
+    }
+    Ok((Auth::new(config, audit, metrics.clone())?, tls))
+}
+
 /// Makes a task return its name, for the log line in case it exits early.
 async fn named(name: &'static str, task: impl Future<Output = ()>) -> &'static str {
     task.await;
@@ -381,6 +422,7 @@ impl PeerContext {
 struct NodeLifecycle {
     config: Config,
     identity: Identity,
+    founding: Founding,
     data_dir: Arc<DataDir>,
     addresses: Addresses,
     peer_context: PeerContext,
@@ -441,7 +483,7 @@ impl NodeLifecycle {
         };
         let node = this_node(&self.config, &identity, &self.addresses);
         self.shard
-            .set_membership(membership(&self.config, &identity, &node));
+            .set_membership(membership(&self.config, &identity, &node, self.founding));
         let version = version::keep_registered(self.broker.clone(), identity.incarnation);
         let registration = Registration::new(
             node,
@@ -511,7 +553,7 @@ async fn prepare_rejoin(data_dir: Arc<DataDir>) -> Result<Exit, ServerError> {
 }
 
 /// Returns this node's identity in the Raft groups of its cluster.
-fn membership(config: &Config, identity: &Identity, node: &Node) -> Membership {
+fn membership(config: &Config, identity: &Identity, node: &Node, founding: Founding) -> Membership {
     let voters = identity
         .bootstrap_voters
         .iter()
@@ -530,18 +572,16 @@ fn membership(config: &Config, identity: &Identity, node: &Node) -> Membership {
         cluster_id: cluster_id
             .cloned()
             .unwrap_or_else(|| uuid::Uuid::new_v4().to_string()),
-        founding: founding(),
+        founding,
         listeners: node.listeners.clone(),
     }
 }
 
-/// Returns the security state with which this node bootstraps a new cluster.
-fn founding() -> Founding {
-    Founding {
-        mode: AuthorizationMode::Off,
-        first_user: None,
-        salt_key: broker::new_salt_key(),
-    }
+/// Whether this node may still propose the bootstrap command. A single node has its cluster id before it does.
+fn may_found(identity: &Identity, stored: &View, config: &Config) -> bool {
+    let is_founder = identity.cluster_id.is_empty() || !identity.bootstrap_voters.is_empty();
+    let is_restored = Restored::of(&config.node.data_dir, identity).is_some();
+    is_founder && !is_restored && stored.catalog.cluster_id.is_empty()
 }
 
 fn bootstrap_state_of(identity: &Identity) -> BootstrapState {
@@ -760,8 +800,30 @@ fn this_node(config: &Config, identity: &Identity, listening: &Addresses) -> Nod
         peer_address: peer_address(config, listening),
         kafka_host,
         kafka_port,
-        listeners: catalog::Listeners::default(),
+        listeners: advertised_listeners(config, listening),
         rack: config.node.rack.clone(),
+    }
+}
+
+fn advertised_listeners(config: &Config, listening: &Addresses) -> catalog::Listeners {
+    let mut named = Vec::new();
+    for (position, listener) in config.kafka_listeners().iter().enumerate() {
+        let address = listener.advertised_address(match position {
+            0 => listening.kafka.port(),
+            _ => listener.listen.port(),
+        });
+        named.extend(
+            (&*listener.name != DEFAULT_LISTENER).then(|| catalog::Listener {
+                name: listener.name.to_string(),
+                host: address.host().to_owned(),
+                port: address.port(),
+                protocol: listener.protocol,
+            }),
+        );
+    }
+    catalog::Listeners {
+        default_protocol: config.kafka.enabled.then_some(config.kafka.protocol),
+        named,
     }
 }
 

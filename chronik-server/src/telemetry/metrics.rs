@@ -23,8 +23,8 @@ pub use label::{
     ProducePhase, Queue, SegmentState, SeriesKind, TopicPhase, Version,
 };
 pub use sampled::{
-    FollowerLabels, GroupLabels, LabelSet, ListenerLabels, PartitionLabels, Sampled, SampledCounter, SampledGauge,
-    TopicLabels,
+    FollowerLabels, GroupLabels, LabelSet, ListenerLabels, PartitionLabels, Sampled,
+    SampledCounter, SampledGauge, TopicLabels,
 };
 pub use series::{
     Counter, Family, Gauge, GaugeGuard, Milliseconds, Peak, Seconds, SecondsCounter,

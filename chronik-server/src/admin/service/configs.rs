@@ -199,7 +199,8 @@ fn diff_configs(configs: &[NodeConfig]) -> Vec<SettingDiff> {
         let counts = |value: &&String| !is_optional || !value.is_empty();
         let distinct: BTreeSet<&String> = values.values().filter(counts).collect();
         let is_everywhere = values.len() == configs.len();
-        let is_per_node = definition::find(name).is_some_and(|key| PER_NODE_KEYS.contains(&key.path));
+        let is_per_node =
+            definition::find(name).is_some_and(|key| PER_NODE_KEYS.contains(&key.path));
         SettingDiff {
             name: name.to_owned(),
             differs: !is_per_node && (distinct.len() > 1 || !is_everywhere),

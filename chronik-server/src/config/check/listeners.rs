@@ -1,14 +1,18 @@
 //! Validation of the names and addresses of the listeners.
 
+use chronik_core::catalog::DEFAULT_LISTENER;
+
 use super::Violation;
 use crate::config::definition::LISTENER;
-use crate::config::{ADMIN_PORT, Config, DEFAULT_LISTENER, Endpoint, KafkaListener, NamedListener, PEER_PORT};
+use crate::config::{ADMIN_PORT, Config, Endpoint, KafkaListener, NamedListener, PEER_PORT};
 
 const MAX_NAME_BYTES: usize = 32;
 
 pub(super) fn violations(config: &Config) -> Vec<Violation<String>> {
     let sections = config.listeners.iter();
-    let mut violations: Vec<_> = sections.filter_map(|(name, keys)| section(name, keys)).collect();
+    let mut violations: Vec<_> = sections
+        .filter_map(|(name, keys)| section(name, keys))
+        .collect();
     if !config.kafka.enabled && config.listeners.is_empty() {
         let message = format!(
             "`kafka.enabled` = false leaves no listener for Kafka clients; add a section `[{}]`",
@@ -18,10 +22,16 @@ pub(super) fn violations(config: &Config) -> Vec<Violation<String>> {
     }
     let listeners = config.kafka_listeners();
     for listener in &listeners {
-        violations.extend(advertised(listener.path("advertised"), &listener.advertised));
+        violations.extend(advertised(
+            listener.path("advertised"),
+            &listener.advertised,
+        ));
         violations.extend(wildcard(listener));
     }
-    violations.extend(advertised("admin.advertised".to_owned(), &config.admin.advertised));
+    violations.extend(advertised(
+        "admin.advertised".to_owned(),
+        &config.admin.advertised,
+    ));
     violations.extend(collisions(config, &listeners));
     violations
 }
@@ -35,9 +45,13 @@ fn section(name: &str, keys: &NamedListener) -> Option<Violation<String>> {
             name.escape_debug()
         )
     } else if [DEFAULT_LISTENER, PEER_PORT, ADMIN_PORT].contains(&name) {
-        format!("the name of `[listener.{name}]` belongs to the port of `[kafka]`, `[peer]` or `[admin]`; choose another")
+        format!(
+            "the name of `[listener.{name}]` belongs to the port of `[kafka]`, `[peer]` or `[admin]`; choose another"
+        )
     } else if keys.listen.is_none() {
-        format!("`{path}.listen` is missing; set it, like \"127.0.0.1:9093\", or remove the listener's other keys")
+        format!(
+            "`{path}.listen` is missing; set it, like \"127.0.0.1:9093\", or remove the listener's other keys"
+        )
     } else {
         return None;
     };
@@ -74,10 +88,15 @@ fn wildcard(listener: &KafkaListener) -> Option<Violation<String>> {
 }
 
 fn collisions(config: &Config, listeners: &[KafkaListener]) -> Vec<Violation<String>> {
-    let kafka = listeners.iter().map(|listener| (listener.path("listen"), &listener.listen));
+    let kafka = listeners
+        .iter()
+        .map(|listener| (listener.path("listen"), &listener.listen));
     let mut ports: Vec<_> = kafka.collect();
     // The later of two is blamed, so the sections whose address is never a default come last.
-    let fixed = [("peer.listen", &config.peer.listen), ("admin.listen", &config.admin.listen)];
+    let fixed = [
+        ("peer.listen", &config.peer.listen),
+        ("admin.listen", &config.admin.listen),
+    ];
     ports.extend(fixed.map(|(path, listen)| (path.to_owned(), listen)));
     ports.sort_by_key(|(path, _)| path.starts_with("listener."));
     let mut violations = Vec::new();

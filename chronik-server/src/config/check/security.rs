@@ -1,9 +1,11 @@
 //! Validation of the security settings against each other. The files that they name are read by `tls` and `auth`.
 
 use chronik_security::Mechanism;
+use chronik_security::principal::Rules;
+use chronik_security::tls::ClientAuth;
 
 use super::Violation;
-use crate::config::{ClientAuth, Config, InitialAuthorization, KafkaListener, TlsMode};
+use crate::config::{Config, InitialAuthorization, KafkaListener, TlsMode};
 
 const SET_CERTIFICATE: &str = "set `tls.cert` and `tls.key`; `chronikctl cert` creates them";
 
@@ -12,18 +14,39 @@ pub(super) fn violations(config: &Config) -> Vec<Violation<String>> {
     // Half of a pair would also be reported as a missing certificate for every port.
     if violations.is_empty() {
         let listeners = config.kafka_listeners();
-        violations.extend(listeners.iter().filter_map(|listener| kafka_listener(config, listener)));
+        violations.extend(
+            listeners
+                .iter()
+                .filter_map(|listener| kafka_listener(config, listener)),
+        );
         let ports = [peer_port(config), admin_port(config)];
-        violations.extend(ports.into_iter().flatten().map(|(path, message)| (path.to_owned(), message)));
+        violations.extend(
+            ports
+                .into_iter()
+                .flatten()
+                .map(|(path, message)| (path.to_owned(), message)),
+        );
     }
-    let rules = [oauth(config), cluster_name(config), mapping_rules(config), administrator(config)];
-    violations.extend(rules.into_iter().flatten().map(|(path, message)| (path.to_owned(), message)));
+    let rules = [
+        oauth(config),
+        cluster_name(config),
+        mapping_rules(config),
+        administrator(config),
+    ];
+    violations.extend(
+        rules
+            .into_iter()
+            .flatten()
+            .map(|(path, message)| (path.to_owned(), message)),
+    );
     violations
 }
 
 pub(super) fn warnings(config: &Config) -> Vec<String> {
     let mut listeners = config.kafka_listeners();
-    listeners.retain(|listener| listener.tls.is_none() && listener.mechanisms.contains(&Mechanism::OauthBearer));
+    listeners.retain(|listener| {
+        listener.tls.is_none() && listener.mechanisms.contains(&Mechanism::OauthBearer)
+    });
     let warning = |listener: &KafkaListener| {
         format!(
             "`{}` has OAUTHBEARER without TLS: an eavesdropper can log in with the tokens that clients send",
@@ -50,28 +73,42 @@ fn half_pairs(config: &Config) -> Vec<Violation<String>> {
                 (None, Some(_)) => ("key", "cert"),
                 _ => return None,
             };
-            let message = format!("`{section}.{set}` needs `{section}.{missing}`; set both or neither");
+            let message =
+                format!("`{section}.{set}` needs `{section}.{missing}`; set both or neither");
             Some((format!("{section}.{set}"), message))
         })
         .collect()
 }
 
 fn kafka_listener(config: &Config, listener: &KafkaListener) -> Option<Violation<String>> {
-    let KafkaListener { protocol, client_auth, mechanisms, tls, .. } = listener;
+    let KafkaListener {
+        protocol,
+        client_auth,
+        mechanisms,
+        tls,
+        ..
+    } = listener;
     let protocol_path = listener.path("protocol");
     let section = config.listeners.get(&*listener.name);
     let has_own_cert = section.is_some_and(|keys| keys.cert.is_some());
     let wants_certificates = *client_auth != ClientAuth::None;
-    let needs_tls = format!("has no effect without TLS; set `{protocol_path}` to \"ssl\" or \"sasl_ssl\"");
+    let needs_tls =
+        format!("has no effect without TLS; set `{protocol_path}` to \"ssl\" or \"sasl_ssl\"");
     let (key, problem) = match tls {
-        None if protocol.has_tls() => ("protocol", format!("= \"{protocol}\" needs a certificate: {SET_CERTIFICATE}")),
+        None if protocol.has_tls() => (
+            "protocol",
+            format!("= \"{protocol}\" needs a certificate: {SET_CERTIFICATE}"),
+        ),
         None if wants_certificates => ("client_auth", needs_tls),
         None if has_own_cert => ("cert", needs_tls),
         Some(files) if wants_certificates && files.ca.is_none() => (
             "client_auth",
-            format!("= \"{client_auth}\" needs the authority that signs the clients' certificates: set `tls.ca`"),
+            "needs the authority that signs the clients' certificates: set `tls.ca`".to_owned(),
         ),
-        _ if protocol.has_sasl() && mechanisms.is_empty() => ("mechanisms", "is empty, so no client can log in; add \"SCRAM-SHA-256\"".to_owned()),
+        _ if protocol.has_sasl() && mechanisms.is_empty() => (
+            "mechanisms",
+            "is empty, so no client can log in; add \"SCRAM-SHA-256\"".to_owned(),
+        ),
         None if mechanisms.contains(&Mechanism::Plain) && !config.sasl.allow_plain_without_tls => (
             "mechanisms",
             format!(
@@ -81,7 +118,8 @@ fn kafka_listener(config: &Config, listener: &KafkaListener) -> Option<Violation
         ),
         _ if mechanisms.contains(&Mechanism::OauthBearer) && config.oauth.jwks.is_none() => (
             "mechanisms",
-            "has OAUTHBEARER, which needs `oauth.jwks`, `oauth.issuer` and `oauth.audience`".to_owned(),
+            "has OAUTHBEARER, which needs `oauth.jwks`, `oauth.issuer` and `oauth.audience`"
+                .to_owned(),
         ),
         _ => return None,
     };
@@ -104,8 +142,12 @@ fn peer_port(config: &Config) -> Option<Violation> {
 
 fn admin_port(config: &Config) -> Option<Violation> {
     let mode = config.admin_tls();
-    (mode != TlsMode::Off && config.admin_tls_files().is_none())
-        .then(|| ("admin.tls", format!("`admin.tls` = \"{mode}\" needs a certificate: {SET_CERTIFICATE}")))
+    (mode != TlsMode::Off && config.admin_tls_files().is_none()).then(|| {
+        (
+            "admin.tls",
+            format!("`admin.tls` = \"{mode}\" needs a certificate: {SET_CERTIFICATE}"),
+        )
+    })
 }
 
 /// Without an issuer and an audience, a token that the provider gave to any other application would be accepted.
@@ -122,14 +164,18 @@ fn oauth(config: &Config) -> Option<Violation> {
     ];
     let (set, _) = keys.into_iter().find(|(_, is_set)| *is_set)?;
     let (missing, _) = keys.into_iter().find(|(_, is_set)| !is_set)?;
-    let message = format!("`{set}` needs `{missing}`: a token is checked against the keys, the issuer and the audience");
+    let message = format!(
+        "`{set}` needs `{missing}`: a token is checked against the keys, the issuer and the audience"
+    );
     Some((set, message))
 }
 
 fn cluster_name(config: &Config) -> Option<Violation> {
     let name = &config.cluster.name;
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    let is_label = (1..=63).contains(&name.len()) && name.bytes().all(is_allowed) && name.trim_matches('-') == name;
+    let is_label = (1..=63).contains(&name.len())
+        && name.bytes().all(is_allowed)
+        && name.trim_matches('-') == name;
     (!is_label).then(|| {
         let message = format!(
             "`cluster.name` = \"{name}\" cannot be part of a DNS name; use at most 63 lowercase letters, digits and inner `-`"
@@ -140,7 +186,12 @@ fn cluster_name(config: &Config) -> Option<Violation> {
 
 fn mapping_rules(config: &Config) -> Option<Violation> {
     let path = "security.principal_mapping_rules";
-    let error = MappingRules::parse(&config.security.principal_mapping_rules.0).err()?;
+    let error = config
+        .security
+        .principal_mapping_rules
+        .0
+        .parse::<Rules>()
+        .err()?;
     Some((path, format!("`{path}`: {error}")))
 }
 

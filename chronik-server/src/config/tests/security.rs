@@ -20,9 +20,15 @@ fn a_listener_is_merged_from_the_file_the_environment_and_flags() {
     assert!(default.mechanisms.is_empty());
     assert_eq!(outside.advertised_address(1).to_string(), "a:2");
     assert_eq!(outside.client_auth, ClientAuth::Optional);
-    assert_eq!(outside.mechanisms, [Mechanism::ScramSha256, Mechanism::ScramSha512]);
+    assert_eq!(
+        outside.mechanisms,
+        [Mechanism::ScramSha256, Mechanism::ScramSha512]
+    );
     let files = outside.tls.clone().expect("TLS");
-    assert_eq!((files.key, files.ca), ("o.key".into(), Some("ca.crt".into())));
+    assert_eq!(
+        (files.key, files.ca),
+        (Some("o.key".into()), Some("ca.crt".into()))
+    );
     assert!(docs::explain("listener.out_side.cert").is_some());
     assert!(docs::explain("listener").is_some_and(|text| text.contains("listener.NAME.ca")));
 }
@@ -30,7 +36,10 @@ fn a_listener_is_merged_from_the_file_the_environment_and_flags() {
 #[test]
 fn the_first_listener_gives_its_host_to_wildcard_ports() {
     let file = "kafka.enabled = false\nlistener.a.listen = 'b:9092'\nadmin.listen = '0.0.0.0:0'\n";
-    assert_eq!(accepted(file).advertised_admin_address(7).to_string(), "b:7");
+    assert_eq!(
+        accepted(file).advertised_admin_address(7).to_string(),
+        "b:7"
+    );
     let advertised = accepted(&format!("{file}admin.advertised = 'c:8'"));
     assert_eq!(advertised.advertised_admin_address(7).to_string(), "c:8");
 }
@@ -43,7 +52,10 @@ fn auto_requires_tls_on_a_port_with_a_certificate() {
     };
     assert_eq!(modes(""), (TlsMode::Off, TlsMode::Off));
     assert_eq!(modes(FILES), (TlsMode::Require, TlsMode::Require));
-    assert_eq!(modes("admin = { cert = 'c', key = 'k' }"), (TlsMode::Off, TlsMode::Require));
+    assert_eq!(
+        modes("admin = { cert = 'c', key = 'k' }"),
+        (TlsMode::Off, TlsMode::Require)
+    );
     let file = format!("{FILES}peer.tls = 'prefer'\nadmin.tls = 'off'");
     assert_eq!(modes(&file), (TlsMode::Prefer, TlsMode::Off));
     assert_eq!(accepted(&file).admin_tls_files(), None);
@@ -52,36 +64,102 @@ fn auto_requires_tls_on_a_port_with_a_certificate() {
 #[test]
 fn contradictions_name_their_line_and_the_fix() {
     for (file, expected) in [
-        ("kafka.enabled = false", "line 1: `kafka.enabled` = false leaves no listener"),
-        ("[listener.a]\nlistn = 'a:1'", "line 2: unknown key `listener.a.listn`; did you mean `listener.a.listen`?"),
-        ("[listener]\nlisten = 'a:1'", "line 2: `listener.listen` is not a listener"),
-        ("[listener.a]\nprotocol = 'plaintext'", "line 2: `listener.a.listen` is missing"),
-        ("listener.A.listen = 'a:1'", "line 1: \"A\" is not a name for a listener"),
+        (
+            "kafka.enabled = false",
+            "line 1: `kafka.enabled` = false leaves no listener",
+        ),
+        (
+            "[listener.a]\nlistn = 'a:1'",
+            "line 2: unknown key `listener.a.listn`; did you mean `listener.a.listen`?",
+        ),
+        (
+            "[listener]\nlisten = 'a:1'",
+            "line 2: `listener.listen` is not a listener",
+        ),
+        (
+            "[listener.a]\nprotocol = 'plaintext'",
+            "line 2: `listener.a.listen` is missing",
+        ),
+        (
+            "listener.A.listen = 'a:1'",
+            "line 1: \"A\" is not a name for a listener",
+        ),
         ("listener.peer.listen = 'a:1'", "choose another"),
-        ("listener.a.listen = 'localhost:9292'", "line 1: `listener.a.listen` = \"localhost:9292\" collides with `admin.listen`"),
-        ("listener.a.listen = '0.0.0.0:1'", "set `listener.a.advertised`"),
+        (
+            "listener.a.listen = 'localhost:9292'",
+            "line 1: `listener.a.listen` = \"localhost:9292\" collides with `admin.listen`",
+        ),
+        (
+            "listener.a.listen = '0.0.0.0:1'",
+            "set `listener.a.advertised`",
+        ),
         ("admin.advertised = '0.0.0.0:1'", "cannot be connected to"),
-        ("\nkafka.protocol = 'ssl'", "line 2: `kafka.protocol` = \"ssl\" needs a certificate"),
-        ("peer.tls = 'accept'", "`peer.tls` = \"accept\" needs a certificate"),
-        ("admin.tls = 'require'", "`admin.tls` = \"require\" needs a certificate"),
-        ("admin.tls = 'prefer'", "expected auto, off, accept or require"),
+        (
+            "\nkafka.protocol = 'ssl'",
+            "line 2: `kafka.protocol` = \"ssl\" needs a certificate",
+        ),
+        (
+            "peer.tls = 'accept'",
+            "`peer.tls` = \"accept\" needs a certificate",
+        ),
+        (
+            "admin.tls = 'require'",
+            "`admin.tls` = \"require\" needs a certificate",
+        ),
+        (
+            "admin.tls = 'prefer'",
+            "expected auto, off, accept or require",
+        ),
         ("peer.cert = 'c'", "`peer.cert` needs `peer.key`"),
-        ("tls = { cert = 'c', key = 'k' }", "line 1: TLS between nodes needs the authority"),
-        ("kafka.client_auth = 'required'", "has no effect without TLS"),
+        (
+            "tls = { cert = 'c', key = 'k' }",
+            "line 1: TLS between nodes needs the authority",
+        ),
+        (
+            "kafka.client_auth = 'required'",
+            "has no effect without TLS",
+        ),
         (
             "[listener.a]\nlisten = 'a:1'\nprotocol = 'ssl'\ncert = 'c'\nkey = 'k'\nclient_auth = 'required'",
-            "line 6: `listener.a.client_auth` = \"required\" needs the authority",
+            "line 6: `listener.a.client_auth` needs the authority",
         ),
-        ("kafka = { protocol = 'sasl_plaintext', mechanisms = [] }", "no client can log in"),
-        ("kafka = { protocol = 'sasl_plaintext', mechanisms = ['PLAIN'] }", "`sasl.allow_plain_without_tls` = true"),
-        ("kafka = { protocol = 'sasl_plaintext', mechanisms = ['OAUTHBEARER'] }", "needs `oauth.jwks`"),
-        ("oauth = { jwks = 'keys.json', issuer = 'i' }", "`oauth.jwks` needs `oauth.audience`"),
-        ("oauth.jwks = 'http://example.com/keys'", "http:// only on loopback"),
+        (
+            "kafka = { protocol = 'sasl_plaintext', mechanisms = [] }",
+            "no client can log in",
+        ),
+        (
+            "kafka = { protocol = 'sasl_plaintext', mechanisms = ['PLAIN'] }",
+            "`sasl.allow_plain_without_tls` = true",
+        ),
+        (
+            "kafka = { protocol = 'sasl_plaintext', mechanisms = ['OAUTHBEARER'] }",
+            "needs `oauth.jwks`",
+        ),
+        (
+            "oauth = { jwks = 'keys.json', issuer = 'i' }",
+            "`oauth.jwks` needs `oauth.audience`",
+        ),
+        (
+            "oauth.jwks = 'http://example.com/keys'",
+            "http:// only on loopback",
+        ),
         ("cluster.name = 'a.b'", "cannot be part of a DNS name"),
-        ("security.principal_mapping_rules = 'RULE:('", "line 1: `security.principal_mapping_rules`: "),
-        ("security.initial_authorization = 'enforce'", "would lock out every client"),
-        ("security.super_users = ['User:a', 'b']", "principals like User:admin"),
-        ("security.super_users = ['User:ANONYMOUS']", "other than User:ANONYMOUS"),
+        (
+            "security.principal_mapping_rules = 'RULE:('",
+            "line 1: `security.principal_mapping_rules`: ",
+        ),
+        (
+            "security.initial_authorization = 'enforce'",
+            "would lock out every client",
+        ),
+        (
+            "security.super_users = ['User:a', 'b']",
+            "principals like User:admin",
+        ),
+        (
+            "security.super_users = ['User:ANONYMOUS']",
+            "other than User:ANONYMOUS",
+        ),
     ] {
         let rejection = rejection(file);
         assert!(rejection.contains(expected), "{file}: {rejection}");
@@ -93,7 +171,10 @@ fn contradictions_name_their_line_and_the_fix() {
 #[test]
 fn a_super_user_may_be_a_subject_with_commas() {
     let expected = [r"User:CN=Doe\, J,O=example", "User:b"];
-    for value in [r"['User:CN=Doe\, J,O=example', 'User:b']", r"'User:CN=Doe\, J,O=example;User:b'"] {
+    for value in [
+        r"['User:CN=Doe\, J,O=example', 'User:b']",
+        r"'User:CN=Doe\, J,O=example;User:b'",
+    ] {
         let config = accepted(&format!("security.super_users = {value}"));
         assert_eq!(config.security.super_users.0, expected);
     }
@@ -106,16 +187,25 @@ fn a_port_beyond_loopback_needs_tls_and_authentication_or_consent() {
             "{FILES}kafka.listen = 'a:1'\npeer.listen = 'a:2'\nadmin.listen = '0.0.0.0:3'\n{keys}"
         ));
         let ports = config.exposed_ports();
-        assert_eq!(config.check_exposure().is_ok(), ports.is_empty() || config.security.insecure);
+        assert_eq!(
+            config.check_exposure().is_ok(),
+            ports.is_empty() || config.security.insecure
+        );
         let names: Vec<String> = ports.into_iter().map(|port| port.name).collect();
         names.join(" ")
     };
     for (keys, expected) in [
         ("kafka.protocol = 'sasl_ssl'", ""),
         ("kafka.protocol = 'ssl'\nkafka.client_auth = 'required'", ""),
-        ("kafka.protocol = 'ssl'\nkafka.client_auth = 'optional'", "default"),
+        (
+            "kafka.protocol = 'ssl'\nkafka.client_auth = 'optional'",
+            "default",
+        ),
         ("kafka.protocol = 'sasl_plaintext'", "default"),
-        ("peer.tls = 'prefer'\nadmin.tls = 'accept'", "default peer admin"),
+        (
+            "peer.tls = 'prefer'\nadmin.tls = 'accept'",
+            "default peer admin",
+        ),
         ("security.insecure = true", "default"),
     ] {
         assert_eq!(exposed(keys), expected, "{keys}");

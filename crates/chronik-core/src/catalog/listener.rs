@@ -18,6 +18,16 @@ named_enum! {
     }
 }
 
+impl SecurityProtocol {
+    pub fn has_tls(self) -> bool {
+        matches!(self, Self::Ssl | Self::SaslSsl)
+    }
+
+    pub fn has_sasl(self) -> bool {
+        matches!(self, Self::SaslPlaintext | Self::SaslSsl)
+    }
+}
+
 /// A Kafka listener and its advertised address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listener {
