@@ -93,6 +93,7 @@ impl Jwks {
             let keys = self.state.borrow().keys.clone();
             jwt::verify(token, &keys, &self.policy, clock::wall_ms())
         };
+        let is_starting = self.state.borrow().last_read.is_none();
         let (arrived, first) = (Instant::now(), verify());
         if first != Err(jwt::Error::UnknownKey) {
             return Ok(first);
@@ -100,7 +101,11 @@ impl Jwks {
         // If the channel is full, a read is due anyway.
         _ = self.refetch.try_send(());
         let mut state = self.state.clone();
-        let is_fresh = |state: &State| state.last_read.is_some_and(|(began, _)| began >= arrived);
+        let is_fresh = |state: &State| {
+            state
+                .last_read
+                .is_some_and(|(began, _)| is_starting || began >= arrived)
+        };
         let has_read = async {
             let state = state.wait_for(is_fresh).await;
             state.is_ok_and(|state| matches!(state.last_read, Some((_, true))))

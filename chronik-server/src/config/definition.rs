@@ -152,12 +152,10 @@ macro_rules! config_table {
         /// Every section with a fixed name, in the order of the documentation.
         pub const SECTIONS: &[Section] = &[$($Section::SECTION,)+];
 
-        impl definition::ReadSection for Config {
-            fn read(reader: &mut layers::Reader<'_>) -> Self {
-                Self {
-                    $($section: definition::ReadSection::read(reader),)+
-                    listeners: reader.listeners(),
-                }
+        fn read_config(reader: &mut layers::Reader<'_>) -> Config {
+            Config {
+                $($section: definition::ReadSection::read(reader),)+
+                listeners: reader.listeners(),
             }
         }
 

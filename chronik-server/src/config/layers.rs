@@ -261,7 +261,7 @@ impl Layers {
             listener: "",
             problems: Vec::new(),
         };
-        let config = Config::read(&mut reader);
+        let config = super::read_config(&mut reader);
         let unparsed = reader.problems;
         self.problems.extend(unparsed);
         if self.problems.is_empty() {
