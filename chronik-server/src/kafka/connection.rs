@@ -170,7 +170,7 @@ fn check_every(period: Duration) -> Interval {
 /// The state of a connection between two events.
 struct ConnectionState {
     kafka: Arc<KafkaContext>,
-    client: Client,
+    client: Arc<Client>,
     activity: Activity,
     /// From its first request on, a connection is not closed to make room for a new one.
     busy: Option<Busy>,
@@ -186,7 +186,7 @@ impl ConnectionState {
     fn new(kafka: Arc<KafkaContext>, client: Client, activity: Activity) -> Self {
         ConnectionState {
             kafka,
-            client,
+            client: Arc::new(client),
             activity,
             busy: None,
             in_flight: InFlight::new(),
@@ -229,7 +229,7 @@ impl ConnectionState {
         self.kafka.update_budget_metric();
         let context = RequestContext::new(
             self.kafka.clone(),
-            self.client,
+            self.client.clone(),
             body.api(),
             header,
             self.active_at,

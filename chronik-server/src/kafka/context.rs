@@ -6,11 +6,13 @@ use std::sync::Arc;
 use super::Limits;
 use super::budget::{Budget, RequestBudget};
 use super::decompression::Decompression;
+use crate::auth::Auth;
 use crate::broker::Broker;
 use crate::coordinator::CoordinatorHandle;
 use crate::telemetry::metrics::Metrics;
 
 pub struct KafkaContext {
+    auth: Auth,
     broker: Broker,
     coordinator: CoordinatorHandle,
     /// The node's log directory, whose name is reported to clients.
@@ -27,6 +29,7 @@ pub struct KafkaContext {
 
 impl KafkaContext {
     pub fn new(
+        auth: Auth,
         broker: Broker,
         coordinator: CoordinatorHandle,
         log_dir: PathBuf,
@@ -36,6 +39,7 @@ impl KafkaContext {
         let request_budget = RequestBudget::new(limits.request_bytes, limits.frame.produce_bytes);
         let response_budget = Budget::new(limits.request_bytes);
         KafkaContext {
+            auth,
             broker,
             coordinator,
             log_dir,
@@ -46,6 +50,10 @@ impl KafkaContext {
             lookup_decompression: Decompression::new(),
             metrics,
         }
+    }
+
+    pub(crate) fn auth(&self) -> &Auth {
+        &self.auth
     }
 
     pub(crate) fn broker(&self) -> &Broker {

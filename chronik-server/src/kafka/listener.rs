@@ -4,19 +4,19 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_core::catalog::DEFAULT_LISTENER;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
-use super::request_context::{Client, Principal};
+use super::request_context::Client;
 use super::{KafkaContext, connection, stopped};
 use crate::accept::{Activity, Connections, WhenFull};
+use crate::auth::Identity;
 use crate::telemetry::metrics::{Closing, Listener};
 
-/// The only listener so far, under Kafka's default name.
-const LISTENER_NAME: &str = "PLAINTEXT";
 /// Maximum time to wait for a client to notice that its connection was closed.
 const LINGER: Duration = Duration::from_secs(1);
 /// Buffer size for discarding requests that arrive after the close.
@@ -64,8 +64,7 @@ async fn handle(
     let open = metrics.connections.raise();
     let client = Client {
         address: peer,
-        listener: LISTENER_NAME,
-        principal: Principal::Anonymous,
+        identity: Identity::anonymous(DEFAULT_LISTENER.into(), peer.ip()),
         connected_at: Instant::now(),
     };
     let served = connection::serve(kafka.clone(), stream.split(), client, activity, stopping).await;
@@ -78,7 +77,7 @@ async fn handle(
             }
         }
         Err(reason) => {
-            debug!(%peer, listener = client.listener, principal = ?client.principal, %reason, "connection closed");
+            debug!(%peer, %reason, "connection closed");
             metrics.closed.at(reason.closing()).increment();
         }
     }

@@ -7,6 +7,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ApiKey;
 use tokio::time::Instant;
 
+use crate::auth::Identity;
 use crate::broker::Broker;
 use crate::coordinator::CoordinatorHandle;
 use crate::telemetry::metrics::ErrorNumber;
@@ -17,26 +18,18 @@ use super::budget::Reservation;
 use super::codec::header::Header;
 use super::error_code::ErrorCode;
 
-/// The identity under which a client's requests run. There is no authentication yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Principal {
-    Anonymous,
-}
-
 /// The client at the other end of a connection.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Client {
     pub(super) address: SocketAddr,
-    /// The name of the listener that accepted the connection.
-    pub(super) listener: &'static str,
-    pub(super) principal: Principal,
+    pub(super) identity: Identity,
     pub(super) connected_at: Instant,
 }
 
 /// One request being served. It holds the request's memory reservation until the response is ready.
 pub(super) struct RequestContext {
     kafka: Arc<KafkaContext>,
-    client: Client,
+    client: Arc<Client>,
     api: ApiKey,
     header: Header,
     arrived_at: Instant,
@@ -47,7 +40,7 @@ pub(super) struct RequestContext {
 impl RequestContext {
     pub(super) fn new(
         kafka: Arc<KafkaContext>,
-        client: Client,
+        client: Arc<Client>,
         api: ApiKey,
         header: Header,
         arrived_at: Instant,
@@ -71,6 +64,11 @@ impl RequestContext {
 
     pub(super) fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// The identity that the request was read under.
+    pub(super) fn identity(&self) -> &Identity {
+        &self.client.identity
     }
 
     pub(super) fn header(&self) -> &Header {

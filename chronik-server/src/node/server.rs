@@ -241,6 +241,7 @@ pub async fn run(
     };
     let log_dir = config.node.data_dir.clone();
     let kafka_context = Arc::new(KafkaContext::new(
+        auth.clone(),
         broker,
         groups,
         log_dir,
