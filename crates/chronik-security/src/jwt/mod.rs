@@ -107,6 +107,12 @@ pub fn verify(
     check_claims(&decode(claims)?, policy, now_ms)
 }
 
+/// When a token says that it expires. Only for its holder, to renew it in time: the signature is not checked.
+pub fn unverified_expiry_ms(token: &Secret) -> Option<u64> {
+    let claims = decode(token.expose().split('.').nth(1)?).ok()?;
+    Some((parse_object(&claims).ok()?.get("exp")?.as_f64()? * 1000.0) as u64)
+}
+
 pub(crate) fn check_claims(claims: &[u8], policy: &Policy, now_ms: i64) -> Result<Verified, Error> {
     let claims = parse_object(claims)?;
     let equals =

@@ -31,6 +31,13 @@ pub fn explain(mut error: &(dyn Error + 'static)) -> Option<String> {
     }
 }
 
+/// Whether a message contains an explanation from this module, by which one side has refused the other.
+pub fn names_refusal(message: &str) -> bool {
+    ["the other side", "the two sides", EXPECTS_TLS]
+        .iter()
+        .any(|part| message.contains(part))
+}
+
 pub(super) fn explain_rustls(error: &rustls::Error) -> String {
     use rustls::Error::*;
     match error {

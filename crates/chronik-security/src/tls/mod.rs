@@ -14,7 +14,7 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 
-pub use explain::{EXPECTS_TLS, explain, starts_tls_record};
+pub use explain::{EXPECTS_TLS, explain, names_refusal, starts_tls_record};
 pub use files::{Fingerprint, TlsError, TlsFiles};
 pub(crate) use files::{parse_pem, read_pem};
 pub use rustls::pki_types::CertificateDer;
