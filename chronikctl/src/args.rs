@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use clap::Args;
 
+use crate::login::Access;
 use crate::output::{Colour, Format};
 
 /// Flags that every command takes.
@@ -62,6 +63,8 @@ pub(crate) struct Global {
     /// With -w: append lines instead of redrawing the screen
     #[arg(long, global = true)]
     pub(crate) plain: bool,
+    #[command(flatten)]
+    pub(crate) access: Access,
 }
 
 /// Confirmation flags of commands that change something.

@@ -1,12 +1,13 @@
 //! The top-level subcommands with their help, and the dispatch to their implementations.
 
+use chronik_admin::Code;
 use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::args::Global;
 use crate::commands::{
-    CommandOutput, api, bundle, check, cluster, completions, config, consume, context, doctor,
-    events, explain, group, health, help_json, journal, leaders, man, node, partition, produce,
-    raft, rebalance, schema, snapshot, status, topic, upgrade, version, wait,
+    CommandOutput, api, bundle, cert, check, cluster, completions, config, consume, context,
+    doctor, events, explain, group, health, help_json, journal, leaders, man, node, partition,
+    produce, raft, rebalance, schema, snapshot, status, topic, upgrade, version, wait,
 };
 use crate::exit::Failure;
 use crate::session::Session;
@@ -116,6 +117,9 @@ pub(crate) enum Command {
     /// Shows and finalizes a rolling upgrade
     #[command(subcommand)]
     Upgrade(upgrade::Upgrade),
+    /// Creates, lists and reloads TLS certificates
+    #[command(subcommand, alias = "certs")]
+    Cert(cert::Cert),
     /// Manages contexts: named clusters to connect to
     #[command(subcommand, alias = "contexts")]
     Context(context::Context),
@@ -159,10 +163,15 @@ pub(crate) enum Command {
 /// Runs the parsed command. If it fails because the cluster has lost its quorum, the error says so.
 pub(crate) async fn run(session: &Session, command: &Command) -> Result<CommandOutput, Failure> {
     let outcome = Box::pin(dispatch(session, command)).await;
+    let outcome = outcome.map_err(|failure| match (failure.error.code, failure.error.hint.as_str()) {
+        (Code::PermissionDenied, "") => failure.hint("chronikctl whoami shows your role; an administrator changes it with chronikctl role"),
+        _ => failure,
+    });
     // The other commands report a lost quorum themselves, or are not about the context's cluster.
     let needs_quorum = match command {
         Command::Cluster(cluster) => matches!(cluster, cluster::Cluster::RollingRestart(_)),
         Command::Bundle(bundle) => matches!(bundle, bundle::Bundle::Create(_)),
+        Command::Cert(_) => false,
         Command::Doctor(_) | Command::Health(_) | Command::Tui(_) | Command::Context(_) => false,
         _ => true,
     };
@@ -196,7 +205,9 @@ async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput,
             moved.map(CommandOutput::from)
         }
         Command::Events(args) => events::run(session, args).await.map(CommandOutput::Printed),
-        Command::Tui(args) => tui::run(session, args).await.map(CommandOutput::Printed),
+        Command::Tui(args) => Box::pin(tui::run(session, args))
+            .await
+            .map(CommandOutput::Printed),
         Command::Snapshot(snapshot) => snapshot::run(session, snapshot)
             .await
             .map(CommandOutput::from),
@@ -213,6 +224,7 @@ async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput,
         Command::Context(context) => context::run(session, context)
             .await
             .map(CommandOutput::from),
+        Command::Cert(cert) => cert::run(session, cert).await.map(CommandOutput::from),
         Command::Api(args) => api::run(session, args).await.map(CommandOutput::Printed),
         Command::Schema(args) => schema::run(args).map(CommandOutput::Printed),
         Command::HelpJson(_) => Ok(help_json::run(&Cli::command())),

@@ -15,6 +15,7 @@ use crate::cli::Cli;
 use crate::commands::{group, node, rebalance};
 use crate::config::{self, Environment, Settings};
 use crate::exit::Failure;
+use crate::login::{Access, Interaction, flag_name};
 use crate::session::Session;
 
 /// The kind of object that an argument names.
@@ -33,7 +34,7 @@ const VARIABLE: &str = "CHRONIKCTL_COMPLETE";
 /// Timeout for fetching completion candidates.
 const MAX_WAIT: Duration = Duration::from_millis(800);
 /// Flags that select the cluster.
-const CLUSTER_FLAGS: [&str; 5] = ["-c", "--context", "--admin", "-s", "--server"];
+const CLUSTER_FLAGS: [&str; 6] = ["-c", "--context", "--admin", "-s", "--server", "--tls"];
 
 /// Prints completions and exits if invoked by a shell for completion; returns otherwise.
 pub(crate) fn complete_if_requested() {
@@ -114,6 +115,7 @@ fn names(noun: ArgKind) -> Result<Vec<String>, Failure> {
         connect: MAX_WAIT,
         call: MAX_WAIT,
     };
+    settings.login.load(Interaction::Forbidden(MAX_WAIT))?;
     let session = Session::new(settings);
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::usage(error.to_string()))?;
@@ -125,13 +127,19 @@ fn names(noun: ArgKind) -> Result<Vec<String>, Failure> {
 /// Extracts the flags that select the cluster from a command line.
 fn cluster_flags(words: impl Iterator<Item = String>) -> Vec<String> {
     let mut flags = Vec::new();
+    let access_flags = Access::default().fields().map(|(key, _)| flag_name(key));
     let mut words = words.peekable();
     while let Some(word) = words.next() {
         let flag = word.split_once('=').map_or(word.as_str(), |(flag, _)| flag);
-        if !CLUSTER_FLAGS.contains(&flag) {
+        // A command on a line that is still being typed must not run.
+        let is_known =
+            CLUSTER_FLAGS.contains(&flag) || access_flags.iter().any(|known| known == flag);
+        let value = word.split_once('=').map(|(_, value)| value);
+        let value = value.or(words.peek().map(String::as_str));
+        if !is_known || value.is_some_and(|value| value.starts_with("command:")) {
             continue;
         }
-        let has_value = word.contains('=');
+        let has_value = word.contains('=') || word == "--tls";
         flags.push(word);
         if !has_value {
             flags.extend(words.next_if(|value| !value.starts_with('-')));
@@ -198,6 +206,10 @@ mod tests {
         assert_eq!(
             typed("-- chronikctl node drain --admin=a:1 -y"),
             ["--admin=a:1"]
+        );
+        assert_eq!(
+            typed("-- chronikctl --tls topic --sasl-user a --password-from command:rm"),
+            ["--tls", "--sasl-user", "a"]
         );
         assert_eq!(typed("-- chronikctl topic list"), Vec::<String>::new());
     }

@@ -7,10 +7,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chronik_admin::client::Timeouts;
+use chronik_security::Secret;
 
 use crate::args::Global;
 use crate::context::{Context, ContextFile, Kind, Sources};
 use crate::exit::Failure;
+use crate::login::{Access, Login, flag_name};
 use crate::output::{Colour, Format, Paint, Printer, note, quoted};
 
 /// The environment variables that this program reads, with their meanings.
@@ -19,6 +21,30 @@ pub(crate) const VARIABLES: &[(&str, &str)] = &[
     ("CHRONIKCTL_ADMIN", "admin addresses, as --admin"),
     ("CHRONIKCTL_SERVER", "Kafka addresses, as --server"),
     ("CHRONIKCTL_OUTPUT", "the output format, as -o"),
+    ("CHRONIKCTL_TLS", "set to anything but 0: use TLS, as --tls"),
+    ("CHRONIKCTL_TLS_CA", "the CAs to trust, as --tls-ca"),
+    (
+        "CHRONIKCTL_TLS_CERT",
+        "the client certificate, as --tls-cert",
+    ),
+    ("CHRONIKCTL_TLS_KEY", "its key, as --tls-key"),
+    ("CHRONIKCTL_SASL_USER", "the user, as --sasl-user"),
+    (
+        "CHRONIKCTL_SASL_MECHANISM",
+        "the mechanism, as --sasl-mechanism",
+    ),
+    (
+        "CHRONIKCTL_PASSWORD_FROM",
+        "where the password is, as --password-from",
+    ),
+    (
+        "CHRONIKCTL_TOKEN_FROM",
+        "where the token is, as --token-from",
+    ),
+    (
+        "CHRONIKCTL_KAFKA_LISTENER",
+        "the Kafka listener, as --kafka-listener",
+    ),
     ("NO_COLOR", "set to anything: no colours"),
     (
         "CLICOLOR_FORCE",
@@ -33,6 +59,7 @@ pub(crate) struct Environment {
     admin: Option<String>,
     server: Option<String>,
     output: Option<String>,
+    access: Access,
     no_color: bool,
     force_color: bool,
     is_dumb: bool,
@@ -51,6 +78,12 @@ pub(crate) struct Settings {
     pub(crate) context: Context,
     /// Where the context's values come from.
     pub(crate) sources: Sources,
+    /// The context's credentials, read at first use.
+    pub(crate) login: Login,
+    /// The TLS and login settings of the flags and the environment, without the context's.
+    pub(crate) given_access: Access,
+    /// Those of the flags alone.
+    typed_access: Access,
     pub(crate) watch: Option<Duration>,
     /// In watch mode, each new output is printed below the previous one.
     pub(crate) plain: bool,
@@ -86,7 +119,15 @@ impl Environment {
             base.join("chronik")
         };
         let path = std::env::var_os("PATH").unwrap_or_default();
+        let mut access = Access {
+            tls: text(&variable_name("tls")).is_some_and(|tls| tls != "0"),
+            ..Access::default()
+        };
+        for (key, value) in access.fields() {
+            *value = text(&variable_name(key));
+        }
         Environment {
+            access,
             context: text("CHRONIKCTL_CONTEXT"),
             admin: text("CHRONIKCTL_ADMIN"),
             server: text("CHRONIKCTL_SERVER"),
@@ -112,17 +153,65 @@ impl Environment {
     }
 }
 
+/// Reads the variable that a context names as the source of a password or token.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "this is the one reader of the environment"
+)]
+pub(crate) fn read_secret_variable(name: &str) -> Option<Secret> {
+    std::env::var(name)
+        .ok()
+        .filter(|text| !text.is_empty())
+        .map(Secret::new)
+}
+
+fn variable_name(key: &str) -> String {
+    format!("CHRONIKCTL_{}", key.to_uppercase())
+}
+
 impl Settings {
     /// Puts flags, environment and the chosen context together.
     pub(crate) fn new(global: &Global, environment: &Environment) -> Result<Settings, Failure> {
         let paths = environment.paths();
-        let (context, sources) = context(global, environment, &paths.contexts)?;
+        let (mut context, mut sources) = context(global, environment, &paths.contexts)?;
+        let (mut exported, mut typed) = (environment.access.clone(), global.access.clone());
+        let is_https = context.strip_schemes();
+        match sources.admin.as_str() {
+            "--admin" => typed.tls |= is_https,
+            _ => exported.tls |= is_https,
+        }
+        // Before anything can print a secret that was given in place of its source.
+        exported.source()?;
+        typed.source()?;
+        let given_access = exported.clone().overridden_by(&typed);
+        context.access = context.access.overridden_by(&given_access);
+        for (key, _) in context.access.entries() {
+            let sets_key = |access: &Access| access.entries().iter().any(|(set, _)| *set == key);
+            let source = match (sets_key(&typed), sets_key(&exported)) {
+                (true, _) => flag_name(key),
+                (false, true) => variable_name(key),
+                (false, false) => format!("context {}", context.name),
+            };
+            sources.access.insert(key, source);
+        }
+        let is_server_given = global.server.is_some() || sources.bootstrap == "CHRONIKCTL_SERVER";
+        if given_access.kafka_listener.is_some()
+            && context.kind == Kind::Chronik
+            && !is_server_given
+        {
+            // The context's Kafka addresses may be those of another listener.
+            context.bootstrap.clear();
+            sources.bootstrap.clear();
+        }
         Ok(Settings {
             printer: printer(global, environment)?,
             timeouts: Timeouts {
                 connect: global.connect_timeout,
                 call: global.timeout,
             },
+            login: Login::new(context.access.clone()),
+            given_access,
+            typed_access: typed,
             context,
             sources,
             watch: global.watch,
@@ -145,16 +234,21 @@ impl Settings {
         ];
         let typed = flags.iter().filter(|(flag, source, _)| source == flag);
         let typed = typed.map(|(flag, _, value)| format!("{flag} {} ", quoted(value)));
-        format!("chronikctl {}{arguments}", typed.collect::<String>())
+        let (typed, access) = (typed.collect::<String>(), self.typed_access.flags());
+        format!("chronikctl {typed}{access}{arguments}")
     }
 
     /// Returns these settings for another stored context, as if it had been chosen with `-c`.
     pub(crate) fn with_context(&self, name: &str) -> Result<Settings, Failure> {
         let mut known = read_contexts(&self.paths.contexts)?;
         let context = known.contexts.remove(name);
-        let context =
+        let mut context =
             context.ok_or_else(|| Failure::usage(format!("context {name} no longer exists")))?;
+        context.access.tls |= context.strip_schemes();
         Ok(Settings {
+            login: Login::new(context.access.clone()),
+            given_access: Access::default(),
+            typed_access: Access::default(),
             context: Context {
                 name: name.to_owned(),
                 ..context
@@ -253,6 +347,7 @@ fn context(
                 .hint("chronikctl context list")
             })?;
             context.name.clone_from(name);
+            context.access.tls |= context.strip_schemes();
             let own = format!("context {name}");
             for (source, addresses) in [
                 (&mut sources.admin, &context.admin),
@@ -265,6 +360,7 @@ fn context(
             context
         }
     };
+    let own_addresses = [context.admin.as_slice(), &context.bootstrap].concat();
     // An address flag disables both exported addresses, which may belong to another cluster.
     let exported_admin = environment
         .admin
@@ -301,6 +397,13 @@ fn context(
         context.bootstrap = list(server);
         context.is_ad_hoc = true;
     }
+    let mut stripped = context.clone();
+    stripped.strip_schemes();
+    let mut addresses = stripped.admin.iter().chain(&stripped.bootstrap);
+    if !is_chosen && addresses.any(|address| !own_addresses.contains(address)) {
+        // These may be of another cluster, which must not get the password of a context that is merely the current one.
+        context.access = Access::default();
+    }
     if context.admin.is_empty() && context.kind == Kind::Chronik {
         context.admin = vec![DEFAULT_ADMIN.to_owned()];
         sources.admin = "default".to_owned();
@@ -324,8 +427,21 @@ pub(crate) fn read_contexts(file: &Path) -> Result<ContextFile, Failure> {
             )));
         }
     };
-    toml::from_str(&text)
-        .map_err(|error| Failure::usage(format!("cannot parse {}: {error}", file.display())))
+    let known: ContextFile = toml::from_str(&text).map_err(|error: toml::de::Error| {
+        // The whole error would quote the line, which may have a password in it.
+        let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+        let line = 1 + before.filter(|byte| *byte == b'\n').count();
+        Failure::usage(format!(
+            "cannot parse {}, line {line}: {}",
+            file.display(),
+            error.message()
+        ))
+    })?;
+    known.check_no_secrets().map_err(|mut failure| {
+        failure.error.message = format!("{}: {}", file.display(), failure.error.message);
+        failure
+    })?;
+    Ok(known)
 }
 
 /// Warns about keys that this version does not know.

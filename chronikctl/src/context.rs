@@ -1,13 +1,15 @@
-//! Named clusters: their addresses, type and protection level.
+//! Named clusters: their addresses, type, credentials and protection level.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use chronik_security::certificate::write_private;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::exit::Failure;
+use crate::login::Access;
 
 /// The file of contexts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -40,6 +42,8 @@ pub(crate) struct Context {
     pub(crate) protect: bool,
     /// Changes are rejected.
     pub(crate) read_only: bool,
+    #[serde(flatten)]
+    pub(crate) access: Access,
     /// The addresses came from flags or the environment, so nothing is persisted.
     #[serde(skip)]
     pub(crate) is_ad_hoc: bool,
@@ -56,6 +60,9 @@ pub(crate) struct Sources {
     pub(crate) context: String,
     pub(crate) admin: String,
     pub(crate) bootstrap: String,
+    /// By key, for the TLS and login settings that are set.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) access: BTreeMap<&'static str, String>,
     /// The file in which contexts are stored.
     pub(crate) file: String,
 }
@@ -80,6 +87,20 @@ impl Context {
             ..Context::default()
         }
     }
+
+    /// Reduces admin addresses that are URLs to `HOST:PORT`, and returns whether one of them asks for TLS.
+    pub(crate) fn strip_schemes(&mut self) -> bool {
+        let is_tls = self
+            .admin
+            .iter()
+            .any(|address| address.starts_with("https://"));
+        for address in &mut self.admin {
+            if let Some(("http" | "https", rest)) = address.split_once("://") {
+                *address = rest.trim_end_matches('/').to_owned();
+            }
+        }
+        is_tls
+    }
 }
 
 impl ContextFile {
@@ -93,7 +114,20 @@ impl ContextFile {
         own.chain(contexts).collect()
     }
 
-    /// Writes the file atomically, so that a partial write is never read.
+    /// Refuses a secret in the file, which `context show` would print.
+    pub(crate) fn check_no_secrets(&self) -> Result<(), Failure> {
+        for (name, context) in &self.contexts {
+            let is_secret = |key: &&String| key.ends_with("password") || key.ends_with("token");
+            if let Some(key) = context.unknown.keys().find(is_secret) {
+                return Err(Failure::usage(format!("contexts.{name}.{key}: a context never holds a secret"))
+                    .hint(r#"replace it by password_from or token_from = "file:PATH", "env:NAME" or "command:LINE""#));
+            }
+            context.access.source()?;
+        }
+        Ok(())
+    }
+
+    /// Writes the file atomically, so that a partial write is never read, and with mode 0600.
     pub(crate) fn write(&self, file: &Path) -> Result<(), Failure> {
         let failed = |error: &dyn std::fmt::Display| {
             Failure::usage(format!("cannot write {}: {error}", file.display()))
@@ -101,9 +135,7 @@ impl ContextFile {
         let text = toml::to_string_pretty(self).map_err(|error| failed(&error))?;
         let directory = file.parent().unwrap_or(Path::new("."));
         fs::create_dir_all(directory).map_err(|error| failed(&error))?;
-        let part = file.with_extension("part");
-        fs::write(&part, text).map_err(|error| failed(&error))?;
-        fs::rename(&part, file).map_err(|error| failed(&error))
+        write_private(file, &text.into()).map_err(|error| Failure::usage(error.to_string()))
     }
 }
 
@@ -113,14 +145,18 @@ mod tests {
 
     #[test]
     fn unknown_keys_are_reported_and_preserved() {
-        let text = "colour = 1\n[contexts.local]\ntls = true\nadmin = [\"127.0.0.1:1\"]\n";
+        let text = "colour = 1\n[contexts.local]\nproxy = true\ntls_ca = \"ca.crt\"\nadmin = [\"127.0.0.1:1\"]\n";
         let file: ContextFile = toml::from_str(text).unwrap();
-        assert_eq!(file.unknown_keys(), ["colour", "contexts.local.tls"]);
+        assert_eq!(file.unknown_keys(), ["colour", "contexts.local.proxy"]);
         assert_eq!(file.contexts["local"].admin, ["127.0.0.1:1"]);
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config.toml");
         file.write(&path).unwrap();
         let again: ContextFile = toml::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
         assert_eq!(again.unknown_keys(), file.unknown_keys());
+        assert_eq!(
+            again.contexts["local"].access.tls_ca.as_deref(),
+            Some("ca.crt")
+        );
     }
 }

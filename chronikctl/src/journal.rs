@@ -2,6 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 
 use serde_json::json;
 
@@ -27,7 +28,11 @@ pub(crate) fn write(session: &Session, cluster_id: &str, request_id: &str, outco
     let file = &session.settings.paths.journal;
     let append = || {
         file.parent().map(fs::create_dir_all).transpose()?;
-        let mut journal = OpenOptions::new().create(true).append(true).open(file)?;
+        let mut journal = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .mode(0o600)
+            .open(file)?;
         journal.write_all(format!("{entry}\n").as_bytes())
     };
     if let Err(error) = append() {

@@ -12,6 +12,7 @@ mod exit;
 mod golden;
 mod journal;
 mod kafka;
+mod login;
 mod mutate;
 mod output;
 mod quorum;

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use crate::commands::{CommandOutput, node};
 use crate::exit::{Failure, Verdict};
 use crate::kafka::Kafka;
+use crate::login::Interaction;
 use crate::output::{Warning, nodes_are, note};
 use crate::session::Session;
 
@@ -80,6 +81,11 @@ pub(crate) fn reported_loss(view: &ClusterView) -> Option<&str> {
 
 async fn probe(session: &Session) -> Option<Failure> {
     let settings = &session.settings;
+    // A command that has needed no password so far must not prompt for one now.
+    settings
+        .login
+        .load(Interaction::Forbidden(PROBE_TIMEOUT))
+        .ok()?;
     let lookup = async {
         let (message, hint) = match node::view(session).await {
             Ok((_, view)) => (
@@ -100,13 +106,19 @@ async fn probe(session: &Session) -> Option<Failure> {
 /// Without the admin API: a node that has no quorum lists all brokers, so each of them can be tried.
 async fn probe_brokers(session: &Session) -> Option<String> {
     let bootstrap = &session.settings.context.bootstrap;
-    let mut kafka = Kafka::connect(bootstrap, BROKER_TIMEOUTS).await.ok()?;
+    let login = &session.settings.login;
+    let mut kafka = Kafka::connect(bootstrap, BROKER_TIMEOUTS, login)
+        .await
+        .ok()?;
     session.check_cluster(&kafka.cluster_id).ok()?;
     let metadata = kafka.metadata(None).await.ok()?;
     let probes = metadata.brokers.iter().map(|broker| async move {
         let address = [format!("{}:{}", broker.host, broker.port)];
-        let connected = Kafka::connect(&address, BROKER_TIMEOUTS).await;
-        connected.is_err().then_some(broker.node_id.0)
+        let connected = Kafka::connect(&address, BROKER_TIMEOUTS, login).await;
+        // A broker that refuses the credentials is not silent.
+        connected
+            .is_err_and(|failure| failure.error.code != Code::Unauthenticated)
+            .then_some(broker.node_id.0)
     });
     let silent = join_all(probes).await.into_iter().flatten().collect();
     infer_loss(&metadata, &silent)

@@ -1,14 +1,19 @@
 //! One command's session with a cluster: finds a responsive node and checks the cluster ID.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 
 use chronik_admin::client::{self, Client};
+use chronik_admin::v1::{ClusterView, Identity, KafkaListener, WhoAmIRequest};
 use chronik_admin::{AdminError, Code};
+use chronik_security::credentials::Credentials;
+use chronik_security::tls::names_refusal;
 
 use crate::config::{self, Settings};
 use crate::context::Kind;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
+use crate::login::{Login, Port};
 use crate::mutate::Dashboard;
 
 /// Settings, and access to the cluster.
@@ -44,14 +49,33 @@ impl Session {
                 Failure::usage(message).hint("chronikctl context add NAME --admin HOST:PORT")
             );
         }
-        let response = client::first_response(
-            &context.admin,
-            self.settings.timeouts,
-            &Default::default(),
-            request,
-        )
-        .await;
-        response.map_err(|errors| combine(errors, &context.admin))
+        let login = &self.settings.login;
+        let connector = login.connector(Port::Admin)?;
+        let response =
+            client::first_response(&context.admin, self.settings.timeouts, &connector, request)
+                .await;
+        response.map_err(|errors| match errors.first() {
+            Some(first) if errors.iter().all(|error| names_refusal(&error.message)) => {
+                login.tls_failure(&first.message)
+            }
+            _ => login.record_refusal(Port::Admin, combine(errors, &context.admin)),
+        })
+    }
+
+    /// Connects to the admin API of one node.
+    pub(crate) async fn connect(&self, address: &str) -> Result<Client, Failure> {
+        let connector = self.settings.login.connector(Port::Admin)?;
+        Ok(Client::connect_with(address, self.settings.timeouts, &connector).await?)
+    }
+
+    /// Asks who the caller is, which needs no role.
+    pub(crate) async fn identify(&self) -> Result<Identity, Failure> {
+        let call = |client: Client| async move {
+            client
+                .with_timeout(client.security().who_am_i(WhoAmIRequest {}))
+                .await
+        };
+        Ok(self.query(call).await?.1)
     }
 
     /// Rejects a response from a cluster other than the context's, and pins the cluster ID on first contact.
@@ -74,21 +98,11 @@ impl Session {
     /// Connects a Kafka client to the context's addresses, or to the Kafka listeners that the admin API reports.
     pub(crate) async fn kafka(&self) -> Result<Kafka, Failure> {
         let context = &self.settings.context;
-        let bootstrap = match context.bootstrap.is_empty() {
-            false => context.bootstrap.clone(),
-            true => {
-                let view = |client: Client| async move {
-                    let mut cluster = client.cluster();
-                    let call = cluster.view(chronik_admin::v1::ClusterViewRequest {});
-                    client.with_timeout(call).await
-                };
-                let response = self.query(view).await;
-                let (_, view) = response.map_err(|failure| self.name_context(failure))?;
-                let nodes = view.nodes.into_iter().filter(|node| node.reachable);
-                nodes.map(|node| node.kafka_address).collect()
-            }
+        let (bootstrap, login) = match context.bootstrap.is_empty() {
+            false => (context.bootstrap.clone(), self.settings.login.clone()),
+            true => Box::pin(self.discover_kafka()).await?,
         };
-        let connected = Kafka::connect(&bootstrap, self.settings.timeouts).await;
+        let connected = Kafka::connect(&bootstrap, self.settings.timeouts, &login).await;
         connected.map_err(|failure| self.name_context(failure))
     }
 
@@ -97,6 +111,31 @@ impl Session {
         let kafka = self.kafka().await?;
         self.check_cluster(&kafka.cluster_id)?;
         Ok(kafka)
+    }
+
+    /// Returns the addresses of one Kafka listener, and the part of the login that it takes.
+    async fn discover_kafka(&self) -> Result<(Vec<String>, Login), Failure> {
+        let view = |client: Client| async move {
+            let mut cluster = client.cluster();
+            let call = cluster.view(chronik_admin::v1::ClusterViewRequest {});
+            client.with_timeout(call).await
+        };
+        let response = self.query(view).await;
+        let (_, view) = response.map_err(|failure| self.name_context(failure))?;
+        let (login, listeners) = (&self.settings.login, reachable_listeners(view));
+        let wanted = self.settings.context.access.kafka_listener.as_deref();
+        let chosen = choose_listener(
+            &listeners,
+            wanted,
+            login.connector(Port::Kafka)?.credentials(),
+        )?;
+        let same = listeners
+            .iter()
+            .filter(|one| (&one.name, &one.protocol) == (&chosen.name, &chosen.protocol));
+        Ok((
+            same.map(|one| one.address.clone()).collect(),
+            login.for_listener(&chosen.protocol),
+        ))
     }
 
     /// Says which context supplied the addresses that did not respond.
@@ -120,6 +159,44 @@ impl Session {
             _ => Ok(()),
         }
     }
+}
+
+fn reachable_listeners(view: ClusterView) -> Vec<KafkaListener> {
+    let nodes = view.nodes.into_iter().filter(|node| node.reachable);
+    let listeners = nodes.flat_map(|node| match node.kafka_listeners.is_empty() {
+        false => node.kafka_listeners,
+        // An older node has only this one.
+        true => vec![KafkaListener {
+            name: "default".to_owned(),
+            address: node.kafka_address,
+            protocol: "plaintext".to_owned(),
+        }],
+    });
+    listeners.collect()
+}
+
+/// Returns the named listener, or else the first that fits the credentials. TLS is given up only for a named one.
+fn choose_listener<'a>(
+    listeners: &'a [KafkaListener],
+    wanted: Option<&str>,
+    credentials: &Credentials,
+) -> Result<&'a KafkaListener, Failure> {
+    let (exact, mut all) = (credentials.protocol(), listeners.iter());
+    let speaking = |protocol: &str| listeners.iter().find(|one| one.protocol == protocol);
+    let found = match wanted {
+        Some(name) => all.find(|one| one.name == name),
+        None => speaking(exact).or_else(|| speaking(exact.trim_start_matches("sasl_"))),
+    };
+    found.ok_or_else(|| {
+        let offered = listeners.iter().map(|one| format!("{} ({})", one.name, one.protocol));
+        let offered = Vec::from_iter(offered.collect::<BTreeSet<_>>()).join(", ");
+        match wanted {
+            _ if offered.is_empty() => Failure::new(Code::Unreachable, "no reachable node has a Kafka listener").hint("chronikctl status"),
+            Some(name) => Failure::usage(format!("there is no Kafka listener {name:?}; the cluster has {offered}")),
+            None => Failure::new(Code::Unauthenticated, format!("these credentials need a Kafka listener with {exact}, but the cluster has {offered}"))
+                .hint("for SASL, log in with --sasl-user NAME or a JWT (an API token is for the admin API only); or name one with --kafka-listener"),
+        }
+    })
 }
 
 /// Combines the errors of all nodes into one failure.
@@ -149,5 +226,39 @@ fn combine(mut errors: Vec<AdminError>, addresses: &[String]) -> Failure {
             );
             Failure::new(code, message).hint(hint)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_security::credentials::Sasl;
+    use chronik_security::tls::TlsFiles;
+
+    use super::*;
+
+    #[test]
+    fn the_listener_fits_the_credentials_and_drops_tls_only_if_it_is_named() {
+        let choose = |protocols: &[&str], wanted| {
+            let listener = |protocol: &&str| KafkaListener {
+                name: protocol.to_uppercase(),
+                address: String::new(),
+                protocol: (*protocol).to_owned(),
+            };
+            let listeners = Vec::from_iter(protocols.iter().map(listener));
+            let credentials = Credentials {
+                tls: Some(TlsFiles::default()),
+                sasl: Some(Sasl::scram("alice", "secret".into())),
+            };
+            let chosen = choose_listener(&listeners, wanted, &credentials);
+            chosen.map(|one| one.protocol.clone()).unwrap_or_default()
+        };
+        assert_eq!(choose(&["plaintext", "ssl", "sasl_ssl"], None), "sasl_ssl");
+        assert_eq!(choose(&["plaintext", "ssl"], None), "ssl");
+        assert_eq!(choose(&["plaintext", "sasl_plaintext"], None), "");
+        assert_eq!(
+            choose(&["plaintext", "sasl_ssl"], Some("PLAINTEXT")),
+            "plaintext"
+        );
+        assert_eq!(choose(&["sasl_ssl"], Some("other")), "");
     }
 }

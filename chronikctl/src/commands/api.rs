@@ -88,7 +88,7 @@ async fn change(
     let act = async {
         // Send once, to one node: a retry on another node might repeat the change. Reconnect, because the connection
         // may have gone stale during the confirmation prompt.
-        let client = Client::connect(client.address(), session.settings.timeouts).await?;
+        let client = session.connect(client.address()).await?;
         let verdict = show(path, client.http("POST", path, body.to_string()).await?);
         Ok(Report {
             verdict,

@@ -4,8 +4,8 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema};
 
 use super::{
-    bundle, check, cluster, config, consume, context, doctor, explain, group, journal, leaders,
-    node, partition, produce, raft, rebalance, snapshot, status, topic, version,
+    bundle, cert, check, cluster, config, consume, context, doctor, explain, group, journal,
+    leaders, node, partition, produce, raft, rebalance, snapshot, status, topic, version,
 };
 use crate::exit::ErrorBody;
 use crate::mutate::Plan;
@@ -128,6 +128,11 @@ pub(crate) const COMMANDS: &[Entry] = &[
     bare("cluster logs", Needs::Nothing),
     read("upgrade status", "UpgradeStatus", Needs::Admin),
     destructive("upgrade finalize", "UpgradeFinalized", Needs::Admin),
+    write("cert create-ca", "CertificateCreated", Needs::Nothing),
+    write("cert create-node", "CertificateCreated", Needs::Nothing),
+    write("cert create-client", "CertificateCreated", Needs::Nothing),
+    read("cert list", "CertificateList", Needs::Nothing),
+    write("cert reload", "CertificatesReloaded", Needs::Admin),
     read("context list", "ContextList", Needs::Nothing),
     read("context show", "Context", Needs::Nothing),
     write("context add", "Context", Needs::Nothing),
@@ -155,6 +160,12 @@ pub(crate) type MakeSchema = fn() -> Schema;
 /// All output kinds, with the schema of their data.
 pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("Bundle", schema::<bundle::BundleSummary>),
+    ("CertificateCreated", schema::<cert::CertificateCreated>),
+    ("CertificateList", schema::<cert::CertificateList>),
+    (
+        "CertificatesReloaded",
+        schema::<chronik_admin::v1::CertificatesReloaded>,
+    ),
     ("Check", schema::<check::Check>),
     ("ClusterStatus", schema::<status::ClusterStatus<'static>>),
     ("ConfigDiff", schema::<chronik_admin::v1::ConfigDiff>),

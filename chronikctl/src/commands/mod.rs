@@ -3,6 +3,7 @@
 pub(crate) mod api;
 pub(crate) mod bundle;
 pub(crate) mod catalog;
+pub(crate) mod cert;
 pub(crate) mod check;
 pub(crate) mod cluster;
 pub(crate) mod completions;

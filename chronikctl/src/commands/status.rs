@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::exit::Failure;
+use crate::login::Port;
 use crate::output::{Cell, Column, Report, Table, Tone, Warning, bytes, duration_ms, plural};
 use crate::session::Session;
 
@@ -190,7 +191,10 @@ pub(crate) async fn probe_unreachable_nodes(
     let probe = |address: &String| {
         let (address, timeouts) = (address.clone(), timeouts);
         async move {
-            let client = Client::connect(&address, timeouts).await.ok()?;
+            let connector = session.settings.login.connector(Port::Admin).ok()?;
+            let client = Client::connect_with(&address, timeouts, &connector)
+                .await
+                .ok()?;
             let mut node = client.node();
             client
                 .with_timeout(node.status(NodeStatusRequest {}))

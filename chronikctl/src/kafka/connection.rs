@@ -4,21 +4,42 @@ use std::time::Duration;
 
 use chronik_admin::Code;
 use chronik_client::{AsyncConnection, ClientError};
+use chronik_security::credentials::Connector;
+use chronik_security::tls::names_refusal;
 use kafka_protocol::protocol::Request;
 
 use crate::exit::Failure;
+use crate::login::{Login, Port};
 
 pub(super) struct Connection {
     address: String,
     inner: AsyncConnection,
+    login: Login,
+    /// The credentials with which it was opened.
+    connector: Connector,
 }
 
 impl Connection {
-    pub(super) async fn open(address: &str, timeout: Duration) -> Result<Connection, Failure> {
-        let opened = AsyncConnection::open(address, "chronikctl", timeout).await;
+    pub(super) async fn open(
+        address: &str,
+        timeout: Duration,
+        login: &Login,
+    ) -> Result<Connection, Failure> {
+        let connector = login.connector(Port::Kafka)?;
+        let opened = Box::pin(AsyncConnection::open_with(
+            address,
+            "chronikctl",
+            timeout,
+            &connector,
+        ))
+        .await;
         Ok(Connection {
             address: address.to_owned(),
-            inner: opened.map_err(|error| failure(&error, address, timeout))?,
+            inner: opened.map_err(|error| {
+                login.record_refusal(Port::Kafka, failure(&error, address, timeout))
+            })?,
+            login: login.clone(),
+            connector,
         })
     }
 
@@ -28,8 +49,31 @@ impl Connection {
         request: &R,
         timeout: Duration,
     ) -> Result<R::Response, Failure> {
+        // The connection would log in again with the old token or password.
+        if self.login.connector(Port::Kafka)?.credentials().sasl
+            != self.connector.credentials().sasl
+        {
+            *self = Box::pin(Connection::open(&self.address, timeout, &self.login)).await?;
+        }
         let response = self.inner.call(version, request, timeout).await;
-        response.map_err(|error| failure(&error, &self.address, timeout))
+        response.map_err(|error| {
+            self.login
+                .record_refusal(Port::Kafka, failure(&error, &self.address, timeout))
+        })
+    }
+
+    /// A SASL listener closes a connection that has not logged in, and gives no reason.
+    pub(super) fn explain_first_failure(&self, mut failure: Failure) -> Failure {
+        let error = &mut failure.error;
+        if self.connector.credentials().sasl.is_none()
+            && error.code == Code::Unreachable
+            && !names_refusal(&error.message)
+        {
+            error
+                .message
+                .push_str(" (if the listener requires SASL, log in with --sasl-user or a JWT)");
+        }
+        failure
     }
 }
 

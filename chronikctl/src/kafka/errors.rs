@@ -58,7 +58,18 @@ fn classify(error_code: i16) -> (Code, &'static str) {
         7 => (Code::Deadline, "chronikctl health"),
         10 | 17 | 18 | 37 | 38 | 39 | 40 | 42 | 44 | 60 => (Code::InvalidArgument, ""),
         19 | 20 => (Code::NoLeader, "chronikctl health"),
-        29..=31 => (Code::PermissionDenied, ""),
+        29 => (
+            Code::PermissionDenied,
+            "an ACL on the topic is missing or denies this; see chronikctl can-i, and chronikctl acl to grant it",
+        ),
+        30 => (
+            Code::PermissionDenied,
+            "an ACL on the group is missing or denies this; see chronikctl can-i, and chronikctl acl to grant it",
+        ),
+        31 => (
+            Code::PermissionDenied,
+            "an ACL on the cluster is missing or denies this; see chronikctl can-i, and chronikctl acl to grant it",
+        ),
         68 => (Code::Blocked, "stop its members first"),
         _ => (Code::Internal, ""),
     }

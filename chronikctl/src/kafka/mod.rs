@@ -12,12 +12,14 @@ use std::time::Duration;
 use chronik_admin::Code;
 use chronik_admin::client::Timeouts;
 use chronik_client::{metadata_request, millis};
+use chronik_security::tls::names_refusal;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
 use kafka_protocol::protocol::Request;
 use tokio::time::sleep;
 
 use crate::exit::Failure;
+use crate::login::{Login, Port};
 use connection::Connection;
 
 pub(crate) use chronik_client::{text, topic_name};
@@ -28,6 +30,7 @@ pub(crate) use records::{FetchedRecord, RecordRef, decode, visit_records};
 /// A client for one cluster, using the Kafka protocol.
 pub(crate) struct Kafka {
     timeouts: Timeouts,
+    login: Login,
     /// Connection to the broker that responded first.
     any: Connection,
     connections: BTreeMap<i32, Connection>,
@@ -51,16 +54,21 @@ impl Kafka {
     pub(crate) async fn connect(
         bootstrap: &[String],
         timeouts: Timeouts,
+        login: &Login,
     ) -> Result<Kafka, Failure> {
+        // A prompt must not use up the time of an attempt.
+        login.connector(Port::Kafka)?;
         let attempt = |(index, address): (usize, &String)| {
             let address = address.clone();
             async move {
                 sleep(STAGGER * u32::try_from(index).unwrap_or(u32::MAX)).await;
-                let mut connection = Connection::open(&address, timeouts.connect).await?;
+                let mut connection = Connection::open(&address, timeouts.connect, login).await?;
                 let no_topics = MetadataRequest::default().with_topics(Some(Vec::new()));
                 let metadata = connection
                     .call(versions::METADATA, &no_topics, timeouts.call)
-                    .await?;
+                    .await;
+                let metadata =
+                    metadata.map_err(|failure| connection.explain_first_failure(failure))?;
                 Ok::<_, Failure>((connection, metadata))
             }
         };
@@ -71,6 +79,7 @@ impl Kafka {
                 Ok((any, metadata)) => {
                     let mut kafka = Kafka {
                         timeouts,
+                        login: login.clone(),
                         any,
                         connections: BTreeMap::new(),
                         addresses: BTreeMap::new(),
@@ -80,8 +89,15 @@ impl Kafka {
                     kafka.update_brokers(&metadata);
                     return Ok(kafka);
                 }
+                // Every broker would refuse the login.
+                Err(failure) if failure.error.code == Code::Unauthenticated => return Err(failure),
                 Err(failure) => failures.push(failure.error.message),
             }
+        }
+        if let [first, ..] = failures.as_slice()
+            && failures.iter().all(|message| names_refusal(message))
+        {
+            return Err(login.tls_failure(first));
         }
         let message = match failures.is_empty() {
             true => "the context has no Kafka address".to_owned(),
@@ -123,7 +139,9 @@ impl Kafka {
         if response.is_err() {
             // Send the next request to a reachable broker, if there is one.
             for address in self.addresses.values() {
-                if let Ok(connection) = Connection::open(address, self.timeouts.connect).await {
+                if let Ok(connection) =
+                    Connection::open(address, self.timeouts.connect, &self.login).await
+                {
                     self.any = connection;
                     break;
                 }
@@ -188,7 +206,7 @@ impl Kafka {
             let message = format!("broker {node} is not in the cluster's metadata");
             Failure::new(Code::Unreachable, message)
         })?;
-        let connection = Connection::open(address, self.timeouts.connect).await?;
+        let connection = Connection::open(address, self.timeouts.connect, &self.login).await?;
         self.connections.insert(node, connection);
         Ok(())
     }

@@ -19,7 +19,7 @@ use crate::exit::{Failure, Verdict};
 
 pub(crate) use human::{LAYOUT, bytes, duration_ms, escape, nodes_are, operand, plural, quoted};
 pub(crate) use progress::{PROGRESS_DELAY, Progress, STALLED_AFTER, Steps, stalled};
-pub(crate) use prompt::prompt;
+pub(crate) use prompt::{prompt, prompt_secret};
 pub(crate) use style::{Paint, Tone};
 pub(crate) use table::{Cell, Column, Table};
 

@@ -144,9 +144,14 @@ fn group_option(name: &str) -> String {
 impl State {
     /// Returns the reason why changes are disabled, if they are.
     pub(super) fn read_only_reason(&self) -> Option<&'static str> {
+        let role = self
+            .identity
+            .as_ref()
+            .and_then(|identity| identity.role.as_deref());
         match (self.options.is_replay, self.options.is_read_only) {
             (true, _) => Some("actions are disabled during a replay"),
             (_, true) => Some("actions are disabled: this dashboard is read-only"),
+            _ if role == Some("viewer") => Some("actions are disabled: your role is viewer"),
             _ => None,
         }
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use chronik_admin::client::Client;
 use chronik_admin::v1::{
     ClusterEvent, ClusterView, ClusterViewRequest, EventsRequest, GroupLagRequest, GroupLags,
-    OperationsRequest, RaftStatusRequest, TopicListRequest,
+    Identity, OperationsRequest, RaftStatusRequest, TopicListRequest,
 };
 use chronik_admin::{AdminError, Code};
 use futures_util::StreamExt;
@@ -25,6 +25,7 @@ use crate::commands::config::topic_settings;
 use crate::commands::topic::offset_bounds;
 use crate::commands::{CommandOutput, events, rebalance};
 use crate::exit::Failure;
+use crate::login::Interaction;
 use crate::mutate::{Dashboard, Proposal};
 use crate::output::{Printer, Report};
 use crate::session::Session;
@@ -44,6 +45,40 @@ pub(super) const EVENTS_WITHIN: Duration = Duration::from_secs(3600);
 const EVENT_BATCH_WINDOW: Duration = Duration::from_millis(50);
 const MAX_EVENT_BATCH: usize = 500;
 const REPEAT_MS: u64 = 1000;
+
+/// Reads the credentials while a prompt is possible, and fails if the cluster refuses them. A cluster that does not
+/// respond is no failure: the dashboard waits for it.
+pub(super) async fn log_in(session: &Session) -> Result<(), Failure> {
+    session.settings.login.load(Interaction::Allowed)?;
+    match identify(session).await {
+        Some(Err(failure)) if failure.error.code == Code::Unauthenticated => Err(failure),
+        Some(Ok(Identity {
+            role: None,
+            principal,
+            ..
+        })) => {
+            let message = format!("{principal} has no role, and the dashboard needs viewer");
+            Err(Failure::new(Code::PermissionDenied, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Without TLS there is no login to show.
+pub(super) async fn identify(session: &Session) -> Option<Result<Identity, Failure>> {
+    session.settings.context.access.tls_files()?;
+    Some(session.identify().await)
+}
+
+/// Polls who is logged in, since the role may change.
+pub(super) async fn poll_identity(session: Rc<Session>, out: Sender<Event>) {
+    while let Some(outcome) = identify(&session).await {
+        if let Ok(identity) = outcome {
+            _ = out.send(Event::Identified(identity)).await;
+        }
+        sleep(MAX_BACKOFF).await;
+    }
+}
 
 /// Polls until the view is closed, with at most one poll in flight.
 pub(super) async fn poll_all(

@@ -45,6 +45,7 @@ use crate::args::duration;
 use crate::clock;
 use crate::config::{self, Settings};
 use crate::exit::{Failure, Verdict};
+use crate::login::UNATTENDED;
 use crate::session::Session;
 use browser::PageRequest;
 use data::Subject;
@@ -125,6 +126,9 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         // Read the file, however large, on its own thread so that the view stays responsive.
         std::thread::spawn(move || replay::play(player, speed, &controls, &sender));
     }
+    if args.replay.is_none() {
+        conn::log_in(session).await?;
+    }
     let mut terminal = Terminal::open(!args.no_mouse)?;
     screen::read_keys(sender.clone());
     let mut state = create_state(&settings, args);
@@ -176,6 +180,18 @@ fn create_state(settings: &Settings, args: &Args) -> State {
     state.page_mut().filter.clone_from(&args.filter);
     state.play.speed = args.speed;
     state
+}
+
+/// The terminal is in use by now, so a context that prompts for its password cannot be opened.
+fn open_context(settings: &Settings, name: &str) -> Result<Settings, Failure> {
+    let settings = settings.with_context(name)?;
+    settings.login.load(UNATTENDED).map_err(|failure| {
+        Failure::usage(format!(
+            "{}; start chronikctl -c {name} tui instead",
+            failure.error.message
+        ))
+    })?;
+    Ok(settings)
 }
 
 /// The I/O around the state, for one context.
@@ -261,6 +277,7 @@ impl Shell {
             self.subject.subscribe(),
             sender(),
         ));
+        spawn_local(conn::poll_identity(session(), sender()));
         spawn_local(conn::follow_events(session(), sender()));
         spawn_local(reader::serve(session(), self.pages.subscribe(), sender()));
     }
@@ -302,7 +319,7 @@ impl Shell {
                 // Keys that arrive faster than the recording can be read may be dropped.
                 Effect::ReplayControl(control) => _ = self.control.try_send(control),
                 Effect::ReadMessages(request) => _ = self.pages.send_replace(Some(request)),
-                Effect::SwitchContext(name) => match session.settings.with_context(&name) {
+                Effect::SwitchContext(name) => match open_context(&session.settings, &name) {
                     Ok(settings) => return Ok(Some(Exit::Switch(Box::new(settings)))),
                     Err(failure) => _ = state.decline(&failure.error.message),
                 },

@@ -75,6 +75,7 @@ async fn poll(
     within: Option<Duration>,
 ) -> Result<(), Failure> {
     let (client, data) = conn::connect(session).await?;
+    state.identity = conn::identify(session).await.and_then(Result::ok);
     let mut update = Update::Polled(Box::new(data));
     // A rate needs two polls.
     let has_rates = matches!(

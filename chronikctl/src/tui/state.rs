@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-use chronik_admin::v1::{ClusterEvent, GroupLag, GroupLags};
+use chronik_admin::v1::{ClusterEvent, GroupLag, GroupLags, Identity};
 use ratatui::crossterm::event::KeyEvent;
 
 use super::action::Action;
@@ -54,6 +54,8 @@ pub(crate) struct State {
     pub(crate) seen: BTreeMap<u64, u64>,
     /// Why the newest poll failed.
     pub(crate) failure: Option<String>,
+    /// Who is logged in; unknown without TLS.
+    pub(crate) identity: Option<Identity>,
     pages: Vec<Page>,
     pub(crate) overlay: Option<Overlay>,
     /// Exists while the message browser is the current page.
@@ -160,6 +162,7 @@ pub(crate) enum Click {
 /// Everything that changes the view.
 #[derive(Debug)]
 pub(crate) enum Event {
+    Identified(Identity),
     Update(Update),
     Key(KeyEvent),
     /// A click at a column and row, which the last frame turns into a [`Click`].
@@ -224,6 +227,7 @@ impl State {
                 self.invalidate(|screen| screen == Screen::Overview);
             }
             Event::Update(update) => self.apply_update(update),
+            Event::Identified(identity) => self.identity = Some(identity),
             Event::Seeked => self.clear_data(),
             Event::Key(key) => effects = self.press(key),
             Event::Click(click) => effects = self.click(click),

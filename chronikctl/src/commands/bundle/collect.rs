@@ -25,8 +25,9 @@ pub(crate) struct Collected {
 }
 
 /// What a bundle never contains.
-pub(super) const EXCLUDED: [&str; 4] = [
+pub(super) const EXCLUDED: [&str; 5] = [
     "records",
+    "passwords, tokens and keys",
     "metadata and assignments of consumer groups",
     "the configuration files and the environment of the nodes",
     "log files (only a summary: the latest message of each kind of warning and error)",
@@ -51,6 +52,7 @@ fn cluster_routes(since_ms: u64) -> Vec<(&'static str, String)> {
         ("operations.json", "/v1/placement/operations"),
         ("clocks.json", "/v1/node/clock"),
         ("config-diff.json", "/v1/configs/diff?all=true"),
+        ("security-status.json", "/v1/security/status"),
     ];
     let mut routes: Vec<(&str, String)> = routes
         .map(|(name, route)| (name, route.to_owned()))
@@ -122,8 +124,8 @@ async fn collect_node(
     let client = match &node.status {
         None => Err("the node is unreachable".to_owned()),
         Some(status) => {
-            let client = Client::connect(&status.admin_address, session.settings.timeouts).await;
-            client.map_err(|error| error.message)
+            let client = session.connect(&status.admin_address).await;
+            client.map_err(|failure| failure.error.message)
         }
     };
     let mut files = Vec::new();

@@ -12,7 +12,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::demo;
+use super::secure::SecurityFiles;
 use crate::exit::Failure;
+use crate::login::Access;
 use crate::output::{Cell, Column, Report, Table, Tone, quoted};
 use crate::session::Session;
 
@@ -38,6 +40,8 @@ pub(crate) struct LocalCluster {
     pub(super) nodes: Vec<LocalNode>,
     /// The process that generates the sample traffic of `--demo`, while it is running.
     pub(super) demo_pid: Option<u32>,
+    /// Set for a cluster that was started with `--secure`.
+    pub(super) security: Option<SecurityFiles>,
 }
 
 /// One of its nodes.
@@ -162,6 +166,14 @@ impl LocalCluster {
         let demo = [OsStr::new(demo::COMMAND), cluster.directory.as_os_str()];
         cluster.demo_pid = cluster.demo_pid.filter(|pid| runs_with(*pid, &demo));
         Some(cluster)
+    }
+
+    /// How its administrator connects.
+    pub(super) fn access(&self) -> Access {
+        self.security
+            .as_ref()
+            .map(SecurityFiles::access)
+            .unwrap_or_default()
     }
 
     /// Returns the pids of the running nodes.

@@ -6,6 +6,7 @@ mod local;
 mod logs;
 mod reset;
 mod rolling_restart;
+mod secure;
 mod up;
 
 use clap::Subcommand;
@@ -32,7 +33,7 @@ pub(crate) enum Cluster {
     RollingRestart(rolling_restart::Args),
     /// Starts a cluster on this machine, or those of its nodes that are not running
     #[command(
-        after_help = "Examples:\n  chronikctl cluster up\n  chronikctl cluster up --demo    # with sample traffic for chronikctl tui\n  chronikctl cluster up --nodes 1 --name single"
+        after_help = "Examples:\n  chronikctl cluster up\n  chronikctl cluster up --demo    # with sample traffic for chronikctl tui\n  chronikctl cluster up --secure  # with TLS, a user and ACLs\n  chronikctl cluster up --nodes 1 --name single"
     )]
     Up(up::Args),
     /// Stops a cluster on this machine and keeps its data

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
 use chronik_admin::v1::{ClusterView, NodeRow};
+use chronik_security::tls::names_refusal;
 use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, kill_process_group, test_kill_process, waitid,
 };
@@ -282,7 +283,8 @@ fn is_stopped(child: &Child) -> bool {
     )
 }
 
-/// Polls until there is no reason to wait. Errors are retried, because the queried node may be restarting.
+/// Polls until there is no reason to wait. Errors are retried, because the queried node may be restarting,
+/// also with other TLS settings.
 async fn wait_for(
     args: &Args,
     id: u64,
@@ -295,7 +297,14 @@ async fn wait_for(
         let reason = match find_reason().await {
             Ok(None) => return Ok(()),
             Ok(Some(reason)) => reason,
-            Err(failure) if failure.error.code == Code::WrongCluster => return Err(failure),
+            Err(failure)
+                if matches!(
+                    failure.error.code,
+                    Code::WrongCluster | Code::Unauthenticated | Code::PermissionDenied
+                ) && !names_refusal(&failure.error.message) =>
+            {
+                return Err(failure);
+            }
             Err(failure) => failure.error.message,
         };
         if began.elapsed() >= args.within {

@@ -7,16 +7,20 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
+use chronik_local::probe::Endpoint;
 use chronik_local::{ChronikOptions, Launch, Listeners, LocalError, probe, process_exists};
+use chronik_security::credentials::Connector;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
 use super::demo;
 use super::local::{self, ClusterArgs, LocalCluster, LocalNode};
+use super::secure::{self, SecurityFiles};
 use crate::args::duration;
 use crate::config;
 use crate::context::Context;
 use crate::exit::Failure;
+use crate::login::{Login, Port};
 use crate::output::{Report, Tone, note, plural};
 use crate::session::Session;
 
@@ -28,6 +32,9 @@ pub(crate) struct Args {
     /// Also run sample traffic until the cluster is stopped: four topics named shop.*, and two consumer groups
     #[arg(long)]
     demo: bool,
+    /// Secure all ports: TLS, the user admin with a random password, and ACLs that deny by default; later starts keep this
+    #[arg(long)]
+    secure: bool,
     #[command(flatten)]
     target: ClusterArgs,
     /// Server binary, instead of the one next to this program or on the PATH
@@ -60,6 +67,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             "chronikctl cluster up --nodes {nodes} --name OTHER"
         )));
     }
+    let is_secure = secure::decide(args.secure, known.as_ref())?;
     fs::create_dir_all(&directory)
         .map_err(|error| failed(format!("cannot create {}: {error}", directory.display())))?;
     // The processes use it as their working directory, where a relative path would resolve differently.
@@ -70,7 +78,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         None => free_listeners(args.nodes)?,
     };
     let program = local::server_program(session, args.program.as_deref())?;
-    let options = ChronikOptions::with_server_defaults(program, &directory);
+    let mut options = ChronikOptions::with_server_defaults(program, &directory);
+    let security = is_secure
+        .then(|| secure::open(&directory))
+        .transpose()
+        .map_err(start_failure)?;
+    if let Some(security) = &security {
+        options = options.secured(security);
+    }
     let launches = match listeners.as_slice() {
         [one] => vec![options.launch(*one).map_err(start_failure)?],
         several => options.launches(several).map_err(start_failure)?,
@@ -82,6 +97,8 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         &listeners,
         known.as_ref(),
     );
+    let files = security.map(|security| SecurityFiles::write(&security, &cluster.bootstrap));
+    cluster.security = files.transpose()?;
     // From here on SIGINT is handled, so it cannot fall between starting a node and recording its pid.
     let mut interrupts = signal(SignalKind::interrupt())
         .map_err(|error| failed(format!("cannot install the SIGINT handler: {error}")))?;
@@ -140,8 +157,12 @@ async fn await_all(
     args: &Args,
 ) -> Result<(), Failure> {
     let deadline = Instant::now() + args.within;
+    // The probes need no login.
+    let connector = Login::new(cluster.access())
+        .connector(Port::Admin)?
+        .without_login();
     for (node, launch) in cluster.nodes.iter().zip(launches) {
-        let ready = await_ready(node, launch, deadline).await;
+        let ready = await_ready(node, launch, &connector, deadline).await;
         ready.map_err(|failure| failure.hint(args.target.command("down")))?;
     }
     Ok(())
@@ -177,6 +198,7 @@ fn describe_cluster(
             .collect(),
         nodes: nodes.collect(),
         demo_pid: known.and_then(|known| known.demo_pid),
+        security: None,
     }
 }
 
@@ -206,7 +228,12 @@ fn free_listeners(nodes: u16) -> Result<Vec<Listeners>, Failure> {
     }
 }
 
-async fn await_ready(node: &LocalNode, launch: &Launch, until: Instant) -> Result<(), Failure> {
+async fn await_ready(
+    node: &LocalNode,
+    launch: &Launch,
+    connector: &Connector,
+    until: Instant,
+) -> Result<(), Failure> {
     let pid = node.pid.expect("every node was started");
     let name = &launch.name;
     let why = loop {
@@ -214,7 +241,8 @@ async fn await_ready(node: &LocalNode, launch: &Launch, until: Instant) -> Resul
             break format!("{name} exited during startup");
         }
         // The probes block, and the blocking HTTP client must not run inside an async task.
-        let (kafka, admin) = (node.kafka, node.admin);
+        let [kafka, admin] =
+            [node.kafka, node.admin].map(|address| Endpoint::new(address, connector));
         let is_ready =
             move || probe::serves_kafka(kafka) && probe::http_ok(admin, "/readyz").is_some();
         if tokio::task::spawn_blocking(is_ready).await.unwrap_or(false) {
@@ -245,8 +273,10 @@ fn save_context(session: &Session, cluster: &LocalCluster) -> Result<(), Failure
         note(&message);
         return Ok(());
     }
-    if present.admin != cluster.admin {
+    let access = cluster.access();
+    if present.admin != cluster.admin || present.access.tls_ca != access.tls_ca {
         let context = Context {
+            access,
             admin: cluster.admin.clone(),
             bootstrap: cluster.bootstrap.split(',').map(str::to_owned).collect(),
             cluster_id: None,
@@ -290,8 +320,9 @@ fn render(cluster: &LocalCluster, place: &ClusterArgs, started: usize) -> Report
         format!("bootstrap.servers={}", cluster.bootstrap),
         format!("chronikctl -c {name} status"),
     ];
-    let next = first
-        .into_iter()
+    let security = cluster.security.iter().flat_map(SecurityFiles::describe);
+    let next = security
+        .chain(first)
         .chain(examples)
         .chain([place.command("down")]);
     report.footers = next.map(|line| (Tone::Plain, line)).collect();

@@ -9,6 +9,7 @@ use serde::Serialize;
 use crate::config;
 use crate::context::{self, Kind, Sources};
 use crate::exit::Failure;
+use crate::login::Access;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, note};
 use crate::session::Session;
 
@@ -33,7 +34,7 @@ pub(crate) enum Context {
     },
     /// Saves a context, replacing any with the same name
     #[command(
-        after_help = "Examples:\n  chronikctl context add production --admin 10.0.0.1:9292,10.0.0.2:9292 --protect\n  chronikctl context add legacy --kafka --server kafka:9092"
+        after_help = "Examples:\n  chronikctl context add production --admin 10.0.0.1:9292,10.0.0.2:9292 --protect\n  chronikctl context add secure --admin kafka-1:9292 --tls-ca ca.crt --sasl-user alice --password-from 'command:pass show kafka'\n  chronikctl context add legacy --kafka --server kafka:9092"
     )]
     Add(Add),
     /// Selects the context for all later commands
@@ -86,13 +87,14 @@ pub(crate) struct ContextList {
     contexts: Vec<NamedContext>,
 }
 
-const COLUMNS: [Column; 6] = [
+const COLUMNS: [Column; 7] = [
     Column::text("context"),
     Column::text("type"),
     Column::text("admin"),
     Column::text("kafka"),
     Column::text("cluster"),
     Column::text("protection"),
+    Column::text("login"),
 ];
 
 pub(crate) async fn run(session: &Session, command: &Context) -> Result<Report, Failure> {
@@ -160,6 +162,13 @@ fn show_sources(session: &Session) -> Result<Report, Failure> {
     ] {
         table.row(vec![what.into(), some(&value), some(from)]);
     }
+    for (key, value) in context.access.entries() {
+        table.row(vec![
+            key.into(),
+            value.into(),
+            Cell::maybe(sources.access.get(key)),
+        ]);
+    }
     report.tables = vec![table];
     Ok(report)
 }
@@ -195,7 +204,11 @@ fn add_context(session: &Session, add: &Add) -> Result<Report, Failure> {
         return Err(Failure::usage("a context needs addresses")
             .hint("add --admin HOST:PORT, or --kafka --server HOST:PORT"));
     }
+    // The new context inherits no credentials from the current one.
+    let access = session.settings.given_access.clone().with_absolute_paths();
+    access.mechanism()?;
     let context = context::Context {
+        access,
         name: add.name.clone(),
         kind,
         admin: match kind {
@@ -267,7 +280,19 @@ fn row(one: &NamedContext) -> Vec<Cell> {
         list(&context.bootstrap),
         Cell::maybe(context.cluster_id.as_ref()),
         protection,
+        some(&describe_login(&context.access)),
     ]
+}
+
+/// `tls,certificate,alice`.
+fn describe_login(access: &Access) -> String {
+    let parts = [
+        access.tls_files().map(|_| "tls"),
+        access.tls_cert.as_ref().map(|_| "certificate"),
+        access.token_from.as_ref().map(|_| "token"),
+        access.sasl_user.as_deref(),
+    ];
+    Vec::from_iter(parts.into_iter().flatten()).join(",")
 }
 
 fn unknown(name: &str) -> Failure {

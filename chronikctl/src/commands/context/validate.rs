@@ -1,14 +1,18 @@
 //! `chronikctl context validate`: checks a context against the cluster at its addresses.
 
-use chronik_admin::client::Client;
-use chronik_admin::v1::NodeStatusRequest;
+use std::collections::BTreeSet;
+
+use chronik_admin::v1::{Identity, NodeStatusRequest};
+use chronik_admin::{AdminError, Code};
+use chronik_security::tls::names_refusal;
 use futures_util::future::join_all;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::context::Kind;
-use crate::exit::Verdict;
+use crate::exit::{Failure, Verdict};
 use crate::kafka::Kafka;
+use crate::login::Port;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone};
 use crate::session::Session;
 
@@ -19,6 +23,9 @@ pub(crate) struct ContextCheck {
     /// The pinned cluster id, or else the one reported by the first address.
     cluster_id: Option<String>,
     addresses: Vec<Address>,
+    /// Who the admin API takes the caller for; absent without TLS.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    identity: Option<Identity>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -30,6 +37,9 @@ struct Address {
     cluster_id: Option<String>,
     /// Why the address failed validation.
     error: Option<String>,
+    /// What to do about a problem with TLS, the login or the role.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hint: Option<String>,
 }
 
 pub(super) async fn run(session: &Session) -> Report {
@@ -43,6 +53,15 @@ pub(super) async fn run(session: &Session) -> Report {
     )
     .await;
     let mut addresses: Vec<Address> = admin.into_iter().chain(kafka).collect();
+    let has_admin_tls = context.kind == Kind::Chronik && context.access.tls_files().is_some();
+    let identity = match has_admin_tls {
+        true => session.identify().await.ok(),
+        false => None,
+    };
+    if identity.is_some() && context.bootstrap.is_empty() {
+        let found = session.kafka().await.map(|kafka| kafka.cluster_id);
+        addresses.push(Address::new("kafka", "(from the admin API)", found));
+    }
     let found = addresses.iter().find_map(|one| one.cluster_id.clone());
     let cluster_id = context.cluster_id.clone().or(found);
     for one in &mut addresses {
@@ -56,45 +75,59 @@ pub(super) async fn run(session: &Session) -> Report {
         context: context.name.clone(),
         cluster_id,
         addresses,
+        identity,
     };
     render(&checked, context.kind)
 }
 
-async fn admin(session: &Session, address: &str) -> Address {
-    let probe = async {
-        let client = Client::connect(address, session.settings.timeouts).await?;
-        client
-            .with_timeout(client.node().status(NodeStatusRequest {}))
-            .await
-    };
-    let (cluster_id, error) = match probe.await {
-        Ok(status) if status.cluster_id.is_empty() => (
-            None,
-            Some("the node has not joined a cluster yet".to_owned()),
-        ),
-        Ok(status) => (Some(status.cluster_id), None),
-        Err(error) => (None, Some(error.message)),
-    };
-    Address {
-        listener: "admin",
-        address: address.to_owned(),
-        cluster_id,
-        error,
+impl Address {
+    /// `found` is the id of the cluster that has responded.
+    fn new(listener: &'static str, address: &str, found: Result<String, Failure>) -> Address {
+        let error = found.as_ref().err().map(|failure| &failure.error);
+        let is_access = |error: &&AdminError| {
+            matches!(
+                error.code,
+                Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument
+            ) && !error.hint.is_empty()
+        };
+        Address {
+            listener,
+            address: address.to_owned(),
+            error: error.map(|error| error.message.clone()),
+            hint: error.filter(is_access).map(|error| error.hint.clone()),
+            cluster_id: found.ok(),
+        }
     }
 }
 
-async fn kafka(session: &Session, address: &str) -> Address {
-    let addresses = [address.to_owned()];
-    let (cluster_id, error) = match Kafka::connect(&addresses, session.settings.timeouts).await {
-        Ok(kafka) => (Some(kafka.cluster_id), None),
-        Err(failure) => (None, Some(failure.error.message)),
+async fn admin(session: &Session, address: &str) -> Address {
+    let probe = async {
+        let client = session.connect(address).await?;
+        let status = client
+            .with_timeout(client.node().status(NodeStatusRequest {}))
+            .await?;
+        match status.cluster_id.is_empty() {
+            true => Err(Failure::new(
+                Code::NotReady,
+                "the node has not joined a cluster yet",
+            )),
+            false => Ok(status.cluster_id),
+        }
     };
-    Address {
-        listener: "kafka",
-        address: address.to_owned(),
-        cluster_id,
-        error,
-    }
+    let login = &session.settings.login;
+    let found = probe
+        .await
+        .map_err(|failure| match names_refusal(&failure.error.message) {
+            true => login.tls_failure(&failure.error.message),
+            false => login.record_refusal(Port::Admin, failure),
+        });
+    Address::new("admin", address, found)
+}
+
+async fn kafka(session: &Session, address: &str) -> Address {
+    let (addresses, settings) = ([address.to_owned()], &session.settings);
+    let connected = Kafka::connect(&addresses, settings.timeouts, &settings.login).await;
+    Address::new("kafka", address, connected.map(|kafka| kafka.cluster_id))
 }
 
 fn render(checked: &ContextCheck, kind: Kind) -> Report {
@@ -140,6 +173,24 @@ fn render(checked: &ContextCheck, kind: Kind) -> Report {
         report.verdict = Verdict::No;
     }
     report.headlines.push((tone, line));
+    report
+        .footers
+        .extend(checked.identity.iter().map(|identity| {
+            let role = identity.role.as_deref().unwrap_or("none");
+            (
+                Tone::Plain,
+                format!(
+                    "logged in as {} ({}), role {role}",
+                    identity.principal, identity.mechanism
+                ),
+            )
+        }));
+    let hints: BTreeSet<&String> = checked.addresses.iter().flat_map(|one| &one.hint).collect();
+    report.footers.extend(
+        hints
+            .iter()
+            .map(|hint| (Tone::Dim, format!("next: {hint}"))),
+    );
     if kind == Kind::Kafka {
         let line =
             "this context has no admin API: only topic, group, produce and consume work".to_owned();

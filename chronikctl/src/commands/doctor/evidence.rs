@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use chronik_admin::v1::{
     Clocks, ClusterView, ConfigDiff, GroupLags, LogDigest, OperationList, RaftHistory, RaftStatus,
-    System,
+    SecurityStatus, System,
 };
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -24,6 +24,7 @@ pub(crate) struct Evidence {
     pub(super) configs: ConfigDiff,
     pub(super) operations: OperationList,
     pub(super) lags: GroupLags,
+    pub(super) security: SecurityStatus,
     pub(super) nodes: BTreeMap<u64, NodeEvidence>,
     pub(super) gaps: Vec<Gap>,
 }
@@ -54,6 +55,7 @@ impl Evidence {
         reader.json("config-diff.json", &mut evidence.configs);
         reader.json("operations.json", &mut evidence.operations);
         reader.json("groups-lag.json", &mut evidence.lags);
+        reader.json("security-status.json", &mut evidence.security);
         for row in &evidence.view.nodes {
             let mut node = NodeEvidence::default();
             let name = |file: &str| format!("node-{}/{file}", row.node_id);

@@ -7,6 +7,7 @@ use chronik_admin::v1::{LeaderChanged, LogSummary, RaftGroup, RaftView};
 use super::Problem;
 use super::evidence::{Evidence, NodeEvidence};
 use super::outage::Outage;
+use super::security::check_security;
 use crate::clock;
 use crate::commands::check;
 use crate::commands::explain::{self, Cause};
@@ -14,7 +15,7 @@ use crate::commands::raft::{evidence, leader};
 use crate::output::{bytes, duration_ms, operand, plural};
 
 /// Maximum number of examples per finding.
-const MAX_EXAMPLES: usize = 5;
+pub(super) const MAX_EXAMPLES: usize = 5;
 /// Time within which a new term should have reached all replicas.
 const TERM_PROPAGATION_MS: u64 = 10_000;
 /// This many leader changes in the window are more than operators and restarts cause.
@@ -35,7 +36,7 @@ const WRITES_TOTAL_MIN_S: f64 = 15.0;
 
 /// Parts of log messages about conditions that other checks examine directly. If such a condition lasts, it is a
 /// finding already; otherwise it is over.
-const TRANSIENT_MESSAGES: [&str; 9] = [
+const TRANSIENT_MESSAGES: [&str; 11] = [
     "is suspected of failure",
     "electing new leaders",
     "stepping down as leader",
@@ -45,6 +46,9 @@ const TRANSIENT_MESSAGES: [&str; 9] = [
     "clusters never mix",
     "the disk is full; rejecting writes",
     "the disk has space again",
+    "TLS files are refused",
+    // Any stranger can cause this one.
+    "TLS handshake failed",
 ];
 /// Fewer stalls of the event loop than this are past events, such as one pause of a virtual machine.
 const MANY_STALLS: u64 = 5;
@@ -68,6 +72,7 @@ pub(super) fn examine(evidence: &Evidence) -> Vec<Problem> {
         check_versions,
         check_consumer_groups,
         check_processes,
+        check_security,
     ];
     causes.extend(checks.iter().flat_map(|check| check(evidence)));
     if !outage.is_ongoing() {

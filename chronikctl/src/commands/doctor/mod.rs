@@ -6,6 +6,7 @@
 mod evidence;
 mod examine;
 mod outage;
+mod security;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -206,6 +207,7 @@ fn severity(code: &str) -> Severity {
         | "NO_CLUSTER"
         | "DISK_FULL"
         | "DAMAGED"
+        | "CERTIFICATE_EXPIRED"
         | "LOG_ERRORS"
         | "OFFSET_OUT_OF_RANGE" => Severity::Critical,
         "DRAINED"

@@ -430,6 +430,22 @@ fn an_action_is_planned_then_confirmed_then_done() {
 }
 
 #[test]
+fn a_viewer_is_named_in_the_header_and_offered_no_actions() {
+    let mut state = with(data(4, true), Screen::Overview);
+    state.update(Event::Identified(chronik_admin::v1::Identity {
+        principal: "User:alice".to_owned(),
+        role: Some("viewer".to_owned()),
+        ..Default::default()
+    }));
+    press(&mut state, "A");
+    let shown = text(&state);
+    assert!(
+        shown.contains("as alice (viewer)") && shown.contains("your role is viewer"),
+        "{shown}"
+    );
+}
+
+#[test]
 fn reassignments_show_progress_rate_and_stall_cause() {
     let mut state = with(data(4, true), Screen::Reassign);
     for second in 1..=4 {

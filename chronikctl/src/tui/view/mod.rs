@@ -84,6 +84,16 @@ fn draw_header(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         canvas.palette.badge(verdict.tone),
     );
     let mut pieces = vec![(Tone::Strong, format!(" {}", options.context))];
+    pieces.extend(state.identity.iter().map(|identity| {
+        let (user, role) = (
+            identity.principal.trim_start_matches("User:"),
+            identity.role.as_deref(),
+        );
+        (
+            Tone::Plain,
+            format!(" as {user} ({})", role.unwrap_or("no role")),
+        )
+    }));
     let mut mark = |text: String| pieces.push((Tone::Warn, format!(" [{text}]")));
     let flags = [
         (options.is_protected, "PROTECTED"),

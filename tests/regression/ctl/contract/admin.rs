@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 
 use super::cluster::{FIXED_TIME_MS, FakeCluster, NODES};
 use super::environment::CLUSTER;
-use super::{placement, snapshots};
+use super::{placement, security, snapshots};
 
 /// A request as received.
 pub(super) enum AdminRequest {
@@ -111,6 +111,7 @@ fn handle(cluster: &FakeCluster, node: u64, method: &Method, request: &AdminRequ
         "Groups.Lag" => respond(group_lags()),
         other => match method.service {
             "Placement" => placement::handle(cluster, other, request),
+            "Security" => security::handle(cluster, other, request),
             "Snapshots" => snapshots::handle(cluster, other, request),
             _ => Err(unknown(other)),
         },

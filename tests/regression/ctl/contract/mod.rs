@@ -10,6 +10,7 @@ mod environment;
 mod kafka;
 mod placement;
 mod rules;
+mod security;
 mod snapshots;
 mod text;
 

@@ -73,6 +73,7 @@ pub(super) fn normalized(text: &str, names: &BTreeMap<String, String>) -> String
     let normalized = replace_shape(&normalized, "##:##:## UTC", "HH:MM:SS UTC", |_| true);
     let uuid = "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx";
     let normalized = replace_shape(&normalized, uuid, "UUID", |_| true);
+    let normalized = replace_shape(&normalized, "CA xxxxxxxxxxxxxxxx", "CA RANDOM", |_| true);
     let lines = normalized.lines().map(|line| spans(line) + "\n");
     lines.collect()
 }

@@ -18,6 +18,7 @@ use crate::commands::produce::send_batches;
 use crate::commands::topic::{EARLIEST, Offsets, find, leaders, require_offsets};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, decode, for_key};
+use crate::login::Login;
 use crate::output::note;
 use crate::session::Session;
 
@@ -31,6 +32,7 @@ const FETCH_BYTES: i32 = 8 << 10;
 pub(super) struct Target {
     bootstrap: Vec<String>,
     timeouts: Timeouts,
+    login: Login,
     started: Instant,
 }
 
@@ -39,12 +41,13 @@ impl Target {
         Target {
             bootstrap: cluster.bootstrap.split(',').map(str::to_owned).collect(),
             timeouts: session.settings.timeouts,
+            login: Login::new(cluster.access()),
             started: Instant::now(),
         }
     }
 
     pub(super) async fn connect(&self) -> Result<Kafka, Failure> {
-        Kafka::connect(&self.bootstrap, self.timeouts).await
+        Kafka::connect(&self.bootstrap, self.timeouts, &self.login).await
     }
 
     fn elapsed_seconds(&self) -> f64 {

@@ -1,0 +1,155 @@
+//! Findings about exposed ports, the authorization mode and certificates.
+
+use chronik_admin::v1::PortSecurity;
+
+use super::Evidence;
+use super::examine::MAX_EXAMPLES;
+use crate::clock;
+use crate::commands::explain::Cause;
+use crate::output::plural;
+
+const EXPIRY_WARNING_MS: u64 = 30 * 24 * 60 * 60 * 1000;
+const STATUS: &str = "chronikctl security status";
+const RENEW: &str = "replace the files (`chronikctl cert create-node --overwrite`); if it is the CA that expires, see `chronikctl cert create-ca --help`";
+
+pub(super) fn check_security(of: &Evidence) -> Vec<Cause> {
+    // The time of collection, so that a bundle gives the same findings later.
+    let now_ms = clock::parse_rfc3339(&of.taken_at).unwrap_or_default();
+    let expiry_within = |port: &PortSecurity, from_ms: u64, until_ms: u64| {
+        let at_ms = port
+            .certificate_expires_at_ms
+            .filter(|at_ms| (from_ms..until_ms).contains(at_ms))?;
+        Some(format!("valid until {}", clock::rfc3339(at_ms)))
+    };
+    let exposed = report_ports(
+        of,
+        "INSECURE_PORT",
+        "open to other hosts without TLS or authentication",
+        |port| {
+            (!port.secured && !port.loopback).then(|| format!("{} is {}", port.address, port.mode))
+        },
+    );
+    let expired = report_ports(
+        of,
+        "CERTIFICATE_EXPIRED",
+        "with an expired certificate",
+        |port| expiry_within(port, 0, now_ms),
+    );
+    let expiring = report_ports(
+        of,
+        "CERTIFICATE_EXPIRING",
+        "with a certificate that expires within 30 days",
+        |port| expiry_within(port, now_ms, now_ms + EXPIRY_WARNING_MS),
+    );
+    let refused = report_ports(
+        of,
+        "RELOAD_FAILED",
+        "with refused TLS files, on which a restart would fail",
+        |port| port.reload_error.clone(),
+    );
+    let causes = [
+        exposed.map(|cause| {
+            cause
+                .advise(
+                    "secure the cluster as in docs/security.md, then remove `security.insecure`",
+                )
+                .next(STATUS)
+        }),
+        expired.map(|cause| cause.advise(RENEW).next(STATUS)),
+        expiring.map(|cause| cause.advise(RENEW).next(STATUS)),
+        refused.map(|cause| {
+            cause
+                .advise("correct the files; the previous ones are still in use")
+                .next("chronikctl cert reload")
+        }),
+        check_authorization_mode(of),
+    ];
+    causes.into_iter().flatten().collect()
+}
+
+/// One finding for all ports of which `describe` has something to say.
+fn report_ports(
+    of: &Evidence,
+    code: &str,
+    problem: &str,
+    describe: impl Fn(&PortSecurity) -> Option<String>,
+) -> Option<Cause> {
+    let mut lines = Vec::new();
+    for node in &of.security.nodes {
+        for port in &node.ports {
+            lines.extend(
+                describe(port).map(|text| format!("node {}, {}: {text}", node.node_id, port.name)),
+            );
+        }
+    }
+    let message = format!("{} {problem}", plural(lines.len() as u64, "port"));
+    (!lines.is_empty())
+        .then(|| Cause::new(code, message).with(lines.into_iter().take(MAX_EXAMPLES)))
+}
+
+/// ACLs are of use only where a Kafka listener authenticates its clients.
+fn check_authorization_mode(of: &Evidence) -> Option<Cause> {
+    let mode = &of.security.authorization_mode;
+    let mut ports = of.security.nodes.iter().flat_map(|node| &node.ports);
+    (mode != "enforce" && ports.any(|port| port.kind == "kafka" && port.secured)).then(|| {
+        let message = format!(
+            "the authorization mode is {mode}: every Kafka client that logs in may do everything"
+        );
+        Cause::new("ACLS_NOT_ENFORCED", message)
+            .advise("create the ACLs, check the audit log in mode audit, then enforce them")
+            .next("chronikctl security mode enforce --dry-run")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_admin::v1::NodeSecurity;
+
+    use super::*;
+
+    /// The codes for one Kafka listener, at 2026-01-01.
+    fn codes(mode: &str, change: impl FnOnce(&mut PortSecurity)) -> Vec<String> {
+        let mut port = PortSecurity {
+            kind: "kafka".to_owned(),
+            secured: true,
+            ..PortSecurity::default()
+        };
+        change(&mut port);
+        let mut evidence = Evidence {
+            taken_at: "2026-01-01T00:00:00Z".to_owned(),
+            ..Evidence::default()
+        };
+        evidence.security.authorization_mode = mode.to_owned();
+        evidence.security.nodes.push(NodeSecurity {
+            ports: vec![port],
+            ..NodeSecurity::default()
+        });
+        check_security(&evidence)
+            .into_iter()
+            .map(|cause| cause.code)
+            .collect()
+    }
+
+    #[test]
+    fn a_plain_loopback_cluster_is_no_finding_but_an_exposed_or_unenforced_one_is() {
+        assert!(codes("off", |port| (port.secured, port.loopback) = (false, true)).is_empty());
+        assert_eq!(codes("off", |port| port.secured = false), ["INSECURE_PORT"]);
+        assert_eq!(codes("audit", |_| {}), ["ACLS_NOT_ENFORCED"]);
+    }
+
+    #[test]
+    fn certificates_are_judged_at_the_time_of_collection() {
+        let expiring = |time| {
+            codes("enforce", |port| {
+                port.certificate_expires_at_ms = clock::parse_rfc3339(time)
+            })
+        };
+        assert_eq!(expiring("2025-12-31T00:00:00Z"), ["CERTIFICATE_EXPIRED"]);
+        assert_eq!(expiring("2026-01-30T00:00:00Z"), ["CERTIFICATE_EXPIRING"]);
+        assert!(expiring("2026-02-01T00:00:00Z").is_empty());
+        assert_eq!(
+            codes("enforce", |port| port.reload_error = Some(String::new())),
+            ["RELOAD_FAILED"]
+        );
+    }
+}

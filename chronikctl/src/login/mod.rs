@@ -1,0 +1,297 @@
+//! The credentials with which a command opens its connections: read at first use, and renewed while it runs.
+
+mod access;
+mod source;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use chronik_admin::Code;
+use chronik_security::credentials::{Connector, Credentials, Sasl};
+use chronik_security::{Mechanism, Secret, api_token, jwt};
+
+use self::source::Source;
+use crate::clock;
+use crate::exit::Failure;
+use crate::output::prompt_secret;
+
+pub(crate) use access::{Access, flag_name};
+pub(crate) use source::{Interaction, read_new_password};
+
+/// For a command that runs while the terminal is in use.
+pub(crate) const UNATTENDED: Interaction = Interaction::Forbidden(Duration::from_secs(10));
+/// The shortest time between two reads of a source.
+const MIN_RENEWAL: Duration = Duration::from_secs(1);
+/// The pause after a command has failed to renew a token.
+const FAILED_RENEWAL: Duration = Duration::from_secs(10);
+/// For a token that does not say when it expires.
+const OPAQUE_RENEWAL: Duration = Duration::from_secs(300);
+/// How long refused credentials are not sent again. Nodes limit the failed logins of an address.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(30);
+
+/// Clones share what was read, so a prompt or a password command runs once.
+#[derive(Clone, Debug)]
+pub(crate) struct Login {
+    access: Rc<Access>,
+    /// A failure is kept too, so that no prompt is repeated.
+    loaded: Rc<RefCell<Option<Result<Loaded, Failure>>>>,
+    /// The security protocol of the Kafka listener, if the admin API has reported it.
+    kafka_protocol: Option<String>,
+}
+
+/// The two ports judge credentials separately.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Port {
+    Admin,
+    Kafka,
+}
+
+#[derive(Debug)]
+struct Loaded {
+    connector: Connector,
+    /// When to read the source again.
+    renewal: Option<Instant>,
+    /// By port.
+    refusals: [Option<(Instant, Failure)>; 2],
+}
+
+impl Login {
+    pub(crate) fn new(access: Access) -> Login {
+        Login {
+            access: Rc::new(access),
+            loaded: Rc::default(),
+            kafka_protocol: None,
+        }
+    }
+
+    /// The same login for a Kafka listener, which may take only a part of the credentials.
+    pub(crate) fn for_listener(&self, protocol: &str) -> Login {
+        Login {
+            kafka_protocol: Some(protocol.to_owned()),
+            ..self.clone()
+        }
+    }
+
+    /// Reads the credentials, unless that was done before.
+    pub(crate) fn load(&self, interaction: Interaction) -> Result<(), Failure> {
+        let mut loaded = self.loaded.borrow_mut();
+        let loaded = loaded.get_or_insert_with(|| Loaded::read(&self.access, interaction));
+        loaded.as_ref().map(drop).map_err(Failure::clone)
+    }
+
+    /// The credentials for a connection that is opened now.
+    pub(crate) fn connector(&self, port: Port) -> Result<Connector, Failure> {
+        let mut loaded = self.loaded.borrow_mut();
+        let loaded = loaded.get_or_insert_with(|| Loaded::read(&self.access, Interaction::Allowed));
+        let loaded = loaded.as_mut().map_err(|failure| failure.clone())?;
+        if loaded.renewal.is_some_and(|at| at <= Instant::now()) {
+            loaded.renew(&self.access);
+        }
+        match (&loaded.refusals[port as usize], port) {
+            (Some((at, refusal)), _) if at.elapsed() < REFUSAL_PAUSE => Err(refusal.clone()),
+            (_, Port::Admin) => Ok(loaded.connector.clone()),
+            (_, Port::Kafka) => self.narrow_for_kafka(&loaded.connector),
+        }
+    }
+
+    /// Adds the next step to a refusal of the credentials, and keeps them from being sent again at once.
+    pub(crate) fn record_refusal(&self, port: Port, failure: Failure) -> Failure {
+        if failure.error.code != Code::Unauthenticated {
+            return failure;
+        }
+        let access = &self.access;
+        let failure = failure.hint(match (&access.sasl_user, &access.token_from, &access.tls_cert) {
+            (Some(user), ..) => format!("check the password of {user}; chronikctl context show --explain says where it comes from"),
+            (_, Some(_), _) => "get a new token; chronikctl context show --explain says where it comes from".to_owned(),
+            (.., Some(_)) => "check the client certificate, or log in with --sasl-user NAME".to_owned(),
+            _ => "log in with --sasl-user NAME, --token-from SOURCE or --tls-cert FILE; chronikctl context add saves them".to_owned(),
+        });
+        if let Some(Ok(loaded)) = &mut *self.loaded.borrow_mut() {
+            loaded.refusals[port as usize] = Some((Instant::now(), failure.clone()));
+        }
+        failure
+    }
+
+    /// The failure for TLS handshakes that no node has accepted: a setting must change, so a retry is useless.
+    pub(crate) fn tls_failure(&self, explanation: &str) -> Failure {
+        Failure::new(Code::Unauthenticated, explanation).hint(match self.access.tls_files() {
+            None => "add --tls-ca FILE with the cluster's CA, or --tls for a public one; chronikctl context add saves it",
+            Some(_) => "check --tls-ca, --tls-cert and the addresses; chronikctl context show --explain says where they come from",
+        })
+    }
+
+    fn narrow_for_kafka(&self, connector: &Connector) -> Result<Connector, Failure> {
+        let Credentials { tls, sasl } = connector.credentials();
+        let protocol = self.kafka_protocol.as_deref().unwrap_or("sasl_ssl");
+        // An API token is valid only on the admin port.
+        let is_usable = |sasl: &&Sasl| match sasl {
+            Sasl::Token(token) => !token.expose().starts_with(api_token::PREFIX),
+            Sasl::Password { .. } => true,
+        };
+        let sasl = sasl
+            .as_ref()
+            .filter(|_| protocol.starts_with("sasl"))
+            .filter(is_usable);
+        match (tls.is_none() || protocol.ends_with("ssl"), sasl) {
+            (true, Some(_)) => Ok(connector.clone()),
+            (true, None) => Ok(connector.without_login()),
+            (false, sasl) => new_connector(Credentials {
+                tls: None,
+                sasl: sasl.cloned(),
+            }),
+        }
+    }
+}
+
+impl Loaded {
+    fn read(access: &Access, interaction: Interaction) -> Result<Loaded, Failure> {
+        let (sasl, pause) = read_sasl(access, interaction)?.unzip();
+        let tls = access.tls_files();
+        Ok(Loaded {
+            connector: new_connector(Credentials { tls, sasl })?,
+            renewal: pause
+                .flatten()
+                .and_then(|pause| Instant::now().checked_add(pause)),
+            refusals: [None, None],
+        })
+    }
+
+    /// If the source fails, the present secret stays in use: it may still be valid.
+    fn renew(&mut self, access: &Access) {
+        let credentials = |connector: &Connector| connector.credentials().clone();
+        let is_same = |new: &Loaded| credentials(&new.connector) == credentials(&self.connector);
+        match Loaded::read(access, UNATTENDED) {
+            Ok(new) if is_same(&new) => self.renewal = new.renewal,
+            Ok(new) => *self = new,
+            Err(_) => self.renewal = Some(Instant::now() + FAILED_RENEWAL),
+        }
+    }
+}
+
+/// Also returns the time after which the source is to be read again.
+fn read_sasl(
+    access: &Access,
+    interaction: Interaction,
+) -> Result<Option<(Sasl, Option<Duration>)>, Failure> {
+    let Some(mechanism) = access.mechanism()? else {
+        return Ok(None);
+    };
+    let is_token = mechanism == Mechanism::OauthBearer;
+    let (user, source) = (
+        access.sasl_user.clone().unwrap_or_default(),
+        access.source()?,
+    );
+    let secret = match (&source, interaction) {
+        (Some(source), _) => {
+            Some(source.read(if is_token { "token" } else { "password" }, interaction)?)
+        }
+        (None, Interaction::Allowed) => prompt_secret(&format!("Password for {user}:"))?,
+        (None, Interaction::Forbidden(_)) => None,
+    };
+    let secret = secret.ok_or_else(|| {
+        Failure::usage(format!(
+            "no password for user {user}, and no terminal for a prompt"
+        ))
+        .hint("add --password-from file:PATH, env:NAME or command:LINE")
+    })?;
+    let pause = match source {
+        // A pipe can be read only once.
+        Some(Source::File(path)) if path.is_file() => Some(MIN_RENEWAL),
+        Some(Source::Command(_)) if is_token => Some(renewal_pause(&secret, clock::wall_ms())),
+        _ => None,
+    };
+    let sasl = match is_token {
+        true => Sasl::Token(secret),
+        false => Sasl::Password {
+            mechanism,
+            user,
+            password: secret,
+        },
+    };
+    Ok(Some((sasl, pause)))
+}
+
+/// Three quarters of the token's remaining life: before a Kafka connection would log in again with it.
+fn renewal_pause(token: &Secret, now_ms: u64) -> Duration {
+    match jwt::unverified_expiry_ms(token).map(|expiry| expiry.checked_sub(now_ms)) {
+        Some(Some(left)) => Duration::from_millis(left / 4 * 3).max(MIN_RENEWAL),
+        Some(None) => FAILED_RENEWAL,
+        None => OPAQUE_RENEWAL,
+    }
+}
+
+fn new_connector(credentials: Credentials) -> Result<Connector, Failure> {
+    Connector::new(credentials).map_err(|error| {
+        Failure::usage(error.to_string()).hint("chronikctl context show --explain")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    /// Returns a login whose source prints `secret-1`, `secret-2` and so on.
+    fn counting(dir: &tempfile::TempDir, user: Option<&str>) -> Login {
+        let file = dir.path().join("runs").display().to_string();
+        let source = Some(format!(
+            "command:echo >> '{file}'; echo secret-$(wc -l < '{file}')"
+        ));
+        Login::new(Access {
+            sasl_user: user.map(str::to_owned),
+            password_from: source.clone().filter(|_| user.is_some()),
+            token_from: source.filter(|_| user.is_none()),
+            ..Access::default()
+        })
+    }
+
+    fn make_renewal_due(login: &Login) {
+        let mut loaded = login.loaded.borrow_mut();
+        let loaded = loaded.as_mut().unwrap().as_mut().unwrap();
+        loaded.renewal = loaded.renewal.map(|_| Instant::now());
+    }
+
+    #[test]
+    fn a_password_command_runs_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let login = counting(&dir, Some("alice"));
+        login.load(UNATTENDED).unwrap();
+        make_renewal_due(&login);
+        login
+            .for_listener("sasl_plaintext")
+            .connector(Port::Kafka)
+            .unwrap();
+        assert_eq!(fs::read_to_string(dir.path().join("runs")).unwrap(), "\n");
+    }
+
+    #[test]
+    fn a_refused_token_is_not_used_on_that_port_until_it_is_renewed() {
+        let dir = tempfile::tempdir().unwrap();
+        let login = counting(&dir, None);
+        let token = |port| {
+            login
+                .connector(port)
+                .map(|it| it.credentials().sasl.clone())
+                .ok()
+                .flatten()
+        };
+        assert_eq!(token(Port::Kafka), Some(Sasl::Token("secret-1".into())));
+        login.record_refusal(Port::Kafka, Failure::new(Code::Unauthenticated, "expired"));
+        assert!(token(Port::Kafka).is_none() && token(Port::Admin).is_some());
+        make_renewal_due(&login);
+        assert_eq!(token(Port::Kafka), Some(Sasl::Token("secret-2".into())));
+    }
+
+    #[test]
+    fn a_jwt_is_renewed_before_it_expires() {
+        let token = jwt::TestSigner::new("key")
+            .sign(&serde_json::json!({ "exp": 1_100 }))
+            .into();
+        assert_eq!(renewal_pause(&token, 1_000_000), Duration::from_secs(75));
+        assert_eq!(renewal_pause(&token, 1_099_999), MIN_RENEWAL);
+        assert_eq!(renewal_pause(&token, 2_000_000), FAILED_RENEWAL);
+        assert_eq!(renewal_pause(&"opaque".into(), 0), OPAQUE_RENEWAL);
+    }
+}
