@@ -13,7 +13,7 @@ use super::{CHANGE_BOUND, Ended, command, run};
 use crate::support::{server, test_dir};
 
 /// A local cluster's default ports are machine-wide, so only one test at a time may use them.
-static PORTS: Mutex<()> = Mutex::new(());
+pub(crate) static PORTS: Mutex<()> = Mutex::new(());
 
 #[test]
 fn a_local_cluster_shows_its_logs_and_is_reset() {
@@ -78,6 +78,7 @@ fn cluster_up_starts_three_nodes_and_is_idempotent() {
     let again = ctl(&["cluster", "up", "-o", "json"]);
     let status = ctl(&["status", "-o", "json"]);
     let other = ctl(&["cluster", "up", "--nodes", "2"]);
+    let secured = ctl(&["cluster", "up", "--secure"]);
     let down = ctl(&["cluster", "down", "-o", "json"]);
     for output in [&up, &down] {
         assert_matches_schema(output, &ctl);
@@ -87,7 +88,7 @@ fn cluster_up_starts_three_nodes_and_is_idempotent() {
     assert_eq!((first.len(), pids(&again.data())), (3, first));
     assert!(pids(&down.data()).is_empty());
     assert_eq!(status.data()["nodes"].as_array().map(Vec::len), Some(3));
-    assert_eq!(other.code, 1, "{other:?}");
+    assert_eq!((other.code, secured.code), (1, 1), "{other:?} {secured:?}");
     let log = dir
         .path()
         .join(".local/share/chronik/clusters/local/node-1/chronik-server.log");

@@ -29,6 +29,8 @@ use tempfile::TempDir;
 
 use crate::support::{TestDir, chronikctl, server, test_dir, tolerant_options};
 
+pub(crate) use local::PORTS as LOCAL_PORTS;
+
 const ALL: [usize; 3] = [1, 2, 3];
 /// Upper bound for any run of the tool, even one that waits for something on a busy machine.
 const RUN_BOUND: Duration = Duration::from_secs(120);
