@@ -1,9 +1,11 @@
-//! The accept loop of all three listeners: a cap on open connections, and which one is closed when the cap is reached.
+//! The accept loop of all ports: caps on open connections, and which one is closed when a cap is reached.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::future::poll_fn;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
@@ -18,7 +20,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Minimum time between two warnings of one listener.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What happens to a new connection when the listener is at its cap.
+/// What happens to a new connection when the listener, or the client's address, is at its cap.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum WhenFull {
     /// The connection that has been idle longest is closed; if all are busy, the new one is.
@@ -32,13 +34,26 @@ pub(crate) enum WhenFull {
 pub(crate) struct Connections {
     listener: Listener,
     cap: usize,
+    address_cap: usize,
     when_full: WhenFull,
     tasks: JoinSet<()>,
-    open: HashMap<Id, (AbortHandle, Activity)>,
+    open: HashMap<Id, Open>,
+    /// Has only the addresses of `open`.
+    open_by_address: HashMap<IpAddr, usize>,
     created_at: Instant,
-    warned_at: Option<Instant>,
+    warnings: WarningLimit,
     metrics: Arc<Metrics>,
 }
+
+struct Open {
+    task: AbortHandle,
+    activity: Activity,
+    address: IpAddr,
+}
+
+/// Limits a warning that clients can cause.
+#[derive(Default)]
+pub(crate) struct WarningLimit(Option<Instant>);
 
 /// Lets a connection's task mark the connection as busy. A new connection is idle.
 #[derive(Clone, Debug)]
@@ -67,13 +82,21 @@ impl Connections {
         Connections {
             listener,
             cap,
+            address_cap: usize::MAX,
             when_full,
             tasks: JoinSet::new(),
             open: HashMap::new(),
+            open_by_address: HashMap::new(),
             created_at: Instant::now(),
-            warned_at: None,
+            warnings: WarningLimit::default(),
             metrics,
         }
+    }
+
+    /// An address at this cap can replace only its own connections.
+    pub(crate) fn with_address_cap(mut self, cap: usize) -> Connections {
+        self.address_cap = cap;
+        self
     }
 
     /// Accepts and serves connections until the future is dropped. Open connections live on in `self`.
@@ -84,26 +107,60 @@ impl Connections {
     ) where
         F: Future<Output = ()> + Send + 'static,
     {
+        let serve = |_, tcp, client, activity| serve(tcp, client, activity);
+        self.accept_any(vec![socket], serve).await;
+    }
+
+    /// The same for several sockets; `serve` also gets the position of the one that the client connected to.
+    pub(crate) async fn accept_any<F>(
+        &mut self,
+        sockets: Vec<TcpListener>,
+        mut serve: impl FnMut(usize, TcpStream, SocketAddr, Activity) -> F,
+    ) where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let mut position = 0;
         loop {
+            // The sockets take turns, so that a flood on one does not starve the others.
+            let next = poll_fn(|context| {
+                for _ in 0..sockets.len() {
+                    position = (position + 1) % sockets.len();
+                    if let Poll::Ready(accepted) = sockets[position].poll_accept(context) {
+                        return Poll::Ready(accepted);
+                    }
+                }
+                Poll::Pending
+            });
             let accepted = tokio::select! {
                 biased;
                 Some(ended) = self.tasks.join_next_with_id() => {
                     self.remove(ended);
                     continue;
                 }
-                accepted = socket.accept() => accepted,
+                accepted = next => accepted,
             };
             match accepted {
                 Ok((stream, client)) => {
                     // If no slot can be freed, close it at once: a client left in the backlog would hang.
                     if self.free_slot(client).await {
                         let activity = Activity::new(self.created_at);
-                        let task = self.tasks.spawn(serve(stream, client, activity.clone()));
-                        self.open.insert(task.id(), (task, activity));
+                        let task =
+                            self.tasks
+                                .spawn(serve(position, stream, client, activity.clone()));
+                        let address = network_of(client.ip());
+                        *self.open_by_address.entry(address).or_default() += 1;
+                        self.open.insert(
+                            task.id(),
+                            Open {
+                                task,
+                                activity,
+                                address,
+                            },
+                        );
                     }
                 }
                 Err(error) => {
-                    if self.may_warn() {
+                    if self.warnings.may_warn() {
                         warn!(listener = ?self.listener, %error, "cannot accept connections; retrying");
                     }
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -121,53 +178,75 @@ impl Connections {
 
     /// Whether one more connection fits, if necessary after closing another.
     async fn free_slot(&mut self, client: SocketAddr) -> bool {
-        if self.open.len() < self.cap {
+        let address = network_of(client.ip());
+        let of_address = self.open_by_address.get(&address).copied().unwrap_or(0);
+        let crowded = (of_address >= self.address_cap).then_some(address);
+        if crowded.is_none() && self.open.len() < self.cap {
             return true;
         }
-        self.report_full(client);
-        let Some(victim) = self.choose_victim() else {
+        let cap = crowded.map_or(self.cap, |_| self.address_cap);
+        self.report_full(client, cap, crowded.is_some());
+        let Some(victim) = self.choose_victim(crowded, cap) else {
             return false;
         };
+        let id = victim.id();
         victim.abort();
         // The descriptor is released only when the task has ended.
-        if let Some(ended) = self.tasks.join_next_with_id().await {
+        while self.open.contains_key(&id)
+            && let Some(ended) = self.tasks.join_next_with_id().await
+        {
             self.remove(ended);
         }
         true
     }
 
-    fn choose_victim(&self) -> Option<&AbortHandle> {
+    /// Chooses among the connections of one address, or of all.
+    fn choose_victim(&self, address: Option<IpAddr>, cap: usize) -> Option<&AbortHandle> {
         let connections = |is_busy: bool| {
-            let all = self.open.values();
-            all.filter(move |(_, activity)| activity.is_busy() == is_busy)
+            self.open.values().filter(move |open| {
+                open.activity.is_busy() == is_busy
+                    && address.is_none_or(|address| address == open.address)
+            })
         };
         let oldest = |is_busy: bool| {
-            connections(is_busy).min_by_key(|(_, activity)| activity.0.changed_ns.load(Relaxed))
+            connections(is_busy).min_by_key(|open| open.activity.0.changed_ns.load(Relaxed))
         };
         let victim = match self.when_full {
             WhenFull::EvictIdle => oldest(false),
-            WhenFull::EvictAny => oldest(connections(false).count() * 4 < self.cap),
+            WhenFull::EvictAny => oldest(connections(false).count() * 4 < cap),
         };
-        victim.map(|(task, _)| task)
+        victim.map(|open| &open.task)
     }
 
-    fn report_full(&mut self, client: SocketAddr) {
-        let (listener, cap) = (self.listener, self.cap);
-        self.metrics.listener.full.at(listener).increment();
+    fn report_full(&mut self, client: SocketAddr, cap: usize, is_of_address: bool) {
+        let listener = self.listener;
+        let (counter, scope) = match is_of_address {
+            true => (
+                &self.metrics.listener.address_full,
+                " for the client's address",
+            ),
+            false => (&self.metrics.listener.full, ""),
+        };
+        counter.at(listener).increment();
         if listener == Listener::Kafka {
             self.metrics.kafka.closed.at(Closing::Rejected).increment();
         }
-        match self.may_warn() {
+        match self.warnings.may_warn() {
             true => {
-                warn!(?listener, cap, %client, "connection limit reached; closing a connection for each new one")
+                warn!(?listener, cap, %client, "connection limit reached{scope}; closing a connection for each new one")
             }
-            false => debug!(?listener, cap, %client, "connection limit reached"),
+            false => debug!(?listener, cap, %client, "connection limit reached{scope}"),
         }
     }
 
     fn remove(&mut self, ended: Result<(Id, ()), JoinError>) {
         let id = ended.as_ref().map_or_else(JoinError::id, |(id, ())| *id);
-        self.open.remove(&id);
+        if let Some(Open { address, .. }) = self.open.remove(&id) {
+            match self.open_by_address.get_mut(&address) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => _ = self.open_by_address.remove(&address),
+            }
+        }
         if let Err(error) = ended
             && error.is_panic()
         {
@@ -175,13 +254,21 @@ impl Connections {
             warn!(listener = ?self.listener, %error, "a connection's task failed; the connection is closed");
         }
     }
+}
 
-    fn may_warn(&mut self) -> bool {
-        let is_due = self
-            .warned_at
-            .is_none_or(|at| at.elapsed() >= WARN_INTERVAL);
+/// The address under which a client is limited: one IPv6 host can use any address of its /64 network.
+pub(crate) fn network_of(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V4(address) => address.into(),
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
+    }
+}
+
+impl WarningLimit {
+    pub(crate) fn may_warn(&mut self) -> bool {
+        let is_due = self.0.is_none_or(|at| at.elapsed() >= WARN_INTERVAL);
         if is_due {
-            self.warned_at = Some(Instant::now());
+            self.0 = Some(Instant::now());
         }
         is_due
     }

@@ -25,6 +25,12 @@ pub const OPEN_LOG_FILES_MAX: u64 = 4096;
 
 /// The largest request that carries no records; group members and topic lists are far smaller.
 pub const CONTROL_FRAME_BYTES: usize = 16 << 20;
+/// The largest message of a client that has not logged in.
+pub const LOGIN_FRAME_BYTES: usize = 64 << 10;
+/// Memory for all such messages, other than those that fit the reserve of their own connection.
+pub const LOGIN_BUDGET_BYTES: u64 = 16 << 20;
+/// Time allowed for a SASL login, or a re-authentication.
+pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of requests of one connection that were read and not yet responded to.
 pub const CONNECTION_REQUESTS: usize = 128;
 /// Bytes of responses queued for a slow reader before its connection is no longer read.

@@ -114,7 +114,7 @@ fn restart() -> io::Error {
 }
 
 fn run_watchdog(args: WatchdogArgs) -> ExitCode {
-    match watchdog::run(args) {
+    match watchdog::run(&args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let process = args.process;

@@ -5,13 +5,14 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::MAX_WAIT;
+use crate::accept::network_of;
 
 /// The limit is per minute, and a minute's worth may be used at once.
 const BURST: Duration = Duration::from_secs(60);
@@ -106,13 +107,5 @@ impl Failures {
             true => self.until.saturating_duration_since(now + BURST),
             false => Duration::ZERO,
         }
-    }
-}
-
-/// One IPv6 host can use any address of its /64 network.
-fn network_of(address: IpAddr) -> IpAddr {
-    match address {
-        IpAddr::V4(_) => address,
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
     }
 }

@@ -49,8 +49,6 @@ use crate::telemetry::metrics::Metrics;
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub node: NodeId,
-    /// The address advertised to clients.
-    pub kafka_address: (String, u16),
     /// Differs on every start of the process.
     pub boot: u64,
     pub auto_create_topics: bool,

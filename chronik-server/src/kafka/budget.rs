@@ -1,10 +1,14 @@
 //! Memory budgets shared by all connections of the node: bytes are reserved before use and released on drop.
 
+use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
+
+use crate::accept::network_of;
 
 /// Reservations are rounded up to this.
 pub(super) const UNIT_BYTES: usize = 1 << 10;
@@ -12,16 +16,25 @@ pub(super) const UNIT_BYTES: usize = 1 << 10;
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The largest request of each size class, and the eighths of `limits.queued_request_bytes` that the class gets.
 const SIZE_CLASSES: [(usize, u64); 3] = [(2 << 20, 4), (16 << 20, 1), (usize::MAX, 3)];
+/// Requests from one address that may be in a class's queue at once, so that another address waits behind only these.
+const QUEUED_PER_ADDRESS: usize = 4;
+/// Addresses are hashed to this many groups, which needs no table of addresses.
+const ADDRESS_GROUPS: usize = 256;
 
 /// Memory for requests, with a separate budget per size class, so that a request never queues behind much larger ones.
 #[derive(Clone, Debug)]
 pub(super) struct RequestBudget {
     classes: [SizeClass; SIZE_CLASSES.len()],
+    hasher: RandomState,
+    /// Of the client that this handle is for.
+    address_group: usize,
 }
 
 #[derive(Clone, Debug)]
 struct SizeClass {
     budget: Budget,
+    /// Places in the queue of `budget`, for each group of addresses.
+    places: Arc<[Semaphore]>,
     /// The sum of all [`StalledBytes`] of this class.
     stalled_bytes: Arc<AtomicUsize>,
     /// A quarter of the class, or less if that would leave no room for its largest request.
@@ -99,12 +112,38 @@ impl RequestBudget {
             let bytes = ((total_bytes / 8 * eighths) as usize).max(largest + UNIT_BYTES);
             SizeClass {
                 budget: Budget::new(bytes as u64),
+                places: (0..ADDRESS_GROUPS)
+                    .map(|_| Semaphore::new(QUEUED_PER_ADDRESS))
+                    .collect(),
                 stalled_bytes: Arc::default(),
                 stalled_limit_bytes: (bytes / 4).min(bytes - largest),
             }
         };
         RequestBudget {
             classes: SIZE_CLASSES.map(class),
+            hasher: RandomState::new(),
+            address_group: 0,
+        }
+    }
+
+    /// A handle for the requests from one address.
+    pub(super) fn for_address(&self, address: IpAddr) -> RequestBudget {
+        let address_group = self.hasher.hash_one(network_of(address)) as usize % ADDRESS_GROUPS;
+        RequestBudget {
+            address_group,
+            ..self.clone()
+        }
+    }
+
+    /// Waits until a request of this length can be reserved. Addresses take turns, however many connections each has.
+    pub(super) fn take_in_turn(
+        &self,
+        len: usize,
+    ) -> impl Future<Output = Result<Reservation, AcquireError>> + use<> {
+        let (class, group) = (self.size_class(len).clone(), self.address_group);
+        async move {
+            let _place = class.places[group].acquire().await?;
+            class.budget.take(len).await
         }
     }
 
@@ -138,4 +177,35 @@ impl RequestBudget {
 
 fn units(bytes: usize) -> u32 {
     u32::try_from(bytes.div_ceil(UNIT_BYTES)).expect("a reservation is below 4 TiB")
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_request_waits_behind_only_a_few_from_another_address() {
+        const LEN: usize = 1 << 20;
+        let flooding = RequestBudget::new(8 << 20, LEN);
+        let other = RequestBudget {
+            address_group: 1,
+            ..flooding.clone()
+        };
+        let everything = flooding.class_of(LEN).try_take(4 * LEN).unwrap();
+        let mut flood: Vec<_> = (0..100)
+            .map(|_| flooding.take_in_turn(LEN).boxed())
+            .collect();
+        assert!(
+            flood
+                .iter_mut()
+                .all(|waiting| waiting.now_or_never().is_none())
+        );
+        let mut waiting = other.take_in_turn(LEN).boxed();
+        assert!((&mut waiting).now_or_never().is_none());
+        drop(everything);
+        drop(flood.remove(0).now_or_never().unwrap());
+        assert!(waiting.now_or_never().is_some());
+    }
 }

@@ -1,25 +1,33 @@
-//! One client connection: reads pipelined requests and responds in request order.
+//! One client connection: after its login, reads pipelined requests and responds in request order.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
+use chronik_security::tls::{TlsError, starts_tls_record};
+use kafka_protocol::messages::ApiKey;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use crate::accept::{Activity, Busy};
+use crate::auth::Unavailable;
 use crate::telemetry::metrics::{Closing, Direction, Operation};
 
 use super::budget::STALL_TIMEOUT;
-use super::codec::frame::{FrameError, FrameReader, RequestFrame};
+use super::codec::frame::{FrameError, FrameReader, RequestFrame, api_key};
 use super::dispatch::{self, CloseReason, Outcome, Reply, RequestError};
 use super::in_flight::InFlight;
+use super::login::Login;
 use super::outbox::Outbox;
 use super::request_context::{Client, RequestContext};
 use super::request_order::RequestOrder;
 use super::unanswered::Unanswered;
 use super::{CHECKS_PER_TIMEOUT, KafkaContext, stopped};
+
+/// A longer SaslHandshake starts no re-authentication: it is kept outside the request budget until earlier requests end.
+const HANDSHAKE_BYTES: usize = 4 << 10;
 
 /// The limits of one connection.
 #[derive(Clone, Debug)]
@@ -51,6 +59,18 @@ pub(super) enum ConnectionError {
     Write(#[source] std::io::Error),
     #[error("{wait:?} took longer than {limit:?}")]
     Timeout { wait: Wait, limit: Duration },
+    #[error("the client left during its login")]
+    LeftDuringLogin,
+    #[error("the node is shutting down")]
+    Stopping,
+    #[error("login refused: {0}")]
+    LoginRefused(String),
+    #[error(transparent)]
+    AuthUnavailable(#[from] Unavailable),
+    #[error("its user was deleted")]
+    UserDeleted,
+    #[error("its certificate is no longer trusted: {0}")]
+    Untrusted(TlsError),
 }
 
 impl ConnectionError {
@@ -73,13 +93,25 @@ impl ConnectionError {
             ConnectionError::Reply(CloseReason::Isolated) => Closing::CutOff,
             ConnectionError::Reply(CloseReason::Unencodable(_)) => Closing::Network,
             ConnectionError::Timeout { wait, .. } => wait.closing(),
+            ConnectionError::LeftDuringLogin => Closing::Client,
+            ConnectionError::Stopping => Closing::Stopping,
+            ConnectionError::LoginRefused(_) => Closing::Unauthenticated,
+            ConnectionError::AuthUnavailable(_) => Closing::AuthUnavailable,
+            ConnectionError::UserDeleted | ConnectionError::Untrusted(_) => Closing::Revoked,
         }
+    }
+
+    /// Whether what was taken for the length of a frame is the beginning of a TLS record.
+    pub(super) fn is_tls_hello(&self) -> bool {
+        matches!(self, ConnectionError::RequestFrame(FrameError::TooLarge { announced, .. })
+            if starts_tls_record(&(*announced as u32).to_be_bytes()))
     }
 }
 
 /// What a connection may wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wait {
+    Login,
     Idle,
     RequestFrame,
     ResponseWrite,
@@ -89,16 +121,17 @@ pub(super) enum Wait {
 impl Wait {
     fn closing(self) -> Closing {
         match self {
+            Wait::Login => Closing::Unauthenticated,
             Wait::Idle | Wait::RequestFrame => Closing::Idle,
             Wait::ResponseWrite => Closing::SlowReader,
             Wait::Drain => Closing::Stopping,
         }
     }
 
-    /// The operation whose timeout metric is incremented; none for an idle connection.
+    /// The operation whose timeout metric is incremented; none for a connection that is not in use.
     fn operation(self) -> Option<Operation> {
         match self {
-            Wait::Idle => None,
+            Wait::Login | Wait::Idle => None,
             Wait::RequestFrame => Some(Operation::RequestRead),
             Wait::ResponseWrite => Some(Operation::ResponseWrite),
             Wait::Drain => Some(Operation::Drain),
@@ -110,16 +143,39 @@ impl Wait {
 pub(super) async fn serve(
     kafka: Arc<KafkaContext>,
     (source, mut target): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
-    client: Client,
+    mut client: Client,
     activity: Activity,
     stopping: watch::Receiver<bool>,
 ) -> Result<Closing, ConnectionError> {
-    let mut reader = FrameReader::new(
-        source,
-        kafka.limits().frame.clone(),
-        kafka.request_budget().clone(),
-    );
-    let mut state = ConnectionState::new(kafka, client, activity);
+    let budget = kafka.request_budget().for_address(client.address.ip());
+    let mut reader = FrameReader::new(source, kafka.limits().frame.clone(), budget);
+    let protocol = client.listener.settings().protocol;
+    let mut session_expires_at = None;
+    if protocol.has_sasl() {
+        let login = Login::new(&kafka, &client, &mut reader, &mut target);
+        let session = login.run(None, stopping.clone()).await?;
+        (client.identity, session_expires_at) = (session.identity, session.expires_at);
+        client.connected_at = Instant::now();
+    }
+    let _tracked = kafka
+        .auth()
+        .track_connection(&client.identity, protocol.has_tls());
+    let user_deleted = kafka.auth().user_deleted(&client.identity);
+    let mut state = ConnectionState::new(kafka, client, activity, session_expires_at);
+    tokio::select! {
+        biased;
+        () = user_deleted => Err(ConnectionError::UserDeleted),
+        served = serve_requests(&mut state, &mut reader, &mut target, &stopping) => served,
+    }
+}
+
+async fn serve_requests(
+    state: &mut ConnectionState,
+    reader: &mut FrameReader<impl AsyncRead + Unpin>,
+    target: &mut (impl AsyncWrite + Unpin),
+    stopping: &watch::Receiver<bool>,
+) -> Result<Closing, ConnectionError> {
+    let mut closing = Closing::Client;
     let mut timeout_check = check_every(state.kafka.limits().check_interval());
     let mut memory_check = check_every(STALL_TIMEOUT);
     let mut watched = stopping.clone();
@@ -128,12 +184,23 @@ pub(super) async fn serve(
         tokio::select! {
             biased;
             outcome = state.in_flight.next(), if state.may_finish() => state.finish(outcome)?,
-            written = state.outbox.write_some(&mut target), if !state.outbox.is_empty() => {
+            written = state.outbox.write_some(target), if !state.outbox.is_empty() => {
                 state.sent(written.map_err(ConnectionError::Write)?);
             }
             () = state.order.resume_reading(), if state.order.is_reading_paused() => {}
             frame = reader.next(), if state.may_read() => match frame? {
-                Some(frame) => state.begin(frame)?,
+                Some(frame) if state.renews_session(&frame) => state.handshake = Some(frame.bytes),
+                Some(_) if state.session_expires_at.is_some_and(|at| at <= Instant::now()) => {
+                    closing = Closing::SessionExpired;
+                    timeout_check = state.no_more_requests();
+                }
+                Some(frame) => {
+                    if !state.may_authorize && api_key(&frame.bytes) != Some(ApiKey::ApiVersions as i16) {
+                        state.kafka.auth().await_catalog(&state.client.identity).await?;
+                        state.may_authorize = true;
+                    }
+                    state.begin(frame)?;
+                }
                 None => timeout_check = state.no_more_requests(),
             },
             () = &mut stop, if state.reading => timeout_check = state.no_more_requests(),
@@ -155,8 +222,14 @@ pub(super) async fn serve(
             return Ok(if *stopping.borrow() {
                 Closing::Stopping
             } else {
-                Closing::Client
+                closing
             });
+        }
+        if state.handshake.is_some() && state.has_responded_to_all() {
+            let login = Login::new(&state.kafka, &state.client, reader, target);
+            let session = login.run(state.handshake.take(), stopping.clone()).await?;
+            state.session_expires_at = session.expires_at;
+            state.active_at = Instant::now();
         }
     }
 }
@@ -172,8 +245,14 @@ struct ConnectionState {
     kafka: Arc<KafkaContext>,
     client: Arc<Client>,
     activity: Activity,
-    /// From its first request on, a connection is not closed to make room for a new one.
+    /// From its login on, or else its first request, a connection is not closed to make room for a new one.
     busy: Option<Busy>,
+    /// Whether the node has the catalog that decides this client's requests.
+    may_authorize: bool,
+    /// After this time the client may only re-authenticate.
+    session_expires_at: Option<Instant>,
+    /// The beginning of a re-authentication, which waits until all earlier requests are answered.
+    handshake: Option<BytesMut>,
     in_flight: InFlight<Reply>,
     unanswered: Unanswered,
     outbox: Outbox,
@@ -183,12 +262,21 @@ struct ConnectionState {
 }
 
 impl ConnectionState {
-    fn new(kafka: Arc<KafkaContext>, client: Client, activity: Activity) -> Self {
+    fn new(
+        kafka: Arc<KafkaContext>,
+        client: Client,
+        activity: Activity,
+        session_expires_at: Option<Instant>,
+    ) -> Self {
+        let has_logged_in = client.listener.settings().protocol.has_sasl();
         ConnectionState {
+            busy: has_logged_in.then(|| activity.mark_busy()),
             kafka,
             client: Arc::new(client),
             activity,
-            busy: None,
+            may_authorize: false,
+            session_expires_at,
+            handshake: None,
             in_flight: InFlight::new(),
             unanswered: Unanswered::default(),
             outbox: Outbox::new(),
@@ -208,13 +296,25 @@ impl ConnectionState {
 
     fn may_read(&self) -> bool {
         self.reading
+            && self.handshake.is_none()
             && !self.order.is_reading_paused()
             && self.in_flight.len() < self.kafka.limits().connection.in_flight
             && !self.is_outbox_full()
     }
 
     fn is_done(&self) -> bool {
-        !self.reading && self.in_flight.is_empty() && self.outbox.is_empty()
+        !self.reading && self.has_responded_to_all()
+    }
+
+    fn has_responded_to_all(&self) -> bool {
+        self.in_flight.is_empty() && self.outbox.is_empty()
+    }
+
+    /// As in Kafka, only a session that has an end can be renewed.
+    fn renews_session(&self, frame: &RequestFrame) -> bool {
+        self.session_expires_at.is_some()
+            && api_key(&frame.bytes) == Some(ApiKey::SaslHandshake as i16)
+            && frame.bytes.len() <= HANDSHAKE_BYTES
     }
 
     fn begin(&mut self, frame: RequestFrame) -> Result<(), ConnectionError> {

@@ -1,4 +1,4 @@
-//! The state that all connections of the Kafka listener share.
+//! The state that all connections of the Kafka listeners share.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use super::decompression::Decompression;
 use crate::auth::Auth;
 use crate::broker::Broker;
 use crate::coordinator::CoordinatorHandle;
+use crate::limits::LOGIN_BUDGET_BYTES;
 use crate::telemetry::metrics::Metrics;
 
 pub struct KafkaContext {
@@ -19,6 +20,8 @@ pub struct KafkaContext {
     log_dir: PathBuf,
     limits: Limits,
     request_budget: RequestBudget,
+    /// Separate, so that strangers take nothing from clients that have logged in.
+    login_budget: Budget,
     /// Budget for fetched records that wait to be written to possibly slow clients.
     response_budget: Budget,
     produce_decompression: Decompression,
@@ -45,6 +48,7 @@ impl KafkaContext {
             log_dir,
             limits,
             request_budget,
+            login_budget: Budget::new(LOGIN_BUDGET_BYTES),
             response_budget,
             produce_decompression: Decompression::new(),
             lookup_decompression: Decompression::new(),
@@ -78,6 +82,10 @@ impl KafkaContext {
 
     pub(super) fn request_budget(&self) -> &RequestBudget {
         &self.request_budget
+    }
+
+    pub(super) fn login_budget(&self) -> &Budget {
+        &self.login_budget
     }
 
     pub(super) fn response_budget(&self) -> &Budget {

@@ -73,7 +73,6 @@ pub(super) type Reply = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 /// Every API of the generated codec: its name, its request type and its handler.
 macro_rules! apis {
     ($($api:ident($request:ident) => $module:ident::$handle:ident,)*) => {
-        #[derive(Debug)]
         pub(super) enum Body {
             Produce(ProduceRequest),
             Fetch(FetchRequest),
@@ -149,6 +148,7 @@ apis! {
     SyncGroup(SyncGroupRequest) => sync_group::handle,
     DescribeGroups(DescribeGroupsRequest) => describe_groups::handle,
     ListGroups(ListGroupsRequest) => list_groups::handle,
+    SaslHandshake(SaslHandshakeRequest) => sasl::handshake,
     CreateTopics(CreateTopicsRequest) => create_topics::handle,
     DeleteTopics(DeleteTopicsRequest) => delete_topics::handle,
     DeleteRecords(DeleteRecordsRequest) => delete_records::handle,
@@ -160,6 +160,7 @@ apis! {
     DescribeConfigs(DescribeConfigsRequest) => describe_configs::handle,
     AlterConfigs(AlterConfigsRequest) => alter_configs::handle,
     DescribeLogDirs(DescribeLogDirsRequest) => describe_log_dirs::handle,
+    SaslAuthenticate(SaslAuthenticateRequest) => sasl::authenticate,
     CreatePartitions(CreatePartitionsRequest) => create_partitions::handle,
     DeleteGroups(DeleteGroupsRequest) => delete_groups::handle,
     IncrementalAlterConfigs(IncrementalAlterConfigsRequest) => incremental_alter_configs::handle,
@@ -170,6 +171,13 @@ apis! {
     DescribeQuorum(DescribeQuorumRequest) => describe_quorum::handle,
     DescribeCluster(DescribeClusterRequest) => describe_cluster::handle,
     UnregisterBroker(UnregisterBrokerRequest) => unregister_broker::handle,
+}
+
+/// Only the API: a body may hold passwords, tokens or records.
+impl std::fmt::Debug for Body {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{:?}", self.api())
+    }
 }
 
 impl Request {

@@ -1,41 +1,95 @@
-//! Accepts Kafka clients, and counts how their connections end.
+//! Accepts the clients of all Kafka listeners, with or without TLS, and counts how their connections end.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use chronik_core::catalog::DEFAULT_LISTENER;
+use chronik_security::tls::AsyncStream;
+use futures_util::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
-use tracing::debug;
+use tracing::{debug, warn};
 
+use super::connection::{self, ConnectionError};
 use super::request_context::Client;
-use super::{KafkaContext, connection, stopped};
-use crate::accept::{Activity, Connections, WhenFull};
-use crate::auth::Identity;
-use crate::telemetry::metrics::{Closing, Listener};
+use super::{KafkaContext, stopped};
+use crate::accept::{Activity, Connections, WarningLimit, WhenFull};
+use crate::config::{Endpoint, KafkaListener};
+use crate::telemetry::metrics::{self, Closing};
+use crate::tls::{Port, Trust};
 
 /// Maximum time to wait for a client to notice that its connection was closed.
 const LINGER: Duration = Duration::from_secs(1);
 /// Buffer size for discarding requests that arrive after the close.
 const DISCARDED_BYTES: usize = 4 << 10;
 
-/// Accepts and serves connections until `stopping` turns true and the last connection has been drained.
+/// What the connections of one Kafka listener share.
+pub struct Listener {
+    settings: KafkaListener,
+    advertised: Endpoint,
+    tls: Port,
+    warnings: Mutex<WarningLimit>,
+}
+
+impl Listener {
+    pub fn new(settings: KafkaListener, bound_port: u16, tls: Port) -> Listener {
+        Listener {
+            advertised: settings.advertised_address(bound_port),
+            settings,
+            tls,
+            warnings: Mutex::default(),
+        }
+    }
+
+    pub(super) fn settings(&self) -> &KafkaListener {
+        &self.settings
+    }
+
+    /// This node's host and port for the listener's clients.
+    pub(super) fn advertised(&self) -> (&str, u16) {
+        (self.advertised.host(), self.advertised.port())
+    }
+
+    fn report_close(&self, client: SocketAddr, reason: &ConnectionError) {
+        let (listener, protocol) = (&*self.settings.name, self.settings.protocol);
+        let may_warn = || {
+            self.warnings
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .may_warn()
+        };
+        if reason.is_tls_hello() && !protocol.has_tls() && may_warn() {
+            warn!(listener, %client, "a client began a TLS handshake, but the listener's protocol is {protocol}; check the client's port and `security.protocol`");
+        } else {
+            debug!(listener, %client, %reason, "connection closed");
+        }
+    }
+}
+
+/// Accepts and serves connections until `stopping` turns true and the last connection has been drained. The listeners
+/// share one cap.
 pub async fn serve(
-    listener: TcpListener,
+    sockets: Vec<TcpListener>,
+    listeners: Vec<Arc<Listener>>,
     kafka: Arc<KafkaContext>,
     mut stopping: watch::Receiver<bool>,
 ) {
-    let (cap, metrics) = (kafka.limits().connections, kafka.metrics().clone());
-    let mut connections = Connections::new(Listener::Kafka, cap, WhenFull::EvictIdle, metrics);
+    let (limits, label) = (kafka.limits(), metrics::Listener::Kafka);
+    let mut connections = Connections::new(
+        label,
+        limits.connections,
+        WhenFull::EvictIdle,
+        kafka.metrics().clone(),
+    )
+    .with_address_cap(limits.connections_per_address);
     let for_connections = stopping.clone();
-    let serve = |stream, peer, activity| {
+    let serve = |socket: usize, tcp, address, activity| {
         handle(
             kafka.clone(),
-            stream,
-            peer,
+            listeners[socket].clone(),
+            (tcp, address),
             activity,
             for_connections.clone(),
         )
@@ -43,49 +97,100 @@ pub async fn serve(
     tokio::select! {
         biased;
         () = stopped(&mut stopping) => {}
-        () = connections.accept(listener, serve) => {}
+        () = connections.accept_any(sockets, serve) => {}
     }
     connections.drain().await;
 }
 
 async fn handle(
     kafka: Arc<KafkaContext>,
-    mut stream: TcpStream,
-    peer: SocketAddr,
+    listener: Arc<Listener>,
+    (tcp, address): (TcpStream, SocketAddr),
     activity: Activity,
-    stopping: watch::Receiver<bool>,
+    mut stopping: watch::Receiver<bool>,
 ) {
     let metrics = &kafka.metrics().kafka;
-    if let Err(error) = stream.set_nodelay(true) {
-        debug!(%peer, %error, "cannot set TCP_NODELAY; closing the connection");
+    if let Err(error) = tcp.set_nodelay(true) {
+        debug!(client = %address, %error, "cannot set TCP_NODELAY; closing the connection");
         return;
     }
     metrics.accepted.increment();
     let open = metrics.connections.raise();
+    let accepted = tokio::select! {
+        biased;
+        accepted = listener.tls.accept(tcp, address) => accepted.ok_or(Closing::Handshake),
+        () = stopped(&mut stopping) => Err(Closing::Stopping),
+    };
+    let (mut stream, trust) = match accepted {
+        Ok(accepted) => accepted,
+        Err(closing) => return metrics.closed.at(closing).increment(),
+    };
+    let served = serve_stream(
+        &kafka,
+        &listener,
+        (&mut stream, trust),
+        address,
+        activity,
+        stopping,
+    )
+    .await;
+    drop(open);
+    let closing = served
+        .as_ref()
+        .map_or_else(ConnectionError::closing, |closing| *closing);
+    metrics.closed.at(closing).increment();
+    if let Err(reason) = &served {
+        listener.report_close(address, reason);
+    }
+    let has_sent_responses = matches!(served, Ok(_) | Err(ConnectionError::LoginRefused(_)));
+    if has_sent_responses && closing != Closing::Client {
+        close_gracefully(stream).await;
+    } else if stream.is_tls() {
+        // Sends close_notify, if the socket takes it at once.
+        _ = stream.shutdown().now_or_never();
+    }
+}
+
+async fn serve_stream(
+    kafka: &Arc<KafkaContext>,
+    listener: &Arc<Listener>,
+    (stream, mut trust): (&mut AsyncStream, Trust),
+    address: SocketAddr,
+    activity: Activity,
+    stopping: watch::Receiver<bool>,
+) -> Result<Closing, ConnectionError> {
+    // With SASL, a certificate only admits the client to the login.
+    let certificates = match listener.settings.protocol.has_sasl() {
+        true => &[],
+        false => stream.peer_certificates(),
+    };
+    let identity =
+        kafka
+            .auth()
+            .identify(listener.settings.name.clone(), address.ip(), certificates);
     let client = Client {
-        address: peer,
-        identity: Identity::anonymous(DEFAULT_LISTENER.into(), peer.ip()),
+        address,
+        listener: listener.clone(),
+        identity: identity.map_err(|error| ConnectionError::LoginRefused(error.to_string()))?,
         connected_at: Instant::now(),
     };
-    let served = connection::serve(kafka.clone(), stream.split(), client, activity, stopping).await;
-    drop(open);
-    match served {
-        Ok(ending) => {
-            metrics.closed.at(ending).increment();
-            if ending != Closing::Client {
-                close_gracefully(stream).await;
-            }
+    let kafka = kafka.clone();
+    match stream {
+        AsyncStream::Plain(tcp) => {
+            connection::serve(kafka, tcp.split(), client, activity, stopping).await
         }
-        Err(reason) => {
-            debug!(%peer, %reason, "connection closed");
-            metrics.closed.at(reason.closing()).increment();
-        }
+        // The halves share a lock, which is never contended: one task polls both.
+        AsyncStream::Tls(tls) => tokio::select! {
+            biased;
+            error = trust.lost() => Err(ConnectionError::Untrusted(error)),
+            served = connection::serve(kafka, tokio::io::split(tls), client, activity, stopping) => served,
+        },
     }
 }
 
 /// Closes a connection so that the client receives all its responses. Closing with unread requests sends a TCP reset,
 /// which discards what the client has not read yet.
-async fn close_gracefully(mut stream: TcpStream) {
+async fn close_gracefully(mut stream: AsyncStream) {
     let mut unread = [0; DISCARDED_BYTES];
     let discard = async {
         if stream.shutdown().await.is_ok() {

@@ -1,6 +1,6 @@
 //! The Kafka listener and protocol. Nothing here knows a term or a log index.
 //!
-//! The path of a frame: [`listener`] (permits), `connection`, `in_flight` (order), `codec` (framing), `dispatch`
+//! The path of a frame: [`listener`] (permits, TLS), `connection`, `login` (SASL), `in_flight` (order), `codec` (framing), `dispatch`
 //! (decode, one table), `api/<name>` (the handlers), `crate::broker` (the domain), and back through `error_code` and
 //! `outbox`.
 
@@ -15,6 +15,7 @@ pub mod dispatch;
 mod error_code;
 mod in_flight;
 pub mod listener;
+mod login;
 mod outbox;
 mod request_context;
 mod request_order;
@@ -35,10 +36,11 @@ pub use context::KafkaContext;
 /// Checks per timeout period; a timeout fires late by at most its length divided by this.
 const CHECKS_PER_TIMEOUT: u32 = 4;
 
-/// The limits of the Kafka listener.
+/// The limits that all Kafka listeners share.
 #[derive(Clone, Debug)]
 pub struct Limits {
     pub connections: usize,
+    pub connections_per_address: usize,
     /// Total memory for all requests of the node; their responses get the same amount again.
     pub request_bytes: u64,
     pub frame: FrameLimits,

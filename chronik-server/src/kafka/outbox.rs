@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 
 use bytes::{Buf, Bytes};
+use futures_util::FutureExt;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 
@@ -22,6 +23,8 @@ pub(super) struct Outbox {
     written_chunks: u64,
     waiting_bytes: usize,
     progress_at: Instant,
+    /// TLS has taken the last chunk, but the socket has not.
+    needs_flush: bool,
 }
 
 impl Outbox {
@@ -33,11 +36,12 @@ impl Outbox {
             written_chunks: 0,
             waiting_bytes: 0,
             progress_at: Instant::now(),
+            needs_flush: false,
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.chunks.is_empty()
+        self.chunks.is_empty() && !self.needs_flush
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {
@@ -50,7 +54,7 @@ impl Outbox {
     }
 
     pub(super) fn push(&mut self, response: Response) {
-        if self.chunks.is_empty() {
+        if self.is_empty() {
             self.progress_at = Instant::now();
         }
         self.waiting_bytes += response.len();
@@ -68,6 +72,11 @@ impl Outbox {
         &mut self,
         target: &mut (impl AsyncWrite + Unpin),
     ) -> io::Result<usize> {
+        if self.chunks.is_empty() {
+            target.flush().await?;
+            self.needs_flush = false;
+            return Ok(0);
+        }
         let mut slices = [IoSlice::new(&[]); SLICES_PER_WRITE];
         for (slice, chunk) in slices.iter_mut().zip(&self.chunks) {
             *slice = IoSlice::new(chunk);
@@ -78,6 +87,9 @@ impl Outbox {
             return Err(io::ErrorKind::WriteZero.into());
         }
         self.advance(written);
+        // Waiting here would lose the count if the future is dropped; the next call waits.
+        self.needs_flush =
+            self.chunks.is_empty() && target.flush().now_or_never().transpose()?.is_none();
         Ok(written)
     }
 
@@ -101,5 +113,29 @@ impl Outbox {
         while let Some((_, hold)) = self.holds.pop_front_if(is_written) {
             hold.permit.finish();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, BufWriter, duplex};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn it_is_not_empty_while_the_stream_keeps_the_end_of_a_response() {
+        let (near, mut far) = duplex(4);
+        let (mut target, mut outbox) = (BufWriter::new(near), Outbox::new());
+        let chunks = vec![Bytes::from_static(b"response")];
+        outbox.push(Response { chunks, hold: None });
+        assert_eq!(outbox.write_some(&mut target).await.unwrap(), 8);
+        assert!(!outbox.is_empty());
+        let mut received = [0; 8];
+        let (flushed, read) = tokio::join!(
+            outbox.write_some(&mut target),
+            far.read_exact(&mut received)
+        );
+        assert_eq!((flushed.unwrap(), read.unwrap()), (0, 8));
+        assert!(outbox.is_empty());
     }
 }

@@ -3,12 +3,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use chronik_core::catalog::Node;
+use chronik_core::ids::NodeId;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ApiKey;
 use tokio::time::Instant;
 
 use crate::auth::Identity;
-use crate::broker::Broker;
+use crate::broker::{Broker, View};
 use crate::coordinator::CoordinatorHandle;
 use crate::telemetry::metrics::ErrorNumber;
 use crate::telemetry::traces::{ErrorName, Span};
@@ -17,12 +19,14 @@ use super::KafkaContext;
 use super::budget::Reservation;
 use super::codec::header::Header;
 use super::error_code::ErrorCode;
+use super::listener::Listener;
 
 /// The client at the other end of a connection.
-#[derive(Clone, Debug)]
 pub(super) struct Client {
     pub(super) address: SocketAddr,
+    pub(super) listener: Arc<Listener>,
     pub(super) identity: Identity,
+    /// When it could first send requests: after TLS and the login.
     pub(super) connected_at: Instant,
 }
 
@@ -69,6 +73,19 @@ impl RequestContext {
     /// The identity that the request was read under.
     pub(super) fn identity(&self) -> &Identity {
         &self.client.identity
+    }
+
+    /// A node's host and port on the listener that was asked. A node may lack it, as during a rolling restart that adds it.
+    pub(super) fn address_of<'a>(&'a self, node: &'a Node) -> Option<(&'a str, u16)> {
+        let listener = &self.client.listener;
+        // This node may not have registered the listener yet.
+        let own = || (node.id == self.broker().settings().node).then(|| listener.advertised());
+        node.kafka_address(&listener.settings().name).or_else(own)
+    }
+
+    pub(super) fn lacks_listener(&self, view: &View, node: NodeId) -> bool {
+        let known = view.catalog.nodes.get(&node);
+        known.is_some_and(|node| self.address_of(node).is_none())
     }
 
     pub(super) fn header(&self) -> &Header {

@@ -93,6 +93,12 @@ fn unknown_keys_and_versions_close_the_connection_except_for_api_versions() {
 }
 
 #[test]
+fn a_request_does_not_print_its_body() {
+    let request = dispatch::decode(frame(36, 1, b"\0\0\0\x0a\0a\0hunter2")).unwrap();
+    assert!(format!("{request:?}").ends_with("body: SaslAuthenticate }"));
+}
+
+#[test]
 fn counts_without_bytes_are_rejected_before_allocating() {
     for (key, version) in dispatch::served() {
         for count in [

@@ -325,7 +325,11 @@ fn watchdog_command() -> Command {
         .hide(true)
         .about("Monitor a node and close its client connections while it is frozen")
         .arg(number("process").value_parser(value_parser!(i32).range(1..)))
-        .arg(number("port").value_parser(value_parser!(u16)))
+        .arg(
+            number("port")
+                .value_parser(value_parser!(u16))
+                .action(ArgAction::Append),
+        )
         .arg(number("timeout-ms").value_parser(value_parser!(u64)))
 }
 
@@ -334,7 +338,7 @@ fn watchdog_args(matches: &ArgMatches) -> WatchdogArgs {
     let timeout_ms = matches.get_one("timeout-ms").expect(missing);
     WatchdogArgs {
         process: *matches.get_one("process").expect(missing),
-        port: *matches.get_one("port").expect(missing),
+        ports: matches.get_many("port").expect(missing).copied().collect(),
         timeout: Duration::from_millis(*timeout_ms),
     }
 }

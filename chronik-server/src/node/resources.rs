@@ -59,6 +59,10 @@ pub(super) fn kafka_limits(config: &Config, caps: ConnectionCaps) -> kafka::Limi
     let configured = &config.limits;
     kafka::Limits {
         connections: caps.kafka,
+        connections_per_address: match configured.connections_per_address {
+            0 => usize::MAX,
+            cap => cap as usize,
+        },
         request_bytes: configured.queued_request_bytes.bytes(),
         frame: FrameLimits {
             produce_bytes: configured.max_request_bytes.in_memory(),

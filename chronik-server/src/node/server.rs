@@ -171,7 +171,7 @@ pub async fn run(
     let shard = started.shard.clone();
     let addresses = listeners.addresses;
     let broker = Broker::new(
-        broker_settings(&config, &addresses, peer_context.boot, planted),
+        broker_settings(&config, peer_context.boot, planted),
         started.shard,
         peer_context.peers.clone(),
         started.view,
@@ -214,6 +214,7 @@ pub async fn run(
         .request_handler
         .open(shard.clone(), broker.clone(), admin_handler(admin));
     let bootstrap = kafka_address(&config, &addresses);
+    let kafka_listeners = kafka_listeners(&config, &addresses, &tls);
     let (waiting_for, waits_for) = watch::channel(None);
     let (stop_clients, clients_stopping) = watch::channel(false);
     let (exit, exit_wanted) = oneshot::channel();
@@ -260,8 +261,13 @@ pub async fn run(
     services.spawn(named("snapshots", snapshot_task.run(stopping.clone())));
     services.spawn(named("kafka-listener", async move {
         let mut stopping = stopping;
-        let serve = |listener| kafka::listener::serve(listener, kafka_context, clients_stopping);
-        serve_on(listeners.kafka, planted, ready, serve).await;
+        let mut sockets = listeners.kafka;
+        let first = sockets.remove(0);
+        let serve = |first| {
+            sockets.insert(0, first);
+            kafka::listener::serve(sockets, kafka_listeners, kafka_context, clients_stopping)
+        };
+        serve_on(first, planted, ready, serve).await;
         // A decommissioned node keeps running without its Kafka listener.
         _ = stopping.wait_for(|stopping| *stopping).await;
     }));
@@ -352,7 +358,7 @@ fn start_watchdog(config: &Config, listening: &Addresses) -> Option<Watchdog> {
     if !config.node.watchdog || config.cluster.is_single_node() {
         return None;
     }
-    let watchdog = Watchdog::start(listening.kafka, config.peer.failure_timeout);
+    let watchdog = Watchdog::start(&listening.kafka, config.peer.failure_timeout);
     watchdog
         .inspect_err(|error| warn!(%error, "cannot start the watchdog; if this process freezes, clients will wait for their own timeouts"))
         .ok()
@@ -632,9 +638,10 @@ fn describe_node(
     }
 }
 
-/// The three bound listeners.
+/// The bound listeners.
 struct Listeners {
-    kafka: TcpListener,
+    /// At least one, in the order of [`Config::kafka_listeners`].
+    kafka: Vec<TcpListener>,
     peer: TcpListener,
     admin: TcpListener,
     addresses: Addresses,
@@ -642,25 +649,32 @@ struct Listeners {
 
 /// The addresses of the listeners, as reported to other nodes and clients.
 struct Addresses {
-    kafka: SocketAddr,
+    kafka: Vec<SocketAddr>,
     peer: SocketAddr,
     admin: SocketAddr,
 }
 
 impl Listeners {
     async fn bind(config: &Config) -> Result<Listeners, ServerError> {
-        let first = &config.kafka_listeners()[0];
-        let kafka = bind(&first.path("listen"), &first.listen).await?;
-        bound_send_buffers(&kafka, config.kafka.send_buffer_bytes.in_memory());
+        let mut kafka = Vec::new();
+        for listener in config.kafka_listeners() {
+            let socket = bind(&listener.path("listen"), &listener.listen).await?;
+            bound_send_buffers(&socket, config.kafka.send_buffer_bytes.in_memory());
+            kafka.push(socket);
+        }
         let peer = bind("peer.listen", &config.peer.listen).await?;
         let admin = bind("admin.listen", &config.admin.listen).await?;
         let address = |listener: &TcpListener| listener.local_addr().map_err(ServerError::System);
         let addresses = Addresses {
-            kafka: address(&kafka)?,
+            kafka: kafka.iter().map(address).collect::<Result<_, _>>()?,
             peer: address(&peer)?,
             admin: address(&admin)?,
         };
-        info!(kafka = %addresses.kafka, peer = %addresses.peer, admin = %addresses.admin, "listening");
+        info!(kafka = %addresses.kafka[0], peer = %addresses.peer, admin = %addresses.admin, "listening");
+        for (listener, address) in config.kafka_listeners().iter().zip(&addresses.kafka) {
+            let advertised = listener.advertised_address(address.port());
+            info!(listener = &*listener.name, protocol = %listener.protocol, %address, %advertised, "Kafka listener");
+        }
         Ok(Listeners {
             kafka,
             peer,
@@ -808,11 +822,8 @@ fn this_node(config: &Config, identity: &Identity, listening: &Addresses) -> Nod
 
 fn advertised_listeners(config: &Config, listening: &Addresses) -> catalog::Listeners {
     let mut named = Vec::new();
-    for (position, listener) in config.kafka_listeners().iter().enumerate() {
-        let address = listener.advertised_address(match position {
-            0 => listening.kafka.port(),
-            _ => listener.listen.port(),
-        });
+    for (listener, bound) in config.kafka_listeners().iter().zip(&listening.kafka) {
+        let address = listener.advertised_address(bound.port());
         named.extend(
             (&*listener.name != DEFAULT_LISTENER).then(|| catalog::Listener {
                 name: listener.name.to_string(),
@@ -850,21 +861,32 @@ fn peer_address(config: &Config, listening: &Addresses) -> String {
         .to_string()
 }
 
-/// Returns the address advertised to clients.
+fn kafka_listeners(
+    config: &Config,
+    listening: &Addresses,
+    tls: &Tls,
+) -> Vec<Arc<kafka::listener::Listener>> {
+    let bound = config.kafka_listeners().into_iter().zip(&listening.kafka);
+    let listeners = bound.map(|(settings, address)| {
+        let port = tls.port(&settings.name);
+        Arc::new(kafka::listener::Listener::new(
+            settings,
+            address.port(),
+            port,
+        ))
+    });
+    listeners.collect()
+}
+
+/// Returns the address advertised to the clients of the first Kafka listener.
 fn kafka_address(config: &Config, listening: &Addresses) -> (String, u16) {
-    let address = config.kafka_listeners()[0].advertised_address(listening.kafka.port());
+    let address = config.kafka_listeners()[0].advertised_address(listening.kafka[0].port());
     (address.host().to_owned(), address.port())
 }
 
-fn broker_settings(
-    config: &Config,
-    listening: &Addresses,
-    boot: u64,
-    planted: Planted,
-) -> broker::Settings {
+fn broker_settings(config: &Config, boot: u64, planted: Planted) -> broker::Settings {
     broker::Settings {
         node: NodeId(config.node.id.into()),
-        kafka_address: kafka_address(config, listening),
         boot,
         auto_create_topics: config.topic.auto_create,
         default_partitions: config.topic.default_partitions,

@@ -23,12 +23,12 @@ use crate::limits::{WATCHDOG_HEARTBEAT_INTERVAL, WATCHDOG_POLL_TIMEOUT};
 use sockets::KafkaSockets;
 
 /// The command-line arguments of the watchdog.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchdogArgs {
     /// The process that is watched.
     pub process: i32,
-    /// The port on which it listens for clients.
-    pub port: u16,
+    /// The ports on which it listens for clients.
+    pub ports: Vec<u16>,
     /// Time without heartbeats after which other nodes take over.
     pub timeout: Duration,
 }
@@ -41,11 +41,14 @@ pub(crate) struct Watchdog {
 
 impl Watchdog {
     /// Starts the watchdog of a node that listens for clients at `kafka`.
-    pub(crate) fn start(kafka: SocketAddr, timeout: Duration) -> io::Result<Watchdog> {
+    pub(crate) fn start(kafka: &[SocketAddr], timeout: Duration) -> io::Result<Watchdog> {
+        let ports = kafka
+            .iter()
+            .map(|address| format!("--port={}", address.port()));
         let mut process = Command::new(std::env::current_exe()?)
             .arg("watchdog")
             .args(["--process", &std::process::id().to_string()])
-            .args(["--port", &kafka.port().to_string()])
+            .args(ports)
             .args(["--timeout-ms", &timeout.as_millis().to_string()])
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
@@ -92,7 +95,7 @@ impl Drop for Watchdog {
 }
 
 /// The main loop of the watchdog; runs until the node's end of the pipe is closed.
-pub fn run(args: WatchdogArgs) -> io::Result<()> {
+pub fn run(args: &WatchdogArgs) -> io::Result<()> {
     let heartbeats = io::stdin();
     let mut age = HeartbeatAge::default();
     loop {

@@ -58,6 +58,8 @@ metrics_table! {
         accepted: Counter = "chronik_kafka_connections_accepted_total";
         /// Client connections closed, by the reason.
         closed: Family<Closing, Counter> = "chronik_kafka_connections_closed_total";
+        /// SASL sessions that were renewed on their connection (KIP-368).
+        reauthentications: Counter = "chronik_kafka_reauthentications_total";
         /// Requests completed, by API.
         requests: Family<ApiKey, Counter> = "chronik_kafka_requests_total";
         /// Time from the last byte of a request to its response, by API; includes the intentional wait of long polls.
@@ -78,6 +80,8 @@ metrics_table! {
         connection_cap: Family<Listener, Gauge> = "chronik_listener_connection_cap";
         /// Connections that arrived at the cap; for each, an older connection or the new one was closed.
         full: Family<Listener, Counter> = "chronik_listener_full_total";
+        /// The same for the cap of the client's address (`limits.connections_per_address`).
+        address_full: Family<Listener, Counter> = "chronik_listener_address_full_total";
     }
 
     /// TLS, by the name of the Kafka listener, `peer` or `admin`.

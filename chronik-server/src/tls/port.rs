@@ -127,7 +127,8 @@ impl Port {
         let (names, mut reloads) = (&port.settings.node_names, port.current.clone());
         let set = reloads.borrow_and_update().set.clone();
         let (config, name) = names.client_config(&set, node).map_err(io::Error::other)?;
-        let connected = Box::pin(TlsConnector::from(config).connect(name, tcp)).await;
+        let connected =
+            Box::pin(TlsConnector::from(config).connect(name, AsyncStream::buffer(tcp))).await;
         let stream = AsyncStream::tls(
             connected.map_err(|error| explain(&error).map_or(error, io::Error::other))?,
         );
@@ -195,7 +196,7 @@ impl SecuredPort {
         };
         let stream = tokio::select! {
             biased;
-            accepted = acceptor.accept(tcp).into_fallible() => AsyncStream::tls(accepted.map_err(|(error, tcp)| (error, Some(tcp)))?),
+            accepted = acceptor.accept(AsyncStream::buffer(tcp)).into_fallible() => AsyncStream::tls(accepted.map_err(|(error, tcp)| (error, Some(tcp.into_inner())))?),
             () = is_in_the_way => return Err((io::Error::other("it was slow while others waited"), None)),
         };
         let trust = Trust::of(&stream, None, reloads);

@@ -8,6 +8,7 @@ use kafka_protocol::messages::describe_configs_response::{
 
 use super::convert::text;
 use crate::broker::{Broker, MIN_INSYNC_REPLICAS};
+use crate::kafka::request_context::RequestContext;
 
 /// What a config belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +61,11 @@ pub(super) fn of_topic(
 
 /// The part of a node's configuration that Kafka's clients know by name. It is read-only here: a node is configured
 /// by its file, environment and flags.
-pub(super) fn of_node(broker: &Broker, detail: Detail) -> Vec<DescribeConfigsResourceResult> {
+pub(super) fn of_node(
+    context: &RequestContext,
+    detail: Detail,
+) -> Vec<DescribeConfigsResourceResult> {
+    let (broker, listener) = (context.broker(), &context.client().listener);
     let settings = broker.settings();
     let of_topics = |key| {
         KEYS.iter()
@@ -73,9 +78,9 @@ pub(super) fn of_node(broker: &Broker, detail: Detail) -> Vec<DescribeConfigsRes
     let auto_create = settings.auto_create_topics.to_string();
     let view = broker.view();
     let own = view.catalog.nodes.get(&settings.node);
-    let advertised = own.map_or_else(String::new, |node| {
-        format!("PLAINTEXT://{}:{}", node.kafka_host, node.kafka_port)
-    });
+    let (host, port) = listener.advertised();
+    let protocol = listener.settings().protocol.name().to_uppercase();
+    let advertised = format!("{protocol}://{host}:{port}");
     let rack = own.and_then(|node| node.rack.clone());
     let rack = rack.map(|rack| ("broker.rack", Kind::Text, Source::StaticNode, rack));
     let entries = [

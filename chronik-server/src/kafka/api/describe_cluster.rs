@@ -1,13 +1,11 @@
 //! DescribeCluster: the brokers and the controller.
 
-use std::sync::Arc;
-
 use chronik_core::catalog::Node;
-use chronik_core::ids::GroupUid;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 
 use super::convert::{CLUSTER_OPERATIONS, OPERATIONS_OMITTED, broker_id, text};
+use super::metadata::controller;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -34,24 +32,26 @@ pub(in crate::kafka) async fn handle(
             .with_error_code(error.number())
             .with_error_message(Some(text("only the broker endpoint type is supported")));
     }
-    let controller = view
-        .reachable_leader(GroupUid::META)
-        .node
-        .unwrap_or(context.broker().settings().node);
     let operations = match request.include_cluster_authorized_operations {
         true => CLUSTER_OPERATIONS,
         false => OPERATIONS_OMITTED,
     };
     response
-        .with_controller_id(broker_id(controller))
-        .with_brokers(view.advertised_nodes().map(broker).collect())
+        .with_controller_id(controller(context, &view))
+        .with_brokers(
+            view.advertised_nodes()
+                .filter_map(|node| broker(context, node))
+                .collect(),
+        )
         .with_cluster_authorized_operations(operations)
 }
 
-fn broker(node: &Arc<Node>) -> DescribeClusterBroker {
-    DescribeClusterBroker::default()
+fn broker(context: &RequestContext, node: &Node) -> Option<DescribeClusterBroker> {
+    let (host, port) = context.address_of(node)?;
+    let broker = DescribeClusterBroker::default()
         .with_broker_id(broker_id(node.id))
-        .with_host(text(&node.kafka_host))
-        .with_port(node.kafka_port.into())
-        .with_rack(node.rack.as_deref().map(text))
+        .with_host(text(host))
+        .with_port(port.into())
+        .with_rack(node.rack.as_deref().map(text));
+    Some(broker)
 }

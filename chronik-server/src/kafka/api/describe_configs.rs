@@ -8,7 +8,6 @@ use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
 use super::config_entries::{self, Detail, Resource};
 use super::convert::{deduplicate, text};
-use crate::broker::Broker;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -27,16 +26,16 @@ pub(in crate::kafka) async fn handle(
     });
     let results = resources
         .into_iter()
-        .map(|resource| result(context.broker(), resource, detail));
+        .map(|resource| result(context, resource, detail));
     DescribeConfigsResponse::default().with_results(results.collect())
 }
 
 fn result(
-    broker: &Broker,
+    context: &RequestContext,
     resource: DescribeConfigsResource,
     detail: Detail,
 ) -> DescribeConfigsResult {
-    let described = describe(broker, &resource, detail);
+    let described = describe(context, &resource, detail);
     let result = DescribeConfigsResult::default()
         .with_resource_type(resource.resource_type)
         .with_resource_name(resource.resource_name);
@@ -56,8 +55,12 @@ fn result(
     }
 }
 
-fn describe(broker: &Broker, resource: &DescribeConfigsResource, detail: Detail) -> Described {
-    let name = &resource.resource_name;
+fn describe(
+    context: &RequestContext,
+    resource: &DescribeConfigsResource,
+    detail: Detail,
+) -> Described {
+    let (broker, name) = (context.broker(), &resource.resource_name);
     match Resource::from_number(resource.resource_type) {
         Some(Resource::Topic) => match broker.topic(name) {
             Some(topic) => Ok(config_entries::of_topic(&topic, broker, detail)),
@@ -69,7 +72,7 @@ fn describe(broker: &Broker, resource: &DescribeConfigsResource, detail: Detail)
         // The empty name means the cluster-wide defaults, and none can be set here.
         Some(Resource::Node) if name.is_empty() => Ok(Vec::new()),
         Some(Resource::Node) => match name.parse() == Ok(broker.settings().node.0) {
-            true => Ok(config_entries::of_node(broker, detail)),
+            true => Ok(config_entries::of_node(context, detail)),
             false => Err((
                 ErrorCode::InvalidRequest,
                 format!("this is node {}, not {name}", broker.settings().node),

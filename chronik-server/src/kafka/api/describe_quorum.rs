@@ -75,17 +75,17 @@ fn failed(index: i32, error: ErrorCode) -> PartitionData {
         .with_leader_id(kafka_protocol::messages::BrokerId(-1))
 }
 
-/// Returns the peer listeners of the voters.
+/// Returns the members' addresses on the listener that was asked; a client has no use for their peer ports.
 fn nodes(context: &RequestContext, quorum: Option<&Quorum>) -> Vec<Node> {
     let view = context.broker().view();
     let members = quorum.into_iter().flat_map(|quorum| &quorum.members);
     let node = |member: &QuorumMember| {
         let known = view.catalog.nodes.get(&member.node)?;
-        let (host, port) = known.peer_address.rsplit_once(':')?;
+        let (host, port) = context.address_of(known)?;
         let listener = Listener::default()
-            .with_name(text("PEER"))
+            .with_name(text(&context.identity().listener().to_uppercase()))
             .with_host(text(host))
-            .with_port(port.parse().ok()?);
+            .with_port(port);
         let node = Node::default()
             .with_node_id(broker_id(member.node))
             .with_listeners(vec![listener]);

@@ -250,7 +250,9 @@ fn resolve(
         .and_then(|index| topic.partitions.get(index));
     let partition = partition.ok_or_else(|| failed(ErrorCode::UnknownTopicOrPartition))?;
     let own = context.broker().settings().node;
-    if let Some(node) = rack.and_then(|rack| nearest::replica(view, partition, own, rack)) {
+    if let Some(node) = rack.and_then(|rack| nearest::replica(view, partition, own, rack))
+        && !context.lacks_listener(view, node)
+    {
         return Err(PartitionResponse::redirect(
             requested.index,
             broker_id(node).0,

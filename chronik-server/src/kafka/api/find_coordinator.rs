@@ -41,14 +41,23 @@ async fn find(context: &RequestContext, key_type: i8, key: StrBytes) -> Coordina
             "only group coordinators are supported",
         );
     }
-    match context.coordinator().find(&key).await {
-        Ok(node) => Coordinator::default()
-            .with_key(key)
-            .with_node_id(broker_id(node.id))
-            .with_host(text(&node.kafka_host))
-            .with_port(node.kafka_port.into()),
-        Err(error) => error_response(key, error.into(), &error.to_string()),
-    }
+    let node = match context.coordinator().find(&key).await {
+        Ok(node) => node,
+        Err(error) => return error_response(key, error.into(), &error.to_string()),
+    };
+    let Some((host, port)) = context.address_of(&node) else {
+        let listener = context.identity().listener();
+        let message = format!(
+            "the coordinator, node {}, has no listener `{listener}`",
+            node.id
+        );
+        return error_response(key, ErrorCode::CoordinatorNotAvailable, &message);
+    };
+    Coordinator::default()
+        .with_key(key)
+        .with_node_id(broker_id(node.id))
+        .with_host(text(host))
+        .with_port(port.into())
 }
 
 fn error_response(key: StrBytes, error: ErrorCode, message: &str) -> Coordinator {

@@ -17,7 +17,7 @@ use super::convert::{
     CLUSTER_OPERATIONS, OPERATIONS_OMITTED, TOPIC_OPERATIONS, broker_id, deduplicate, text,
     topic_id, topic_name, uuid,
 };
-use crate::broker::{CreateTopicError, Settings, TopicSpec, View};
+use crate::broker::{CreateTopicError, TopicSpec, View};
 use crate::coordinator::OFFSETS_TOPIC;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
@@ -30,6 +30,8 @@ const MAX_CREATIONS: usize = 1_000;
 const NONE_FROM: i16 = 1;
 /// Earlier versions cannot say whether they want creation.
 const CREATION_FLAG_FROM: i16 = 4;
+/// Earlier versions do not know LISTENER_NOT_FOUND.
+const LISTENER_ERROR_FROM: i16 = 6;
 /// Later versions may leave the name of an unknown id out.
 const NULL_NAME_FROM: i16 = 12;
 /// A client that requests metadata on a connection this old has often just lost another one. That node may be dead,
@@ -74,14 +76,12 @@ pub(in crate::kafka) async fn handle(
             .map(|requested| builder.requested(requested, &creation_errors))
             .collect(),
     };
-    let own = context.broker().settings().node;
-    let controller = view.reachable_leader(GroupUid::META).node.unwrap_or(own);
     let cluster_operations = request.include_cluster_authorized_operations
         && CLUSTER_OPERATIONS_IN.contains(&context.version());
     MetadataResponse::default()
-        .with_brokers(brokers(&view, context.broker().settings()))
+        .with_brokers(brokers(context, &view))
         .with_cluster_id(Some(text(&view.catalog.cluster_id)))
-        .with_controller_id(broker_id(controller))
+        .with_controller_id(controller(context, &view))
         .with_topics(topics)
         .with_cluster_authorized_operations(operations(cluster_operations, CLUSTER_OPERATIONS))
 }
@@ -181,25 +181,30 @@ async fn create_missing(
         .collect()
 }
 
-/// Returns the live nodes. A node that has not joined a cluster yet lists itself, so that clients know which broker
-/// they are connected to.
-fn brokers(view: &View, settings: &Settings) -> Vec<MetadataResponseBroker> {
-    if view.catalog.nodes.is_empty() {
-        let (host, port) = &settings.kafka_address;
-        let this = MetadataResponseBroker::default()
-            .with_node_id(broker_id(settings.node))
-            .with_host(text(host))
-            .with_port((*port).into());
-        return vec![this];
-    }
-    let broker = |node: &Arc<Node>| {
+/// The metadata leader if the client can reach it, or else this node: any node serves admin requests.
+pub(super) fn controller(context: &RequestContext, view: &View) -> BrokerId {
+    let leader = view.reachable_leader(GroupUid::META).node;
+    let listed = leader.filter(|node| !context.lacks_listener(view, *node));
+    broker_id(listed.unwrap_or(context.broker().settings().node))
+}
+
+/// Returns the live nodes that have the client's listener. A node that has not joined a cluster yet lists itself, so
+/// that clients know which broker they are connected to.
+fn brokers(context: &RequestContext, view: &View) -> Vec<MetadataResponseBroker> {
+    let broker = |id, (host, port): (&str, u16)| {
         MetadataResponseBroker::default()
-            .with_node_id(broker_id(node.id))
-            .with_host(text(&node.kafka_host))
-            .with_port(node.kafka_port.into())
-            .with_rack(node.rack.as_deref().map(text))
+            .with_node_id(broker_id(id))
+            .with_host(text(host))
+            .with_port(port.into())
     };
-    view.advertised_nodes().map(broker).collect()
+    if view.catalog.nodes.is_empty() {
+        let own = context.broker().settings().node;
+        return vec![broker(own, context.client().listener.advertised())];
+    }
+    let listed = |node: &Arc<Node>| {
+        Some(broker(node.id, context.address_of(node)?).with_rack(node.rack.as_deref().map(text)))
+    };
+    view.advertised_nodes().filter_map(listed).collect()
 }
 
 /// What all topics of one response share.
@@ -272,10 +277,15 @@ impl ResponseBuilder<'_> {
         let leader = self.view.reachable_leader(partition.group);
         let nodes = partition.all_replicas();
         let replicas: Vec<_> = nodes.iter().map(|node| broker_id(*node)).collect();
-        let error = if leader.node.is_some() {
-            ErrorCode::None
-        } else {
-            ErrorCode::LeaderNotAvailable
+        let listed = leader
+            .node
+            .filter(|node| !self.context.lacks_listener(self.view, *node));
+        let error = match (listed, leader.node) {
+            (Some(_), _) => ErrorCode::None,
+            (None, Some(_)) if self.context.version() >= LISTENER_ERROR_FROM => {
+                ErrorCode::ListenerNotFound
+            }
+            (None, _) => ErrorCode::LeaderNotAvailable,
         };
         let in_sync = nodes
             .iter()
@@ -284,7 +294,7 @@ impl ResponseBuilder<'_> {
         MetadataResponsePartition::default()
             .with_error_code(error.number())
             .with_partition_index(index as i32)
-            .with_leader_id(leader.node.map_or(NO_NODE, broker_id))
+            .with_leader_id(listed.map_or(NO_NODE, broker_id))
             .with_leader_epoch(leader.epoch)
             .with_isr_nodes(in_sync.collect())
             .with_replica_nodes(replicas)

@@ -44,16 +44,12 @@ pub(super) fn endpoints_of(
     let view = context.broker().view();
     let find = |node: i32| {
         let known = view.catalog.nodes.get(&NodeId(node as u64))?;
-        let (host, port, rack) = (
-            known.kafka_host.clone(),
-            known.kafka_port,
-            known.rack.clone(),
-        );
+        let (host, port) = context.address_of(known)?;
         Some(Endpoint {
             node,
-            host,
+            host: host.to_owned(),
             port,
-            rack,
+            rack: known.rack.clone(),
         })
     };
     nodes.into_iter().filter_map(find).collect()

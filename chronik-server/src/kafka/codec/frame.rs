@@ -5,8 +5,8 @@
 //! deadlock. If a frame stalls while it holds its reservation, the connection is closed as soon as another request
 //! needs the memory.
 
-use std::io;
 use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::{Buf, BufMut, BytesMut};
 use futures_util::FutureExt;
@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::kafka::budget::{Budget, RequestBudget, Reservation, STALL_TIMEOUT};
 use crate::kafka::dispatch;
+use crate::limits::LOGIN_FRAME_BYTES;
 
 /// The minimum value of the length prefix: API key, version and correlation id.
 const SMALLEST_FRAME_BYTES: usize = 8;
@@ -46,10 +47,21 @@ pub struct FrameLimits {
 }
 
 /// One request as it arrived, without its length prefix, and its reservation of the budget.
-#[derive(Debug)]
 pub(in crate::kafka) struct RequestFrame {
     pub(in crate::kafka) bytes: BytesMut,
     pub(in crate::kafka) reservation: Reservation,
+}
+
+/// Only the length: the bytes may hold a password.
+impl fmt::Debug for RequestFrame {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "a frame of {} bytes", self.bytes.len())
+    }
+}
+
+/// The API key of a request that has not been decoded.
+pub(in crate::kafka) fn api_key(frame: &[u8]) -> Option<i16> {
+    frame.first_chunk().copied().map(i16::from_be_bytes)
 }
 
 /// Why no more frames can be read from a connection.
@@ -166,6 +178,40 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
+    /// The next message of a login, which may be a raw token of any length up to the limit. It is called only between frames,
+    /// and is not cancel safe. Ordinary logins fit the connection's reserve, so strangers cannot make them wait.
+    pub(in crate::kafka) async fn next_for_login(
+        &mut self,
+        budget: &Budget,
+    ) -> Result<Option<RequestFrame>, FrameError> {
+        while self.read_buffer.len() < size_of::<u32>() {
+            if self.read().await? == 0 {
+                return Ok(None);
+            }
+        }
+        let (len, allowed) = (self.read_buffer.get_u32() as usize, LOGIN_FRAME_BYTES);
+        if len > allowed {
+            let announced = len as i64;
+            return Err(FrameError::TooLarge { announced, allowed });
+        }
+        let reservation = match self.reserve.try_take(len) {
+            Some(reservation) => reservation,
+            None => budget.take(len).await?,
+        };
+        let mut bytes = BytesMut::with_capacity(len);
+        loop {
+            let count = self.read_buffer.len().min(len - bytes.len());
+            bytes.put_slice(&self.read_buffer[..count]);
+            self.read_buffer.advance(count);
+            if bytes.len() == len {
+                return Ok(Some(RequestFrame { bytes, reservation }));
+            }
+            if self.read().await? == 0 {
+                return Err(FrameError::Truncated);
+            }
+        }
+    }
+
     /// Reads once from the socket. Inside a frame, the wait ends with an error if the frame blocks other requests.
     async fn receive(&mut self) -> Result<usize, FrameError> {
         let Some(partial) = &mut self.partial else {
@@ -189,7 +235,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     async fn read(&mut self) -> io::Result<usize> {
-        match &mut self.partial {
+        let received = match &mut self.partial {
             Some(partial) if partial.free_bytes() >= READ_BUFFER_BYTES => {
                 partial.read(&mut self.source, &mut self.read_buffer).await
             }
@@ -198,6 +244,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     .reserve(READ_BUFFER_BYTES - self.read_buffer.len());
                 self.source.read_buf(&mut self.read_buffer).await
             }
+        };
+        match received {
+            // Many TLS clients close without close_notify. The length prefix shows whether a request was cut off.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(0),
+            received => received,
         }
     }
 
@@ -285,18 +336,15 @@ impl Partial {
         if self.reservation.is_some() {
             return Ok(());
         }
-        let shared = shared.class_of(self.len);
         let free = shared
+            .class_of(self.len)
             .try_take(self.len)
             .or_else(|| reserve.try_take(self.len));
         self.reservation = Some(match free {
             Some(reservation) => reservation,
             None => {
-                let acquire = self.acquire.get_or_insert_with(|| {
-                    let (shared, len) = (shared.clone(), self.len);
-                    async move { shared.take(len).await }.boxed()
-                });
-                acquire.await?
+                let acquire = || shared.take_in_turn(self.len).boxed();
+                self.acquire.get_or_insert_with(acquire).await?
             }
         });
         self.acquire = None;
@@ -494,6 +542,30 @@ mod tests {
                 read_all(&whole[..cut]).await,
                 Err(FrameError::Truncated)
             ));
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn login_messages_are_cut_right_and_leave_the_requests_after_them(
+            sizes in prop::collection::vec(prop_oneof![0_usize..10, 4_080_usize..4_110, 65_530_usize..65_540], 1..4),
+            step_bytes in prop_oneof![1_usize..16, 16_usize..100_000],
+        ) {
+            let message = |len: &usize| [&(*len as u32).to_be_bytes()[..], &vec![7; *len]].concat();
+            let bytes: Vec<u8> = sizes.iter().flat_map(message).chain(framed(0, 100)).collect();
+            let source = Trickle { bytes: &bytes, step_bytes, reads: 0 };
+            let mut reader = FrameReader::new(source, limits(), budget());
+            let logins = Budget::new(LOGIN_FRAME_BYTES as u64);
+            for len in sizes {
+                let read = reader.next_for_login(&logins).now_or_never().expect("all is there");
+                if len > LOGIN_FRAME_BYTES {
+                    prop_assert!(read.is_err());
+                    return Ok(());
+                }
+                prop_assert_eq!(read.unwrap().unwrap().bytes, vec![7; len]);
+            }
+            let request = reader.next().now_or_never().expect("all is there");
+            prop_assert_eq!(request.unwrap().unwrap().bytes.len(), 100);
         }
     }
 

@@ -305,6 +305,10 @@ static LIST_GROUPS: Struct = Struct {
     ],
 };
 
+static SASL_HANDSHAKE: Struct = Struct {
+    fields: &[field(between(0, NEWEST), Kind::String)],
+};
+
 static API_VERSIONS: Struct = Struct {
     fields: &[
         field(between(3, NEWEST), Kind::String),
@@ -545,6 +549,10 @@ static DESCRIBE_LOG_DIRS: Struct = Struct {
         ),
     )
     .nullable(between(0, NEWEST))],
+};
+
+static SASL_AUTHENTICATE: Struct = Struct {
+    fields: &[field(between(0, NEWEST), Kind::Bytes)],
 };
 
 static CREATE_PARTITIONS_ASSIGNMENT: Struct = Struct {
@@ -797,6 +805,11 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         body: &LIST_GROUPS,
     },
     RequestSchema {
+        key: 17,
+        flexible_from: NEWEST,
+        body: &SASL_HANDSHAKE,
+    },
+    RequestSchema {
         key: 18,
         flexible_from: 3,
         body: &API_VERSIONS,
@@ -855,6 +868,11 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         key: 35,
         flexible_from: 2,
         body: &DESCRIBE_LOG_DIRS,
+    },
+    RequestSchema {
+        key: 36,
+        flexible_from: 2,
+        body: &SASL_AUTHENTICATE,
     },
     RequestSchema {
         key: 37,

@@ -16,7 +16,7 @@ use super::WatchdogArgs;
 const ESTABLISHED: u8 = 0x01;
 const LISTENING: u8 = 0x0A;
 
-/// The listening socket and client connections of the watched node.
+/// The listening sockets and client connections of the watched node.
 pub(super) struct KafkaSockets {
     process: OwnedFd,
     sockets: Vec<Socket>,
@@ -37,15 +37,15 @@ pub(super) struct Row {
 }
 
 impl KafkaSockets {
-    /// Finds the sockets of the process whose local port is the listener's port.
-    pub(super) fn of(args: WatchdogArgs) -> io::Result<KafkaSockets> {
+    /// Finds the sockets of the process whose local port is that of a Kafka listener.
+    pub(super) fn of(args: &WatchdogArgs) -> io::Result<KafkaSockets> {
         let pid = Pid::from_raw(args.process).ok_or(io::ErrorKind::InvalidInput)?;
         let process = pidfd_open(pid, PidfdFlags::empty())?;
         let rows: Vec<Row> = ["tcp", "tcp6"]
             .iter()
             .filter_map(|table| fs::read_to_string(format!("/proc/self/net/{table}")).ok())
             .flat_map(|text| text.lines().filter_map(row).collect::<Vec<_>>())
-            .filter(|row| row.port == args.port)
+            .filter(|row| args.ports.contains(&row.port))
             .collect();
         let mut sockets = Vec::new();
         for entry in fs::read_dir(format!("/proc/{}/fd", args.process))? {

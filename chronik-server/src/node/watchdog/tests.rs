@@ -48,10 +48,10 @@ fn accepted_and_queued_clients_are_closed_and_no_others() {
     let mut elsewhere = connect(&other);
     let args = WatchdogArgs {
         process: std::process::id().cast_signed(),
-        port: listener.local_addr().expect("bound").port(),
+        ports: vec![1, listener.local_addr().expect("bound").port()],
         timeout: Duration::ZERO,
     };
-    KafkaSockets::of(args)
+    KafkaSockets::of(&args)
         .expect("it is found")
         .close_all()
         .expect("shut");

@@ -90,6 +90,16 @@ labels! {
         Client = "client",
         /// Too many connections.
         Rejected = "rejected",
+        /// The TLS handshake failed, or never began.
+        Handshake = "tls_handshake",
+        /// The login was refused, or not completed in time.
+        Unauthenticated = "unauthenticated",
+        /// The client sent a request after the end of its SASL session.
+        SessionExpired = "session_expired",
+        /// The client's user was deleted, or its certificate is no longer trusted.
+        Revoked = "revoked",
+        /// The node could not authenticate or authorize in time: it is catching up, or limits logins.
+        AuthUnavailable = "auth_unavailable",
         /// Nothing was sent for too long.
         Idle = "idle",
         /// A malformed frame, header or body.
@@ -112,7 +122,7 @@ labels! {
 
     /// One of the node's listening ports.
     Listener = "listener" {
-        /// `kafka.listen`.
+        /// All Kafka listeners.
         Kafka = "kafka",
         /// `admin.listen`.
         Admin = "admin",

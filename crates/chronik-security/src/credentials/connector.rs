@@ -134,7 +134,9 @@ impl Connector {
             let Some((config, name)) = tls else {
                 return Ok(AsyncStream::Plain(tcp));
             };
-            let stream = TlsConnector::from(config).connect(name, tcp).await;
+            let stream = TlsConnector::from(config)
+                .connect(name, AsyncStream::buffer(tcp))
+                .await;
             stream.map(AsyncStream::tls).map_err(handshake_error)
         });
         tokio::time::timeout(timeout, connect)

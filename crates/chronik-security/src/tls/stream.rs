@@ -9,7 +9,10 @@ use std::time::{Duration, Instant};
 
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
+
+/// rustls asks for 4 KiB at a time, which without a buffer is four system calls for each record.
+const READ_BUFFER_BYTES: usize = 32 << 10;
 
 /// A client's blocking connection, whose reads and writes fail with `TimedOut` after a deadline.
 #[derive(Debug)]
@@ -29,7 +32,7 @@ struct Socket {
 #[derive(Debug)]
 pub enum AsyncStream {
     Plain(tokio::net::TcpStream),
-    Tls(Box<tokio_rustls::TlsStream<tokio::net::TcpStream>>),
+    Tls(Box<tokio_rustls::TlsStream<BufReader<tokio::net::TcpStream>>>),
 }
 
 impl Stream {
@@ -123,8 +126,15 @@ fn name_timeout(error: io::Error) -> io::Error {
 }
 
 impl AsyncStream {
+    /// Prepares a socket for a `TlsAcceptor` or a `TlsConnector`.
+    pub fn buffer(tcp: tokio::net::TcpStream) -> BufReader<tokio::net::TcpStream> {
+        BufReader::with_capacity(READ_BUFFER_BYTES, tcp)
+    }
+
     /// The result of a `TlsAcceptor` or a `TlsConnector`.
-    pub fn tls(stream: impl Into<tokio_rustls::TlsStream<tokio::net::TcpStream>>) -> Self {
+    pub fn tls(
+        stream: impl Into<tokio_rustls::TlsStream<BufReader<tokio::net::TcpStream>>>,
+    ) -> Self {
         Self::Tls(Box::new(stream.into()))
     }
 
@@ -135,7 +145,7 @@ impl AsyncStream {
     pub fn tcp(&self) -> &tokio::net::TcpStream {
         match self {
             Self::Plain(tcp) => tcp,
-            Self::Tls(tls) => tls.get_ref().0,
+            Self::Tls(tls) => tls.get_ref().0.get_ref(),
         }
     }
 
