@@ -11,6 +11,7 @@ use chronik_security::certificate::{Validity, write_private};
 use chronik_security::credentials::Connector;
 use chronik_security::tls::node_name;
 
+use crate::chronik::environment_name;
 use crate::cluster::Cluster;
 use crate::error::LocalError;
 use crate::foreign::{maven, run};
@@ -63,6 +64,8 @@ impl Listeners {
 pub struct KafkaOptions {
     dir: PathBuf,
     settings: Vec<(String, String)>,
+    /// Further listeners by name, each with its protocol.
+    named_listeners: Vec<(String, String)>,
     security: Option<Security>,
 }
 
@@ -72,6 +75,7 @@ impl KafkaOptions {
         Self {
             dir: dir.into(),
             settings: Vec::new(),
+            named_listeners: Vec::new(),
             security: None,
         }
     }
@@ -87,6 +91,14 @@ impl KafkaOptions {
     #[must_use]
     pub fn secured(mut self, security: &Security) -> Self {
         self.security = Some(security.clone());
+        self
+    }
+
+    /// Adds a listener on a free port, which [`Node::listener`] returns. Its settings are `listener.name.NAME.KEY`.
+    #[must_use]
+    pub fn with_listener(mut self, name: &str, protocol: &str) -> Self {
+        self.named_listeners
+            .push((name.to_owned(), protocol.to_owned()));
         self
     }
 
@@ -119,9 +131,19 @@ impl KafkaOptions {
         let data_dir = self.dir.join("data");
         let properties = self.dir.join("server.properties");
         let logging = self.dir.join("log4j2.yaml");
+        let (mut named, mut environment) = (String::new(), Vec::new());
+        for (name, _) in &self.named_listeners {
+            let address = format!("{}:{}", Ipv4Addr::LOCALHOST, free_port()?);
+            named.push_str(&format!(",{name}://{address}"));
+            // Kafka ignores the variable; `Node::listener` reads it.
+            environment.push((
+                environment_name(&format!("listener.{name}.listen")),
+                address,
+            ));
+        }
         write_private(
             &properties,
-            &self.properties(id, listeners, &data_dir).into(),
+            &self.properties(id, listeners, &named, &data_dir).into(),
         )?;
         write(&logging, LOGGING)?;
         let mut connector = Connector::default();
@@ -151,7 +173,7 @@ impl KafkaOptions {
             name: format!("kafka {id}"),
             program: "java".into(),
             args,
-            environment: Vec::new(),
+            environment,
             working_dir: self.dir.clone(),
             log: self.dir.join("kafka.log"),
         };
@@ -159,8 +181,15 @@ impl KafkaOptions {
         Ok(Node::new(launch, kafka, None, data_dir, READY_TIMEOUT))
     }
 
-    /// The values of the shipped `config/server.properties`, with ports and directory of our own.
-    fn properties(&self, id: usize, listeners: &[Listeners], data_dir: &Path) -> String {
+    /// The values of the shipped `config/server.properties`, with ports and directory of our own. `named` continues
+    /// the list of listeners.
+    fn properties(
+        &self,
+        id: usize,
+        listeners: &[Listeners],
+        named: &str,
+        data_dir: &Path,
+    ) -> String {
         let Listeners { kafka, controller } = listeners[id - 1];
         let quorum = quorum(listeners);
         let factor = listeners.len().min(3);
@@ -170,15 +199,19 @@ impl KafkaOptions {
             Some(SecurityLevel::Tls) => ("SSL", "SSL"),
             Some(SecurityLevel::Full) => ("SASL_SSL", "SSL"),
         };
+        let mut protocols = format!("CONTROLLER:{controller_protocol},{protocol}:{protocol}");
+        for (name, protocol) in &self.named_listeners {
+            protocols.push_str(&format!(",{name}:{protocol}"));
+        }
         let mut text = format!(
             "process.roles=broker,controller\n\
              node.id={id}\n\
              {quorum}\n\
-             listeners={protocol}://{kafka},CONTROLLER://{controller}\n\
+             listeners={protocol}://{kafka},CONTROLLER://{controller}{named}\n\
              inter.broker.listener.name={protocol}\n\
-             advertised.listeners={protocol}://{kafka},CONTROLLER://{controller}\n\
+             advertised.listeners={protocol}://{kafka},CONTROLLER://{controller}{named}\n\
              controller.listener.names=CONTROLLER\n\
-             listener.security.protocol.map=CONTROLLER:{controller_protocol},{protocol}:{protocol}\n\
+             listener.security.protocol.map={protocols}\n\
              num.network.threads=3\n\
              num.io.threads=8\n\
              socket.send.buffer.bytes=102400\n\
@@ -349,7 +382,7 @@ mod tests {
             kafka: address,
             controller: address,
         };
-        let text = options.properties(1, &[listeners], Path::new("/data"));
+        let text = options.properties(1, &[listeners], "", Path::new("/data"));
         let shipped = text.find("num.partitions=1").unwrap();
         let ours = text.find("num.partitions=4").unwrap();
         assert!(shipped < ours);

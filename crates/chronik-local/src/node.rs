@@ -77,7 +77,7 @@ impl Node {
         (self.kafka, self.admin) = (kafka, Some(admin));
     }
 
-    /// The address of a named Kafka listener of a Chronik node.
+    /// The address of a named Kafka listener.
     pub fn listener(&self, name: &str) -> SocketAddr {
         let variable = environment_name(&format!("listener.{name}.listen"));
         let setting = self
