@@ -1,4 +1,5 @@
-//! Third-party test tools that the tests share with the `compat` program. The tests are in `main.rs`.
+//! What the tests share with the `compat` program. The tests are in `main.rs`.
 
+pub mod acls;
 pub mod javac;
 pub mod schemathesis;

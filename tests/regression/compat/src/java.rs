@@ -6,7 +6,7 @@ use chronik_local::foreign::maven;
 use chronik_local::{Launch, kafka, wait, workspace_dir};
 
 use super::report::{self, CaseResult, Verdict};
-use super::target::{AutoCreate, Nodes};
+use super::target::{Nodes, Scenario};
 use super::{Options, lists};
 use crate::{Failure, Outcome};
 use xtask::XtaskError;
@@ -45,7 +45,7 @@ fn drive(version: &str, nodes: &Nodes) -> Result<Vec<(String, Verdict)>, Failure
     let (classes, jars) = build(version)?;
     let dir = tempfile::tempdir_in(step::work_dir("compat")?)
         .map_err(XtaskError::file("create a directory in", "target/compat"))?;
-    let mut cluster = nodes.start(dir.path(), AutoCreate::On)?;
+    let mut cluster = nodes.start(dir.path(), Scenario::Default)?.cluster;
     let log = dir.path().join("driver.log");
     let mut driver = Launch {
         name: format!("java-{version}"),

@@ -11,7 +11,7 @@ use chronik_local::foreign::{self, install_once, venv};
 use chronik_local::{Launch, LocalError, target_dir, wait};
 
 use super::report::{self, CaseResult, Verdict};
-use super::target::{AutoCreate, Nodes};
+use super::target::{Nodes, Scenario};
 use super::{Options, lists};
 use crate::{Failure, Outcome};
 use xtask::XtaskError;
@@ -35,6 +35,8 @@ zstandard==0.25.0
 const BOUND: Duration = Duration::from_secs(180);
 /// A module of the suite that its source distribution lacks.
 const LEFT_OUT_MODULE: &str = include_str!("../kafka-python/service.py");
+/// Hands the tests of TLS, SASL and ACLs the cluster that was started for them.
+const SECURED_PLUGIN: &str = include_str!("../kafka-python/secured.py");
 /// pytest's exit code for "no test was selected".
 const NOTHING_RAN: i32 = 5;
 
@@ -47,24 +49,19 @@ pub(super) fn run(options: &Options) -> Outcome {
     let lists = lists::read(SUITE, options.nodes)?;
     let suite = install()?;
     let nodes = Nodes::new(options)?;
-    let is_wanted = |name: &&String| options.only.as_ref().is_none_or(|part| name.contains(part));
-    let names: Vec<&String> = lists
-        .denominator
-        .iter()
-        .map(|(name, _)| name)
-        .filter(is_wanted)
-        .collect();
+    let mut cases = lists.denominator.clone();
+    cases.retain(|(name, _)| options.only.as_ref().is_none_or(|part| name.contains(part)));
     let next = AtomicUsize::new(0);
     let results = Mutex::new(Vec::new());
     let work = || -> Outcome {
-        while let Some(name) = names.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let result = suite.run_case(name, &nodes)?;
+        while let Some((name, scenario)) = cases.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let result = suite.run_case(name, Scenario::of(scenario.as_deref()), &nodes)?;
             output::line(&result.line());
             results.lock().expect("no worker panics").push(result);
         }
         Ok(())
     };
-    output::heading(&format!("{SUITE}: {} cases", names.len()));
+    output::heading(&format!("{SUITE}: {} cases", cases.len()));
     thread::scope(|scope| {
         let workers: Vec<_> = (0..options.jobs).map(|_| scope.spawn(work)).collect();
         workers
@@ -80,7 +77,7 @@ fn install() -> Result<Suite, Failure> {
     let dir = target_dir()
         .join("foreign")
         .join(format!("kafka-python-{VERSION}"));
-    let recipe = format!("{VERSION}\n{LEFT_OUT_MODULE}");
+    let recipe = format!("{VERSION}\n{LEFT_OUT_MODULE}{SECURED_PLUGIN}");
     install_once(&dir, &recipe, || {
         let mut pip = Command::new(&python);
         pip.current_dir(&dir)
@@ -102,35 +99,50 @@ fn install() -> Result<Suite, Failure> {
             "--strip-components=1",
         ]);
         foreign::run("tar", &mut tar)?;
-        // Without this file Python takes its own package of the same name.
-        let package = dir.join("test/__init__.py");
-        std::fs::write(&package, "").map_err(LocalError::file("write", package))?;
-        let left_out = dir.join("test/service.py");
-        std::fs::write(&left_out, LEFT_OUT_MODULE).map_err(LocalError::file("write", left_out))
+        for (file, text) in [
+            // Without this file Python takes its own package of the same name.
+            ("test/__init__.py", ""),
+            ("test/service.py", LEFT_OUT_MODULE),
+            ("test/secured.py", SECURED_PLUGIN),
+        ] {
+            let path = dir.join(file);
+            std::fs::write(&path, text).map_err(LocalError::file("write", path))?;
+        }
+        Ok(())
     })?;
     Ok(Suite { python, dir })
 }
 
 impl Suite {
-    fn run_case(&self, name: &str, nodes: &Nodes) -> Result<CaseResult, Failure> {
+    fn run_case(
+        &self,
+        name: &str,
+        scenario: Scenario,
+        nodes: &Nodes,
+    ) -> Result<CaseResult, Failure> {
         let logs = step::work_dir("compat/kafka-python")?;
         let dir = tempfile::tempdir_in(&logs)
             .map_err(XtaskError::file("create a directory in", &logs))?;
-        let cluster = nodes.start(dir.path(), AutoCreate::On)?;
+        let started = nodes.start(dir.path(), scenario)?;
         let log = logs.join(format!("{}.log", file_name(name)));
         // The log is appended to, and only this run counts.
         let _ = std::fs::remove_file(&log);
-        let variables = [
-            // The suite wants one address.
-            (
-                "KAFKA_URI",
-                format!("kafka://{}", cluster.node(1).bootstrap()),
-            ),
+        let mut variables = vec![
             ("KAFKA_VERSION", BROKER_VERSION.to_owned()),
             // Its fixtures want a folder of broker programs even when they are told not to start one.
             ("KAFKA_ROOT", self.dir.display().to_string()),
             ("PYTHONDONTWRITEBYTECODE", "1".to_owned()),
         ];
+        // The suite wants one address.
+        let address = &started.addresses[0];
+        match &started.security {
+            None => variables.push(("KAFKA_URI", format!("kafka://{address}"))),
+            Some(security) => variables.extend([
+                ("PYTEST_PLUGINS", "test.secured".to_owned()),
+                ("SECURED_ADDRESS", address.clone()),
+                ("SECURED_CERTS", security.dir().display().to_string()),
+            ]),
+        }
         let begin = Instant::now();
         let mut pytest = Launch {
             name: name.to_owned(),
@@ -140,7 +152,10 @@ impl Suite {
                 .into_iter()
                 .chain([format!("test/integration/{name}").into()])
                 .collect(),
-            environment: variables.map(|(name, value)| (name.into(), value)).into(),
+            environment: variables
+                .into_iter()
+                .map(|(name, value)| (name.into(), value))
+                .collect(),
             working_dir: self.dir.clone(),
             log: log.clone(),
         }
@@ -148,7 +163,7 @@ impl Suite {
         let ended = wait::until("the end of the test", BOUND, || pytest.exit_status());
         drop(pytest);
         let took = begin.elapsed();
-        drop(cluster);
+        drop(started);
         let verdict = match ended {
             Err(_) => Verdict::TimedOut,
             Ok(status) => verdict(status.code(), &log)?,

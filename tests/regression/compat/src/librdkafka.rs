@@ -1,8 +1,9 @@
 //! librdkafka's own test runner, built from the sources in the `rdkafka-sys` crate, one process per test number.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
@@ -11,10 +12,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use chronik_local::foreign::{self, install_once};
-use chronik_local::{Launch, LocalError, target_dir, wait};
+use chronik_local::{Launch, LocalError, Security, kafka, target_dir, wait};
 
 use super::report::{self, CaseResult, Verdict};
-use super::target::{AutoCreate, Nodes};
+use super::target::{Nodes, Scenario};
 use super::{Options, lists};
 use crate::{Failure, Outcome};
 use xtask::XtaskError;
@@ -24,18 +25,24 @@ const SUITE: &str = "librdkafka";
 /// The crate that carries librdkafka 2.12.1 with its tests.
 const CRATE_VERSION: &str = "4.10.0";
 /// Installs everything that the build needs, so that the developer does not hit three errors in a row.
-const INSTALL: &str = "apt-get install -y g++ make rapidjson-dev libzstd-dev";
+const INSTALL: &str = "apt-get install -y g++ make rapidjson-dev libzstd-dev libssl-dev";
 /// The broker version given to the tests: the last before KIP-848 became the default in some of them.
 const BROKER_VERSION: &str = "3.9.0";
 /// The longest tests take two minutes on an idle machine.
 const BOUND: Duration = Duration::from_secs(300);
-const NO_AUTO_CREATE: &str = "noautocreate";
 /// In place of a scenario: the test does nothing in the runner's quick mode.
 const NOT_QUICK: &str = "not-quick";
+
+/// The password of the PKCS#12 file; the test also sets it for the unencrypted key.
+const KEY_PASSWORD: &str = "secret";
+
+type Variables = Vec<(&'static str, String)>;
 
 /// Tests that share a number run in one process, because the runner selects by number.
 struct CaseGroup {
     number: String,
+    /// `Acls` of the name `0081_admin/Acls`: only the subtests whose name contains it run. Empty for all.
+    subtests: String,
     scenario: Option<String>,
     names: Vec<String>,
 }
@@ -86,7 +93,7 @@ fn build() -> Result<PathBuf, Failure> {
         make.current_dir(dir.join("lrk")).args([
             "-ec",
             "chmod +x configure lds-gen.py mklove/* tests/*.sh\n\
-             ./configure --disable-curl --disable-sasl\n\
+             ./configure --disable-curl --disable-sasl --enable-ssl\n\
              make -j2 libs\n\
              make -j2 -C tests build",
         ]);
@@ -141,25 +148,31 @@ fn fetch_sources(dir: &Path) -> Result<PathBuf, LocalError> {
 }
 
 fn groups(denominator: &[(String, Option<String>)], only: Option<&str>) -> Vec<CaseGroup> {
-    let mut groups: BTreeMap<(String, Option<String>), Vec<String>> = BTreeMap::new();
+    let mut groups: BTreeMap<(String, String, Option<String>), Vec<String>> = BTreeMap::new();
     for (name, scenario) in denominator {
         if only.is_some_and(|part| !name.contains(part)) {
             continue;
         }
         let number = name.split('_').next().unwrap_or(name).to_owned();
         groups
-            .entry((number, scenario.clone()))
+            .entry((number, split_name(name).1.to_owned(), scenario.clone()))
             .or_default()
             .push(name.clone());
     }
     groups
         .into_iter()
-        .map(|((number, scenario), names)| CaseGroup {
+        .map(|((number, subtests, scenario), names)| CaseGroup {
             number,
+            subtests,
             scenario,
             names,
         })
         .collect()
+}
+
+/// Returns the test and the filter for its subtests.
+fn split_name(name: &str) -> (&str, &str) {
+    name.split_once('/').unwrap_or((name, ""))
 }
 
 fn run_group(
@@ -170,33 +183,38 @@ fn run_group(
     let logs = step::work_dir("compat/librdkafka")?;
     let dir =
         tempfile::tempdir_in(&logs).map_err(XtaskError::file("create a directory in", &logs))?;
-    let auto_create = match group.scenario.as_deref() {
-        Some(NO_AUTO_CREATE) => AutoCreate::Off,
-        _ => AutoCreate::On,
-    };
-    let cluster = nodes.start(dir.path(), auto_create)?;
+    let scenario = Scenario::of(group.scenario.as_deref());
+    let started = nodes.start(dir.path(), scenario)?;
     let test_dir = dir.path().join("client");
     fs::create_dir(&test_dir).map_err(XtaskError::file("create", &test_dir))?;
     let settings = test_dir.join("test.conf");
+    let (secured, mut variables) = match &started.security {
+        Some(security) => prepare_secured(scenario, security, &test_dir)?,
+        None => Default::default(),
+    };
     let text = format!(
-        "bootstrap.servers={}\ntest.topic.random=true\n",
-        cluster.bootstrap()
+        "bootstrap.servers={}\ntest.topic.random=true\n{secured}",
+        started.addresses.join(",")
     );
     fs::write(&settings, text).map_err(XtaskError::file("write", &settings))?;
-    let log = logs.join(format!("{}.log", group.number));
+    let log = logs.join(format!("{}{}.log", group.number, group.subtests));
     // The log is appended to, and only this run counts.
     let _ = fs::remove_file(&log);
     let libraries = runner_dir.parent().expect("the tests lie in the sources");
     // One test reads a schema from the folder next to its own.
     let schema_dir = dir.path().join("src");
     symlink(libraries.join("src"), &schema_dir).map_err(XtaskError::file("link", schema_dir))?;
+    let fixtures = test_dir.join("fixtures");
+    symlink(runner_dir.join("fixtures"), &fixtures).map_err(XtaskError::file("link", fixtures))?;
     let mut args = vec!["-p1".into()];
     match group.scenario.as_deref() {
         Some(NOT_QUICK) => {}
-        Some(scenario) => args.extend(["-Q".into(), "-s".into(), scenario.into()]),
-        None => args.push("-Q".into()),
+        Some(word) if scenario == Scenario::NoAutoCreate => {
+            args.extend(["-Q".into(), "-s".into(), word.into()])
+        }
+        _ => args.push("-Q".into()),
     }
-    let variables = [
+    variables.extend([
         (
             "LD_LIBRARY_PATH",
             format!("{0}/src:{0}/src-cpp", libraries.display()),
@@ -204,13 +222,17 @@ fn run_group(
         ("TEST_KAFKA_VERSION", BROKER_VERSION.into()),
         ("TESTS", group.number.clone()),
         ("RDKAFKA_TEST_CONF", settings.display().to_string()),
-    ];
+    ]);
+    variables.extend((!group.subtests.is_empty()).then(|| ("SUBTESTS", group.subtests.clone())));
     let begin = Instant::now();
     let mut runner = Launch {
         name: format!("librdkafka {}", group.number),
         program: runner_dir.join("test-runner"),
         args,
-        environment: variables.map(|(name, value)| (name.into(), value)).into(),
+        environment: variables
+            .into_iter()
+            .map(|(name, value)| (name.into(), value))
+            .collect(),
         working_dir: test_dir,
         log: log.clone(),
     }
@@ -218,18 +240,83 @@ fn run_group(
     let ended = wait::until("the end of the test", BOUND, || runner.exit_status());
     drop(runner);
     let took = begin.elapsed();
-    drop(cluster);
+    drop(started);
     let bytes = fs::read(&log).map_err(XtaskError::file("read", &log))?;
     let text = String::from_utf8_lossy(&bytes);
     let result = |name: &String| CaseResult {
         name: name.clone(),
         verdict: match &ended {
             Err(_) => Verdict::TimedOut,
-            Ok(_) => verdict(&text, name),
+            Ok(_) => verdict(&text, split_name(name).0),
         },
         took,
     };
     Ok(group.names.iter().map(result).collect())
+}
+
+/// Returns the settings and the variables without which the tests of a secured scenario skip themselves.
+fn prepare_secured(
+    scenario: Scenario,
+    security: &Security,
+    test_dir: &Path,
+) -> Result<(String, Variables), Failure> {
+    match scenario {
+        Scenario::Acl => {
+            write_acls_script(&test_dir.join("bin"))?;
+            let variables = vec![("KAFKA_PATH", test_dir.display().to_string())];
+            // A test's time limit includes up to four starts of a JVM.
+            Ok(("test.timeout.multiplier=4\n".to_owned(), variables))
+        }
+        Scenario::Ssl => {
+            let mut convert = Command::new("sh");
+            convert.arg(lists::dir(SUITE).join("ssl-files.sh"));
+            convert
+                .current_dir(security.dir())
+                .env("SSL_password", KEY_PASSWORD);
+            foreign::run("ssl-files.sh", &mut convert)?;
+            let path = |file: &str| security.dir().join(file).display().to_string();
+            let [ca, cert, key] = ["ca.crt", "client-admin.crt", "client-admin.key"].map(path);
+            let settings = format!(
+                "security.protocol=ssl\nssl.ca.location={ca}\nssl.certificate.location={cert}\n\
+                 ssl.key.location={key}\nssl.key.password={KEY_PASSWORD}\n"
+            );
+            let variables = vec![
+                ("SSL_client_auth", "requested".to_owned()),
+                ("SSL_password", KEY_PASSWORD.to_owned()),
+                ("SSL_pkcs", path("client-admin.p12")),
+                ("SSL_pub_der", path("client-admin.der")),
+                ("SSL_ca_der", path("ca.der")),
+                ("SSL_pub_pem", cert),
+                ("SSL_priv_pem", key),
+                ("SSL_all_cas_pem", ca),
+            ];
+            Ok((settings, variables))
+        }
+        Scenario::Sasl => {
+            let settings = format!(
+                "security.protocol=sasl_plaintext\nsasl.mechanism=SCRAM-SHA-256\nsasl.username={}\nsasl.password={}\n",
+                Security::ADMIN,
+                security.password().expose()
+            );
+            Ok((settings, Vec::new()))
+        }
+        Scenario::Default | Scenario::NoAutoCreate => Ok(Default::default()),
+    }
+}
+
+/// Writes `kafka-acls.sh`: Kafka's jars come without its scripts.
+fn write_acls_script(bin: &Path) -> Outcome {
+    fs::create_dir(bin).map_err(XtaskError::file("create", bin))?;
+    let tool = kafka::tool(bin, "org.apache.kafka.tools.AclCommand")?;
+    let quote =
+        |argument: &OsStr| format!("'{}'", argument.to_string_lossy().replace('\'', "'\\''"));
+    let arguments: Vec<String> = tool.get_args().map(quote).collect();
+    let text = format!("#!/bin/sh\nexec java {} \"$@\"\n", arguments.join(" "));
+    let script = bin.join("kafka-acls.sh");
+    fs::write(&script, text)
+        .and_then(|()| fs::set_permissions(&script, fs::Permissions::from_mode(0o755)))
+        .map_err(XtaskError::file("write", &script))?;
+    Ok(())
 }
 
 /// The runner prints the verdict on its own line: `==== Test 0073_headers PASSED ====`.
@@ -268,10 +355,12 @@ mod tests {
             ("0045_a", None),
             ("0045_b", Some("noautocreate")),
             ("0045_c", None),
+            ("0045_c/Part", None),
         ]
         .map(|(name, scenario)| (name.to_owned(), scenario.map(str::to_owned)));
         let groups = groups(&names, None);
-        assert_eq!(groups.len(), 2);
+        assert_eq!(groups.len(), 3);
+        assert_eq!(groups[2].subtests, "Part");
         assert_eq!(groups[0].names, ["0045_a", "0045_c"]);
     }
 }
