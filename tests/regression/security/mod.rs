@@ -1,6 +1,8 @@
 //! TLS, authentication, authorization and quotas, and the helpers that the tests of a secured cluster share.
 
 mod ctl;
+mod foreign;
+mod kafka_tools;
 mod startup;
 mod tool_clients;
 
