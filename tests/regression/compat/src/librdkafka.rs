@@ -265,7 +265,7 @@ fn prepare_secured(
             write_acls_script(&test_dir.join("bin"))?;
             let variables = vec![("KAFKA_PATH", test_dir.display().to_string())];
             // A test's time limit includes up to four starts of a JVM.
-            Ok(("test.timeout.multiplier=4\n".to_owned(), variables))
+            Ok(("test.timeout.multiplier=6\n".to_owned(), variables))
         }
         Scenario::Ssl => {
             let mut convert = Command::new("sh");
