@@ -3,6 +3,7 @@
 mod ctl;
 mod foreign;
 mod kafka_tools;
+mod matrix;
 mod startup;
 mod tool_clients;
 
