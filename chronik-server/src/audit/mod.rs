@@ -69,12 +69,11 @@ pub enum Outcome {
     LoginFailed,
 }
 
-/// A change that is being made, with its place in the queue. It is recorded when it is dropped.
+/// The changes that one request is making, with their place in the queue. They are recorded when it is dropped.
 #[must_use = "call `finish` with the result of the change"]
 pub struct Change {
     audit: Audit,
-    event: Event,
-    outcome: Outcome,
+    events: Vec<(Event, Outcome)>,
 }
 
 /// A change must be refused, because it could not be recorded.
@@ -138,12 +137,17 @@ impl Audit {
 
     /// Call this before making a change, and refuse the change if it fails.
     pub fn begin_change(&self, event: Event) -> Result<Change, AuditFull> {
+        self.begin_changes(vec![event])
+    }
+
+    /// The same for all changes of a request, which may be more than the queue has places: they share one.
+    pub fn begin_changes(&self, events: Vec<Event>) -> Result<Change, AuditFull> {
         let reserved = self.state().queue.reserve();
         reserved.inspect_err(|_| self.0.metrics.audit.refused_changes.increment())?;
+        let events = events.into_iter().map(|event| (event, Outcome::Unknown));
         Ok(Change {
             audit: self.clone(),
-            event,
-            outcome: Outcome::Unknown,
+            events: events.collect(),
         })
     }
 
@@ -232,22 +236,41 @@ impl Event {
 
 impl Change {
     /// Records the change with its result.
-    pub fn finish(mut self, result: Result<(), impl Display>) {
-        self.outcome = Outcome::Succeeded;
-        if let Err(error) = result {
-            self.outcome = Outcome::Failed;
-            self.event.detail = match self.event.detail.as_str() {
-                "" => truncate(error),
-                detail => truncate(format_args!("{error} ({detail})")),
-            };
+    pub fn finish(self, result: Result<(), impl Display>) {
+        self.finish_each([match result {
+            Ok(()) => (Outcome::Succeeded, None),
+            Err(error) => (Outcome::Failed, Some(error)),
+        }]);
+    }
+
+    /// Records the events, in their order, each with its outcome and error.
+    pub fn finish_each(
+        mut self,
+        results: impl IntoIterator<Item = (Outcome, Option<impl Display>)>,
+    ) {
+        for ((event, outcome), (result, error)) in self.events.iter_mut().zip(results) {
+            *outcome = result;
+            if let Some(error) = error {
+                event.detail = match event.detail.as_str() {
+                    "" => truncate(error),
+                    detail => truncate(format_args!("{error} ({detail})")),
+                };
+            }
         }
+    }
+
+    /// Adds an effect that only the result has revealed.
+    pub fn add_succeeded(&mut self, event: Event) {
+        self.events.push((event, Outcome::Succeeded));
     }
 }
 
 impl Drop for Change {
     fn drop(&mut self) {
-        let record = Record::new(std::mem::take(&mut self.event), self.outcome);
-        self.audit.state().queue.push_reserved(record);
+        let events = self.events.drain(..);
+        let records = events.map(|(event, outcome)| Record::new(event, outcome));
+        let records: Vec<Record> = records.collect();
+        self.audit.state().queue.push_reserved(records);
         self.audit.0.changed.notify_all();
     }
 }

@@ -48,9 +48,10 @@ impl Queue {
         Ok(())
     }
 
-    pub(super) fn push_reserved(&mut self, record: Record) {
+    /// The size of a request bounds how far its records exceed the capacity. No change begins until they are taken.
+    pub(super) fn push_reserved(&mut self, records: Vec<Record>) {
         self.reserved -= 1;
-        self.records.push(record);
+        self.records.extend(records);
     }
 
     /// Refuses further changes.

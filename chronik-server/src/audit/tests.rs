@@ -110,10 +110,32 @@ fn a_full_queue_drops_events_before_it_refuses_changes() {
     assert_eq!(queued.count(), CAPACITY / 2);
     let reserved = (0..CAPACITY).filter(|_| queue.reserve().is_ok());
     assert_eq!(reserved.count(), CAPACITY / 2);
-    queue.push_reserved(download());
+    queue.push_reserved(vec![download()]);
     assert_eq!(queue.reserve(), Err(AuditFull));
     assert_eq!(queue.take_records().len(), CAPACITY / 2 + 1);
     assert_eq!(queue.reserve(), Ok(()));
+}
+
+#[test]
+fn one_request_records_more_changes_than_the_queue_has_places() {
+    let metrics = Arc::new(Metrics::default());
+    // Without the thread that writes, the queue stays as it is.
+    let audit = Audit(Arc::new(Shared {
+        state: Mutex::default(),
+        changed: Condvar::new(),
+        metrics,
+    }));
+    let change = audit.begin_changes(vec![event("User:a"); CAPACITY + 1]);
+    let results = [(Outcome::Succeeded, None), (Outcome::Failed, Some("no"))];
+    change.unwrap().finish_each(results);
+    assert!(audit.begin_change(event("User:a")).is_err());
+    let records = audit.state().queue.take_records();
+    assert_eq!(records.len(), CAPACITY + 1);
+    assert_eq!(
+        [0, 1, 2].map(|at| records[at].outcome),
+        [Outcome::Succeeded, Outcome::Failed, Outcome::Unknown]
+    );
+    assert!(audit.begin_change(event("User:a")).is_ok());
 }
 
 #[test]
