@@ -18,10 +18,11 @@ Use this page to check whether an application can run on Chronik unchanged. It c
 const APIS_HEAD: &str = "
 ## APIs
 
-A client negotiates versions with ApiVersions, so an API works if the client supports any version in the range.
+A client negotiates versions with ApiVersions, so an API works if the client supports any version in the range. While
+ACLs are enforced, a request needs the listed rights on the resources that it names.
 
-| key | API | versions |
-|---|---|---|
+| key | API | versions | rights |
+|---|---|---|---|
 ";
 const CONFIGS_HEAD: &str = "
 ## Topic configs
@@ -45,12 +46,14 @@ pub fn reference() -> String {
     apis.extend(APIS_WITHOUT_CODEC.map(|(key, name)| (key, name.to_owned())));
     apis.sort();
     for (key, name) in apis {
-        let versions = match versions::find(key).map(|api| api.served.clone().into_inner()) {
+        let row = versions::find(key);
+        let rights = row.map(|api| api.rule.to_string()).unwrap_or_default();
+        let versions = match row.map(|api| api.served.clone().into_inner()) {
             None => "not supported".to_owned(),
             Some((min, max)) if min == max => min.to_string(),
             Some((min, max)) => format!("{min} to {max}"),
         };
-        let _ = writeln!(text, "| {key} | {name} | {versions} |");
+        let _ = writeln!(text, "| {key} | {name} | {versions} | {rights} |");
     }
     text.push_str(CONFIGS_HEAD);
     for key in topic_config::KEYS {

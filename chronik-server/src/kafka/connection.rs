@@ -91,7 +91,9 @@ impl ConnectionError {
             }
             ConnectionError::Reply(CloseReason::FailedWithoutAck) => Closing::Unacknowledged,
             ConnectionError::Reply(CloseReason::Isolated) => Closing::CutOff,
-            ConnectionError::Reply(CloseReason::Unencodable(_)) => Closing::Network,
+            ConnectionError::Reply(CloseReason::Unencodable(_) | CloseReason::NotAuthorized) => {
+                Closing::Network
+            }
             ConnectionError::Timeout { wait, .. } => wait.closing(),
             ConnectionError::LeftDuringLogin => Closing::Client,
             ConnectionError::Stopping => Closing::Stopping,

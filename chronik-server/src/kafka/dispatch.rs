@@ -9,13 +9,15 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 use tracing::error;
 
 use super::api::{self, fetch::FetchRequest, produce::ProduceRequest};
+use super::authorization::{self, Denied};
 use super::codec::header::{Header, HeaderPrefix};
 use super::codec::response::{Response, Unencodable};
 use super::codec::validator::{self, ValidationError};
 use super::codec::wire::WireError;
+use super::error_code::Rejection;
 use super::request_context::RequestContext;
 use super::request_order::RequestOrder;
-use super::versions;
+use super::versions::{self, Rule};
 
 /// A validated request: every count in it is backed by bytes.
 #[derive(Debug)]
@@ -46,6 +48,8 @@ pub(super) enum CloseReason {
         "this node is isolated and its metadata may be stale; the client should ask another node"
     )]
     Isolated,
+    #[error("the request was not authorized")]
+    NotAuthorized,
 }
 
 /// Why a frame is not a request. The connection is closed, because the bytes after it cannot be trusted either.
@@ -102,6 +106,9 @@ macro_rules! apis {
         /// Starts serving a request. Before this returns, a produce is submitted or has paused its connection, and a
         /// fetch is queued: that preserves arrival order.
         pub(super) fn start(context: RequestContext, body: Body, order: &mut RequestOrder) -> Reply {
+            if let Err(denied) = authorization::check_cluster_rule(&context) {
+                return Box::pin(std::future::ready(refuse(&context, &body, denied)));
+            }
             let commit = matches!(body, Body::OffsetCommit(_)).then(|| order.commit());
             let committed = matches!(body, Body::OffsetFetch(_)).then(|| order.committed());
             match body {
@@ -126,6 +133,10 @@ macro_rules! apis {
                     }
                     let response = api::$module::$handle(&context, *request).await;
                     drop(commit);
+                    if authorization::was_skipped(&context) {
+                        error!(api = ?context.api(), "a handler skipped authorization, which is a bug; closing the connection");
+                        return Outcome::Close(CloseReason::NotAuthorized);
+                    }
                     respond(&context, &response)
                 }),)*
             }
@@ -168,6 +179,8 @@ apis! {
     AlterPartitionReassignments(AlterPartitionReassignmentsRequest) => alter_partition_reassignments::handle,
     ListPartitionReassignments(ListPartitionReassignmentsRequest) => list_partition_reassignments::handle,
     OffsetDelete(OffsetDeleteRequest) => offset_delete::handle,
+    DescribeUserScramCredentials(DescribeUserScramCredentialsRequest) => scram_credentials::describe,
+    AlterUserScramCredentials(AlterUserScramCredentialsRequest) => scram_credentials::alter,
     DescribeQuorum(DescribeQuorumRequest) => describe_quorum::handle,
     DescribeCluster(DescribeClusterRequest) => describe_cluster::handle,
     UnregisterBroker(UnregisterBrokerRequest) => unregister_broker::handle,
@@ -177,6 +190,37 @@ apis! {
 impl std::fmt::Debug for Body {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "{:?}", self.api())
+    }
+}
+
+/// Responds in place of the handler to a request that lacks its right on the cluster.
+fn refuse(context: &RequestContext, body: &Body, denied: Denied) -> Outcome {
+    use api::*;
+    let why = Rejection::from(denied);
+    match body {
+        Body::DescribeAcls(_) => respond(context, &acls::refuse_describe(why)),
+        Body::CreateAcls(request) => respond(context, &acls::refuse_create(request, why)),
+        Body::DeleteAcls(request) => respond(context, &acls::refuse_delete(request, why)),
+        Body::DescribeLogDirs(_) => respond(context, &describe_log_dirs::refuse(why)),
+        Body::ElectLeaders(request) => {
+            respond(context, &elect_leaders::refuse(context, request, why))
+        }
+        Body::AlterPartitionReassignments(request) => respond(
+            context,
+            &alter_partition_reassignments::refuse(request, why),
+        ),
+        Body::ListPartitionReassignments(_) => {
+            respond(context, &list_partition_reassignments::refuse(why))
+        }
+        Body::DescribeUserScramCredentials(request) => {
+            respond(context, &scram_credentials::refuse_describe(request, why))
+        }
+        Body::AlterUserScramCredentials(request) => {
+            respond(context, &scram_credentials::refuse_alter(request, why))
+        }
+        Body::DescribeQuorum(_) => respond(context, &describe_quorum::refuse(why)),
+        Body::UnregisterBroker(_) => respond(context, &unregister_broker::refuse(why)),
+        _ => Outcome::Close(CloseReason::NotAuthorized),
     }
 }
 
@@ -191,6 +235,12 @@ impl Request {
 pub fn served() -> impl Iterator<Item = (i16, i16)> {
     let rows = versions::APIS.iter();
     rows.flat_map(|row| row.served.clone().map(|version| (row.api as i16, version)))
+}
+
+/// The rights that a served API needs, for tests that try them all.
+#[doc(hidden)]
+pub fn rule(key: i16) -> Option<Rule> {
+    versions::find(key).map(|row| row.rule)
 }
 
 /// The first version of an API whose header and fields are flexible.

@@ -39,6 +39,9 @@ pub(crate) enum ErrorCode {
     InvalidSessionTimeout = 26,
     RebalanceInProgress = 27,
     InvalidCommitOffsetSize = 28,
+    TopicAuthorizationFailed = 29,
+    GroupAuthorizationFailed = 30,
+    ClusterAuthorizationFailed = 31,
     InvalidTimestamp = 32,
     UnsupportedSaslMechanism = 33,
     IllegalSaslState = 34,
@@ -53,7 +56,7 @@ pub(crate) enum ErrorCode {
     PolicyViolation = 44,
     OutOfOrderSequenceNumber = 45,
     InvalidProducerEpoch = 47,
-    SecurityDisabled = 54,
+    TransactionalIdAuthorizationFailed = 53,
     KafkaStorageError = 56,
     SaslAuthenticationFailed = 58,
     NonEmptyGroup = 68,
@@ -87,6 +90,16 @@ impl ErrorCode {
     pub(crate) const fn number(self) -> i16 {
         self as i16
     }
+}
+
+/// An error code with its message.
+pub(super) type Rejection = (ErrorCode, String);
+
+pub(super) fn rejection<E: std::fmt::Display>(error: E) -> Rejection
+where
+    ErrorCode: for<'a> From<&'a E>,
+{
+    (ErrorCode::from(&error), error.to_string())
 }
 
 impl From<&BatchError> for ErrorCode {

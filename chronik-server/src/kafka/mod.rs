@@ -1,10 +1,11 @@
 //! The Kafka listener and protocol. Nothing here knows a term or a log index.
 //!
-//! The path of a frame: [`listener`] (permits, TLS), `connection`, `login` (SASL), `in_flight` (order), `codec` (framing), `dispatch`
-//! (decode, one table), `api/<name>` (the handlers), `crate::broker` (the domain), and back through `error_code` and
-//! `outbox`.
+//! The path of a frame: [`listener`] (permits, TLS), `connection`, `login` (SASL), `in_flight` (order), `codec` (framing),
+//! `dispatch` (decode, one table), `api/<name>` (the handlers, with `authorization`), `crate::broker` (the domain), and back
+//! through `error_code` and `outbox`.
 
 mod api;
+mod authorization;
 mod budget;
 pub mod codec;
 pub mod compatibility;
@@ -32,6 +33,8 @@ use tokio::sync::watch;
 use codec::frame::FrameLimits;
 use connection::ConnectionLimits;
 pub use context::KafkaContext;
+#[doc(hidden)]
+pub use versions::Rule;
 
 /// Checks per timeout period; a timeout fires late by at most its length divided by this.
 const CHECKS_PER_TIMEOUT: u32 = 4;

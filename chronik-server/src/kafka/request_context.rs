@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use chronik_core::catalog::Node;
 use chronik_core::ids::NodeId;
@@ -38,6 +39,7 @@ pub(super) struct RequestContext {
     header: Header,
     arrived_at: Instant,
     span: Span,
+    has_consulted_authorizer: AtomicBool,
     _reservation: Reservation,
 }
 
@@ -58,6 +60,7 @@ impl RequestContext {
             header,
             arrived_at,
             span,
+            has_consulted_authorizer: AtomicBool::new(false),
             _reservation: reservation,
         }
     }
@@ -86,6 +89,18 @@ impl RequestContext {
     pub(super) fn lacks_listener(&self, view: &View, node: NodeId) -> bool {
         let known = view.catalog.nodes.get(&node);
         known.is_some_and(|node| self.address_of(node).is_none())
+    }
+
+    pub(super) fn mark_authorizer_consulted(&self) {
+        self.has_consulted_authorizer.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_consulted_authorizer(&self) -> bool {
+        self.has_consulted_authorizer.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn api(&self) -> ApiKey {
+        self.api
     }
 
     pub(super) fn header(&self) -> &Header {

@@ -1,6 +1,9 @@
 //! Every served version decodes what the validator accepts, and hostile input costs little and never panics.
 
+use std::collections::BTreeSet;
+
 use bytes::{BufMut, Bytes, BytesMut};
+use kafka_protocol::messages::ApiKey;
 use proptest::prelude::*;
 
 use super::codec::header::Header;
@@ -45,6 +48,24 @@ fn the_api_table_is_sorted_and_every_api_has_a_schema_and_a_decoder() {
             "API {key} version {version}: {error:?}"
         );
     }
+}
+
+#[test]
+fn rules_have_one_operation_per_type_of_resource_and_read_as_text() {
+    for row in versions::APIS {
+        let mut types = BTreeSet::new();
+        for (_, resource_type) in row.rule.resources {
+            assert!(types.insert(resource_type), "{:?}", row.api);
+        }
+    }
+    let text = |api: ApiKey| dispatch::rule(api as i16).unwrap().to_string();
+    assert_eq!(text(ApiKey::ApiVersions), "none");
+    assert_eq!(text(ApiKey::CreateAcls), "alter on cluster");
+    assert_eq!(text(ApiKey::OffsetDelete), "delete on group, read on topic");
+    assert_eq!(
+        text(ApiKey::ListGroups),
+        "describe on group, or describe on cluster (the other groups are omitted)"
+    );
 }
 
 #[test]

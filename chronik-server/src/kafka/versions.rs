@@ -1,7 +1,10 @@
-//! The API versions that this node advertises and serves: one row per API that has a handler.
+//! One row per API that has a handler: the versions that this node advertises and serves, and the rights that it needs.
 
+use std::fmt;
 use std::ops::RangeInclusive;
 
+use chronik_core::security::Operation::{self, *};
+use chronik_core::security::ResourceType::{self, Cluster, Group, Topic, TransactionalId};
 use kafka_protocol::messages::ApiKey;
 
 /// One API of the served protocol.
@@ -12,50 +15,82 @@ pub(super) struct SupportedApi {
     pub(super) advertised: RangeInclusive<i16>,
     /// The versions actually served. Only produce differs: librdkafka stops compressing unless it sees version 0.
     pub(super) served: RangeInclusive<i16>,
+    pub(super) rule: Rule,
 }
 
+/// The rights that a request needs, as in Kafka; `authorization` applies them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rule {
+    /// The operation for each type of resource that a request can name. The handler checks each resource.
+    pub resources: &'static [(Operation, ResourceType)],
+    /// An operation on the cluster that allows the whole request. Without `resources`, dispatch requires it.
+    pub cluster: Option<Operation>,
+    /// Conditions and exceptions, for the documentation.
+    pub note: &'static str,
+}
+
+const ALTER_CONFIGS: Rule = Rule::each(&[
+    (AlterConfigs, Topic),
+    (AlterConfigs, Group),
+    (AlterConfigs, Cluster),
+])
+.note("the cluster stands for the configs of brokers");
+
+#[rustfmt::skip]
 pub(super) static APIS: &[SupportedApi] = &[
     SupportedApi {
         api: ApiKey::Produce,
         advertised: 0..=12,
         served: 3..=12,
+        rule: Rule::each(&[(Write, Topic), (Write, TransactionalId)])
+            .note("the latter only with a transactional batch"),
     },
-    row(ApiKey::Fetch, 4..=17),
-    row(ApiKey::ListOffsets, 1..=9),
-    row(ApiKey::Metadata, 0..=12),
-    row(ApiKey::OffsetCommit, 2..=9),
-    row(ApiKey::OffsetFetch, 1..=9),
-    row(ApiKey::FindCoordinator, 0..=5),
-    row(ApiKey::JoinGroup, 0..=9),
-    row(ApiKey::Heartbeat, 0..=4),
-    row(ApiKey::LeaveGroup, 0..=5),
-    row(ApiKey::SyncGroup, 0..=5),
-    row(ApiKey::DescribeGroups, 0..=6),
-    row(ApiKey::ListGroups, 0..=5),
-    row(ApiKey::SaslHandshake, 0..=1),
-    row(ApiKey::ApiVersions, 0..=4),
-    row(ApiKey::CreateTopics, 2..=7),
-    row(ApiKey::DeleteTopics, 1..=6),
-    row(ApiKey::DeleteRecords, 0..=2),
-    row(ApiKey::InitProducerId, 0..=5),
-    row(ApiKey::OffsetForLeaderEpoch, 2..=4),
-    row(ApiKey::DescribeAcls, 1..=3),
-    row(ApiKey::CreateAcls, 1..=3),
-    row(ApiKey::DeleteAcls, 1..=3),
-    row(ApiKey::DescribeConfigs, 1..=4),
-    row(ApiKey::AlterConfigs, 0..=2),
-    row(ApiKey::DescribeLogDirs, 1..=4),
-    row(ApiKey::SaslAuthenticate, 0..=2),
-    row(ApiKey::CreatePartitions, 0..=3),
-    row(ApiKey::DeleteGroups, 0..=2),
-    row(ApiKey::ElectLeaders, 0..=2),
-    row(ApiKey::IncrementalAlterConfigs, 0..=1),
-    row(ApiKey::AlterPartitionReassignments, 0..=0),
-    row(ApiKey::ListPartitionReassignments, 0..=0),
-    row(ApiKey::OffsetDelete, 0..=0),
-    row(ApiKey::DescribeQuorum, 0..=2),
-    row(ApiKey::DescribeCluster, 0..=1),
-    row(ApiKey::UnregisterBroker, 0..=0),
+    row(ApiKey::Fetch, 4..=17, Rule::each(&[(Read, Topic), (ClusterAction, Cluster)])
+        .note("only the former without a replica id, only the latter with one")),
+    row(ApiKey::ListOffsets, 1..=9, Rule::each(&[(Describe, Topic)])),
+    row(ApiKey::Metadata, 0..=12, Rule::each(&[(Describe, Topic)])
+        .note("a full listing omits the others; automatic creation needs the rights of CreateTopics")),
+    row(ApiKey::OffsetCommit, 2..=9, Rule::each(&[(Read, Group), (Read, Topic)])),
+    row(ApiKey::OffsetFetch, 1..=9, Rule::each(&[(Describe, Group), (Describe, Topic)])
+        .note("a full listing omits the other topics")),
+    row(ApiKey::FindCoordinator, 0..=5, Rule::each(&[(Describe, Group), (Describe, TransactionalId)])),
+    row(ApiKey::JoinGroup, 0..=9, Rule::each(&[(Read, Group)])),
+    row(ApiKey::Heartbeat, 0..=4, Rule::each(&[(Read, Group)])),
+    row(ApiKey::LeaveGroup, 0..=5, Rule::each(&[(Read, Group)])),
+    row(ApiKey::SyncGroup, 0..=5, Rule::each(&[(Read, Group)])),
+    row(ApiKey::DescribeGroups, 0..=6, Rule::each(&[(Describe, Group)])),
+    row(ApiKey::ListGroups, 0..=5, Rule::each(&[(Describe, Group)]).or_cluster(Describe)
+        .note("the other groups are omitted")),
+    row(ApiKey::SaslHandshake, 0..=1, Rule::OPEN),
+    row(ApiKey::ApiVersions, 0..=4, Rule::OPEN),
+    row(ApiKey::CreateTopics, 2..=7, Rule::each(&[(Create, Topic)]).or_cluster(Create)
+        .note("configs are returned only with the rights of DescribeConfigs")),
+    row(ApiKey::DeleteTopics, 1..=6, Rule::each(&[(Delete, Topic)]).or_cluster(Delete)
+        .note("by name also describe, which suffices to learn that a topic is missing")),
+    row(ApiKey::DeleteRecords, 0..=2, Rule::each(&[(Delete, Topic)])),
+    row(ApiKey::InitProducerId, 0..=5, Rule::each(&[(Write, TransactionalId), (IdempotentWrite, Cluster), (Write, Topic)])
+        .note("the first with a transactional id, otherwise the second, or the third on any topic")),
+    row(ApiKey::OffsetForLeaderEpoch, 2..=4, Rule::each(&[(Describe, Topic)]).or_cluster(ClusterAction)),
+    row(ApiKey::DescribeAcls, 1..=3, Rule::cluster(Describe)),
+    row(ApiKey::CreateAcls, 1..=3, Rule::cluster(Alter)),
+    row(ApiKey::DeleteAcls, 1..=3, Rule::cluster(Alter)),
+    row(ApiKey::DescribeConfigs, 1..=4, Rule::each(&[(DescribeConfigs, Topic), (DescribeConfigs, Group), (DescribeConfigs, Cluster)])
+        .note("the cluster stands for the configs of brokers")),
+    row(ApiKey::AlterConfigs, 0..=2, ALTER_CONFIGS),
+    row(ApiKey::DescribeLogDirs, 1..=4, Rule::cluster(Describe)),
+    row(ApiKey::SaslAuthenticate, 0..=2, Rule::OPEN),
+    row(ApiKey::CreatePartitions, 0..=3, Rule::each(&[(Alter, Topic)])),
+    row(ApiKey::DeleteGroups, 0..=2, Rule::each(&[(Delete, Group)])),
+    row(ApiKey::ElectLeaders, 0..=2, Rule::cluster(Alter)),
+    row(ApiKey::IncrementalAlterConfigs, 0..=1, ALTER_CONFIGS),
+    row(ApiKey::AlterPartitionReassignments, 0..=0, Rule::cluster(Alter)),
+    row(ApiKey::ListPartitionReassignments, 0..=0, Rule::cluster(Describe)),
+    row(ApiKey::OffsetDelete, 0..=0, Rule::each(&[(Delete, Group), (Read, Topic)])),
+    row(ApiKey::DescribeUserScramCredentials, 0..=0, Rule::cluster(Describe)),
+    row(ApiKey::AlterUserScramCredentials, 0..=0, Rule::cluster(Alter)),
+    row(ApiKey::DescribeQuorum, 0..=2, Rule::cluster(Describe)),
+    row(ApiKey::DescribeCluster, 0..=1, Rule::OPEN),
+    row(ApiKey::UnregisterBroker, 0..=0, Rule::cluster(Alter)),
 ];
 
 /// The row of an API key from the wire.
@@ -64,10 +99,65 @@ pub(super) fn find(key: i16) -> Option<&'static SupportedApi> {
     Some(&APIS[found])
 }
 
-const fn row(api: ApiKey, versions: RangeInclusive<i16>) -> SupportedApi {
+const fn row(api: ApiKey, versions: RangeInclusive<i16>, rule: Rule) -> SupportedApi {
     SupportedApi {
         api,
         advertised: *versions.start()..=*versions.end(),
         served: versions,
+        rule,
+    }
+}
+
+impl Rule {
+    const OPEN: Rule = Rule::each(&[]);
+
+    const fn each(resources: &'static [(Operation, ResourceType)]) -> Rule {
+        Rule {
+            resources,
+            cluster: None,
+            note: "",
+        }
+    }
+
+    const fn cluster(operation: Operation) -> Rule {
+        Rule::OPEN.or_cluster(operation)
+    }
+
+    const fn or_cluster(mut self, operation: Operation) -> Rule {
+        self.cluster = Some(operation);
+        self
+    }
+
+    const fn note(mut self, note: &'static str) -> Rule {
+        self.note = note;
+        self
+    }
+
+    pub fn required_on_cluster(&self) -> Option<Operation> {
+        self.cluster.filter(|_| self.resources.is_empty())
+    }
+
+    pub fn alternative_on_cluster(&self) -> Option<Operation> {
+        self.cluster.filter(|_| !self.resources.is_empty())
+    }
+}
+
+/// Reads "create on topic, or create on cluster".
+impl fmt::Display for Rule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rights = self.resources.iter();
+        let rights =
+            rights.map(|(operation, resource_type)| format!("{operation} on {resource_type}"));
+        let rights = rights.collect::<Vec<_>>().join(", ");
+        match (rights.as_str(), self.cluster) {
+            ("", None) => f.write_str("none"),
+            ("", Some(operation)) => write!(f, "{operation} on cluster"),
+            (rights, None) => f.write_str(rights),
+            (rights, Some(operation)) => write!(f, "{rights}, or {operation} on cluster"),
+        }?;
+        match self.note {
+            "" => Ok(()),
+            note => write!(f, " ({note})"),
+        }
     }
 }

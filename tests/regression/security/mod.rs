@@ -1,5 +1,6 @@
 //! TLS, authentication, authorization and quotas, and the helpers that the tests of a secured cluster share.
 
+mod acls;
 mod ctl;
 mod foreign;
 mod kafka_tools;

@@ -5,9 +5,11 @@ use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceRespon
 use kafka_protocol::messages::{AlterConfigsRequest, AlterConfigsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::config_change::{self, Changes, Rejection};
+use super::config_change::{self, Changes};
+use super::config_entries;
 use super::convert::{repeated, text};
-use crate::kafka::error_code::ErrorCode;
+use crate::kafka::authorization::Access;
+use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
 
 pub(in crate::kafka) async fn handle(
@@ -15,6 +17,7 @@ pub(in crate::kafka) async fn handle(
     request: AlterConfigsRequest,
 ) -> AlterConfigsResponse {
     let duplicates = repeated(request.resources.iter().map(key));
+    let access = Access::of(context);
     let mut responses = Vec::with_capacity(request.resources.len());
     for resource in request.resources {
         let changed = match duplicates.binary_search(&key(&resource)) {
@@ -22,7 +25,7 @@ pub(in crate::kafka) async fn handle(
                 ErrorCode::InvalidRequest,
                 "the request names this resource more than once".to_owned(),
             )),
-            Err(_) => alter(context, &resource, request.validate_only).await,
+            Err(_) => alter(context, &access, &resource, request.validate_only).await,
         };
         let response = AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)
@@ -39,9 +42,11 @@ pub(in crate::kafka) async fn handle(
 
 async fn alter(
     context: &RequestContext,
+    access: &Access<'_>,
     resource: &AlterConfigsResource,
     validate_only: bool,
 ) -> Result<(), Rejection> {
+    config_entries::authorize(access, resource.resource_type, &resource.resource_name)?;
     let topic = config_change::topic(
         context.broker(),
         resource.resource_type,
@@ -61,7 +66,7 @@ async fn alter(
         };
         config_change::set(&mut changes, &config.name, value)?;
     }
-    config_change::apply(context.broker(), &topic, changes, validate_only).await
+    config_change::apply(context, &topic, changes, validate_only).await
 }
 
 fn key(resource: &AlterConfigsResource) -> (i8, StrBytes) {

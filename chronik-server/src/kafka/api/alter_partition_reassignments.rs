@@ -8,10 +8,13 @@ use kafka_protocol::messages::alter_partition_reassignments_response::{
 use kafka_protocol::messages::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, TopicName,
 };
+use kafka_protocol::protocol::StrBytes;
 
-use super::convert::{node_id, text, timeout};
+use super::changes;
+use super::convert::{code_and_message, node_id, text, timeout};
+use crate::audit::Event;
 use crate::broker::View;
-use crate::kafka::error_code::ErrorCode;
+use crate::kafka::error_code::{Rejection, rejection};
 use crate::kafka::request_context::RequestContext;
 
 pub(in crate::kafka) async fn handle(
@@ -19,60 +22,90 @@ pub(in crate::kafka) async fn handle(
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
     let view = context.broker().view();
-    let mut moves = Vec::new();
-    let topics: Vec<(TopicName, Vec<(i32, bool)>)> = request
-        .topics
-        .into_iter()
-        .map(|topic| {
-            let rows = topic.partitions.into_iter().map(|partition| {
-                let index = partition.partition_index;
-                let wanted = wanted(&view, &topic.name, partition);
-                let is_known = wanted.is_some();
-                moves.extend(wanted);
-                (index, is_known)
-            });
-            let rows = rows.collect();
-            (topic.name, rows)
-        })
-        .collect();
-    let time = timeout(request.timeout_ms);
-    let response = AlterPartitionReassignmentsResponse::default().with_error_message(None);
-    let mut results = match context.broker().reassignments().start(moves, time).await {
-        Ok(results) => results.into_iter(),
-        Err(error) => {
-            return response
-                .with_error_code(ErrorCode::from(&error).number())
-                .with_error_message(Some(text(&error.to_string())));
+    let (mut moves, mut events, mut is_known) = (Vec::new(), Vec::new(), Vec::new());
+    for topic in &request.topics {
+        for partition in &topic.partitions {
+            let wanted = wanted(&view, &topic.name, partition);
+            is_known.push(wanted.is_some());
+            events.extend(wanted.iter().map(|one| event(context, &topic.name, one)));
+            moves.extend(wanted);
+        }
+    }
+    let change = match changes::begin(context, events) {
+        Ok(change) => change,
+        Err(rejection) => return refuse(&request, rejection),
+    };
+    let (count, time) = (moves.len(), timeout(request.timeout_ms));
+    let started = context.broker().reassignments().start(moves, time).await;
+    let results: Vec<_> = match started.map_err(rejection) {
+        Ok(results) => results
+            .into_iter()
+            .map(|result| result.map(drop).map_err(rejection))
+            .collect(),
+        Err(rejection) => {
+            changes::finish(change, vec![rejection.0; count]);
+            return refuse(&request, rejection);
         }
     };
-    let mut row = |(index, is_known): (i32, bool)| {
-        let result = match is_known {
+    changes::finish(change, results.iter().map(changes::error_of));
+    let mut results = results.into_iter();
+    let rows = is_known.into_iter().map(|is_known| {
+        code_and_message(&match is_known {
             true => results.next().expect("one result per reassignment"),
-            false => Err(CatalogError::UnknownPartition),
-        };
-        let row = ReassignablePartitionResponse::default().with_partition_index(index);
-        match result {
-            Ok(_) => row.with_error_message(None),
-            Err(error) => row
-                .with_error_code(ErrorCode::from(&error).number())
-                .with_error_message(Some(text(&error.to_string()))),
-        }
-    };
-    let responses = topics.into_iter().map(|(name, rows)| {
-        ReassignableTopicResponse::default()
-            .with_name(name)
-            .with_partitions(rows.into_iter().map(&mut row).collect())
+            false => Err(rejection(CatalogError::UnknownPartition)),
+        })
     });
-    response.with_responses(responses.collect())
+    response(&request, rows).with_error_message(None)
+}
+
+pub(in crate::kafka) fn refuse(
+    request: &AlterPartitionReassignmentsRequest,
+    (error, message): Rejection,
+) -> AlterPartitionReassignmentsResponse {
+    response(request, std::iter::repeat((error.number(), None)))
+        .with_error_code(error.number())
+        .with_error_message(Some(text(&message)))
+}
+
+/// Takes an error code and a message for each partition of the request.
+fn response(
+    request: &AlterPartitionReassignmentsRequest,
+    mut errors: impl Iterator<Item = (i16, Option<StrBytes>)>,
+) -> AlterPartitionReassignmentsResponse {
+    let responses = request.topics.iter().map(|topic| {
+        let rows = topic.partitions.iter().zip(&mut errors);
+        let rows = rows.map(|(partition, (error, message))| {
+            ReassignablePartitionResponse::default()
+                .with_partition_index(partition.partition_index)
+                .with_error_code(error)
+                .with_error_message(message)
+        });
+        ReassignableTopicResponse::default()
+            .with_name(topic.name.clone())
+            .with_partitions(rows.collect())
+    });
+    AlterPartitionReassignmentsResponse::default().with_responses(responses.collect())
+}
+
+fn event(context: &RequestContext, topic: &str, wanted: &Reassignment) -> Event {
+    let to = match &wanted.to {
+        Destination::Nodes(nodes) => format!(
+            "nodes {:?}",
+            Vec::from_iter(nodes.iter().map(|node| node.0))
+        ),
+        Destination::Cancel | Destination::Rollback => "its previous replicas".to_owned(),
+    };
+    changes::topic_event(context, topic)
+        .detail(format_args!("partition {} to {to}", wanted.partition))
 }
 
 fn wanted(
     view: &View,
     topic: &TopicName,
-    requested: ReassignablePartition,
+    requested: &ReassignablePartition,
 ) -> Option<Reassignment> {
-    let to = match requested.replicas {
-        Some(nodes) => Destination::Nodes(nodes.into_iter().map(node_id).collect()),
+    let to = match &requested.replicas {
+        Some(nodes) => Destination::Nodes(nodes.iter().copied().map(node_id).collect()),
         None => Destination::Cancel,
     };
     Some(Reassignment {

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use chronik_core::catalog::{Topic, topic_config};
 
+use super::changes;
 use super::config_entries::Resource;
 use crate::broker::Broker;
-use crate::kafka::error_code::ErrorCode;
+use crate::kafka::error_code::{ErrorCode, Rejection, rejection};
+use crate::kafka::request_context::RequestContext;
 
 /// Keys with their new values; `None` resets a key to its default.
 pub(super) type Changes = BTreeMap<String, Option<String>>;
-/// The error code and message of a rejected change.
-pub(super) type Rejection = (ErrorCode, String);
 
 /// These requests carry no timeout of their own.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -54,7 +54,7 @@ pub(super) fn set(changes: &mut Changes, key: &str, value: &str) -> Result<(), R
 
 /// Proposes only the changes that differ from the current values.
 pub(super) async fn apply(
-    broker: &Broker,
+    context: &RequestContext,
     topic: &Topic,
     mut changes: Changes,
     validate_only: bool,
@@ -64,13 +64,16 @@ pub(super) async fn apply(
     if validate_only || changes.is_empty() {
         return Ok(());
     }
-    match broker
-        .topics()
-        .set_configs(topic.id, changes.into_iter().collect(), CHANGE_TIMEOUT)
-        .await
-    {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(((&error).into(), error.to_string())),
-        Err(error) => Err(((&error).into(), error.to_string())),
-    }
+    // These are valid topic configs, none of which is a secret.
+    let described = changes
+        .iter()
+        .map(|(key, value)| format!("{key}={}", value.as_deref().unwrap_or("(default)")));
+    let detail = described.collect::<Vec<_>>().join(", ");
+    let event = changes::topic_event(context, &topic.name).detail(detail);
+    let submit = async {
+        let topics = context.broker().topics();
+        let set = topics.set_configs(topic.id, changes.into_iter().collect(), CHANGE_TIMEOUT);
+        set.await.map_err(rejection)?.map_err(rejection)
+    };
+    changes::run(context, event, submit).await
 }

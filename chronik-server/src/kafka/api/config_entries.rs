@@ -2,13 +2,20 @@
 
 use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::{ConfigKey, KEYS, Kind};
+use chronik_core::security;
 use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsSynonym,
 };
 
 use super::convert::text;
 use crate::broker::{Broker, MIN_INSYNC_REPLICAS};
+use crate::kafka::authorization::{self, Access, Denied};
 use crate::kafka::request_context::RequestContext;
+
+/// Kafka's further types of resource.
+const BROKER_LOGGER: i8 = 8;
+const CLIENT_METRICS: i8 = 16;
+const GROUP: i8 = 32;
 
 /// What a config belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +47,19 @@ impl Resource {
             4 => Some(Resource::Node),
             _ => None,
         }
+    }
+}
+
+/// Checks the right on a resource of any type that Kafka knows, also if it has no configs here.
+pub(super) fn authorize(access: &Access<'_>, resource_type: i8, name: &str) -> Result<(), Denied> {
+    match (Resource::from_number(resource_type), resource_type) {
+        (Some(Resource::Topic), _) => access.check(authorization::topic(name)),
+        (Some(Resource::Node), _) | (None, BROKER_LOGGER | CLIENT_METRICS) => {
+            access.check(security::Resource::CLUSTER)
+        }
+        (None, GROUP) => access.check(authorization::group(name)),
+        // The caller rejects it.
+        (None, _) => Ok(()),
     }
 }
 

@@ -4,24 +4,17 @@ use std::collections::HashSet;
 use std::hash::Hash;
 use std::time::Duration;
 
+use chronik_core::catalog::Topic;
 use chronik_core::consumer_group::message::MemberRef;
-use chronik_core::ids::{NodeId, TopicId};
+use chronik_core::ids::{GroupUid, NodeId, TopicId};
 use kafka_protocol::messages::{BrokerId, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
+use crate::kafka::error_code::{ErrorCode, Rejection};
+
 /// The default timeout of admin clients.
 const MAX_ADMIN_TIMEOUT_MS: i32 = 60_000;
-/// The operations that every client may perform on a topic, as bits of Kafka's operation codes: read, write, create,
-/// delete, alter, describe, describe configs, alter configs.
-pub(in crate::kafka) const TOPIC_OPERATIONS: i32 = bits(&[3, 4, 5, 6, 7, 8, 10, 11]);
-/// The same for the cluster: create, alter, describe, cluster action, describe configs, alter configs and
-/// idempotent write.
-pub(in crate::kafka) const CLUSTER_OPERATIONS: i32 = bits(&[5, 7, 8, 9, 10, 11, 12]);
-/// The same for a group: read, delete and describe.
-pub(in crate::kafka) const GROUP_OPERATIONS: i32 = bits(&[3, 6, 8]);
-/// The value returned if the client did not request authorized operations.
-pub(in crate::kafka) const OPERATIONS_OMITTED: i32 = i32::MIN;
 
 pub(in crate::kafka) fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
@@ -55,6 +48,22 @@ pub(in crate::kafka) fn topic_id(uuid: Uuid) -> TopicId {
     TopicId(uuid.into_bytes())
 }
 
+/// The Raft group of the partition that a client names.
+pub(super) fn group_of(topic: &Topic, index: i32) -> Result<GroupUid, ErrorCode> {
+    let partition = usize::try_from(index)
+        .ok()
+        .and_then(|index| topic.partitions.get(index));
+    Ok(partition.ok_or(ErrorCode::UnknownTopicOrPartition)?.group)
+}
+
+/// The two error fields of a result.
+pub(super) fn code_and_message<T>(result: &Result<T, Rejection>) -> (i16, Option<StrBytes>) {
+    match result {
+        Ok(_) => (ErrorCode::None.number(), None),
+        Err((error, message)) => (error.number(), Some(text(message))),
+    }
+}
+
 /// Converts a client's timeout; negative values mean zero. It is capped, because a request holds memory while it waits.
 pub(in crate::kafka) fn timeout(timeout_ms: i32) -> Duration {
     Duration::from_millis(timeout_ms.clamp(0, MAX_ADMIN_TIMEOUT_MS) as u64)
@@ -81,13 +90,4 @@ pub(in crate::kafka) fn deduplicate<T, K: Eq + Hash>(
     let mut known = HashSet::with_capacity(requested.len());
     requested.retain(|one| known.insert(key(one)));
     requested
-}
-
-const fn bits(operations: &[u32]) -> i32 {
-    let (mut bits, mut at) = (0, 0);
-    while at < operations.len() {
-        bits |= 1 << operations[at];
-        at += 1;
-    }
-    bits
 }

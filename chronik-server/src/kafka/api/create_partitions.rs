@@ -8,12 +8,11 @@ use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicR
 use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse};
 use tokio::time::Instant;
 
+use super::changes;
 use super::convert::{node_id, repeated, text, timeout};
-use crate::broker::AddPartitionsError;
-use crate::kafka::error_code::ErrorCode;
+use crate::kafka::authorization::{self, Access};
+use crate::kafka::error_code::{ErrorCode, Rejection, rejection};
 use crate::kafka::request_context::RequestContext;
-
-type Rejection = (ErrorCode, String);
 
 pub(in crate::kafka) async fn handle(
     context: &RequestContext,
@@ -21,6 +20,7 @@ pub(in crate::kafka) async fn handle(
 ) -> CreatePartitionsResponse {
     let deadline = Instant::now() + timeout(request.timeout_ms);
     let duplicates = repeated(request.topics.iter().map(|topic| topic.name.0.clone()));
+    let access = Access::of(context);
     let mut results = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let extended = match duplicates.binary_search(&topic.name.0) {
@@ -28,7 +28,7 @@ pub(in crate::kafka) async fn handle(
                 ErrorCode::InvalidRequest,
                 "the request names this topic more than once".to_owned(),
             )),
-            Err(_) => extend(context, &topic, deadline, request.validate_only).await,
+            Err(_) => extend(context, &access, &topic, deadline, request.validate_only).await,
         };
         let result = CreatePartitionsTopicResult::default().with_name(topic.name);
         results.push(match extended {
@@ -43,10 +43,12 @@ pub(in crate::kafka) async fn handle(
 
 async fn extend(
     context: &RequestContext,
+    access: &Access<'_>,
     requested: &CreatePartitionsTopic,
     deadline: Instant,
     validate_only: bool,
 ) -> Result<(), Rejection> {
+    access.check(authorization::topic(&requested.name))?;
     let topic = extendable_topic(context, &requested.name)?;
     let total = u32::try_from(requested.count).map_err(|_| {
         (
@@ -58,24 +60,19 @@ async fn extend(
     let assignments: Vec<Vec<_>> = nodes
         .map(|assignment| assignment.broker_ids.iter().copied().map(node_id).collect())
         .collect();
-    let rejection = |error: AddPartitionsError| ((&error).into(), error.to_string());
-    match validate_only {
-        true => context
-            .broker()
-            .topics()
-            .plan_partitions(&topic, total, &assignments)
-            .map(drop)
-            .map_err(rejection),
-        false => {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            let extended = context
-                .broker()
-                .topics()
-                .add_partitions(&topic, total, &assignments, remaining)
-                .await;
-            extended.map(drop).map_err(rejection)
-        }
+    let topics = context.broker().topics();
+    if validate_only {
+        let planned = topics.plan_partitions(&topic, total, &assignments);
+        return planned.map(drop).map_err(rejection);
     }
+    let event =
+        changes::topic_event(context, &topic.name).detail(format_args!("{total} partitions"));
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    let add = async {
+        let extended = topics.add_partitions(&topic, total, &assignments, remaining);
+        extended.await.map(drop).map_err(rejection)
+    };
+    changes::run(context, event, add).await
 }
 
 fn extendable_topic(context: &RequestContext, name: &str) -> Result<Arc<Topic>, Rejection> {

@@ -9,12 +9,14 @@ use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment
 use kafka_protocol::messages::create_topics_response::{
     CreatableTopicConfigs, CreatableTopicResult,
 };
-use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse, TopicName};
+use kafka_protocol::messages::{ApiKey, CreateTopicsRequest, CreateTopicsResponse, TopicName};
 
+use super::changes;
 use super::config_entries::Source;
 use super::convert::{node_id, repeated, text, timeout, uuid};
 use crate::broker::{Broker, CreateTopicError, TopicSpec};
-use crate::kafka::error_code::ErrorCode;
+use crate::kafka::authorization::{self, Access};
+use crate::kafka::error_code::{ErrorCode, Rejection, rejection};
 use crate::kafka::request_context::RequestContext;
 
 /// Maximum total of partitions in one request, so that a few bytes cannot create millions of Raft groups.
@@ -23,7 +25,7 @@ const MAX_PARTITIONS_PER_REQUEST: u64 = 20_000;
 const DEFAULT: i32 = -1;
 
 /// The created topic, or an error code and message.
-type Created = Result<CreatedTopic, (ErrorCode, String)>;
+type Created = Result<CreatedTopic, Rejection>;
 
 /// The response fields of a topic that was created, or would be.
 struct CreatedTopic {
@@ -38,6 +40,7 @@ pub(in crate::kafka) async fn handle(
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
     let duplicates = repeated(request.topics.iter().map(|topic| topic.name.0.clone()));
+    let access = Access::of(context);
     let mut partitions_left = MAX_PARTITIONS_PER_REQUEST;
     let mut names = Vec::with_capacity(request.topics.len());
     let mut specs = Vec::new();
@@ -48,8 +51,11 @@ pub(in crate::kafka) async fn handle(
                 ErrorCode::InvalidRequest,
                 "the request names this topic more than once",
             ),
-            Err(_) => spec(topic)
-                .and_then(|spec| check_partition_budget(context, spec, &mut partitions_left)),
+            Err(_) => (access
+                .check(authorization::topic(&name))
+                .map_err(Rejection::from))
+            .and_then(|()| spec(topic))
+            .and_then(|spec| check_partition_budget(context, spec, &mut partitions_left)),
         };
         names.push((name, spec.map(|spec| specs.push(spec))));
     }
@@ -65,6 +71,7 @@ pub(in crate::kafka) async fn handle(
     }
     .into_iter()
     .zip(&specs);
+    let configs = Access::as_for(context, ApiKey::DescribeConfigs);
     let results = names.into_iter().map(|(name, accepted)| {
         let mut notice = None;
         let created = accepted.and_then(|()| {
@@ -76,25 +83,32 @@ pub(in crate::kafka) async fn handle(
                 .raised_factor_notice(spec, topic.replication_factor);
             Ok(topic)
         });
-        result(name, created, notice)
+        let may_describe = configs.allows(authorization::topic(&name));
+        result(name, created, notice, may_describe)
     });
     CreateTopicsResponse::default().with_topics(results.collect())
 }
 
 async fn create(context: &RequestContext, specs: &[TopicSpec], timeout_ms: i32) -> Vec<Created> {
-    let created = context
-        .broker()
-        .topics()
-        .create(specs, timeout(timeout_ms))
-        .await;
-    created
+    let events = specs
+        .iter()
+        .map(|spec| changes::topic_event(context, &spec.name));
+    let change = match changes::begin(context, events.collect()) {
+        Ok(change) => change,
+        Err(rejection) => return specs.iter().map(|_| Err(rejection.clone())).collect(),
+    };
+    let broker = context.broker();
+    let created = broker.topics().create(specs, timeout(timeout_ms)).await;
+    let created: Vec<Created> = created
         .into_iter()
-        .map(|result| created_topic(context.broker(), result))
-        .collect()
+        .map(|result| created_topic(broker, result))
+        .collect();
+    changes::finish(change, created.iter().map(changes::error_of));
+    created
 }
 
 /// Converts a topic from the request; errors specific to the wire format are rejected here.
-fn spec(topic: CreatableTopic) -> Result<TopicSpec, (ErrorCode, String)> {
+fn spec(topic: CreatableTopic) -> Result<TopicSpec, Rejection> {
     let explicit = !topic.assignments.is_empty();
     if explicit
         && (topic.num_partitions != DEFAULT || i32::from(topic.replication_factor) != DEFAULT)
@@ -149,9 +163,7 @@ fn count(count: i32) -> Result<Option<u32>, ()> {
     }
 }
 
-fn assignments(
-    mut given: Vec<CreatableReplicaAssignment>,
-) -> Result<Vec<Vec<NodeId>>, (ErrorCode, String)> {
+fn assignments(mut given: Vec<CreatableReplicaAssignment>) -> Result<Vec<Vec<NodeId>>, Rejection> {
     given.sort_by_key(|assignment| assignment.partition_index);
     let gapless = given
         .iter()
@@ -173,7 +185,7 @@ fn check_partition_budget(
     context: &RequestContext,
     spec: TopicSpec,
     left: &mut u64,
-) -> Result<TopicSpec, (ErrorCode, String)> {
+) -> Result<TopicSpec, Rejection> {
     let default = context.broker().settings().default_partitions;
     let wanted = (spec.assignments.len() as u64).max(spec.partitions.unwrap_or(default).into());
     match left.checked_sub(wanted) {
@@ -188,7 +200,7 @@ fn check_partition_budget(
 }
 
 fn created_topic(broker: &Broker, created: Result<Arc<Topic>, CreateTopicError>) -> Created {
-    let topic = created.map_err(|error| ((&error).into(), error.to_string()))?;
+    let topic = created.map_err(rejection)?;
     Ok(CreatedTopic {
         id: topic.id,
         partitions: topic.partitions.len(),
@@ -203,7 +215,7 @@ fn created_topic(broker: &Broker, created: Result<Arc<Topic>, CreateTopicError>)
 }
 
 fn planned(broker: &Broker, plan: Result<NewTopic, CreateTopicError>) -> Created {
-    let topic = plan.map_err(|error| ((&error).into(), error.to_string()))?;
+    let topic = plan.map_err(rejection)?;
     let set = |key: &str| {
         topic
             .configs
@@ -234,9 +246,18 @@ fn configs(broker: &Broker, set: impl Fn(&str) -> Option<String>) -> Vec<Creatab
 }
 
 /// `notice` goes into the message field of a successful result.
-fn result(name: TopicName, created: Created, notice: Option<String>) -> CreatableTopicResult {
+fn result(
+    name: TopicName,
+    created: Created,
+    notice: Option<String>,
+    may_describe: bool,
+) -> CreatableTopicResult {
     let result = CreatableTopicResult::default().with_name(name);
     match created {
+        Ok(topic) if !may_describe => result
+            .with_error_message(None)
+            .with_topic_id(uuid(topic.id))
+            .with_topic_config_error_code(ErrorCode::TopicAuthorizationFailed.number()),
         Ok(topic) => result
             .with_error_message(notice.as_deref().map(text))
             .with_topic_id(uuid(topic.id))
@@ -250,6 +271,6 @@ fn result(name: TopicName, created: Created, notice: Option<String>) -> Creatabl
     }
 }
 
-fn reject<T>(error: ErrorCode, message: &str) -> Result<T, (ErrorCode, String)> {
+fn reject<T>(error: ErrorCode, message: &str) -> Result<T, Rejection> {
     Err((error, message.to_owned()))
 }

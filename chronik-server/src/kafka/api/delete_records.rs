@@ -2,6 +2,7 @@
 
 use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::LogConfig;
+use chronik_fault::Fault;
 use kafka_protocol::messages::delete_records_request::DeleteRecordsPartition;
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
@@ -9,7 +10,9 @@ use kafka_protocol::messages::delete_records_response::{
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 use tokio::time::{Instant, timeout_at};
 
-use super::convert::timeout;
+use super::changes;
+use super::convert::{group_of, timeout};
+use crate::kafka::authorization::Access;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -21,12 +24,21 @@ pub(in crate::kafka) async fn handle(
     request: DeleteRecordsRequest,
 ) -> DeleteRecordsResponse {
     let deadline = Instant::now() + timeout(request.timeout_ms);
+    let access = Access::of(context);
+    let skips_check = context
+        .broker()
+        .settings()
+        .planted
+        .is(Fault::AuthorizationSkipped);
     let mut topics = Vec::with_capacity(request.topics.len());
     for requested in request.topics {
-        let topic = context.broker().topic(&requested.name);
+        let topic = match access.view().catalog.topic(&requested.name) {
+            Some(topic) if skips_check => Ok(&**topic),
+            _ => access.find_topic(&requested.name),
+        };
         let mut partitions = Vec::with_capacity(requested.partitions.len());
         for partition in requested.partitions {
-            let trimmed = timeout_at(deadline, trim(context, topic.as_deref(), &partition)).await;
+            let trimmed = timeout_at(deadline, trim(context, topic, &partition)).await;
             partitions.push(row(
                 partition.partition_index,
                 trimmed.unwrap_or(Err(ErrorCode::RequestTimedOut)),
@@ -43,31 +55,30 @@ pub(in crate::kafka) async fn handle(
 
 async fn trim(
     context: &RequestContext,
-    topic: Option<&Topic>,
+    topic: Result<&Topic, ErrorCode>,
     requested: &DeleteRecordsPartition,
 ) -> Result<i64, ErrorCode> {
-    if topic.is_some_and(|topic| topic.internal) {
+    let topic = topic?;
+    if topic.internal {
         return Err(ErrorCode::InvalidTopic);
     }
-    let index = usize::try_from(requested.partition_index).ok();
-    let partition = index
-        .zip(topic)
-        .and_then(|(index, topic)| topic.partitions.get(index));
-    let group = partition.ok_or(ErrorCode::UnknownTopicOrPartition)?.group;
+    let (index, offset) = (requested.partition_index, requested.offset);
+    let group = group_of(topic, index)?;
     // A compact-only topic keeps the newest value of each key forever, so its records must not be deleted this way.
-    let config = topic.map(|topic| LogConfig::of(topic, 0));
-    if config.is_some_and(|config| config.compaction.is_some() && !config.deletes) {
+    let config = LogConfig::of(topic, 0);
+    if config.compaction.is_some() && !config.deletes {
         return Err(ErrorCode::PolicyViolation);
     }
-    if requested.offset < HIGH_WATERMARK {
+    if offset < HIGH_WATERMARK {
         return Err(ErrorCode::OffsetOutOfRange);
     }
-    context
-        .broker()
-        .offsets()
-        .trim(group, requested.offset)
-        .await
-        .map_err(|error| (&error).into())
+    let event = changes::topic_event(context, &topic.name)
+        .detail(format_args!("partition {index} below offset {offset}"));
+    let change = changes::begin(context, vec![event]).map_err(|(error, _)| error)?;
+    let trimmed = context.broker().offsets().trim(group, offset).await;
+    let trimmed = trimmed.map_err(|error| ErrorCode::from(&error));
+    changes::finish(change, [trimmed.err().unwrap_or(ErrorCode::None)]);
+    trimmed
 }
 
 fn row(index: i32, low_watermark: Result<i64, ErrorCode>) -> DeleteRecordsPartitionResult {

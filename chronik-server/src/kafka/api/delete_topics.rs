@@ -1,22 +1,18 @@
 //! DeleteTopics: by name, or from version 6 on by name or id.
 
-use std::collections::BTreeMap;
-
-use chronik_core::catalog::CatalogError;
 use chronik_core::ids::TopicId;
+use chronik_core::security::Operation;
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{DeleteTopicsRequest, DeleteTopicsResponse, TopicName};
 
-use super::convert::{repeated, text, timeout, topic_id, topic_name, uuid};
-use crate::broker::{ProposeError, View};
-use crate::kafka::error_code::ErrorCode;
+use super::changes;
+use super::convert::{code_and_message, repeated, timeout, topic_id, topic_name, uuid};
+use crate::kafka::authorization::{self, Access};
+use crate::kafka::error_code::{ErrorCode, Rejection, rejection};
 use crate::kafka::request_context::RequestContext;
 
 const BY_ID_FROM: i16 = 6;
-
-/// An error code and message.
-type Rejection = (ErrorCode, String);
 
 /// A topic as the client named it, and what it resolves to.
 struct RequestedTopic {
@@ -29,17 +25,17 @@ pub(in crate::kafka) async fn handle(
     context: &RequestContext,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
-    let view = context.broker().view();
+    let access = Access::of(context);
     let mut requested: Vec<RequestedTopic> = match context.version() >= BY_ID_FROM {
         true => request
             .topics
             .into_iter()
-            .map(|topic| resolve(&view, topic))
+            .map(|topic| resolve(&access, topic))
             .collect(),
         false => request
             .topic_names
             .into_iter()
-            .map(|name| by_name(&view, name))
+            .map(|name| by_name(&access, name))
             .collect(),
     };
     let found = |requested: &RequestedTopic| requested.found.as_ref().ok().copied();
@@ -50,37 +46,59 @@ pub(in crate::kafka) async fn handle(
             requested.found = Err((ErrorCode::InvalidRequest, message));
         }
     }
-    let ids: Vec<TopicId> = requested.iter().filter_map(found).collect();
-    let deleted = delete(context, ids, request.timeout_ms).await;
-    let results = requested
-        .into_iter()
-        .map(|requested| result(requested, &deleted));
+    let deleted = delete(context, &requested, request.timeout_ms).await;
+    let mut deleted = deleted.into_iter();
+    let results = requested.into_iter().map(|requested| {
+        let result = requested
+            .found
+            .and_then(|_| deleted.next().expect("one result per deletion"));
+        let (error, message) = code_and_message(&result);
+        DeletableTopicResult::default()
+            .with_name(requested.name)
+            .with_topic_id(uuid(requested.id))
+            .with_error_code(error)
+            .with_error_message(message)
+    });
     DeleteTopicsResponse::default().with_responses(results.collect())
 }
 
+/// Returns one result for each topic that was found.
 async fn delete(
     context: &RequestContext,
-    ids: Vec<TopicId>,
+    requested: &[RequestedTopic],
     timeout_ms: i32,
-) -> Result<BTreeMap<TopicId, Option<CatalogError>>, ProposeError> {
-    if ids.is_empty() {
-        return Ok(BTreeMap::new());
+) -> Vec<Result<(), Rejection>> {
+    let (mut ids, mut events) = (Vec::new(), Vec::new());
+    for topic in requested {
+        if let (Ok(id), Some(name)) = (&topic.found, &topic.name) {
+            ids.push(*id);
+            events.push(changes::topic_event(context, name));
+        }
     }
-    let results = context
-        .broker()
-        .topics()
-        .delete(ids.clone(), timeout(timeout_ms))
-        .await?;
-    Ok(ids
-        .into_iter()
-        .zip(results.into_iter().map(Result::err))
-        .collect())
+    let count = ids.len();
+    if count == 0 {
+        return Vec::new();
+    }
+    let change = match changes::begin(context, events) {
+        Ok(change) => change,
+        Err(rejection) => return vec![Err(rejection); count],
+    };
+    let topics = context.broker().topics();
+    let results: Vec<_> = match topics.delete(ids, timeout(timeout_ms)).await {
+        Ok(results) => results
+            .into_iter()
+            .map(|result| result.map(drop).map_err(rejection))
+            .collect(),
+        Err(error) => vec![Err(rejection(error)); count],
+    };
+    changes::finish(change, results.iter().map(changes::error_of));
+    results
 }
 
-fn resolve(view: &View, topic: DeleteTopicState) -> RequestedTopic {
+fn resolve(access: &Access<'_>, topic: DeleteTopicState) -> RequestedTopic {
     let id = topic_id(topic.topic_id);
     match topic.name {
-        Some(name) if id == TopicId::ZERO => by_name(view, name),
+        Some(name) if id == TopicId::ZERO => by_name(access, name),
         Some(name) => {
             let message = "specify either the topic name or the topic id, not both".to_owned();
             RequestedTopic {
@@ -89,18 +107,12 @@ fn resolve(view: &View, topic: DeleteTopicState) -> RequestedTopic {
                 found: Err((ErrorCode::InvalidRequest, message)),
             }
         }
-        None => by_id(view, id),
+        None => by_id(access, id),
     }
 }
 
-fn by_name(view: &View, name: TopicName) -> RequestedTopic {
-    let found = match view.catalog.topic(&name) {
-        Some(topic) => deletable(topic.id, topic.internal),
-        None => Err((
-            ErrorCode::UnknownTopicOrPartition,
-            "there is no such topic".to_owned(),
-        )),
-    };
+fn by_name(access: &Access<'_>, name: TopicName) -> RequestedTopic {
+    let found = find_by_name(access, &name);
     let id = found.as_ref().copied().unwrap_or(TopicId::ZERO);
     RequestedTopic {
         name: Some(name),
@@ -109,22 +121,43 @@ fn by_name(view: &View, name: TopicName) -> RequestedTopic {
     }
 }
 
-fn by_id(view: &View, id: TopicId) -> RequestedTopic {
-    match view.catalog.topic_by_id(id) {
-        Some(topic) => RequestedTopic {
-            name: Some(topic_name(&topic.name)),
-            id,
-            found: deletable(id, topic.internal),
-        },
-        None => RequestedTopic {
+fn find_by_name(access: &Access<'_>, name: &str) -> Result<TopicId, Rejection> {
+    let (resource, topic) = (
+        authorization::topic(name),
+        access.view().catalog.topic(name),
+    );
+    if topic.is_some() {
+        access.check(resource)?;
+    }
+    access.check_operation(Operation::Describe, resource)?;
+    let topic = topic.ok_or_else(|| no_such_topic(ErrorCode::UnknownTopicOrPartition))?;
+    deletable(topic.id, topic.internal)
+}
+
+fn by_id(access: &Access<'_>, id: TopicId) -> RequestedTopic {
+    let Some(topic) = access.view().catalog.topic_by_id(id) else {
+        let found = Err(no_such_topic(ErrorCode::UnknownTopicId));
+        return RequestedTopic {
             name: None,
             id,
-            found: Err((
-                ErrorCode::UnknownTopicId,
-                "there is no such topic".to_owned(),
-            )),
-        },
+            found,
+        };
+    };
+    let resource = authorization::topic(&topic.name);
+    let checked = access.check(resource).map_err(Rejection::from);
+    let may_know_name = checked.is_ok()
+        || access
+            .check_operation(Operation::Describe, resource)
+            .is_ok();
+    RequestedTopic {
+        name: may_know_name.then(|| topic_name(&topic.name)),
+        id,
+        found: checked.and_then(|()| deletable(id, topic.internal)),
     }
+}
+
+fn no_such_topic(error: ErrorCode) -> Rejection {
+    (error, "there is no such topic".to_owned())
 }
 
 fn deletable(id: TopicId, internal: bool) -> Result<TopicId, Rejection> {
@@ -134,28 +167,5 @@ fn deletable(id: TopicId, internal: bool) -> Result<TopicId, Rejection> {
             "this operation is not allowed on an internal topic".to_owned(),
         )),
         false => Ok(id),
-    }
-}
-
-fn result(
-    requested: RequestedTopic,
-    deleted: &Result<BTreeMap<TopicId, Option<CatalogError>>, ProposeError>,
-) -> DeletableTopicResult {
-    let rejection = match (requested.found, deleted) {
-        (Err(rejection), _) => Some(rejection),
-        (Ok(_), Err(error)) => Some((error.into(), error.to_string())),
-        (Ok(id), Ok(deleted)) => {
-            let error = deleted.get(&id).and_then(Option::as_ref);
-            error.map(|error| (error.into(), error.to_string()))
-        }
-    };
-    let result = DeletableTopicResult::default()
-        .with_name(requested.name)
-        .with_topic_id(uuid(requested.id));
-    match rejection {
-        Some((error, message)) => result
-            .with_error_code(error.number())
-            .with_error_message(Some(text(&message))),
-        None => result.with_error_message(None),
     }
 }

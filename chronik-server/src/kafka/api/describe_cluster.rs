@@ -1,11 +1,13 @@
 //! DescribeCluster: the brokers and the controller.
 
 use chronik_core::catalog::Node;
+use chronik_core::security::Resource;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 
-use super::convert::{CLUSTER_OPERATIONS, OPERATIONS_OMITTED, broker_id, text};
+use super::convert::{broker_id, text};
 use super::metadata::controller;
+use crate::kafka::authorization::Access;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -21,8 +23,7 @@ pub(in crate::kafka) async fn handle(
     let response = DescribeClusterResponse::default()
         .with_error_message(None)
         .with_endpoint_type(request.endpoint_type)
-        .with_cluster_id(text(&view.catalog.cluster_id))
-        .with_cluster_authorized_operations(OPERATIONS_OMITTED);
+        .with_cluster_id(text(&view.catalog.cluster_id));
     if request.endpoint_type != BROKERS {
         let error = match request.endpoint_type {
             CONTROLLERS => ErrorCode::MismatchedEndpointType,
@@ -32,10 +33,8 @@ pub(in crate::kafka) async fn handle(
             .with_error_code(error.number())
             .with_error_message(Some(text("only the broker endpoint type is supported")));
     }
-    let operations = match request.include_cluster_authorized_operations {
-        true => CLUSTER_OPERATIONS,
-        false => OPERATIONS_OMITTED,
-    };
+    let is_requested = request.include_cluster_authorized_operations;
+    let operations = Access::of(context).operations_if(is_requested, Resource::CLUSTER);
     response
         .with_controller_id(controller(context, &view))
         .with_brokers(

@@ -8,6 +8,7 @@ use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
 use super::config_entries::{self, Detail, Resource};
 use super::convert::{deduplicate, text};
+use crate::kafka::authorization::Access;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -24,18 +25,20 @@ pub(in crate::kafka) async fn handle(
     let resources = deduplicate(request.resources, |resource| {
         (resource.resource_type, resource.resource_name.clone())
     });
+    let access = Access::of(context);
     let results = resources
         .into_iter()
-        .map(|resource| result(context, resource, detail));
+        .map(|resource| result(context, &access, resource, detail));
     DescribeConfigsResponse::default().with_results(results.collect())
 }
 
 fn result(
     context: &RequestContext,
+    access: &Access<'_>,
     resource: DescribeConfigsResource,
     detail: Detail,
 ) -> DescribeConfigsResult {
-    let described = describe(context, &resource, detail);
+    let described = describe(context, access, &resource, detail);
     let result = DescribeConfigsResult::default()
         .with_resource_type(resource.resource_type)
         .with_resource_name(resource.resource_name);
@@ -57,10 +60,12 @@ fn result(
 
 fn describe(
     context: &RequestContext,
+    access: &Access<'_>,
     resource: &DescribeConfigsResource,
     detail: Detail,
 ) -> Described {
     let (broker, name) = (context.broker(), &resource.resource_name);
+    config_entries::authorize(access, resource.resource_type, name)?;
     match Resource::from_number(resource.resource_type) {
         Some(Resource::Topic) => match broker.topic(name) {
             Some(topic) => Ok(config_entries::of_topic(&topic, broker, detail)),

@@ -4,7 +4,8 @@ use chronik_core::consumer_group::message::{GroupDescription, GroupState, Member
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use kafka_protocol::messages::{DescribeGroupsRequest, DescribeGroupsResponse, GroupId};
 
-use super::convert::{GROUP_OPERATIONS, OPERATIONS_OMITTED, deduplicate, text};
+use super::convert::{deduplicate, text};
+use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -15,21 +16,24 @@ pub(in crate::kafka) async fn handle(
     context: &RequestContext,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
-    let operations = if request.include_authorized_operations {
-        GROUP_OPERATIONS
-    } else {
-        OPERATIONS_OMITTED
-    };
+    let access = Access::of(context);
     let requested = deduplicate(request.groups, Clone::clone);
     let mut groups = Vec::with_capacity(requested.len());
     for GroupId(id) in requested {
-        let described = match context.coordinator().describe(id.to_string()).await {
-            Ok(Some(group)) => described(group).with_authorized_operations(operations),
-            Ok(None) => unknown(context.version(), &id),
-            Err(error) => {
-                DescribedGroup::default().with_error_code(ErrorCode::from(error).number())
+        let resource = authorization::group(&id);
+        let found = match access.check(resource) {
+            Ok(()) => {
+                (context.coordinator().describe(id.to_string()).await).map_err(ErrorCode::from)
             }
+            Err(denied) => Err(denied.into()),
         };
+        let mut described = match found {
+            Ok(Some(group)) => described(group),
+            Ok(None) => unknown(context.version(), &id),
+            Err(error) => DescribedGroup::default().with_error_code(error.number()),
+        };
+        let with_operations = request.include_authorized_operations && described.error_code == 0;
+        described.authorized_operations = access.operations_if(with_operations, resource);
         groups.push(described.with_group_id(GroupId(id)));
     }
     DescribeGroupsResponse::default().with_groups(groups)

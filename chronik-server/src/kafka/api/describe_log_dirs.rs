@@ -11,6 +11,7 @@ use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 
 use super::convert::{text, topic_name};
 use crate::broker::View;
+use crate::kafka::error_code::Rejection;
 use crate::kafka::request_context::RequestContext;
 
 /// A topic and those of its partitions that are to be described.
@@ -56,6 +57,11 @@ pub(in crate::kafka) async fn handle(
         .with_total_bytes(total_bytes)
         .with_usable_bytes(usable_bytes);
     DescribeLogDirsResponse::default().with_results(vec![result])
+}
+
+/// Before version 3 there is no such error field, and the client only sees no directories.
+pub(in crate::kafka) fn refuse((error, _): Rejection) -> DescribeLogDirsResponse {
+    DescribeLogDirsResponse::default().with_error_code(error.number())
 }
 
 /// No list means everything; topics and partitions that do not exist are left out.

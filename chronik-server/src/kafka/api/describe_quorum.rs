@@ -6,7 +6,7 @@ use kafka_protocol::messages::describe_quorum_response::{
 use kafka_protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
 
 use super::convert::{broker_id, text};
-use crate::kafka::error_code::ErrorCode;
+use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
 use crate::rpc::{Quorum, QuorumMember};
 
@@ -43,6 +43,12 @@ pub(in crate::kafka) async fn handle(
         NODES_FROM.. => response.with_nodes(nodes(context, quorum.as_ref())),
         _ => response,
     }
+}
+
+pub(in crate::kafka) fn refuse((error, message): Rejection) -> DescribeQuorumResponse {
+    DescribeQuorumResponse::default()
+        .with_error_code(error.number())
+        .with_error_message(Some(text(&message)))
 }
 
 fn describe(index: i32, quorum: &Quorum) -> PartitionData {

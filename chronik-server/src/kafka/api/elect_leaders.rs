@@ -3,18 +3,23 @@
 //! Produce requests that arrive meanwhile wait at the outgoing leader. Unclean leader election does not exist here, so
 //! a request for one only reports whether there is a leader.
 
+use std::collections::BTreeMap;
+
 use chronik_core::catalog::Topic;
 use chronik_core::ids::{GroupUid, NodeId};
 use kafka_protocol::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use kafka_protocol::messages::{ElectLeadersRequest, ElectLeadersResponse, TopicName};
 
+use super::changes;
 use super::convert::{text, timeout, topic_name};
 use crate::broker::View;
-use crate::kafka::error_code::ErrorCode;
+use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
 
 /// The kind of election that a client asks for.
 const PREFERRED: i8 = 0;
+/// Earlier responses have no error of the whole request.
+const TOP_LEVEL_ERROR_FROM: i16 = 1;
 
 /// The decision for a partition before any leadership transfer is requested.
 #[derive(Clone, Copy, Debug)]
@@ -29,10 +34,10 @@ pub(in crate::kafka) async fn handle(
 ) -> ElectLeadersResponse {
     let view = context.broker().view();
     let is_for_all = request.topic_partitions.is_none();
-    let requested: Vec<(TopicName, Vec<i32>)> = match request.topic_partitions {
+    let requested: Vec<(TopicName, Vec<i32>)> = match &request.topic_partitions {
         Some(topics) => topics
-            .into_iter()
-            .map(|requested| (requested.topic, requested.partitions))
+            .iter()
+            .map(|requested| (requested.topic.clone(), requested.partitions.clone()))
             .collect(),
         None => every_partition(&view),
     };
@@ -52,26 +57,35 @@ pub(in crate::kafka) async fn handle(
             rows.retain(|(_, decision)| !is_not_needed(*decision));
         }
     }
-    let decisions = decided.iter().flat_map(|(_, rows)| rows);
-    let wanted = decisions.filter_map(|(_, decision)| match *decision {
-        Decision::Transfer(group, node) => Some((group, node)),
-        Decision::Known(_) => None,
-    });
-    let time = timeout(request.timeout_ms);
-    let missing = context
-        .broker()
-        .leadership()
-        .transfer(wanted.collect(), time)
-        .await;
-    let result = |(index, decision): (i32, Decision)| {
-        let error = match decision {
-            Decision::Known(error) => error,
-            Decision::Transfer(group, _) if missing.contains(&group) => {
-                ErrorCode::PreferredLeaderNotAvailable
+    let (mut wanted, mut events) = (BTreeMap::new(), BTreeMap::new());
+    for (name, rows) in &decided {
+        for (index, decision) in rows {
+            if let Decision::Transfer(group, node) = *decision {
+                wanted.insert(group, node);
+                let event = changes::topic_event(context, name);
+                events.insert(
+                    group,
+                    event.detail(format_args!("partition {index} to node {node}")),
+                );
             }
-            Decision::Transfer(..) => ErrorCode::None,
-        };
-        row(index, error)
+        }
+    }
+    let change = match changes::begin(context, events.into_values().collect()) {
+        Ok(change) => change,
+        Err(rejection) => return refuse(context, &request, rejection),
+    };
+    let (leadership, time) = (context.broker().leadership(), timeout(request.timeout_ms));
+    let missing = leadership
+        .transfer(Vec::from_iter(wanted.clone()), time)
+        .await;
+    let transferred = |group: GroupUid| match missing.contains(&group) {
+        true => ErrorCode::PreferredLeaderNotAvailable,
+        false => ErrorCode::None,
+    };
+    changes::finish(change, wanted.into_keys().map(transferred));
+    let result = |(index, decision): (i32, Decision)| match decision {
+        Decision::Known(error) => row(index, error),
+        Decision::Transfer(group, _) => row(index, transferred(group)),
     };
     let results = decided.into_iter().map(|(name, rows)| {
         ReplicaElectionResult::default()
@@ -79,6 +93,25 @@ pub(in crate::kafka) async fn handle(
             .with_topic(name)
     });
     ElectLeadersResponse::default().with_replica_election_results(results.collect())
+}
+
+pub(in crate::kafka) fn refuse(
+    context: &RequestContext,
+    request: &ElectLeadersRequest,
+    (error, _): Rejection,
+) -> ElectLeadersResponse {
+    // Without messages, which would be many times the size of the request.
+    let refused = |index: &i32| row(*index, error).with_error_message(None);
+    let results = request.topic_partitions.iter().flatten().map(|topic| {
+        ReplicaElectionResult::default()
+            .with_topic(topic.topic.clone())
+            .with_partition_result(topic.partitions.iter().map(refused).collect())
+    });
+    let response = ElectLeadersResponse::default().with_replica_election_results(results.collect());
+    match context.version() {
+        TOP_LEVEL_ERROR_FROM.. => response.with_error_code(error.number()),
+        _ => response,
+    }
 }
 
 fn every_partition(view: &View) -> Vec<(TopicName, Vec<i32>)> {

@@ -12,11 +12,14 @@ use std::time::Duration;
 
 use chronik_core::catalog::Topic;
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::security::{Operation, Resource};
 use chronik_records::batch::{self, Compression};
 
 use super::convert::broker_id;
 use super::redirect;
+use crate::audit;
 use crate::broker::{FetchLimits, Fetched, ReadError, ReadPartition, ReadSession, Source, View};
+use crate::kafka::authorization::{self, Access};
 use crate::kafka::budget::Reservation;
 use crate::kafka::codec::response::Hold;
 use crate::kafka::dispatch::Outcome;
@@ -150,28 +153,33 @@ async fn fetch(
     request: FetchRequest,
     read_session: &mut ReadSession,
 ) -> Vec<TopicResponse> {
-    let view = context.broker().view();
+    // A fetch that waits keeps the rights that it has now.
+    let access = Access::of(context);
+    let view = access.view();
     let rack = request.rack.as_deref();
     let mut reads = Vec::new();
     let mut has_resolved = false;
     let resolve = |FetchTopic { topic, partitions }: FetchTopic| {
-        let found = find_topic(&view, &topic);
-        let row =
-            |partition: FetchPartition| match resolve(context, &view, &found, rack, &partition) {
-                Ok(read) => {
-                    let row = Row::Read(partition.index, read.group);
-                    reads.push(read);
-                    row
-                }
-                Err(response) => {
-                    has_resolved = true;
-                    Row::Resolved(response)
-                }
-            };
+        let found = match request.claims_replica {
+            true => find_for_replica(context, &access, &topic),
+            false => find_for_consumer(&access, &topic),
+        };
+        let row = |partition: FetchPartition| match resolve(context, view, &found, rack, &partition)
+        {
+            Ok(read) => {
+                let row = Row::Read(partition.index, read.group);
+                reads.push(read);
+                row
+            }
+            Err(response) => {
+                has_resolved = true;
+                Row::Resolved(response)
+            }
+        };
         (topic, partitions.into_iter().map(row).collect::<Vec<_>>())
     };
     let topics: Vec<_> = request.topics.into_iter().map(resolve).collect();
-    drop(view);
+    drop(access);
     let max_bytes = request.max_bytes.clamp(0, MAX_RESPONSE_BYTES) as usize;
     // Respond immediately if a partition's result is already known, or if there is nothing to read, as in a request
     // that closes a session.
@@ -219,6 +227,36 @@ async fn fetch(
 enum Row {
     Read(i32, GroupUid),
     Resolved(PartitionResponse),
+}
+
+fn find_for_consumer(access: &Access<'_>, key: &TopicKey) -> Result<Arc<Topic>, ErrorCode> {
+    let found = find_topic(access.view(), key);
+    let name: &str = match (key, &found) {
+        (TopicKey::Name(name), _) => name,
+        (TopicKey::Id(_), Ok(topic)) => &topic.name,
+        // Ids are random, so it reveals nothing that one is unknown.
+        (TopicKey::Id(_), Err(error)) => return Err(*error),
+    };
+    access.check(authorization::topic(name))?;
+    found
+}
+
+fn find_for_replica(
+    context: &RequestContext,
+    access: &Access<'_>,
+    key: &TopicKey,
+) -> Result<Arc<Topic>, ErrorCode> {
+    let checked = access.check(Resource::CLUSTER);
+    checked.map_err(|_| ErrorCode::TopicAuthorizationFailed)?;
+    let topic = find_topic(access.view(), key)?;
+    // Otherwise a replica id would keep a read out of the audit log.
+    let auth = context.kafka().auth();
+    if auth.records_data_requests() {
+        let identity = context.identity();
+        let event = identity.event(Operation::Read, format_args!("topic:{}", topic.name));
+        auth.audit().record(event, audit::Outcome::Allowed);
+    }
+    Ok(topic)
 }
 
 fn find_topic(view: &View, topic: &TopicKey) -> Result<Arc<Topic>, ErrorCode> {

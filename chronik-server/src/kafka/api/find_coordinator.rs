@@ -5,10 +5,12 @@ use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinator
 use kafka_protocol::protocol::StrBytes;
 
 use super::convert::{broker_id, text};
-use crate::kafka::error_code::ErrorCode;
+use crate::kafka::authorization::{self, Access};
+use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
 
 const GROUP: i8 = 0;
+const TRANSACTION: i8 = 1;
 const NO_NODE: BrokerId = BrokerId(-1);
 /// From this version on a request has several keys, and the response is a list.
 const MANY_FROM: i16 = 4;
@@ -17,8 +19,9 @@ pub(in crate::kafka) async fn handle(
     context: &RequestContext,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
+    let access = Access::of(context);
     if context.version() < MANY_FROM {
-        let found = find(context, request.key_type, request.key).await;
+        let found = find(context, &access, request.key_type, request.key).await;
         return FindCoordinatorResponse::default()
             .with_error_code(found.error_code)
             .with_error_message(found.error_message)
@@ -28,12 +31,25 @@ pub(in crate::kafka) async fn handle(
     }
     let mut coordinators = Vec::with_capacity(request.coordinator_keys.len());
     for key in request.coordinator_keys {
-        coordinators.push(find(context, request.key_type, key).await);
+        coordinators.push(find(context, &access, request.key_type, key).await);
     }
     FindCoordinatorResponse::default().with_coordinators(coordinators)
 }
 
-async fn find(context: &RequestContext, key_type: i8, key: StrBytes) -> Coordinator {
+async fn find(
+    context: &RequestContext,
+    access: &Access<'_>,
+    key_type: i8,
+    key: StrBytes,
+) -> Coordinator {
+    let checked = match key_type {
+        GROUP => access.check(authorization::group(&key)),
+        TRANSACTION => access.check(authorization::transactional_id(&key)),
+        _ => Ok(()),
+    };
+    if let Err((error, message)) = checked.map_err(Rejection::from) {
+        return error_response(key, error, &message);
+    }
     if key_type != GROUP {
         return error_response(
             key,

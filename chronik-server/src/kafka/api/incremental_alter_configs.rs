@@ -9,10 +9,11 @@ use kafka_protocol::messages::incremental_alter_configs_response::AlterConfigsRe
 use kafka_protocol::messages::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::config_change::{self, Changes, Rejection};
-use super::config_entries::Resource;
+use super::config_change::{self, Changes};
+use super::config_entries::{self, Resource};
 use super::convert::{repeated, text};
-use crate::kafka::error_code::ErrorCode;
+use crate::kafka::authorization::Access;
+use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
 
 /// Kafka's `AlterConfigOp.OpType` codes.
@@ -32,6 +33,7 @@ pub(in crate::kafka) async fn handle(
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
     let duplicates = repeated(request.resources.iter().map(key));
+    let access = Access::of(context);
     let mut responses = Vec::with_capacity(request.resources.len());
     for resource in request.resources {
         let changed = match duplicates.binary_search(&key(&resource)) {
@@ -39,7 +41,7 @@ pub(in crate::kafka) async fn handle(
                 ErrorCode::InvalidRequest,
                 "the request names this resource more than once".to_owned(),
             )),
-            Err(_) => alter(context, &resource, request.validate_only).await,
+            Err(_) => alter(context, &access, &resource, request.validate_only).await,
         };
         let response = AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)
@@ -56,9 +58,11 @@ pub(in crate::kafka) async fn handle(
 
 async fn alter(
     context: &RequestContext,
+    access: &Access<'_>,
     resource: &AlterConfigsResource,
     validate_only: bool,
 ) -> Result<(), Rejection> {
+    config_entries::authorize(access, resource.resource_type, &resource.resource_name)?;
     let configs: Vec<&AlterableConfig> = resource
         .configs
         .iter()
@@ -84,7 +88,7 @@ async fn alter(
     for config in configs {
         edit(&topic, config, &mut changes)?;
     }
-    config_change::apply(context.broker(), &topic, changes, validate_only).await
+    config_change::apply(context, &topic, changes, validate_only).await
 }
 
 /// Kafka's tools end every reassignment by removing the throttles that they may have set. Reassignments are throttled

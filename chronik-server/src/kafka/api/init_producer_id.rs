@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use chronik_core::security::ResourceType;
 use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, ProducerId};
 
+use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -15,6 +17,14 @@ pub(in crate::kafka) async fn handle(
     context: &RequestContext,
     request: InitProducerIdRequest,
 ) -> InitProducerIdResponse {
+    let access = Access::of(context);
+    let checked = match &request.transactional_id {
+        Some(id) => access.check(authorization::transactional_id(id)),
+        None => access.check_cluster_or_any(ResourceType::Topic),
+    };
+    if let Err(denied) = checked {
+        return error_response(denied.into());
+    }
     if request.transactional_id.is_some() {
         return error_response(ErrorCode::InvalidRequest);
     }

@@ -9,6 +9,7 @@ use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
 use super::convert::text;
+use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -25,19 +26,26 @@ pub(in crate::kafka) async fn handle(
     request: JoinGroupRequest,
 ) -> JoinGroupResponse {
     let version = context.version();
+    if let Err(denied) = Access::of(context).check(authorization::group(&request.group_id)) {
+        return rejected(version, denied.into(), "");
+    }
     match context
         .coordinator()
         .join(join_request(context, request))
         .await
     {
         Ok(joined) => accepted(version, joined),
-        Err(JoinError { error, member_id }) => JoinGroupResponse::default()
-            .with_error_code(ErrorCode::from(error).number())
-            .with_generation_id(NO_GENERATION)
-            .with_protocol_name(nullable(version, None))
-            .with_protocol_type(None)
-            .with_member_id(text(&member_id)),
+        Err(JoinError { error, member_id }) => rejected(version, error.into(), &member_id),
     }
+}
+
+fn rejected(version: i16, error: ErrorCode, member_id: &str) -> JoinGroupResponse {
+    JoinGroupResponse::default()
+        .with_error_code(error.number())
+        .with_generation_id(NO_GENERATION)
+        .with_protocol_name(nullable(version, None))
+        .with_protocol_type(None)
+        .with_member_id(text(member_id))
 }
 
 fn join_request(context: &RequestContext, request: JoinGroupRequest) -> JoinRequest {

@@ -6,6 +6,7 @@ use kafka_protocol::messages::leave_group_response::MemberResponse;
 use kafka_protocol::messages::{LeaveGroupRequest, LeaveGroupResponse};
 
 use super::convert::{member, text};
+use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -16,6 +17,9 @@ pub(in crate::kafka) async fn handle(
     context: &RequestContext,
     request: LeaveGroupRequest,
 ) -> LeaveGroupResponse {
+    if let Err(denied) = Access::of(context).check(authorization::group(&request.group_id)) {
+        return LeaveGroupResponse::default().with_error_code(ErrorCode::from(denied).number());
+    }
     let members = if context.version() >= MANY_FROM {
         request
             .members

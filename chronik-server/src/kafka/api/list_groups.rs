@@ -6,6 +6,7 @@ use kafka_protocol::messages::{GroupId, ListGroupsRequest, ListGroupsResponse};
 use kafka_protocol::protocol::StrBytes;
 
 use super::convert::text;
+use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -16,6 +17,7 @@ pub(in crate::kafka) async fn handle(
     context: &RequestContext,
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
+    let access = Access::of(context);
     if !wants(&request.types_filter, CLASSIC) {
         return ListGroupsResponse::default();
     }
@@ -23,6 +25,7 @@ pub(in crate::kafka) async fn handle(
         Ok(groups) => {
             let wanted = groups
                 .into_iter()
+                .filter(|group| access.allows(authorization::group(&group.group)))
                 .filter(|group| wants(&request.states_filter, group.state.name()));
             ListGroupsResponse::default().with_groups(wanted.map(listed).collect())
         }

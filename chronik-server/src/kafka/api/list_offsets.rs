@@ -13,7 +13,9 @@ use kafka_protocol::messages::list_offsets_response::{
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use tracing::debug;
 
+use super::convert::group_of;
 use crate::broker::{Bounds, ReadError};
+use crate::kafka::authorization::Access;
 use crate::kafka::decompression::Lane;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
@@ -51,11 +53,12 @@ pub(in crate::kafka) async fn handle(
     context: &RequestContext,
     request: ListOffsetsRequest,
 ) -> ListOffsetsResponse {
+    let access = Access::of(context);
     let mut topics = Vec::with_capacity(request.topics.len());
     for requested in request.topics {
-        let topic = context.broker().topic(&requested.name);
+        let topic = access.find_topic(&requested.name);
         let partitions = stream::iter(requested.partitions)
-            .map(|partition| find(context, topic.as_deref(), partition))
+            .map(|partition| find(context, topic, partition))
             .buffered(CONCURRENT_LOOKUPS);
         let partitions = partitions.collect().await;
         topics.push(
@@ -69,20 +72,15 @@ pub(in crate::kafka) async fn handle(
 
 async fn find(
     context: &RequestContext,
-    topic: Option<&Topic>,
+    topic: Result<&Topic, ErrorCode>,
     requested: ListOffsetsPartition,
 ) -> ListOffsetsPartitionResponse {
     let index = requested.partition_index;
-    let position = match topic.and_then(|topic| group(topic, index)) {
-        Some(group) => locate(context, group, &requested).await,
-        None => Err(ErrorCode::UnknownTopicOrPartition),
+    let position = match topic.and_then(|topic| group_of(topic, index)) {
+        Ok(group) => locate(context, group, &requested).await,
+        Err(error) => Err(error),
     };
     row(context.version(), index, position)
-}
-
-fn group(topic: &Topic, index: i32) -> Option<GroupUid> {
-    let partition = topic.partitions.get(usize::try_from(index).ok()?)?;
-    Some(partition.group)
 }
 
 async fn locate(

@@ -13,7 +13,8 @@ use kafka_protocol::messages::{
     BrokerId, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
 };
 
-use super::convert::{broker_id, topic_name};
+use super::convert::{broker_id, text, topic_name};
+use crate::kafka::error_code::Rejection;
 use crate::kafka::request_context::RequestContext;
 
 pub(in crate::kafka) async fn handle(
@@ -37,6 +38,12 @@ pub(in crate::kafka) async fn handle(
     ListPartitionReassignmentsResponse::default()
         .with_error_message(None)
         .with_topics(topics.collect())
+}
+
+pub(in crate::kafka) fn refuse((error, message): Rejection) -> ListPartitionReassignmentsResponse {
+    ListPartitionReassignmentsResponse::default()
+        .with_error_code(error.number())
+        .with_error_message(Some(text(&message)))
 }
 
 /// A null list selects all partitions.

@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use chronik_core::catalog::{CatalogError, Node, Partition, Topic, name};
 use chronik_core::ids::{GroupUid, TopicId};
+use chronik_core::security::Resource;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse, TopicName};
+use kafka_protocol::messages::{ApiKey, BrokerId, MetadataRequest, MetadataResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
-use super::convert::{
-    CLUSTER_OPERATIONS, OPERATIONS_OMITTED, TOPIC_OPERATIONS, broker_id, deduplicate, text,
-    topic_id, topic_name, uuid,
-};
+use super::changes;
+use super::convert::{broker_id, deduplicate, text, topic_id, topic_name, uuid};
 use crate::broker::{CreateTopicError, TopicSpec, View};
 use crate::coordinator::OFFSETS_TOPIC;
+use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -58,9 +58,12 @@ pub(in crate::kafka) async fn handle(
         }
         _ => BTreeMap::new(),
     };
-    let view = view_after_failover(context, topics.as_deref()).await;
+    await_failover(context, topics.as_deref()).await;
+    let access = Access::of(context);
+    let view = access.view().clone();
     let builder = ResponseBuilder {
         context,
+        access: &access,
         view: &view,
         with_operations: request.include_topic_authorized_operations,
     };
@@ -69,6 +72,7 @@ pub(in crate::kafka) async fn handle(
             .catalog
             .topics
             .values()
+            .filter(|topic| access.allows(authorization::topic(&topic.name)))
             .map(|topic| builder.known(topic))
             .collect(),
         Some(requested) => requested
@@ -83,7 +87,9 @@ pub(in crate::kafka) async fn handle(
         .with_cluster_id(Some(text(&view.catalog.cluster_id)))
         .with_controller_id(controller(context, &view))
         .with_topics(topics)
-        .with_cluster_authorized_operations(operations(cluster_operations, CLUSTER_OPERATIONS))
+        .with_cluster_authorized_operations(
+            access.operations_if(cluster_operations, Resource::CLUSTER),
+        )
 }
 
 /// Whether a client is refreshing its metadata from this node while the node is isolated or has not joined a cluster.
@@ -100,11 +106,8 @@ fn may_be_refreshing(context: &RequestContext) -> bool {
     context.arrived_at() - context.client().connected_at >= REFRESH_MIN_CONNECTION_AGE
 }
 
-/// Returns the cluster view once the partitions of a node that just failed have new leaders.
-async fn view_after_failover(
-    context: &RequestContext,
-    requested: Option<&[MetadataRequestTopic]>,
-) -> Arc<View> {
+/// Returns once the partitions of a node that just failed have new leaders.
+async fn await_failover(context: &RequestContext, requested: Option<&[MetadataRequestTopic]>) {
     if may_be_refreshing(context) {
         context
             .broker()
@@ -112,22 +115,23 @@ async fn view_after_failover(
             .await_failover(FAILURE_DETECTION_WAIT)
             .await;
     }
-    let view = context.broker().view();
+    let access = Access::of(context);
+    let view = access.view();
     let named = |requested: &MetadataRequestTopic| match &requested.name {
         Some(name) if requested.topic_id.is_nil() => view.catalog.topic(name),
         _ => view.catalog.topic_by_id(topic_id(requested.topic_id)),
     };
-    let topics: Vec<&Arc<Topic>> = match requested {
+    let mut topics: Vec<&Arc<Topic>> = match requested {
         None => view.catalog.topics.values().collect(),
         Some(requested) => requested.iter().filter_map(named).collect(),
     };
+    topics.retain(|topic| access.allows(authorization::topic(&topic.name)));
     let partitions = topics.iter().flat_map(|topic| &topic.partitions);
     context
         .broker()
         .leadership()
         .await_leaders(partitions.collect())
         .await;
-    context.broker().view()
 }
 
 fn may_create(context: &RequestContext, client_wants_it: bool) -> bool {
@@ -140,24 +144,43 @@ async fn create_missing(
     context: &RequestContext,
     requested: &[MetadataRequestTopic],
 ) -> BTreeMap<StrBytes, ErrorCode> {
-    let view = context.broker().view();
-    let is_missing =
-        |name: &&StrBytes| view.catalog.topic(name).is_none() && name::check(name).is_ok();
+    let (access, creation) = (
+        Access::of(context),
+        Access::as_for(context, ApiKey::CreateTopics),
+    );
     let named = requested
         .iter()
         .filter(|topic| topic.topic_id.is_nil())
-        .filter_map(|topic| topic.name.as_ref())
-        .map(|name| &name.0);
-    let mut missing: Vec<&StrBytes> = named
-        .filter(is_missing)
-        .filter(|name| !INTERNAL_TOPICS.contains(&&***name))
-        .collect();
-    missing.sort_unstable();
-    missing.dedup();
-    missing.truncate(MAX_CREATIONS);
-    if missing.is_empty() {
-        return BTreeMap::new();
+        .filter_map(|topic| topic.name.as_ref());
+    let (mut missing, mut errors) = (Vec::new(), BTreeMap::new());
+    for TopicName(name) in named {
+        let resource = authorization::topic(name);
+        if access.view().catalog.topic(name).is_some() || !access.allows(resource) {
+            continue;
+        }
+        if let Err(denied) = creation.check(resource) {
+            errors.insert(name.clone(), denied.into());
+        } else if name::check(name).is_ok() && !INTERNAL_TOPICS.contains(&&**name) {
+            missing.push(name);
+        }
     }
+    missing.sort_unstable();
+    missing.truncate(MAX_CREATIONS);
+    if !missing.is_empty() {
+        let results = missing.iter().zip(create(context, &missing).await);
+        errors.extend(results.filter_map(|(name, error)| Some(((*name).clone(), error?))));
+    }
+    errors
+}
+
+/// Returns for each topic the error that the client is to see.
+async fn create(context: &RequestContext, missing: &[&StrBytes]) -> Vec<Option<ErrorCode>> {
+    let events = missing
+        .iter()
+        .map(|name| changes::topic_event(context, name).detail("automatic creation"));
+    let Ok(change) = changes::begin(context, events.collect()) else {
+        return vec![Some(ErrorCode::LeaderNotAvailable); missing.len()];
+    };
     let spec = |name: &&StrBytes| TopicSpec {
         name: name.to_string(),
         ..TopicSpec::default()
@@ -168,6 +191,11 @@ async fn create_missing(
         .topics()
         .create(&specs, CREATION_TIMEOUT)
         .await;
+    let errors = created.iter().map(|result| result.as_ref().err());
+    changes::finish(
+        change,
+        errors.map(|error| error.map_or(ErrorCode::None, ErrorCode::from)),
+    );
     let error = |result: Result<Arc<Topic>, CreateTopicError>| match result {
         // The topic exists, possibly created by a concurrent request.
         Ok(_) | Err(CreateTopicError::Catalog(CatalogError::TopicExists(_))) => None,
@@ -175,10 +203,7 @@ async fn create_missing(
         Err(CreateTopicError::Propose(_)) => Some(ErrorCode::LeaderNotAvailable),
         Err(error) => Some((&error).into()),
     };
-    let pairs = missing.into_iter().zip(created);
-    pairs
-        .filter_map(|(name, result)| Some((name.clone(), error(result)?)))
-        .collect()
+    created.into_iter().map(error).collect()
 }
 
 /// The metadata leader if the client can reach it, or else this node: any node serves admin requests.
@@ -210,6 +235,7 @@ fn brokers(context: &RequestContext, view: &View) -> Vec<MetadataResponseBroker>
 /// What all topics of one response share.
 struct ResponseBuilder<'a> {
     context: &'a RequestContext,
+    access: &'a Access<'a>,
     view: &'a View,
     with_operations: bool,
 }
@@ -226,30 +252,32 @@ impl ResponseBuilder<'_> {
             Some(TopicName(name)) if id == TopicId::ZERO => name,
             _ => return self.by_id(id),
         };
-        match self.view.catalog.topic(name) {
-            Some(topic) => self.known(topic),
-            None if name::check(name).is_err() => self.unknown(Some(name), ErrorCode::InvalidTopic),
-            None => {
-                let error = creation_errors
-                    .get(name)
-                    .copied()
-                    .unwrap_or(ErrorCode::UnknownTopicOrPartition);
-                self.unknown(Some(name), error)
-            }
+        if let Err(denied) = self.access.check(authorization::topic(name)) {
+            return self.unknown(Some(name), denied.into());
         }
+        let error = match (self.view.catalog.topic(name), creation_errors.get(name)) {
+            (Some(topic), _) => return self.known(topic),
+            (None, Some(error)) => *error,
+            (None, None) if name::check(name).is_err() => ErrorCode::InvalidTopic,
+            (None, None) => ErrorCode::UnknownTopicOrPartition,
+        };
+        self.unknown(Some(name), error)
     }
 
     fn by_id(&self, id: TopicId) -> MetadataResponseTopic {
-        match self.view.catalog.topic_by_id(id) {
-            Some(topic) => self.known(topic),
-            None => self
-                .unknown(None, ErrorCode::UnknownTopicId)
-                .with_topic_id(uuid(id)),
-        }
+        let error = match self.view.catalog.topic_by_id(id) {
+            Some(topic) => match self.access.check(authorization::topic(&topic.name)) {
+                Ok(()) => return self.known(topic),
+                Err(denied) => denied.into(),
+            },
+            None => ErrorCode::UnknownTopicId,
+        };
+        self.unknown(None, error).with_topic_id(uuid(id))
     }
 
     fn known(&self, topic: &Arc<Topic>) -> MetadataResponseTopic {
         let partitions = topic.partitions.iter().enumerate();
+        let resource = authorization::topic(&topic.name);
         MetadataResponseTopic::default()
             .with_name(Some(topic_name(&topic.name)))
             .with_topic_id(uuid(topic.id))
@@ -259,7 +287,9 @@ impl ResponseBuilder<'_> {
                     .map(|(index, partition)| self.partition(index, partition))
                     .collect(),
             )
-            .with_topic_authorized_operations(operations(self.with_operations, TOPIC_OPERATIONS))
+            .with_topic_authorized_operations(
+                self.access.operations_if(self.with_operations, resource),
+            )
     }
 
     fn unknown(&self, name: Option<&StrBytes>, error: ErrorCode) -> MetadataResponseTopic {
@@ -270,7 +300,6 @@ impl ResponseBuilder<'_> {
         MetadataResponseTopic::default()
             .with_error_code(error.number())
             .with_name(name)
-            .with_topic_authorized_operations(OPERATIONS_OMITTED)
     }
 
     fn partition(&self, index: usize, partition: &Partition) -> MetadataResponsePartition {
@@ -298,13 +327,5 @@ impl ResponseBuilder<'_> {
             .with_leader_epoch(leader.epoch)
             .with_isr_nodes(in_sync.collect())
             .with_replica_nodes(replicas)
-    }
-}
-
-fn operations(requested: bool, allowed: i32) -> i32 {
-    if requested {
-        allowed
-    } else {
-        OPERATIONS_OMITTED
     }
 }

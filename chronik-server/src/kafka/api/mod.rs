@@ -32,10 +32,13 @@ pub(super) mod offset_fetch;
 pub(super) mod offset_for_leader_epoch;
 pub(super) mod produce;
 pub(super) mod sasl;
+pub(super) mod scram_credentials;
 pub(super) mod sync_group;
 pub(super) mod unregister_broker;
 
+mod changes;
 mod config_change;
 mod config_entries;
 mod convert;
 mod redirect;
+mod security;

@@ -1,6 +1,5 @@
 //! OffsetFetch: what groups committed. Up to version 7 a request asks for one group, later for many.
 
-use chronik_core::consumer_group::GroupError;
 use chronik_core::consumer_group::message::{
     FetchRequest, FetchedPartition, FetchedTopic, Stability,
 };
@@ -14,6 +13,7 @@ use kafka_protocol::messages::offset_fetch_response::{
 use kafka_protocol::messages::{GroupId, OffsetFetchRequest, OffsetFetchResponse};
 
 use super::convert::{deduplicate, text, topic_name};
+use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -21,32 +21,39 @@ const MANY_FROM: i16 = 8;
 /// Before this version, a group error is reported per partition.
 const GROUP_ERROR_FROM: i16 = 2;
 
+/// A topic's name and partitions.
+type Requested = (String, Vec<i32>);
+/// A topic's offsets, and the error of those partitions that have none of their own.
+type Fetched = (FetchedTopic, ErrorCode);
+
 pub(in crate::kafka) async fn handle(
     context: &RequestContext,
     request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
+    let access = Access::of(context);
     let stability = if request.require_stable {
         Stability::Required
     } else {
         Stability::Any
     };
     if context.version() < MANY_FROM {
-        return single(context, request, stability).await;
+        return single(context, &access, request, stability).await;
     }
     let requested = deduplicate(request.groups, |group| group.group_id.clone());
     let mut groups = Vec::with_capacity(requested.len());
     for group in requested {
-        groups.push(one_of_many(context, group, stability).await);
+        groups.push(one_of_many(context, &access, group, stability).await);
     }
     OffsetFetchResponse::default().with_groups(groups)
 }
 
 async fn single(
     context: &RequestContext,
+    access: &Access<'_>,
     request: OffsetFetchRequest,
     stability: Stability,
 ) -> OffsetFetchResponse {
-    let topics: Option<Vec<(String, Vec<i32>)>> = request.topics.map(|topics| {
+    let topics: Option<Vec<Requested>> = request.topics.map(|topics| {
         topics
             .into_iter()
             .map(|topic| (topic.name.to_string(), topic.partition_indexes))
@@ -59,7 +66,7 @@ async fn single(
         stability,
     };
     let response = OffsetFetchResponse::default();
-    match context.coordinator().fetch_offsets(fetch).await {
+    match fetch_allowed(context, access, fetch).await {
         Ok(topics) => response.with_topics(topics.into_iter().map(single_topic).collect()),
         Err(error) if context.version() < GROUP_ERROR_FROM => response.with_topics(
             requested
@@ -67,12 +74,13 @@ async fn single(
                 .map(|topic| single_topic(error_response(topic, error)))
                 .collect(),
         ),
-        Err(error) => response.with_error_code(ErrorCode::from(error).number()),
+        Err(error) => response.with_error_code(error.number()),
     }
 }
 
 async fn one_of_many(
     context: &RequestContext,
+    access: &Access<'_>,
     group: OffsetFetchRequestGroup,
     stability: Stability,
 ) -> OffsetFetchResponseGroup {
@@ -86,54 +94,68 @@ async fn one_of_many(
         stability,
     };
     let response = OffsetFetchResponseGroup::default().with_group_id(GroupId(group_id));
-    match context.coordinator().fetch_offsets(fetch).await {
+    match fetch_allowed(context, access, fetch).await {
         Ok(topics) => response.with_topics(topics.into_iter().map(topic_of_many).collect()),
-        Err(error) => response.with_error_code(ErrorCode::from(error).number()),
+        Err(error) => response.with_error_code(error.number()),
     }
 }
 
-fn error_response((topic, partitions): (String, Vec<i32>), error: GroupError) -> FetchedTopic {
+async fn fetch_allowed(
+    context: &RequestContext,
+    access: &Access<'_>,
+    mut fetch: FetchRequest,
+) -> Result<Vec<Fetched>, ErrorCode> {
+    access.check(authorization::group(&fetch.group))?;
+    let mut denied = Vec::new();
+    if let Some(requested) = &mut fetch.topics {
+        let is_denied =
+            |(topic, _): &mut Requested| access.check(authorization::topic(topic)).is_err();
+        let topics = requested.extract_if(.., is_denied);
+        denied
+            .extend(topics.map(|topic| error_response(topic, ErrorCode::TopicAuthorizationFailed)));
+    }
+    let mut topics = context.coordinator().fetch_offsets(fetch).await?;
+    topics.retain(|fetched| access.allows(authorization::topic(&fetched.topic)));
+    let allowed = topics.into_iter().map(|topic| (topic, ErrorCode::None));
+    Ok(allowed.chain(denied).collect())
+}
+
+fn error_response((topic, partitions): Requested, error: ErrorCode) -> Fetched {
     let partition = |partition| FetchedPartition {
         partition,
         offset: -1,
         leader_epoch: -1,
         metadata: String::new(),
-        error: Some(error),
+        error: None,
     };
-    FetchedTopic {
-        topic,
-        partitions: partitions.into_iter().map(partition).collect(),
-    }
+    let partitions = partitions.into_iter().map(partition).collect();
+    (FetchedTopic { topic, partitions }, error)
 }
 
-fn single_topic(fetched: FetchedTopic) -> OffsetFetchResponseTopic {
+fn single_topic((fetched, error): Fetched) -> OffsetFetchResponseTopic {
     let partition = |found: FetchedPartition| {
         OffsetFetchResponsePartition::default()
             .with_partition_index(found.partition)
             .with_committed_offset(found.offset)
             .with_committed_leader_epoch(found.leader_epoch)
             .with_metadata(Some(text(&found.metadata)))
-            .with_error_code(number(found.error))
+            .with_error_code(found.error.map_or(error, ErrorCode::from).number())
     };
     OffsetFetchResponseTopic::default()
         .with_name(topic_name(&fetched.topic))
         .with_partitions(fetched.partitions.into_iter().map(partition).collect())
 }
 
-fn topic_of_many(fetched: FetchedTopic) -> OffsetFetchResponseTopics {
+fn topic_of_many((fetched, error): Fetched) -> OffsetFetchResponseTopics {
     let partition = |found: FetchedPartition| {
         OffsetFetchResponsePartitions::default()
             .with_partition_index(found.partition)
             .with_committed_offset(found.offset)
             .with_committed_leader_epoch(found.leader_epoch)
             .with_metadata(Some(text(&found.metadata)))
-            .with_error_code(number(found.error))
+            .with_error_code(found.error.map_or(error, ErrorCode::from).number())
     };
     OffsetFetchResponseTopics::default()
         .with_name(topic_name(&fetched.topic))
         .with_partitions(fetched.partitions.into_iter().map(partition).collect())
-}
-
-fn number(error: Option<GroupError>) -> i16 {
-    error.map_or(ErrorCode::None, ErrorCode::from).number()
 }

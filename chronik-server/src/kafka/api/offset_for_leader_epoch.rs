@@ -7,7 +7,9 @@ use kafka_protocol::messages::offset_for_leader_epoch_response::{
 };
 use kafka_protocol::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
 
+use super::convert::group_of;
 use crate::broker::EpochEnd;
+use crate::kafka::authorization::Access;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -15,12 +17,13 @@ pub(in crate::kafka) async fn handle(
     context: &RequestContext,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
+    let access = Access::of(context);
     let mut topics = Vec::with_capacity(request.topics.len());
     for requested in request.topics {
-        let topic = context.broker().topic(&requested.topic);
+        let topic = access.find_topic(&requested.topic);
         let mut partitions = Vec::with_capacity(requested.partitions.len());
         for partition in requested.partitions {
-            let end = end_of(context, topic.as_deref(), &partition).await;
+            let end = end_of(context, topic, &partition).await;
             partitions.push(row(partition.partition, end));
         }
         topics.push(
@@ -34,14 +37,10 @@ pub(in crate::kafka) async fn handle(
 
 async fn end_of(
     context: &RequestContext,
-    topic: Option<&Topic>,
+    topic: Result<&Topic, ErrorCode>,
     requested: &OffsetForLeaderPartition,
 ) -> Result<Option<EpochEnd>, ErrorCode> {
-    let index = usize::try_from(requested.partition).ok();
-    let partition = index
-        .zip(topic)
-        .and_then(|(index, topic)| topic.partitions.get(index));
-    let group = partition.ok_or(ErrorCode::UnknownTopicOrPartition)?.group;
+    let group = group_of(topic?, requested.partition)?;
     let expected_epoch =
         (requested.current_leader_epoch >= 0).then_some(requested.current_leader_epoch);
     let end = context

@@ -22,6 +22,7 @@ use crate::broker::{
     Acks, AppendError, Appended, Appends, PendingAppend, all_replicas, check_batch_size,
 };
 use crate::clock::wall_ms;
+use crate::kafka::authorization::{self, Access, Denied};
 use crate::kafka::dispatch::{CloseReason, Outcome, Reply};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
@@ -154,8 +155,10 @@ struct RequestParameters {
 /// Checks everything but the records themselves.
 fn check_headers(context: &RequestContext, request: ProduceRequest) -> (Vec<TopicRows>, Vec<Row>) {
     let broker = context.broker();
+    let access = Access::of(context);
+    let transaction = check_transaction(&access, &request);
     let parameters = RequestParameters {
-        view: broker.view(),
+        view: access.view().clone(),
         rejection: rejection(&request),
         version: context.version(),
         acks: request.acks,
@@ -164,6 +167,15 @@ fn check_headers(context: &RequestContext, request: ProduceRequest) -> (Vec<Topi
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut rows = Vec::new();
     for TopicData { name, partitions } in request.topics {
+        if let Err(denied) = transaction.and_then(|()| access.check(authorization::topic(&name))) {
+            rows.extend(
+                partitions
+                    .iter()
+                    .map(|data| reject(data.index, denied.into(), None)),
+            );
+            topics.push((name, partitions.len()));
+            continue;
+        }
         let topic = parameters.view.catalog.topic(&name);
         let topic = topic.map(|topic| (topic, LogConfig::of(topic, min_insync_replicas)));
         topics.push((name, partitions.len()));
@@ -177,6 +189,17 @@ fn check_headers(context: &RequestContext, request: ProduceRequest) -> (Vec<Topi
         }));
     }
     (topics, rows)
+}
+
+/// The batches decide, so that a client cannot avoid the check by leaving out its transactional id.
+fn check_transaction(access: &Access<'_>, request: &ProduceRequest) -> Result<(), Denied> {
+    let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
+    let mut headers = partitions.filter_map(|data| BatchHeader::read(data.records.as_ref()?).ok());
+    if !headers.any(|header| header.is_transactional()) {
+        return Ok(());
+    }
+    let id = request.transactional_id.as_deref().unwrap_or_default();
+    access.check(authorization::transactional_id(id))
 }
 
 fn submit(context: &RequestContext, rows: Vec<Row>, now_ms: i64) -> Vec<Progress> {

@@ -1,11 +1,11 @@
 //! SyncGroup: the group leader submits the assignments, and each member receives its own.
 
-use chronik_core::consumer_group::GroupError;
 use chronik_core::consumer_group::message::SyncRequest;
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
 
 use super::convert::{member, text};
+use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -16,18 +16,23 @@ pub(in crate::kafka) async fn handle(
     context: &RequestContext,
     request: SyncGroupRequest,
 ) -> SyncGroupResponse {
+    let access = Access::of(context);
     let names_protocol = request.protocol_type.is_some() && request.protocol_name.is_some();
     let result = if context.version() >= PROTOCOL_FROM && !names_protocol {
-        Err(GroupError::InconsistentGroupProtocol)
+        Err(ErrorCode::InconsistentGroupProtocol)
+    } else if let Err(denied) = access.check(authorization::group(&request.group_id)) {
+        Err(denied.into())
     } else {
-        context.coordinator().sync(sync_request(request)).await
+        drop(access);
+        let synced = context.coordinator().sync(sync_request(request)).await;
+        synced.map_err(ErrorCode::from)
     };
     match result {
         Ok(synced) => SyncGroupResponse::default()
             .with_protocol_type(synced.protocol_type.as_deref().map(text))
             .with_protocol_name(synced.protocol_name.as_deref().map(text))
             .with_assignment(synced.assignment),
-        Err(error) => SyncGroupResponse::default().with_error_code(ErrorCode::from(error).number()),
+        Err(error) => SyncGroupResponse::default().with_error_code(error.number()),
     }
 }
 

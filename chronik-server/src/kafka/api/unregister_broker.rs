@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use kafka_protocol::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
+use super::changes;
 use super::convert::{node_id, text};
-use crate::kafka::error_code::ErrorCode;
+use crate::kafka::error_code::{Rejection, rejection};
 use crate::kafka::request_context::RequestContext;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -15,17 +16,19 @@ pub(in crate::kafka) async fn handle(
     request: UnregisterBrokerRequest,
 ) -> UnregisterBrokerResponse {
     let node = node_id(request.broker_id);
-    let (error, message) = match context
-        .broker()
-        .reassignments()
-        .remove_node(node, TIMEOUT)
-        .await
-    {
-        Ok(Ok(())) => (ErrorCode::None, None),
-        Ok(Err(error)) => (ErrorCode::from(&error), Some(error.to_string())),
-        Err(error) => (ErrorCode::from(&error), Some(error.to_string())),
+    let event = changes::event(context, format_args!("node:{}", request.broker_id.0));
+    let remove = async {
+        let removed = context.broker().reassignments().remove_node(node, TIMEOUT);
+        removed.await.map_err(rejection)?.map_err(rejection)
     };
+    match changes::run(context, event, remove).await {
+        Ok(()) => UnregisterBrokerResponse::default().with_error_message(None),
+        Err(rejection) => refuse(rejection),
+    }
+}
+
+pub(in crate::kafka) fn refuse((error, message): Rejection) -> UnregisterBrokerResponse {
     UnregisterBrokerResponse::default()
         .with_error_code(error.number())
-        .with_error_message(message.as_deref().map(text))
+        .with_error_message(Some(text(&message)))
 }

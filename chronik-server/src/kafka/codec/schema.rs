@@ -737,6 +737,54 @@ static UNREGISTER_BROKER: Struct = Struct {
     fields: &[field(between(0, NEWEST), Kind::Fixed(4))],
 };
 
+static DESCRIBE_USER_SCRAM_CREDENTIALS_USER_NAME: Struct = Struct {
+    fields: &[field(between(0, NEWEST), Kind::String)],
+};
+static DESCRIBE_USER_SCRAM_CREDENTIALS: Struct = Struct {
+    fields: &[field(
+        between(0, NEWEST),
+        Kind::Array(
+            &Kind::Struct(&DESCRIBE_USER_SCRAM_CREDENTIALS_USER_NAME),
+            56,
+        ),
+    )
+    .nullable(between(0, NEWEST))],
+};
+
+static ALTER_USER_SCRAM_CREDENTIALS_SCRAM_CREDENTIAL_DELETION: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Fixed(1)),
+    ],
+};
+static ALTER_USER_SCRAM_CREDENTIALS_SCRAM_CREDENTIAL_UPSERTION: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Fixed(1)),
+        field(between(0, NEWEST), Kind::Fixed(4)),
+        field(between(0, NEWEST), Kind::Bytes),
+        field(between(0, NEWEST), Kind::Bytes),
+    ],
+};
+static ALTER_USER_SCRAM_CREDENTIALS: Struct = Struct {
+    fields: &[
+        field(
+            between(0, NEWEST),
+            Kind::Array(
+                &Kind::Struct(&ALTER_USER_SCRAM_CREDENTIALS_SCRAM_CREDENTIAL_DELETION),
+                64,
+            ),
+        ),
+        field(
+            between(0, NEWEST),
+            Kind::Array(
+                &Kind::Struct(&ALTER_USER_SCRAM_CREDENTIALS_SCRAM_CREDENTIAL_UPSERTION),
+                128,
+            ),
+        ),
+    ],
+};
+
 /// One row per API key, ascending.
 pub(super) static REQUESTS: &[RequestSchema] = &[
     RequestSchema {
@@ -908,6 +956,16 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         key: 47,
         flexible_from: NEWEST,
         body: &OFFSET_DELETE,
+    },
+    RequestSchema {
+        key: 50,
+        flexible_from: 0,
+        body: &DESCRIBE_USER_SCRAM_CREDENTIALS,
+    },
+    RequestSchema {
+        key: 51,
+        flexible_from: 0,
+        body: &ALTER_USER_SCRAM_CREDENTIALS,
     },
     RequestSchema {
         key: 55,

@@ -4,8 +4,13 @@ use chronik_core::ids::TopicId;
 
 use crate::kafka::codec::wire::{WireError, WireReader};
 
+/// From version 15 on, this tagged field begins with the replica id.
+const REPLICA_STATE_TAG: u32 = 1;
+
 #[derive(Debug)]
 pub(in crate::kafka) struct FetchRequest {
+    /// Whether it has a replica id. That changes only the right that it needs: Chronik's replicas do not fetch.
+    pub(super) claims_replica: bool,
     pub(super) max_wait_ms: i32,
     pub(super) min_bytes: i32,
     pub(super) max_bytes: i32,
@@ -46,9 +51,7 @@ impl FetchRequest {
         frame: &[u8],
     ) -> Result<Self, WireError> {
         let mut input = WireReader::new(frame, flexible);
-        if version < 15 {
-            let _replica_id = input.i32()?;
-        }
+        let mut replica_id = if version < 15 { input.i32()? } else { -1 };
         let (max_wait_ms, min_bytes, max_bytes) = (input.i32()?, input.i32()?, input.i32()?);
         let read_committed = input.i8()? == 1;
         let (session_id, session_epoch) = if version >= 7 {
@@ -67,8 +70,13 @@ impl FetchRequest {
             11.. => Some(input.text()?).filter(|rack| !rack.is_empty()),
             _ => None,
         };
-        input.skip_tags()?;
+        input.tags(|tag, bytes| {
+            if let (15.., REPLICA_STATE_TAG, Some(id)) = (version, tag, bytes.first_chunk()) {
+                replica_id = i32::from_be_bytes(*id);
+            }
+        })?;
         Ok(FetchRequest {
+            claims_replica: replica_id >= 0,
             max_wait_ms,
             min_bytes,
             max_bytes,

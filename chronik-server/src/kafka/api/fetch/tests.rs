@@ -46,6 +46,24 @@ fn requests_are_read_in_every_version() {
 }
 
 #[test]
+fn a_replica_id_is_noticed_in_every_version() {
+    for version in VERSIONS {
+        for (id, expected) in [(-1, false), (0, true), (7, true)] {
+            let request = messages::FetchRequest::default();
+            let state = fetch_request::ReplicaState::default().with_replica_id(BrokerId(id));
+            let request = match version {
+                ..15 => request.with_replica_id(BrokerId(id)),
+                15.. => request.with_replica_state(state),
+            };
+            let mut frame = BytesMut::new();
+            request.encode(&mut frame, version).unwrap();
+            let read = FetchRequest::decode(version, version >= FLEXIBLE_FROM, &frame).unwrap();
+            assert_eq!(read.claims_replica, expected, "version {version}");
+        }
+    }
+}
+
+#[test]
 fn the_generated_codec_reads_the_responses() {
     for version in VERSIONS {
         let header = Header {

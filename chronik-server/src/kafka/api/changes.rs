@@ -1,0 +1,67 @@
+//! Records in the audit log the changes that a request submits. What is rejected before that changes nothing.
+
+use std::fmt::Display;
+
+use crate::audit::{Change, Event, Outcome};
+use crate::kafka::error_code::{ErrorCode, Rejection};
+use crate::kafka::request_context::RequestContext;
+use crate::telemetry::traces::ErrorName;
+
+/// An event of this request on a resource like `topic:orders`.
+pub(super) fn event(context: &RequestContext, resource: impl Display) -> Event {
+    let (api, correlation_id) = (context.api(), context.header().correlation_id);
+    let event = context.identity().event(format_args!("{api:?}"), resource);
+    event.request_id(format_args!("{correlation_id}@{:.64}", context.client_id()))
+}
+
+pub(super) fn topic_event(context: &RequestContext, name: &str) -> Event {
+    event(context, format_args!("topic:{name}"))
+}
+
+/// Call this before submitting the changes. It fails with a retriable error if they could not be recorded.
+pub(super) fn begin(context: &RequestContext, events: Vec<Event>) -> Result<Change, Rejection> {
+    let begun = context.kafka().auth().audit().begin_changes(events);
+    begun.map_err(|full| (ErrorCode::RequestTimedOut, full.to_string()))
+}
+
+/// Takes one error code for each event. Error messages are not recorded, because they may quote the request.
+pub(super) fn finish(change: Change, errors: impl IntoIterator<Item = ErrorCode>) {
+    let result = |error: ErrorCode| {
+        let name = (error != ErrorCode::None).then(|| ErrorName(&error).to_string());
+        (outcome(error), name)
+    };
+    change.finish_each(errors.into_iter().map(result));
+}
+
+/// Runs one change between [`begin`] and [`finish`].
+pub(super) async fn run<T>(
+    context: &RequestContext,
+    event: Event,
+    submit: impl Future<Output = Result<T, Rejection>>,
+) -> Result<T, Rejection> {
+    let change = begin(context, vec![event])?;
+    let result = submit.await;
+    finish(change, [error_of(&result)]);
+    result
+}
+
+pub(super) fn error_of<T>(result: &Result<T, Rejection>) -> ErrorCode {
+    match result {
+        Ok(_) => ErrorCode::None,
+        Err((error, _)) => *error,
+    }
+}
+
+fn outcome(error: ErrorCode) -> Outcome {
+    match error {
+        ErrorCode::None => Outcome::Succeeded,
+        // The change may still be applied. A client must not be able to hide one behind a timeout of zero.
+        ErrorCode::RequestTimedOut
+        | ErrorCode::NotController
+        | ErrorCode::NotLeaderOrFollower
+        | ErrorCode::NotCoordinator
+        | ErrorCode::CoordinatorNotAvailable
+        | ErrorCode::PreferredLeaderNotAvailable => Outcome::Unknown,
+        _ => Outcome::Failed,
+    }
+}
