@@ -18,7 +18,8 @@ SERVED = [
     "Heartbeat", "LeaveGroup", "SyncGroup", "DescribeGroups", "ListGroups", "ApiVersions", "CreateTopics",
     "DeleteTopics", "DeleteRecords", "InitProducerId", "OffsetForLeaderEpoch", "DescribeAcls", "CreateAcls",
     "DeleteAcls", "DescribeConfigs", "AlterConfigs", "DescribeLogDirs", "CreatePartitions", "DeleteGroups",
-    "IncrementalAlterConfigs", "OffsetDelete", "DescribeCluster",
+    "IncrementalAlterConfigs", "OffsetDelete", "DescribeCluster", "DescribeUserScramCredentials",
+    "AlterUserScramCredentials",
 ]
 
 
