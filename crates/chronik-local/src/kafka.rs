@@ -141,28 +141,30 @@ impl KafkaOptions {
                 address,
             ));
         }
-        write_private(
-            &properties,
-            &self.properties(id, listeners, &named, &data_dir).into(),
-        )?;
-        write(&logging, LOGGING)?;
+        let mut settings = self.properties(id, listeners, &named, &data_dir);
         let mut connector = Connector::default();
         if let Some(security) = &self.security {
-            let hosts = ["127.0.0.1", "localhost"];
-            let issued = security.authority()?.issue_node(
-                None,
-                CLUSTER_NAME,
-                &hosts,
-                Validity::days(365),
-            )?;
-            issued.write_keystore(&self.keystore())?;
+            let keystore = self.dir.join("keystore.pem");
+            // Later lines win, so the caller's settings override these.
+            settings.insert_str(
+                0,
+                &secure_node(security, &keystore, &["127.0.0.1", "localhost"])?,
+            );
             connector = Connector::new(security.admin())?;
         }
+        write_private(&properties, &settings.into())?;
+        write(&logging, LOGGING)?;
         let full = self
             .security
             .as_ref()
             .filter(|security| security.level() == SecurityLevel::Full);
-        format(&class_path, &properties, &logging, listeners.len(), full)?;
+        format_storage(
+            &class_path,
+            &properties,
+            &logging,
+            listeners.len() == 1,
+            full,
+        )?;
         let mut args: Vec<OsString> = Vec::new();
         args.extend(SERVER_HEAP.map(OsString::from));
         args.extend(PERFORMANCE.map(OsString::from));
@@ -230,48 +232,50 @@ impl KafkaOptions {
              log.retention.check.interval.ms=300000\n",
             data_dir.display()
         );
-        text.extend(
-            self.security
-                .as_ref()
-                .map(|security| self.security_properties(security)),
-        );
         for (key, value) in &self.settings {
             text.push_str(&format!("{key}={value}\n"));
         }
         text
     }
+}
 
-    /// Brokers show their certificate to controllers, and log in to each other as the administrator.
-    fn security_properties(&self, security: &Security) -> String {
-        let mut text = format!(
-            "ssl.keystore.type=PEM\n\
-             ssl.keystore.location={}\n\
-             ssl.truststore.type=PEM\n\
-             ssl.truststore.location={}\n\
-             listener.name.controller.ssl.client.auth=required\n",
-            self.keystore().display(),
-            security.ca().display()
-        );
-        if security.level() == SecurityLevel::Full {
-            let (admin, password) = (Security::ADMIN, security.password().expose());
-            let node = node_name(None, CLUSTER_NAME);
-            let module = "org.apache.kafka.common.security.scram.ScramLoginModule required";
-            text.push_str(&format!(
-                "sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512\n\
-                 sasl.mechanism.inter.broker.protocol=SCRAM-SHA-256\n\
-                 listener.name.sasl_ssl.scram-sha-256.sasl.jaas.config={module} username=\"{admin}\" password=\"{password}\";\n\
-                 listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config={module};\n\
-                 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
-                 allow.everyone.if.no.acl.found=false\n\
-                 super.users=User:{admin};User:CN={admin};User:CN={node}\n"
-            ));
-        }
-        text
+/// Writes a node's keystore, and returns the properties that secure its listeners; they may contain a password.
+///
+/// Brokers show their certificate to controllers, and log in to each other as the administrator.
+pub fn secure_node(
+    security: &Security,
+    keystore: &Path,
+    hosts: &[&str],
+) -> Result<String, LocalError> {
+    let issued =
+        security
+            .authority()?
+            .issue_node(None, CLUSTER_NAME, hosts, Validity::days(365))?;
+    issued.write_keystore(keystore)?;
+    let mut text = format!(
+        "ssl.keystore.type=PEM\n\
+         ssl.keystore.location={}\n\
+         ssl.truststore.type=PEM\n\
+         ssl.truststore.location={}\n\
+         listener.name.controller.ssl.client.auth=required\n",
+        keystore.display(),
+        security.ca().display()
+    );
+    if security.level() == SecurityLevel::Full {
+        let (admin, password) = (Security::ADMIN, security.password().expose());
+        let node = node_name(None, CLUSTER_NAME);
+        let module = "org.apache.kafka.common.security.scram.ScramLoginModule required";
+        text.push_str(&format!(
+            "sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512\n\
+             sasl.mechanism.inter.broker.protocol=SCRAM-SHA-256\n\
+             listener.name.sasl_ssl.scram-sha-256.sasl.jaas.config={module} username=\"{admin}\" password=\"{password}\";\n\
+             listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config={module};\n\
+             authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
+             allow.everyone.if.no.acl.found=false\n\
+             super.users=User:{admin};User:CN={admin};User:CN={node}\n"
+        ));
     }
-
-    fn keystore(&self) -> PathBuf {
-        self.dir.join("keystore.pem")
-    }
+    Ok(text)
 }
 
 /// The class path of broker and tools.
@@ -335,34 +339,30 @@ fn quorum(listeners: &[Listeners]) -> String {
     }
 }
 
-fn format(
+/// Formats a node's data directory, with the administrator as its first SCRAM user.
+pub fn format_storage(
     class_path: &str,
     properties: &Path,
     logging: &Path,
-    nodes: usize,
+    is_standalone: bool,
     administrator: Option<&Security>,
 ) -> Result<(), LocalError> {
-    let standalone = (nodes == 1).then_some("--standalone");
-    let mut tool = Command::new("java");
-    tool.args([
-        &logging_flag(logging),
-        "-cp",
-        class_path,
-        "kafka.tools.StorageTool",
-    ])
-    .arg("format")
-    .args(standalone)
-    .args(["-t", "MkU3OEVBNTcwNTJENDM2Qg", "-c"])
-    .arg(properties);
+    let mut arguments = "kafka.tools.StorageTool format".to_owned();
     if let Some(security) = administrator {
         let (name, password) = (Security::ADMIN, security.password().expose());
         for mechanism in ["SCRAM-SHA-256", "SCRAM-SHA-512"] {
-            tool.args([
-                "--add-scram",
-                &format!("{mechanism}=[name={name},password={password}]"),
-            ]);
+            arguments += &format!(" --add-scram \"{mechanism}=[name={name},password={password}]\"");
         }
     }
+    // Java reads arguments from a file too, which keeps the password out of the list of processes.
+    let file = properties.with_extension("arguments");
+    write_private(&file, &arguments.into())?;
+    let mut tool = Command::new("java");
+    tool.args([&logging_flag(logging), "-cp", class_path])
+        .arg(format!("@{}", file.display()))
+        .args(is_standalone.then_some("--standalone"))
+        .args(["-t", "MkU3OEVBNTcwNTJENDM2Qg", "-c"])
+        .arg(properties);
     run("kafka-storage format", &mut tool).map(drop)
 }
 
