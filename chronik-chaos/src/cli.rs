@@ -15,6 +15,8 @@ Examples:
   chronik-chaos run kill-random power-loss-all
   chronik-chaos run my-scenario.toml --seed 7
   chronik-chaos run --suite pr --times 3
+  chronik-chaos run --suite pr --secure
+  chronik-chaos run healthy --target attach:broker:9093 --client-config client.properties
   chronik-chaos run soak --duration 1h --resume
   chronik-chaos fuzz --duration 60m
   chronik-chaos replay .chronik/chaos/kill-random-7 --times 10
@@ -41,7 +43,7 @@ pub(crate) enum Command {
     Doctor,
     /// Lists the built-in scenarios and the faults.
     List {
-        /// Only scenarios with this tag: pr, rootless, nightly, mutants.
+        /// Only scenarios with this tag: pr, rootless, nightly, security, mutants.
         #[arg(long)]
         tags: Option<String>,
         /// Lists the bugs that can be planted instead.
@@ -229,6 +231,13 @@ pub(crate) struct RunOptions {
     /// Path of `chronik-server`; by default the one next to this program.
     #[arg(long)]
     pub(crate) server: Option<PathBuf>,
+    /// Secures the cluster: TLS on all ports, SCRAM, and a workload that has only the ACLs it needs. A replay of a secured
+    /// run is secured too.
+    #[arg(long)]
+    pub(crate) secure: bool,
+    /// Credentials for `attach`: a file with librdkafka's `security.protocol`, `ssl.*.location` and `sasl.*` properties.
+    #[arg(long, value_name = "FILE", conflicts_with = "secure")]
+    pub(crate) client_config: Option<PathBuf>,
     /// Directory in which runs are stored.
     #[arg(long, default_value = ".chronik/chaos")]
     pub(crate) out: PathBuf,

@@ -37,7 +37,8 @@ impl Campaign {
     pub(crate) fn open(name: &str, options: &RunOptions) -> Result<Campaign, CommandError> {
         // A program that was copied away from its checkout has no commit to name.
         let commit = checkout_commit().unwrap_or_else(|_| "no-checkout".to_owned());
-        let store = Store::open(&options.out.join(RESULTS), name, commit, options.resume)?;
+        let name = format!("{name}{}", if options.secure { "-secure" } else { "" });
+        let store = Store::open(&options.out.join(RESULTS), &name, commit, options.resume)?;
         Ok(Campaign {
             store,
             out: options.out.clone(),

@@ -28,11 +28,6 @@ pub(crate) fn drill(name: Option<&str>, options: &RunOptions) -> CommandResult {
             "the drill `{name}` shifts a node's clock; build the server with `--features chronik-server/chaos` and pass it with --server"
         )));
     }
-    output::line(format!("situation: {}", scenario.summary));
-    output::line(format!(
-        "type {}; close standard input to stop the cluster",
-        manual::USAGE
-    ));
     let options = RunOptions {
         net: NetChoice::Outside,
         ..options.clone()
@@ -42,6 +37,11 @@ pub(crate) fn drill(name: Option<&str>, options: &RunOptions) -> CommandResult {
         keep_going: true,
         ..plan(&scenario, None, None, &options)?
     };
+    output::line(format!("situation: {}", scenario.summary));
+    output::line(format!(
+        "type {}; close standard input to stop the cluster",
+        manual::USAGE
+    ));
     let (verdict, run_dir) = launch(&plan, &options.out)?;
     show(&verdict, &run_dir);
     Ok(verdict.outcome.exit_code())

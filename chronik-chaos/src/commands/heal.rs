@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::{CommandError, CommandResult};
 use crate::contain::UndoLog;
-use crate::contain::enter::{DISKS, lock_run_dir, remove_disks};
+use crate::contain::enter::{lock_run_dir, remove_temporary_dirs};
 use crate::output;
 
 const RUNS: &str = ".chronik/chaos";
@@ -39,10 +39,8 @@ pub(crate) fn heal(run: Option<&Path>) -> CommandResult {
             }
         }
         // Mounts and devices went away with the namespaces; the images are plain files.
-        let disks = run.join(DISKS);
-        if disks.is_dir() {
-            remove_disks(&run).map_err(CommandError::file("remove", &disks))?;
-            output::line(format!("removed {}", disks.display()));
+        for dir in remove_temporary_dirs(&run).map_err(CommandError::file("clean up", &run))? {
+            output::line(format!("removed {}", dir.display()));
             undone += 1;
         }
     }

@@ -14,9 +14,9 @@ use crate::cli::{RunOptions, TargetName};
 use crate::contain::enter::{Janitor, start_stage};
 use crate::report;
 use crate::run::Plan;
-use crate::scenario::Scenario;
+use crate::scenario::{Fault, Scenario};
 use crate::schedule::Injection;
-use crate::target::{Attachment, TargetKind};
+use crate::target::{AttachError, Attachment, TargetKind, read_client_config};
 use crate::verdict::{Outcome, Status, Verdict, compute_verdict};
 use crate::{output, seed};
 
@@ -35,7 +35,7 @@ pub(crate) fn plan(
         seed => seed,
     };
     let libraries = scenario.workload.black_box.iter();
-    Ok(Plan {
+    let plan = Plan {
         scenario: Scenario {
             seed,
             ..scenario.clone()
@@ -51,7 +51,33 @@ pub(crate) fn plan(
         holds: false,
         keep_going: false,
         is_quiet: options.quiet,
-    })
+    };
+    decide_security(plan, options)
+}
+
+/// Secures the cluster if the options, the scenario or one of its faults asks for that, or says why it cannot be.
+pub(super) fn decide_security(mut plan: Plan, options: &RunOptions) -> Result<Plan, CommandError> {
+    let scenario = &mut plan.scenario;
+    let is_needed = scenario.faults().any(Fault::needs_security);
+    scenario.cluster.secure |= options.secure || is_needed;
+    let obstacle = match plan.target {
+        _ if !scenario.cluster.secure => return Ok(plan),
+        TargetKind::Attached(_) => {
+            "chronik-chaos secures only nodes that it starts; give an attached cluster's credentials with --client-config"
+        }
+        _ if scenario
+            .cluster
+            .settings
+            .contains_key("chaos.max_feature_level") =>
+        {
+            "it begins with an older version, which has no users or ACLs; run it without --secure"
+        }
+        _ => return Ok(plan),
+    };
+    Err(CommandError::Usage(format!(
+        "{} cannot run secured: {obstacle}",
+        scenario.name
+    )))
 }
 
 /// Runs a plan in a new directory and checks its output.
@@ -108,9 +134,10 @@ fn await_exit(mut stage: Child, plan: &Plan) -> io::Result<ExitStatus> {
 /// Prints a one-line verdict and its evidence.
 pub(crate) fn show(verdict: &Verdict, run_dir: &Path) {
     output::line(format!(
-        "{:<13} {} on {}, seed {}: {} batches acknowledged, {} records read at the end, {} faults, longest gap {} ms, longest election {} ms, recovery {} ms",
+        "{:<13} {} on {}{}, seed {}: {} batches acknowledged, {} records read at the end, {} faults, longest gap {} ms, longest election {} ms, recovery {} ms",
         verdict.outcome.name().to_uppercase(),
         verdict.scenario,
+        if verdict.secure { "secured " } else { "" },
         verdict.target,
         verdict.seed,
         verdict.acked_batches,
@@ -203,10 +230,18 @@ pub(crate) fn worst(outcomes: impl IntoIterator<Item = Outcome>) -> u8 {
 pub(super) fn target(options: &RunOptions) -> Result<TargetKind, CommandError> {
     match &options.target {
         TargetName::Attach(text) => {
-            let found = Attachment::find(text)
-                .map_err(|fault| CommandError::Usage(output::chain(&fault)))?;
+            let usage = |fault: AttachError| CommandError::Usage(output::chain(&fault));
+            let mut found = Attachment::find(text).map_err(usage)?;
+            if let Some(path) = options.client_config.clone().or(found.client_config.take()) {
+                read_client_config(Some(&path)).map_err(usage)?;
+                // `heal` and `replay` may run in another directory.
+                found.client_config = Some(std::path::absolute(&path).map_err(CommandError::file("find", &path))?);
+            }
             Ok(TargetKind::Attached(found))
         }
+        _ if options.client_config.is_some() => Err(CommandError::Usage(
+            "--client-config needs `--target attach:...`; use --secure for nodes that chronik-chaos starts".into(),
+        )),
         TargetName::Kafka => Ok(TargetKind::Kafka {
             class_path: kafka::class_path()?,
         }),

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::launch::{launch, plan, show, worst};
+use super::launch::{decide_security, launch, plan, show, worst};
 use super::{CommandError, CommandResult};
 use crate::cli::{RunOptions, TargetName};
 use crate::output;
@@ -47,7 +47,7 @@ pub(crate) fn again(
         true => plan(&before.scenario, Some(before.seed), None, options)?,
         false => before.clone(),
     };
-    Ok(Plan {
+    let again = Plan {
         schedule: Some(injections),
         net: match options.net {
             NetChoice::Auto => before.net,
@@ -57,7 +57,8 @@ pub(crate) fn again(
         holds: false,
         is_quiet: options.quiet,
         ..same
-    })
+    };
+    decide_security(again, options)
 }
 
 /// The classes of errors that were found.

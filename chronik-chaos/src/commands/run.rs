@@ -91,6 +91,8 @@ fn chosen(arguments: &RunArguments) -> Result<Vec<Scenario>, CommandError> {
             scenario.cluster.rf = scenario.cluster.rf.min(nodes);
             scenario.cluster.min_isr = scenario.cluster.min_isr.min(scenario.cluster.rf);
         }
+        // Set here too, so that a soak is not resumed with the other choice.
+        scenario.cluster.secure |= arguments.options.secure;
         if let Some(duration) = arguments.duration {
             scenario.duration = duration;
         }

@@ -13,7 +13,7 @@ use super::launch::{create_run_dir, execute, plan, target};
 use super::{CommandError, CommandResult};
 use crate::cli::{RunArguments, RunOptions, TargetName};
 use crate::contain::UndoLog;
-use crate::contain::enter::{lock_run_dir, remove_disks};
+use crate::contain::enter::{lock_run_dir, remove_temporary_dirs};
 use crate::history::VIOLATIONS;
 use crate::output;
 use crate::report::write_json;
@@ -147,8 +147,12 @@ fn clean_up(dir: &Path) -> Result<(), CommandError> {
     let locked =
         locked.map_err(|_| CommandError::Usage(format!("{} is still running", dir.display())))?;
     let _lock = locked.map_err(CommandError::file("open", dir))?;
-    let undone = UndoLog::of(dir).finish().and_then(|_| remove_disks(dir));
-    undone.map_err(CommandError::file("clean up", dir))
+    let undone = UndoLog::of(dir)
+        .finish()
+        .and_then(|_| remove_temporary_dirs(dir));
+    undone
+        .map(drop)
+        .map_err(CommandError::file("clean up", dir))
 }
 
 fn read_part(dir: &Path) -> Result<Part, CommandError> {

@@ -5,7 +5,7 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, PipeWriter, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 use rustix::fs::{FlockOperation, flock};
@@ -25,6 +25,8 @@ pub(crate) const MUTANT: &str = "inside-mutant";
 
 /// The directory of a run's disk images.
 pub(crate) const DISKS: &str = "disks";
+/// The directory of a secured run's keys and passwords.
+pub(crate) const SECRETS: &str = "secrets";
 
 /// The janitor process of a run; cleanup starts when this handle is dropped or the owning process dies.
 #[derive(Debug)]
@@ -70,16 +72,23 @@ pub(crate) fn run_janitor(run_dir: &Path) -> io::Result<()> {
     let _lock = lock_run_dir(run_dir)?;
     let mut nothing = Vec::new();
     io::stdin().lock().read_to_end(&mut nothing)?;
-    UndoLog::of(run_dir).finish()?;
-    remove_disks(run_dir)
+    let undone = UndoLog::of(run_dir).finish();
+    let removed = remove_temporary_dirs(run_dir);
+    undone.and(removed).map(drop)
 }
 
-/// Removes the disk images: they are large, and everything the verdict depends on is stored outside them.
-pub(crate) fn remove_disks(run_dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(run_dir.join(DISKS)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
+/// Removes the secrets, and the disk images: they are large, and everything the verdict depends on is stored outside them.
+/// Returns the directories that existed.
+pub(crate) fn remove_temporary_dirs(run_dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut removed = Vec::new();
+    for dir in [SECRETS, DISKS].map(|name| run_dir.join(name)) {
+        match fs::remove_dir_all(&dir) {
+            Ok(()) => removed.push(dir),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
     }
+    Ok(removed)
 }
 
 /// Starts the stage, which ends with the worker's exit code.

@@ -2,7 +2,6 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -10,6 +9,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
+use crate::target::read_client_config;
 use crate::workload::{TOPIC, remove_topic};
 
 const FILE: &str = "undo.list";
@@ -32,7 +32,10 @@ pub(crate) enum UndoAction {
     /// Starts an external node with the command that its operator supplied.
     Run(String),
     /// Deletes the run's topic from the external cluster at these addresses.
-    RemoveTopic(Vec<SocketAddr>),
+    RemoveTopic {
+        addresses: Vec<String>,
+        client_config: Option<PathBuf>,
+    },
 }
 
 /// One line of the undo log.
@@ -156,12 +159,20 @@ impl UndoAction {
                     ))),
                 }
             }
-            UndoAction::RemoveTopic(addresses) => match remove_topic(addresses) {
-                true => Ok(Some(format!("removed the topic `{TOPIC}`"))),
-                false => Err(io::Error::other(format!(
-                    "the topic `{TOPIC}` could not be removed"
-                ))),
-            },
+            UndoAction::RemoveTopic {
+                addresses,
+                client_config,
+            } => {
+                let user =
+                    read_client_config(client_config.as_deref()).map_err(io::Error::other)?;
+                let nodes: Vec<_> = addresses.iter().map(|address| user.at(address)).collect();
+                match remove_topic(&nodes) {
+                    true => Ok(Some(format!("removed the topic `{TOPIC}`"))),
+                    false => Err(io::Error::other(format!(
+                        "the topic `{TOPIC}` could not be removed"
+                    ))),
+                }
+            }
         }
     }
 }

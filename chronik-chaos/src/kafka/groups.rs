@@ -1,10 +1,9 @@
 //! The requests of consumer groups, classic protocol.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_client::{ClientError, Connection, decode, millis, text, topic_name};
+use chronik_client::{Broker, ClientError, decode, millis, text, topic_name};
 use kafka_protocol::messages::consumer_protocol_assignment::TopicPartition;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::offset_commit_request::{
@@ -19,6 +18,8 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::Encodable;
 
+use super::Connection;
+
 /// The assignment strategy that the members use.
 const STRATEGY: &str = "range";
 /// The version of subscriptions and assignments, which precedes each of them.
@@ -26,13 +27,6 @@ const CONSUMER_PROTOCOL_VERSION: i16 = 0;
 
 /// For each partition the committed offset, if there is one.
 pub(crate) type Committed = Vec<(i32, Option<u64>)>;
-
-/// The coordinator of a consumer group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Coordinator {
-    pub(crate) node: i32,
-    pub(crate) address: SocketAddr,
-}
 
 /// The JoinGroup response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,17 +42,16 @@ pub(crate) fn find_coordinator(
     connection: &mut Connection,
     group: &str,
     timeout: Duration,
-) -> Result<Option<Coordinator>, ClientError> {
+) -> Result<Option<Broker>, ClientError> {
     let request = FindCoordinatorRequest::default().with_key(text(group));
     let response = connection.call(2, &request, timeout)?;
-    let (host, port) = (response.host.parse(), u16::try_from(response.port));
-    Ok(match (response.error_code, host, port) {
-        (0, Ok(host), Ok(port)) => Some(Coordinator {
-            node: response.node_id.0,
-            address: SocketAddr::new(host, port),
+    Ok(
+        (connection.observe(response.error_code) == 0).then(|| Broker {
+            id: response.node_id.0,
+            host: response.host.to_string(),
+            port: response.port,
         }),
-        _ => None,
-    })
+    )
 }
 
 pub(crate) fn join_group(
@@ -85,7 +78,7 @@ pub(crate) fn join_group(
     let response = connection.call(5, &request, timeout)?;
     let members = response.members.iter();
     Ok(Joined {
-        error: response.error_code,
+        error: connection.observe(response.error_code),
         generation: response.generation_id,
         member: response.member_id.to_string(),
         members: members.map(|member| member.member_id.to_string()).collect(),
@@ -111,7 +104,7 @@ pub(crate) fn sync_group(
         .with_member_id(text(member))
         .with_assignments(assignments.collect());
     let response = connection.call(3, &request, timeout)?;
-    Ok(match response.error_code {
+    Ok(match connection.observe(response.error_code) {
         0 => Ok(response.assignment),
         error => Err(error),
     })
@@ -127,7 +120,8 @@ pub(crate) fn heartbeat(
         .with_group_id(GroupId(text(group)))
         .with_generation_id(generation)
         .with_member_id(text(member));
-    Ok(connection.call(3, &request, timeout)?.error_code)
+    let response = connection.call(3, &request, timeout)?;
+    Ok(connection.observe(response.error_code))
 }
 
 pub(crate) fn leave_group(
@@ -139,7 +133,8 @@ pub(crate) fn leave_group(
     let request = LeaveGroupRequest::default()
         .with_group_id(GroupId(text(group)))
         .with_member_id(text(member));
-    Ok(connection.call(1, &request, timeout)?.error_code)
+    let response = connection.call(1, &request, timeout)?;
+    Ok(connection.observe(response.error_code))
 }
 
 /// Commits offsets in one topic; returns the lowest partition error, or 0.
@@ -166,7 +161,7 @@ pub(crate) fn commit_offsets(
         .with_topics(vec![topic]);
     let response = connection.call(7, &request, timeout)?;
     let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-    let errors = partitions.map(|partition| partition.error_code);
+    let errors = partitions.map(|partition| connection.observe(partition.error_code));
     Ok(errors.filter(|error| *error != 0).min().unwrap_or(0))
 }
 
@@ -185,13 +180,13 @@ pub(crate) fn committed_offsets(
         .with_group_id(GroupId(text(group)))
         .with_topics(Some(vec![topic]));
     let response = connection.call(5, &request, timeout)?;
-    if response.error_code != 0 {
+    if connection.observe(response.error_code) != 0 {
         return Ok(Err(response.error_code));
     }
     let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
     let offsets = partitions.map(|partition| {
         let offset = u64::try_from(partition.committed_offset).ok();
-        match partition.error_code {
+        match connection.observe(partition.error_code) {
             0 => Ok((partition.partition_index, offset)),
             error => Err(error),
         }

@@ -4,9 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_client::{
-    ClientError, Connection, complete_batches, millis, topic_name, verified_batches,
-};
+use chronik_client::{ClientError, complete_batches, millis, topic_name, verified_batches};
 use chronik_records::batch::HEADER_LEN;
 use chronik_records::{BatchBuilder, Compression, RecordsError};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -16,7 +14,7 @@ use kafka_protocol::messages::{
     BrokerId, FetchRequest, InitProducerIdRequest, ListOffsetsRequest, ProduceRequest,
 };
 
-use super::first;
+use super::{Connection, first};
 
 /// The ListOffsets timestamps for the two ends of a log.
 pub(crate) const LATEST: i64 = -1;
@@ -145,7 +143,7 @@ pub(crate) fn produce_all(
     let results = batches.iter().map(|((topic, _), _)| {
         let partition = first(topics.remove(&topic_name(topic)).unwrap_or_default())?;
         Ok(Produced {
-            error: partition.error_code,
+            error: connection.observe(partition.error_code),
             base_offset: partition.base_offset,
         })
     });
@@ -203,7 +201,7 @@ pub(crate) fn fetch_all(
         .with_max_bytes(max_bytes)
         .with_topics(topics.collect());
     let response = connection.call(11, &request, timeout)?;
-    let error = response.error_code;
+    let error = connection.observe(response.error_code);
     let responses = response.responses.into_iter();
     let mut topics: HashMap<_, _> = responses
         .map(|topic| (topic.topic, topic.partitions))
@@ -219,7 +217,7 @@ pub(crate) fn fetch_all(
         }
         let partition = first(topics.remove(&topic_name(topic)).unwrap_or_default())?;
         Ok(Fetched {
-            error: partition.error_code,
+            error: connection.observe(partition.error_code),
             high_watermark: partition.high_watermark,
             log_start: partition.log_start_offset,
             records: partition.records.unwrap_or_default(),
@@ -246,7 +244,7 @@ pub(crate) fn list_offsets(
         .with_topics(vec![topic]);
     let response = connection.call(5, &request, timeout)?;
     let partition = first(first(response.topics)?.partitions)?;
-    Ok(u64::try_from(partition.offset).map_err(|_| partition.error_code))
+    Ok(u64::try_from(partition.offset).map_err(|_| connection.observe(partition.error_code)))
 }
 
 /// A new producer id and epoch, or an error code.
@@ -258,7 +256,7 @@ pub(crate) fn init_producer_id(
         .with_transactional_id(None)
         .with_transaction_timeout_ms(60_000);
     let response = connection.call(1, &request, timeout)?;
-    Ok(match response.error_code {
+    Ok(match connection.observe(response.error_code) {
         0 => Ok((response.producer_id.0, response.producer_epoch)),
         error => Err(error),
     })

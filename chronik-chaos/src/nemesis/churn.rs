@@ -1,15 +1,12 @@
 //! Creates and deletes topics while other topics are being written to.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
-use chronik_client::create_topic;
-
 use super::{Active, FaultState, NemesisError, Proof, World};
-use crate::kafka::{connect, delete_topic, error_code};
+use crate::kafka::{Endpoint, create_topic, delete_topic, error_code};
 use crate::workload::spawn;
 
 const PARTITIONS: i32 = 6;
@@ -32,10 +29,10 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
     };
     let replicas = i16::try_from(world.target.nodes.len().min(3)).expect("at most three");
     for number in &active.victims.nodes {
-        let (address, number) = (world.target.node(*number).kafka, *number);
+        let (endpoint, number) = (world.target.node(*number).endpoint.clone(), *number);
         let (should_stop, completed) =
             (Arc::clone(&churn.should_stop), Arc::clone(&churn.completed));
-        let work = move || churn_topics(address, number, replicas, &should_stop, &completed);
+        let work = move || churn_topics(&endpoint, number, replicas, &should_stop, &completed);
         let thread = spawn("churn", world.network.as_ref(), work);
         churn
             .threads
@@ -62,7 +59,7 @@ pub(super) fn end(active: Active) -> Result<Option<Proof>, NemesisError> {
 }
 
 fn churn_topics(
-    address: SocketAddr,
+    endpoint: &Endpoint,
     node: u32,
     replicas: i16,
     should_stop: &AtomicBool,
@@ -73,7 +70,7 @@ fn churn_topics(
             return;
         }
         let name = format!("churn-{node}-{index}");
-        let done = connect(address, CALL_TIMEOUT).and_then(|mut connection| {
+        let done = endpoint.connect(CALL_TIMEOUT).and_then(|mut connection| {
             let configs = &[];
             create_topic(
                 &mut connection,

@@ -2,19 +2,18 @@
 
 use std::fs;
 use std::io;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use chronik_local::probe;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::{Active, FaultState, NemesisError, Proof, World};
 use crate::scenario::Parameters;
 use crate::target::CLOCK_OFFSET;
+use crate::target::admin::read_time_ms;
 use crate::workload::spawn;
 
 /// An hour: more than any timeout.
@@ -77,14 +76,13 @@ pub(super) fn set(world: &mut World, active: &mut Active) -> Result<(), NemesisE
     let mut proofs = Vec::new();
     for number in active.victims.nodes.clone() {
         let node = world.target.node(number);
-        let (dir, admin) = (node.dir().unwrap_or(Path::new("")), node.admin);
-        let file = dir.join(CLOCK_OFFSET);
+        let file = node.dir().unwrap_or(Path::new("")).join(CLOCK_OFFSET);
         let clock =
             FaultyClock::start(file, fault).map_err(Active::node_error("set the clock", number))?;
         clocks.push((number, clock));
         // A drifting clock has almost no offset yet: it is verified when the fault ends.
         if let ClockFault::Jump(offset_ms) | ClockFault::Strobe(offset_ms, _) = fault {
-            proofs.push(verify_offset(world, number, admin, offset_ms));
+            proofs.push(verify_offset(world, number, offset_ms));
         }
     }
     active.state = FaultState::Clocks(clocks);
@@ -103,9 +101,8 @@ pub(super) fn reset(world: &mut World, active: Active) -> Result<Option<Proof>, 
     let mut proofs = Vec::new();
     for (number, clock) in clocks {
         if !is_proven {
-            let admin = world.target.node(number).admin;
             let expected_ms = clock.offset_ms();
-            proofs.push(verify_offset(world, number, admin, expected_ms));
+            proofs.push(verify_offset(world, number, expected_ms));
         }
         clock
             .stop()
@@ -167,8 +164,9 @@ fn write(file: &Path, offset_ms: i64) -> io::Result<()> {
 }
 
 /// Verifies the offset against the time that the node itself reports.
-fn verify_offset(world: &World, number: u32, admin: SocketAddr, expected_ms: i64) -> Proof {
-    let Some(reported_ms) = world.on_client_host(|_| query_time(admin)) else {
+fn verify_offset(world: &World, number: u32, expected_ms: i64) -> Proof {
+    let admin = &world.target.nodes[number as usize - 1].admin;
+    let Some(reported_ms) = world.on_client_host(|_| read_time_ms(admin)) else {
         return Err(format!("n{number} did not report its time"));
     };
     let actual_ms = reported_ms - now_ms();
@@ -185,14 +183,6 @@ fn verify_offset(world: &World, number: u32, admin: SocketAddr, expected_ms: i64
 fn now_ms() -> i64 {
     let now = clock_gettime(ClockId::Realtime);
     now.tv_sec * 1_000 + now.tv_nsec / 1_000_000
-}
-
-/// Reads the time from the node's status. Integers of that size are strings in JSON.
-fn query_time(admin: SocketAddr) -> Option<i64> {
-    let body = probe::http_ok(admin, "/v1/node/status")?;
-    let status: serde_json::Value = serde_json::from_str(&body).ok()?;
-    let now_ms = &status["now_ms"];
-    now_ms.as_i64().or_else(|| now_ms.as_str()?.parse().ok())
 }
 
 #[cfg(test)]

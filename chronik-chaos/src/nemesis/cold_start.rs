@@ -7,7 +7,9 @@ use std::time::Duration;
 use chronik_local::probe;
 
 use super::{Active, NemesisError, World};
+use crate::kafka::Endpoint;
 use crate::span::Span;
+use crate::target::admin::AdminEndpoint;
 
 /// Longer than the election timeout, so that the first node has failed to win an election when it is checked.
 const DEFAULT_DELAY: Span = Span::from_ms(5_000);
@@ -44,8 +46,8 @@ pub(super) fn restart_all(world: &mut World, active: &mut Active) -> Result<(), 
 
 fn await_listeners(world: &mut World, number: u32, timeout: Span) -> Result<(), String> {
     let node = world.target.node(number);
-    let (kafka, peer, admin) = (node.kafka, node.peer, node.admin);
-    let find_closed = || closed_listeners(kafka, peer, admin);
+    let (kafka, peer, admin) = (node.endpoint.clone(), node.peer, node.admin.clone());
+    let find_closed = || closed_listeners(&kafka, peer, &admin);
     let are_open = || find_closed().is_empty();
     let awaited =
         node.await_condition(world.network.as_ref(), "its listeners", timeout.0, are_open);
@@ -55,9 +57,13 @@ fn await_listeners(world: &mut World, number: u32, timeout: Span) -> Result<(), 
     })
 }
 
-fn closed_listeners(kafka: SocketAddr, peer: SocketAddr, admin: SocketAddr) -> Vec<&'static str> {
+fn closed_listeners(
+    kafka: &Endpoint,
+    peer: SocketAddr,
+    admin: &AdminEndpoint,
+) -> Vec<&'static str> {
     let listeners = [
-        ("Kafka", probe::serves_kafka(kafka)),
+        ("Kafka", kafka.is_serving()),
         (
             "peer",
             TcpStream::connect_timeout(&peer, CONNECT_TIMEOUT).is_ok(),

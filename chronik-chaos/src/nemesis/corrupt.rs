@@ -3,7 +3,6 @@
 
 use std::fs::{self, OpenOptions};
 use std::io;
-use std::net::SocketAddr;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,8 +11,9 @@ use chronik_local::wait;
 
 use super::operator::{TIMEOUT, await_health, join_proofs, wipe_node};
 use super::{Active, FaultState, NemesisError, Proof, World};
-use crate::kafka::{connect, error_code, metadata};
+use crate::kafka::{error_code, metadata};
 use crate::scenario::{DataFile, Parameters};
+use crate::target::Node;
 use crate::target::admin::read_metric;
 use crate::workload::{HEALTHY_BUT_UNREADABLE, ReadOutcome, TOPIC, read_at};
 
@@ -49,9 +49,8 @@ pub(super) fn damage(
                 let proof = format!("n{number}: {}, and the node started", flipped.description);
                 damaged.push((number, flipped));
                 if lasts.is_none() && active.with.file.is_some() {
-                    let (address, admin) = (node.kafka, node.admin);
                     // The same read is judged when the fault is healed.
-                    let _ = world.on_client_host(|_| find_damage(address, admin, number));
+                    let _ = world.on_client_host(|world| find_damage(world, number));
                 }
                 proof
             }
@@ -105,9 +104,7 @@ pub(super) fn replace_disk(
 }
 
 fn check_reads(world: &mut World, number: u32, file: Option<DataFile>) -> Proof {
-    let node = world.target.node(number);
-    let (address, admin) = (node.kafka, node.admin);
-    let found = world.on_client_host(|_| find_damage(address, admin, number));
+    let found = world.on_client_host(|world| find_damage(world, number));
     match found.map_err(|late| format!("n{number}: {late}"))? {
         // Bits flipped at arbitrary positions may hit padding.
         None if file.is_none() => Ok("no record was corrupted".to_owned()),
@@ -132,12 +129,11 @@ fn check_reads(world: &mut World, number: u32, file: Option<DataFile>) -> Proof 
 }
 
 /// Reads the node's own replicas to their ends. Returns the first read that meets damage, and where.
-fn find_damage(
-    address: SocketAddr,
-    admin: SocketAddr,
-    node: u32,
-) -> Result<Option<(String, ReadOutcome)>, wait::TimedOut> {
-    let open = || connect(address, CALL_TIMEOUT).ok();
+fn find_damage(world: &World, node: u32) -> Result<Option<(String, ReadOutcome)>, wait::TimedOut> {
+    let Node {
+        endpoint, admin, ..
+    } = &world.target.nodes[node as usize - 1];
+    let open = || endpoint.connect(CALL_TIMEOUT).ok();
     let knows_damage =
         || read_metric(admin, "chronik_wal_damaged_replicas").is_some_and(|count| count > 0);
     let view = wait::until("the topic's metadata", TIMEOUT, || {

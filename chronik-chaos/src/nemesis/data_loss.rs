@@ -164,8 +164,8 @@ fn form_other_cluster(like: &Target, dir: &Path) -> Result<Target, NemesisError>
         node.start(None)?;
     }
     for node in &mut other.nodes {
-        let (admin, data) = (node.admin, node.data_dir());
-        let is_member = || is_ready(admin) && read_cluster_id(&data).is_some();
+        let (admin, data) = (node.admin.clone(), node.data_dir());
+        let is_member = || is_ready(&admin) && read_cluster_id(&data).is_some();
         node.await_condition(None, "the other cluster to form", TIMEOUT, is_member)?;
     }
     for node in &mut other.nodes {

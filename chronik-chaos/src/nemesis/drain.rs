@@ -1,12 +1,11 @@
 //! Membership changes under load: all replicas of a node move to other nodes, and come back.
 
-use std::net::SocketAddr;
-
 use chronik_local::{probe, wait};
 use serde_json::{Value, json};
 
 use super::operator::TIMEOUT;
 use super::{Active, NemesisError, Proof, World};
+use crate::target::admin::AdminEndpoint;
 use crate::workload::{cluster_view, replicas_on};
 
 pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
@@ -50,8 +49,8 @@ pub(super) fn end(world: &mut World, active: &Active) -> Result<Option<Proof>, N
 
 /// Removes the throttle, and waits until no operation is left.
 fn finish_unthrottled(world: &World) -> Result<(), String> {
-    let admins = world.target.admin_addresses();
-    let mut listeners = admins.iter().copied().cycle();
+    let admins = world.target.admin_endpoints();
+    let mut listeners = admins.iter().cycle();
     let finished = wait::until("the end of the reassignments", TIMEOUT, || {
         let listener = listeners.next()?;
         let list = probe::http_ok(listener, "/v1/placement/operations")?;
@@ -79,7 +78,7 @@ fn apply_plan(
     mark: Mark,
     throttle: Option<u64>,
 ) -> Result<String, String> {
-    let admin = |node: u32| world.target.nodes[node as usize - 1].admin;
+    let admin = |node: u32| &world.target.nodes[node as usize - 1].admin;
     let view = cluster_view(&world.target.bootstrap(), 0, None);
     // Prefer the metadata leader: the node itself may be the faulty one.
     let listener = admin(view.metadata_leader.unwrap_or(number));
@@ -104,7 +103,7 @@ fn apply_plan(
     post(listener, "/v1/placement/apply", &apply)
 }
 
-fn post(listener: SocketAddr, path: &str, body: &Value) -> Result<String, String> {
+fn post(listener: &AdminEndpoint, path: &str, body: &Value) -> Result<String, String> {
     match probe::http_post(listener, path, &body.to_string()) {
         Ok((200, response)) => Ok(response),
         Ok((status, response)) => Err(format!("{path} returned {status}: {response}")),

@@ -1,21 +1,19 @@
 //! A disk that replication fills with the records of a second topic, and that only the deletion of that topic frees.
 
-use std::net::SocketAddr;
-use std::time::Duration;
-
-use chronik_client::{Connection, create_topic};
 use chronik_local::wait;
 
 use super::operator::{TIMEOUT, await_health};
 use super::{Proof, World};
-use crate::kafka::{Sequence, connect, delete_topic, error_code, metadata, produce};
+use crate::kafka::{
+    CALL_TIMEOUT, Endpoint, Sequence, call_any, create_topic, delete_topic, error_code, metadata,
+    produce,
+};
 use crate::target::admin::read_metric;
 
 const TOPIC: &str = "chaos-filler";
 const RECORD_BYTES: usize = 512 << 10;
 /// Records that follow once the disks are full: more than the reserve of one segment would hold.
 const EXTRA_RECORDS: usize = 24;
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Produces until these nodes report that their disks are full, and then some more.
 pub(super) fn fill(world: &World, victims: &[u32]) -> Proof {
@@ -23,7 +21,7 @@ pub(super) fn fill(world: &World, victims: &[u32]) -> Proof {
     let replicas = i16::try_from(bootstrap.len()).expect("a cluster has few nodes");
     world.on_client_host(|world| {
         call_any(&bootstrap, error_code::TOPIC_ALREADY_EXISTS, |connection| {
-            create_topic(connection, TOPIC, 1, replicas, &[], CALL_TIMEOUT).ok()
+            create_topic(connection, TOPIC, 1, replicas, &[], CALL_TIMEOUT)
         })
         .map_err(|late| format!("`{TOPIC}` was not created: {late}"))?;
         let mut records = 0;
@@ -47,16 +45,16 @@ pub(super) fn delete(world: &mut World, victims: &[u32]) -> Proof {
         call_any(
             &bootstrap,
             error_code::UNKNOWN_TOPIC_OR_PARTITION,
-            |connection| delete_topic(connection, TOPIC, CALL_TIMEOUT).ok(),
+            |connection| delete_topic(connection, TOPIC, CALL_TIMEOUT),
         )?;
         wait::until("free space", TIMEOUT, || {
             all_report(world, victims, 0).then_some(())
         })
+        .map_err(|late| late.to_string())
     });
     // The ballast still takes most of the disk.
     let is_in_sync = |reasons: &[String]| reasons.iter().all(|reason| reason == "DISK_FULL");
     freed
-        .map_err(|late| late.to_string())
         .and_then(|()| await_health(world, is_in_sync))
         .map(|_| "its deletion freed the space, and all replicas are in sync".to_owned())
         .map_err(|why| {
@@ -66,29 +64,15 @@ pub(super) fn delete(world: &mut World, victims: &[u32]) -> Proof {
 }
 
 fn all_report(world: &World, nodes: &[u32], disk_full: u64) -> bool {
-    let admins = world.target.admin_addresses();
-    let reported = |node: &u32| read_metric(admins[*node as usize - 1], "chronik_wal_disk_full");
+    let admins = world.target.admin_endpoints();
+    let reported = |node: &u32| read_metric(&admins[*node as usize - 1], "chronik_wal_disk_full");
     nodes.iter().all(|node| reported(node) == Some(disk_full))
 }
 
-/// Retries a request on each node in turn until it succeeds; `done` is the error code meaning that an earlier attempt
-/// succeeded.
-fn call_any(
-    bootstrap: &[SocketAddr],
-    done: i16,
-    call: impl Fn(&mut Connection) -> Option<i16>,
-) -> Result<(), wait::TimedOut> {
-    let mut addresses = bootstrap.iter().cycle();
-    wait::until("a node to accept the request", TIMEOUT, || {
-        let code = call(&mut connect(*addresses.next()?, CALL_TIMEOUT).ok()?)?;
-        (code == error_code::NONE || code == done).then_some(())
-    })
-}
-
-fn produce_record(bootstrap: &[SocketAddr]) -> Option<()> {
-    let open = |address: &SocketAddr| connect(*address, CALL_TIMEOUT).ok();
+fn produce_record(bootstrap: &[Endpoint]) -> Option<()> {
+    let open = |node: &Endpoint| node.connect(CALL_TIMEOUT).ok();
     let view = metadata(&mut bootstrap.iter().find_map(open)?, TOPIC, CALL_TIMEOUT).ok()?;
-    let mut connection = open(&view.leader(TOPIC, 0)?.address()?)?;
+    let mut connection = open(&bootstrap[0].user.at(view.leader(TOPIC, 0)?.endpoint()))?;
     let (values, timeouts) = ([vec![0; RECORD_BYTES]], (CALL_TIMEOUT, CALL_TIMEOUT));
     let response = produce(
         &mut connection,

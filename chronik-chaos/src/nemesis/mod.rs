@@ -1,5 +1,6 @@
 //! Injects and heals faults, and verifies that each one had an effect.
 
+mod certificates;
 mod churn;
 mod clock;
 mod cold_start;
@@ -16,6 +17,7 @@ mod operator;
 mod power;
 mod probe;
 mod process;
+mod revoke;
 mod storm;
 mod upgrade;
 
@@ -25,6 +27,9 @@ use std::time::Duration;
 
 use chronik_check::history::Invariant;
 use chronik_local::{LocalError, process_exists};
+
+pub(crate) use certificates::EXPIRED_CERTIFICATE_LOADED;
+pub(crate) use revoke::REVOKED_USER_SERVED;
 
 use crate::contain::{Cgroup, UndoLog};
 use crate::net::{Counts, Network};
@@ -166,6 +171,9 @@ impl World {
             Fault::Churn => churn::start(self, &mut active)?,
             Fault::Probe => probe::start(self, &mut active)?,
             Fault::Clock => clock::set(self, &mut active)?,
+            Fault::RotateCerts => certificates::rotate(self, &mut active),
+            Fault::ExpiredCert => certificates::expire(self, &mut active),
+            Fault::RevokeUser => revoke::revoke_user(self, &mut active)?,
         }
         Ok(active)
     }
@@ -199,6 +207,8 @@ impl World {
             Fault::Churn => churn::end(active)?,
             Fault::Probe => probe::end(self, active),
             Fault::Clock => clock::reset(self, active)?,
+            Fault::RotateCerts | Fault::RevokeUser => None,
+            Fault::ExpiredCert => certificates::renew(self, &active)?,
         };
         Ok(match (early, late) {
             (Some(Ok(first)), Some(Ok(second))) => Ok(format!("{first}; {second}")),

@@ -79,8 +79,8 @@ fn roll_back_node(world: &mut World, number: u32) -> Result<Proof, NemesisError>
             "n{number} was not rolled back: the cluster has {reasons}"
         )));
     }
-    let admin = world.target.node(number).admin;
-    let written = world.on_client_host(|_| read_metric(admin, "chronik_wal_records_total"));
+    let admin = world.target.node(number).admin.clone();
+    let written = world.on_client_host(|_| read_metric(&admin, "chronik_wal_records_total"));
     let Some(written) = written.filter(|written| *written > 0) else {
         return Ok(Err(format!("n{number} wrote nothing after the copy")));
     };
@@ -94,7 +94,7 @@ fn roll_back_node(world: &mut World, number: u32) -> Result<Proof, NemesisError>
         .and_then(|()| fs::remove_dir_all(&copy))
         .map_err(Active::node_error("roll back the data directory", number))?;
     node.start(world.network.as_ref())?;
-    let has_rejoined = || count_rolled_back(&data) > kept_before && is_ready(admin);
+    let has_rejoined = || count_rolled_back(&data) > kept_before && is_ready(&admin);
     let condition = "the node to move its old data aside and become ready";
     let rejoined = node.await_condition(world.network.as_ref(), condition, TIMEOUT, has_rejoined);
     Ok(match rejoined {
@@ -120,9 +120,9 @@ pub(super) fn duplicate_id(world: &mut World, active: &mut Active) -> Result<(),
 fn start_duplicate(world: &mut World, number: u32) -> Result<Proof, NemesisError> {
     let mut second = world.target.node(number).duplicate()?;
     second.start(world.network.as_ref())?;
-    let admin = second.admin;
+    let admin = second.admin.clone();
     let ready = second.await_condition(world.network.as_ref(), "/readyz", TIMEOUT, || {
-        is_ready(admin)
+        is_ready(&admin)
     });
     let end = second.unexpected_exit();
     second.kill()?;
@@ -155,11 +155,11 @@ pub(super) fn await_health(
     world: &World,
     is_wanted: impl Fn(&[String]) -> bool + Send,
 ) -> Result<String, String> {
-    let admins = world.target.admin_addresses();
+    let admins = world.target.admin_endpoints();
     world.on_client_host(move |_| {
         let mut last = "no response".to_owned();
         let found = wait::until("the cluster's health", TIMEOUT, || {
-            let reasons = admins.iter().copied().find_map(health_reasons)?;
+            let reasons = admins.iter().find_map(health_reasons)?;
             last = reasons.join(", ");
             is_wanted(&reasons).then_some(())
         });
@@ -178,9 +178,9 @@ pub(super) fn start_and_await_ready(
 ) -> Result<Result<(), String>, NemesisError> {
     let node = world.target.node(number);
     node.start(world.network.as_ref())?;
-    let admin = node.admin;
+    let admin = node.admin.clone();
     let ready = node.await_condition(world.network.as_ref(), "/readyz", TIMEOUT, || {
-        is_ready(admin)
+        is_ready(&admin)
     });
     Ok(ready.map_err(|error| world.report_liveness_failure(&format!("n{number}: {error}"))))
 }

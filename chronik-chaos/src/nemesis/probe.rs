@@ -1,16 +1,13 @@
 //! Repeats one request at each node during other faults, and reports a node that goes too long without a success.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use chronik_client::create_topic;
-
 use super::operator::join_proofs;
 use super::{Active, FaultState, NemesisError, Proof, World};
-use crate::kafka::{EARLIEST, connect, error_code, list_offsets};
+use crate::kafka::{EARLIEST, Endpoint, create_topic, error_code, list_offsets};
 use crate::scenario::ProbeRequest;
 use crate::span::Span;
 use crate::workload::{TOPIC, spawn};
@@ -48,12 +45,12 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
     };
     let replicas = i16::try_from(world.target.nodes.len().min(3)).expect("at most three");
     for number in active.victims.nodes.iter().copied() {
-        let address = world.target.node(number).kafka;
+        let node = world.target.node(number).endpoint.clone();
         let should_stop = Arc::clone(&probes.should_stop);
         let prefix = format!("probe-{:x}", world.rng.next());
         let send = move |attempt| {
             let topic = format!("{prefix}-{attempt}");
-            send_request(request, address, &topic, replicas, timeout.0)
+            send_request(request, &node, &topic, replicas, timeout.0)
         };
         let work = move || repeat_request(send, timeout.0, &should_stop);
         let thread = spawn("probe", world.network.as_ref(), work);
@@ -125,19 +122,22 @@ fn repeat_request(
 
 fn send_request(
     request: ProbeRequest,
-    address: SocketAddr,
+    node: &Endpoint,
     new_topic: &str,
     replicas: i16,
     timeout: Duration,
 ) -> Result<(), String> {
-    let response = connect(address, timeout).and_then(|mut connection| match request {
-        ProbeRequest::ListOffsets => {
-            list_offsets(&mut connection, (TOPIC, 0), EARLIEST, timeout).map(|_| error_code::NONE)
-        }
-        ProbeRequest::CreateTopic => {
-            create_topic(&mut connection, new_topic, 1, replicas, &[], timeout)
-        }
-    });
+    let response = node
+        .connect(timeout)
+        .and_then(|mut connection| match request {
+            ProbeRequest::ListOffsets => {
+                list_offsets(&mut connection, (TOPIC, 0), EARLIEST, timeout)
+                    .map(|_| error_code::NONE)
+            }
+            ProbeRequest::CreateTopic => {
+                create_topic(&mut connection, new_topic, 1, replicas, &[], timeout)
+            }
+        });
     match response.map_err(|error| crate::output::chain(&error))? {
         error_code::NONE => Ok(()),
         code => Err(format!("Kafka error code {code}")),

@@ -22,8 +22,8 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
             continue;
         }
         // Other builds ignore the cap.
-        let admin = node.admin;
-        let level = world.on_client_host(|_| read_metric(admin, "chronik_feature_level"));
+        let admin = node.admin.clone();
+        let level = world.on_client_host(|_| read_metric(&admin, "chronik_feature_level"));
         if level.is_some_and(|level| level > 1) {
             let (fault, what) = (active.fault, "a server built with the feature `chaos`");
             return Err(NemesisError::Needs { fault, what });

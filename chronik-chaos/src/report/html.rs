@@ -74,6 +74,9 @@ pub(super) fn page(
         finals = verdict.final_records,
         events = verdict.events,
     );
+    if verdict.secure {
+        page.push_str("<p>Secured with TLS on all ports, SCRAM and ACLs.</p>");
+    }
     if let Some(mutant) = plan.mutant {
         let description = escape(mutant.description());
         let _ = write!(page, "<p>Planted bug {mutant}: {description}.</p>");

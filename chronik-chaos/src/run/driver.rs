@@ -175,8 +175,8 @@ impl Driver<'_> {
     /// Whether an active fault prevents another from being injected or healed on the same node.
     fn conflicts_with_active(&self, fault: Fault, node: u32) -> bool {
         use Fault::{
-            CorruptAtRest, Cpu, DeadDisk, DiskFull, Files, HungDisk, Memory, Pause, PowerLoss,
-            Restart, Rollback, SlowDisk, Stop, Wipe,
+            CorruptAtRest, Cpu, DeadDisk, DiskFull, ExpiredCert, Files, HungDisk, Memory, Pause,
+            PowerLoss, Restart, Rollback, SlowDisk, Stop, Wipe,
         };
         self.active.iter().any(|(lasting, _, _)| {
             let conflicts = match lasting.fault {
@@ -201,6 +201,8 @@ impl Driver<'_> {
                 ),
                 // A second limit or copy would mistake the first one for the original state.
                 Files | Memory | Cpu | SlowDisk | Rollback => fault == lasting.fault,
+                // No node can start with an expired certificate, and its admin port may be refused.
+                ExpiredCert => true,
                 _ => false,
             };
             conflicts && lasting.nodes.contains(&node)
@@ -360,8 +362,10 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// A node may exit during a disk or memory fault; an exit at any other time is a finding.
+    /// A node may exit during a disk or memory fault; an exit at any other time is a finding, as is a refused
+    /// user.
     pub(super) fn check_exits(&mut self) -> Result<(), RunError> {
+        self.stage.check_refusals(self.journal);
         for node in &mut self.stage.world.target.nodes {
             let number = node.number;
             let may_cause_exit = |injection: &Injection| {

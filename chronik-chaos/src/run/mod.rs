@@ -22,6 +22,7 @@ use self::stall_monitor::StallMonitor;
 use self::until::Until;
 use crate::contain::enter::Sharing;
 use crate::history::{Journal, Recorder};
+use crate::kafka::{EXPIRED, Endpoint, Grant};
 use crate::nemesis::{NemesisError, World};
 use crate::net::Network;
 use crate::output::{self, Progress as Screen};
@@ -33,7 +34,8 @@ use crate::target::{
 };
 use crate::verdict::Facts;
 use crate::workload::{
-    Clients, GROUP, Load, Progress, TOPIC, cluster_view, read_final, read_replicas,
+    Clients, GROUP, Load, Progress, TOPIC, VALID_USER_REFUSED, cluster_view, read_final,
+    read_replicas,
 };
 
 /// The worker's instructions, stored as `plan.json` in the run directory.
@@ -98,6 +100,8 @@ pub(crate) enum RunError {
     Throttle(#[source] io::Error),
     #[error("cannot start a thread")]
     Thread(#[source] io::Error),
+    #[error("the workload's user was not created: {0}")]
+    User(String),
     #[error("the topic was not created within {0:?}: {1}")]
     Topic(Duration, String),
     #[error(
@@ -150,6 +154,7 @@ pub(crate) fn run(plan: &Plan, run_dir: &Path, screen: &Screen) -> Result<(), Ru
         return soak::run(&mut stage, plan, spec, run_dir, screen);
     }
     stage.start_nodes()?;
+    stage.create_workload_user(&[Grant::Topic(TOPIC), Grant::Group(GROUP)])?;
     stage.create_topic(plan)?;
     let history = run_dir.join("history.jsonl");
     let (recorder, journal) =
@@ -172,7 +177,8 @@ struct Stage {
     world: World,
     partitions: u32,
     uses_group: bool,
-    bootstrap: Arc<Vec<std::net::SocketAddr>>,
+    /// For the operator.
+    bootstrap: Vec<Endpoint>,
 }
 
 impl Stage {
@@ -222,7 +228,7 @@ impl Stage {
         Ok(Stage {
             partitions: scenario.cluster.partitions,
             uses_group: scenario.workload.group > 0,
-            bootstrap: Arc::new(target.bootstrap()),
+            bootstrap: target.bootstrap(),
             world: World {
                 target,
                 network,
@@ -273,8 +279,8 @@ impl Stage {
         let progress = Arc::new(Progress::new(self.partitions));
         let clients = Clients {
             journal: journal.clone(),
-            bootstrap: Arc::clone(&self.bootstrap),
-            admin: self.world.target.admin_addresses(),
+            bootstrap: Arc::new(self.world.target.workload_bootstrap()),
+            admin: self.world.target.admin_endpoints(),
             contract: plan.target.contract(),
             run: run_number(plan.seed),
             seed: plan.seed,
@@ -345,7 +351,7 @@ impl Stage {
         // Only a command typed into a drill keeps a node down beyond the heal.
         let nodes = self.world.target.nodes.iter();
         let nodes = nodes.filter(|node| node.is_running() || !node.is_held());
-        let nodes: Vec<_> = nodes.map(|node| (node.number, node.kafka)).collect();
+        let nodes: Vec<_> = nodes.map(|node| node.number).collect();
         let behind = match plan.target.followers_serve() && finals.unreached.is_empty() {
             true => read_replicas(&clients, network, &nodes, &finals.reads, REPLICAS_TIMEOUT)
                 .map_err(RunError::Thread)?,
@@ -357,6 +363,7 @@ impl Stage {
         Ok(Facts {
             scenario: scenario.name.clone(),
             target: plan.target.name().to_owned(),
+            secure: scenario.cluster.secure,
             seed: plan.seed,
             injections,
             skipped_faults,
@@ -385,15 +392,47 @@ impl Stage {
                 "node {} kafka {} admin {} log {}",
                 node.number,
                 node.kafka,
-                node.admin,
+                node.admin.address,
                 node.log().unwrap_or(Path::new("-")).display()
+            ));
+        }
+        if let Some(secrets) = &self.world.target.secrets {
+            output::line(format!(
+                "credentials {}",
+                secrets.security().dir().display()
             ));
         }
         Ok(())
     }
 
-    /// Records exits that no fault caused, and errors in the nodes' logs.
+    /// Records the first authentication or authorization error of each user, which an application would treat as fatal.
+    fn check_refusals(&self, journal: &Journal) {
+        let target = &self.world.target;
+        let users = [&target.workload, &target.operator];
+        for text in users.into_iter().filter_map(|user| user.take_refusal()) {
+            // The user of an external cluster may really lack a right.
+            if let TargetKind::Attached(_) = target.kind {
+                journal.note("refusal", &text);
+                output::stderr_line(format!(
+                    "{text}; check --client-config, and the user's ACLs for the topic `{TOPIC}` and the group `{GROUP}`"
+                ));
+                continue;
+            }
+            let kind = VALID_USER_REFUSED.into();
+            journal.record(
+                0,
+                Action::Invariant(Invariant {
+                    node: None,
+                    kind,
+                    text,
+                }),
+            );
+        }
+    }
+
+    /// Records refusals, exits that no fault caused, and errors in the nodes' logs.
     fn check_nodes(&mut self, journal: &Journal, injections: &[Injection]) {
+        self.check_refusals(journal);
         for node in &mut self.world.target.nodes {
             let number = node.number;
             if let Some(status) = node.unexpected_exit() {
@@ -419,14 +458,13 @@ impl Stage {
                 is_of_disk && injection.nodes.contains(&number)
             });
             let log = node.log().unwrap_or(Path::new(""));
-            // Both sides of a connection between two clusters log an error.
-            let is_mixed = injections.iter().any(|one| one.fault == Fault::WrongDisk);
-            let expected: &[&str] = if is_mixed {
-                &["clusters never mix"]
-            } else {
-                &[]
-            };
-            let lines = log_check::unexpected(log, expected).unwrap_or_default();
+            let expected = injections.iter().filter_map(|one| match one.fault {
+                // Both sides of a connection between two clusters log an error.
+                Fault::WrongDisk => Some("clusters never mix"),
+                Fault::ExpiredCert => Some(EXPIRED),
+                _ => None,
+            });
+            let lines = log_check::unexpected(log, &Vec::from_iter(expected)).unwrap_or_default();
             let is_panic = |text: &str| text.contains("panicked") || text.contains("panic: ");
             // A failing disk justifies an error, but never a panic.
             let findings = lines

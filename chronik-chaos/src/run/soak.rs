@@ -12,14 +12,15 @@ use chronik_local::Sample;
 use super::driver::Driver;
 use super::{Plan, RunError, Stage, file, run_number};
 use crate::history::Recorder;
+use crate::kafka::Grant;
 use crate::nemesis::NemesisError;
 use crate::output::{self, Progress as Screen};
 use crate::report::write_json;
 use crate::scenario::Soak;
 use crate::schedule;
 use crate::soak::{
-    Clients, MINUTES, Minute, Stalls, TALLY, Tally, Throttle, Usage, collect_diagnostics,
-    reread_all,
+    Clients, MINUTES, Minute, Stalls, TALLY, TOPIC_PREFIX, Tally, Throttle, Usage,
+    collect_diagnostics, reread_all,
 };
 use crate::span::Span;
 use crate::target::admin::{is_ready, under_replicated};
@@ -48,6 +49,7 @@ pub(super) fn run(
         None => Throttle::default(),
     };
     stage.start_nodes()?;
+    stage.create_workload_user(&[Grant::TopicPrefix(TOPIC_PREFIX)])?;
     throttle
         .add_new_processes(&stage.world)
         .map_err(RunError::Throttle)?;
@@ -55,7 +57,7 @@ pub(super) fn run(
     let identity = Clients::prepare(
         spec,
         &plan.scenario.cluster,
-        stage.bootstrap[0],
+        &stage.bootstrap[0],
         CREATED_TIMEOUT,
     )
     .map_err(|last_error| RunError::Topic(CREATED_TIMEOUT, last_error))?;
@@ -64,7 +66,12 @@ pub(super) fn run(
     let run = run_number(plan.seed);
     let (recorder, journal) = Recorder::start_rotating(run_dir, run, plan.target.contract())
         .map_err(file("write the history in", run_dir))?;
-    let clients = Clients::new(spec, stage.bootstrap.to_vec(), journal.clone(), run);
+    let clients = Clients::new(
+        spec,
+        stage.world.target.workload_bootstrap(),
+        journal.clone(),
+        run,
+    );
     let ended = thread::scope(|scope| {
         let _stop = StopOnDrop(&clients);
         clients.start(scope, identity).map_err(RunError::Thread)?;
@@ -199,7 +206,7 @@ impl Supervisor<'_> {
     fn check_replicas(&mut self, is_whole: bool) -> Result<(), RunError> {
         let nodes = &self.driver.stage.world.target.nodes;
         let asked = nodes.iter().filter(|_| is_whole);
-        let short = asked.filter_map(|node| under_replicated(node.admin, nodes.len()));
+        let short = asked.filter_map(|node| under_replicated(&node.admin, nodes.len()));
         let short = short.flatten().collect();
         let (now, limit) = (
             self.now(),
@@ -262,7 +269,7 @@ impl Supervisor<'_> {
         let mut restarted = nodes
             .iter()
             .filter(|node| restart.nodes.contains(&node.number));
-        let is_recovered = restarted.all(|node| is_ready(node.admin));
+        let is_recovered = restarted.all(|node| is_ready(&node.admin));
         let name = format!("{} of {}", restart.id, restart.target);
         let took = self.now().saturating_sub(started);
         let limit = self.plan.scenario.expect.recover_max;

@@ -1,14 +1,14 @@
-//! The topic of a run: created before the load, and deleted afterwards if the cluster is external.
+//! The topic of a run and the user of its workload, created before the load. An external cluster's topic is deleted
+//! afterwards.
 
-use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use chronik_client::{ClientError, create_topic};
+use chronik_client::ClientError;
 
 use super::{Plan, RunError, Stage, TICK};
 use crate::contain::UndoAction;
-use crate::kafka::{connect, error_code};
+use crate::kafka::{Endpoint, Grant, create_topic, create_user, error_code};
 use crate::output::Progress as Screen;
 use crate::target::TargetKind;
 use crate::workload::{TOPIC, remove_topic};
@@ -17,6 +17,17 @@ const CREATED_TIMEOUT: Duration = Duration::from_secs(60);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Stage {
+    /// Does nothing unless this tool has secured the cluster.
+    pub(super) fn create_workload_user(&self, grants: &[Grant]) -> Result<(), RunError> {
+        let target = &self.world.target;
+        if target.secrets.is_none() {
+            return Ok(());
+        }
+        let created =
+            self.on_client_host(|stage| create_user(&stage.bootstrap, &target.workload, grants));
+        created.map_err(RunError::User)
+    }
+
     /// Creates the topic and waits until every partition has a leader.
     pub(super) fn create_topic(&mut self, plan: &Plan) -> Result<(), RunError> {
         let deadline = Instant::now() + CREATED_TIMEOUT;
@@ -24,8 +35,8 @@ impl Stage {
         self.on_client_host(|stage| {
             let (mut is_created, mut last_error) = (is_managed, String::new());
             while Instant::now() < deadline {
-                for address in stage.bootstrap.iter() {
-                    match stage.create_at(*address, plan) {
+                for node in stage.bootstrap.iter() {
+                    match stage.create_at(node, plan) {
                         Ok(error_code::TOPIC_ALREADY_EXISTS) if !is_created => {
                             return Err(RunError::TopicExists);
                         }
@@ -53,8 +64,7 @@ impl Stage {
     pub(super) fn remove_topic(&self, screen: &Screen) {
         let is_removed = remove_topic(&self.bootstrap);
         // If the deletion is not permitted now, it will not be permitted later either.
-        let action = UndoAction::RemoveTopic(self.bootstrap.to_vec());
-        if self.world.undo.mark_done(action).is_err() || !is_removed {
+        if self.world.undo.mark_done(self.topic_removal()).is_err() || !is_removed {
             screen.log(&format!(
                 "the topic `{TOPIC}` could not be removed and is left behind"
             ));
@@ -63,11 +73,27 @@ impl Stage {
 
     /// Records the undo action, since the run may be killed before it deletes the topic.
     fn register_topic_removal(&self) -> Result<(), RunError> {
-        let action = UndoAction::RemoveTopic(self.bootstrap.to_vec());
-        self.world.undo.register(action).map_err(RunError::Undo)
+        self.world
+            .undo
+            .register(self.topic_removal())
+            .map_err(RunError::Undo)
     }
 
-    fn create_at(&self, address: SocketAddr, plan: &Plan) -> Result<i16, ClientError> {
+    fn topic_removal(&self) -> UndoAction {
+        UndoAction::RemoveTopic {
+            addresses: self
+                .bootstrap
+                .iter()
+                .map(|node| node.address.clone())
+                .collect(),
+            client_config: match &self.world.target.kind {
+                TargetKind::Attached(attachment) => attachment.client_config.clone(),
+                _ => None,
+            },
+        }
+    }
+
+    fn create_at(&self, node: &Endpoint, plan: &Plan) -> Result<i16, ClientError> {
         let cluster = &plan.scenario.cluster;
         let partitions = i32::try_from(cluster.partitions).expect("a topic has few partitions");
         // An external cluster may be smaller than the scenario assumes.
@@ -83,7 +109,7 @@ impl Stage {
         } else {
             &configs[..1]
         };
-        let mut connection = connect(address, CALL_TIMEOUT)?;
+        let mut connection = node.connect(CALL_TIMEOUT)?;
         create_topic(
             &mut connection,
             TOPIC,

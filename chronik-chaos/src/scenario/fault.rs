@@ -68,13 +68,16 @@ faults! {
     Churn "churn" "creates and deletes many topics",
     Probe "probe" "repeats one request at each node, which must never go without a success for `timeout`",
     Clock "clock" "the wall clock jumps once, strobes, or runs fast",
+    RotateCerts "rotate_certs" "replaces node certificates without a restart; with `ca`, all of them and their CA",
+    ExpiredCert "expired_cert" "offers a node an expired certificate, or one that runs out after `delay`; renews it when healed",
+    RevokeUser "revoke_user" "deletes a user that is connected to every node, through one of the targets",
 }
 
 /// Parameters of a fault; each fault reads those that apply to it and uses defaults for unset ones.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Parameters {
-    /// Delay of packets, or between the starts of a cold start.
+    /// Delay of packets, between the starts of a cold start, or until a certificate runs out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) delay: Option<Span>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -112,6 +115,9 @@ pub(crate) struct Parameters {
     /// How long a probe, or a cold start, waits for a node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) timeout: Option<Span>,
+    /// Whether the CA is replaced along with the certificates.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ca: Option<bool>,
 }
 
 /// The request that a probe repeats.
@@ -169,9 +175,18 @@ impl Fault {
 
     /// Whether it is over as soon as it has been injected.
     pub(crate) fn is_instant(self) -> bool {
+        use Fault::{ColdStart, DuplicateId, Restart, RevokeUser, RotateCerts, Wipe};
         matches!(
             self,
-            Fault::Restart | Fault::ColdStart | Fault::Wipe | Fault::DuplicateId
+            Restart | ColdStart | Wipe | DuplicateId | RotateCerts | RevokeUser
+        )
+    }
+
+    /// Whether it implies `--secure`.
+    pub(crate) fn needs_security(self) -> bool {
+        matches!(
+            self,
+            Fault::RotateCerts | Fault::ExpiredCert | Fault::RevokeUser
         )
     }
 
@@ -181,7 +196,8 @@ impl Fault {
         matches!(
             self,
             Wipe | Rollback | DuplicateId | Upgrade | LostDisk | WrongDisk | ColdStart | Probe
-        ) || with.file.is_some()
+        ) || self.needs_security()
+            || with.file.is_some()
             || with.filler == Some(Filler::Topic)
     }
 

@@ -53,6 +53,9 @@ pub(crate) struct ClusterSpec {
     pub(crate) partitions: u32,
     pub(crate) rf: u32,
     pub(crate) min_isr: u32,
+    /// The same as `--secure`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) secure: bool,
     /// Keys of the server's configuration.
     pub(crate) settings: BTreeMap<String, String>,
 }
@@ -64,6 +67,7 @@ impl Default for ClusterSpec {
             partitions: 6,
             rf: 3,
             min_isr: 2,
+            secure: false,
             settings: BTreeMap::new(),
         }
     }

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Mutex, MutexGuard};
@@ -11,14 +10,17 @@ use std::time::{Duration, Instant};
 
 use chronik_check::header::partition_hash;
 use chronik_check::history::{Action, Invariant, Name};
-use chronik_client::{ClientError, Connection, create_topic, metadata};
+use chronik_client::ClientError;
 
 use super::backlog::{Backlog, Delivery};
 use super::{consumer, producer, reread};
 use crate::history::Journal;
-use crate::kafka::{connect, error_code, init_producer_id};
+use crate::kafka::{
+    Connection, Endpoint, all_metadata, create_topic, error_code, init_producer_id,
+};
 use crate::scenario::{ClusterSpec, Soak};
 
+pub(crate) const TOPIC_PREFIX: &str = "soak-";
 /// Topics are created concurrently, so that they share the fsyncs of the metadata log.
 const CREATORS: u32 = 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,7 +37,7 @@ pub(crate) struct Clients {
     pub(super) run: u64,
     pub(super) topics: Vec<Topic>,
     /// By node id, from 1.
-    addresses: Vec<SocketAddr>,
+    endpoints: Vec<Endpoint>,
     backlog: Mutex<Backlog>,
     is_metadata_stale: AtomicBool,
     is_stopped: AtomicBool,
@@ -62,15 +64,15 @@ pub(super) struct Topic {
 #[derive(Debug)]
 pub(super) struct NodeConnection {
     pub(super) node: u32,
-    address: SocketAddr,
+    endpoint: Endpoint,
     connection: Option<Connection>,
 }
 
 impl NodeConnection {
-    fn new(node: u32, address: SocketAddr) -> NodeConnection {
+    fn new(node: u32, endpoint: Endpoint) -> NodeConnection {
         NodeConnection {
             node,
-            address,
+            endpoint,
             connection: None,
         }
     }
@@ -80,7 +82,7 @@ impl NodeConnection {
         request: impl FnOnce(&mut Connection) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
         let kept = self.connection.take();
-        let mut connection = kept.map_or_else(|| connect(self.address, CONNECT_TIMEOUT), Ok)?;
+        let mut connection = kept.map_or_else(|| self.endpoint.connect(CONNECT_TIMEOUT), Ok)?;
         let response = request(&mut connection)?;
         self.connection = Some(connection);
         Ok(response)
@@ -89,7 +91,7 @@ impl NodeConnection {
 
 impl Topic {
     fn new(index: u32) -> Topic {
-        let name = format!("soak-{index}");
+        let name = format!("{TOPIC_PREFIX}{index}");
         Topic {
             partition: Name::from(format!("{name}/0").as_str()),
             hash: partition_hash(&name, 0),
@@ -110,7 +112,7 @@ impl Clients {
     pub(crate) fn prepare(
         spec: &Soak,
         cluster: &ClusterSpec,
-        address: SocketAddr,
+        endpoint: &Endpoint,
         timeout: Duration,
     ) -> Result<(i64, i16), String> {
         let deadline = Instant::now() + timeout;
@@ -120,7 +122,7 @@ impl Clients {
         ];
         let replicas = i16::try_from(cluster.rf).expect("a cluster has few nodes");
         let create_share = |first: u32| {
-            let mut node = NodeConnection::new(Soak::STEADY_NODE, address);
+            let mut node = NodeConnection::new(Soak::STEADY_NODE, endpoint.clone());
             let mut topics = (first..spec.topics)
                 .step_by(CREATORS as usize)
                 .map(Topic::new);
@@ -145,9 +147,9 @@ impl Clients {
                         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
                 })
         })?;
-        let mut node = NodeConnection::new(Soak::STEADY_NODE, address);
+        let mut node = NodeConnection::new(Soak::STEADY_NODE, endpoint.clone());
         retry_until(deadline, &mut node, |connection| {
-            let view = metadata(connection, None, CALL_TIMEOUT)?;
+            let view = all_metadata(connection, CALL_TIMEOUT)?;
             if view.topics.len() < spec.topics as usize || !view.all_have_leaders() {
                 return Ok(Err("not every partition has a leader".into()));
             }
@@ -158,7 +160,7 @@ impl Clients {
 
     pub(crate) fn new(
         spec: &Soak,
-        addresses: Vec<SocketAddr>,
+        endpoints: Vec<Endpoint>,
         journal: Journal,
         run: u64,
     ) -> Clients {
@@ -167,7 +169,7 @@ impl Clients {
             journal,
             run,
             topics: (0..spec.topics).map(Topic::new).collect(),
-            addresses,
+            endpoints,
             backlog: Mutex::new(Backlog::new(spec)),
             is_metadata_stale: AtomicBool::new(true),
             is_stopped: AtomicBool::new(false),
@@ -239,9 +241,9 @@ impl Clients {
     }
 
     pub(super) fn connections(&self) -> Vec<NodeConnection> {
-        let nodes = (1..).zip(self.addresses.iter().copied());
+        let nodes = (1..).zip(self.endpoints.iter().cloned());
         nodes
-            .map(|(node, address)| NodeConnection::new(node, address))
+            .map(|(node, endpoint)| NodeConnection::new(node, endpoint))
             .collect()
     }
 
@@ -277,7 +279,7 @@ impl Clients {
                 refreshed = Instant::now();
                 nodes.rotate_left(1);
                 let view = nodes.iter_mut().find_map(|node| {
-                    node.call(|connection| metadata(connection, None, CALL_TIMEOUT))
+                    node.call(|connection| all_metadata(connection, CALL_TIMEOUT))
                         .ok()
                 });
                 for found in view.iter().flat_map(|view| &view.topics) {

@@ -25,7 +25,7 @@ pub(crate) fn collect_diagnostics(nodes: &[Node], dir: &Path, with_stacks: bool)
     };
     for node in nodes {
         for (name, path) in PAGES {
-            let page = probe::http(node.admin, path);
+            let page = probe::http(&node.admin, path);
             let text = page.map_or_else(|failed| failed.to_string(), |(_, body)| body);
             save(node, name, text.as_bytes());
         }

@@ -16,7 +16,7 @@ mod result;
 mod stalls;
 mod throttle;
 
-pub(crate) use clients::Clients;
+pub(crate) use clients::{Clients, TOPIC_PREFIX};
 pub(crate) use diagnostics::collect_diagnostics;
 pub(crate) use growth::{Minute, Usage};
 pub(crate) use reread::reread_all;

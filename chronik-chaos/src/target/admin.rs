@@ -1,16 +1,26 @@
 //! Queries to a Chronik node's admin port. `None` means that the node did not respond.
 
-use std::net::SocketAddr;
-
 use chronik_local::probe;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-pub(crate) fn is_ready(admin: SocketAddr) -> bool {
+/// An admin port, with the super user's certificate if the run is secured.
+pub(crate) type AdminEndpoint = probe::Endpoint;
+
+/// The certificate that one port uses after a reload.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct PortCertificate {
+    pub(crate) name: String,
+    pub(crate) expires_at_s: u64,
+    /// Why the port kept its previous files.
+    pub(crate) refusal: Option<String>,
+}
+
+pub(crate) fn is_ready(admin: &AdminEndpoint) -> bool {
     probe::http_ok(admin, "/readyz").is_some()
 }
 
 /// The codes of the reasons why the cluster is not healthy; empty if it is.
-pub(crate) fn health_reasons(admin: SocketAddr) -> Option<Vec<String>> {
+pub(crate) fn health_reasons(admin: &AdminEndpoint) -> Option<Vec<String>> {
     let body = probe::http_ok(admin, "/v1/cluster/health")?;
     let health: Value = serde_json::from_str(&body).ok()?;
     if health["healthy"].as_bool()? {
@@ -22,15 +32,51 @@ pub(crate) fn health_reasons(admin: SocketAddr) -> Option<Vec<String>> {
         .collect()
 }
 
-pub(crate) fn read_metric(admin: SocketAddr, series: &str) -> Option<u64> {
+pub(crate) fn read_metric(admin: &AdminEndpoint, series: &str) -> Option<u64> {
     let page = probe::http_ok(admin, "/metrics")?;
     let mut lines = page.lines();
     lines.find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
 }
 
 /// The labels of the partitions that this node leads with an ISR of fewer than `replicas`.
-pub(crate) fn under_replicated(admin: SocketAddr, replicas: usize) -> Option<Vec<String>> {
+pub(crate) fn under_replicated(admin: &AdminEndpoint, replicas: usize) -> Option<Vec<String>> {
     Some(short_isrs(&probe::http_ok(admin, "/metrics")?, replicas))
+}
+
+/// Makes the node read its TLS files again.
+pub(crate) fn reload_certificates(
+    admin: &AdminEndpoint,
+    node: u32,
+) -> Option<Vec<PortCertificate>> {
+    let request = json!({ "node_id": node }).to_string();
+    let (_, body) = probe::http_post(admin, "/v1/security/reload-certificates", &request).ok()?;
+    parse_ports(&body)
+}
+
+/// An error, and a node that is not reachable, have no ports.
+fn parse_ports(body: &str) -> Option<Vec<PortCertificate>> {
+    let reloaded: Value = serde_json::from_str(body).ok()?;
+    let ports = reloaded["nodes"][0]["ports"].as_array()?.iter();
+    let ports = ports.filter_map(|port| {
+        Some(PortCertificate {
+            name: port["name"].as_str()?.to_owned(),
+            expires_at_s: integer(&port["certificate_expires_at_ms"])?.unsigned_abs() / 1_000,
+            refusal: port["reload_error"].as_str().map(str::to_owned),
+        })
+    });
+    let ports: Vec<PortCertificate> = ports.collect();
+    (!ports.is_empty()).then_some(ports)
+}
+
+/// The node's wall clock.
+pub(crate) fn read_time_ms(admin: &AdminEndpoint) -> Option<i64> {
+    let body = probe::http_ok(admin, "/v1/node/status")?;
+    integer(&serde_json::from_str::<Value>(&body).ok()?["now_ms"])
+}
+
+/// Large integers are strings in JSON.
+fn integer(value: &Value) -> Option<i64> {
+    value.as_i64().or_else(|| value.as_str()?.parse().ok())
 }
 
 fn short_isrs(page: &str, replicas: usize) -> Vec<String> {
@@ -46,6 +92,21 @@ fn short_isrs(page: &str, replicas: usize) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_response_with_certificates_counts_as_a_reload() {
+        let port =
+            json!({ "name": "peer", "certificate_expires_at_ms": "7000", "reload_error": null });
+        let body = json!({ "nodes": [{ "ports": [port, { "name": "plain" }] }] });
+        let expected = PortCertificate {
+            name: "peer".into(),
+            expires_at_s: 7,
+            refusal: None,
+        };
+        assert_eq!(parse_ports(&body.to_string()), Some(vec![expected]));
+        assert_eq!(parse_ports(r#"{"nodes":[{"ports":[]}]}"#), None);
+        assert_eq!(parse_ports(r#"{"code":"NOT_READY"}"#), None);
+    }
 
     #[test]
     fn a_full_isr_is_not_short() {

@@ -3,17 +3,19 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use chronik_local::{LocalError, foreign};
+use chronik_security::Secret;
+use chronik_security::credentials::Credentials;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
+use super::Node;
 use crate::contain::UndoAction;
-use crate::kafka::{connect, metadata};
+use crate::kafka::{User, metadata};
 use crate::scenario::Fault;
 use crate::workload::TOPIC;
 
@@ -25,6 +27,9 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Attachment {
     /// `HOST:PORT` of any node.
     pub(crate) bootstrap: String,
+    /// A file with librdkafka's TLS and SASL properties. A run stores only its path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) client_config: Option<PathBuf>,
     #[serde(default)]
     pub(crate) node: BTreeMap<String, Access>,
 }
@@ -55,8 +60,12 @@ pub(crate) enum AttachError {
         #[source]
         source: Box<toml::de::Error>,
     },
-    #[error("no node responds at {0}")]
-    Unreachable(String),
+    #[error("the client properties are not usable: {0}")]
+    ClientConfig(String),
+    #[error("no node responds at {0}: {1}; a secured cluster needs credentials in --client-config")]
+    Unreachable(String, String),
+    #[error("the address {0}, which a node advertises, cannot be resolved")]
+    Unresolved(String),
     #[error("the node ids are {0:?}; chronik-chaos needs consecutive ids from 1")]
     NodeIds(Vec<i32>),
     #[error("the file names node {0}, which the cluster does not have")]
@@ -83,16 +92,12 @@ impl Attachment {
         })
     }
 
-    /// Returns the addresses of all nodes, ordered by node id.
-    pub(super) fn nodes(&self) -> Result<Vec<(SocketAddr, ExternalNode)>, AttachError> {
-        let addresses = self.bootstrap.to_socket_addrs();
-        let mut addresses = addresses.into_iter().flatten();
-        let view = addresses.find_map(|address| {
-            let mut connection = connect(address, METADATA_TIMEOUT).ok()?;
-            metadata(&mut connection, TOPIC, METADATA_TIMEOUT).ok()
-        });
-        let mut brokers = view
-            .ok_or_else(|| AttachError::Unreachable(self.bootstrap.clone()))?
+    /// Returns all nodes, ordered by node id.
+    pub(super) fn nodes(&self, user: &User) -> Result<Vec<Node>, AttachError> {
+        let connected = user.at(&self.bootstrap).connect(METADATA_TIMEOUT);
+        let mut brokers = connected
+            .and_then(|mut connection| metadata(&mut connection, TOPIC, METADATA_TIMEOUT))
+            .map_err(|error| AttachError::Unreachable(self.bootstrap.clone(), error.to_string()))?
             .brokers;
         brokers.sort_by_key(|broker| broker.id);
         let numbers: Vec<i32> = brokers.iter().map(|broker| broker.id).collect();
@@ -103,14 +108,45 @@ impl Attachment {
         if let Some(unknown) = self.node.keys().find(|name| !known(name)) {
             return Err(AttachError::NoSuchNode(unknown.clone()));
         }
-        let nodes = brokers.into_iter().map(|broker| {
+        let nodes = (1..).zip(brokers).map(|(number, broker)| {
             let access = self.node.get(&broker.id.to_string()).cloned();
-            let unreachable = || AttachError::Unreachable(format!("node {}", broker.id));
-            let address = broker.address().ok_or_else(unreachable)?;
-            Ok((address, ExternalNode::new(access.unwrap_or_default())))
+            let external = ExternalNode::new(access.unwrap_or_default());
+            let address = broker
+                .address()
+                .ok_or_else(|| AttachError::Unresolved(broker.endpoint()))?;
+            Ok(Node::external(
+                number,
+                address,
+                user.at(broker.endpoint()),
+                external,
+            ))
         });
         nodes.collect()
     }
+}
+
+/// The user that a file of librdkafka's properties describes; without a file, plaintext.
+pub(crate) fn read_client_config(path: Option<&Path>) -> Result<User, AttachError> {
+    let Some(path) = path else {
+        return Ok(User::default());
+    };
+    let read = || -> Result<User, String> {
+        let text = Secret::read(path).map_err(|error| error.to_string())?;
+        User::new(parse_properties(text.expose())?).map_err(|error| error.to_string())
+    };
+    read().map_err(AttachError::ClientConfig)
+}
+
+/// An error quotes nothing of the text, which holds a password.
+fn parse_properties(text: &str) -> Result<Credentials, String> {
+    let lines = (1..).zip(text.lines().map(str::trim));
+    let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    let properties = lines.map(|(number, line)| match line.split_once('=') {
+        Some((name, value)) => Ok((name.trim(), value.trim())),
+        None => Err(format!("line {number} is not NAME=VALUE")),
+    });
+    let properties = properties.collect::<Result<Vec<_>, _>>()?;
+    Credentials::from_kafka_properties(properties, None).map_err(|error| error.to_string())
 }
 
 /// An external node, not started by this tool.
@@ -222,7 +258,22 @@ pub(super) fn signal(pid: u32, signal: Signal) -> Result<(), LocalError> {
 
 #[cfg(test)]
 mod tests {
+    use chronik_security::credentials::Sasl;
+    use proptest::prelude::*;
+
     use super::*;
+
+    proptest! {
+        #[test]
+        fn a_password_is_read_and_never_quoted(password in "pw-[!-~]{8,20}", other in ".*") {
+            let start = "# a comment\n\nsecurity.protocol = sasl_ssl\nsasl.mechanism=SCRAM-SHA-256\nsasl.username=u\n";
+            let credentials = parse_properties(&format!("{start}sasl.password={password}")).unwrap();
+            prop_assert_eq!(credentials.sasl, Some(Sasl::scram("u", password.as_str().into())));
+            let error = parse_properties(&format!("{start}sasl.password {password}")).unwrap_err();
+            prop_assert!(!error.contains("pw-"));
+            _ = parse_properties(&other);
+        }
+    }
 
     #[test]
     fn only_a_target_file_enables_process_faults() {

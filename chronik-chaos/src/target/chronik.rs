@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use chronik_local::{ChronikOptions, Launch, Listeners, LocalError};
+use chronik_local::{ChronikOptions, Launch, Listeners, LocalError, Security};
 
 use super::Addresses;
 use crate::scenario::ClusterSpec;
@@ -13,17 +13,21 @@ pub(super) fn launch(
     number: u32,
     addresses: &[Addresses],
     cluster: &ClusterSpec,
+    security: Option<&Security>,
 ) -> Result<Launch, LocalError> {
     let mut options = ChronikOptions::new(server, dir)
         .with("node.id", &number.to_string())
-        // The hosts of a simulated network are not on loopback.
-        .with("security.insecure", "true")
         .with("topic.auto_create", "false")
         .with("group.initial_rebalance_delay", "0ms")
         // Small segments, so that they roll, are reused and fill a small disk within one scenario.
         .with("wal.segment_size", "8MiB")
         .with("wal.preallocated_segments", "1")
         .with("log.format", "json");
+    options = match security {
+        Some(security) => options.secured(security),
+        // The hosts of a simulated network are not on loopback.
+        None => options.with("security.insecure", "true"),
+    };
     if addresses.len() > 1 {
         let peers = addresses
             .iter()

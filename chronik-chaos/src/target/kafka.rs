@@ -2,16 +2,15 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
-use chronik_local::foreign::run;
-use chronik_local::kafka::LOGGING;
-use chronik_local::{Launch, LocalError};
+use chronik_local::kafka::{LOGGING, format_storage, secure_node};
+use chronik_local::{Launch, LocalError, Security};
 
 use super::Addresses;
 use crate::scenario::ClusterSpec;
 
-const CLUSTER_ID: &str = "MkU3OEVBNTcwNTJENDM2Qg";
+/// A JVM flag: no DNS server is reachable from inside a run, so each lookup would wait for its timeout.
+pub(crate) const NO_DNS: &str = "-Djdk.net.hosts.file=/etc/hosts";
 /// Several nodes share one machine here, so each gets less than the shipped gibibyte.
 const HEAP: [&str; 2] = ["-Xmx512M", "-Xms512M"];
 
@@ -21,26 +20,27 @@ pub(super) fn launch(
     number: u32,
     addresses: &[Addresses],
     cluster: &ClusterSpec,
+    security: Option<&Security>,
 ) -> Result<Launch, LocalError> {
-    let properties = dir.join("server.properties");
+    let mut properties = dir.join("server.properties");
     let logging = dir.join("log4j2.yaml");
-    let data_dir = dir.join("data");
-    write(&properties, &text(number, addresses, cluster, &data_dir))?;
-    write(&logging, LOGGING)?;
-    let logging = format!("-Dlog4j2.configurationFile={}", logging.display());
-    let mut format = Command::new("java");
-    format
-        .args([
-            &logging,
-            "-cp",
-            class_path,
-            "kafka.tools.StorageTool",
-            "format",
-        ])
-        .args(["-t", CLUSTER_ID, "-c"])
-        .arg(&properties);
-    run("kafka-storage format", &mut format)?;
+    let mut settings = text(number, addresses, cluster, &dir.join("data"));
     let mut args: Vec<std::ffi::OsString> = HEAP.map(Into::into).to_vec();
+    if let Some(security) = security {
+        // They contain the password with which brokers log in to each other.
+        properties = security.dir().join(format!("kafka-{number}.properties"));
+        let ip = addresses[number as usize - 1].kafka.ip().to_string();
+        settings.insert_str(
+            0,
+            &secure_node(security, &properties.with_extension("pem"), &[&ip])?,
+        );
+        // Java's SASL client looks up the name of each address.
+        args.push(NO_DNS.into());
+    }
+    write(&properties, &settings)?;
+    write(&logging, LOGGING)?;
+    format_storage(class_path, &properties, &logging, false, security)?;
+    let logging = format!("-Dlog4j2.configurationFile={}", logging.display());
     args.extend([
         logging.into(),
         "-cp".into(),
@@ -61,6 +61,10 @@ pub(super) fn launch(
 /// The relevant parts of the shipped `config/server.properties`, with the requested replication factor for internal
 /// topics.
 fn text(number: u32, addresses: &[Addresses], cluster: &ClusterSpec, data_dir: &Path) -> String {
+    let (protocol, controller_protocol) = match cluster.secure {
+        true => ("SASL_SSL", "SSL"),
+        false => ("PLAINTEXT", "PLAINTEXT"),
+    };
     let own = addresses[number as usize - 1];
     let voters = addresses
         .iter()
@@ -70,11 +74,11 @@ fn text(number: u32, addresses: &[Addresses], cluster: &ClusterSpec, data_dir: &
         "process.roles=broker,controller\n\
          node.id={number}\n\
          controller.quorum.voters={}\n\
-         listeners=PLAINTEXT://{kafka},CONTROLLER://{peer}\n\
-         advertised.listeners=PLAINTEXT://{kafka}\n\
-         inter.broker.listener.name=PLAINTEXT\n\
+         listeners={protocol}://{kafka},CONTROLLER://{peer}\n\
+         advertised.listeners={protocol}://{kafka}\n\
+         inter.broker.listener.name={protocol}\n\
          controller.listener.names=CONTROLLER\n\
-         listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT\n\
+         listener.security.protocol.map=CONTROLLER:{controller_protocol},{protocol}:{protocol}\n\
          log.dirs={}\n\
          auto.create.topics.enable=false\n\
          group.initial.rebalance.delay.ms=0\n\

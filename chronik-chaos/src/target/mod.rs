@@ -6,6 +6,7 @@ mod chronik;
 mod kafka;
 mod mutant;
 mod node;
+mod secrets;
 
 use std::fs;
 use std::io;
@@ -15,14 +16,19 @@ use std::time::Duration;
 
 use chronik_check::Contract;
 use chronik_local::{LocalError, free_port};
+use chronik_security::credentials::Connector;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use attach::{AttachError, Attachment};
+pub(crate) use attach::{AttachError, Attachment, read_client_config};
+pub(crate) use kafka::NO_DNS;
 pub(crate) use mutant::{Mutant, exec_mutant};
 pub(crate) use node::Node;
+pub(crate) use secrets::{Secrets, valid_for_years};
 
-use crate::contain::enter::DISKS;
+use self::admin::AdminEndpoint;
+use crate::contain::enter::{DISKS, SECRETS};
 use crate::disk::Layers;
+use crate::kafka::{Endpoint, User};
 use crate::net::address_of;
 use crate::scenario::ClusterSpec;
 
@@ -132,6 +138,12 @@ pub(crate) struct NodeFeatures {
 pub(crate) struct Target {
     pub(crate) kind: TargetKind,
     pub(crate) nodes: Vec<Node>,
+    /// Only if this tool has secured the cluster.
+    pub(crate) secrets: Option<Secrets>,
+    /// The user that creates topics and injects faults.
+    pub(crate) operator: User,
+    /// The user that produces and consumes.
+    pub(crate) workload: User,
     mutant: Option<Mutant>,
 }
 
@@ -167,13 +179,13 @@ pub(crate) enum TargetError {
 impl Target {
     /// Discovers the nodes of an already running cluster.
     pub(crate) fn attach(attachment: &Attachment) -> Result<Target, TargetError> {
-        let found = attachment.nodes()?.into_iter();
-        let nodes = (1..).zip(found);
+        let user = read_client_config(attachment.client_config.as_deref())?;
         Ok(Target {
             kind: TargetKind::Attached(attachment.clone()),
-            nodes: nodes
-                .map(|(number, (kafka, external))| Node::external(number, kafka, external))
-                .collect(),
+            nodes: attachment.nodes(&user)?,
+            secrets: None,
+            operator: user.clone(),
+            workload: user,
             mutant: None,
         })
     }
@@ -189,6 +201,19 @@ impl Target {
         let addresses = (1..=cluster.nodes)
             .map(|node| placement.addresses(node))
             .collect::<Result<Vec<Addresses>, LocalError>>()?;
+        let secrets = cluster
+            .secure
+            .then(|| Secrets::create(&run_dir.join(SECRETS), cluster))
+            .transpose()?;
+        let security = secrets.as_ref().map(Secrets::security);
+        let (operator, workload, admin) = match &secrets {
+            Some(secrets) => (
+                secrets.operator()?,
+                secrets.new_workload_user()?,
+                secrets.admin_connector()?,
+            ),
+            None => (User::default(), User::default(), Connector::default()),
+        };
         let mut nodes = Vec::new();
         for number in 1..=cluster.nodes {
             let dir = run_dir.join("nodes").join(number.to_string());
@@ -200,13 +225,17 @@ impl Target {
                 .disk_bytes
                 .map(|bytes| disk_of(number, run_dir, &dir, bytes))
                 .transpose()?;
+            let own = addresses[number as usize - 1];
             let launch = match &kind {
                 TargetKind::Chronik { server } => {
-                    chronik::launch(server, &dir, number, &addresses, cluster)?
+                    if let Some(secrets) = &secrets {
+                        secrets.issue_node(number, own.kafka.ip(), valid_for_years(1))?;
+                    }
+                    chronik::launch(server, &dir, number, &addresses, cluster, security)?
                 }
                 TargetKind::Attached(attachment) => return Target::attach(attachment),
                 TargetKind::Kafka { class_path } => {
-                    kafka::launch(class_path, &dir, number, &addresses, cluster)?
+                    kafka::launch(class_path, &dir, number, &addresses, cluster, security)?
                 }
             };
             if let Some(disk) = &disk {
@@ -224,12 +253,20 @@ impl Target {
                 let variable = (CLOCK_OFFSET_VARIABLE.to_owned(), file);
                 launch.environment.push(variable);
             }
-            let own = addresses[number as usize - 1];
-            nodes.push(Node::managed(number, launch, own, disk));
+            nodes.push(Node::managed(
+                number,
+                launch,
+                own,
+                (&operator, &admin),
+                disk,
+            ));
         }
         Ok(Target {
             kind,
             nodes,
+            secrets,
+            operator,
+            workload,
             mutant: features.mutant,
         })
     }
@@ -256,14 +293,25 @@ impl Target {
         Ok(())
     }
 
-    pub(crate) fn bootstrap(&self) -> Vec<SocketAddr> {
-        self.nodes.iter().map(|node| node.kafka).collect()
+    /// The Kafka listeners, for the operator.
+    pub(crate) fn bootstrap(&self) -> Vec<Endpoint> {
+        self.nodes
+            .iter()
+            .map(|node| node.endpoint.clone())
+            .collect()
+    }
+
+    pub(crate) fn workload_bootstrap(&self) -> Vec<Endpoint> {
+        let nodes = self.nodes.iter();
+        nodes
+            .map(|node| self.workload.at(&node.endpoint.address))
+            .collect()
     }
 
     /// The admin ports of Chronik nodes; other targets have none.
-    pub(crate) fn admin_addresses(&self) -> Vec<SocketAddr> {
+    pub(crate) fn admin_endpoints(&self) -> Vec<AdminEndpoint> {
         let nodes = self.nodes.iter().filter(|_| self.kind.is_chronik());
-        nodes.map(|node| node.admin).collect()
+        nodes.map(|node| node.admin.clone()).collect()
     }
 }
 

@@ -7,13 +7,16 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use chronik_local::{Launch, LocalError, Process, free_port, probe, wait};
+use chronik_local::{Launch, LocalError, Process, free_port, wait};
+use chronik_security::credentials::Connector;
 use rustix::process::Signal;
 
 use super::Addresses;
+use super::admin::AdminEndpoint;
 use super::attach::{ExternalNode, signal};
 use crate::contain::UndoAction;
 use crate::disk::Layers;
+use crate::kafka::{Endpoint, User};
 use crate::net::Network;
 use crate::scenario::Fault;
 
@@ -24,8 +27,10 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Node {
     pub(crate) number: u32,
     pub(crate) kafka: SocketAddr,
+    /// The Kafka listener, for the operator.
+    pub(crate) endpoint: Endpoint,
     pub(crate) peer: SocketAddr,
-    pub(crate) admin: SocketAddr,
+    pub(crate) admin: AdminEndpoint,
     pub(crate) disk: Option<Layers>,
     control: Control,
     /// Number of active faults that keep the node down; it restarts when the last one is healed.
@@ -51,13 +56,15 @@ impl Node {
         number: u32,
         launch: Launch,
         addresses: Addresses,
+        (operator, admin): (&User, &Connector),
         disk: Option<Layers>,
     ) -> Node {
         Node {
             number,
             kafka: addresses.kafka,
+            endpoint: operator.at(addresses.kafka),
             peer: addresses.peer,
-            admin: addresses.admin,
+            admin: AdminEndpoint::new(addresses.admin, admin),
             disk,
             control: Control::Managed {
                 launch: Box::new(launch),
@@ -68,12 +75,18 @@ impl Node {
         }
     }
 
-    pub(super) fn external(number: u32, kafka: SocketAddr, external: ExternalNode) -> Node {
+    pub(super) fn external(
+        number: u32,
+        kafka: SocketAddr,
+        endpoint: Endpoint,
+        external: ExternalNode,
+    ) -> Node {
         Node {
             number,
             kafka,
+            endpoint,
             peer: kafka,
-            admin: kafka,
+            admin: kafka.into(),
             disk: None,
             control: Control::External(external),
             holds: 0,
@@ -131,7 +144,7 @@ impl Node {
             ),
             ("CHRONIK_KAFKA_LISTEN", self.kafka.to_string()),
             ("CHRONIK_PEER_LISTEN", self.peer.to_string()),
-            ("CHRONIK_ADMIN_LISTEN", self.admin.to_string()),
+            ("CHRONIK_ADMIN_LISTEN", self.admin.address.to_string()),
         ];
         let own = own.map(|(name, value)| (name.to_owned(), value));
         launch.environment.iter().cloned().chain(own).collect()
@@ -147,14 +160,14 @@ impl Node {
         let addresses = Addresses {
             kafka: free(self.kafka)?,
             peer: free(self.peer)?,
-            admin: free(self.admin)?,
+            admin: free(self.admin.address)?,
         };
         // The node's own entry in `cluster.peers` changes with its address.
         let data_dir = launch.working_dir.join("duplicate");
         let changes = [
             (self.kafka.to_string(), addresses.kafka.to_string()),
             (self.peer.to_string(), addresses.peer.to_string()),
-            (self.admin.to_string(), addresses.admin.to_string()),
+            (self.admin.address.to_string(), addresses.admin.to_string()),
             (
                 self.data_dir().display().to_string(),
                 data_dir.display().to_string(),
@@ -176,7 +189,14 @@ impl Node {
         // An earlier duplicate may have left them.
         let _ = fs::remove_dir_all(&data_dir);
         let _ = fs::remove_file(&second.log);
-        Ok(Node::managed(self.number, second, addresses, None))
+        let credentials = (&self.endpoint.user, &self.admin.connector);
+        Ok(Node::managed(
+            self.number,
+            second,
+            addresses,
+            credentials,
+            None,
+        ))
     }
 
     pub(crate) fn has_variable(&self, name: &str) -> bool {
@@ -226,8 +246,8 @@ impl Node {
         network: Option<&Network>,
         timeout: Duration,
     ) -> Result<(), LocalError> {
-        let address = self.kafka;
-        let serves = move || probe::serves_kafka(address);
+        let endpoint = self.endpoint.clone();
+        let serves = move || endpoint.is_serving();
         self.await_condition(network, "the first Kafka response", timeout, serves)
     }
 
@@ -314,6 +334,11 @@ impl Node {
             Some(pid) => signal(pid, Signal::CONT),
             None => Ok(()),
         }
+    }
+
+    /// Sends SIGHUP, on which a secured node reads its TLS files again.
+    pub(crate) fn hang_up(&self) -> Result<(), LocalError> {
+        self.pid().map_or(Ok(()), |pid| signal(pid, Signal::HUP))
     }
 
     /// Returns the exit status if the process exited without a fault having stopped it.

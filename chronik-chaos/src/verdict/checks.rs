@@ -7,8 +7,9 @@ use chronik_check::{Anomaly, Contract, Report, Severity};
 use serde::{Deserialize, Serialize};
 
 use super::Facts;
+use crate::nemesis::{EXPIRED_CERTIFICATE_LOADED, REVOKED_USER_SERVED};
 use crate::scenario::{Expect, Fault};
-use crate::workload::HEALTHY_BUT_UNREADABLE;
+use crate::workload::{HEALTHY_BUT_UNREADABLE, VALID_USER_REFUSED};
 
 /// One guarantee or limit, and what the run showed about it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -66,6 +67,15 @@ impl Check {
             status,
             note,
         }
+    }
+
+    /// Marks one of the tool's own invariants as violated if a finding names it.
+    fn judge(mut self, report: &Report) -> Check {
+        let mut findings = report.findings.iter();
+        if let Some(finding) = findings.find(|finding| finding.detail.contains(&self.name)) {
+            (self.status, self.note) = (Status::Violated, finding.detail.clone());
+        }
+        self
     }
 }
 
@@ -295,7 +305,7 @@ pub(super) fn safety_checks(
         check
     };
     let mut checks: Vec<Check> = Anomaly::ALL.iter().map(check).collect();
-    let mut health = Check::new(
+    let health = Check::new(
         HEALTHY_BUT_UNREADABLE,
         "the cluster does not report itself healthy while an acknowledged record cannot be read",
         match contract {
@@ -303,13 +313,33 @@ pub(super) fn safety_checks(
             Contract::Kafka => Err("it needs Chronik nodes that the tool started".to_owned()),
         },
     );
-    let mut findings = report.findings.iter();
-    if let Some(finding) = findings.find(|finding| finding.detail.contains(HEALTHY_BUT_UNREADABLE))
-    {
-        (health.status, health.note) = (Status::Violated, finding.detail.clone());
-    }
-    checks.push(health);
+    checks.push(health.judge(report));
     checks
+}
+
+/// Lists the guarantees of a secured cluster.
+pub(super) fn security_checks(report: &Report, coverage: &Coverage, facts: &Facts) -> [Check; 3] {
+    let injected = |fault: Fault| {
+        let injections = facts.injections.iter();
+        // A certificate with a delay is valid when the node loads it.
+        let proven = injections
+            .filter(|one| one.fault == fault && one.proof.is_some() && one.with.delay.is_none());
+        match proven.count() {
+            0 => Err(format!("no {fault} exercised it")),
+            count => Ok(format!("{count} faults")),
+        }
+    };
+    let logins = match facts.secure {
+        true => coverage.basis(&[Input::Acks]),
+        false => Err("it needs --secure".to_owned()),
+    };
+    #[rustfmt::skip]
+    let checks = [
+        Check::new(VALID_USER_REFUSED, "a valid user gets no TLS, authentication or authorization error", logins),
+        Check::new(REVOKED_USER_SERVED, "a deleted user loses its connections and cannot log in", injected(Fault::RevokeUser)),
+        Check::new(EXPIRED_CERTIFICATE_LOADED, "a node keeps its certificate when the new one has expired", injected(Fault::ExpiredCert)),
+    ];
+    checks.map(|check| check.judge(report))
 }
 
 /// Lists the liveness conditions. `unreliable` were missed while the tool itself was stalled.
@@ -339,10 +369,12 @@ pub(super) fn liveness_checks(
     };
     let recover_max = within(Some(expect.recover_max.to_string()));
     let has_timeout = facts.injections.iter().any(|injection| {
-        use Fault::{ColdStart, DuplicateId, Probe, Rollback, Upgrade, Wipe};
+        use Fault::{
+            ColdStart, DuplicateId, ExpiredCert, Probe, Rollback, RotateCerts, Upgrade, Wipe,
+        };
         matches!(
             injection.fault,
-            ColdStart | DuplicateId | Probe | Rollback | Upgrade | Wipe
+            ColdStart | DuplicateId | ExpiredCert | Probe | Rollback | RotateCerts | Upgrade | Wipe
         )
     });
     let has_group = coverage.basis(&[Input::Assignments]);
@@ -362,7 +394,7 @@ pub(super) fn liveness_checks(
         (Limit::LeaderChanges, "leader_changes_max", "leaders do not change without a reason", leaders.and(leader_changes)),
         (Limit::Progress, "progress_during", "writes continue during a fault", during(&expect.progress_during)),
         (Limit::NoProgress, "acked_max_during", "writes stop during a fault that must stop them", during(&expect.acked_max_during)),
-        (Limit::FaultTimeout, "fault-timeouts", "nodes start and respond within the timeout of a fault that waits for them", when(has_timeout, "no cold_start, probe, wipe, rollback, duplicate_id or upgrade was injected")),
+        (Limit::FaultTimeout, "fault-timeouts", "nodes start and respond within the timeout of a fault that waits for them", when(has_timeout, "no cold_start, probe, wipe, rollback, duplicate_id, upgrade, rotate_certs or expired_cert was injected")),
     ];
     let check = |(limit, name, guarantee, basis): (Limit, &str, &str, Result<String, String>)| {
         let find = |misses: &[Miss]| {

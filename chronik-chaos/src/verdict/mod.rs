@@ -25,6 +25,9 @@ use crate::target::ATTACHED;
 pub(crate) struct Facts {
     pub(crate) scenario: String,
     pub(crate) target: String,
+    /// The tool secured the cluster.
+    #[serde(default)]
+    pub(crate) secure: bool,
     pub(crate) seed: u64,
     pub(crate) injections: Vec<Injection>,
     /// Number of planned faults that were skipped because a violation was found first.
@@ -119,6 +122,9 @@ pub(crate) struct Verdict {
     pub(crate) outcome: Outcome,
     pub(crate) scenario: String,
     pub(crate) target: String,
+    /// The tool secured the cluster.
+    #[serde(default)]
+    pub(crate) secure: bool,
     pub(crate) seed: u64,
     pub(crate) violations: Vec<Violation>,
     pub(crate) totals: BTreeMap<String, u64>,
@@ -205,6 +211,7 @@ pub(crate) fn compute_verdict(
     let election_ns = longest_election_ns(&facts, &timeline);
     let is_attached = facts.target == ATTACHED;
     let mut checks = checks::safety_checks(&report, &coverage, contract, is_attached);
+    checks.extend(checks::security_checks(&report, &coverage, &facts));
     checks.extend(checks::liveness_checks(
         &facts,
         expect,
@@ -219,6 +226,7 @@ pub(crate) fn compute_verdict(
         outcome: Outcome::Pass,
         scenario: facts.scenario.clone(),
         target: facts.target.clone(),
+        secure: facts.secure,
         seed: facts.seed,
         violations: report.findings.iter().map(violation).collect(),
         totals: named(&report.totals),

@@ -2,7 +2,8 @@
 
 black_box.py LIBRARY BOOTSTRAP TOPIC
 
-A line `OP PARTITION PAYLOAD` (hexadecimal) is one record; the outcome is `OP ok OFFSET` or `OP error NAME`. The end of the
+The input begins with the TLS and SASL properties, as lines `NAME=VALUE`, and an empty line. After that, a line
+`OP PARTITION PAYLOAD` (hexadecimal) is one record; the outcome is `OP ok OFFSET` or `OP error NAME`. The end of the
 input ends the program, once every record has its outcome.
 """
 
@@ -12,6 +13,16 @@ import threading
 # After a longer wait, the outcome of a record is unknown.
 DELIVERY_MS = 20_000
 OUT = threading.Lock()
+# The names that kafka-python has for librdkafka's properties.
+KAFKA_PYTHON_NAMES = {
+    "ssl.ca.location": "ssl_cafile",
+    "ssl.certificate.location": "ssl_certfile",
+    "ssl.key.location": "ssl_keyfile",
+    "ssl.crl.location": "ssl_crlfile",
+    "sasl.mechanism": "sasl_mechanism",
+    "sasl.username": "sasl_plain_username",
+    "sasl.password": "sasl_plain_password",
+}
 
 
 def report(op, what, detail):
@@ -19,11 +30,11 @@ def report(op, what, detail):
         print(op, what, detail, flush=True)
 
 
-def librdkafka(bootstrap, topic, defaults=False):
+def librdkafka(bootstrap, topic, security, defaults=False):
     from confluent_kafka import Producer
 
     tuning = {} if defaults else {"message.timeout.ms": DELIVERY_MS, "linger.ms": 2}
-    producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, **tuning})
+    producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, **tuning, **security})
 
     def send(op, partition, payload):
         def on_delivery(error, message):
@@ -53,7 +64,7 @@ def librdkafka(bootstrap, topic, defaults=False):
     return send, finish
 
 
-def kafka_python(bootstrap, topic):
+def kafka_python(bootstrap, topic, security):
     from kafka import KafkaProducer
 
     producer = KafkaProducer(
@@ -64,6 +75,8 @@ def kafka_python(bootstrap, topic):
         request_timeout_ms=5_000,
         linger_ms=2,
         max_block_ms=DELIVERY_MS,
+        security_protocol=security.get("security.protocol", "plaintext").upper(),
+        **{theirs: security[name] for name, theirs in KAFKA_PYTHON_NAMES.items() if name in security},
     )
 
     def send(op, partition, payload):
@@ -89,7 +102,8 @@ def main():
         "librdkafka-defaults": lambda *arguments: librdkafka(*arguments, defaults=True),
         "kafka-python": kafka_python,
     }[library]
-    send, finish = make(bootstrap, topic)
+    security = dict(line.split("=", 1) for line in iter(lambda: sys.stdin.readline().rstrip("\n"), ""))
+    send, finish = make(bootstrap, topic, security)
     for line in sys.stdin:
         op, partition, payload = line.split()
         send(op, int(partition), bytes.fromhex(payload))

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::producer::payload;
 use super::{Clients, Progress, TOPIC, sleep_until};
 use crate::seed::Rng;
+use crate::target::NO_DNS;
 
 const PYTHON_PROGRAM: &str = include_str!("black_box.py");
 const JAVA_PROGRAM: &str = include_str!("BlackBox.java");
@@ -72,10 +73,8 @@ impl Library {
             )
             .map(drop)
         })?;
-        // No DNS server is reachable from inside a run, so each lookup would wait for its timeout.
-        let no_dns = "-Djdk.net.hosts.file=/etc/hosts";
         let class_path = format!("{}:{jars}", dir.display());
-        Ok(["java", "-Xmx256m", no_dns, "-cp", &class_path, "BlackBox"]
+        Ok(["java", "-Xmx256m", NO_DNS, "-cp", &class_path, "BlackBox"]
             .map(String::from)
             .to_vec())
     }
@@ -107,7 +106,19 @@ impl BlackBox {
         number: u32,
         command: &[String],
     ) -> io::Result<BlackBox> {
-        let bootstrap: Vec<String> = clients.bootstrap.iter().map(ToString::to_string).collect();
+        let bootstrap: Vec<&str> = clients
+            .bootstrap
+            .iter()
+            .map(|node| node.address.as_str())
+            .collect();
+        let user = &clients.bootstrap[0].user;
+        let properties = match library {
+            Library::Java => user
+                .credentials()
+                .java_properties()
+                .map_err(io::Error::other)?,
+            _ => user.librdkafka_properties(),
+        };
         let mut child = Command::new(&command[0])
             .args(&command[1..])
             .args([&bootstrap.join(","), TOPIC])
@@ -116,7 +127,9 @@ impl BlackBox {
             .stderr(Stdio::null())
             .spawn()?;
         let taken = child.stdin.take().zip(child.stdout.take());
-        let (input, output) = taken.expect("both pipes were requested");
+        let (mut input, output) = taken.expect("both pipes were requested");
+        // Unlike its arguments, a process's input is private. One that has already exited is reported at the end.
+        let _ = writeln!(input, "{}", properties.expose());
         Ok(BlackBox {
             proc: clients.journal.next_proc(),
             producer: FIRST_BLACK_BOX_PRODUCER + number,
@@ -226,6 +239,14 @@ fn send_all(
     Ok(())
 }
 
+/// Whether the name of a library's error says that its user was refused. Java has such a name for a failed TLS handshake
+/// too, which an expired certificate justifies.
+fn is_refusal(error: &str) -> bool {
+    let error = error.to_ascii_lowercase();
+    (error.contains("authentication") || error.contains("authorization"))
+        && !error.contains("sslauth")
+}
+
 /// Reads the outcome of each record from the process.
 struct OutcomeReader {
     clients: Clients,
@@ -242,7 +263,12 @@ impl OutcomeReader {
             let (Some(op), Some(outcome)) = (op, fields.next()) else {
                 continue;
             };
-            let offset = fields.next().and_then(|field| field.parse::<u64>().ok());
+            let detail = fields.next().unwrap_or_default();
+            let offset = detail.parse::<u64>().ok();
+            if is_refusal(detail) {
+                let text = format!("a black-box producer got {detail}");
+                self.clients.bootstrap[0].user.note_refusal(text);
+            }
             let opened = self.opened.try_iter().map(|open| (open.op, open));
             self.open.extend(opened);
             if let Some(open) = self.open.remove(&op) {

@@ -4,12 +4,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use chronik_check::history::{Action, FinalRead, Isolation, Poll, PollMode};
-use chronik_client::Connection;
 
 use super::auditor::{FETCH_BYTES, FETCH_TIMEOUT, FETCH_WAIT, runs_of};
 use super::router::Router;
 use super::{Clients, TOPIC, spawn};
-use crate::kafka::{EARLIEST, LATEST, error_code, fetch, list_offsets};
+use crate::kafka::{Connection, EARLIEST, LATEST, error_code, fetch, list_offsets};
 use crate::net::Network;
 use crate::seed::Rng;
 use std::sync::atomic::Ordering;

@@ -4,20 +4,18 @@
 //! read and a health report are never simultaneous, so one pair proves nothing: the record must stay unreadable, and
 //! the cluster healthy, in every sample for [`DURATION_MIN`], while no fault begins or ends.
 
-use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::Duration;
 
 use chronik_check::history::{Action, Invariant};
-use chronik_client::Connection;
 
 use super::auditor::{FETCH_TIMEOUT, FETCH_WAIT};
 use super::router::Router;
 use super::{Clients, TOPIC};
-use crate::kafka::{error_code, fetch};
+use crate::kafka::{Connection, error_code, fetch};
 use crate::seed::Rng;
-use crate::target::admin::health_reasons;
+use crate::target::admin::{AdminEndpoint, health_reasons};
 
 /// The name of the invariant in histories and reports.
 pub(crate) const HEALTHY_BUT_UNREADABLE: &str = "healthy-but-unreadable";
@@ -150,8 +148,8 @@ fn check_partition(clients: &Clients, sweep: &mut Sweep) -> Option<String> {
 }
 
 /// Returns the health reported by the first node that responds.
-fn is_healthy(admin: &[SocketAddr]) -> bool {
-    let reasons = admin.iter().copied().find_map(health_reasons);
+fn is_healthy(admin: &[AdminEndpoint]) -> bool {
+    let reasons = admin.iter().find_map(health_reasons);
     reasons.is_some_and(|reasons| reasons.is_empty())
 }
 

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use chronik_check::history::{
     Action, Commit, CommitEnd, FetchCommittedEnd, Isolation, Name, Outcome, Poll, PollMode,
 };
-use chronik_client::{ClientError, Connection};
+use chronik_client::ClientError;
 
 use super::auditor::{FETCH_BYTES, FETCH_TIMEOUT, runs_of};
 use super::router::Router;
 use super::{Clients, GROUP, TOPIC, sleep_until};
 use crate::kafka::{
-    Joined, commit_offsets, committed_offsets, connect, decode_assignment, encode_assignment,
+    Connection, Joined, commit_offsets, committed_offsets, decode_assignment, encode_assignment,
     error_code, fetch, find_coordinator, heartbeat, join_group, leave_group, sync_group,
 };
 use crate::seed::Rng;
@@ -103,11 +103,12 @@ impl Member {
     fn join(&mut self) -> Option<Session> {
         let mut order = self.clients.bootstrap.to_vec();
         self.rng.shuffle(&mut order);
-        let found = order.into_iter().find_map(|address| {
-            let mut connection = connect(address, CALL_TIMEOUT).ok()?;
-            find_coordinator(&mut connection, GROUP, CALL_TIMEOUT).ok()?
+        let found = order.into_iter().find_map(|node| {
+            let mut connection = node.connect(CALL_TIMEOUT).ok()?;
+            let found = find_coordinator(&mut connection, GROUP, CALL_TIMEOUT).ok()??;
+            Some(node.user.at(found.endpoint()))
         })?;
-        let mut coordinator = connect(found.address, CALL_TIMEOUT).ok()?;
+        let mut coordinator = found.connect(CALL_TIMEOUT).ok()?;
         let joined = self.join_with_member_id(&mut coordinator)?;
         let assignments = self.assign(&joined);
         let membership = (joined.generation, joined.member.as_str());

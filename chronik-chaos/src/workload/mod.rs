@@ -12,7 +12,6 @@ mod router;
 mod watcher;
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle, sleep};
@@ -33,9 +32,10 @@ pub(crate) use router::{cluster_view, replicas_on};
 use self::black_box::BlackBox;
 use self::member::{Behavior, Member};
 use crate::history::Journal;
-use crate::kafka::{connect, delete_topic, error_code};
+use crate::kafka::{Endpoint, delete_topic, error_code};
 use crate::net::Network;
 use crate::scenario::Workload;
+use crate::target::admin::AdminEndpoint;
 
 /// The one topic of a run.
 pub(crate) const TOPIC: &str = "chaos";
@@ -43,11 +43,14 @@ pub(crate) const TOPIC: &str = "chaos";
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The one consumer group of a run.
 pub(crate) const GROUP: &str = "chaos-group";
+/// The name of the invariant that an authentication or authorization error violates.
+pub(crate) const VALID_USER_REFUSED: &str = "valid-user-refused";
 
-/// Deletes the topic through the first of these addresses that succeeds; a missing topic counts as deleted.
-pub(crate) fn remove_topic(addresses: &[SocketAddr]) -> bool {
-    addresses.iter().any(|address| {
-        let removed = connect(*address, CALL_TIMEOUT)
+/// Deletes the topic through the first of these nodes that succeeds; a missing topic counts as deleted.
+pub(crate) fn remove_topic(nodes: &[Endpoint]) -> bool {
+    nodes.iter().any(|node| {
+        let removed = node
+            .connect(CALL_TIMEOUT)
             .and_then(|mut connection| delete_topic(&mut connection, TOPIC, CALL_TIMEOUT));
         matches!(
             removed,
@@ -60,9 +63,9 @@ pub(crate) fn remove_topic(addresses: &[SocketAddr]) -> bool {
 #[derive(Clone, Debug)]
 pub(crate) struct Clients {
     pub(crate) journal: Journal,
-    pub(crate) bootstrap: Arc<Vec<SocketAddr>>,
-    /// Admin addresses for health checks; empty unless the nodes are Chronik's.
-    pub(crate) admin: Vec<SocketAddr>,
+    pub(crate) bootstrap: Arc<Vec<Endpoint>>,
+    /// Admin ports for health checks; empty unless the nodes are Chronik's.
+    pub(crate) admin: Vec<AdminEndpoint>,
     pub(crate) contract: Contract,
     pub(crate) run: u64,
     pub(crate) seed: u64,
@@ -195,12 +198,12 @@ impl Load {
         }
         load.add_black_boxes(&workload, network)?;
         let nodes = Arc::clone(&load.clients.bootstrap);
-        for (node, address) in (1..).zip(nodes.iter()) {
-            let work = watcher::Watcher::new(load.clients.clone(), node, *address);
+        for (node, endpoint) in (1..).zip(nodes.iter()) {
+            let work = watcher::Watcher::new(load.clients.clone(), node, endpoint.clone());
             load.readers
                 .push(spawn("watcher", network, move || work.run())?);
             if workload.probe_end_offsets {
-                let work = offset_prober::OffsetProber::new(load.clients.clone(), *address);
+                let work = offset_prober::OffsetProber::new(load.clients.clone(), endpoint.clone());
                 load.readers
                     .push(spawn("offset prober", network, move || work.run())?);
             }

@@ -1,16 +1,14 @@
 //! Queries one node for the end offsets of all partitions, whether or not it leads them: a deposed leader that does not
 //! yet know about its successor must not return a stale end offset.
 
-use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::Duration;
 
 use chronik_check::history::{Action, ListOffsetsEnd};
-use chronik_client::Connection;
 
 use super::auditor::FETCH_TIMEOUT;
 use super::{Clients, TOPIC};
-use crate::kafka::{LATEST, connect, list_offsets};
+use crate::kafka::{Connection, Endpoint, LATEST, list_offsets};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const EVERY: Duration = Duration::from_millis(10);
@@ -20,15 +18,15 @@ const EVERY: Duration = Duration::from_millis(10);
 pub(super) struct OffsetProber {
     clients: Clients,
     proc: u32,
-    address: SocketAddr,
+    endpoint: Endpoint,
 }
 
 impl OffsetProber {
-    pub(super) fn new(clients: Clients, address: SocketAddr) -> OffsetProber {
+    pub(super) fn new(clients: Clients, endpoint: Endpoint) -> OffsetProber {
         OffsetProber {
             proc: clients.journal.next_proc(),
             clients,
-            address,
+            endpoint,
         }
     }
 
@@ -43,7 +41,7 @@ impl OffsetProber {
             sleep(EVERY);
             let connection = kept
                 .take()
-                .map_or_else(|| connect(self.address, CONNECT_TIMEOUT), Ok);
+                .map_or_else(|| self.endpoint.connect(CONNECT_TIMEOUT), Ok);
             kept = connection
                 .ok()
                 .and_then(|connection| self.query_end_offset(connection, partition));

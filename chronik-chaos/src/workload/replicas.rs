@@ -2,16 +2,14 @@
 
 use std::hash::{DefaultHasher, Hasher};
 use std::io;
-use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use chronik_check::history::{Action, FinalRead, LogDigest};
-use chronik_client::Connection;
 
 use super::auditor::{FETCH_BYTES, FETCH_TIMEOUT, FETCH_WAIT};
 use super::{Clients, TOPIC, spawn};
-use crate::kafka::{connect, error_code, fetch, metadata};
+use crate::kafka::{Connection, error_code, fetch, metadata};
 use crate::net::Network;
 
 /// A digest is recorded at every multiple of this many offsets.
@@ -22,15 +20,15 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub(crate) fn read_replicas(
     clients: &Clients,
     network: Option<&Network>,
-    nodes: &[(u32, SocketAddr)],
+    nodes: &[u32],
     reads: &[FinalRead],
     timeout: Duration,
 ) -> io::Result<Vec<String>> {
     let deadline = Instant::now() + timeout;
     let mut readers = Vec::new();
-    for (node, address) in nodes.iter().copied() {
+    for node in nodes.iter().copied() {
         let (clients, reads) = (clients.clone(), reads.to_vec());
-        let read = move || read_node(&clients, node, address, &reads, deadline);
+        let read = move || read_node(&clients, node, &reads, deadline);
         readers.push(spawn("replica", network, read)?);
     }
     let mut behind = Vec::new();
@@ -42,18 +40,13 @@ pub(crate) fn read_replicas(
 }
 
 /// One node's replicas, one after another.
-fn read_node(
-    clients: &Clients,
-    node: u32,
-    address: SocketAddr,
-    reads: &[FinalRead],
-    deadline: Instant,
-) -> Vec<String> {
+fn read_node(clients: &Clients, node: u32, reads: &[FinalRead], deadline: Instant) -> Vec<String> {
     let mut behind = Vec::new();
     for (partition, read) in (0..).zip(reads) {
         let mut replica = ReplicaDigest::new(read.start);
         while replica.next < read.end {
-            let outcome = connect(address, FETCH_TIMEOUT)
+            let outcome = clients.bootstrap[node as usize - 1]
+                .connect(FETCH_TIMEOUT)
                 .ok()
                 .and_then(|connection| replica.read_to_end(connection, (node, partition), read));
             match outcome {

@@ -1,13 +1,12 @@
 //! Finds the leader of a partition through Metadata requests, and keeps one connection to it.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_client::{ClientError, Connection, Metadata, Partition};
+use chronik_client::{ClientError, Metadata, Partition};
 
 use super::TOPIC;
-use crate::kafka::{connect, find_coordinator, metadata};
+use crate::kafka::{Connection, Endpoint, find_coordinator, metadata};
 use crate::scenario::Cluster;
 use crate::seed::Rng;
 
@@ -21,16 +20,19 @@ pub(crate) type LeaderConnection<'a> = (i32, &'a mut Connection);
 /// One client's view of its partition's leader.
 #[derive(Debug)]
 pub(crate) struct Router {
-    bootstrap: Arc<Vec<SocketAddr>>,
+    bootstrap: Arc<Vec<Endpoint>>,
     partition: i32,
     rng: Rng,
-    leader: Option<(i32, SocketAddr)>,
+    leader: Option<(i32, Endpoint)>,
     connection: Option<Connection>,
+    /// For Metadata requests, by node: a login for each would take more CPU time than the load.
+    lookups: Vec<Option<Connection>>,
 }
 
 impl Router {
-    pub(crate) fn new(bootstrap: Arc<Vec<SocketAddr>>, partition: i32, rng: Rng) -> Router {
+    pub(crate) fn new(bootstrap: Arc<Vec<Endpoint>>, partition: i32, rng: Rng) -> Router {
         Router {
+            lookups: bootstrap.iter().map(|_| None).collect(),
             bootstrap,
             partition,
             rng,
@@ -44,9 +46,10 @@ impl Router {
         if self.leader.is_none() {
             self.leader = self.find_leader();
         }
-        let (node, address) = self.leader?;
+        let (node, endpoint) = self.leader.as_ref()?;
+        let node = *node;
         if self.connection.is_none() {
-            match connect(address, CONNECT_TIMEOUT) {
+            match endpoint.connect(CONNECT_TIMEOUT) {
                 Ok(connection) => self.connection = Some(connection),
                 Err(failed) => {
                     self.leader = None;
@@ -67,38 +70,35 @@ impl Router {
 
     /// Whether nodes respond and none of them knows the partition.
     pub(crate) fn is_partition_unknown(&self) -> bool {
-        let views: Vec<Metadata> = self
-            .bootstrap
-            .iter()
-            .filter_map(|address| fetch_metadata(*address))
-            .collect();
+        let views: Vec<Metadata> = self.bootstrap.iter().filter_map(fetch_metadata).collect();
         let knows = |view: &Metadata| view.partition(TOPIC, self.partition).is_some();
         !views.is_empty() && !views.iter().any(knows)
     }
 
-    fn find_leader(&mut self) -> Option<(i32, SocketAddr)> {
-        let mut order: Vec<SocketAddr> = self.bootstrap.to_vec();
+    fn find_leader(&mut self) -> Option<(i32, Endpoint)> {
+        let mut order: Vec<usize> = (0..self.bootstrap.len()).collect();
         self.rng.shuffle(&mut order);
-        order.into_iter().find_map(|address| {
-            let view = fetch_metadata(address)?;
+        order.into_iter().find_map(|index| {
+            let endpoint = &self.bootstrap[index];
+            let view = fetch_metadata_reusing(&mut self.lookups[index], endpoint)?;
             let broker = view.leader(TOPIC, self.partition)?;
-            Some((broker.id, broker.address()?))
+            Some((broker.id, endpoint.user.at(broker.endpoint())))
         })
     }
 }
 
-fn fetch_metadata(address: SocketAddr) -> Option<Metadata> {
-    fetch_metadata_reusing(&mut None, address)
+fn fetch_metadata(endpoint: &Endpoint) -> Option<Metadata> {
+    fetch_metadata_reusing(&mut None, endpoint)
 }
 
 /// Requests metadata over a connection that is reused as long as it works.
 pub(super) fn fetch_metadata_reusing(
     kept: &mut Option<Connection>,
-    address: SocketAddr,
+    endpoint: &Endpoint,
 ) -> Option<Metadata> {
     let mut connection = match kept.take() {
         Some(connection) => connection,
-        None => connect(address, CONNECT_TIMEOUT).ok()?,
+        None => endpoint.connect(CONNECT_TIMEOUT).ok()?,
     };
     let view = metadata(&mut connection, TOPIC, METADATA_TIMEOUT).ok()?;
     *kept = Some(connection);
@@ -106,18 +106,16 @@ pub(super) fn fetch_metadata_reusing(
 }
 
 /// Number of the topic's replicas assigned to a node, according to the first node that responds.
-pub(crate) fn replicas_on(bootstrap: &[SocketAddr], node: u32) -> Option<usize> {
+pub(crate) fn replicas_on(bootstrap: &[Endpoint], node: u32) -> Option<usize> {
     let node = i32::try_from(node).ok()?;
-    let view = bootstrap
-        .iter()
-        .find_map(|address| fetch_metadata(*address))?;
+    let view = bootstrap.iter().find_map(fetch_metadata)?;
     let on_it = |partition: &&Partition| partition.replicas.contains(&node);
     Some(view.partitions(TOPIC).iter().filter(on_it).count())
 }
 
 /// The cluster as clients see it, according to the first node that responds and knows leaders.
 pub(crate) fn cluster_view(
-    bootstrap: &[SocketAddr],
+    bootstrap: &[Endpoint],
     partitions: u32,
     group: Option<&str>,
 ) -> Cluster {
@@ -126,8 +124,8 @@ pub(crate) fn cluster_view(
         leaders: vec![None; partitions as usize],
         ..Cluster::default()
     };
-    for address in bootstrap {
-        let Some(view) = fetch_metadata(*address) else {
+    for endpoint in bootstrap {
+        let Some(view) = fetch_metadata(endpoint) else {
             continue;
         };
         cluster.metadata_leader = node_number(view.controller);
@@ -145,10 +143,10 @@ pub(crate) fn cluster_view(
         }
     }
     if let Some(group) = group {
-        cluster.coordinator = bootstrap.iter().find_map(|address| {
-            let mut connection = connect(*address, CONNECT_TIMEOUT).ok()?;
+        cluster.coordinator = bootstrap.iter().find_map(|endpoint| {
+            let mut connection = endpoint.connect(CONNECT_TIMEOUT).ok()?;
             let found = find_coordinator(&mut connection, group, METADATA_TIMEOUT).ok()??;
-            u32::try_from(found.node).ok()
+            u32::try_from(found.id).ok()
         });
     }
     cluster

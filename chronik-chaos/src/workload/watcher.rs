@@ -2,15 +2,14 @@
 //! violation, and the time to the next leader is measured separately.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::Duration;
 
 use chronik_check::history::{Action, LeaderView, RaftStatus};
-use chronik_client::Connection;
 
 use super::router::fetch_metadata_reusing;
 use super::{Clients, TOPIC};
+use crate::kafka::{Connection, Endpoint};
 
 const EVERY: Duration = Duration::from_millis(50);
 
@@ -20,16 +19,16 @@ pub(super) struct Watcher {
     clients: Clients,
     proc: u32,
     node: u32,
-    address: SocketAddr,
+    endpoint: Endpoint,
 }
 
 impl Watcher {
-    pub(super) fn new(clients: Clients, node: u32, address: SocketAddr) -> Watcher {
+    pub(super) fn new(clients: Clients, node: u32, endpoint: Endpoint) -> Watcher {
         Watcher {
             proc: clients.journal.next_proc(),
             clients,
             node,
-            address,
+            endpoint,
         }
     }
 
@@ -38,7 +37,7 @@ impl Watcher {
         let mut known: BTreeMap<i32, (Option<i32>, i32)> = BTreeMap::new();
         while !self.clients.progress.readers_stop() {
             sleep(EVERY);
-            let Some(view) = fetch_metadata_reusing(&mut connection, self.address) else {
+            let Some(view) = fetch_metadata_reusing(&mut connection, &self.endpoint) else {
                 continue;
             };
             let mut changed = Vec::new();

@@ -1,0 +1,187 @@
+//! Connections with a user's credentials, which remember if the cluster refuses that user.
+
+use std::fmt::Display;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use chronik_client::ClientError;
+use chronik_security::Secret;
+use chronik_security::credentials::{Connector, Credentials};
+use chronik_security::tls::TlsError;
+use kafka_protocol::messages::ApiVersionsRequest;
+use kafka_protocol::protocol::Request;
+
+use super::error_code;
+
+/// Part of every message about a certificate that has run out, on either side of a connection.
+pub(crate) const EXPIRED: &str = "expired";
+const CLIENT_ID: &str = "chronik-chaos";
+/// Added to a connect timeout for the four round trips of TLS and SCRAM, and for hashing the password.
+const LOGIN_TIMEOUT: Duration = Duration::from_millis(500);
+const SERVING_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Credentials for Kafka listeners; the default is plaintext. Clones share their first refusal.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct User {
+    connector: Connector,
+    refusal: Arc<Refusal>,
+}
+
+#[derive(Debug, Default)]
+struct Refusal {
+    text: OnceLock<String>,
+    is_taken: AtomicBool,
+}
+
+/// A Kafka listener, and the user that connects to it.
+#[derive(Clone, Debug)]
+pub(crate) struct Endpoint {
+    /// `HOST:PORT`; TLS verifies the host as it is written here.
+    pub(crate) address: String,
+    pub(crate) user: User,
+}
+
+#[derive(Debug)]
+pub(crate) struct Connection {
+    client: chronik_client::Connection,
+    endpoint: Endpoint,
+}
+
+impl User {
+    pub(crate) fn new(credentials: Credentials) -> Result<User, TlsError> {
+        Ok(User {
+            connector: Connector::new(credentials)?,
+            refusal: Arc::default(),
+        })
+    }
+
+    pub(crate) fn credentials(&self) -> &Credentials {
+        self.connector.credentials()
+    }
+
+    /// The credentials as lines `NAME=VALUE`.
+    pub(crate) fn librdkafka_properties(&self) -> Secret {
+        let properties = self.credentials().kafka_properties();
+        let lines = properties
+            .iter()
+            .flat_map(|(name, value)| [*name, "=", value.expose(), "\n"]);
+        Secret::new(lines.collect::<String>())
+    }
+
+    pub(crate) fn at(&self, address: impl Display) -> Endpoint {
+        Endpoint {
+            address: address.to_string(),
+            user: self.clone(),
+        }
+    }
+
+    /// The same credentials, for requests that may be refused.
+    pub(super) fn expecting_refusals(&self) -> User {
+        User {
+            connector: self.connector.clone(),
+            refusal: Arc::default(),
+        }
+    }
+
+    pub(crate) fn note_refusal(&self, text: String) {
+        _ = self.refusal.text.set(text);
+    }
+
+    /// Returns the first refusal, once.
+    pub(crate) fn take_refusal(&self) -> Option<String> {
+        let text = self.refusal.text.get()?;
+        (!self.refusal.is_taken.swap(true, Ordering::Relaxed)).then(|| text.clone())
+    }
+}
+
+impl Endpoint {
+    /// Connects from the calling thread's network namespace, and logs in.
+    pub(crate) fn connect(&self, mut timeout: Duration) -> Result<Connection, ClientError> {
+        if *self.user.credentials() != Credentials::default() {
+            timeout += LOGIN_TIMEOUT;
+        }
+        let connector = &self.user.connector;
+        let client =
+            chronik_client::Connection::open_with(&self.address, CLIENT_ID, timeout, connector);
+        Ok(Connection {
+            client: client.inspect_err(|error| self.observe_error(error))?,
+            endpoint: self.clone(),
+        })
+    }
+
+    /// Whether the node responds to ApiVersions, which needs no login and so no quorum.
+    pub(crate) fn is_serving(&self) -> bool {
+        let user = User {
+            connector: self.user.connector.without_login(),
+            refusal: Arc::default(),
+        };
+        let request = ApiVersionsRequest::default();
+        user.at(&self.address)
+            .connect(SERVING_TIMEOUT)
+            .and_then(|mut connection| connection.call(0, &request, SERVING_TIMEOUT))
+            .is_ok_and(|response| response.error_code == error_code::NONE)
+    }
+
+    /// A connection that is lost, even during the handshake or the login, is not a refusal.
+    fn observe_error(&self, error: &ClientError) {
+        let is_refusal = match error {
+            ClientError::Authentication(_) => true,
+            // Only a fault lets a certificate run out.
+            ClientError::Tls(text) => !text.contains(EXPIRED),
+            _ => false,
+        };
+        if is_refusal {
+            self.user.note_refusal(format!("{}: {error}", self.address));
+        }
+    }
+}
+
+impl Connection {
+    pub(super) fn call<R: Request>(
+        &mut self,
+        version: i16,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<R::Response, ClientError> {
+        self.exchange(|client| client.call(version, request, timeout))
+    }
+
+    pub(super) fn exchange<T>(
+        &mut self,
+        request: impl FnOnce(&mut chronik_client::Connection) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        request(&mut self.client).inspect_err(|error| self.endpoint.observe_error(error))
+    }
+
+    /// Returns the error code of a response, after noting it if it denies the request.
+    pub(super) fn observe(&self, code: i16) -> i16 {
+        if error_code::AUTHORIZATION_FAILED.contains(&code) {
+            let Endpoint { address, user } = &self.endpoint;
+            user.note_refusal(format!("{address}: authorization failed with error {code}"));
+        }
+        code
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    #[test]
+    fn only_the_first_refusal_is_reported_and_a_lost_connection_is_none() {
+        let user = User::default();
+        let node = user.at("node:1");
+        node.observe_error(&ClientError::NotSent(io::ErrorKind::UnexpectedEof.into()));
+        node.observe_error(&ClientError::Tls(format!("the certificate {EXPIRED}")));
+        user.expecting_refusals().note_refusal("too early".into());
+        assert_eq!(user.take_refusal(), None);
+        node.observe_error(&ClientError::Authentication("first".into()));
+        node.observe_error(&ClientError::Tls("second".into()));
+        let expected = "node:1: authentication failed: first";
+        assert_eq!(user.take_refusal().as_deref(), Some(expected));
+        assert_eq!(user.take_refusal(), None);
+    }
+}
