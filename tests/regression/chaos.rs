@@ -1,11 +1,11 @@
 //! The chaos tool against this checkout's server: its scenarios pass, and it leaves nothing behind when it is killed.
 
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 use std::{fs, io};
 
-use chronik_local::{ChronikOptions, wait};
+use chronik_local::{ChronikOptions, Security, SecurityLevel, wait};
 use serde_json::Value;
 
 use crate::support::{chaos, server, test_dir};
@@ -54,6 +54,29 @@ step = [
   { at = "500ms", fault = "probe", target = "n2", with = { request = "create_topic", timeout = "2m" } },
   { at = "2s", fault = "cold_start", target = "all", with = { delay = "200ms", timeout = "1m" } },
 ]
+expect = { acked_min = 1 }
+"#;
+
+/// The faults imply `--secure`.
+const SECURED: &str = r#"
+name = "secured"
+duration = "6s"
+cluster = { partitions = 2 }
+workload = { rate = 100, group = 1 }
+step = [
+  { id = "expired", at = "500ms", fault = "expired_cert", target = "n1", for = "100ms" },
+  { after = "expired.healed", fault = "rotate_certs", target = "all", with = { ca = true } },
+  { at = "2s", fault = "revoke_user", target = "n2" },
+  { at = "4s", fault = "kill", target = "n3", for = "100ms" },
+]
+expect = { acked_min = 1 }
+"#;
+
+const ATTACHED: &str = r#"
+name = "attached"
+duration = "1s"
+cluster = { nodes = 1, partitions = 1, rf = 1, min_isr = 1 }
+workload = { rate = 100 }
 expect = { acked_min = 1 }
 "#;
 
@@ -116,6 +139,98 @@ fn nodes_listen_before_a_quorum_exists_and_serve_after_a_cold_start() {
     let file = dir.path().join("short-cold-start.toml");
     fs::write(&file, COLD_START).unwrap();
     passes(&["run", &file.display().to_string()]);
+}
+
+#[test]
+fn a_secured_run_passes_and_leaves_no_password_or_key() {
+    let dir = test_dir();
+    let (file, runs) = (dir.path().join("secured.toml"), dir.path().join("runs"));
+    fs::write(&file, SECURED).unwrap();
+    let mut tool = Command::new(chaos());
+    tool.arg("run").arg(&file).args(["--seed", "7"]);
+    tool.arg("--server").arg(server()).arg("--out").arg(&runs);
+    let mut tool = tool
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let run = runs.join("secured-7");
+    // The schedule appears with the first fault, when all processes run.
+    let seen = wait::until("the first fault", BOUND * 3, || {
+        let has_ended = tool.try_wait().unwrap().is_some();
+        (has_ended || run.join("schedule.jsonl").exists()).then(|| {
+            let read = |name: &str| fs::read_to_string(run.join("secrets").join(name));
+            (
+                read("admin.password"),
+                read("workload.properties"),
+                command_lines(),
+            )
+        })
+    });
+    let output = tool.wait_with_output().unwrap();
+    assert_passed(&output, &runs);
+    let (admin, workload, command_lines) = seen.unwrap();
+    let (admin, workload) = (admin.unwrap(), workload.unwrap());
+    let (_, workload) = workload.split_once("sasl.password=").unwrap();
+    for password in [admin.trim(), workload.trim()] {
+        assert!(!printed(&output).contains(password) && !command_lines.contains(password));
+        assert_in_no_file(&runs, password);
+    }
+    assert_in_no_file(&runs, "PRIVATE KEY");
+    let report = fs::read_to_string(run.join("report.html")).unwrap();
+    assert!(report.contains(">held<td>valid-user-refused<"), "{report}");
+    // A replay reads its plan.
+    let plan: Value = serde_json::from_slice(&fs::read(run.join("plan.json")).unwrap()).unwrap();
+    assert_eq!(plan["scenario"]["cluster"]["secure"], true);
+}
+
+#[test]
+fn a_secured_cluster_is_attached_with_a_properties_file() {
+    let dir = test_dir();
+    let security = Security::open(&dir.path().join("certs"), SecurityLevel::Full).unwrap();
+    let options = ChronikOptions::new(server(), dir.path()).secured(&security);
+    let mut cluster = options.cluster(1).unwrap();
+    cluster.start().unwrap();
+    let [scenario, config, runs] =
+        ["attached.toml", "client.properties", "runs"].map(|name| dir.path().join(name));
+    fs::write(&scenario, ATTACHED).unwrap();
+    let run_with = |password: &str| {
+        let ca = security.ca();
+        let properties = format!(
+            "security.protocol=sasl_ssl\nssl.ca.location={}\nsasl.mechanism=SCRAM-SHA-256\nsasl.username=admin\nsasl.password={password}\n",
+            ca.display()
+        );
+        fs::write(&config, properties).unwrap();
+        let mut tool = Command::new(chaos());
+        tool.arg("run").arg(&scenario).arg("--out").arg(&runs);
+        tool.arg("--target")
+            .arg(format!("attach:{}", cluster.bootstrap()));
+        let output = tool.arg("--client-config").arg(&config).output().unwrap();
+        assert!(!printed(&output).contains(password));
+        assert_in_no_file(&runs, password);
+        output
+    };
+    assert_passed(&run_with(security.password().expose()), &runs);
+    let refused = printed(&run_with("a-wrong-password"));
+    assert!(refused.contains("authentication failed"), "{refused}");
+    cluster.stop().unwrap();
+}
+
+#[test]
+fn a_run_that_cannot_be_secured_says_so() {
+    let attach = ["run", "healthy", "--target", "attach:localhost:1"];
+    for arguments in [&attach[..], &["drill", "rolling-upgrade"]] {
+        let dir = test_dir();
+        let mut tool = Command::new(chaos());
+        tool.args(arguments)
+            .arg("--secure")
+            .arg("--out")
+            .arg(dir.path());
+        let output = tool.arg("--server").arg(server()).output().unwrap();
+        let printed = printed(&output);
+        assert_eq!(output.status.code(), Some(2), "{printed}");
+        assert!(printed.contains("cannot run secured"), "{printed}");
+    }
 }
 
 #[test]
@@ -232,13 +347,12 @@ fn passes(arguments: &[&str]) {
 fn assert_success(command: &mut Command, dir: &Path) {
     command.arg("--server").arg(server());
     command.arg("--out").arg(dir.join("runs"));
-    let output = command.output().unwrap();
-    let is_excused = output.status.code() == Some(INCONCLUSIVE) && was_stalled(&dir.join("runs"));
-    assert!(
-        output.status.success() || is_excused,
-        "{}",
-        printed(&output)
-    );
+    assert_passed(&command.output().unwrap(), &dir.join("runs"));
+}
+
+fn assert_passed(output: &Output, runs: &Path) {
+    let is_excused = output.status.code() == Some(INCONCLUSIVE) && was_stalled(runs);
+    assert!(output.status.success() || is_excused, "{}", printed(output));
 }
 
 /// Whether the single run's only problem is that the machine stalled the tool itself.
@@ -253,6 +367,26 @@ fn was_stalled(runs: &Path) -> bool {
     };
     let mut doubts = result["inconclusive_reasons"].as_array().unwrap().iter();
     doubts.all(|doubt| doubt.to_string().contains("itself was stalled"))
+}
+
+fn assert_in_no_file(dir: &Path, secret: &str) {
+    let mut grep = Command::new("grep");
+    grep.args([
+        "--recursive",
+        "--files-with-matches",
+        "--fixed-strings",
+        "--",
+    ]);
+    let output = grep.arg(secret).arg(dir).output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{}", printed(&output));
+}
+
+/// The arguments of all processes of this machine.
+fn command_lines() -> String {
+    let processes = fs::read_dir("/proc").unwrap().flatten();
+    let lines =
+        processes.filter_map(|process| fs::read_to_string(process.path().join("cmdline")).ok());
+    lines.collect()
 }
 
 fn printed(output: &Output) -> String {

@@ -59,6 +59,7 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("slow-disk", 10, "{bin}/chronik-chaos run hung-disk-requests --server {server} --resume --out {out}"),
     Step::released("topic-creation", 10, "{bin}/chronik-chaos run topic-creation --server {server} --resume --out {out}"),
     Step::released("chaos-pr", 45, "{bin}/chronik-chaos run --suite pr --sample {share} --server {server} --resume --out {out}"),
+    Step::released("chaos-pr-secure", 45, "{bin}/chronik-chaos run --suite pr --secure --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-nightly", 75, "{bin}/chronik-chaos run --suite nightly --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-single", 15, "{bin}/chronik-chaos run --suite single --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-failover", 30, "{bin}/chronik-chaos run --suite failover --sample {share} --server {server} --resume --out {out}"),
