@@ -378,6 +378,80 @@ tests:
           - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
           - { labels: '{cluster="b", instance="b1", severity="warning"}', value: 1 }
 
+  # One port of a1 has 29 days left, b1 has 6 days, and c1 31. d1 is renewed in time.
+  - name: ChronikCertificateExpiring
+    interval: 15s
+    input_series:
+      - { series: 'chronik_tls_certificate_expiry_timestamp_seconds{cluster="a", instance="a1", listener="peer"}', values: 2505600+0x40 }
+      - { series: 'chronik_tls_certificate_expiry_timestamp_seconds{cluster="a", instance="a1", listener="admin"}', values: 31536000+0x40 }
+      - { series: 'chronik_tls_certificate_expiry_timestamp_seconds{cluster="b", instance="b1", listener="peer"}', values: 518400+0x40 }
+      - { series: 'chronik_tls_certificate_expiry_timestamp_seconds{cluster="c", instance="c1", listener="peer"}', values: 2678400+0x40 }
+      - { series: 'chronik_tls_certificate_expiry_timestamp_seconds{cluster="d", instance="d1", listener="peer"}', values: 2505600+0x10 31536000+0x30 }
+    promql_expr_test:
+      - expr: &CertificateExpiring sum without (alertname, alertstate) (ALERTS{alertname="ChronikCertificateExpiring", alertstate="firing"})
+        eval_time: 45s
+        exp_samples: []
+      - expr: *CertificateExpiring
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
+          - { labels: '{cluster="b", instance="b1", severity="warning"}', value: 1 }
+          - { labels: '{cluster="b", instance="b1", severity="critical"}', value: 1 }
+
+  # b1 gets its key a minute after its certificate.
+  - name: ChronikTlsReloadRefused
+    interval: 15s
+    input_series:
+      - { series: 'chronik_tls_refused_ports{cluster="a", instance="a1"}', values: 3+0x40 }
+      - { series: 'chronik_tls_refused_ports{cluster="a", instance="a2"}', values: 0+0x40 }
+      - { series: 'chronik_tls_refused_ports{cluster="b", instance="b1"}', values: 3+0x3 0+0x36 }
+    promql_expr_test:
+      - expr: &TlsReloadRefused sum without (alertname, alertstate) (ALERTS{alertname="ChronikTlsReloadRefused", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: *TlsReloadRefused
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
+
+  # The nodes of a add up to 16 a minute. b has 8, and c one burst.
+  - name: ChronikFailedLogins
+    interval: 15s
+    input_series:
+      - { series: 'chronik_auth_failed_logins_total{cluster="a", instance="a1"}', values: 0+2x40 }
+      - { series: 'chronik_auth_failed_logins_total{cluster="a", instance="a2"}', values: 0+2x40 }
+      - { series: 'chronik_auth_failed_logins_total{cluster="b", instance="b1"}', values: 0+2x40 }
+      - { series: 'chronik_auth_failed_logins_total{cluster="c", instance="c1"}', values: 0+0x4 500+0x35 }
+    promql_expr_test:
+      - expr: &FailedLogins sum without (alertname, alertstate) (ALERTS{alertname="ChronikFailedLogins", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: *FailedLogins
+        eval_time: 7m
+        exp_samples:
+          - { labels: '{cluster="a", severity="warning"}', value: 1 }
+
+  # a1 drops one event, and b1 refuses one change. c1 did both long ago, and restarts.
+  - name: ChronikAuditOverflow
+    interval: 15s
+    input_series:
+      - { series: 'chronik_audit_events_dropped_total{cluster="a", instance="a1"}', values: 0+0x8 1+0x60 }
+      - { series: 'chronik_audit_refused_changes_total{cluster="b", instance="b1"}', values: 0+0x8 1+0x60 }
+      - { series: 'chronik_audit_events_dropped_total{cluster="c", instance="c1"}', values: 7+0x8 0+0x60 }
+      - { series: 'chronik_audit_refused_changes_total{cluster="c", instance="c1"}', values: 7+0x8 0+0x60 }
+    promql_expr_test:
+      - expr: &AuditOverflow sum without (alertname, alertstate) (ALERTS{alertname="ChronikAuditOverflow", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: *AuditOverflow
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
+          - { labels: '{cluster="b", instance="b1", severity="critical"}', value: 1 }
+      - expr: *AuditOverflow
+        eval_time: 13m
+        exp_samples: []
+
   # a1 is ahead and b1 behind. c1 is almost right, and d1 only responds slowly.
   - name: ChronikClockSkew
     interval: 15s

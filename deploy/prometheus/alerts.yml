@@ -287,6 +287,78 @@ groups:
             `chronikctl snapshot create` to see the error.
           runbook: docs/monitoring.md#old-snapshot
 
+      # --- Security ---
+
+      - alert: ChronikCertificateExpiring
+        expr: min by (cluster, instance) (chronik_tls_certificate_expiry_timestamp_seconds) - time() < 30 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A certificate expires within 30 days
+          description: >-
+            The certificate of {{ $labels.instance }}, or its CA, has {{ $value | humanizeDuration }} left. Run
+            `chronikctl doctor` for the ports, and renew it.
+          runbook: docs/runbooks/certificates.md
+
+      - alert: ChronikCertificateExpiring
+        expr: min by (cluster, instance) (chronik_tls_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A certificate expires within 7 days
+          description: >-
+            The certificate of {{ $labels.instance }}, or its CA, has {{ $value | humanizeDuration }} left. After that,
+            clients and other nodes cannot connect to it. Renew it now.
+          runbook: docs/runbooks/certificates.md
+
+      - alert: ChronikTlsReloadRefused
+        expr: max by (cluster, instance) (chronik_tls_refused_ports) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node has refused its changed TLS files
+          description: >-
+            {{ $labels.instance }} still uses the previous files, and would not start again. Run `chronikctl doctor` for
+            the reason.
+          runbook: docs/runbooks/certificates.md
+
+      - alert: ChronikFailedLogins
+        expr: sum by (cluster) (rate(chronik_auth_failed_logins_total[2m])) * 60 > 10
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: More than ten logins fail per minute
+          description: >-
+            {{ $value | humanize }} logins fail per minute. The events `login_failed` of the audit log have the users and
+            their addresses.
+          runbook: docs/monitoring.md#failed-logins
+
+      - alert: ChronikAuditOverflow
+        expr: sum by (cluster, instance) (increase(chronik_audit_events_dropped_total[10m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: A node has dropped audit events
+          description: >-
+            The audit log of {{ $labels.instance }} lacks denials, failed logins or other events that change nothing.
+            Look for a slow disk, or a blocked reader of the node's log.
+          runbook: docs/monitoring.md#audit-overflow
+
+      - alert: ChronikAuditOverflow
+        expr: sum by (cluster, instance) (increase(chronik_audit_refused_changes_total[10m])) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: A node refuses changes because it cannot write its audit log
+          description: >-
+            {{ $labels.instance }} refuses to change topics, configs, users and ACLs while its audit queue is full. Look
+            for a hung disk, or a blocked reader of the node's log.
+          runbook: docs/monitoring.md#audit-overflow
+
       # --- Hosts and versions ---
 
       - alert: ChronikClockSkew

@@ -15,6 +15,10 @@ alerting:
 scrape_configs:
   # The rules and dashboards need this job name and the label `cluster`.
   - job_name: chronik
+    # For a secured cluster, uncomment these lines; `admin.metrics_open` makes the last one unnecessary.
+    # scheme: https
+    # tls_config: { ca_file: /etc/prometheus/chronik-ca.crt }
+    # authorization: { credentials_file: /etc/prometheus/chronik-token }
     static_configs:
       # One entry per cluster, with the `admin.listen` address of every node.
       - targets: ["chronik-1:9292", "chronik-2:9292", "chronik-3:9292"]

@@ -4,7 +4,7 @@
 //! code other than success. The commands after the heading `Afterwards` are run once the fault is healed.
 //! A line `# in the drill, type: wipe 3` is typed into the drill, and stands for an action on a node's host.
 //!
-//! The prompt `$` is the operator's machine, and `node2$` a shell on the host of node 2.
+//! The prompt `$` is the operator's machine, and `node2$` a shell on the host of node 2, which is named `chronik-2`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -51,6 +51,8 @@ pub(crate) struct Drill {
     pub(crate) admin: Vec<String>,
     kafka: Vec<String>,
     logs: Vec<PathBuf>,
+    /// The directory with the certificates and passwords of a secured cluster.
+    pub(crate) credentials: Option<PathBuf>,
 }
 
 #[test]
@@ -143,6 +145,12 @@ fn a_skewed_clock() {
 #[ignore = "full: runbook drill"]
 fn a_cold_start_that_does_not_finish() {
     follow("cold-start");
+}
+
+#[test]
+#[ignore = "full: runbook drill"]
+fn an_expiring_and_a_refused_certificate() {
+    follow("certificates");
 }
 
 /// No runbook is missing from these tests or from the runbook index.
@@ -260,6 +268,7 @@ impl Drill {
             admin: Vec::new(),
             kafka: Vec::new(),
             logs: Vec::new(),
+            credentials: None,
         };
         for line in drill.lines_until("ready") {
             let words: Vec<&str> = line.split(' ').collect();
@@ -277,6 +286,15 @@ impl Drill {
                 drill.logs.push(log.join(" ").into());
                 drill.kafka.push(kafka.to_owned());
                 drill.admin.push(admin.to_owned());
+            }
+            if let Some(credentials) = line.strip_prefix("credentials ").map(Path::new) {
+                // The operator has the CA where `chronikctl cert create-ca` puts it.
+                for (file, folder) in [("ca.crt", "certs"), ("ca.key", "private")] {
+                    let folder = dir.path().join(folder);
+                    fs::create_dir(&folder).unwrap();
+                    fs::copy(credentials.join(file), folder.join(file)).unwrap();
+                }
+                drill.credentials = Some(credentials.to_owned());
             }
         }
         drill
@@ -318,15 +336,36 @@ impl Drill {
         }
     }
 
-    /// Builds the command as an operator types it, adding the cluster addresses that a context would supply.
-    fn typed(&self, line: &str, dir: &TestDir) -> Command {
-        let mut words = line.split(' ');
+    /// Builds the command as an operator types it, adding the addresses and the login that a context would supply.
+    pub(crate) fn typed(&self, line: &str, dir: &TestDir) -> Command {
+        if let Some((files, _)) = line
+            .strip_prefix("scp ")
+            .and_then(|rest| rest.rsplit_once(' '))
+        {
+            let mut copy = Command::new("cp");
+            copy.current_dir(dir.path()).args(files.split(' '));
+            copy.arg(self.credentials.as_ref().expect("a secured cluster"));
+            return copy;
+        }
+        let mut words = line.split(' ').map(|word| self.host(word).unwrap_or(word));
         assert_eq!(words.next(), Some("chronikctl"), "{line}");
         let mut typed = command(dir);
         typed.args(["--admin", &self.admin.join(",")]);
         typed.args(["--server", &self.kafka.join(",")]);
+        if let Some(credentials) = &self.credentials {
+            let password = credentials.join("admin.password");
+            typed.current_dir(dir.path());
+            typed.args(["--tls-ca", "certs/ca.crt", "--sasl-user", "admin"]);
+            typed.arg(format!("--password-from=file:{}", password.display()));
+        }
         typed.args(words.filter(|word| !word.is_empty()));
         typed
+    }
+
+    /// The IP address for a host name like `chronik-2`.
+    fn host(&self, name: &str) -> Option<&str> {
+        let node: usize = name.strip_prefix("chronik-")?.parse().ok()?;
+        Some(self.kafka[node - 1].rsplit_once(':')?.0)
     }
 
     /// Builds a shell command, with the node's settings, data directory and log in place of those of an installation.

@@ -18,6 +18,8 @@ pub(crate) const EXPIRED_CERTIFICATE_LOADED: &str = "expired-certificate-loaded"
 /// Allows for a node that has just started, or that has to notice new files by itself.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// A certificate for this long is there to cause warnings, and need not run out.
+const OUTLASTS_RUN: Duration = Duration::from_hours(24);
 
 pub(super) fn rotate(world: &mut World, active: &mut Active) {
     active.proof = Some(match active.with.ca {
@@ -107,7 +109,11 @@ pub(super) fn renew(world: &mut World, active: &Active) -> Result<Option<Proof>,
         let connected = world.on_client_host(|_| endpoint.connect(CONNECT_TIMEOUT));
         let has_run_out =
             matches!(connected, Err(ClientError::Tls(text)) if text.contains(EXPIRED));
-        if active.with.delay.is_some() {
+        if active
+            .with
+            .delay
+            .is_some_and(|delay| delay.0 < OUTLASTS_RUN)
+        {
             proofs.push(match has_run_out {
                 true => Ok(format!("clients refused n{number} when it ran out")),
                 false => Err(format!("clients did not refuse n{number}")),

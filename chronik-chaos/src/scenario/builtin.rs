@@ -78,6 +78,7 @@ builtin! {
     "failover-isolate",
     "failover-cut",
     "failover-restart",
+    "drill-certificates",
     "drill-clock-skew",
     "drill-cold-start",
     "drill-damaged-log",

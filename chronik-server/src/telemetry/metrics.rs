@@ -92,6 +92,8 @@ metrics_table! {
         reloads: Counter = "chronik_tls_reloads_total";
         /// Times that a port refused changed certificate files and kept the previous ones.
         reload_failures: Counter = "chronik_tls_reload_failures_total";
+        /// Ports whose files on disk are refused now; the node would not start with them.
+        refused_ports: Gauge = "chronik_tls_refused_ports";
         /// Handshakes of incoming connections that failed or timed out; all Kafka listeners count as `kafka`.
         handshake_failures: Family<Listener, Counter> = "chronik_tls_handshake_failures_total";
     }

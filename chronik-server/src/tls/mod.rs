@@ -104,7 +104,7 @@ impl Tls {
             audit,
             metrics,
         }));
-        tls.publish_expiry();
+        tls.publish_status();
         Ok(tls)
     }
 
@@ -143,7 +143,7 @@ impl Tls {
                 result: tls.reload_port(port),
             });
             let reloads = reloads.collect();
-            tls.publish_expiry();
+            tls.publish_status();
             reloads
         };
         tokio::task::spawn_blocking(reload)
@@ -199,9 +199,13 @@ impl Tls {
         }
     }
 
-    fn publish_expiry(&self) {
-        let series = self.certificates().into_iter();
-        let series = series.map(|status| {
+    fn publish_status(&self) {
+        let certificates = self.certificates();
+        let refused = certificates
+            .iter()
+            .filter(|status| status.refused.is_some());
+        self.0.metrics.tls.refused_ports.set_len(refused.count());
+        let series = certificates.into_iter().map(|status| {
             (
                 ListenerLabels {
                     listener: status.port,

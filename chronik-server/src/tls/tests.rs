@@ -158,12 +158,14 @@ async fn bad_files_are_refused_once_and_the_previous_ones_stay() {
     }
     assert_eq!(two.metrics.tls.reload_failures.get(), 1);
     assert!(two.tls.certificates()[0].refused.is_some());
+    assert!(two.metrics.tls.refused_ports.get() > 0);
     assert!(one.dial(&two, Some(2)).await.0.is_ok());
 
     ca.issue(two.dir.path(), 2, 20);
     assert_eq!(two.reload().await, Ok(true));
     let after = two.tls.certificates().remove(0);
     assert!(after.expires_at_s > before && after.refused.is_none());
+    assert_eq!(two.metrics.tls.refused_ports.get(), 0);
     let series = format!("_seconds{{listener=\"peer\"}} {}\n", after.expires_at_s);
     assert!(two.metrics.render().contains(&series));
 }

@@ -5,10 +5,11 @@ use std::fs;
 use chronik_local::workspace_dir;
 
 use super::read;
-use super::stack::{FAST, Stack};
+use super::stack::{FAST, Login, Stack};
 use crate::chaos::can_inject_disk_faults;
+use crate::ctl::run;
 use crate::runbooks::Drill;
-use crate::support::{chaos_server, server, test_dir};
+use crate::support::{TestDir, chaos_server, server, test_dir};
 
 enum Needs {
     Nothing,
@@ -32,6 +33,7 @@ macro_rules! drills {
 }
 
 drills! {
+    certificates: Nothing, [ChronikCertificateExpiring, ChronikTlsReloadRefused], [];
     clock_skew: FailPoints, [ChronikClockSkew], [];
     cluster_down: Nothing, [ChronikNodeDown, ChronikNoMetadataLeader], [ChronikOfflinePartitions];
     cold_start: Nothing, [ChronikNodeDown, ChronikNoMetadataLeader, ChronikNodeNotReady], [];
@@ -66,7 +68,11 @@ fn run_drill(runbook: &str, needs: Needs, pages: &[&str], inhibited: &[&str]) {
     let runbook = read(&format!("docs/runbooks/{}.md", runbook.replace('_', "-")));
     let dir = test_dir();
     let mut drill = Drill::start(&runbook, &server, &dir);
-    let mut stack = Stack::start(dir.path(), &drill.admin, FAST);
+    let login = drill
+        .credentials
+        .is_some()
+        .then(|| create_login(&drill, &dir));
+    let mut stack = Stack::start(dir.path(), &drill.admin, login, FAST);
     for alert in pages {
         stack.await_page(alert, "");
     }
@@ -79,4 +85,19 @@ fn run_drill(runbook: &str, needs: Needs, pages: &[&str], inhibited: &[&str]) {
         stack.await_resolved(alert);
     }
     drill.end();
+}
+
+/// Runs the commands with which the guide gives Prometheus a role and a token.
+fn create_login(drill: &Drill, dir: &TestDir) -> Login {
+    let guide = read("docs/monitoring.md");
+    let lines = guide.lines().filter(|line| line.starts_with("chronikctl "));
+    let mut token = String::new();
+    for line in lines {
+        let line = line.trim_end_matches(" > chronik-token");
+        let ended = run(&mut drill.typed(line, dir), dir);
+        assert_eq!(ended.code, 0, "{line}: {}", ended.stderr);
+        token = ended.stdout;
+    }
+    let ca = dir.path().join("certs/ca.crt");
+    Login { ca, token }
 }

@@ -37,7 +37,7 @@ const UNCONVENTIONAL: [&str; 9] = [
 fn a_healthy_cluster_fills_the_dashboards_without_alerts_and_a_dead_node_pages() {
     let dir = test_dir();
     let (mut cluster, _clients) = start_under_load(&dir);
-    let mut stack = Stack::start(dir.path(), &admin_addresses(&cluster), FAST);
+    let mut stack = Stack::start(dir.path(), &admin_addresses(&cluster), None, FAST);
     stack.await_data(&format!("{RECORDS} > 1000"), BOUND);
     for query in dashboard_queries().iter().chain(&metrics_of_rules()) {
         stack.await_data(query, BOUND);
@@ -62,7 +62,7 @@ fn a_healthy_cluster_fills_the_dashboards_without_alerts_and_a_dead_node_pages()
 fn no_alert_fires_in_six_minutes_of_real_time() {
     let dir = test_dir();
     let (cluster, _clients) = start_under_load(&dir);
-    let mut stack = Stack::start(dir.path(), &admin_addresses(&cluster), 1);
+    let mut stack = Stack::start(dir.path(), &admin_addresses(&cluster), None, 1);
     let six_minutes = format!("{RECORDS} > 6 * 60 * 500");
     stack.await_data(&six_minutes, Duration::from_mins(15));
     stack.await_no_alerts("1m");
@@ -132,6 +132,8 @@ fn metrics_of_rules() -> BTreeSet<String> {
     let text = read(RULES) + &read(ALERTS);
     let words = text.split(|letter: char| !letter.is_alphanumeric() && !"_:".contains(letter));
     let is_metric = |word: &&str| word.contains("chronik_") || word.starts_with("process_");
+    // It has no series without TLS; the drill `certificates` covers it.
+    let words = words.filter(|word| !word.starts_with("chronik_tls_certificate_expiry"));
     words.filter(is_metric).map(str::to_owned).collect()
 }
 

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::Duration;
@@ -27,6 +27,12 @@ const EVENTS_MAX: usize = 10_000;
 const ALERTMANAGER: &str = "deploy/prometheus/alertmanager.yml";
 const ROUTING_KEY: &str = "test-key";
 
+/// How Prometheus scrapes a secured cluster.
+pub(super) struct Login {
+    pub(super) ca: PathBuf,
+    pub(super) token: String,
+}
+
 pub(super) struct Stack {
     prometheus: SocketAddr,
     alertmanager: SocketAddr,
@@ -40,8 +46,8 @@ pub(super) struct Stack {
 }
 
 impl Stack {
-    /// Changes nothing in the shipped files but addresses, and durations, which are divided by `speedup`.
-    pub(super) fn start(dir: &Path, nodes: &[String], speedup: u64) -> Stack {
+    /// Changes nothing in the shipped files but addresses, the login, and durations, which are divided by `speedup`.
+    pub(super) fn start(dir: &Path, nodes: &[String], login: Option<Login>, speedup: u64) -> Stack {
         let dir = dir.join("monitoring");
         fs::create_dir(&dir).unwrap();
         let [prometheus, alertmanager, receiver] =
@@ -57,11 +63,18 @@ impl Stack {
         install(RULES, &[]);
         install(ALERTS, &[]);
         let targets = r#"["chronik-1:9292", "chronik-2:9292", "chronik-3:9292"]"#;
-        let addresses = [
+        let mut changes = vec![
             (targets, format!("{nodes:?}")),
             ("localhost:9093", alertmanager.to_string()),
         ];
-        install("deploy/prometheus/prometheus.yml", &addresses);
+        if let Some(login) = login {
+            fs::copy(login.ca, dir.join("chronik-ca.crt")).unwrap();
+            fs::write(dir.join("chronik-token"), login.token).unwrap();
+            let lines = ["# scheme:", "# tls_config:", "# authorization:"];
+            changes.extend(lines.map(|line| (line, line.replace("# ", ""))));
+            changes.push(("/etc/prometheus/", String::new()));
+        }
+        install("deploy/prometheus/prometheus.yml", &changes);
         let pagerduty = [
             ("https://events.pagerduty.com", format!("http://{receiver}")),
             ("/etc/prometheus/pagerduty-key", "key".to_owned()),

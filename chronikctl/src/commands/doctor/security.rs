@@ -10,7 +10,8 @@ use crate::output::plural;
 
 const EXPIRY_WARNING_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 const STATUS: &str = "chronikctl security status";
-const RENEW: &str = "replace the files (`chronikctl cert create-node --overwrite`); if it is the CA that expires, see `chronikctl cert create-ca --help`";
+const RENEW: &str =
+    "renew it with `chronikctl cert create-node --overwrite` (docs/runbooks/certificates.md)";
 
 pub(super) fn check_security(of: &Evidence) -> Vec<Cause> {
     // The time of collection, so that a bundle gives the same findings later.
