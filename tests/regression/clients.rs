@@ -74,7 +74,7 @@ fn python_is_served(script: &str) {
     broker.finish();
 }
 
-fn kcat_produce(bootstrap: &str, topic: &str, codec: &str, input: &str) {
+pub(crate) fn kcat_produce(bootstrap: &str, topic: &str, codec: &str, input: &str) {
     let mut kcat = Command::new("kcat")
         .args([
             "-b", bootstrap, "-P", "-t", topic, "-p", "0", "-K:", "-z", codec,
@@ -88,7 +88,7 @@ fn kcat_produce(bootstrap: &str, topic: &str, codec: &str, input: &str) {
     assert!(kcat.wait().expect("kcat ends").success(), "produce {codec}");
 }
 
-fn kcat_consume(bootstrap: &str, topic: &str) -> String {
+pub(crate) fn kcat_consume(bootstrap: &str, topic: &str) -> String {
     let mut kcat = Command::new("kcat");
     kcat.args([
         "-b",

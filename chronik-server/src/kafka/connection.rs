@@ -21,6 +21,7 @@ use super::dispatch::{self, CloseReason, Outcome, Reply, RequestError};
 use super::in_flight::InFlight;
 use super::login::Login;
 use super::outbox::Outbox;
+use super::quota::Gate;
 use super::request_context::{Client, RequestContext};
 use super::request_order::RequestOrder;
 use super::unanswered::Unanswered;
@@ -164,10 +165,17 @@ pub(super) async fn serve(
         .track_connection(&client.identity, protocol.has_tls());
     let user_deleted = kafka.auth().user_deleted(&client.identity);
     let mut state = ConnectionState::new(kafka, client, activity, session_expires_at);
+    let throttle = state.gate.throttle().clone();
+    let requests = pin!(serve_requests(
+        &mut state,
+        &mut reader,
+        &mut target,
+        &stopping
+    ));
     tokio::select! {
         biased;
         () = user_deleted => Err(ConnectionError::UserDeleted),
-        served = serve_requests(&mut state, &mut reader, &mut target, &stopping) => served,
+        served = throttle.measure_task(requests) => served,
     }
 }
 
@@ -190,7 +198,7 @@ async fn serve_requests(
                 state.sent(written.map_err(ConnectionError::Write)?);
             }
             () = state.order.resume_reading(), if state.order.is_reading_paused() => {}
-            frame = reader.next(), if state.may_read() => match frame? {
+            frame = state.gate.next_frame(reader), if state.may_read() => match frame? {
                 Some(frame) if state.renews_session(&frame) => state.handshake = Some(frame.bytes),
                 Some(_) if state.session_expires_at.is_some_and(|at| at <= Instant::now()) => {
                     closing = Closing::SessionExpired;
@@ -208,7 +216,7 @@ async fn serve_requests(
             () = &mut stop, if state.reading => timeout_check = state.no_more_requests(),
             _ = timeout_check.tick() => {
                 // A client is not idle while the node does not read its request.
-                if reader.is_waiting_for_memory() {
+                if reader.is_waiting_for_memory() || state.is_muted() {
                     state.active_at = Instant::now();
                 }
                 state.check_timeouts(reader.deadline())?;
@@ -255,6 +263,7 @@ struct ConnectionState {
     session_expires_at: Option<Instant>,
     /// The beginning of a re-authentication, which waits until all earlier requests are answered.
     handshake: Option<BytesMut>,
+    gate: Gate,
     in_flight: InFlight<Reply>,
     unanswered: Unanswered,
     outbox: Outbox,
@@ -273,6 +282,7 @@ impl ConnectionState {
         let has_logged_in = client.listener.settings().protocol.has_sasl();
         ConnectionState {
             busy: has_logged_in.then(|| activity.mark_busy()),
+            gate: Gate::new(kafka.quota_usage(), client.identity.principal().clone()),
             kafka,
             client: Arc::new(client),
             activity,
@@ -304,6 +314,10 @@ impl ConnectionState {
             && !self.is_outbox_full()
     }
 
+    fn is_muted(&self) -> bool {
+        self.reading && self.gate.throttle().muted_for_ms() > 0
+    }
+
     fn is_done(&self) -> bool {
         !self.reading && self.has_responded_to_all()
     }
@@ -329,9 +343,15 @@ impl ConnectionState {
         self.unanswered.push(body.api(), len, self.active_at);
         metrics.requests_in_flight.add(1);
         self.kafka.update_budget_metric();
+        self.gate
+            .set_client_id(header.client_id.as_deref().unwrap_or_default());
+        if body.api() == ApiKey::Produce {
+            self.gate.throttle().charge_produce(len);
+        }
         let context = RequestContext::new(
             self.kafka.clone(),
             self.client.clone(),
+            self.gate.throttle().clone(),
             body.api(),
             header,
             self.active_at,

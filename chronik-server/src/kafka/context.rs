@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::Limits;
 use super::budget::{Budget, RequestBudget};
 use super::decompression::Decompression;
+use super::quota::Usage;
 use crate::auth::Auth;
 use crate::broker::Broker;
 use crate::coordinator::CoordinatorHandle;
@@ -27,6 +28,7 @@ pub struct KafkaContext {
     produce_decompression: Decompression,
     /// Separate, because one ListOffsets request queues a job for each of its partitions at once.
     lookup_decompression: Decompression,
+    quota_usage: Arc<Usage>,
     metrics: Arc<Metrics>,
 }
 
@@ -41,6 +43,11 @@ impl KafkaContext {
     ) -> KafkaContext {
         let request_budget = RequestBudget::new(limits.request_bytes, limits.frame.produce_bytes);
         let response_budget = Budget::new(limits.request_bytes);
+        let quota_usage = Usage::new(
+            broker.view_changes(),
+            limits.metadata_changes_per_s,
+            metrics.clone(),
+        );
         KafkaContext {
             auth,
             broker,
@@ -52,6 +59,7 @@ impl KafkaContext {
             response_budget,
             produce_decompression: Decompression::new(),
             lookup_decompression: Decompression::new(),
+            quota_usage: Arc::new(quota_usage),
             metrics,
         }
     }
@@ -98,6 +106,10 @@ impl KafkaContext {
 
     pub(super) fn lookup_decompression(&self) -> &Decompression {
         &self.lookup_decompression
+    }
+
+    pub(super) fn quota_usage(&self) -> &Arc<Usage> {
+        &self.quota_usage
     }
 
     /// Updates the metric of memory currently held by requests.

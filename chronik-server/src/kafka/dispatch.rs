@@ -15,6 +15,7 @@ use super::codec::response::{Response, Unencodable};
 use super::codec::validator::{self, ValidationError};
 use super::codec::wire::WireError;
 use super::error_code::Rejection;
+use super::quota::ThrottleTime;
 use super::request_context::RequestContext;
 use super::request_order::RequestOrder;
 use super::versions::{self, Rule};
@@ -125,7 +126,7 @@ macro_rules! apis {
                 Body::ApiVersions(request) => {
                     let view = context.broker().view();
                     let response = api::api_versions::handle(context.version(), request.as_deref(), &view.catalog);
-                    Box::pin(std::future::ready(respond(&context, &response)))
+                    Box::pin(std::future::ready(respond(&context, response)))
                 }
                 $(Body::$api(request) => Box::pin(async move {
                     if let Some(committed) = committed {
@@ -137,7 +138,7 @@ macro_rules! apis {
                         error!(api = ?context.api(), "a handler skipped authorization, which is a bug; closing the connection");
                         return Outcome::Close(CloseReason::NotAuthorized);
                     }
-                    respond(&context, &response)
+                    respond(&context, response)
                 }),)*
             }
         }
@@ -179,6 +180,8 @@ apis! {
     AlterPartitionReassignments(AlterPartitionReassignmentsRequest) => alter_partition_reassignments::handle,
     ListPartitionReassignments(ListPartitionReassignmentsRequest) => list_partition_reassignments::handle,
     OffsetDelete(OffsetDeleteRequest) => offset_delete::handle,
+    DescribeClientQuotas(DescribeClientQuotasRequest) => client_quotas::describe,
+    AlterClientQuotas(AlterClientQuotasRequest) => client_quotas::alter,
     DescribeUserScramCredentials(DescribeUserScramCredentialsRequest) => scram_credentials::describe,
     AlterUserScramCredentials(AlterUserScramCredentialsRequest) => scram_credentials::alter,
     DescribeQuorum(DescribeQuorumRequest) => describe_quorum::handle,
@@ -198,28 +201,33 @@ fn refuse(context: &RequestContext, body: &Body, denied: Denied) -> Outcome {
     use api::*;
     let why = Rejection::from(denied);
     match body {
-        Body::DescribeAcls(_) => respond(context, &acls::refuse_describe(why)),
-        Body::CreateAcls(request) => respond(context, &acls::refuse_create(request, why)),
-        Body::DeleteAcls(request) => respond(context, &acls::refuse_delete(request, why)),
-        Body::DescribeLogDirs(_) => respond(context, &describe_log_dirs::refuse(why)),
+        Body::DescribeAcls(_) => respond(context, acls::refuse_describe(why)),
+        Body::CreateAcls(request) => respond(context, acls::refuse_create(request, why)),
+        Body::DeleteAcls(request) => respond(context, acls::refuse_delete(request, why)),
+        Body::DescribeLogDirs(_) => respond(context, describe_log_dirs::refuse(why)),
         Body::ElectLeaders(request) => {
-            respond(context, &elect_leaders::refuse(context, request, why))
+            respond(context, elect_leaders::refuse(context, request, why))
         }
-        Body::AlterPartitionReassignments(request) => respond(
-            context,
-            &alter_partition_reassignments::refuse(request, why),
-        ),
+        Body::AlterPartitionReassignments(request) => {
+            respond(context, alter_partition_reassignments::refuse(request, why))
+        }
         Body::ListPartitionReassignments(_) => {
-            respond(context, &list_partition_reassignments::refuse(why))
+            respond(context, list_partition_reassignments::refuse(why))
+        }
+        Body::DescribeClientQuotas(_) => {
+            respond(context, client_quotas::describe_response(Err(why)))
+        }
+        Body::AlterClientQuotas(request) => {
+            respond(context, client_quotas::refuse_alter(request, why))
         }
         Body::DescribeUserScramCredentials(request) => {
-            respond(context, &scram_credentials::refuse_describe(request, why))
+            respond(context, scram_credentials::refuse_describe(request, why))
         }
         Body::AlterUserScramCredentials(request) => {
-            respond(context, &scram_credentials::refuse_alter(request, why))
+            respond(context, scram_credentials::refuse_alter(request, why))
         }
-        Body::DescribeQuorum(_) => respond(context, &describe_quorum::refuse(why)),
-        Body::UnregisterBroker(_) => respond(context, &unregister_broker::refuse(why)),
+        Body::DescribeQuorum(_) => respond(context, describe_quorum::refuse(why)),
+        Body::UnregisterBroker(_) => respond(context, unregister_broker::refuse(why)),
         _ => Outcome::Close(CloseReason::NotAuthorized),
     }
 }
@@ -322,8 +330,12 @@ fn unknown_version(prefix: HeaderPrefix) -> Result<Request, RequestError> {
     })
 }
 
-fn respond<T: Encodable + HeaderVersion>(context: &RequestContext, response: &T) -> Outcome {
-    match Response::encode(context.header(), response) {
+fn respond<T: Encodable + HeaderVersion + ThrottleTime>(
+    context: &RequestContext,
+    mut response: T,
+) -> Outcome {
+    response.set_throttle_time(context.throttle().settle());
+    match Response::encode(context.header(), &response) {
         Ok(response) => Outcome::Respond(response),
         Err(error) => {
             error!(%error, "cannot encode a response; closing the connection");

@@ -77,6 +77,7 @@ pub(crate) enum ErrorCode {
     GroupSubscribedToTopic = 86,
     InvalidRecord = 87,
     UnstableOffsetCommit = 88,
+    ThrottlingQuotaExceeded = 89,
     ResourceNotFound = 91,
     DuplicateResource = 92,
     UnacceptableCredential = 93,

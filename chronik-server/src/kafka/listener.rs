@@ -116,9 +116,16 @@ async fn handle(
     }
     metrics.accepted.increment();
     let open = metrics.connections.raise();
+    let accept = async {
+        if !kafka.quota_usage().admit_connection(address.ip()).await {
+            return Err(Closing::ConnectionRate);
+        }
+        let accepted = listener.tls.accept(tcp, address).await;
+        accepted.ok_or(Closing::Handshake)
+    };
     let accepted = tokio::select! {
         biased;
-        accepted = listener.tls.accept(tcp, address) => accepted.ok_or(Closing::Handshake),
+        accepted = accept => accepted,
         () = stopped(&mut stopping) => Err(Closing::Stopping),
     };
     let (mut stream, trust) = match accepted {

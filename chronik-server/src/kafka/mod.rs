@@ -1,8 +1,8 @@
 //! The Kafka listener and protocol. Nothing here knows a term or a log index.
 //!
-//! The path of a frame: [`listener`] (permits, TLS), `connection`, `login` (SASL), `in_flight` (order), `codec` (framing),
-//! `dispatch` (decode, one table), `api/<name>` (the handlers, with `authorization`), `crate::broker` (the domain), and back
-//! through `error_code` and `outbox`.
+//! The path of a frame: [`listener`] (permits, TLS), `connection`, `login` (SASL), `quota`, `in_flight` (order), `codec`
+//! (framing), `dispatch` (decode, one table), `api/<name>` (the handlers, with `authorization`), `crate::broker` (the domain),
+//! and back through `error_code` and `outbox`.
 
 mod api;
 mod authorization;
@@ -18,6 +18,7 @@ mod in_flight;
 pub mod listener;
 mod login;
 mod outbox;
+mod quota;
 mod request_context;
 mod request_order;
 mod unanswered;
@@ -44,6 +45,8 @@ const CHECKS_PER_TIMEOUT: u32 = 4;
 pub struct Limits {
     pub connections: usize,
     pub connections_per_address: usize,
+    /// Per client; 0 means no limit.
+    pub metadata_changes_per_s: u32,
     /// Total memory for all requests of the node; their responses get the same amount again.
     pub request_bytes: u64,
     pub frame: FrameLimits,

@@ -21,6 +21,7 @@ use super::budget::Reservation;
 use super::codec::header::Header;
 use super::error_code::ErrorCode;
 use super::listener::Listener;
+use super::quota::Throttle;
 
 /// The client at the other end of a connection.
 pub(super) struct Client {
@@ -35,6 +36,7 @@ pub(super) struct Client {
 pub(super) struct RequestContext {
     kafka: Arc<KafkaContext>,
     client: Arc<Client>,
+    throttle: Arc<Throttle>,
     api: ApiKey,
     header: Header,
     arrived_at: Instant,
@@ -47,6 +49,7 @@ impl RequestContext {
     pub(super) fn new(
         kafka: Arc<KafkaContext>,
         client: Arc<Client>,
+        throttle: Arc<Throttle>,
         api: ApiKey,
         header: Header,
         arrived_at: Instant,
@@ -56,6 +59,7 @@ impl RequestContext {
         RequestContext {
             kafka,
             client,
+            throttle,
             api,
             header,
             arrived_at,
@@ -71,6 +75,10 @@ impl RequestContext {
 
     pub(super) fn client(&self) -> &Client {
         &self.client
+    }
+
+    pub(super) fn throttle(&self) -> &Arc<Throttle> {
+        &self.throttle
     }
 
     /// The identity that the request was read under.

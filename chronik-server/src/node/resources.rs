@@ -63,6 +63,7 @@ pub(super) fn kafka_limits(config: &Config, caps: ConnectionCaps) -> kafka::Limi
             0 => usize::MAX,
             cap => cap as usize,
         },
+        metadata_changes_per_s: configured.metadata_changes,
         request_bytes: configured.queued_request_bytes.bytes(),
         frame: FrameLimits {
             produce_bytes: configured.max_request_bytes.in_memory(),

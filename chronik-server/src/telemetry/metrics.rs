@@ -20,7 +20,7 @@ use kafka_protocol::messages::ApiKey;
 
 pub use label::{
     Closing, Direction, ErrorNumber, EventKind, FetchPhase, Label, Listener, Operation, PeerNode,
-    ProducePhase, Queue, SegmentState, SeriesKind, TopicPhase, Version,
+    ProducePhase, Queue, QuotaKind, SegmentState, SeriesKind, TopicPhase, Version,
 };
 pub use sampled::{
     FollowerLabels, GroupLabels, LabelSet, ListenerLabels, PartitionLabels, Sampled,
@@ -72,6 +72,14 @@ metrics_table! {
         requests_in_flight: Gauge = "chronik_kafka_requests_in_flight";
         /// Memory held by requests read and not yet responded to.
         request_bytes_in_flight: Gauge = "chronik_kafka_request_bytes_in_flight";
+    }
+
+    /// Client quotas and `limits.metadata_changes` on the Kafka listeners.
+    quota: QuotaMetrics {
+        /// Times that a request or a new connection exceeded a quota, by the quota.
+        throttled: Family<QuotaKind, Counter> = "chronik_quota_throttled_total";
+        /// Time for which connections were muted or delayed, summed over all connections, by the quota.
+        throttle_time: Family<QuotaKind, SecondsCounter> = "chronik_quota_throttle_seconds_total";
     }
 
     /// Connection caps of the listeners.

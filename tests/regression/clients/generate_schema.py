@@ -19,7 +19,7 @@ SERVED = [
     "DeleteAcls", "DescribeConfigs", "AlterConfigs", "DescribeLogDirs", "SaslAuthenticate", "CreatePartitions", "DeleteGroups",
     "IncrementalAlterConfigs", "ElectLeaders", "OffsetDelete", "DescribeCluster",
     "AlterPartitionReassignments", "ListPartitionReassignments", "DescribeQuorum", "UnregisterBroker",
-    "DescribeUserScramCredentials", "AlterUserScramCredentials",
+    "DescribeUserScramCredentials", "AlterUserScramCredentials", "DescribeClientQuotas", "AlterClientQuotas",
 ]
 NEWEST = 32767
 # Bytes one decoded value takes: strings and byte arrays are reference-counted slices, arrays are vectors.

@@ -5,6 +5,7 @@ mod ctl;
 mod foreign;
 mod kafka_tools;
 mod matrix;
+mod quotas;
 mod startup;
 mod tool_clients;
 

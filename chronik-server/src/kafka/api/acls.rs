@@ -82,7 +82,7 @@ pub(in crate::kafka) async fn create(
 ) -> CreateAclsResponse {
     let acls: Vec<_> = request.creations.iter().map(parse_creation).collect();
     let events = acls.iter().flatten().map(|acl| acl_event(context, acl));
-    let change = match changes::begin(context, events.collect()) {
+    let change = match changes::begin(context, events.collect()).await {
         Ok(change) => change,
         Err(rejection) => return refuse_create(&request, rejection),
     };
@@ -127,7 +127,7 @@ pub(in crate::kafka) async fn delete(
     let filters: Vec<_> = request.filters.iter().map(parse_filter).collect();
     let events = filters.iter().flatten();
     let events = events.map(|filter| filter_event(context, filter));
-    let mut change = match changes::begin(context, events.collect()) {
+    let mut change = match changes::begin(context, events.collect()).await {
         Ok(change) => change,
         Err(rejection) => return refuse_delete(&request, rejection),
     };

@@ -31,7 +31,7 @@ pub(in crate::kafka) async fn handle(
             moves.extend(wanted);
         }
     }
-    let change = match changes::begin(context, events) {
+    let change = match changes::begin(context, events).await {
         Ok(change) => change,
         Err(rejection) => return refuse(&request, rejection),
     };

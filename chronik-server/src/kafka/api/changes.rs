@@ -1,11 +1,22 @@
-//! Records in the audit log the changes that a request submits. What is rejected before that changes nothing.
+//! Paces the changes that a request submits, and records them in the audit log. What is rejected before that changes
+//! nothing.
 
 use std::fmt::Display;
+
+use kafka_protocol::messages::ApiKey;
 
 use crate::audit::{Change, Event, Outcome};
 use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
 use crate::telemetry::traces::ErrorName;
+
+/// The APIs whose changes are not in the catalog, and so not subject to `limits.metadata_changes`.
+const OUTSIDE_CATALOG: [ApiKey; 4] = [
+    ApiKey::DeleteRecords,
+    ApiKey::DeleteGroups,
+    ApiKey::OffsetDelete,
+    ApiKey::ElectLeaders,
+];
 
 /// An event of this request on a resource like `topic:orders`.
 pub(super) fn event(context: &RequestContext, resource: impl Display) -> Event {
@@ -19,7 +30,16 @@ pub(super) fn topic_event(context: &RequestContext, name: &str) -> Event {
 }
 
 /// Call this before submitting the changes. It fails with a retriable error if they could not be recorded.
-pub(super) fn begin(context: &RequestContext, events: Vec<Event>) -> Result<Change, Rejection> {
+pub(super) async fn begin(
+    context: &RequestContext,
+    events: Vec<Event>,
+) -> Result<Change, Rejection> {
+    if !events.is_empty() && !OUTSIDE_CATALOG.contains(&context.api()) {
+        context
+            .throttle()
+            .admit_metadata_change(context.identity())
+            .await;
+    }
     let begun = context.kafka().auth().audit().begin_changes(events);
     begun.map_err(|full| (ErrorCode::RequestTimedOut, full.to_string()))
 }
@@ -39,7 +59,7 @@ pub(super) async fn run<T>(
     event: Event,
     submit: impl Future<Output = Result<T, Rejection>>,
 ) -> Result<T, Rejection> {
-    let change = begin(context, vec![event])?;
+    let change = begin(context, vec![event]).await?;
     let result = submit.await;
     finish(change, [error_of(&result)]);
     result

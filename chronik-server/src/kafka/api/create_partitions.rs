@@ -8,11 +8,15 @@ use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicR
 use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse};
 use tokio::time::Instant;
 
-use super::changes;
 use super::convert::{node_id, repeated, text, timeout};
+use super::{changes, mutation_quota};
 use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::{ErrorCode, Rejection, rejection};
+use crate::kafka::quota::Strictness;
 use crate::kafka::request_context::RequestContext;
+
+/// Earlier versions do not know THROTTLING_QUOTA_EXCEEDED.
+const STRICT_QUOTA_FROM: i16 = 3;
 
 pub(in crate::kafka) async fn handle(
     context: &RequestContext,
@@ -64,6 +68,12 @@ async fn extend(
     if validate_only {
         let planned = topics.plan_partitions(&topic, total, &assignments);
         return planned.map(drop).map_err(rejection);
+    }
+    if context.throttle().has_mutation_quota()
+        && let Ok(added) = topics.plan_partitions(&topic, total, &assignments)
+    {
+        let strictness = Strictness::of_version(context.version(), STRICT_QUOTA_FROM);
+        mutation_quota::admit(context, added.len(), strictness)?;
     }
     let event =
         changes::topic_event(context, &topic.name).detail(format_args!("{total} partitions"));

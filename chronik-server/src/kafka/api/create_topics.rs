@@ -11,16 +11,19 @@ use kafka_protocol::messages::create_topics_response::{
 };
 use kafka_protocol::messages::{ApiKey, CreateTopicsRequest, CreateTopicsResponse, TopicName};
 
-use super::changes;
 use super::config_entries::Source;
 use super::convert::{node_id, repeated, text, timeout, uuid};
+use super::{changes, mutation_quota};
 use crate::broker::{Broker, CreateTopicError, TopicSpec};
 use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::{ErrorCode, Rejection, rejection};
+use crate::kafka::quota::Strictness;
 use crate::kafka::request_context::RequestContext;
 
 /// Maximum total of partitions in one request, so that a few bytes cannot create millions of Raft groups.
 const MAX_PARTITIONS_PER_REQUEST: u64 = 20_000;
+/// Earlier versions do not know THROTTLING_QUOTA_EXCEEDED.
+const STRICT_QUOTA_FROM: i16 = 6;
 /// "The broker's default" as a count.
 const DEFAULT: i32 = -1;
 
@@ -59,6 +62,14 @@ pub(in crate::kafka) async fn handle(
         };
         names.push((name, spec.map(|spec| specs.push(spec))));
     }
+    if !request.validate_only {
+        let strictness = Strictness::of_version(context.version(), STRICT_QUOTA_FROM);
+        let admitted = mutation_quota::admit_topics(context, &mut specs, strictness);
+        let accepted = names.iter_mut().filter(|(_, result)| result.is_ok());
+        for ((_, result), admitted) in accepted.zip(admitted) {
+            *result = admitted;
+        }
+    }
     let mut outcomes = match request.validate_only {
         true => context
             .broker()
@@ -93,7 +104,7 @@ async fn create(context: &RequestContext, specs: &[TopicSpec], timeout_ms: i32) 
     let events = specs
         .iter()
         .map(|spec| changes::topic_event(context, &spec.name));
-    let change = match changes::begin(context, events.collect()) {
+    let change = match changes::begin(context, events.collect()).await {
         Ok(change) => change,
         Err(rejection) => return specs.iter().map(|_| Err(rejection.clone())).collect(),
     };

@@ -74,7 +74,9 @@ async fn trim(
     }
     let event = changes::topic_event(context, &topic.name)
         .detail(format_args!("partition {index} below offset {offset}"));
-    let change = changes::begin(context, vec![event]).map_err(|(error, _)| error)?;
+    let change = changes::begin(context, vec![event])
+        .await
+        .map_err(|(error, _)| error)?;
     let trimmed = context.broker().offsets().trim(group, offset).await;
     let trimmed = trimmed.map_err(|error| ErrorCode::from(&error));
     changes::finish(change, [trimmed.err().unwrap_or(ErrorCode::None)]);

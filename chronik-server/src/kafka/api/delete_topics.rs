@@ -6,13 +6,16 @@ use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{DeleteTopicsRequest, DeleteTopicsResponse, TopicName};
 
-use super::changes;
 use super::convert::{code_and_message, repeated, timeout, topic_id, topic_name, uuid};
+use super::{changes, mutation_quota};
 use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::{ErrorCode, Rejection, rejection};
+use crate::kafka::quota::Strictness;
 use crate::kafka::request_context::RequestContext;
 
 const BY_ID_FROM: i16 = 6;
+/// Earlier versions do not know THROTTLING_QUOTA_EXCEEDED.
+const STRICT_QUOTA_FROM: i16 = 5;
 
 /// A topic as the client named it, and what it resolves to.
 struct RequestedTopic {
@@ -40,10 +43,16 @@ pub(in crate::kafka) async fn handle(
     };
     let found = |requested: &RequestedTopic| requested.found.as_ref().ok().copied();
     let duplicates = repeated(requested.iter().filter_map(found));
+    let strictness = Strictness::of_version(context.version(), STRICT_QUOTA_FROM);
     for requested in &mut requested {
         if found(requested).is_some_and(|id| duplicates.binary_search(&id).is_ok()) {
             let message = "the request names this topic more than once".to_owned();
             requested.found = Err((ErrorCode::InvalidRequest, message));
+        }
+        if let Some(topic) = found(requested).and_then(|id| access.view().catalog.topic_by_id(id))
+            && let Err(refused) = mutation_quota::admit(context, topic.partitions.len(), strictness)
+        {
+            requested.found = Err(refused);
         }
     }
     let deleted = delete(context, &requested, request.timeout_ms).await;
@@ -79,7 +88,7 @@ async fn delete(
     if count == 0 {
         return Vec::new();
     }
-    let change = match changes::begin(context, events) {
+    let change = match changes::begin(context, events).await {
         Ok(change) => change,
         Err(rejection) => return vec![Err(rejection); count],
     };

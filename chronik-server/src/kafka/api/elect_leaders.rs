@@ -70,7 +70,7 @@ pub(in crate::kafka) async fn handle(
             }
         }
     }
-    let change = match changes::begin(context, events.into_values().collect()) {
+    let change = match changes::begin(context, events.into_values().collect()).await {
         Ok(change) => change,
         Err(rejection) => return refuse(context, &request, rejection),
     };

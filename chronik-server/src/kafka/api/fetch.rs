@@ -51,34 +51,47 @@ pub(in crate::kafka) async fn handle(
     request: FetchRequest,
     mut permit: FetchPermit,
 ) -> Outcome {
-    let read_committed = request.read_committed;
+    let (read_committed, throttle) = (request.read_committed, context.throttle());
+    let empty = |throttle_ms, error| {
+        Outcome::Respond(response::encode(
+            context.header(),
+            throttle_ms,
+            error,
+            read_committed,
+            Vec::new(),
+            &[],
+        ))
+    };
     // This node opens no sessions, so any session that a client names is unknown.
     let continues_session = request.session_epoch != FINAL_EPOCH
         && (request.session_id != 0 || request.session_epoch != 0);
     if continues_session {
         let error = ErrorCode::FetchSessionIdNotFound;
         context.span().fail(ErrorName(&error));
-        return Outcome::Respond(response::encode(
-            context.header(),
-            error,
-            read_committed,
-            Vec::new(),
-            &[],
-        ));
+        return empty(throttle.settle(), error);
     }
-    let mut topics = fetch(&context, request, &mut permit.read_session).await;
+    let Some(quota_bytes) = throttle.admit_fetch() else {
+        // Java expects a throttle time in a response without partitions.
+        return empty(throttle.settle().max(1), ErrorCode::None);
+    };
+    let mut topics = fetch(&context, request, quota_bytes, &mut permit.read_session).await;
     context.span().start_phase("fetch.respond");
     let reservation = reserve_memory(&context, &mut topics);
     if context.span().is_sampled() {
         describe_response(&context, &topics);
     }
     record_metrics(&context, &topics);
+    if quota_bytes != usize::MAX {
+        let rows = topics.iter().flat_map(|topic| &topic.partitions);
+        throttle.charge_fetch(rows.map(PartitionResponse::record_bytes).sum());
+    }
     let hints = topics
         .iter()
         .flat_map(|topic| topic.partitions.iter().filter_map(|row| row.leader));
     let endpoints = redirect::endpoints_of(&context, hints);
     let mut response = response::encode(
         context.header(),
+        throttle.settle(),
         ErrorCode::None,
         read_committed,
         topics,
@@ -151,6 +164,7 @@ fn describe_response(context: &RequestContext, topics: &[TopicResponse]) {
 async fn fetch(
     context: &RequestContext,
     request: FetchRequest,
+    quota_bytes: usize,
     read_session: &mut ReadSession,
 ) -> Vec<TopicResponse> {
     // A fetch that waits keeps the rights that it has now.
@@ -193,8 +207,11 @@ async fn fetch(
             FOLLOWERS_FROM.. => Source::AnyReplica,
             _ => Source::Leader,
         },
-        min_bytes: (request.min_bytes.max(0) as usize).min(max_bytes),
-        max_bytes,
+        // Whole batches rarely fill the quota's share exactly, so a fetch must not wait for that.
+        min_bytes: (request.min_bytes.max(0) as usize)
+            .min(max_bytes)
+            .min(quota_bytes.div_ceil(2)),
+        max_bytes: max_bytes.min(quota_bytes),
         max_wait: Duration::from_millis(max_wait_ms as u64),
     };
     let mut fetched = context

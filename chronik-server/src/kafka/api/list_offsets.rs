@@ -211,7 +211,7 @@ async fn search_batch(
         match context
             .kafka()
             .lookup_decompression()
-            .run(lane, search)
+            .run(lane, context.throttle().measure_job(search))
             .await
         {
             Ok(position) => return position,

@@ -14,12 +14,13 @@ use kafka_protocol::messages::metadata_response::{
 use kafka_protocol::messages::{ApiKey, BrokerId, MetadataRequest, MetadataResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
-use super::changes;
 use super::convert::{broker_id, deduplicate, text, topic_id, topic_name, uuid};
+use super::{changes, mutation_quota};
 use crate::broker::{CreateTopicError, TopicSpec, View};
 use crate::coordinator::OFFSETS_TOPIC;
 use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::quota::Strictness;
 use crate::kafka::request_context::RequestContext;
 
 /// Maximum time for an automatic topic creation before the client is told to retry.
@@ -166,30 +167,38 @@ async fn create_missing(
     }
     missing.sort_unstable();
     missing.truncate(MAX_CREATIONS);
-    if !missing.is_empty() {
-        let results = missing.iter().zip(create(context, &missing).await);
-        errors.extend(results.filter_map(|(name, error)| Some(((*name).clone(), error?))));
+    let spec = |name: &&StrBytes| TopicSpec {
+        name: name.to_string(),
+        ..TopicSpec::default()
+    };
+    let mut specs: Vec<TopicSpec> = missing.iter().map(spec).collect();
+    if specs.is_empty() {
+        return errors;
+    }
+    let admitted = mutation_quota::admit_topics(context, &mut specs, Strictness::Automatic);
+    let mut created = create(context, &specs).await.into_iter();
+    for (name, admitted) in missing.into_iter().zip(admitted) {
+        let error = match admitted {
+            Ok(()) => created.next().flatten(),
+            Err(_) => Some(ErrorCode::LeaderNotAvailable),
+        };
+        errors.extend(error.map(|error| (name.clone(), error)));
     }
     errors
 }
 
 /// Returns for each topic the error that the client is to see.
-async fn create(context: &RequestContext, missing: &[&StrBytes]) -> Vec<Option<ErrorCode>> {
-    let events = missing
+async fn create(context: &RequestContext, specs: &[TopicSpec]) -> Vec<Option<ErrorCode>> {
+    let events = specs
         .iter()
-        .map(|name| changes::topic_event(context, name).detail("automatic creation"));
-    let Ok(change) = changes::begin(context, events.collect()) else {
-        return vec![Some(ErrorCode::LeaderNotAvailable); missing.len()];
+        .map(|spec| changes::topic_event(context, &spec.name).detail("automatic creation"));
+    let Ok(change) = changes::begin(context, events.collect()).await else {
+        return vec![Some(ErrorCode::LeaderNotAvailable); specs.len()];
     };
-    let spec = |name: &&StrBytes| TopicSpec {
-        name: name.to_string(),
-        ..TopicSpec::default()
-    };
-    let specs: Vec<TopicSpec> = missing.iter().map(spec).collect();
     let created = context
         .broker()
         .topics()
-        .create(&specs, CREATION_TIMEOUT)
+        .create(specs, CREATION_TIMEOUT)
         .await;
     let errors = created.iter().map(|result| result.as_ref().err());
     changes::finish(

@@ -41,7 +41,9 @@ async fn delete_allowed(
     let event = changes::event(context, format_args!("group:{group}"));
     let event = event.detail(format_args!("{topics:?}"));
     let events = Vec::from_iter((!topics.is_empty()).then_some(event));
-    let change = changes::begin(context, events).map_err(|(error, _)| error)?;
+    let change = changes::begin(context, events)
+        .await
+        .map_err(|(error, _)| error)?;
     let delete = DeleteOffsetsRequest { group, topics };
     let result = context.coordinator().delete_offsets(delete).await;
     let error = result

@@ -62,9 +62,7 @@ pub(in crate::kafka) fn start(
     }
     let pause = order.pause_reading();
     Box::pin(async move {
-        let rows =
-            validation::validate_off_thread(context.kafka().produce_decompression(), rows, now_ms)
-                .await;
+        let rows = validation::validate_off_thread(&context, rows, now_ms).await;
         let progress = submit(&context, rows, wall_ms());
         drop(pause);
         respond(context, acks, topics, progress, deadline).await
@@ -87,9 +85,15 @@ async fn respond(
     latency
         .at(ProducePhase::Total)
         .observe(context.arrived_at().elapsed());
+    let throttle_ms = context.throttle().settle();
     if acks != NO_ACK {
         let endpoints = redirect::endpoints_of(&context, responses.iter().flat_map(leader_hints));
-        return Outcome::Respond(response::encode(context.header(), &responses, &endpoints));
+        return Outcome::Respond(response::encode(
+            context.header(),
+            throttle_ms,
+            &responses,
+            &endpoints,
+        ));
     }
     match responses
         .iter()

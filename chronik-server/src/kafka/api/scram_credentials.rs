@@ -94,7 +94,7 @@ pub(in crate::kafka) async fn alter(
 ) -> AlterUserScramCredentialsResponse {
     let (names, users): (Vec<_>, Vec<_>) = parse_changes(&request).into_iter().unzip();
     let events = users.iter().flatten().map(|user| event(context, user));
-    let change = match changes::begin(context, events.collect()) {
+    let change = match changes::begin(context, events.collect()).await {
         Ok(change) => change,
         Err(rejection) => return refuse_alter(&request, rejection),
     };

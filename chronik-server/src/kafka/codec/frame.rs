@@ -178,6 +178,20 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
+    /// Waits for the API key of the next frame, and reserves nothing. Returns `None` inside a frame, and if the peer has
+    /// closed. Cancel safe.
+    pub(in crate::kafka) async fn peek_api_key(&mut self) -> io::Result<Option<i16>> {
+        if self.partial.is_some() {
+            return Ok(None);
+        }
+        while self.read_buffer.len() < PREFIX_AND_KEY_BYTES {
+            if self.read().await? == 0 {
+                return Ok(None);
+            }
+        }
+        Ok(api_key(&self.read_buffer[size_of::<u32>()..]))
+    }
+
     /// The next message of a login, which may be a raw token of any length up to the limit. It is called only between frames,
     /// and is not cancel safe. Ordinary logins fit the connection's reserve, so strangers cannot make them wait.
     pub(in crate::kafka) async fn next_for_login(

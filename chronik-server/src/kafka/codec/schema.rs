@@ -785,6 +785,58 @@ static ALTER_USER_SCRAM_CREDENTIALS: Struct = Struct {
     ],
 };
 
+static DESCRIBE_CLIENT_QUOTAS_COMPONENT_DATA: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Fixed(1)),
+        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+    ],
+};
+static DESCRIBE_CLIENT_QUOTAS: Struct = Struct {
+    fields: &[
+        field(
+            between(0, NEWEST),
+            Kind::Array(&Kind::Struct(&DESCRIBE_CLIENT_QUOTAS_COMPONENT_DATA), 96),
+        ),
+        field(between(0, NEWEST), Kind::Fixed(1)),
+    ],
+};
+
+static ALTER_CLIENT_QUOTAS_ENTITY_DATA: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+    ],
+};
+static ALTER_CLIENT_QUOTAS_OP_DATA: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Fixed(8)),
+        field(between(0, NEWEST), Kind::Fixed(1)),
+    ],
+};
+static ALTER_CLIENT_QUOTAS_ENTRY_DATA: Struct = Struct {
+    fields: &[
+        field(
+            between(0, NEWEST),
+            Kind::Array(&Kind::Struct(&ALTER_CLIENT_QUOTAS_ENTITY_DATA), 88),
+        ),
+        field(
+            between(0, NEWEST),
+            Kind::Array(&Kind::Struct(&ALTER_CLIENT_QUOTAS_OP_DATA), 72),
+        ),
+    ],
+};
+static ALTER_CLIENT_QUOTAS: Struct = Struct {
+    fields: &[
+        field(
+            between(0, NEWEST),
+            Kind::Array(&Kind::Struct(&ALTER_CLIENT_QUOTAS_ENTRY_DATA), 72),
+        ),
+        field(between(0, NEWEST), Kind::Fixed(1)),
+    ],
+};
+
 /// One row per API key, ascending.
 pub(super) static REQUESTS: &[RequestSchema] = &[
     RequestSchema {
@@ -956,6 +1008,16 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         key: 47,
         flexible_from: NEWEST,
         body: &OFFSET_DELETE,
+    },
+    RequestSchema {
+        key: 48,
+        flexible_from: 1,
+        body: &DESCRIBE_CLIENT_QUOTAS,
+    },
+    RequestSchema {
+        key: 49,
+        flexible_from: 1,
+        body: &ALTER_CLIENT_QUOTAS,
     },
     RequestSchema {
         key: 50,

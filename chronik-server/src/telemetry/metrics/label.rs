@@ -90,6 +90,8 @@ labels! {
         Client = "client",
         /// Too many connections.
         Rejected = "rejected",
+        /// The client's address exceeded its `connection_creation_rate`.
+        ConnectionRate = "connection_rate",
         /// The TLS handshake failed, or never began.
         Handshake = "tls_handshake",
         /// The login was refused, or not completed in time.
@@ -128,6 +130,22 @@ labels! {
         Admin = "admin",
         /// `peer.listen`.
         Peer = "peer",
+    }
+
+    /// A client quota, or `limits.metadata_changes`.
+    QuotaKind = "quota" {
+        /// Bytes of produce requests.
+        ProducerByteRate = "producer_byte_rate",
+        /// Bytes of fetched records.
+        ConsumerByteRate = "consumer_byte_rate",
+        /// Processing time.
+        RequestPercentage = "request_percentage",
+        /// Partitions created and deleted.
+        ControllerMutationRate = "controller_mutation_rate",
+        /// New connections.
+        ConnectionCreationRate = "connection_creation_rate",
+        /// Changes of the catalog.
+        MetadataChanges = "metadata_changes",
     }
 
     /// Which way bytes go.

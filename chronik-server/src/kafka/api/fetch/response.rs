@@ -73,6 +73,7 @@ impl PartitionResponse {
 
 pub(super) fn encode(
     header: &Header,
+    throttle_ms: i32,
     error: ErrorCode,
     read_committed: bool,
     topics: Vec<TopicResponse>,
@@ -87,7 +88,7 @@ pub(super) fn encode(
         begin(header, flexible, field_bytes),
         flexible,
     ));
-    out.fields.i32(0);
+    out.fields.i32(throttle_ms);
     if version >= 7 {
         out.fields.i16(error.number()).i32(0);
     }

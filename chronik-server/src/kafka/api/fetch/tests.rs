@@ -74,6 +74,7 @@ fn the_generated_codec_reads_the_responses() {
         };
         let response = encode(
             &header,
+            0,
             ErrorCode::None,
             version % 2 == 0,
             responses(version),
@@ -135,7 +136,7 @@ fn records_are_chained_and_not_copied() {
     };
     let responses = responses(11);
     let stored = responses[0].partitions[0].records.clone();
-    let response = encode(&header, ErrorCode::None, false, responses, &[]);
+    let response = encode(&header, 0, ErrorCode::None, false, responses, &[]);
     for batch in stored {
         assert!(
             response

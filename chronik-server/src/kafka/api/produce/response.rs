@@ -47,6 +47,7 @@ impl PartitionResponse {
 
 pub(super) fn encode(
     header: &Header,
+    throttle_ms: i32,
     topics: &[TopicResponse],
     endpoints: &[Endpoint],
 ) -> Response {
@@ -64,7 +65,7 @@ pub(super) fn encode(
             .for_each(|partition| write_partition(&mut out, version, partition));
         out.no_tags();
     }
-    out.i32(0);
+    out.i32(throttle_ms);
     if version >= 10 && !endpoints.is_empty() {
         out.tags(&[(0, &redirect::endpoints(endpoints))]);
     } else {

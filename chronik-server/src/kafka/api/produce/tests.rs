@@ -57,7 +57,7 @@ fn the_generated_codec_reads_the_responses() {
             correlation_id: 9,
             client_id: None,
         };
-        let response = encode(&header, &responses(), &[endpoint()]);
+        let response = encode(&header, 0, &responses(), &[endpoint()]);
         let mut bytes: Bytes = response.chunks.concat().into();
         let prefix = bytes.split_to(if version >= FLEXIBLE_FROM { 9 } else { 8 });
         assert_eq!(

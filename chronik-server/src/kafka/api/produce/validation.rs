@@ -11,7 +11,8 @@ use chronik_records::{InvalidBatch, RecordRules, RecordsError};
 
 use super::response::PartitionResponse;
 use crate::broker::Acks;
-use crate::kafka::decompression::{Decompression, Lane};
+use crate::kafka::decompression::Lane;
+use crate::kafka::request_context::RequestContext;
 use crate::limits::SMALL_BATCH_BYTES;
 use crate::metadata::GroupStatus;
 
@@ -48,16 +49,18 @@ pub(super) fn validate_inline(rows: &mut [Row], now_ms: i64) {
 }
 
 pub(super) async fn validate_off_thread(
-    decompression: &Decompression,
+    context: &RequestContext,
     mut rows: Vec<Row>,
     now_ms: i64,
 ) -> Vec<Row> {
+    let decompression = context.kafka().produce_decompression();
     let (mut next, mut lane) = (0, Lane::Small);
     while next < rows.len() {
         let job = move || {
             let (done, lane) = validate_for_time_slice(&mut rows[next..], lane, now_ms);
             (rows, next + done, lane)
         };
+        let job = context.throttle().measure_job(job);
         (rows, next, lane) = decompression.run(lane, job).await;
     }
     rows

@@ -1,0 +1,124 @@
+//! Enforces Kafka's client quotas and `limits.metadata_changes`.
+//!
+//! - [`Usage`]: the node's token buckets, which connections share.
+//! - [`Throttle`]: the quotas of one connection. Its requests are charged here, and report the throttle time.
+//! - [`Gate`]: keeps those quotas current, and holds back the next request while the connection is muted (KIP-219).
+//!
+//! A request may overdraw a bucket, so one of any size is served. Its connection then waits until the debt of that
+//! moment is paid, whatever other connections add later. Connections thus take turns, and none starves.
+
+mod gate;
+#[cfg(test)]
+mod tests;
+mod throttle;
+mod throttle_time;
+
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use chronik_core::security::{ClientQuota, Principal, UsageKey};
+use chronik_core::throttle::Buckets;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::auth::Identity;
+use crate::broker::View;
+use crate::telemetry::metrics::{Metrics, QuotaKind};
+pub(super) use gate::Gate;
+pub(super) use throttle::{Strictness, Throttle};
+pub(super) use throttle_time::ThrottleTime;
+
+/// An idle client may use this much of its rate at once.
+const BURST_MS: u32 = 1000;
+/// Buckets per table. Full ones are dropped, so only clients that were active in the last second or are in debt count.
+const BUCKETS: usize = 20_000;
+/// A new connection that would have to wait longer than this is closed after this long (KIP-612).
+const MAX_CONNECTION_DELAY_MS: u64 = 1000;
+
+pub(super) struct Usage {
+    views: watch::Receiver<Arc<View>>,
+    metrics: Arc<Metrics>,
+    origin: Instant,
+    clients: Mutex<Buckets<UsageKey>>,
+    connections: Mutex<Buckets<IpAddr>>,
+    /// The address is part of the key only for clients that have not authenticated.
+    metadata_changes: Mutex<Buckets<(Principal, Option<IpAddr>)>>,
+    /// 0 means no limit.
+    metadata_changes_per_s: u32,
+}
+
+impl Usage {
+    pub(super) fn new(
+        views: watch::Receiver<Arc<View>>,
+        metadata_changes_per_s: u32,
+        metrics: Arc<Metrics>,
+    ) -> Usage {
+        Usage {
+            views,
+            metrics,
+            origin: Instant::now(),
+            clients: Mutex::new(Buckets::new(BUCKETS, BURST_MS)),
+            connections: Mutex::new(Buckets::new(BUCKETS, BURST_MS)),
+            metadata_changes: Mutex::new(Buckets::new(BUCKETS, BURST_MS)),
+            metadata_changes_per_s,
+        }
+    }
+
+    /// Delays a new connection as `connection_creation_rate` requires. Returns false if it must be closed instead.
+    pub(super) async fn admit_connection(&self, address: IpAddr) -> bool {
+        let address = address.to_canonical();
+        let security = self.views.borrow().catalog.security.clone();
+        let Some(rate) = security.quotas().connection_rate(address) else {
+            return true;
+        };
+        let (wait_ms, is_admitted) = {
+            let (mut buckets, now_ms) = (lock(&self.connections), self.now_ms());
+            let wait_ms = buckets.throttle_ms(&address, rate, now_ms);
+            let is_admitted = wait_ms <= MAX_CONNECTION_DELAY_MS;
+            if is_admitted {
+                buckets.charge(&address, rate, 1.0, now_ms);
+            }
+            (wait_ms.min(MAX_CONNECTION_DELAY_MS), is_admitted)
+        };
+        if wait_ms > 0 {
+            self.count_throttle(QuotaKind::ConnectionCreationRate, wait_ms);
+            sleep(Duration::from_millis(wait_ms)).await;
+        }
+        is_admitted
+    }
+
+    /// Returns the time until the bucket's debt is paid, in milliseconds.
+    fn charge(&self, quota: &ClientQuota, amount: f64) -> u64 {
+        lock(&self.clients).charge(&quota.shared_by, quota.rate, amount, self.now_ms())
+    }
+
+    fn debt_ms(&self, quota: &ClientQuota) -> u64 {
+        lock(&self.clients).throttle_ms(&quota.shared_by, quota.rate, self.now_ms())
+    }
+
+    fn charge_metadata_change(&self, identity: &Identity) -> u64 {
+        if self.metadata_changes_per_s == 0 {
+            return 0;
+        }
+        let address = identity.is_anonymous().then(|| identity.address());
+        let key = (identity.principal().clone(), address);
+        let rate = self.metadata_changes_per_s.into();
+        lock(&self.metadata_changes).charge(&key, rate, 1.0, self.now_ms())
+    }
+
+    fn count_throttle(&self, kind: QuotaKind, time_ms: u64) {
+        let metrics = &self.metrics.quota;
+        metrics.throttled.at(kind).increment();
+        let time = Duration::from_millis(time_ms);
+        metrics.throttle_time.at(kind).add(time);
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.origin.elapsed().as_millis() as u64
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,32 @@
+//! Which responses of the generated codec have a `throttle_time_ms`. The codec omits it in versions that lack it.
+
+use kafka_protocol::messages::*;
+
+pub(in crate::kafka) trait ThrottleTime {
+    fn set_throttle_time(&mut self, _time_ms: i32) {}
+}
+
+impl ThrottleTime for DescribeQuorumResponse {}
+impl ThrottleTime for SaslAuthenticateResponse {}
+impl ThrottleTime for SaslHandshakeResponse {}
+
+macro_rules! with_throttle_time {
+    ($($response:ident)*) => {$(
+        impl ThrottleTime for $response {
+            fn set_throttle_time(&mut self, time_ms: i32) {
+                self.throttle_time_ms = time_ms;
+            }
+        }
+    )*};
+}
+
+with_throttle_time! {
+    AlterClientQuotasResponse AlterConfigsResponse AlterPartitionReassignmentsResponse AlterUserScramCredentialsResponse
+    ApiVersionsResponse CreateAclsResponse CreatePartitionsResponse CreateTopicsResponse DeleteAclsResponse
+    DeleteGroupsResponse DeleteRecordsResponse DeleteTopicsResponse DescribeAclsResponse DescribeClientQuotasResponse
+    DescribeClusterResponse DescribeConfigsResponse DescribeGroupsResponse DescribeLogDirsResponse
+    DescribeUserScramCredentialsResponse ElectLeadersResponse FindCoordinatorResponse HeartbeatResponse
+    IncrementalAlterConfigsResponse InitProducerIdResponse JoinGroupResponse LeaveGroupResponse ListGroupsResponse
+    ListOffsetsResponse ListPartitionReassignmentsResponse MetadataResponse OffsetCommitResponse OffsetDeleteResponse
+    OffsetFetchResponse OffsetForLeaderEpochResponse SyncGroupResponse UnregisterBrokerResponse
+}
