@@ -18,8 +18,8 @@ use bytes::Bytes;
 use chronik_core::ids::NodeId;
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
 use chronik_server::peer::{
-    self, ClusterIdentity, GroupMessage, Inbox, Lane, Limits, Liveness, Member, Options, Peers,
-    SendError,
+    self, ClusterIdentity, GroupMessage, Inbox, Lane, Limits, Liveness, Member, Options, Origin,
+    Peers, SendError,
 };
 use chronik_server::telemetry::metrics::Metrics;
 use clap::Parser;
@@ -113,7 +113,7 @@ struct Node {
 struct Counter(Arc<AtomicU64>);
 
 impl Inbox for Counter {
-    fn messages(&self, _from: NodeId, messages: Vec<GroupMessage>) {
+    fn messages(&self, _from: Origin, messages: Vec<GroupMessage>) {
         for message in messages {
             let entries = message.message.entries.iter();
             let bytes: usize = entries.map(|entry| entry.data.len()).sum();
@@ -121,7 +121,7 @@ impl Inbox for Counter {
         }
     }
 
-    fn call(&self, _from: NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+    fn call(&self, _from: Origin, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         future::ready(Ok(request)).boxed()
     }
 
@@ -147,6 +147,7 @@ impl Node {
             heartbeat_interval: Duration::from_millis(100),
             failure_timeout: Duration::from_secs(1),
             limits: Limits::default(),
+            security: peer::Security::default(),
             metrics: Arc::<Metrics>::default(),
         });
         let (stop, stopping) = watch::channel(false);

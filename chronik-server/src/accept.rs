@@ -1,5 +1,6 @@
 //! The accept loop of all ports: caps on open connections, and which one is closed when a cap is reached.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -26,7 +27,8 @@ pub(crate) enum WhenFull {
     /// The connection that has been idle longest is closed; if all are busy, the new one is.
     EvictIdle,
     /// The new connection always gets in. Busy connections are closed only while fewer than a quarter are idle, so
-    /// that new connections do not evict each other before their first request is read.
+    /// that new connections do not evict each other before their first request is read. Of the idle ones, those of the
+    /// address with the most connections go first, so that a flood evicts only itself.
     EvictAny,
 }
 
@@ -213,7 +215,11 @@ impl Connections {
         };
         let victim = match self.when_full {
             WhenFull::EvictIdle => oldest(false),
-            WhenFull::EvictAny => oldest(connections(false).count() * 4 < cap),
+            WhenFull::EvictAny if connections(false).count() * 4 < cap => oldest(true),
+            WhenFull::EvictAny => connections(false).max_by_key(|open| {
+                let changed_ns = open.activity.0.changed_ns.load(Relaxed);
+                (self.open_by_address.get(&open.address), Reverse(changed_ns))
+            }),
         };
         victim.map(|open| &open.task)
     }

@@ -164,17 +164,17 @@ impl Request {
         span
     }
 
-    /// Whether a node that is not a member may send it: to join, or to learn that it was removed.
-    pub(crate) fn is_allowed_from_non_member(&self, sender: NodeId) -> bool {
+    /// Whether a node may send it. One that is no member may only join, or learn that it was removed.
+    pub(crate) fn is_allowed_from(&self, sender: NodeId, is_member: bool) -> bool {
         match self {
-            Request::Propose(proposal) => {
-                matches!(&proposal.command, Command::RegisterNode(node) if node.id == sender)
-            }
-            Request::Probe { .. }
-            | Request::Join { .. }
-            | Request::MemberStatus { .. }
-            | Request::Admin(_) => true,
-            _ => false,
+            Request::Propose(proposal) => match &proposal.command {
+                Command::RegisterNode(node) => node.id == sender,
+                Command::RegisterVersion(version) => version.node == sender,
+                // Also `Admit`: the member that receives `Join` proposes it, for the id of that request's sender.
+                _ => is_member,
+            },
+            Request::Probe { .. } | Request::Join { .. } | Request::MemberStatus { .. } => true,
+            _ => is_member,
         }
     }
 

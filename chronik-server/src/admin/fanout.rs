@@ -133,7 +133,8 @@ impl Fanout {
         };
         let request = Request::Admin(request.encode_to_vec().into());
         let reply = request.call(&self.peers, node, timeout).await;
-        let reply = reply.map_err(|error| unreachable_node(node, &error))?;
+        let reply =
+            reply.map_err(|error| unreachable_node(node, &error, self.peers.tls_failure(node)))?;
         let Some(Reply::Admin(response)) = reply else {
             let message = format!("node {node} is starting");
             return Err(AdminError::new(Code::NotReady, message));
@@ -270,6 +271,10 @@ impl Fanout {
     /// Fetches the admin addresses of nodes that joined or came back. A node that does not respond is retried at the
     /// next poll.
     pub(super) async fn refresh_endpoints(&self, liveness: &[NodeLiveness]) {
+        // The others refuse the request of a node that is no member.
+        if !(self.broker.view().catalog.nodes).contains_key(&self.local_id()) {
+            return;
+        }
         for peer in liveness {
             if self.endpoints.is_stale(peer)
                 && let Ok(endpoint) = self.forward(peer.node, AdminEndpointRequest {}).await
@@ -316,13 +321,14 @@ fn unexpected_response(node: NodeId) -> AdminError {
     AdminError::new(Code::Internal, message).hint("chronikctl version --nodes")
 }
 
-fn unreachable_node(node: NodeId, error: &CallError) -> AdminError {
+fn unreachable_node(node: NodeId, error: &CallError, tls_failure: Option<String>) -> AdminError {
     let cause = match error {
         CallError::TimedOut => "request timed out",
         CallError::Open | CallError::Unreachable => "not connected",
         CallError::Overloaded => "too many requests in flight",
         CallError::Rejected(cause) => cause,
     };
+    let cause = tls_failure.as_deref().unwrap_or(cause);
     AdminError::new(Code::Unreachable, format!("node {node}: {cause}"))
         .hint(format!("check the process and the log of node {node}"))
 }

@@ -40,9 +40,10 @@ impl Incarnations {
         }
     }
 
-    /// Whether this node exchanges Raft messages with that one: it is in the catalog or in `cluster.peers`, or was discovered.
-    pub(crate) fn is_peer(&self, node: NodeId) -> bool {
-        self.peers.is_member(node)
+    /// Whether this incarnation was decommissioned or declared lost. Its node may still be in `cluster.peers`.
+    pub(crate) fn is_removed(&self, node: NodeId, incarnation: u64) -> bool {
+        let ending = self.metadata.view().catalog.ending(node, incarnation);
+        incarnation > 0 && matches!(ending, Some(Ending::Removed | Ending::Barred))
     }
 
     /// The status of the process `boot`, which claims to be this incarnation of `node` (0 with an empty directory).
@@ -60,7 +61,7 @@ impl Incarnations {
             Some(Ending::Replaced) => MemberStatus::Replaced,
             None => MemberStatus::Current,
         };
-        if !self.is_peer(node) {
+        if !self.peers.is_member(node) {
             return status;
         }
         // The failure detector may still report the process that a restart has just replaced, so ask the address.

@@ -230,7 +230,7 @@ impl<'a> Bootstrapper<'a> {
             .map(|peer| NodeId(peer.id.into()))
     }
 
-    /// Returns the states of the peers, and the reasons of those that refuse to form a cluster with this node.
+    /// Returns the states of the peers, and the reasons of those that refuse this node or its certificate.
     async fn probe_peers(&self) -> (BTreeMap<NodeId, BootstrapState>, Vec<String>) {
         let probe = Request::Probe {
             peers: peers_hash(self.config),
@@ -247,7 +247,10 @@ impl<'a> Bootstrapper<'a> {
                 Some(Reply::Rejected(reason)) => {
                     rejections.push(format!("node {node} refuses: {reason}"))
                 }
-                _ => {}
+                _ => {
+                    let cause = self.peers.tls_failure(node);
+                    rejections.extend(cause.map(|cause| format!("node {node}: {cause}")));
+                }
             }
         }
         (states, rejections)

@@ -22,6 +22,7 @@ use crate::rpc::{BootstrapState, NodeDescription};
 use crate::shard::Health;
 use crate::storage::data_dir::{DataDir, DataDirError};
 use crate::telemetry::metrics::Metrics;
+use crate::tls::Port;
 
 /// The owner of this node's address book.
 pub(crate) struct Discovery {
@@ -39,6 +40,7 @@ pub(crate) struct Discovery {
     description: watch::Sender<NodeDescription>,
     state: watch::Receiver<BootstrapState>,
     peers: Peers,
+    port: Port,
     data_dir: Arc<DataDir>,
 }
 
@@ -54,6 +56,7 @@ impl Discovery {
         config: &Config,
         data_dir: Arc<DataDir>,
         peers: Peers,
+        port: Port,
         description: watch::Sender<NodeDescription>,
         state: watch::Receiver<BootstrapState>,
         metrics: Arc<Metrics>,
@@ -80,6 +83,7 @@ impl Discovery {
             description,
             state,
             peers,
+            port,
             data_dir,
         };
         discovery.publish();
@@ -113,7 +117,7 @@ impl Discovery {
                         self.lookup_wanted.notify_one();
                         let mut addresses = self.seeds();
                         addresses.extend(self.book.candidates());
-                        round.spawn(probe(addresses));
+                        round.spawn(probe(self.port.clone(), addresses));
                     }
                 }
             }
@@ -153,7 +157,7 @@ impl Discovery {
 
     /// Asks the nodes that the configuration and DNS name.
     pub(crate) async fn probe_seeds(&self) -> Vec<Probed> {
-        probe(self.seeds()).await
+        probe(self.port.clone(), self.seeds()).await
     }
 
     /// The latest answer; an empty one without DNS.
@@ -207,11 +211,14 @@ impl Discovery {
     }
 }
 
-async fn probe(addresses: BTreeSet<String>) -> Vec<Probed> {
+async fn probe(port: Port, addresses: BTreeSet<String>) -> Vec<Probed> {
+    let port = &port;
     let probe_one = |address: String| async move {
-        let response = peer::describe(&address, PROBE_TIMEOUT).await;
-        let node = response.and_then(|bytes| {
-            NodeDescription::decode(&bytes).map_err(|error| format!("invalid response: {error}"))
+        let response = peer::describe(port, &address, PROBE_TIMEOUT).await;
+        let node = response.and_then(|(bytes, certificate)| {
+            let node = NodeDescription::decode(&bytes);
+            let node = node.map_err(|error| format!("invalid response: {error}"))?;
+            certificate.check(node.node).map(|()| node)
         });
         (address, node)
     };

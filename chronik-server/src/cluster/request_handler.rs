@@ -10,9 +10,11 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use crate::broker::Broker;
-use crate::peer::{GroupMessage, Inbox, Liveness};
+use crate::peer::{GroupMessage, Inbox, Liveness, Origin, Refusals};
 use crate::rpc::{self, BootstrapState, NodeDescription, Reply, Request};
 use crate::shard::{NodeUpdate, ShardRouter};
+use crate::telemetry::metrics::{Metrics, PeerRefusal};
+use crate::telemetry::traces::VariantName;
 
 /// Handles an encoded admin request that another node forwarded. The admin API is in a higher layer, so `node`
 /// supplies this.
@@ -28,6 +30,7 @@ pub(crate) struct PeerRequestHandler {
     services: OnceLock<Services>,
     /// Liveness changes not yet delivered to the shard, because it did not exist yet or its queue was full.
     undelivered: Mutex<BTreeMap<NodeId, Liveness>>,
+    refusals: Refusals,
 }
 
 struct Services {
@@ -41,6 +44,7 @@ impl PeerRequestHandler {
         bootstrap_state: watch::Receiver<BootstrapState>,
         description: watch::Receiver<NodeDescription>,
         peers_hash: Option<u64>,
+        metrics: Arc<Metrics>,
     ) -> PeerRequestHandler {
         PeerRequestHandler {
             bootstrap_state,
@@ -48,6 +52,7 @@ impl PeerRequestHandler {
             peers_hash,
             services: OnceLock::new(),
             undelivered: Mutex::default(),
+            refusals: Refusals::new(metrics),
         }
     }
 
@@ -75,6 +80,21 @@ impl PeerRequestHandler {
         undelivered.retain(|_, change| !services.shard.report_liveness(*change));
     }
 
+    /// Counts and logs a request that its sender may not make, and returns the reason for the sender.
+    fn refuse(&self, origin: Origin, request: &Request, is_member: bool) -> String {
+        let reason = match is_member {
+            true => "a node may register only itself".to_owned(),
+            false => not_member(origin),
+        };
+        let name = match request {
+            Request::Propose(proposal) => VariantName(&proposal.command).to_string(),
+            request => VariantName(request).to_string(),
+        };
+        let event = format!("refused the request {name}: {reason}");
+        (self.refusals).warn(PeerRefusal::Request, origin.address, &event);
+        reason
+    }
+
     fn handle_probe(&self, peers_hash: u64) -> Reply {
         let state = self.bootstrap_state.borrow().clone();
         let reason = match (&state, self.peers_hash) {
@@ -94,15 +114,26 @@ impl PeerRequestHandler {
     }
 }
 
+fn not_member(origin: Origin) -> String {
+    let node = origin.node;
+    format!("the sender claims to be node {node}, but is not known as a member of this cluster")
+}
+
 impl Inbox for PeerRequestHandler {
-    fn messages(&self, from: NodeId, mut messages: Vec<GroupMessage>) {
+    fn messages(&self, origin: Origin, mut messages: Vec<GroupMessage>) {
         self.deliver_liveness_changes();
         if let Some(services) = self.services.get() {
-            services.shard.deliver_messages(from, &mut messages);
+            // Raft sends them again if the sender is a new member that this node has yet to learn of.
+            if !origin.is_member {
+                let event = format!("refused Raft messages: {}", not_member(origin));
+                return (self.refusals).warn(PeerRefusal::Messages, origin.address, &event);
+            }
+            services.shard.deliver_messages(origin.node, &mut messages);
         }
     }
 
-    fn call(&self, from: NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+    fn call(&self, origin: Origin, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+        let from = origin.node;
         let (parent, request) = rpc::split_context(&request);
         let request = match Request::decode(request) {
             Ok(request) => request,
@@ -118,11 +149,11 @@ impl Inbox for PeerRequestHandler {
             let early = Reply::NotLeader(None).encode();
             return std::future::ready(Ok(early)).boxed();
         };
-        if !services.broker.incarnations().is_peer(from)
-            && !request.is_allowed_from_non_member(from)
-        {
+        let incarnations = services.broker.incarnations();
+        let is_member = origin.is_member && !incarnations.is_removed(from, origin.incarnation);
+        if !request.is_allowed_from(from, is_member) {
             // A node that has just registered elsewhere tries again.
-            return std::future::ready(Ok(Reply::NotLeader(None).encode())).boxed();
+            return std::future::ready(Err(self.refuse(origin, &request, is_member))).boxed();
         }
         let (broker, shard) = (services.broker.clone(), services.shard.clone());
         let admin = services.admin.clone();

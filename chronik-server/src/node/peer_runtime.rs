@@ -1,5 +1,6 @@
 //! A thread with its own runtime for liveness traffic: messages between nodes, and the heartbeat to the watchdog. They
-//! never wait behind client work, and an idle node wakes one thread for them instead of two.
+//! never wait behind client work, and an idle node wakes one thread for them instead of two. With TLS, the
+//! bulk lanes have a second such thread.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -18,7 +19,7 @@ pub(crate) struct PeerRuntime {
 }
 
 impl PeerRuntime {
-    pub(crate) fn start() -> io::Result<PeerRuntime> {
+    pub(crate) fn start(name: &str) -> io::Result<PeerRuntime> {
         let runtime = Builder::new_current_thread()
             .max_blocking_threads(limits::RUNTIME_BLOCKING_THREADS)
             .enable_all()
@@ -29,9 +30,13 @@ impl PeerRuntime {
             _ = runtime.block_on(ended);
             runtime.shutdown_background();
         };
-        let thread = thread::Builder::new().name("peers".to_owned()).spawn(run)?;
+        let thread = thread::Builder::new().name(name.to_owned()).spawn(run)?;
         let running = Some((end, thread));
         Ok(PeerRuntime { tasks, running })
+    }
+
+    pub(crate) fn handle(&self) -> Handle {
+        self.tasks.clone()
     }
 
     /// Runs a task that never blocks.

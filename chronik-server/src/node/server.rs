@@ -29,7 +29,7 @@ use crate::cluster::fencing::{FenceMonitor, Fenced};
 use crate::cluster::registration::Registration;
 use crate::cluster::request_handler::{AdminHandler, PeerRequestHandler};
 use crate::cluster::version;
-use crate::config::{Config, Endpoint, IoMode, Loaded, Setting};
+use crate::config::{Config, Endpoint, IoMode, Loaded, PEER_PORT, Setting, TlsMode};
 use crate::coordinator;
 use crate::kafka::{self, KafkaContext};
 use crate::limits;
@@ -45,7 +45,7 @@ use crate::storage::snapshot::Restored;
 use crate::telemetry::logging::LogControl;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::traces::Exporter;
-use crate::tls::{self, Tls};
+use crate::tls::{self, Port, Tls};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
@@ -124,7 +124,11 @@ pub async fn run(
         let hangup = signal(SignalKind::hangup()).map_err(ServerError::System)?;
         background.spawn(tls.clone().keep_reloading(hangup));
     }
-    let peer_runtime = PeerRuntime::start().map_err(ServerError::System)?;
+    let peer_port = tls.port(PEER_PORT);
+    let bulk_runtime = (peer_port.mode() != TlsMode::Off).then(|| PeerRuntime::start("peers-bulk"));
+    let bulk_runtime = bulk_runtime.transpose().map_err(ServerError::System)?;
+    let peer_runtime = PeerRuntime::start("peers").map_err(ServerError::System)?;
+    let security = peer_security(peer_port.clone(), bulk_runtime.as_ref(), auth.clone());
     let info = node_info(&config, settings, &listeners.addresses);
     let admin = Admin::new(info, metrics.clone(), ready.clone(), log);
     background.spawn(serve_on(listeners.admin, planted, ready.clone(), {
@@ -137,8 +141,14 @@ pub async fn run(
 
     let (data_dir, identity) = DataDir::open(&config)?;
     let data_dir = Arc::new(data_dir);
-    let (peer_context, transport) =
-        PeerContext::new(&config, &identity, &listeners.addresses, caps, &metrics);
+    let (peer_context, transport) = PeerContext::new(
+        &config,
+        &identity,
+        &listeners.addresses,
+        caps,
+        security,
+        &metrics,
+    );
     let cluster = peer_context.cluster_identity.subscribe();
     let cluster_id = move || cluster.borrow().cluster_id.clone();
     let traces =
@@ -147,6 +157,7 @@ pub async fn run(
         &config,
         data_dir.clone(),
         peer_context.peers.clone(),
+        peer_port,
         peer_context.description.clone(),
         peer_context.bootstrap_state.subscribe(),
         metrics.clone(),
@@ -364,6 +375,18 @@ fn start_watchdog(config: &Config, listening: &Addresses) -> Option<Watchdog> {
         .ok()
 }
 
+fn peer_security(port: Port, bulk_runtime: Option<&PeerRuntime>, auth: Auth) -> peer::Security {
+    let track = move |address: IpAddr| -> Box<dyn Send> {
+        let identity = auth::Identity::anonymous(PEER_PORT.into(), address.to_canonical());
+        Box::new(auth.track_connection(&identity, false))
+    };
+    peer::Security {
+        port,
+        bulk_runtime: bulk_runtime.map(PeerRuntime::handle),
+        track_plaintext: Some(Arc::new(track)),
+    }
+}
+
 /// This node's handles for communicating with the other nodes.
 struct PeerContext {
     boot: u64,
@@ -381,6 +404,7 @@ impl PeerContext {
         identity: &Identity,
         listening: &Addresses,
         caps: ConnectionCaps,
+        security: peer::Security,
         metrics: &Arc<Metrics>,
     ) -> (Self, Transport) {
         // Unique for every start of the process.
@@ -405,13 +429,18 @@ impl PeerContext {
                 connections: caps.peer,
                 ..peer::Limits::default()
             },
+            security,
             metrics: metrics.clone(),
         };
         let (peers, transport) = peer::new(options);
         let description = watch::Sender::new(describe_node(config, identity, listening, boot));
         let hash = (!config.cluster.uses_seeds()).then(|| bootstrap::peers_hash(config));
-        let request_handler =
-            PeerRequestHandler::new(bootstrap_state.subscribe(), description.subscribe(), hash);
+        let request_handler = PeerRequestHandler::new(
+            bootstrap_state.subscribe(),
+            description.subscribe(),
+            hash,
+            metrics.clone(),
+        );
         let peer_context = PeerContext {
             boot,
             peers,

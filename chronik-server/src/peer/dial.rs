@@ -7,10 +7,12 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chronik_security::tls::{AsyncStream, TlsError, explain, starts_tls_record};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper::http::uri::{PathAndQuery, Uri};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -29,7 +31,9 @@ use super::limits::{
 };
 use super::link::Link;
 use super::liveness::{Liveness, LivenessSignal};
+use super::security::{Certificate, certified_id};
 use super::transport::Shared;
+use crate::tls::{Port, Trust};
 
 /// The gRPC method of a lane.
 pub(super) const PATH: &str = "/chronik.peer.v1.Peer/Stream";
@@ -57,6 +61,11 @@ enum DialError {
     /// Retrying does not help until an operator fixes the mismatch.
     #[error("{0}")]
     Mismatch(String),
+    /// The same for certificates and TLS settings.
+    #[error("TLS: {0}")]
+    Tls(String),
+    #[error("its certificate is refused since the reload: {0}")]
+    Untrusted(TlsError),
     #[error("the peer closed the stream")]
     Ended,
     #[error("no heartbeat response for {0:?}")]
@@ -77,7 +86,11 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: Lane) {
         if lane == Lane::Control {
             link.signal(LivenessSignal::Dialing);
         }
-        match connect(shared, link, lane).await {
+        let connected = connect(shared, link, lane).await;
+        if lane == Lane::Control {
+            record_tls_failure(shared, link, connected.as_ref().err());
+        }
+        match connected {
             Ok(connection) => {
                 backoff.reset();
                 log.connected(link, lane);
@@ -99,24 +112,74 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: Lane) {
     }
 }
 
+fn record_tls_failure(shared: &Shared, link: &Link, error: Option<&DialError>) {
+    let failure = error.filter(|error| matches!(error, DialError::Tls(_)));
+    if failure.is_some() {
+        let failures = &shared.options().metrics.peer.tls_failures;
+        failures.at(link.label()).increment();
+    }
+    link.set_tls_failure(failure.map(ToString::to_string));
+}
+
 /// A stream that completed the hello exchange in both directions.
 struct Connection {
     incoming: Streaming<Received>,
+    socket: Socket,
+}
+
+/// The connection below a gRPC client.
+struct Socket {
+    certificate: Certificate,
+    trust: Trust,
     /// Drives HTTP/2; dropping it ends the connection.
     _driver: JoinSet<()>,
 }
 
 async fn connect(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection, DialError> {
-    let connect_timeout = shared.options().limits.connect_timeout;
-    timeout(connect_timeout, open(shared, link, lane))
-        .await
-        .map_err(|_| DialError::TimedOut(connect_timeout))?
+    let (options, address) = (shared.options(), &link.member().peer_address);
+    let (port, deadline) = (&options.security.port, options.limits.connect_timeout);
+    attempt(port, address, deadline, Box::pin(open(shared, link, lane))).await
 }
 
-/// Asks the node at an address to describe itself, on a connection of its own.
-pub(crate) async fn describe(address: &str, deadline: Duration) -> Result<Bytes, String> {
-    let response = timeout(deadline, request_description(address)).await;
-    let response = response.unwrap_or(Err(DialError::TimedOut(deadline)));
+/// Bounds an attempt to connect, the TLS handshake included, and finds out whether it failed for lack of TLS.
+async fn attempt<T>(
+    port: &Port,
+    address: &str,
+    deadline: Duration,
+    connect: impl Future<Output = Result<T, DialError>>,
+) -> Result<T, DialError> {
+    let explained = async {
+        let error = match connect.await {
+            Ok(connected) => return Ok(connected),
+            Err(error) => error,
+        };
+        let is_unexplained = matches!(error, DialError::Http(_) | DialError::Stream(_));
+        if is_unexplained && !port.dials_tls() && expects_tls(address).await.unwrap_or(false) {
+            let cause = "the other side requires TLS, but this node dials in plaintext; give it a certificate and set `peer.tls` to `prefer` or `require`";
+            return Err(DialError::Tls(cause.to_owned()));
+        }
+        Err(error)
+    };
+    let result = timeout(deadline, explained).await;
+    result.unwrap_or(Err(DialError::TimedOut(deadline)))
+}
+
+/// Such a port responds to plaintext with an alert, which the HTTP/2 library does not show.
+async fn expects_tls(address: &str) -> io::Result<bool> {
+    let mut tcp = TcpStream::connect(address).await?;
+    tcp.write_all(b"PRI * HTTP/2.0\r\n").await?;
+    Ok(starts_tls_record(&tcp.read_u16().await?.to_be_bytes()))
+}
+
+/// Asks the node at an address to describe itself, on a connection of its own. The caller checks the id in the
+/// description against the certificate.
+pub(crate) async fn describe(
+    port: &Port,
+    address: &str,
+    deadline: Duration,
+) -> Result<(Bytes, Certificate), String> {
+    let request = Box::pin(request_description(port, address));
+    let response = attempt(port, address, deadline, request).await;
     response.map_err(|error| match error {
         DialError::Stream(status) if status.code() == Code::Unimplemented => {
             "this is not the peer port of a node, or its version is too old".to_owned()
@@ -125,8 +188,11 @@ pub(crate) async fn describe(address: &str, deadline: Duration) -> Result<Bytes,
     })
 }
 
-async fn request_description(address: &str) -> Result<Bytes, DialError> {
-    let (mut client, _driver) = open_client(address, DESCRIPTION_BYTES).await?;
+async fn request_description(
+    port: &Port,
+    address: &str,
+) -> Result<(Bytes, Certificate), DialError> {
+    let (mut client, socket) = open_client(port, address, None, DESCRIPTION_BYTES).await?;
     let request = Request::new(PeerFrame::Request {
         id: 0,
         payload: RequestBody::Identity,
@@ -137,24 +203,32 @@ async fn request_description(address: &str) -> Result<Bytes, DialError> {
         PeerFrame::Response {
             outcome: Ok(description),
             ..
-        } => Ok(description),
+        } => Ok((description, socket.certificate)),
         _ => Err(DialError::Unexpected),
     }
 }
 
-/// Returns a gRPC client, and the task that drives its connection.
+/// With TLS, the other side must be this node, or without an id any node of the cluster.
 async fn open_client(
+    port: &Port,
     address: &str,
+    node: Option<u32>,
     max_frame_bytes: usize,
-) -> Result<(Grpc<Requests>, JoinSet<()>), DialError> {
+) -> Result<(Grpc<Requests>, Socket), DialError> {
     let tcp = TcpStream::connect(address)
         .await
         .map_err(DialError::Connect)?;
     tcp.set_nodelay(true).map_err(DialError::Connect)?;
+    let (mut stream, trust) = port.connect(tcp, node).await.map_err(classify_handshake)?;
+    if let AsyncStream::Tls(tls) = &mut stream {
+        // In TLS 1.3 the verdict on this side's certificate follows the handshake: an alert, or the HTTP/2 settings.
+        tls.fill_buf().await.map_err(classify_handshake)?;
+    }
+    let certificate = Certificate::of(&stream, port);
     let (requests, connection) = http2::Builder::new(TokioExecutor::new())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(STREAM_WINDOW_BYTES)
-        .handshake(TokioIo::new(tcp))
+        .handshake(TokioIo::new(stream))
         .await?;
     let mut driver = JoinSet::new();
     driver.spawn(async {
@@ -166,12 +240,20 @@ async fn open_client(
     let mut client =
         Grpc::with_origin(Requests(requests), origin).max_decoding_message_size(max_frame_bytes);
     client.ready().await?;
-    Ok((client, driver))
+    let socket = Socket {
+        certificate,
+        trust,
+        _driver: driver,
+    };
+    Ok((client, socket))
 }
 
 async fn open(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection, DialError> {
     let address = &link.member().peer_address;
-    let (mut client, driver) = open_client(address, CALL_BYTES + FRAME_OVERHEAD_BYTES).await?;
+    let port = &shared.options().security.port;
+    let node = Some(certified_id(link.node()).map_err(DialError::Mismatch)?);
+    let (mut client, socket) =
+        open_client(port, address, node, CALL_BYTES + FRAME_OVERHEAD_BYTES).await?;
     let metrics = &shared.options().metrics;
     let hello = Hello::new(lane, link.node(), shared.identity());
     let outgoing = link.outbox(lane).connect(hello, link.label(), metrics);
@@ -195,10 +277,8 @@ async fn open(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection, Di
     if let Some(mismatch) = hello.mismatch(&shared.identity()) {
         return Err(DialError::Mismatch(mismatch));
     }
-    Ok(Connection {
-        incoming,
-        _driver: driver,
-    })
+    link.set_dialed_boot(hello.identity.boot);
+    Ok(Connection { incoming, socket })
 }
 
 /// Sends pings and handles responses until the connection fails.
@@ -230,6 +310,7 @@ async fn serve(shared: &Shared, link: &Link, lane: Lane, mut connection: Connect
                 }
                 link.outbox(lane).push_urgent(PeerFrame::Ping(shared.heartbeat(shared.now_us())));
             }
+            error = connection.socket.trust.lost() => return DialError::Untrusted(error),
             _ = control_closed.changed(), if lane == Lane::Bulk => return DialError::ControlLaneClosed,
         }
     }
@@ -292,9 +373,19 @@ fn on_disconnect(shared: &Shared, link: &Link, lane: Lane) {
     shared.inbox().liveness(Liveness::Unreachable(link.node()));
 }
 
+fn classify_handshake(error: io::Error) -> DialError {
+    match explain(&error) {
+        Some(cause) => DialError::Tls(cause),
+        // The port has explained it already.
+        None if error.kind() == io::ErrorKind::Other => DialError::Tls(error.to_string()),
+        None => DialError::Connect(error),
+    }
+}
+
 fn classify_status(status: Status) -> DialError {
     match status.code() {
         Code::FailedPrecondition => DialError::Mismatch(status.message().to_owned()),
+        Code::PermissionDenied => DialError::Tls(status.message().to_owned()),
         _ => DialError::Stream(status),
     }
 }
@@ -327,9 +418,9 @@ impl ConnectionLog {
     fn failed(&mut self, link: &Link, lane: Lane, error: &DialError) {
         let (peer, address) = (link.node().0, &link.member().peer_address);
         match error {
-            DialError::Mismatch(text) if *text != self.mismatch => {
+            DialError::Mismatch(text) | DialError::Tls(text) if *text != self.mismatch => {
                 self.mismatch.clone_from(text);
-                error!(peer, %address, "cannot connect to peer: {text}");
+                error!(peer, %address, "cannot connect to peer: {error}");
             }
             error if lane == Lane::Control && !self.is_failing => {
                 info!(peer, %address, "peer is unreachable: {error}; retrying");

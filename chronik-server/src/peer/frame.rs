@@ -214,6 +214,14 @@ impl Identity {
         ))
     }
 
+    /// Whether this sender, which has no mismatch with `own`, has shown that it belongs to the same cluster.
+    ///
+    /// A bootstrap voter learns the cluster id only from the Raft log, and a wiped node only when it is admitted. Such
+    /// a sender must be the process that responded at the member's address, which is `dialed_boot`.
+    pub(super) fn belongs_with(&self, own: &Identity, dialed_boot: Option<u64>) -> bool {
+        self.cluster_id.is_some() || own.cluster_id.is_none() || dialed_boot == Some(self.boot)
+    }
+
     /// The cluster of this node, if both belong to one and they differ.
     pub(super) fn foreign_cluster(&self, own: &Identity) -> Option<&Arc<str>> {
         let (theirs, ours) = (self.cluster_id.as_ref()?, own.cluster_id.as_ref()?);

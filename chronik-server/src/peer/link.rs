@@ -34,6 +34,10 @@ pub(super) struct Link {
     control_closed: watch::Sender<u64>,
     /// The cluster that the peer named in its last hello, if that is not this node's.
     foreign_cluster: watch::Sender<Option<Arc<str>>>,
+    /// The process that last responded at the peer's address.
+    dialed_boot: watch::Sender<Option<u64>>,
+    /// Why the last attempt to connect failed, if TLS was the cause.
+    tls_failure: watch::Sender<Option<String>>,
 }
 
 impl Link {
@@ -52,6 +56,8 @@ impl Link {
             appeared: [Notify::new(), Notify::new()],
             control_closed: watch::Sender::new(0),
             foreign_cluster: watch::Sender::new(None),
+            dialed_boot: watch::Sender::new(None),
+            tls_failure: watch::Sender::new(None),
         });
         (link, received_signals)
     }
@@ -74,6 +80,22 @@ impl Link {
 
     pub(super) fn set_foreign_cluster(&self, cluster_id: Option<Arc<str>>) {
         self.foreign_cluster.send_replace(cluster_id);
+    }
+
+    pub(super) fn dialed_boot(&self) -> Option<u64> {
+        *self.dialed_boot.borrow()
+    }
+
+    pub(super) fn set_dialed_boot(&self, boot: u64) {
+        self.dialed_boot.send_replace(Some(boot));
+    }
+
+    pub(super) fn tls_failure(&self) -> Option<String> {
+        self.tls_failure.borrow().clone()
+    }
+
+    pub(super) fn set_tls_failure(&self, cause: Option<String>) {
+        self.tls_failure.send_replace(cause);
     }
 
     /// Completes when the peer next contacts this node.
@@ -145,10 +167,14 @@ pub(super) async fn run(
     link: Arc<Link>,
     received_signals: mpsc::Receiver<LivenessSignal>,
 ) {
+    let bulk = {
+        let (shared, link) = (shared.clone(), link.clone());
+        Box::pin(async move { dial::keep_connected(&shared, &link, Lane::Bulk).await })
+    };
     tokio::join!(
         run_failure_detector(&shared, &link, received_signals),
         dial::keep_connected(&shared, &link, Lane::Control),
-        dial::keep_connected(&shared, &link, Lane::Bulk),
+        shared.options().security.run_bulk(bulk),
     );
 }
 

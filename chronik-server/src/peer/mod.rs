@@ -16,10 +16,13 @@ mod liveness;
 pub mod message;
 mod outbox;
 mod peers;
+mod refusals;
+mod security;
 mod serve;
 mod transport;
 mod wire;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +41,8 @@ pub use limits::Limits;
 pub use liveness::{Liveness, SuspectReason};
 pub use message::GroupMessage;
 pub use peers::{Peers, SendError};
+pub(crate) use refusals::Refusals;
+pub use security::Security;
 pub use transport::Transport;
 
 /// The two connections to a node, so that a long append never delays a heartbeat.
@@ -55,6 +60,17 @@ pub struct Member {
     pub node: NodeId,
     /// `HOST:PORT`.
     pub peer_address: String,
+}
+
+/// The sender of a message or a request. Without TLS, only its address is more than a claim.
+#[derive(Clone, Copy, Debug)]
+pub struct Origin {
+    pub node: NodeId,
+    /// 0 for a node with an empty data directory.
+    pub incarnation: u64,
+    pub address: SocketAddr,
+    /// Whether this node dials that one, and the sender has shown that it belongs to this cluster.
+    pub is_member: bool,
 }
 
 /// The part of this node's identity that it gets only when it joins a cluster.
@@ -79,16 +95,17 @@ pub struct Options {
     /// Time without a heartbeat after which a node is suspected.
     pub failure_timeout: Duration,
     pub limits: Limits,
+    pub security: Security,
     pub metrics: Arc<Metrics>,
 }
 
 /// Where messages of other nodes arrive. Nothing here may block: it runs on the tasks that read the network.
 pub trait Inbox: Send + Sync + 'static {
     /// Delivers messages in the order in which they were sent on their lane. The inbox drops what it cannot accept.
-    fn messages(&self, from: NodeId, messages: Vec<GroupMessage>);
+    fn messages(&self, from: Origin, messages: Vec<GroupMessage>);
 
     /// Handles a request that expects a response.
-    fn call(&self, from: NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
+    fn call(&self, from: Origin, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
 
     /// Describes this node to one that knows only its address.
     fn describe(&self) -> Bytes {

@@ -135,6 +135,11 @@ impl Peers {
         links.values().filter_map(foreign).collect()
     }
 
+    /// Why there is no connection to a member, if TLS is the cause.
+    pub fn tls_failure(&self, node: NodeId) -> Option<String> {
+        self.links.borrow().get(&node)?.tls_failure()
+    }
+
     /// Nodes to which nothing is sent, because their breakers are open on both lanes.
     pub fn open_breakers(&self) -> Vec<NodeId> {
         let links = self.links.borrow();

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::Future;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_core::ids::NodeId;
+use chronik_security::tls::{AsyncStream, starts_tls_record};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, Stream, StreamExt};
@@ -17,13 +19,14 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::server::{Grpc, StreamingService, UnaryService};
 use tonic::{Request, Response, Status, Streaming};
-use tracing::{debug, error};
+use tracing::{debug, error, info};
 
 use super::codec::{FrameCodec, Received};
 use super::dial::{DESCRIBE_PATH, PATH};
@@ -33,31 +36,97 @@ use super::limits::{
     STREAM_IDLE, STREAM_WINDOW_BYTES,
 };
 use super::liveness::LivenessSignal;
+use super::security::Certificate;
 use super::transport::Shared;
-use super::{GroupMessage, Lane};
+use super::{GroupMessage, Lane, Origin};
 use crate::accept::Activity;
-use crate::telemetry::metrics::PeerNode;
+use crate::config::TlsMode;
+use crate::telemetry::metrics::{PeerNode, PeerRefusal};
+use crate::tls::Trust;
+
+/// The other side of an incoming connection.
+struct Caller {
+    address: SocketAddr,
+    certificate: Certificate,
+    activity: Activity,
+}
 
 /// Serves one connection, which carries one stream and closes when that stream ends.
-pub(super) async fn connection(shared: Arc<Shared>, tcp: TcpStream, activity: Activity) {
+pub(super) async fn connection(
+    shared: Arc<Shared>,
+    tcp: TcpStream,
+    address: SocketAddr,
+    activity: Activity,
+) {
+    let Some((stream, trust)) = accept_connection(&shared, tcp, address).await else {
+        return;
+    };
+    // Only a node completes the handshake, and strangers must not evict it.
+    let _authenticated = stream.is_tls().then(|| activity.mark_busy());
+    let security = &shared.options().security;
+    let caller = Arc::new(Caller {
+        address,
+        certificate: Certificate::of(&stream, &security.port),
+        activity,
+    });
+    let (phase, mut phases) = watch::channel(Phase::Connected);
+    let mut serving = Box::pin(serve_http(shared.clone(), stream, trust, caller, phase));
+    tokio::select! {
+        () = &mut serving => return,
+        _ = phases.wait_for(|phase| *phase == Phase::Bulk) => {}
+    }
+    security.run_bulk(serving).await;
+}
+
+/// Completes the TLS handshake, if there is one.
+async fn accept_connection(
+    shared: &Shared,
+    tcp: TcpStream,
+    address: SocketAddr,
+) -> Option<(AsyncStream, Trust)> {
     if let Err(error) = tcp.set_nodelay(true) {
         debug!(%error, "cannot set TCP_NODELAY; closing the peer's connection");
-        return;
+        return None;
     }
-    let (phase, mut phases) = watch::channel(Phase::Connected);
+    let options = shared.options();
+    if options.security.port.mode() == TlsMode::Off {
+        let mut first = [0; 2];
+        let peeked = timeout(options.limits.connect_timeout, tcp.peek(&mut first));
+        peeked.await.ok()?.ok()?;
+        // HTTP/2 closes it, with a response that tells the other side.
+        if starts_tls_record(&first) {
+            let event = "refused a TLS connection, because `peer.tls` is off on this node; give it a certificate and set `peer.tls`";
+            (shared.refusals()).warn(PeerRefusal::Connection, address, event);
+        }
+    }
+    options.security.port.accept(tcp, address).await
+}
+
+async fn serve_http(
+    shared: Arc<Shared>,
+    stream: AsyncStream,
+    mut trust: Trust,
+    caller: Arc<Caller>,
+    phase: watch::Sender<Phase>,
+) {
+    let (mut phases, address) = (phase.subscribe(), caller.address);
     let hello_timeout = shared.options().limits.connect_timeout;
     let service = service_fn(move |request| {
-        handle_http(shared.clone(), phase.clone(), activity.clone(), request)
+        handle_http(shared.clone(), phase.clone(), caller.clone(), request)
     });
     let connection = http2::Builder::new(TokioExecutor::new())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(HTTP2_FRAME_BYTES)
         .max_concurrent_streams(1)
-        .serve_connection(TokioIo::new(tcp), service);
+        .serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
     tokio::select! {
         ended = connection.as_mut() => return log_end(ended),
+        error = trust.lost() => {
+            info!(%address, "closing a peer's connection after the reload: {error}");
+            return;
+        }
         () = end_of_stream(&mut phases, hello_timeout) => {}
     }
     connection.as_mut().graceful_shutdown();
@@ -71,6 +140,8 @@ pub(super) async fn connection(shared: Arc<Shared>, tcp: TcpStream, activity: Ac
 enum Phase {
     Connected,
     Streaming,
+    /// The stream is a bulk lane, which has a runtime of its own.
+    Bulk,
     Ended,
 }
 
@@ -92,7 +163,7 @@ fn log_end(ended: Result<(), hyper::Error>) {
 async fn handle_http(
     shared: Arc<Shared>,
     phase: watch::Sender<Phase>,
-    activity: Activity,
+    caller: Arc<Caller>,
     request: hyper::Request<Incoming>,
 ) -> Result<hyper::Response<Body>, Infallible> {
     if request.uri().path() == DESCRIBE_PATH {
@@ -111,7 +182,7 @@ async fn handle_http(
         .streaming(
             Handshake {
                 shared,
-                activity,
+                caller,
                 end: Some(end),
             },
             request,
@@ -146,7 +217,7 @@ impl Drop for EndOfStream {
 /// Reads the hello frame and decides whether to accept the stream.
 struct Handshake {
     shared: Arc<Shared>,
-    activity: Activity,
+    caller: Arc<Caller>,
     end: Option<EndOfStream>,
 }
 
@@ -159,14 +230,14 @@ impl StreamingService<Received> for Handshake {
         let shared = self.shared.clone();
         let end = self.end.take();
         let frames = request.into_inner();
-        accept_stream(shared, frames, self.activity.clone(), end).boxed()
+        accept_stream(shared, frames, self.caller.clone(), end).boxed()
     }
 }
 
 async fn accept_stream(
     shared: Arc<Shared>,
     mut frames: Streaming<Received>,
-    activity: Activity,
+    caller: Arc<Caller>,
     end: Option<EndOfStream>,
 ) -> Result<Response<Responses>, Status> {
     let connect_timeout = shared.options().limits.connect_timeout;
@@ -180,45 +251,64 @@ async fn accept_stream(
     else {
         return Err(Status::invalid_argument("the first frame is not a hello"));
     };
+    let (peer, address) = (hello.identity.node, caller.address);
+    // Before anything is changed or revealed.
+    if let Err(cause) = caller.certificate.check(peer) {
+        let event = format!("refused a connection that claims to be node {peer}: {cause}");
+        (shared.refusals()).warn(PeerRefusal::Connection, address, &event);
+        let reason = format!("the other side does not accept this certificate for node {peer}");
+        return Err(Status::permission_denied(reason));
+    }
     let identity = shared.identity();
-    if let Some(link) = shared.link(hello.identity.node) {
+    if let Some(link) = shared.link(peer) {
         let foreign = hello.identity.foreign_cluster(&identity);
         link.set_foreign_cluster(foreign.cloned());
     }
     if let Some(mismatch) = hello.mismatch(&identity) {
-        error!(
-            peer = hello.identity.node.0,
-            "rejected a peer's connection: {mismatch}"
-        );
-        return Err(Status::failed_precondition(mismatch));
+        return Err(reject_mismatch(&shared, peer, address, mismatch));
     }
-    let peer = hello.identity.node;
     let superseded = shared.begin_stream(&hello.identity, hello.lane);
     if let Some(link) = shared.link(peer) {
         link.peer_appeared();
     }
-    let member_stream = shared.link(peer).map(|_| activity.mark_busy());
+    let member_stream = shared.link(peer).map(|_| caller.activity.mark_busy());
+    let security = &shared.options().security;
+    let track = security.track_plaintext.as_ref();
+    let plaintext =
+        (track.filter(|_| caller.certificate.is_missing())).map(|track| track(address.ip()));
+    let runtime = (security.bulk_runtime.clone()).filter(|_| hello.lane == Lane::Bulk);
+    if let (Some(_), Some(EndOfStream(phase))) = (&runtime, &end) {
+        phase.send_replace(Phase::Bulk);
+    }
     let (sender, responses) = mpsc::channel(RESPONSES);
     let reply = PeerFrame::Hello(Hello::new(hello.lane, peer, identity));
     let _ = sender.try_send(Ok(reply));
     let mut reader_task = JoinSet::new();
     let reader = StreamReader {
         shared,
-        peer,
+        peer: hello.identity,
+        address,
         lane: hello.lane,
         responses: sender,
         calls: FuturesUnordered::new(),
     };
-    reader_task.spawn(async move {
+    let read = async move {
         // The stream ends when this does, also when it is aborted.
-        let _end = end;
-        let _member_stream = member_stream;
+        let _held = (end, member_stream, plaintext);
         reader.run(frames, superseded).await;
-    });
+    };
+    reader_task.spawn_on(read, &runtime.unwrap_or_else(Handle::current));
     Ok(Response::new(Responses {
         responses,
         _reader_task: reader_task,
     }))
+}
+
+fn reject_mismatch(shared: &Shared, peer: NodeId, address: SocketAddr, mismatch: String) -> Status {
+    if (shared.refusals()).count(PeerRefusal::Connection, address, &mismatch) {
+        error!(peer = peer.0, %address, "rejected a peer's connection: {mismatch}");
+    }
+    Status::failed_precondition(mismatch)
 }
 
 /// The response half of a stream; dropping it stops the reader.
@@ -238,7 +328,9 @@ impl Stream for Responses {
 /// Reads one stream. Requests are handled here too, so that a stream is one task.
 struct StreamReader {
     shared: Arc<Shared>,
-    peer: NodeId,
+    /// As of its last heartbeat.
+    peer: Identity,
+    address: SocketAddr,
     lane: Lane,
     responses: mpsc::Sender<Result<PeerFrame, Status>>,
     calls: FuturesUnordered<BoxFuture<'static, PeerFrame>>,
@@ -258,7 +350,7 @@ impl StreamReader {
                     Ok(Ok(Some(received))) => self.handle_frame(received),
                     Ok(Ok(None)) | Err(_) => return,
                     Ok(Err(status)) => {
-                        debug!(peer = self.peer.0, lane = ?self.lane, %status, "a peer's stream broke");
+                        debug!(peer = self.peer.node.0, lane = ?self.lane, %status, "a peer's stream broke");
                         return;
                     }
                 },
@@ -283,7 +375,7 @@ impl StreamReader {
                 self.messages(messages, received.bytes);
                 Ok(())
             }
-            PeerFrame::Ping(heartbeat) => self.handle_ping(&heartbeat),
+            PeerFrame::Ping(heartbeat) => self.handle_ping(heartbeat),
             PeerFrame::Request { id, payload } => self.handle_request(id, payload),
             PeerFrame::Hello(_) | PeerFrame::Pong(_) | PeerFrame::Response { .. } => Err(
                 StreamError::Rejected(Status::invalid_argument("unexpected frame type")),
@@ -291,26 +383,36 @@ impl StreamReader {
         }
     }
 
-    fn messages(&self, messages: Vec<GroupMessage>, bytes: usize) {
-        let metrics = &self.shared.options().metrics.peer;
-        let label = PeerNode(self.peer.0);
-        metrics.received.at(label).add(messages.len() as u64);
-        metrics.received_bytes.at(label).add(bytes as u64);
-        self.shared.inbox().messages(self.peer, messages);
+    /// Decided for each frame, because both sides may join a cluster while the stream is open.
+    fn origin(&self) -> Origin {
+        Origin {
+            node: self.peer.node,
+            incarnation: self.peer.incarnation,
+            address: self.address,
+            is_member: self.shared.member_link(&self.peer).is_some(),
+        }
     }
 
-    fn handle_ping(&self, heartbeat: &NodeHeartbeat) -> Result<(), StreamError> {
+    fn messages(&self, messages: Vec<GroupMessage>, bytes: usize) {
+        let metrics = &self.shared.options().metrics.peer;
+        let label = PeerNode(self.peer.node.0);
+        metrics.received.at(label).add(messages.len() as u64);
+        metrics.received_bytes.at(label).add(bytes as u64);
+        self.shared.inbox().messages(self.origin(), messages);
+    }
+
+    fn handle_ping(&mut self, heartbeat: NodeHeartbeat) -> Result<(), StreamError> {
         let own = self.shared.identity();
         if let Some(mismatch) = heartbeat.identity.mismatch(&own) {
-            error!(
-                peer = self.peer.0,
-                "rejected a peer's connection: {mismatch}"
-            );
-            return Err(StreamError::Rejected(Status::failed_precondition(mismatch)));
+            let status = reject_mismatch(&self.shared, self.peer.node, self.address, mismatch);
+            return Err(StreamError::Rejected(status));
         }
+        // The id stays that of the hello, which was checked against the certificate.
+        self.peer.cluster_id = heartbeat.identity.cluster_id;
+        self.peer.incarnation = heartbeat.identity.incarnation;
         if self.lane == Lane::Control
             && !heartbeat.wal_ok
-            && let Some(link) = self.shared.link(self.peer)
+            && let Some(link) = self.shared.member_link(&self.peer)
         {
             link.signal(LivenessSignal::Stalled);
         }
@@ -329,7 +431,7 @@ impl StreamReader {
             let outcome = Err("the node has too many requests in progress".to_owned());
             return self.reply(PeerFrame::Response { id, outcome });
         }
-        let outcome = self.shared.inbox().call(self.peer, body);
+        let outcome = self.shared.inbox().call(self.origin(), body);
         self.calls.push(into_response_frame(id, outcome).boxed());
         Ok(())
     }

@@ -13,7 +13,7 @@ use tracing::error;
 use super::frame::{Identity, NodeHeartbeat};
 use super::link::{self, Link};
 use super::peers::Peers;
-use super::{Inbox, Lane, Member, Options, serve};
+use super::{Inbox, Lane, Member, Options, Refusals, serve};
 use crate::accept::{Connections, WhenFull};
 use crate::telemetry::metrics::Listener;
 
@@ -33,6 +33,7 @@ pub(super) struct Shared {
     inbox: Arc<dyn Inbox>,
     links: watch::Receiver<Arc<Links>>,
     started: Instant,
+    refusals: Refusals,
     /// The streams that are read: a new one of the same peer and lane ends the last one.
     streams: Mutex<Vec<IncomingStream>>,
 }
@@ -65,6 +66,7 @@ impl Transport {
         mut stopping: watch::Receiver<bool>,
     ) {
         let shared = Arc::new(Shared {
+            refusals: Refusals::new(self.options.metrics.clone()),
             options: self.options,
             inbox,
             links: self.links.subscribe(),
@@ -95,6 +97,10 @@ impl Shared {
         &*self.inbox
     }
 
+    pub(super) fn refusals(&self) -> &Refusals {
+        &self.refusals
+    }
+
     pub(super) fn identity(&self) -> Identity {
         let cluster_identity = self.options.cluster_identity.borrow().clone();
         Identity {
@@ -122,12 +128,20 @@ impl Shared {
         self.links.borrow().get(&node).cloned()
     }
 
+    /// The link to a sender, unless the sender is a stranger, which may claim a member's id.
+    pub(super) fn member_link(&self, sender: &Identity) -> Option<Arc<Link>> {
+        let link = self.link(sender.node)?;
+        let belongs = sender.belongs_with(&self.identity(), link.dialed_boot());
+        belongs.then_some(link)
+    }
+
     /// Registers an incoming stream of this peer. The returned receiver is notified when another stream replaces it.
     ///
-    /// A second process with the same node id and an empty or outdated directory does not end the member's streams.
+    /// Neither a stranger nor a second process with an empty or outdated directory ends the member's streams.
     pub(super) fn begin_stream(&self, peer: &Identity, lane: Lane) -> oneshot::Receiver<()> {
+        let is_member = self.member_link(peer).is_some();
         let is_superseded = |stream: &IncomingStream| {
-            let is_successor = peer.incarnation >= stream.peer.incarnation.max(1);
+            let is_successor = is_member && peer.incarnation >= stream.peer.incarnation.max(1);
             (stream.peer.node, stream.lane) == (peer.node, lane)
                 && (stream.peer.boot == peer.boot || is_successor)
         };
@@ -210,6 +224,6 @@ async fn accept(shared: Arc<Shared>, listener: TcpListener) {
         shared.options.metrics.clone(),
     );
     let mut connections = Connections::new(Listener::Peer, cap, WhenFull::EvictAny, metrics);
-    let serve = |tcp, _, activity| serve::connection(shared.clone(), tcp, activity);
+    let serve = |tcp, address, activity| serve::connection(shared.clone(), tcp, address, activity);
     connections.accept(listener, serve).await;
 }

@@ -1,6 +1,6 @@
 //! Requests between nodes survive an encoding round trip, and no input harms the decoder.
 
-use chronik_core::catalog::Origin;
+use chronik_core::catalog::{NodeVersion, Origin};
 use chronik_core::ids::{GroupUid, ReplicaId};
 use proptest::prelude::*;
 
@@ -116,6 +116,38 @@ fn a_forwarded_command_that_decodes_can_be_encoded() {
                 assert_eq!(Request::decode(&request.encode()), Ok(request));
             }
         }
+    }
+}
+
+#[test]
+fn a_node_registers_only_itself_and_a_stranger_may_only_join() {
+    let (sender, other) = (NodeId(4), NodeId(2));
+    let propose = |command| {
+        let origin = Origin { boot: 3, number: 4 };
+        Request::Propose(Proposal { origin, command })
+    };
+    let register = |node| {
+        propose(Command::RegisterVersion(NodeVersion {
+            node,
+            incarnation: 1,
+            version: String::new(),
+            levels: LevelRange::supported(),
+        }))
+    };
+    let directory = [5; 16];
+    let (node, levels) = (other, None);
+    for (request, of_stranger, of_member) in [
+        (Request::Probe { peers: 7 }, true, true),
+        (Request::Join { directory, levels }, true, true),
+        (register(sender), true, true),
+        (register(other), false, false),
+        (propose(Command::Admit { node, directory }), false, true),
+        (propose(Command::RemoveNode(other)), false, true),
+        (Request::Admin(Bytes::new()), false, true),
+        (Request::LeaderIneligible(true), false, true),
+    ] {
+        let allowed = [false, true].map(|is_member| request.is_allowed_from(sender, is_member));
+        assert_eq!(allowed, [of_stranger, of_member], "{request:?}");
     }
 }
 

@@ -88,19 +88,17 @@ impl PeerIo {
         self.peers.flush();
     }
 
-    /// Drops the messages that node `from` may not send: it must be a cluster member, and send only from its own
-    /// replicas.
+    /// Drops the messages that node `from` may not send: those from replicas of other nodes.
     pub(crate) fn drop_foreign(
         &mut self,
         from: NodeId,
         messages: &mut Vec<GroupMessage>,
         replicas: &ReplicaTable,
     ) {
-        let is_member = self.peers.is_member(from);
         messages.retain(|GroupMessage { group, message }| {
-            let is_valid = is_member && ReplicaId(message.from).node() == from;
+            let is_valid = ReplicaId(message.from).node() == from;
             // A former leader forwards ReadIndex requests; their sender retries.
-            let is_forwarded = is_member && message.get_msg_type() == MessageType::MsgReadIndex;
+            let is_forwarded = message.get_msg_type() == MessageType::MsgReadIndex;
             if !is_valid && !is_forwarded {
                 self.record_invalid(from, GroupUid(*group), InvalidMessage::NotMember, replicas);
             }

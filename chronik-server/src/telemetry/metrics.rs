@@ -20,7 +20,7 @@ use kafka_protocol::messages::ApiKey;
 
 pub use label::{
     Closing, Direction, ErrorNumber, EventKind, FetchPhase, Label, Listener, Operation, PeerNode,
-    ProducePhase, Queue, QuotaKind, SegmentState, SeriesKind, TopicPhase, Version,
+    PeerRefusal, ProducePhase, Queue, QuotaKind, SegmentState, SeriesKind, TopicPhase, Version,
 };
 pub use sampled::{
     FollowerLabels, GroupLabels, LabelSet, ListenerLabels, PartitionLabels, Sampled,
@@ -268,7 +268,7 @@ metrics_table! {
         commit_latency: Milliseconds = "chronik_raft_commit_latency_ms";
         /// Messages of other nodes that were dropped because batches in them were damaged.
         damaged_messages: Counter = "chronik_raft_damaged_messages_total";
-        /// Raft messages that were dropped because their sender is not a member or their content is implausible.
+        /// Raft messages that were dropped because their replica is not a member or their content is implausible.
         invalid_messages: Counter = "chronik_raft_invalid_messages_total";
         /// Catch-up bytes sent to replicas that are being reassigned.
         catch_up_bytes: Counter = "chronik_raft_catch_up_bytes_total";
@@ -322,6 +322,10 @@ metrics_table! {
         breaker: Family<PeerNode, State> = "chronik_circuit_breaker_state";
         /// Times that the circuit breaker of a node left the closed state.
         breaker_trips: Family<PeerNode, Counter> = "chronik_circuit_breaker_trips_total";
+        /// Connections, frames of Raft messages and requests that were refused because their sender is no member of the cluster, or not the node that it claims to be.
+        refused: Family<PeerRefusal, Counter> = "chronik_peer_refused_total";
+        /// Attempts to connect to a node that failed because of a certificate, or because only one side uses TLS.
+        tls_failures: Family<PeerNode, Counter> = "chronik_peer_tls_failures_total";
     }
 
     /// Discovery of other nodes through DNS.
@@ -467,6 +471,7 @@ impl Metrics {
         self.peer.breaker_trips.expose(peer);
         self.peer.dropped.expose(peer);
         self.peer.disconnects.expose(peer);
+        self.peer.tls_failures.expose(peer);
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use chronik_core::throttle::Buckets;
 use chronik_security::tls::{AsyncStream, CertificateDer, TlsError, explain, server_name};
+use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::net::TcpStream;
@@ -94,7 +95,12 @@ impl Port {
             .map_or(TlsMode::Off, |port| port.settings.mode)
     }
 
+    pub fn dials_tls(&self) -> bool {
+        matches!(self.mode(), TlsMode::Prefer | TlsMode::Require)
+    }
+
     /// The server's side of a new connection, in bounded time. A failure is logged and counted here, and returns nothing.
+    /// On the peer port, a certificate that is no node's of this cluster is such a failure.
     pub async fn accept(&self, tcp: TcpStream, client: SocketAddr) -> Option<(AsyncStream, Trust)> {
         let Some(port) = self.0.clone() else {
             return Some((AsyncStream::Plain(tcp), Trust::default()));
@@ -117,11 +123,7 @@ impl Port {
         tcp: TcpStream,
         node: Option<u32>,
     ) -> io::Result<(AsyncStream, Trust)> {
-        let Some(port) = self
-            .0
-            .as_ref()
-            .filter(|port| port.settings.mode != TlsMode::Accept)
-        else {
+        let Some(port) = self.0.as_ref().filter(|_| self.dials_tls()) else {
             return Ok((AsyncStream::Plain(tcp), Trust::default()));
         };
         let (names, mut reloads) = (&port.settings.node_names, port.current.clone());
@@ -129,10 +131,15 @@ impl Port {
         let (config, name) = names.client_config(&set, node).map_err(io::Error::other)?;
         let connected =
             Box::pin(TlsConnector::from(config).connect(name, AsyncStream::buffer(tcp))).await;
-        let stream = AsyncStream::tls(
-            connected.map_err(|error| explain(&error).map_or(error, io::Error::other))?,
-        );
-        let name = self.verify_node(&stream, node).map_err(io::Error::other)?;
+        let stream = AsyncStream::tls(connected.map_err(|error| match rustls_error(&error) {
+            Some(rustls::Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) => io::Error::other(names.explain_missing(node)),
+            _ => explain(&error).map_or(error, io::Error::other),
+        })?);
+        let name = self
+            .verify_node(stream.peer_certificates(), node)
+            .map_err(io::Error::other)?;
         let name = server_name(&name).map_err(io::Error::other)?;
         let trust = Trust::of(&stream, Some(name), reloads);
         Ok((stream, trust))
@@ -140,8 +147,12 @@ impl Port {
 
     /// Checks that the other side has the certificate of this node, or without an id of any node of the cluster. Returns the
     /// name, or why not. A plaintext connection has none.
-    pub fn verify_node(&self, stream: &AsyncStream, node: Option<u32>) -> Result<String, String> {
-        let (Some(port), Some(certificate)) = (&self.0, stream.peer_certificates().first()) else {
+    pub fn verify_node(
+        &self,
+        chain: &[CertificateDer<'_>],
+        node: Option<u32>,
+    ) -> Result<String, String> {
+        let (Some(port), Some(certificate)) = (&self.0, chain.first()) else {
             return Err("the other side presented no certificate".to_owned());
         };
         let names = &port.settings.node_names;
@@ -165,7 +176,7 @@ impl SecuredPort {
         let handshake = timeout_at(deadline, self.shake_hands(tcp)).await;
         let (error, tcp) =
             match handshake.unwrap_or_else(|_| Err((io::ErrorKind::TimedOut.into(), None))) {
-                Ok(accepted) => return Some(accepted),
+                Ok(accepted) => return self.may_connect(&accepted.0, client).then_some(accepted),
                 Err(failure) => failure,
             };
         self.report_failure(&error, client);
@@ -203,26 +214,47 @@ impl SecuredPort {
         Ok((stream, trust))
     }
 
+    /// A client's certificate may be from the CA of the nodes, and then passes the handshake of the peer port.
+    fn may_connect(&self, stream: &AsyncStream, client: SocketAddr) -> bool {
+        let (names, own) = (
+            &self.settings.node_names,
+            stream.peer_certificates().first(),
+        );
+        let may_connect = self.settings.kind != Listener::Peer
+            || own.is_some_and(|own| names.find(own, None).is_some());
+        if !may_connect {
+            self.count_failure();
+            self.report_cause(names.explain_missing(None), client, true);
+        }
+        may_connect
+    }
+
     fn report_failure(&self, error: &io::Error, client: SocketAddr) {
-        let listener = &*self.settings.name;
-        self.metrics
-            .tls
-            .handshake_failures
-            .at(self.settings.kind)
-            .increment();
+        self.count_failure();
         let Some(cause) = explain(error) else {
+            let listener = &*self.settings.name;
             return debug!(listener, %client, %error, "TLS handshake not completed");
         };
+        let is_login = matches!(
+            rustls_error(error),
+            Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)
+        );
+        self.report_cause(cause, client, is_login);
+    }
+
+    fn count_failure(&self) {
+        let failures = &self.metrics.tls.handshake_failures;
+        failures.at(self.settings.kind).increment();
+    }
+
+    /// `is_login` if the client's certificate was refused.
+    fn report_cause(&self, cause: String, client: SocketAddr, is_login: bool) {
+        let listener = &*self.settings.name;
         match self.may_warn() {
             true => warn!(listener, %client, "TLS handshake failed: {cause}"),
             false => debug!(listener, %client, "TLS handshake failed: {cause}"),
         }
-        let inner = error
-            .get_ref()
-            .and_then(|inner| inner.downcast_ref::<rustls::Error>());
-        if let Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented) =
-            inner
-        {
+        if is_login {
             self.metrics.auth.failed_logins.increment();
             let event = Event::new("login", "").by("", "certificate");
             let event = event.via(listener, client.ip().to_canonical());
@@ -239,6 +271,10 @@ impl SecuredPort {
         }
         is_due
     }
+}
+
+fn rustls_error(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
 }
 
 impl Trust {

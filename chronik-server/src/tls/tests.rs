@@ -97,10 +97,13 @@ async fn a_node_is_known_by_its_certificate() {
         assert!(dialed.unwrap().0.is_tls());
         let (port, (stream, _)) = (two.tls.port(PEER_PORT), accepted.unwrap());
         assert_eq!(
-            port.verify_node(&stream, None).unwrap(),
+            port.verify_node(stream.peer_certificates(), None).unwrap(),
             "node-1.default.chronik"
         );
-        assert!(port.verify_node(&stream, Some(3)).is_err());
+        assert!(
+            port.verify_node(stream.peer_certificates(), Some(3))
+                .is_err()
+        );
     }
     let foreign = Ca::new().start(2, "require");
     for (server, expected, cause) in [

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use crate::peer::{
     self, CallError, ClusterIdentity, GroupMessage, Inbox, Lane, Limits, Liveness, Member, Options,
-    Peers, SendError,
+    Origin, Peers, Security, SendError,
 };
 use crate::telemetry::metrics::{Metrics, PeerNode};
 
@@ -39,7 +39,7 @@ struct Recorder {
 }
 
 impl Inbox for Recorder {
-    fn messages(&self, from: NodeId, messages: Vec<GroupMessage>) {
+    fn messages(&self, from: Origin, messages: Vec<GroupMessage>) {
         if messages[0].message.get_msg_type() == MessageType::MsgAppend {
             #[expect(clippy::disallowed_methods, reason = "it is slow on purpose")]
             tokio::task::block_in_place(|| {
@@ -49,13 +49,13 @@ impl Inbox for Recorder {
             });
         }
         self.events
-            .try_send(Received::Messages(from, messages))
+            .try_send(Received::Messages(from.node, messages))
             .expect("the test's channel is large enough");
     }
 
-    fn call(&self, from: NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+    fn call(&self, from: Origin, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         match &request[..] {
-            b"reject" => future::ready(Err(format!("not for node {from}"))).boxed(),
+            b"reject" => future::ready(Err(format!("not for node {}", from.node))).boxed(),
             b"never" => future::pending().boxed(),
             _ => future::ready(Ok(request)).boxed(),
         }
@@ -104,6 +104,7 @@ impl Node {
             heartbeat_interval: Duration::from_millis(20),
             failure_timeout: Duration::from_secs(1),
             limits,
+            security: Security::default(),
             metrics: metrics.clone(),
         });
         let (recorder, events) = mpsc::channel(100_000);
@@ -497,4 +498,27 @@ async fn idle_connections_do_not_lock_a_member_out() {
     one.await_alive().await;
     one.send_heartbeat(two.id);
     two.await_messages(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flood_from_one_address_evicts_only_itself() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let limits = Limits {
+        connect_timeout: Duration::from_secs(3_600),
+        connections: 8,
+        ..Limits::default()
+    };
+    let node = Node::start_on(1, Some("c"), listener, limits);
+    let mut slow = tokio::net::TcpStream::connect(node.address).await.unwrap();
+    let mut flood = Vec::new();
+    for _ in 0..2 * limits.connections {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
+        flood.push(socket.connect(node.address).await.unwrap());
+    }
+    let evicted = timeout(TIMEOUT, flood[limits.connections].read_u8()).await;
+    assert!(evicted.expect("in time").is_err());
+    slow.write_all(b"PRI").await.unwrap();
+    slow.read_u8().await.expect("the settings of HTTP/2");
 }

@@ -148,6 +148,16 @@ labels! {
         MetadataChanges = "metadata_changes",
     }
 
+    /// What the peer port refused.
+    PeerRefusal = "kind" {
+        /// A connection whose sender has another cluster, a wrong id, or TLS where there is none.
+        Connection = "connection",
+        /// A frame of Raft messages.
+        Messages = "messages",
+        /// A proposal, a forwarded admin request or any other request.
+        Request = "request",
+    }
+
     /// Which way bytes go.
     Direction = "direction" {
         /// From clients.
