@@ -8,6 +8,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use chronik_local::Cluster;
+use chronik_security::credentials::Credentials;
 
 use crate::support::{JAVA_CLIENTS, java, python};
 
@@ -40,7 +41,20 @@ impl Load {
     /// Starts one producer per library, and waits until each has had a record acknowledged.
     pub(crate) fn of_all(cluster: &Cluster, topic: &str, partitions: i32) -> Vec<Load> {
         let libraries = ["librdkafka", "java", "kafka-python"];
-        let mut loads = libraries.map(|name| Load::start(name, cluster, topic, partitions));
+        let (bootstrap, plaintext) = (cluster.bootstrap(), Credentials::default());
+        Load::of_all_with(libraries, &bootstrap, &plaintext, topic, partitions)
+    }
+
+    /// The same with TLS and SCRAM. A name is that of a library, and may go on after a slash.
+    pub(crate) fn of_all_with(
+        names: [&'static str; 3],
+        bootstrap: &str,
+        credentials: &Credentials,
+        topic: &str,
+        partitions: i32,
+    ) -> Vec<Load> {
+        let mut loads =
+            names.map(|name| Load::spawn(name, bootstrap, credentials, topic, partitions));
         loads.iter_mut().for_each(Load::await_first_ack);
         loads.into()
     }
@@ -51,17 +65,43 @@ impl Load {
         topic: &str,
         partitions: i32,
     ) -> Load {
-        let mut command = match name {
-            "java" => java(JAVA_CLIENTS[1], "IdempotentLoad"),
+        Load::spawn(
+            name,
+            &cluster.bootstrap(),
+            &Credentials::default(),
+            topic,
+            partitions,
+        )
+    }
+
+    fn spawn(
+        name: &'static str,
+        bootstrap: &str,
+        credentials: &Credentials,
+        topic: &str,
+        partitions: i32,
+    ) -> Load {
+        let (mut command, properties) = match name.split('/').next().unwrap() {
+            "java" => {
+                let properties = credentials.java_properties().unwrap();
+                (
+                    java(JAVA_CLIENTS[1], "IdempotentLoad"),
+                    properties.expose().to_owned(),
+                )
+            }
             library => {
                 let mut script = python("idempotent_load.py");
                 script.arg(library.replace("librdkafka", "confluent"));
-                script
+                let properties = credentials.kafka_properties().into_iter();
+                let lines =
+                    properties.map(|(key, value)| [key, "=", value.expose(), "\n"].concat());
+                (script, lines.collect())
             }
         };
         let mut child = command
-            .args([&cluster.bootstrap(), topic, &partitions.to_string(), RATE])
+            .args([bootstrap, topic, &partitions.to_string(), RATE])
             .arg(name)
+            .env("CLIENT_PROPERTIES", properties)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -94,6 +134,14 @@ impl Load {
         }
     }
 
+    /// Waits for further acknowledgements: about a second's worth with six partitions.
+    pub(crate) fn await_progress(&mut self) {
+        while let Ok(line) = self.lines.try_recv() {
+            self.record(&line);
+        }
+        (0..300).for_each(|_| self.read_output_line());
+    }
+
     /// Ends the load; nothing may have failed, and everything that was sent is acknowledged.
     pub(crate) fn stop(mut self) -> AckLog {
         writeln!(self.input, "stop").expect("the client reads its input");
@@ -121,6 +169,10 @@ impl Load {
             .lines
             .recv_timeout(BOUND)
             .unwrap_or_else(|late| panic!("{}: {late}", self.name));
+        self.record(&line);
+    }
+
+    fn record(&mut self, line: &str) {
         let words: Vec<&str> = line.split(' ').collect();
         match words[..] {
             ["ack", partition, number, offset] => {

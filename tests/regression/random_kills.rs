@@ -20,9 +20,9 @@ use crate::idempotent_producers::{AckLog, Load};
 use crate::support::{choice, server, test_dir};
 use crate::wire::Wire;
 
-const TOPIC: &str = "kills";
+pub(crate) const TOPIC: &str = "kills";
 const NODES: usize = 3;
-const PARTITIONS: i32 = 6;
+pub(crate) const PARTITIONS: i32 = 6;
 const SAMPLE: Duration = Duration::from_secs(30);
 const KILL_EVERY: Duration = Duration::from_secs(5);
 /// Upper bound for recovery.
@@ -76,13 +76,21 @@ pub(crate) fn assert_nothing_is_lost_with(
     let loads = Load::of_all(&cluster, TOPIC, PARTITIONS);
     let kills = break_nodes(&mut cluster);
     let ack_log: Vec<AckLog> = loads.into_iter().map(Load::stop).collect();
-    await_in_sync(&cluster);
+    println!("{kills} kills");
+    assert!(kills > 0);
+    assert_logs_match(&cluster, &ack_log);
+    cluster.stop().unwrap();
+}
+
+/// Checks that all replicas are equal, and hold every acknowledged record once and in order.
+pub(crate) fn assert_logs_match(cluster: &Cluster, ack_log: &[AckLog]) {
+    await_in_sync(cluster);
     let acknowledged: usize = ack_log.iter().map(|ack_log| ack_log.acks.len()).sum();
     let mut found = 0;
     for partition in 0..PARTITIONS {
-        let bytes = read_all(&cluster, 1, partition);
+        let bytes = read_all(cluster, 1, partition);
         for node in 2..=NODES {
-            let other = read_all(&cluster, node, partition);
+            let other = read_all(cluster, node, partition);
             assert!(
                 bytes == other,
                 "partition {partition}: node 1 holds {} bytes, node {node} {} other ones",
@@ -90,13 +98,12 @@ pub(crate) fn assert_nothing_is_lost_with(
                 other.len()
             );
         }
-        found += verify_partition(&ack_log, partition, &records(bytes));
+        found += verify_partition(ack_log, partition, &records(bytes));
     }
     println!(
-        "{kills} kills, {acknowledged} records acknowledged, {found} found, once and in order, on {NODES} equal replicas"
+        "{acknowledged} records acknowledged, {found} found, once and in order, on {NODES} equal replicas"
     );
-    assert!(kills > 0 && acknowledged > 0);
-    cluster.stop().unwrap();
+    assert!(acknowledged > 0);
 }
 
 /// Kills a random node every five seconds and starts it again at once; returns how many died.
@@ -165,7 +172,7 @@ fn verify_partition(ack_log: &[AckLog], partition: i32, records: &[(i64, String)
     records.len()
 }
 
-fn create_topic(cluster: &Cluster) {
+pub(crate) fn create_topic(cluster: &Cluster) {
     let topic = CreatableTopic::default()
         .with_name(name())
         .with_num_partitions(PARTITIONS)
@@ -173,8 +180,12 @@ fn create_topic(cluster: &Cluster) {
     let request = CreateTopicsRequest::default()
         .with_topics(vec![topic])
         .with_timeout_ms(30_000);
-    let mut wire = Wire::connect_to(cluster.node(1).kafka_address());
+    let mut wire = connect(cluster, 1);
     assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
+}
+
+fn connect(cluster: &Cluster, node: usize) -> Wire {
+    Wire::from(cluster.node(node).kafka_endpoint().connect(BOUND).unwrap())
 }
 
 fn await_in_sync(cluster: &Cluster) {
@@ -198,7 +209,7 @@ fn await_in_sync(cluster: &Cluster) {
 
 /// All batches of a partition as one node holds them.
 fn read_all(cluster: &Cluster, node: usize, partition: i32) -> Bytes {
-    let mut wire = Wire::connect_to(cluster.node(node).kafka_address());
+    let mut wire = connect(cluster, node);
     let mut bytes = BytesMut::new();
     let mut offset = 0;
     loop {

@@ -5,7 +5,9 @@ mod ctl;
 mod foreign;
 mod kafka_tools;
 mod matrix;
+mod peer;
 mod quotas;
+mod rotation;
 mod startup;
 mod tool_clients;
 

@@ -1,7 +1,10 @@
 import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.InputStreamReader;
+import java.io.StringReader;
+import java.util.HashMap;
 import java.util.Map;
+import java.util.Properties;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.LockSupport;
 import org.apache.kafka.clients.producer.KafkaProducer;
@@ -13,12 +16,17 @@ import org.apache.kafka.clients.producer.ProducerRecord;
  * idempotent_load.py}.
  */
 public final class IdempotentLoad {
+    private static final Map<String, Object> SETTINGS = new HashMap<>();
+
     private final AtomicLong failed = new AtomicLong();
     private volatile boolean isStopping;
 
     private IdempotentLoad() {}
 
-    public static void main(String[] arguments) {
+    public static void main(String[] arguments) throws IOException {
+        Properties properties = new Properties();
+        properties.load(new StringReader(System.getenv().getOrDefault("CLIENT_PROPERTIES", "")));
+        properties.forEach((key, value) -> SETTINGS.put((String) key, value));
         int partitions = Integer.parseInt(arguments[2]);
         int rate = Integer.parseInt(arguments[3]);
         new IdempotentLoad().run(arguments[0], arguments[1], partitions, rate, arguments[4]);
@@ -32,7 +40,7 @@ public final class IdempotentLoad {
         long number = 0;
         long begin = System.nanoTime();
         // Closing it waits for what is open.
-        try (KafkaProducer<String, String> producer = Clients.producer(bootstrap, Map.of())) {
+        try (KafkaProducer<String, String> producer = Clients.producer(bootstrap, SETTINGS)) {
             while (!isStopping) {
                 for (; number < (System.nanoTime() - begin) / 1e9 * rate; number++) {
                     for (int partition = 0; partition < partitions; partition++) {

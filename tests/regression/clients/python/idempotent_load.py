@@ -2,21 +2,24 @@
 
 idempotent_load.py confluent|kafka-python BOOTSTRAP TOPIC PARTITIONS RATE NAME; RATE is records per second and partition.
 The value is "NAME PARTITION NUMBER". Prints "ack PARTITION NUMBER OFFSET" for each acknowledged record; after the line
-"stop" on its input, waits for what is open and prints "sent N failed M".
+"stop" on its input, waits for what is open and prints "sent N failed M". CLIENT_PROPERTIES has lines of
+KEY=VALUE for TLS and SASL, by librdkafka's names.
 """
 
+import os
 import sys
 import threading
 import time
 
 FLUSH_SECONDS = 150
+PROPERTIES = dict(line.split("=", 1) for line in os.environ.get("CLIENT_PROPERTIES", "").splitlines())
 
 
 class Confluent:
     def __init__(self, bootstrap):
         from confluent_kafka import Producer
 
-        self.producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True})
+        self.producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, **PROPERTIES})
 
     def send(self, topic, partition, value, done):
         self.producer.produce(
@@ -37,7 +40,14 @@ class KafkaPython:
     def __init__(self, bootstrap):
         from kafka import KafkaProducer
 
-        self.producer = KafkaProducer(bootstrap_servers=bootstrap.split(","), enable_idempotence=True)
+        security = PROPERTIES and {
+            "security_protocol": PROPERTIES["security.protocol"].upper(),
+            "ssl_cafile": PROPERTIES["ssl.ca.location"],
+            "sasl_mechanism": PROPERTIES["sasl.mechanism"],
+            "sasl_plain_username": PROPERTIES["sasl.username"],
+            "sasl_plain_password": PROPERTIES["sasl.password"],
+        }
+        self.producer = KafkaProducer(bootstrap_servers=bootstrap.split(","), enable_idempotence=True, **security)
 
     def send(self, topic, partition, value, done):
         sent = self.producer.send(topic, value, partition=partition)
