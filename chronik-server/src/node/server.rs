@@ -1,7 +1,7 @@
 //! Binds all listeners first, then builds the components, and sequences the shutdown.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;

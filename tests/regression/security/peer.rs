@@ -29,7 +29,7 @@ fn only_the_certificate_of_the_claimed_node_gets_a_response() {
     };
     let (ca, foreign) = (security.authority().unwrap(), new_authority().0);
     let issue = |name: &str, ca: &Authority, cluster: &str, validity: Validity| {
-        let issued = ca.issue_node(Some(2), cluster, &[], validity);
+        let issued = ca.issue_node(Some(2), cluster, &["127.0.0.1"], validity);
         save(&security, name, &issued.unwrap())
     };
     let valid = Validity::days(1);
@@ -113,7 +113,7 @@ fn a_misconfigured_node_is_explained_on_both_sides() {
         let node = cluster.node_mut(3);
         node.kill().unwrap();
         if mode != "off" {
-            let issued = issuer.issue_node(Some(3), name, &[], Validity::days(1));
+            let issued = issuer.issue_node(Some(3), name, &["127.0.0.1"], Validity::days(1));
             issued.unwrap().write(&cert, &key).unwrap();
             for (setting, path) in [("peer.cert", &cert), ("peer.key", &key), ("peer.ca", &both)] {
                 node.set(setting, path.to_str().unwrap());
