@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use crate::tls::Port;
 
 /// Lists an incoming plaintext stream for operators until the result is dropped.
-pub type TrackPlaintext = Arc<dyn Fn(IpAddr) -> Box<dyn Send> + Send + Sync>;
+type TrackPlaintext = Arc<dyn Fn(IpAddr) -> Box<dyn Send> + Send + Sync>;
 
 /// The default has no TLS.
 #[derive(Default)]

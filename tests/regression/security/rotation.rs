@@ -16,7 +16,7 @@ use super::peer::{
 use super::{TIMEOUT, connector, secured_options};
 use crate::idempotent_producers::{AckLog, Load};
 use crate::random_kills::{PARTITIONS, TOPIC, assert_logs_match, create_topic};
-use crate::support::{test_dir, tolerant_options};
+use crate::support::{counter, test_dir, tolerant_options};
 
 const PASSWORD: &str = "of the application";
 const SECURE_LOADS: [&str; 3] = ["librdkafka/tls", "java/tls", "kafka-python/tls"];
@@ -74,6 +74,7 @@ fn certificates_and_the_ca_are_replaced_under_load() {
 
     let ack_logs: Vec<AckLog> = loads.into_iter().map(Load::stop).collect();
     assert_eq!(leader_epochs(&cluster, TOPIC), epochs);
+    assert!(counter(cluster.node(1), "chronik_kafka_reauthentications_total") > 0);
     assert_logs_match(&cluster, &ack_logs);
     cluster.stop().unwrap();
     assert_eq!(cluster.unexpected_errors(&[]).unwrap(), [""; 0]);
