@@ -79,6 +79,12 @@ pub const ADMIN_GROUPS_AT_ONCE: usize = 64;
 pub const ADMIN_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum lifetime of an admin connection, regardless of activity.
 pub const ADMIN_CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
+/// How long a probe waits to learn whether its caller may see details.
+pub const ADMIN_PROBE_LOGIN: Duration = Duration::from_millis(500);
+/// An idle caller of the admin API may use this many milliseconds of its request rate at once.
+pub const ADMIN_BURST_MS: u32 = 5_000;
+/// Addresses or principals whose request rate is tracked separately.
+pub const ADMIN_RATE_KEYS: usize = 4096;
 /// How long admin responses in progress may take once the listener closes.
 pub const ADMIN_DRAIN: Duration = Duration::from_secs(1);
 

@@ -10,6 +10,7 @@ use chronik_core::feature::FeatureDisabled;
 use chronik_core::ids::NodeId;
 use chronik_core::security::SecurityError;
 
+use crate::audit::AuditFull;
 use crate::broker::ProposeError;
 
 /// Timeout for committing a command to the metadata log.
@@ -42,6 +43,10 @@ pub(super) fn blocked(check: &str, message: impl Display) -> AdminError {
 
 pub(super) fn overloaded() -> AdminError {
     AdminError::new(Code::Overloaded, "the node is overloaded or shutting down")
+}
+
+pub(super) fn audit_full(error: AuditFull) -> AdminError {
+    AdminError::new(Code::Overloaded, error.to_string()).hint("try again, or try another node")
 }
 
 pub(super) fn catching_up() -> AdminError {

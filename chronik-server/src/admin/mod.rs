@@ -1,14 +1,16 @@
 //! The admin listener: probes and metrics, and the admin API as both gRPC and HTTP/JSON on the same port.
 //!
-//! [`transport`] decodes and authorizes a request, a struct in [`service`] handles it, and [`fanout`] contacts the
-//! other nodes on its behalf. Problems are diagnosed by [`health`], which is pure.
+//! [`transport`] authenticates and decodes a request, [`call`] authorizes and audits it, a struct in [`service`] handles
+//! it, and [`fanout`] contacts the other nodes on its behalf. Problems are diagnosed by [`health`], which is pure.
 
+mod call;
 mod errors;
 mod events;
 mod fanout;
 mod health;
 mod history;
 mod local_node;
+mod local_security;
 mod names;
 mod readiness;
 mod service;
@@ -27,6 +29,7 @@ use local_node::LocalNode;
 use service::{Api, StartupService};
 
 pub use local_node::NodeInfo;
+pub use local_security::LocalSecurity;
 pub use readiness::Readiness;
 pub(crate) use service::{AdminServices, Components, Rebalancer};
 pub use service::{inspect_file, verify_file};
@@ -35,6 +38,7 @@ pub use service::{inspect_file, verify_file};
 #[derive(Clone)]
 pub struct Admin {
     local: Arc<LocalNode>,
+    security: Arc<LocalSecurity>,
     metrics: Arc<Metrics>,
     events: EventLog,
     api: watch::Sender<Api>,
@@ -43,6 +47,7 @@ pub struct Admin {
 impl Admin {
     pub fn new(
         info: NodeInfo,
+        security: LocalSecurity,
         metrics: Arc<Metrics>,
         readiness: watch::Receiver<Readiness>,
         log: LogControl,
@@ -52,6 +57,7 @@ impl Admin {
         let startup = StartupService::new(local.clone(), events.clone());
         Admin {
             local,
+            security: Arc::new(security),
             metrics,
             events,
             api: watch::Sender::new(Api::Starting(Arc::new(startup))),
@@ -67,6 +73,7 @@ impl Admin {
     ) -> impl Future<Output = ()> + use<F> {
         let state = transport::State {
             local: self.local.clone(),
+            security: self.security.clone(),
             metrics: self.metrics.clone(),
             api: self.api.subscribe(),
         };
@@ -75,7 +82,12 @@ impl Admin {
 
     /// Replaces the startup service with the full set of services, once recovery has finished.
     pub(crate) fn start_services(self, components: Components) -> Arc<AdminServices> {
-        let services = Arc::new(AdminServices::new(self.local, self.events, components));
+        let services = Arc::new(AdminServices::new(
+            self.local,
+            self.security,
+            self.events,
+            components,
+        ));
         self.api.send_replace(Api::Running(services.clone()));
         services
     }

@@ -23,9 +23,10 @@ use chronik_core::security::{
 };
 use chronik_security::principal::Rules;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::audit::{Audit, Outcome};
+use crate::clock;
 use crate::config::Config;
 use crate::metadata::View;
 use crate::telemetry::metrics::Metrics;
@@ -35,6 +36,7 @@ use jwks::Jwks;
 use passwords::Passwords;
 
 pub use connections::{Connected, ConnectionGuard};
+pub use failures::network_of;
 pub use founding::founding;
 pub use identity::{Identity, Method};
 pub use login::LoginError;
@@ -253,6 +255,33 @@ impl Auth {
             let is_deleted =
                 |view: &View| view.catalog.security.credentials(user.name()).is_empty();
             auth.next_view(is_deleted).await;
+        }
+    }
+
+    /// Completes when a caller of the admin API no longer has the role, its user or API token is deleted, or its token
+    /// expires.
+    pub fn access_lost(
+        &self,
+        identity: &Identity,
+        role: Role,
+        token_hash: Option<[u8; 32]>,
+    ) -> impl Future<Output = ()> + use<> {
+        let (auth, identity) = (self.clone(), identity.clone());
+        async move {
+            let is_revoked = |view: &View| {
+                let (security, now_ms) = (&view.catalog.security, clock::wall_ms());
+                (!identity.is_super_user() && security.role(identity.principal()) < Some(role))
+                    || token_hash.is_some_and(|hash| security.valid_token(&hash, now_ms).is_none())
+            };
+            let left_ms = identity
+                .expires_at_ms()
+                .unwrap_or(i64::MAX)
+                .saturating_sub(clock::wall_ms());
+            tokio::select! {
+                _ = auth.next_view(is_revoked) => {}
+                () = auth.user_deleted(&identity) => {}
+                () = sleep(Duration::from_millis(left_ms.max(0).unsigned_abs())) => {}
+            }
         }
     }
 

@@ -122,6 +122,16 @@ metrics_table! {
         jwks_failures: Counter = "chronik_auth_jwks_failures_total";
     }
 
+    /// The admin port.
+    admin: AdminMetrics {
+        /// Requests, including probes, scrapes and those that were refused.
+        requests: Counter = "chronik_admin_requests_total";
+        /// Requests that were not sent over TLS. They would fail with `admin.tls = "require"`.
+        plaintext_requests: Counter = "chronik_admin_plaintext_requests_total";
+        /// Requests that exceeded `limits.admin_requests_per_address` or `limits.metadata_changes`.
+        throttled: Counter = "chronik_admin_throttled_requests_total";
+    }
+
     /// The audit log.
     audit: AuditMetrics {
         /// Lines written; one may stand for many repeats of an event.

@@ -164,7 +164,8 @@ pub const METHODS: &[Method] = &[
         "ChangeMember",
         "/v1/raft/change-member",
         "Adds, promotes or removes a member of a Raft group, and reports the effect on the quorum.",
-    ),
+    )
+    .for_admins(),
     destructive::<v1::RecoverRequest, v1::Recovery>(
         "Raft",
         "Recover",
@@ -299,7 +300,7 @@ pub const METHODS: &[Method] = &[
         "Configs",
         "Alter",
         "/v1/configs/alter",
-        "Changes a topic's configuration.",
+        "Changes a topic's configuration; keys that can drop records, such as retention.ms, need the admin role.",
     ),
     read::<v1::GroupListRequest, v1::GroupList>(
         "Groups",

@@ -20,7 +20,7 @@ pub fn document(version: &str) -> Value {
         "info": {
             "title": "Chronik admin API",
             "version": version,
-            "description": "Inspects and manages a Chronik cluster. The same methods are served as gRPC `chronik.admin.v1` on the same port.",
+            "description": "Inspects and manages a Chronik cluster. The same methods are served as gRPC `chronik.admin.v1` on the same port. Over TLS a caller needs a client certificate, a bearer token or Basic authentication, and the role in `x-role`.",
         },
         "paths": paths,
         "components": { "schemas": { "Error": schemars::schema_for!(AdminError) } },

@@ -36,6 +36,7 @@ macro_rules! peer_calls {
 peer_calls! {
     Report(NodeReportRequest) -> Report(NodeReport);
     AdminEndpoint(AdminEndpointRequest) -> AdminEndpoint(AdminEndpoint);
+    Security(NodeSecurityRequest) -> Security(NodeSecurity);
     Config(NodeConfigRequest) -> Config(NodeConfig);
     System(SystemRequest) -> System(System);
     Clock(ClockRequest) -> Clock(NodeClock);

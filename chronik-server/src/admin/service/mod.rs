@@ -21,16 +21,20 @@ use std::sync::Arc;
 
 use chronik_admin::v1::peer_request::Request;
 use chronik_admin::v1::peer_response::Response;
-use chronik_admin::v1::{ClusterEvent, EventsRequest, PeerRequest, PeerResponse};
+use chronik_admin::v1::{
+    ClusterEvent, EventsRequest, PeerRequest, PeerResponse, SnapshotChunk, SnapshotDownloadRequest,
+};
 use chronik_admin::{AdminError, Code};
 use futures_util::StreamExt;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream};
 use prost::Message;
 use tokio::sync::watch;
 
+use super::call::{self, Call};
 use super::events::EventLog;
 use super::fanout::Fanout;
 use super::local_node::LocalNode;
+use super::local_security::LocalSecurity;
 use crate::backup::Snapshots;
 use crate::broker::Broker;
 use crate::config::MetricLimits;
@@ -68,11 +72,28 @@ impl Api {
         }
     }
 
-    pub(super) fn events(&self, request: &EventsRequest) -> BoxStream<'static, ClusterEvent> {
-        match self {
-            Api::Starting(startup) => startup.events(request).boxed(),
-            Api::Running(services) => services.cluster.events(request).boxed(),
-        }
+    pub(super) fn events(
+        &self,
+        call: &Call,
+        request: &EventsRequest,
+    ) -> BoxStream<'static, Result<ClusterEvent, AdminError>> {
+        call.supervise(match self {
+            Api::Starting(startup) => startup.events(request).map(Ok).boxed(),
+            Api::Running(services) => services.cluster.events(request).map(Ok).boxed(),
+        })
+    }
+
+    /// Awaits the first chunk, so that a download that cannot start fails as a whole, also in the audit log.
+    pub(super) async fn download(
+        &self,
+        call: &Call,
+        request: SnapshotDownloadRequest,
+    ) -> Result<BoxStream<'static, Result<SnapshotChunk, AdminError>>, AdminError> {
+        let snapshots = self.services()?.snapshots();
+        let audited = call.begin(&request)?;
+        let mut chunks = snapshots.download(request).boxed();
+        let first = call::finish(audited, chunks.next().await.transpose())?;
+        Ok(call.supervise(stream::iter(first.map(Ok)).chain(chunks).boxed()))
     }
 }
 
@@ -89,6 +110,8 @@ pub(crate) struct Components {
 /// All admin services of a running node.
 pub(crate) struct AdminServices {
     local: Arc<LocalNode>,
+    security: Arc<LocalSecurity>,
+    broker: Broker,
     fanout: Arc<Fanout>,
     node: NodeService,
     cluster: ClusterService,
@@ -99,7 +122,6 @@ pub(crate) struct AdminServices {
     configs: ConfigService,
     groups: GroupService,
     snapshots: SnapshotService,
-    security: SecurityService,
     sampler: MetricSampler,
 }
 
@@ -112,7 +134,12 @@ macro_rules! accessors {
 }
 
 impl AdminServices {
-    pub(super) fn new(local: Arc<LocalNode>, events: EventLog, components: Components) -> Self {
+    pub(super) fn new(
+        local: Arc<LocalNode>,
+        security: Arc<LocalSecurity>,
+        events: EventLog,
+        components: Components,
+    ) -> Self {
         let Components {
             shard,
             broker,
@@ -132,10 +159,11 @@ impl AdminServices {
             topics: TopicService::new(fanout.clone(), broker.clone()),
             configs: ConfigService::new(fanout.clone(), broker.clone(), local.clone()),
             groups: GroupService::new(fanout.clone(), broker.clone(), coordinator),
-            security: SecurityService::new(broker.clone()),
             sampler: MetricSampler::new(metric_limits, broker.clone()),
-            snapshots: SnapshotService::new(fanout.clone(), broker, snapshots),
+            snapshots: SnapshotService::new(fanout.clone(), broker.clone(), snapshots),
             local,
+            security,
+            broker,
             fanout,
         }
     }
@@ -150,9 +178,13 @@ impl AdminServices {
         configs: ConfigService,
         groups: GroupService,
         snapshots: SnapshotService,
-        security: SecurityService,
         sampler: MetricSampler
     );
+
+    /// The one service whose responses depend on the caller.
+    pub(super) fn security<'a>(&'a self, call: &'a Call) -> SecurityService<'a> {
+        SecurityService::new(&self.fanout, &self.broker, &self.security, call)
+    }
 
     /// Records cluster events and the other nodes' admin addresses until the node stops.
     pub(crate) async fn monitor_cluster(self: Arc<Self>, stopping: watch::Receiver<bool>) {
@@ -192,6 +224,10 @@ impl AdminServices {
         Ok(match request {
             Request::Report(_) => Response::Report(self.fanout.local_report().await?),
             Request::AdminEndpoint(_) => Response::AdminEndpoint(local.admin_endpoint()),
+            Request::Security(it) => Response::Security(match it.reload_for {
+                Some(caller) => self.security.reload_for(caller).await?,
+                None => self.security.status(),
+            }),
             Request::Config(_) => Response::Config(local.config()),
             Request::System(_) => Response::System(local.system().await),
             Request::Clock(_) => Response::Clock(local.clock()),

@@ -6,53 +6,170 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
+use chronik_core::feature::Feature;
+use chronik_core::ids::NodeId;
 use chronik_core::security::{
-    self, ApiToken, Principal, QuotaChange, QuotaEntity, QuotaKey, Role, SecurityError, UserChange,
+    self, ApiToken, Decision, Principal, QuotaChange, QuotaEntity, QuotaKey, Requester, Resource,
+    Role, SecurityError, UserChange,
 };
 use chronik_security::api_token;
 
+use crate::admin::call::Call;
 use crate::admin::errors::{
     PROPOSE_TIMEOUT, catalog_error, catching_up, check_cluster, overloaded, propose_error,
 };
+use crate::admin::fanout::{FORWARD_TIMEOUT, Fanout, Responses};
+use crate::admin::local_security::LocalSecurity;
+use crate::audit::Outcome;
 use crate::broker::{Broker, SecurityChangeError, SecurityChanges};
 use crate::clock;
 use convert::{invalid, parse};
 
-pub(in crate::admin) struct SecurityService {
-    broker: Broker,
+pub(in crate::admin) struct SecurityService<'a> {
+    fanout: &'a Fanout,
+    broker: &'a Broker,
+    local: &'a LocalSecurity,
+    call: &'a Call,
 }
 
-impl SecurityService {
-    pub(super) fn new(broker: Broker) -> Self {
-        SecurityService { broker }
+impl<'a> SecurityService<'a> {
+    pub(super) fn new(
+        fanout: &'a Fanout,
+        broker: &'a Broker,
+        local: &'a LocalSecurity,
+        call: &'a Call,
+    ) -> Self {
+        SecurityService {
+            fanout,
+            broker,
+            local,
+            call,
+        }
     }
 
     pub(in crate::admin) async fn who_am_i(
         &self,
         _: WhoAmIRequest,
     ) -> Result<Identity, AdminError> {
-        Err(super::startup::not_ready())
+        let caller = self.call.caller();
+        Ok(Identity {
+            principal: caller.identity.principal().to_string(),
+            mechanism: caller.identity.method().name().to_owned(),
+            role: caller.role.map(|role| role.to_string()),
+            super_user: caller.identity.is_super_user(),
+            address: caller.identity.address().to_string(),
+            expires_at_ms: caller.identity.expires_at_ms(),
+        })
     }
 
     pub(in crate::admin) async fn can_i(
         &self,
-        _: CanIRequest,
+        request: CanIRequest,
     ) -> Result<AccessDecision, AdminError> {
-        Err(super::startup::not_ready())
+        let caller = &self.call.caller().identity;
+        let other = request.principal.as_deref();
+        let other = other.filter(|other| *other != caller.principal().as_str());
+        if other.is_some() {
+            self.call
+                .require(Role::Admin, "asking about another principal", "")?;
+        }
+        let principal = other.map_or_else(|| Ok(caller.principal().clone()), parse::<Principal>)?;
+        let address = request
+            .host
+            .as_deref()
+            .map_or(Ok(caller.address()), parse)?;
+        let requester = Requester {
+            principal: &principal,
+            address: address.to_canonical(),
+            is_super_user: self.local.auth().is_super_user(principal.as_str()),
+        };
+        let (operation, resource_type) =
+            (parse(&request.operation)?, parse(&request.resource_type)?);
+        let name = convert::resource_name(resource_type, &request.resource_name);
+        if operation == security::Operation::All || name.is_empty() {
+            return Err(invalid(
+                "name one operation other than all, and one resource",
+            ));
+        }
+        let state = self.state()?;
+        let decision =
+            state
+                .acls()
+                .authorize(requester, operation, Resource::new(resource_type, name));
+        let reason = match decision {
+            Decision::SuperUser => "super-user",
+            Decision::Allowed(_) => "allowed-by-acl",
+            Decision::Denied(_) => "denied-by-acl",
+            Decision::NoMatch => "no-acl",
+        };
+        Ok(AccessDecision {
+            principal: principal.to_string(),
+            host: requester.address.to_string(),
+            allowed: decision.is_allowed(),
+            reason: reason.to_owned(),
+            acl: decision.acl().map(convert::acl_to_proto),
+            authorization_mode: state.mode().to_string(),
+        })
     }
 
+    /// Unlike the lists it does not need a catalog that has caught up: an expired certificate may be why there is none.
     pub(in crate::admin) async fn status(
         &self,
         _: SecurityStatusRequest,
     ) -> Result<SecurityStatus, AdminError> {
-        Err(super::startup::not_ready())
+        let others = self
+            .fanout
+            .broadcast(NodeSecurityRequest::default())
+            .await?;
+        let view = self.broker.view();
+        let state = &view.catalog.security;
+        Ok(SecurityStatus {
+            cluster_id: view.catalog.cluster_id.to_string(),
+            queried_node: self.fanout.local_id().0,
+            authorization_mode: state.mode().to_string(),
+            feature_enabled: view.catalog.require(Feature::Security).is_ok(),
+            users: state.users().len() as u64,
+            tokens: state.tokens().len() as u64,
+            acls: state.acls().len() as u64,
+            role_bindings: state.roles().len() as u64,
+            quotas: state.quotas().len() as u64,
+            nodes: merge_nodes(Some(self.local.status()), others),
+        })
     }
 
     pub(in crate::admin) async fn reload_certificates(
         &self,
-        _: ReloadCertificatesRequest,
+        request: ReloadCertificatesRequest,
     ) -> Result<CertificatesReloaded, AdminError> {
-        Err(super::startup::not_ready())
+        check_cluster(&self.broker.view().catalog, request.expect.as_ref())?;
+        self.fanout.remote_target(request.node_id)?;
+        let is_target = |node: NodeId| request.node_id.is_none_or(|wanted| wanted == node.0);
+        let (caller, local_id) = (&self.call.caller().identity, self.fanout.local_id());
+        let reload_for = (!request.dry_run).then(|| ForwardedCaller {
+            principal: caller.principal().to_string(),
+            mechanism: caller.method().name().to_owned(),
+            address: caller.address().to_string(),
+            request_id: self.call.request_id(&request.request_id).to_owned(),
+            node_id: local_id.0,
+        });
+        let others = self
+            .fanout
+            .broadcast_to(
+                NodeSecurityRequest { reload_for },
+                FORWARD_TIMEOUT,
+                is_target,
+            )
+            .await?;
+        // This node comes last: its new files may make it close the connections to the others.
+        let local = match (is_target(local_id), request.dry_run) {
+            (false, _) => None,
+            (true, true) => Some(self.local.status()),
+            (true, false) => Some(self.local.reload().await),
+        };
+        Ok(CertificatesReloaded {
+            nodes: merge_nodes(local, others),
+            dry_run: request.dry_run,
+        })
     }
 
     pub(in crate::admin) async fn list_users(
@@ -208,18 +325,14 @@ impl SecurityService {
         }
         let state = self.state()?;
         let new = acls.iter().filter(|acl| !state.acls().contains(acl));
-        let new = new.map(convert::acl_to_proto).collect();
+        let new: Vec<security::Acl> = new.cloned().collect();
         // This node's catalog may be stale, so those that seem to exist are proposed too.
         all_items(
             changes
                 .create_acls(acls.into_iter().map(Ok).collect())
                 .await,
         )?;
-        Ok(AclsChanged {
-            acls: new,
-            dry_run: request.dry_run,
-            catalog_version: self.catalog_version(),
-        })
+        Ok(self.report_acls("create-acl", &new, request.dry_run, &request.request_id))
     }
 
     pub(in crate::admin) async fn delete_acls(
@@ -237,12 +350,29 @@ impl SecurityService {
                 .delete_acls(filters.into_iter().map(Ok).collect())
                 .await,
         )?;
-        let deleted: BTreeSet<&security::Acl> = matches.iter().flatten().collect();
-        Ok(AclsChanged {
-            acls: deleted.into_iter().map(convert::acl_to_proto).collect(),
-            dry_run: request.dry_run,
+        let deleted: BTreeSet<security::Acl> = matches.into_iter().flatten().collect();
+        let deleted = Vec::from_iter(deleted);
+        Ok(self.report_acls("delete-acl", &deleted, request.dry_run, &request.request_id))
+    }
+
+    /// Audits each ACL, since the line of the request has room for only a few, and knows only the filters of a deletion.
+    fn report_acls(
+        &self,
+        action: &str,
+        acls: &[security::Acl],
+        dry_run: bool,
+        request_id: &str,
+    ) -> AclsChanged {
+        for acl in acls.iter().filter(|_| !dry_run) {
+            let resource = format!("{}:{}", acl.resource_type, acl.name);
+            let event = self.call.event(action, resource, request_id).detail(acl);
+            self.local.auth().audit().record(event, Outcome::Succeeded);
+        }
+        AclsChanged {
+            acls: acls.iter().map(convert::acl_to_proto).collect(),
+            dry_run,
             catalog_version: self.catalog_version(),
-        })
+        }
     }
 
     pub(in crate::admin) async fn list_roles(
@@ -256,7 +386,7 @@ impl SecurityService {
         });
         Ok(RoleList {
             bindings: bindings.collect(),
-            super_users: Vec::new(),
+            super_users: self.local.super_users().to_vec(),
         })
     }
 
@@ -357,8 +487,10 @@ impl SecurityService {
     ) -> Result<ModeChanged, AdminError> {
         let changes = self.changes(request.expect.as_ref(), request.dry_run)?;
         let (mode, previous) = (parse(&request.mode)?, self.state()?.mode());
+        let caller = &self.call.caller().identity;
+        let caller = (!caller.is_anonymous()).then(|| caller.principal().clone());
         changes
-            .set_mode(mode, false, None)
+            .set_mode(mode, self.local.auth().has_super_users(), caller)
             .await
             .map_err(change_error)?;
         Ok(ModeChanged {
@@ -390,6 +522,19 @@ impl SecurityService {
     fn catalog_version(&self) -> u64 {
         self.broker.view().catalog.version
     }
+}
+
+fn merge_nodes(local: Option<NodeSecurity>, others: Responses<NodeSecurity>) -> Vec<NodeSecurity> {
+    let others = others.into_iter().map(|(node, response)| {
+        response.result.unwrap_or_else(|error| NodeSecurity {
+            node_id: node.0,
+            error: Some(error),
+            ..NodeSecurity::default()
+        })
+    });
+    let mut nodes: Vec<NodeSecurity> = others.chain(local).collect();
+    nodes.sort_unstable_by_key(|node| node.node_id);
+    nodes
 }
 
 fn change_error(error: SecurityChangeError) -> AdminError {

@@ -1,67 +1,218 @@
-//! Authorization: every admin method passes through here before it runs, on either transport.
+//! Identifies the caller of a request and checks its role, on either transport, before the request's body is read.
 //!
-//! This is the only place that knows the caller, whether the caller is authorized, and the request id under which the
-//! call is logged. There is no authentication yet, so every caller may do everything; to add it, build a different
-//! [`Caller`] from the connection or a header, and no method has to change.
+//! Over TLS the caller is named by the `Authorization` header or, if there is none, by the client certificate. A plaintext
+//! connection is an anonymous administrator.
 
-use chronik_admin::{AdminError, Code, Impact, Method, Role};
-use hyper::header::{HeaderMap, HeaderName, HeaderValue};
-use tracing::{debug, info};
+use std::net::IpAddr;
+use std::sync::Arc;
 
-use super::Response;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use chronik_admin::{AdminError, Code, Method};
+use chronik_core::security::Role;
+use chronik_security::tls::AsyncStream;
+use chronik_security::{Secret, api_token};
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
+use tokio::time::timeout;
 
-/// The caller's identity, as far as it is known.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Caller {
-    role: Role,
-}
-
-/// An authorized call.
-#[derive(Clone, Debug)]
-pub(super) struct AuthorizedCall {
-    request_id: HeaderValue,
-}
+use super::cross_site::CrossSitePolicy;
+use crate::admin::call::{Call, Caller};
+use crate::admin::local_security::LocalSecurity;
+use crate::audit::Outcome;
+use crate::auth::{ConnectionGuard, Identity, LoginError, Unavailable};
+use crate::config::ADMIN_PORT;
+use crate::limits;
 
 /// Header with the request id under which a call is logged. The caller may supply one; every response carries it.
-const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const MAX_REQUEST_ID_BYTES: usize = 128;
 
-impl Caller {
-    /// Identifies the caller from the request headers.
-    pub(super) fn identify(_: &HeaderMap) -> Caller {
-        Caller { role: Role::Admin }
+/// The other side of one connection.
+pub(super) struct Client {
+    security: Arc<LocalSecurity>,
+    policy: CrossSitePolicy,
+    is_tls: bool,
+    /// That of its certificate, or else anonymous.
+    identity: Identity,
+    /// Why its certificate names no user.
+    unusable_certificate: Option<LoginError>,
+    _counted: ConnectionGuard,
+}
+
+/// The content of an `Authorization` header.
+#[derive(Debug, PartialEq, Eq)]
+enum Login {
+    Basic { user: String, password: Secret },
+    Bearer(Secret),
+}
+
+impl Client {
+    pub(super) fn new(
+        security: Arc<LocalSecurity>,
+        policy: CrossSitePolicy,
+        stream: &AsyncStream,
+        address: IpAddr,
+    ) -> Client {
+        let auth = security.auth();
+        let identified = auth.identify(ADMIN_PORT.into(), address, stream.peer_certificates());
+        let unusable_certificate = identified.as_ref().err().cloned();
+        let identity =
+            identified.unwrap_or_else(|_| Identity::anonymous(ADMIN_PORT.into(), address));
+        Client {
+            _counted: auth.track_connection(&identity, stream.is_tls()),
+            is_tls: stream.is_tls(),
+            security,
+            policy,
+            identity,
+            unusable_certificate,
+        }
+    }
+
+    pub(super) fn is_tls(&self) -> bool {
+        self.is_tls
+    }
+
+    /// Nothing in a refusal tells a caller without a role whether a path outside the table of methods exists.
+    pub(super) async fn authorize(
+        &self,
+        request: &Request<Incoming>,
+        method: Option<&'static Method>,
+        request_id: &str,
+    ) -> Result<Call, AdminError> {
+        let path = request.uri().path();
+        let call = |caller| Call::new(self.security.clone(), caller, method, path, request_id);
+        let unverified = || {
+            call(Caller {
+                identity: self.identity.clone(),
+                role: None,
+                token_hash: None,
+            })
+        };
+        self.security.admit_request(self.identity.address())?;
+        let checked = self.policy.check(request, self.is_tls);
+        checked.map_err(|error| unverified().deny("", error))?;
+        if self.is_tls && path == "/metrics" && self.security.is_metrics_open() {
+            return Ok(unverified());
+        }
+        let call = call(self.authenticate(request.headers()).await?);
+        if self.is_tls && call.caller().identity.is_anonymous() {
+            return Err(call.deny("", unauthenticated("the request has no credentials")));
+        }
+        call.authorize()?;
+        Ok(call)
+    }
+
+    /// Whether a probe may show details. The probe itself is never refused, and does not wait for the catalog.
+    pub(super) async fn is_viewer(&self, headers: &HeaderMap) -> bool {
+        if !self.is_tls {
+            return true;
+        }
+        if headers.contains_key(AUTHORIZATION)
+            && self
+                .security
+                .admit_request(self.identity.address())
+                .is_err()
+        {
+            return false;
+        }
+        let caller = timeout(limits::ADMIN_PROBE_LOGIN, self.authenticate(headers)).await;
+        matches!(caller, Ok(Ok(Caller { role: Some(_), .. })))
+    }
+
+    async fn authenticate(&self, headers: &HeaderMap) -> Result<Caller, AdminError> {
+        let (auth, connection) = (self.security.auth(), &self.identity);
+        let mut values = headers.get_all(AUTHORIZATION).iter();
+        let mut token_hash = None;
+        let identity = match (values.next(), values.next()) {
+            (None, _) => self
+                .unusable_certificate
+                .clone()
+                .map_or_else(|| Ok(connection.clone()), Err),
+            (Some(_), _) if !self.is_tls => {
+                return Err(self
+                    .refuse_header("credentials are accepted only over TLS, and these were sent in plain text")
+                    .hint("use https, or remove the Authorization header; consider replacing the credentials"));
+            }
+            (Some(value), second) => match Login::parse(value.as_bytes())
+                .filter(|_| second.is_none())
+            {
+                Some(Login::Basic { user, password }) => {
+                    auth.log_in_with_password(connection, &user, &password)
+                        .await
+                }
+                Some(Login::Bearer(token)) => {
+                    let is_api_token = token.expose().starts_with(api_token::PREFIX);
+                    token_hash = is_api_token.then(|| api_token::hash(&token));
+                    auth.log_in_with_token(connection, &token).await
+                }
+                None => {
+                    return Err(self
+                        .refuse_header("expected one Authorization header, with Basic or Bearer"));
+                }
+            },
+        };
+        let identity = identity.map_err(|error| match error {
+            LoginError::Refused(reason) => unauthenticated(reason),
+            LoginError::Unavailable(cause) => unavailable(cause),
+        })?;
+        let role = match self.is_tls {
+            true => auth.role_of(&identity).await.map_err(unavailable)?,
+            false => Some(Role::Admin),
+        };
+        Ok(Caller {
+            identity,
+            role,
+            token_hash,
+        })
+    }
+
+    fn refuse_header(&self, reason: &str) -> AdminError {
+        self.security.metrics().auth.failed_logins.increment();
+        let event = self.identity.event("login", "").detail(reason);
+        self.security
+            .auth()
+            .audit()
+            .record(event, Outcome::LoginFailed);
+        unauthenticated(reason)
     }
 }
 
-impl AuthorizedCall {
-    /// Authorizes a call, or returns why it is rejected.
-    pub(super) fn authorize(
-        caller: Caller,
-        method: &Method,
-        headers: &HeaderMap,
-    ) -> Result<AuthorizedCall, AdminError> {
-        let Method { service, rpc, .. } = method;
-        if let Some(role) = method.role.filter(|role| caller.role < *role) {
-            let message = format!("{service}.{rpc} requires the {role} role");
-            return Err(AdminError::new(Code::PermissionDenied, message)
-                .hint("use credentials that have this role"));
+impl Login {
+    fn parse(value: &[u8]) -> Option<Login> {
+        let (scheme, rest) = str::from_utf8(value).ok()?.split_once(' ')?;
+        let rest = rest.trim();
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return Some(Login::Bearer(rest.into()));
         }
-        let request_id = request_id(headers);
-        let request = request_id.to_str().unwrap_or_default();
-        match method.impact {
-            Impact::Read => debug!(request, "admin API call {service}.{rpc}"),
-            _ => info!(request, "admin API call {service}.{rpc}"),
-        }
-        Ok(AuthorizedCall { request_id })
-    }
-
-    /// Adds the request id to the response.
-    pub(super) fn add_request_id(self, response: &mut Response) {
-        response.headers_mut().insert(REQUEST_ID, self.request_id);
+        let pair = STANDARD
+            .decode(rest)
+            .ok()
+            .filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+        let pair = Secret::new(String::from_utf8(pair).ok()?);
+        let (user, password) = pair.expose().split_once(':')?;
+        Some(Login::Basic {
+            user: user.to_owned(),
+            password: password.into(),
+        })
     }
 }
 
-fn request_id(headers: &HeaderMap) -> HeaderValue {
+fn unauthenticated(message: impl Into<String>) -> AdminError {
+    AdminError::new(Code::Unauthenticated, message)
+        .hint("use a client certificate, a bearer token, or a user's name and password")
+}
+
+fn unavailable(cause: Unavailable) -> AdminError {
+    let code = match cause {
+        Unavailable::Throttled => Code::Overloaded,
+        Unavailable::CatchingUp | Unavailable::NoKeys => Code::NotReady,
+    };
+    AdminError::new(code, cause.to_string()).hint("try again, or try another node")
+}
+
+pub(super) fn request_id(headers: &HeaderMap) -> HeaderValue {
     let is_valid = |given: &&HeaderValue| {
         let text = given.to_str().unwrap_or_default();
         (1..=MAX_REQUEST_ID_BYTES).contains(&text.len())
@@ -75,33 +226,22 @@ fn request_id(headers: &HeaderMap) -> HeaderValue {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
-    fn authorize(role: Role, path: &str) -> Result<AuthorizedCall, AdminError> {
-        let method = Method::at(path).unwrap();
-        AuthorizedCall::authorize(Caller { role }, method, &HeaderMap::new())
-    }
+    proptest! {
+        #[test]
+        fn a_password_survives_the_header(user in "[^:]*", password in ".*") {
+            let header = format!("bAsic {}", STANDARD.encode(format!("{user}:{password}")));
+            let expected = Login::Basic { user, password: password.into() };
+            prop_assert_eq!(Login::parse(header.as_bytes()), Some(expected));
+        }
 
-    #[test]
-    fn each_role_may_call_only_its_methods() {
-        let (read, write, destructive) = (
-            "/v1/raft/status",
-            "/v1/raft/step-down",
-            "/v1/placement/remove-node",
-        );
-        for (role, allowed, denied) in [
-            (Role::Viewer, &[read][..], &[write, destructive][..]),
-            (Role::Operator, &[read, write], &[destructive]),
-            (Role::Admin, &[read, write, destructive], &[]),
-        ] {
-            for path in allowed {
-                assert!(authorize(role, path).is_ok(), "{role} {path}");
-            }
-            for path in denied {
-                let error = authorize(role, path).unwrap_err();
-                assert_eq!(error.code, Code::PermissionDenied, "{role} {path}");
-                assert!(!error.hint.is_empty());
-            }
+        #[test]
+        fn only_known_schemes_are_a_login(scheme in "Basic|Bearer|Digest|", rest in any::<Vec<u8>>()) {
+            let login = Login::parse(&[scheme.as_bytes(), b" ", &rest].concat());
+            prop_assert!(login.is_none() || scheme.starts_with('B'));
         }
     }
 

@@ -8,9 +8,6 @@ use hyper::header::{CONTENT_TYPE, HOST, ORIGIN};
 use hyper::http::uri::Authority;
 use hyper::{Method, Request};
 
-/// Probes reveal nothing and change nothing, and proxies send them under any host name.
-const PROBES: [&str; 2] = ["/healthz", "/readyz"];
-
 #[derive(Clone, Debug)]
 pub(super) struct CrossSitePolicy {
     /// On a loopback listener: the advertised host. Other listeners are reached under names the node cannot know.
@@ -26,21 +23,24 @@ impl CrossSitePolicy {
         }
     }
 
-    pub(super) fn check<B>(&self, request: &Request<B>) -> Result<(), AdminError> {
+    /// Authentication does not replace this check: a browser adds its certificate or a remembered password by itself.
+    pub(super) fn check<B>(&self, request: &Request<B>, is_tls: bool) -> Result<(), AdminError> {
         let reject = |message: &str, hint: &str| {
             Err(AdminError::new(Code::PermissionDenied, message).hint(hint))
         };
-        if PROBES.contains(&request.uri().path()) {
-            return Ok(());
-        }
+        // A link or an image has no Origin header.
+        let site = request.headers().get("sec-fetch-site");
+        let is_from_other_site =
+            is_tls && site.is_some_and(|site| site != "none" && site != "same-origin");
         // The node serves no web pages, so every origin is foreign, also one that DNS rebinding makes equal to `Host`.
-        if request.headers().contains_key(ORIGIN) {
+        if request.headers().contains_key(ORIGIN) || is_from_other_site {
             return reject(
-                "requests from web pages (with an Origin header) are not accepted",
+                "requests from web pages (with an Origin or Sec-Fetch-Site header) are not accepted",
                 "use chronikctl or curl",
             );
         }
-        if !self.accepts_host(request) {
+        // With TLS a browser accepts only the names in the node's certificate.
+        if !is_tls && !self.accepts_host(request) {
             return reject(
                 "a loopback listener accepts only localhost, an IP address or the host of `admin.advertised` (by default, of `admin.listen`) as Host",
                 "connect to 127.0.0.1, or let the proxy rewrite the Host header",
@@ -108,12 +108,13 @@ mod tests {
                 .header(HOST, host)
                 .body(())
                 .unwrap();
-            assert_eq!(loopback.check(&http1).is_ok(), is_accepted, "{host}");
-            assert!(public.check(&http1).is_ok(), "{host}");
+            assert_eq!(loopback.check(&http1, false).is_ok(), is_accepted, "{host}");
+            assert!(public.check(&http1, false).is_ok(), "{host}");
+            assert!(loopback.check(&http1, true).is_ok(), "{host}");
         }
         let http2 = Request::get("http://evil.example/metrics")
             .body(())
             .unwrap();
-        assert!(loopback.check(&http2).is_err());
+        assert!(loopback.check(&http2, false).is_err());
     }
 }

@@ -20,13 +20,14 @@ use tonic::{Response as Reply, Status};
 use tower_service::Service;
 
 use super::methods::{dispatch, for_each_method};
+use crate::admin::call::Call;
 use crate::admin::service::Api;
 use crate::limits;
 
-/// Serves one gRPC request.
-pub(super) async fn serve(api: Api, request: Request<Incoming>) -> Response<Body> {
+/// Serves one gRPC request for a method of the table.
+pub(super) async fn serve(api: Api, call: Call, request: Request<Incoming>) -> Response<Body> {
     let service = request.uri().path().split('/').nth(1).unwrap_or_default();
-    let api = GrpcService(api);
+    let api = GrpcService(api, call);
     let max_bytes = limits::ADMIN_BODY_BYTES;
     macro_rules! serve {
         ($server:ident, $max_bytes:expr) => {
@@ -55,7 +56,7 @@ pub(super) async fn serve(api: Api, request: Request<Incoming>) -> Response<Body
     }
 }
 
-struct GrpcService(Api);
+struct GrpcService(Api, Call);
 
 /// All methods are unary except cluster events, an endless stream, and snapshot downloads, which are streamed in
 /// chunks.
@@ -73,8 +74,8 @@ macro_rules! implement {
                 &self,
                 request: tonic::Request<EventsRequest>,
             ) -> Result<Reply<Self::EventsStream>, Status> {
-                let events = self.0.events(&request.into_inner());
-                Ok(Reply::new(events.map(Ok).boxed()))
+                let events = self.0.events(&self.1, &request.into_inner());
+                Ok(Reply::new(events.map_err(Status::from).boxed()))
             }
         });
     };
@@ -86,7 +87,7 @@ macro_rules! implement {
                 &self,
                 request: tonic::Request<SnapshotDownloadRequest>,
             ) -> Result<Reply<Self::DownloadStream>, Status> {
-                let chunks = self.0.services()?.snapshots().download(request.into_inner());
+                let chunks = self.0.download(&self.1, request.into_inner()).await?;
                 Ok(Reply::new(chunks.map_err(Status::from).boxed()))
             }
         });
@@ -103,7 +104,7 @@ macro_rules! implement {
                 &self,
                 request: tonic::Request<$request>,
             ) -> Result<Reply<$response>, Status> {
-                Ok(Reply::new(dispatch!(&self.0, $field.$rpc(request.into_inner()))?))
+                Ok(Reply::new(dispatch!(&self.0, &self.1, $field.$rpc(request.into_inner()))?))
             })+
 
             $($more)*

@@ -1,11 +1,11 @@
-//! The admin port over plain HTTP: probes and metrics, and the admin API as JSON.
+//! The admin port without gRPC: probes and metrics, and the admin API as JSON.
 
 use bytes::Bytes;
 use chronik_admin::{AdminError, Code, Form, METHODS, Method, Verb, openapi};
 use futures_util::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
-use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use hyper::{Request, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -15,6 +15,7 @@ use tonic::body::Body;
 
 use super::methods::{dispatch, for_each_method};
 use super::{Response, State};
+use crate::admin::call::Call;
 use crate::admin::service::Api;
 use crate::limits;
 
@@ -43,8 +44,12 @@ enum RawRequest {
     SecretBody(Bytes),
 }
 
-/// Serves the routes that are not admin API methods.
-pub(super) async fn serve_page(state: &State, request: &Request<Incoming>) -> Response {
+/// Serves the routes that are not admin API methods. Only a viewer learns why the node is not ready.
+pub(super) async fn serve_page(
+    state: &State,
+    request: &Request<Incoming>,
+    is_viewer: bool,
+) -> Response {
     let (path, verb) = (request.uri().path(), request.method());
     if !matches!(*verb, hyper::Method::GET | hyper::Method::HEAD) {
         return method_not_allowed(verb, "GET, HEAD", "use GET");
@@ -53,7 +58,7 @@ pub(super) async fn serve_page(state: &State, request: &Request<Incoming>) -> Re
         "/" => index(),
         "/metrics" => metrics(state).await,
         "/healthz" => text(StatusCode::OK, "text/plain; charset=utf-8", "alive\n"),
-        "/readyz" => readiness(state),
+        "/readyz" => readiness(state, is_viewer),
         "/openapi.json" => {
             let document = openapi(env!("CARGO_PKG_VERSION"));
             text(StatusCode::OK, "application/json", format!("{document}\n"))
@@ -65,6 +70,7 @@ pub(super) async fn serve_page(state: &State, request: &Request<Incoming>) -> Re
 /// Serves an admin API method.
 pub(super) async fn serve_method(
     api: &Api,
+    call: &Call,
     method: &Method,
     request: Request<Incoming>,
 ) -> Response {
@@ -85,26 +91,31 @@ pub(super) async fn serve_method(
         },
     };
     let result = match method.form {
-        Form::Object => call_unary(api, method, raw)
+        Form::Object => call_unary(api, call, method, raw)
             .await
             .map(|response| text(StatusCode::OK, "application/json", format!("{response}\n"))),
-        Form::Lines => stream_events(api, &raw)
+        Form::Lines => stream_events(api, call, &raw)
             .map(|body| response_with(StatusCode::OK, "application/x-ndjson", body)),
-        Form::Bytes => stream_file(api, &raw)
+        Form::Bytes => stream_file(api, call, &raw)
             .await
             .map(|body| response_with(StatusCode::OK, "application/octet-stream", body)),
     };
     result.unwrap_or_else(|error| error_response(&error))
 }
 
-async fn call_unary(api: &Api, method: &Method, raw: RawRequest) -> Result<String, AdminError> {
+async fn call_unary(
+    api: &Api,
+    call: &Call,
+    method: &Method,
+    raw: RawRequest,
+) -> Result<String, AdminError> {
     macro_rules! call {
         ($($service:ident in $field:ident {
             $($name:ident: $rpc:ident($request:ident) -> $response:ident;)+
         })+) => {
             match (method.service, method.rpc) {
                 $($((stringify!($service), stringify!($name)) => {
-                    to_json(dispatch!(api, $field.$rpc(parse(&raw)?))?)
+                    to_json(dispatch!(api, call, $field.$rpc(parse(&raw)?))?)
                 })+)+
                 (service, rpc) => Err(AdminError::new(
                     Code::Internal,
@@ -117,23 +128,17 @@ async fn call_unary(api: &Api, method: &Method, raw: RawRequest) -> Result<Strin
 }
 
 /// Streams events, one line of JSON each, until the client disconnects.
-fn stream_events(api: &Api, raw: &RawRequest) -> Result<Body, AdminError> {
-    let events = api.events(&parse(raw)?);
-    let lines = events.map(|event| {
-        let line = to_json(event).map(|line| Frame::data(Bytes::from(format!("{line}\n"))));
-        line.map_err(Status::from)
+fn stream_events(api: &Api, call: &Call, raw: &RawRequest) -> Result<Body, AdminError> {
+    let lines = api.events(call, &parse(raw)?).map(|event| {
+        let line = event.and_then(to_json)?;
+        Ok::<_, Status>(Frame::data(Bytes::from(format!("{line}\n"))))
     });
     Ok(Body::new(StreamBody::new(lines)))
 }
 
-/// Streams a file in chunks. Awaits the first chunk, so that an error can be returned as an error response.
-async fn stream_file(api: &Api, raw: &RawRequest) -> Result<Body, AdminError> {
-    let request = parse(raw)?;
-    let chunks = api.services()?.snapshots().download(request);
-    let mut chunks = Box::pin(chunks.map_ok(|chunk| Bytes::from(chunk.data)));
-    let first = chunks.next().await.transpose()?;
-    let first = futures_util::stream::iter(first.map(Ok));
-    let frames = first.chain(chunks).map(|bytes| bytes.map(Frame::data));
+async fn stream_file(api: &Api, call: &Call, raw: &RawRequest) -> Result<Body, AdminError> {
+    let chunks = api.download(call, parse(raw)?).await?;
+    let frames = chunks.map_ok(|chunk| Frame::data(Bytes::from(chunk.data)));
     Ok(Body::new(StreamBody::new(frames.map_err(Status::from))))
 }
 
@@ -224,14 +229,17 @@ async fn metrics(state: &State) -> Response {
     }
 }
 
-fn readiness(state: &State) -> Response {
+fn readiness(state: &State, is_viewer: bool) -> Response {
     let readiness = state.local.readiness();
     let status = if readiness.ready {
         StatusCode::OK
     } else {
         StatusCode::SERVICE_UNAVAILABLE
     };
-    let body = json!({ "ready": readiness.ready, "reasons": readiness.reasons });
+    let body = match is_viewer {
+        true => json!({ "ready": readiness.ready, "reasons": readiness.reasons }),
+        false => json!({ "ready": readiness.ready }),
+    };
     text(status, "application/json", format!("{body}\n"))
 }
 
@@ -280,7 +288,18 @@ fn http_error(status: StatusCode, error: HttpError<'_>) -> Response {
 pub(super) fn error_response(error: &AdminError) -> Response {
     let status = StatusCode::from_u16(error.code.http());
     let status = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    text(status, "application/json", format!("{}\n", error.to_json()))
+    let mut response = text(status, "application/json", format!("{}\n", error.to_json()));
+    if error.code == Code::Unauthenticated {
+        for challenge in [
+            r#"Basic realm="chronik", charset="UTF-8""#,
+            r#"Bearer realm="chronik""#,
+        ] {
+            response
+                .headers_mut()
+                .append(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+        }
+    }
+    response
 }
 
 fn text(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {

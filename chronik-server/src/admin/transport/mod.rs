@@ -11,10 +11,10 @@ mod tests;
 mod traces;
 
 use std::convert::Infallible;
-use std::pin::pin;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use chronik_admin::Method;
+use chronik_admin::{AdminError, Code, Method};
 use http_body_util::BodyExt;
 use hyper::Request;
 use hyper::body::Incoming;
@@ -22,19 +22,22 @@ use hyper::header::CONTENT_TYPE;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
-use tracing::debug;
+use tracing::{debug, info};
 
 use super::local_node::LocalNode;
+use super::local_security::LocalSecurity;
 use super::service::Api;
 use crate::accept::{Activity, Busy, Connections, WhenFull};
+use crate::config::TlsMode;
 use crate::limits;
 use crate::telemetry::metrics::{Listener, Metrics};
-use authorization::{AuthorizedCall, Caller};
+use authorization::{Client, REQUEST_ID, request_id};
 use cross_site::CrossSitePolicy;
 
 type Response = hyper::Response<Body>;
@@ -43,6 +46,7 @@ type Response = hyper::Response<Body>;
 #[derive(Clone)]
 pub(super) struct State {
     pub(super) local: Arc<LocalNode>,
+    pub(super) security: Arc<LocalSecurity>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) api: watch::Receiver<Api>,
 }
@@ -67,9 +71,10 @@ pub(super) async fn serve(
         .is_ok_and(|address| address.ip().to_canonical().is_loopback());
     let policy = CrossSitePolicy::new(is_loopback, &state.local.admin_endpoint().admin_address);
     let (stop, stopping) = watch::channel(false);
-    let serve = |stream, _, activity| {
+    let serve = |tcp, address, activity| {
         serve_connection(
-            stream,
+            tcp,
+            address,
             state.clone(),
             policy.clone(),
             stopping.clone(),
@@ -86,7 +91,8 @@ pub(super) async fn serve(
 }
 
 async fn serve_connection(
-    stream: TcpStream,
+    tcp: TcpStream,
+    address: SocketAddr,
     state: State,
     policy: CrossSitePolicy,
     mut stopping: watch::Receiver<bool>,
@@ -94,11 +100,28 @@ async fn serve_connection(
 ) {
     // A response is several small packets: disable Nagle's algorithm so that none waits for another's ACK. A failure
     // only adds that delay.
-    _ = stream.set_nodelay(true);
+    _ = tcp.set_nodelay(true);
+    let port = state.security.admin_port();
+    if port.mode() == TlsMode::Require {
+        match timeout(limits::ADMIN_HEADER_TIMEOUT, is_http1(&tcp)).await {
+            Ok(false) => {}
+            Ok(true) => return refuse_plaintext(tcp, &state.metrics).await,
+            Err(_) => return,
+        }
+    }
+    let Some((stream, mut trust)) = port.accept(tcp, address).await else {
+        return;
+    };
+    let client = Arc::new(Client::new(
+        state.security.clone(),
+        policy,
+        &stream,
+        address.ip(),
+    ));
     let service = service_fn(move |request| {
-        let (state, policy, busy) = (state.clone(), policy.clone(), activity.mark_busy());
+        let (state, client, busy) = (state.clone(), client.clone(), activity.mark_busy());
         async move {
-            let response = respond(state, &policy, request).await;
+            let response = respond(state, &client, request).await;
             Ok::<_, Infallible>(response.map(|body| hold_until_sent(body, busy)))
         }
     });
@@ -113,8 +136,7 @@ async fn serve_connection(
         .http2()
         .max_concurrent_streams(limits::ADMIN_STREAMS)
         .max_header_list_size(limits::ADMIN_BUFFER_BYTES as u32);
-    let connection = builder.serve_connection(TokioIo::new(stream), service);
-    let mut connection = pin!(connection);
+    let mut connection = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
     let served = async {
         tokio::select! {
             ended = connection.as_mut() => return ended,
@@ -122,11 +144,47 @@ async fn serve_connection(
         }
         connection.await
     };
-    match timeout(limits::ADMIN_CONNECTION_LIFETIME, served).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => debug!(%error, "admin connection failed"),
-        Err(_) => debug!("admin connection closed at its maximum lifetime"),
+    tokio::select! {
+        biased;
+        error = trust.lost() => info!(%address, %error, "admin connection closed: its certificate is no longer trusted"),
+        served = timeout(limits::ADMIN_CONNECTION_LIFETIME, served) => match served {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => debug!(%error, "admin connection failed"),
+            Err(_) => debug!("admin connection closed at its maximum lifetime"),
+        },
     }
+}
+
+/// A client that begins with the preface of HTTP/2 could not read a response of HTTP/1; it gets the alert of TLS.
+async fn is_http1(tcp: &TcpStream) -> bool {
+    let mut first = [0; 3];
+    let length = tcp.peek(&mut first).await.unwrap_or(0);
+    first[0].is_ascii_uppercase() && !b"PRI".starts_with(&first[..length])
+}
+
+async fn refuse_plaintext(mut tcp: TcpStream, metrics: &Metrics) {
+    metrics
+        .tls
+        .handshake_failures
+        .at(Listener::Admin)
+        .increment();
+    let error = AdminError::new(Code::InvalidArgument, "this port requires TLS").hint("use https");
+    let body = format!("{}\n", error.to_json());
+    let response = format!(
+        "HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let send = async {
+        tcp.write_all(response.as_bytes()).await?;
+        tcp.shutdown().await?;
+        // Closing with the request unread would reset the connection and lose the response.
+        copy(
+            &mut (&mut tcp).take(limits::ADMIN_BODY_BYTES as u64),
+            &mut sink(),
+        )
+        .await
+    };
+    _ = timeout(limits::ADMIN_DRAIN, send).await;
 }
 
 /// Keeps the connection busy for as long as a response streams. Unlike `map_frame`, `map_err` keeps the content length.
@@ -138,20 +196,30 @@ fn hold_until_sent(body: Body, busy: Busy) -> Body {
 }
 
 /// Finds the method of a request and traces its call. Probes and scrapes are not traced.
-async fn respond(state: State, policy: &CrossSitePolicy, request: Request<Incoming>) -> Response {
-    let headers = request.headers();
+async fn respond(state: State, client: &Client, request: Request<Incoming>) -> Response {
+    state.metrics.admin.requests.increment();
+    if !client.is_tls() {
+        state.metrics.admin.plaintext_requests.increment();
+    }
+    let (headers, path) = (request.headers(), request.uri().path());
+    // Probes change nothing, and orchestrators send them without credentials and under any host name.
+    if matches!(path, "/healthz" | "/readyz") {
+        let is_viewer = path == "/readyz" && client.is_viewer(headers).await;
+        return http::serve_page(&state, &request, is_viewer).await;
+    }
     let content_type = headers.get(CONTENT_TYPE);
     let is_grpc = content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    let path = request.uri().path();
     let method = match is_grpc {
         true => Method::at_grpc(path),
         false => Method::at(path),
     };
-    let span = method.map(|method| traces::start_span(method, is_grpc, headers));
+    let span = method.map(|method| traces::start_span(method, is_grpc, client.is_tls(), headers));
     let span = span.unwrap_or_default();
-    let response = span
-        .run(dispatch(state, policy, method, is_grpc, request))
-        .await;
+    let request_id = request_id(headers);
+    let id = request_id.to_str().unwrap_or_default();
+    let dispatched = Box::pin(dispatch(state, client, method, is_grpc, id, request));
+    let mut response = span.run(dispatched).await;
+    response.headers_mut().insert(REQUEST_ID, request_id);
     traces::record_response(&span, is_grpc, &response);
     response
 }
@@ -159,29 +227,28 @@ async fn respond(state: State, policy: &CrossSitePolicy, request: Request<Incomi
 /// Authorizes and dispatches a request; gRPC and HTTP/JSON pass through the same check.
 async fn dispatch(
     state: State,
-    policy: &CrossSitePolicy,
-    method: Option<&Method>,
+    client: &Client,
+    method: Option<&'static Method>,
     is_grpc: bool,
+    request_id: &str,
     request: Request<Incoming>,
 ) -> Response {
-    let headers = request.headers();
-    let authorize = |method| AuthorizedCall::authorize(Caller::identify(headers), method, headers);
-    let call = policy
-        .check(&request)
-        .and_then(|()| method.map(authorize).transpose());
-    let call = match (call, is_grpc) {
+    let call = match (
+        client.authorize(&request, method, request_id).await,
+        is_grpc,
+    ) {
         (Ok(call), _) => call,
         (Err(error), true) => return Status::from(error).into_http(),
         (Err(error), false) => return http::error_response(&error),
     };
-    let api = state.api.borrow().clone();
-    let mut response = match (is_grpc, method) {
-        (true, _) => grpc::serve(api, request).await,
-        (false, Some(method)) => http::serve_method(&api, method, request).await,
-        (false, None) => http::serve_page(&state, &request).await,
-    };
-    if let Some(call) = call {
-        call.add_request_id(&mut response);
+    if let Some(Method { service, rpc, .. }) = method {
+        debug!(request = request_id, "admin API call {service}.{rpc}");
     }
-    response
+    let api = state.api.borrow().clone();
+    match (is_grpc, method) {
+        (true, Some(_)) => grpc::serve(api, call, request).await,
+        (true, None) => Status::unimplemented("unknown method").into_http(),
+        (false, Some(method)) => http::serve_method(&api, &call, method, request).await,
+        (false, None) => http::serve_page(&state, &request, call.caller().role.is_some()).await,
+    }
 }

@@ -10,9 +10,13 @@ use tokio::task::JoinHandle;
 
 use chronik_core::ids::NodeId;
 
-use crate::admin::{Admin, NodeInfo, Readiness};
+use crate::admin::{Admin, LocalSecurity, NodeInfo, Readiness};
+use crate::audit::{Audit, AuditGuard};
+use crate::auth::Auth;
+use crate::config::Config;
 use crate::telemetry::logging::LogControl;
 use crate::telemetry::metrics::Metrics;
+use crate::tls::Tls;
 
 /// A running admin listener and the handles that control it.
 struct AdminServer {
@@ -21,6 +25,8 @@ struct AdminServer {
     metrics: Arc<Metrics>,
     stop: oneshot::Sender<()>,
     served: JoinHandle<()>,
+    /// Dropping it closes the audit log.
+    audit: Option<AuditGuard>,
 }
 
 impl AdminServer {
@@ -30,7 +36,18 @@ impl AdminServer {
         let (readiness, receiver) = watch::channel(Readiness::starting());
         let metrics = Arc::new(Metrics::default());
         let (stop, stopped) = oneshot::channel();
-        let admin = Admin::new(node_info(), metrics.clone(), receiver, LogControl::silent());
+        let config = Config::default();
+        let audit = Audit::start(&config.audit, metrics.clone()).expect("a thread");
+        let auth = Auth::new(&config, audit.clone(), metrics.clone()).expect("no files");
+        let tls = Tls::load(&config, audit.clone(), metrics.clone()).expect("no files");
+        let security = LocalSecurity::new(&config, auth, tls, metrics.clone());
+        let admin = Admin::new(
+            node_info(),
+            security,
+            metrics.clone(),
+            receiver,
+            LogControl::silent(),
+        );
         let shutdown = async move { _ = stopped.await };
         let served =
             tokio::spawn(admin.serve(listener, crate::limits::ADMIN_CONNECTIONS, shutdown));
@@ -40,6 +57,7 @@ impl AdminServer {
             metrics,
             stop,
             served,
+            audit: Some(audit.close_on_drop()),
         }
     }
 
@@ -51,9 +69,14 @@ impl AdminServer {
 
     /// Sends a request and returns the whole response.
     async fn request(&self, request_line: &str) -> String {
+        self.request_with(request_line, "", "").await
+    }
+
+    async fn request_with(&self, request_line: &str, headers: &str, body: &str) -> String {
         let mut stream = self.connect().await;
         let request = format!(
-            "{request_line} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\nconnection: close\r\n\r\n"
+            "{request_line} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\nconnection: close\r\n{headers}content-length: {}\r\n\r\n{body}",
+            body.len()
         );
         stream
             .write_all(request.as_bytes())
@@ -242,4 +265,46 @@ async fn the_openapi_document_is_served() {
     let server = AdminServer::start().await;
     let document = server.request("GET /openapi.json").await;
     assert!(document.contains("\"openapi\":\"3.1.0\"") && document.contains("/v1/raft/status"));
+}
+
+#[tokio::test]
+async fn credentials_are_refused_in_plain_text_and_never_quoted() {
+    let server = AdminServer::start().await;
+    let header = "authorization: Bearer hunter2\r\n";
+    let refused = server.request_with("GET /v1/node/status", header, "").await;
+    assert!(
+        refused.starts_with("HTTP/1.1 401 ") && !refused.contains("hunter2"),
+        "{refused}"
+    );
+    let body = r#"{"iterations":"hunter2"}"#;
+    let invalid = server
+        .request_with("POST /v1/security/users/set", "", body)
+        .await;
+    assert!(
+        invalid.starts_with("HTTP/1.1 400 ") && !invalid.contains("hunter2"),
+        "{invalid}"
+    );
+}
+
+#[tokio::test]
+async fn a_change_that_cannot_be_audited_is_refused() {
+    let mut server = AdminServer::start().await;
+    let change = async |server: &AdminServer, body| {
+        server
+            .request_with("POST /v1/node/log-level", "", body)
+            .await
+    };
+    assert!(
+        change(&server, r#"{"level":"warn"}"#)
+            .await
+            .starts_with("HTTP/1.1 200 ")
+    );
+    server.audit = None;
+    assert!(
+        change(&server, r#"{"level":"error"}"#)
+            .await
+            .starts_with("HTTP/1.1 429 ")
+    );
+    let unchanged = change(&server, r#"{"level":"error","dry_run":true}"#).await;
+    assert!(unchanged.contains(r#""previous":"warn""#), "{unchanged}");
 }

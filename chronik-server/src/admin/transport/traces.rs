@@ -10,7 +10,12 @@ use super::Response;
 use crate::telemetry::traces::{ErrorName, Span, TraceContext};
 
 /// Starts the span of a call. A valid `traceparent` header decides whether it is sampled.
-pub(super) fn start_span(method: &Method, is_grpc: bool, headers: &HeaderMap) -> Span {
+pub(super) fn start_span(
+    method: &Method,
+    is_grpc: bool,
+    is_tls: bool,
+    headers: &HeaderMap,
+) -> Span {
     let Method {
         service,
         rpc,
@@ -39,7 +44,7 @@ pub(super) fn start_span(method: &Method, is_grpc: bool, headers: &HeaderMap) ->
         span.set_text("http.request.method", verb);
         span.set_text("http.route", path);
         span.set_text("url.path", path);
-        span.set_text("url.scheme", "http");
+        span.set_text("url.scheme", if is_tls { "https" } else { "http" });
     }
     span
 }

@@ -10,8 +10,9 @@ use chronik_core::security::{
     ResourceType, ScramCredential, ScramMechanism, Security,
 };
 use chronik_security::Secret;
-use chronik_security::scram::{DEFAULT_ITERATIONS, Hash, Record, RecordError};
+use chronik_security::scram::{DEFAULT_ITERATIONS, Record};
 
+use crate::auth::{to_credential, to_hash};
 use crate::clock;
 
 pub(super) fn invalid(problem: impl Display) -> AdminError {
@@ -38,14 +39,9 @@ pub(super) fn derive_credentials(
             ));
         }
         let derive = |salted: &v1::SaltedPassword| {
-            to_credential(parse(&salted.mechanism)?, |hash| {
-                Record::from_salted_password(
-                    hash,
-                    &salted.salted_password,
-                    &salted.salt,
-                    salted.iterations,
-                )
-            })
+            let (hash, bytes) = (to_hash(parse(&salted.mechanism)?), &salted.salted_password);
+            let record = Record::from_salted_password(hash, bytes, &salted.salt, salted.iterations);
+            Ok(to_credential(&record.map_err(invalid)?))
         };
         return request.salted_passwords.iter().map(derive).collect();
     }
@@ -55,30 +51,9 @@ pub(super) fn derive_credentials(
     let mechanisms = ScramMechanism::ALL.iter();
     mechanisms
         .filter(|mechanism| wanted.is_empty() || wanted.contains(mechanism))
-        .map(|mechanism| {
-            to_credential(*mechanism, |hash| {
-                Record::from_password(hash, &password, iterations)
-            })
-        })
+        .map(|mechanism| Record::from_password(to_hash(*mechanism), &password, iterations))
+        .map(|record| Ok(to_credential(&record.map_err(invalid)?)))
         .collect()
-}
-
-fn to_credential(
-    mechanism: ScramMechanism,
-    derive: impl FnOnce(Hash) -> Result<Record, RecordError>,
-) -> Result<ScramCredential, AdminError> {
-    let hash = match mechanism {
-        ScramMechanism::Sha256 => Hash::Sha256,
-        ScramMechanism::Sha512 => Hash::Sha512,
-    };
-    let record = derive(hash).map_err(invalid)?;
-    Ok(ScramCredential {
-        mechanism,
-        iterations: record.iterations,
-        salt: record.salt.as_slice().into(),
-        stored_key: record.stored_key.as_slice().into(),
-        server_key: record.server_key.as_slice().into(),
-    })
 }
 
 /// A user without credentials does not exist.
