@@ -12,8 +12,9 @@ use chronik_core::security::Principal;
 use chronik_core::throttle::Buckets;
 
 use super::errors::audit_full;
+use crate::accept::network_of;
 use crate::audit::Event;
-use crate::auth::{Auth, Connected, Identity, Method, network_of};
+use crate::auth::{Auth, Connected, Identity, Method};
 use crate::config::{ADMIN_PORT, Config, Endpoint, PEER_PORT};
 use crate::limits;
 use crate::telemetry::metrics::Metrics;
@@ -218,4 +219,19 @@ fn add_plaintext_clients(port: &mut PortSecurity, connections: &[(Connected, u64
     port.plaintext_clients
         .sort_by_key(|client| Reverse(client.connections));
     port.plaintext_clients.truncate(PLAINTEXT_CLIENTS);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limit_admits_a_burst_for_each_key() {
+        let admitted = |limit: &RateLimit<u8>, key| (0..1000).filter(|_| limit.admit(&key)).count();
+        let limit = RateLimit::new(1);
+        for key in [1, 2] {
+            assert!((5..1000).contains(&admitted(&limit, key)));
+        }
+        assert_eq!(admitted(&RateLimit::new(0), 1), 1000);
+    }
 }

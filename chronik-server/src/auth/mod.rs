@@ -36,7 +36,6 @@ use jwks::Jwks;
 use passwords::Passwords;
 
 pub use connections::{Connected, ConnectionGuard};
-pub use failures::network_of;
 pub use founding::founding;
 pub use identity::{Identity, Method};
 pub use login::LoginError;

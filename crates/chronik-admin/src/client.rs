@@ -193,6 +193,11 @@ impl Client {
         &self.address
     }
 
+    /// The connection itself, for a request that no other method can send.
+    pub fn channel(&self) -> Channel {
+        self.channel.clone()
+    }
+
     /// Sends an HTTP/JSON API request over the same connection, and returns the response's status and body.
     pub async fn http(
         &self,

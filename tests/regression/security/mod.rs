@@ -1,6 +1,7 @@
 //! TLS, authentication, authorization and quotas, and the helpers that the tests of a secured cluster share.
 
 mod acls;
+mod admin;
 mod ctl;
 mod foreign;
 mod kafka_tools;
