@@ -16,11 +16,12 @@ use chronik_security::api_token;
 
 use crate::admin::call::Call;
 use crate::admin::errors::{
-    PROPOSE_TIMEOUT, catalog_error, catching_up, check_cluster, overloaded, propose_error,
+    PROPOSE_TIMEOUT, audit_full, catalog_error, catching_up, check_cluster, overloaded,
+    propose_error,
 };
 use crate::admin::fanout::{FORWARD_TIMEOUT, Fanout, Responses};
 use crate::admin::local_security::LocalSecurity;
-use crate::audit::Outcome;
+use crate::audit::Change;
 use crate::broker::{Broker, SecurityChangeError, SecurityChanges};
 use crate::clock;
 use convert::{invalid, parse};
@@ -326,13 +327,14 @@ impl<'a> SecurityService<'a> {
         let state = self.state()?;
         let new = acls.iter().filter(|acl| !state.acls().contains(acl));
         let new: Vec<security::Acl> = new.cloned().collect();
+        let audited = self.reserve_audit(request.dry_run)?;
         // This node's catalog may be stale, so those that seem to exist are proposed too.
         all_items(
             changes
                 .create_acls(acls.into_iter().map(Ok).collect())
                 .await,
         )?;
-        Ok(self.report_acls("create-acl", &new, request.dry_run, &request.request_id))
+        Ok(self.report_acls("create-acl", &new, audited, &request.request_id))
     }
 
     pub(in crate::admin) async fn delete_acls(
@@ -345,6 +347,7 @@ impl<'a> SecurityService<'a> {
         if filters.is_empty() {
             return Err(invalid("the request contains no filter"));
         }
+        let audited = self.reserve_audit(request.dry_run)?;
         let matches = all_items(
             changes
                 .delete_acls(filters.into_iter().map(Ok).collect())
@@ -352,7 +355,13 @@ impl<'a> SecurityService<'a> {
         )?;
         let deleted: BTreeSet<security::Acl> = matches.into_iter().flatten().collect();
         let deleted = Vec::from_iter(deleted);
-        Ok(self.report_acls("delete-acl", &deleted, request.dry_run, &request.request_id))
+        Ok(self.report_acls("delete-acl", &deleted, audited, &request.request_id))
+    }
+
+    /// A place for lines that only the result of a change reveals; none for a dry run.
+    fn reserve_audit(&self, dry_run: bool) -> Result<Option<Change>, AdminError> {
+        let reserve = || self.local.auth().audit().begin_changes(Vec::new());
+        (!dry_run).then(reserve).transpose().map_err(audit_full)
     }
 
     /// Audits each ACL, since the line of the request has room for only a few, and knows only the filters of a deletion.
@@ -360,13 +369,15 @@ impl<'a> SecurityService<'a> {
         &self,
         action: &str,
         acls: &[security::Acl],
-        dry_run: bool,
+        audited: Option<Change>,
         request_id: &str,
     ) -> AclsChanged {
-        for acl in acls.iter().filter(|_| !dry_run) {
-            let resource = format!("{}:{}", acl.resource_type, acl.name);
-            let event = self.call.event(action, resource, request_id).detail(acl);
-            self.local.auth().audit().record(event, Outcome::Succeeded);
+        let dry_run = audited.is_none();
+        if let Some(mut change) = audited {
+            for acl in acls {
+                let resource = format!("{}:{}", acl.resource_type, acl.name);
+                change.add_succeeded(self.call.event(action, resource, request_id).detail(acl));
+            }
         }
         AclsChanged {
             acls: acls.iter().map(convert::acl_to_proto).collect(),
