@@ -130,8 +130,8 @@ pub async fn run(
     let peer_runtime = PeerRuntime::start("peers").map_err(ServerError::System)?;
     let security = peer_security(peer_port.clone(), bulk_runtime.as_ref(), auth.clone());
     let info = node_info(&config, settings, &listeners.addresses);
-    let security = LocalSecurity::new(&config, auth.clone(), tls.clone(), metrics.clone());
-    let admin = Admin::new(info, security, metrics.clone(), ready.clone(), log);
+    let local_security = LocalSecurity::new(&config, auth.clone(), tls.clone(), metrics.clone());
+    let admin = Admin::new(info, local_security, metrics.clone(), ready.clone(), log);
     background.spawn(serve_on(listeners.admin, planted, ready.clone(), {
         let admin = admin.clone();
         move |listener| admin.serve(listener, caps.admin, std::future::pending())
