@@ -142,8 +142,17 @@ impl<'a> Attempt<'a> {
         let view = self.auth.await_view(|view| view.is_caught_up).await?;
         let record = passwords::any_record(&view.catalog.security, user);
         drop(view);
-        let is_right = shared.passwords.verify(turn, record, password).await;
-        self.conclude(user, is_right).await
+        let (auth, connection) = (self.auth.clone(), self.connection.clone());
+        let (method, started) = (self.method, self.started);
+        let (user, password) = (user.to_owned(), password.clone());
+        // In a task of its own, or a client that cancels its request during the hashing would never be counted.
+        let verified = tokio::spawn(async move {
+            let is_right = auth.0.passwords.verify(turn, record, &password).await;
+            let mut attempt = Attempt::new(&auth, &connection, method);
+            attempt.started = started;
+            attempt.conclude(&user, is_right).await
+        });
+        verified.await.map_err(|_| self.turn_away())?
     }
 
     /// `check_user` may refuse the user of a valid token.

@@ -140,6 +140,20 @@ async fn an_unknown_user_is_refused_like_a_wrong_password() {
 }
 
 #[tokio::test]
+async fn a_guess_is_counted_although_the_client_cancels_it() {
+    let node = Node::start(AuthorizationMode::Enforce, &[]);
+    let (connection, guess) = (anonymous(), Secret::from("guess"));
+    let login = node.auth.log_in_with_password(&connection, "root", &guess);
+    assert!(login.now_or_never().is_none());
+    let counted = async {
+        while node.metrics.auth.failed_logins.get() == 0 {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(Duration::from_secs(60), counted).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_changed_password_and_a_deleted_user_take_effect_at_once() {
     let node = Node::start(AuthorizationMode::Enforce, &[]);
     let identity = node

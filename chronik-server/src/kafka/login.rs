@@ -116,6 +116,8 @@ impl<'a, R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Login<'a, R, W> {
                         request.as_deref(),
                         &self.kafka.broker().view().catalog,
                     );
+                    // Decoded tagged fields take many times the frame's memory, and the client decides how long the write takes.
+                    drop(request);
                     self.respond(ErrorCode::None, &response).await?;
                 }
                 Action::AcceptHandshake => {
