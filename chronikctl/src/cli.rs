@@ -4,6 +4,7 @@ use chronik_admin::Code;
 use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::args::Global;
+use crate::commands::security::{self, acl, can_i, quota, role, token, user, whoami};
 use crate::commands::{
     CommandOutput, api, bundle, cert, check, cluster, completions, config, consume, context,
     doctor, events, explain, group, health, help_json, journal, leaders, man, node, partition,
@@ -120,6 +121,32 @@ pub(crate) enum Command {
     /// Creates, lists and reloads TLS certificates
     #[command(subcommand, alias = "certs")]
     Cert(cert::Cert),
+    /// Shows how the cluster is secured, and sets the authorization mode
+    #[command(subcommand)]
+    Security(security::Security),
+    /// Manages SCRAM users and their passwords
+    #[command(subcommand, alias = "users")]
+    User(user::User),
+    /// Manages the ACLs that authorize Kafka requests
+    #[command(subcommand, alias = "acls")]
+    Acl(acl::Acl),
+    /// Manages the roles in the admin API: viewer, operator and admin
+    #[command(subcommand, alias = "roles")]
+    Role(role::Role),
+    /// Manages bearer tokens for the admin API
+    #[command(subcommand, alias = "tokens")]
+    Token(token::Token),
+    /// Manages the quotas of Kafka clients
+    #[command(subcommand)]
+    Quota(quota::Quota),
+    /// Shows your principal and your role in the admin API
+    #[command(after_help = "Examples:\n  chronikctl whoami\n  chronikctl whoami --sasl-user alice")]
+    Whoami,
+    /// Checks whether the ACLs allow an operation, and names the deciding one; exits 10 if they do not
+    #[command(
+        after_help = "Examples:\n  chronikctl can-i write topic:orders\n  chronikctl can-i read group:billing --as alice --host 10.0.0.7\n  chronikctl can-i alter cluster"
+    )]
+    CanI(can_i::Args),
     /// Manages contexts: named clusters to connect to
     #[command(subcommand, alias = "contexts")]
     Context(context::Context),
@@ -164,14 +191,14 @@ pub(crate) enum Command {
 pub(crate) async fn run(session: &Session, command: &Command) -> Result<CommandOutput, Failure> {
     let outcome = Box::pin(dispatch(session, command)).await;
     let outcome = outcome.map_err(|failure| match (failure.error.code, failure.error.hint.as_str()) {
-        (Code::PermissionDenied, "") => failure.hint("chronikctl whoami shows your role; an administrator changes it with chronikctl role"),
+        (Code::PermissionDenied, "") => failure.hint("chronikctl whoami shows your role; an administrator changes it: chronikctl role set --help"),
         _ => failure,
     });
     // The other commands report a lost quorum themselves, or are not about the context's cluster.
     let needs_quorum = match command {
         Command::Cluster(cluster) => matches!(cluster, cluster::Cluster::RollingRestart(_)),
         Command::Bundle(bundle) => matches!(bundle, bundle::Bundle::Create(_)),
-        Command::Cert(_) => false,
+        Command::Cert(_) | Command::CanI(_) => false,
         Command::Doctor(_) | Command::Health(_) | Command::Tui(_) | Command::Context(_) => false,
         _ => true,
     };
@@ -225,6 +252,16 @@ async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput,
             .await
             .map(CommandOutput::from),
         Command::Cert(cert) => cert::run(session, cert).await.map(CommandOutput::from),
+        Command::Security(security) => security::run(session, security)
+            .await
+            .map(CommandOutput::from),
+        Command::User(user) => user::run(session, user).await.map(CommandOutput::from),
+        Command::Acl(acl) => acl::run(session, acl).await.map(CommandOutput::from),
+        Command::Role(role) => role::run(session, role).await.map(CommandOutput::from),
+        Command::Token(token) => token::run(session, token).await.map(CommandOutput::from),
+        Command::Quota(quota) => quota::run(session, quota).await.map(CommandOutput::from),
+        Command::Whoami => whoami::run(session).await.map(CommandOutput::from),
+        Command::CanI(args) => can_i::run(session, args).await.map(CommandOutput::from),
         Command::Api(args) => api::run(session, args).await.map(CommandOutput::Printed),
         Command::Schema(args) => schema::run(args).map(CommandOutput::Printed),
         Command::HelpJson(_) => Ok(help_json::run(&Cli::command())),
@@ -267,6 +304,10 @@ pub(crate) fn is_read(command: &Command) -> bool {
         Command::Partition(partition) => !matches!(partition, partition::Partition::Reassign(_)),
         Command::Cluster(cluster) => matches!(cluster, cluster::Cluster::Status(_)),
         Command::Upgrade(upgrade) => matches!(upgrade, upgrade::Upgrade::Status),
+        Command::Security(security::Security::Status) | Command::Whoami | Command::CanI(_) => true,
+        Command::User(user::User::List) | Command::Token(token::Token::List) => true,
+        Command::Acl(acl::Acl::List(_)) | Command::Role(role::Role::List) => true,
+        Command::Quota(quota::Quota::List(_)) => true,
         _ => false,
     }
 }

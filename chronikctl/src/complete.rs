@@ -12,6 +12,7 @@ use tokio::runtime::Builder;
 use tokio::time::timeout;
 
 use crate::cli::Cli;
+use crate::commands::security::{token, user};
 use crate::commands::{group, node, rebalance};
 use crate::config::{self, Environment, Settings};
 use crate::exit::Failure;
@@ -27,6 +28,8 @@ enum ArgKind {
     Node,
     Operation,
     Context,
+    User,
+    Token,
 }
 
 /// The environment variable that the script from [`write_script`] sets to request completions.
@@ -60,7 +63,7 @@ fn command() -> clap::Command {
     let groups = |sub: clap::Command| {
         let noun = sub.get_name().to_owned();
         let verbs = |verb: clap::Command| {
-            let is_new = noun == "topic" && verb.get_name() == "create";
+            let is_new = matches!(noun.as_str(), "topic" | "user") && verb.get_name() == "create";
             match is_new {
                 true => verb,
                 false => verb.mut_args(|arg| named(&noun, arg)),
@@ -83,7 +86,7 @@ fn noun(command: &str, arg: &str) -> Option<ArgKind> {
     match (command, arg) {
         (_, "context" | "confirm") | ("context", "name") => Some(ArgKind::Context),
         (_, "topic" | "topics") => Some(ArgKind::Topic),
-        ("group" | "explain" | "consume", "group" | "groups") => Some(ArgKind::Group),
+        ("group" | "explain" | "consume" | "acl", "group" | "groups") => Some(ArgKind::Group),
         ("raft" | "wait", "group") | ("partition" | "explain", "partition") => {
             Some(ArgKind::Partition)
         }
@@ -91,6 +94,10 @@ fn noun(command: &str, arg: &str) -> Option<ArgKind> {
             Some(ArgKind::Node)
         }
         ("rebalance" | "explain" | "wait", "operation") => Some(ArgKind::Operation),
+        (_, "principal" | "principals")
+        | ("user" | "quota", "user")
+        | ("acl", "allow" | "deny") => Some(ArgKind::User),
+        ("token", "token") => Some(ArgKind::Token),
         _ => None,
     }
 }
@@ -178,6 +185,14 @@ async fn fetch_names(session: &Session, noun: ArgKind) -> Result<Vec<String>, Fa
             let numbers = list.operations.iter().map(|known| known.operation_id);
             Ok(numbers.map(|id| id.to_string()).collect())
         }
+        ArgKind::User => {
+            let (_, list) = user::fetch(session).await?;
+            Ok(list.users.into_iter().map(|known| known.name).collect())
+        }
+        ArgKind::Token => {
+            let (_, list) = token::fetch(session).await?;
+            Ok(list.tokens.into_iter().map(|known| known.name).collect())
+        }
         ArgKind::Context => Ok(Vec::new()),
     }
 }
@@ -234,6 +249,7 @@ mod tests {
         assert_eq!(noun("explain", "group"), Some(ArgKind::Group));
         assert_eq!(noun("raft", "group"), Some(ArgKind::Partition));
         assert_eq!(noun("rebalance", "operation"), Some(ArgKind::Operation));
+        assert_eq!(noun("acl", "allow"), Some(ArgKind::User));
         assert_eq!(noun("consume", "partition"), None);
         command().debug_assert();
     }

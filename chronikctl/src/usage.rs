@@ -83,6 +83,11 @@ fn explain_rpk_syntax(error: &clap::Error, path: &[String], words: &[String]) ->
     let (advice, hint) = match (path.join(" ").as_str(), rejected.as_str()) {
         ("topic", "consume") => ("consume is a top-level command", "chronikctl consume TOPIC"),
         ("topic", "produce") => ("produce is a top-level command", "chronikctl produce TOPIC"),
+        ("security", "user" | "acl" | "role") => ("it is a top-level command", "chronikctl --help"),
+        ("user create" | "user set-password", "-p" | "--password") => (
+            "a password is never a flag: it comes from a prompt or from --password-file",
+            "chronikctl user create --help",
+        ),
         ("cluster", "logdirs") => (
             "`topic list` shows the size of each topic",
             "chronikctl topic list --sort size",
@@ -232,6 +237,8 @@ mod tests {
             ("topic consume a -o start", "chronikctl consume TOPIC"),
             ("topic produce a", "chronikctl produce TOPIC"),
             ("cluster logdirs describe", "topic list --sort size"),
+            ("security acl list", "top-level"),
+            ("user create a -p secret", "--password-file"),
             ("consume a -o start", "--from"),
             ("consume a -o end", "--from"),
             ("consume a -o 17", "--from"),

@@ -40,7 +40,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
     let method = Method::at(&path);
     if method.is_some_and(|method| method.takes_secret) {
         return Err(Failure::usage(
-            "this request contains a password, which must not be on a command line; use `chronikctl user`",
+            "this request contains a password, which must not be on a command line; see `chronikctl user --help`",
         ));
     }
     let fields = args.fields.iter().map(|field| {

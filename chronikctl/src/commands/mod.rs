@@ -27,6 +27,7 @@ pub(crate) mod produce;
 pub(crate) mod raft;
 pub(crate) mod rebalance;
 pub(crate) mod schema;
+pub(crate) mod security;
 pub(crate) mod snapshot;
 pub(crate) mod status;
 mod suggest;

@@ -60,15 +60,15 @@ fn classify(error_code: i16) -> (Code, &'static str) {
         19 | 20 => (Code::NoLeader, "chronikctl health"),
         29 => (
             Code::PermissionDenied,
-            "an ACL on the topic is missing or denies this; see chronikctl can-i, and chronikctl acl to grant it",
+            "an ACL on the topic is missing or denies this; see chronikctl can-i --help, and chronikctl acl create --help",
         ),
         30 => (
             Code::PermissionDenied,
-            "an ACL on the group is missing or denies this; see chronikctl can-i, and chronikctl acl to grant it",
+            "an ACL on the group is missing or denies this; see chronikctl can-i --help, and chronikctl acl create --help",
         ),
         31 => (
             Code::PermissionDenied,
-            "an ACL on the cluster is missing or denies this; see chronikctl can-i, and chronikctl acl to grant it",
+            "an ACL on the cluster is missing or denies this; see chronikctl can-i --help, and chronikctl acl create --help",
         ),
         68 => (Code::Blocked, "stop its members first"),
         _ => (Code::Internal, ""),

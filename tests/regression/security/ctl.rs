@@ -22,7 +22,7 @@ const WRONG_PASSWORD: &str = "planted-wrong-password";
 const CERTS: &str = ".local/share/chronik/clusters/local/certs";
 
 /// A home directory in which command lines run.
-struct Home {
+pub(super) struct Home {
     dir: TestDir,
     /// Everything that the commands printed.
     transcript: File,
@@ -35,18 +35,18 @@ struct Local {
 }
 
 impl Home {
-    fn new() -> Home {
+    pub(super) fn new() -> Home {
         let dir = test_dir();
         let transcript = File::create(dir.path().join("transcript")).expect("a file");
         fs::write(dir.path().join("input"), "hello\n").expect("a file");
         Home { dir, transcript }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    fn command(&self, line: &str) -> Command {
+    pub(super) fn command(&self, line: &str) -> Command {
         let mut command = command(&self.dir);
         command
             .args(line.split(' '))
@@ -57,26 +57,26 @@ impl Home {
         command
     }
 
-    fn finish(&self, command: &mut Command) -> Ended {
+    pub(super) fn finish(&self, command: &mut Command) -> Ended {
         let ended = run(command, &self.dir);
         write!(&self.transcript, "{}{}", ended.stdout, ended.stderr).expect("space on the disk");
         ended
     }
 
-    fn succeed(&self, line: &str) -> String {
+    pub(super) fn succeed(&self, line: &str) -> String {
         let ended = self.finish(&mut self.command(line));
         assert_eq!(ended.code, 0, "{line}: {ended:?}");
         ended.stdout
     }
 
-    fn data(&self, line: &str) -> Value {
+    pub(super) fn data(&self, line: &str) -> Value {
         let ended = self.finish(&mut self.command(&format!("{line} -o json")));
         let json: Value = serde_json::from_str(&ended.stdout).unwrap_or_default();
         assert!(json["data"].is_object(), "{line}: {ended:?}");
         json["data"].clone()
     }
 
-    fn fail(&self, line: &str, code: i32, message: &str) {
+    pub(super) fn fail(&self, line: &str, code: i32, message: &str) {
         let ended = self.finish(&mut self.command(line));
         let says_it = ended.stdout.contains(message) || ended.stderr.contains(message);
         assert!(ended.code == code && says_it, "{line}: {ended:?}");
@@ -288,7 +288,7 @@ fn check_prompt(home: &Home, security: &Security, admin: &str) {
         .expect("space on the disk");
 }
 
-fn find_files_with(secrets: &[&str], dir: &Path) -> Vec<PathBuf> {
+pub(super) fn find_files_with(secrets: &[&str], dir: &Path) -> Vec<PathBuf> {
     let mut grep = Command::new("grep");
     grep.args(["-rlF", "-e", &secrets.join("\n")])
         .arg(dir)

@@ -11,6 +11,7 @@ mod quotas;
 mod rotation;
 mod startup;
 mod tool_clients;
+mod verbs;
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -181,6 +181,7 @@ impl TestEnv {
         }
         fs::write(path(".config/chronik/config.toml"), text).expect("contexts");
         fs::write(path("input.txt"), INPUT).expect("input");
+        fs::write(path("password.txt"), "a password\n").expect("a password");
         // One plan is for another layout; the other is already fully applied.
         let plan = |from: [u64; 2], to: [u64; 2]| {
             serde_json::json!({

@@ -1,0 +1,120 @@
+//! `chronikctl security`, and the other commands of the admin API's Security service.
+
+pub(crate) mod acl;
+pub(crate) mod can_i;
+mod change;
+mod mode;
+pub(crate) mod quota;
+pub(crate) mod role;
+mod status;
+pub(crate) mod token;
+pub(crate) mod user;
+pub(crate) mod whoami;
+
+use chronik_admin::AdminError;
+use chronik_admin::client::Client;
+use chronik_admin::v1::NodeStatusRequest;
+use clap::Subcommand;
+
+use crate::exit::Failure;
+use crate::output::{Report, Rows, Table, Tone, Warning};
+use crate::session::Session;
+
+const USER_PREFIX: &str = "User:";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Security {
+    /// Shows the authorization mode, each port with its certificate, and the clients that connect in plain text
+    #[command(
+        after_help = "Examples:\n  chronikctl security status\n  chronikctl security status -o wide\n  chronikctl security status -o json | jq '[.data.nodes[].ports[].plaintext_connections] | add'"
+    )]
+    Status,
+    /// Sets whether the ACLs apply to Kafka requests
+    #[command(
+        after_help = "Examples:\n  chronikctl security mode audit --yes\n  chronikctl security mode enforce --dry-run"
+    )]
+    Mode(mode::Args),
+}
+
+pub(crate) async fn run(session: &Session, security: &Security) -> Result<Report, Failure> {
+    match security {
+        Security::Status => status::run(session).await,
+        Security::Mode(args) => mode::run(session, args).await,
+    }
+}
+
+/// Returns the response of the first node that has one, and the cluster's id, which the service's lists lack.
+async fn query<T>(
+    session: &Session,
+    call: impl AsyncFn(&Client) -> Result<T, AdminError>,
+) -> Result<(String, T), Failure> {
+    let call = &call;
+    let both = |client: Client| async move {
+        let status = client
+            .with_timeout(client.node().status(NodeStatusRequest {}))
+            .await?;
+        Ok((status.cluster_id, Box::pin(call(&client)).await?))
+    };
+    let (_, (cluster_id, response)) = session.query(both).await?;
+    session.check_cluster(&cluster_id)?;
+    Ok((cluster_id, response))
+}
+
+/// Adds the table of a list whose items are in `field`.
+fn with_table(mut report: Report, field: &'static str, table: Table, if_empty: &str) -> Report {
+    if table.is_empty() {
+        report.headlines.push((Tone::Plain, if_empty.to_owned()));
+    }
+    report.rows = Rows::Field(field);
+    report.tables.push(table);
+    report
+}
+
+fn warn_unless_enforced(mode: &str) -> Option<Warning> {
+    (mode != "enforce").then(|| Warning {
+        code: "ACLS_NOT_ENFORCED".to_owned(),
+        message: format!("the authorization mode is {mode}, so every Kafka request is allowed; see chronikctl security mode enforce --dry-run"),
+    })
+}
+
+/// `alice` or `User:alice` as `alice`. The prefix may be in any case: a denial for `User:user:alice` would deny nothing.
+fn user_name(text: &str) -> Result<String, String> {
+    let name = match text.split_at_checked(USER_PREFIX.len()) {
+        Some((prefix, name)) if prefix.eq_ignore_ascii_case(USER_PREFIX) => name,
+        _ => text,
+    };
+    match name {
+        "" => Err("the name is empty; try alice or User:alice".to_owned()),
+        name => Ok(name.to_owned()),
+    }
+}
+
+/// `alice` or `User:alice` as `User:alice`.
+fn principal(text: &str) -> Result<String, String> {
+    user_name(text).map(|name| format!("{USER_PREFIX}{name}"))
+}
+
+/// The name of a flag's value, which the admin API spells in the same way.
+fn name_of(value: impl clap::ValueEnum) -> String {
+    value
+        .to_possible_value()
+        .expect("no value is skipped")
+        .get_name()
+        .to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_type_of_a_principal_is_optional() {
+        for text in ["alice", "User:alice", "user:alice"] {
+            assert_eq!(principal(text).unwrap(), "User:alice");
+        }
+        for name in ["*", "CN=a,O=b", "system:billing", "abcdé"] {
+            assert_eq!(principal(name).unwrap(), format!("User:{name}"));
+        }
+        assert!(principal("").is_err() && principal("User:").is_err());
+    }
+}

@@ -1,0 +1,282 @@
+//! `chronikctl quota`: Kafka's client quotas.
+
+use std::net::IpAddr;
+
+use chronik_admin::Code;
+use chronik_admin::client::Client;
+use chronik_admin::v1::{AlterQuotaRequest, QuotaChanged, QuotaEntityPart, QuotaListRequest};
+use clap::{ArgGroup, Subcommand};
+
+use super::change::Change;
+use super::{query, user_name, with_table};
+use crate::args::{Consent, rate};
+use crate::exit::Failure;
+use crate::output::{Column, Report, Table, Tone, bytes};
+use crate::session::Session;
+
+const LIST: &str = "chronikctl quota list";
+/// In the order of the flags of `quota set`.
+const KEYS: [&str; 5] = [
+    "producer_byte_rate",
+    "consumer_byte_rate",
+    "request_percentage",
+    "controller_mutation_rate",
+    "connection_creation_rate",
+];
+const COLUMNS: [Column; 3] = [
+    Column::text("entity"),
+    Column::text("quota"),
+    Column::number("limit"),
+];
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Quota {
+    /// Sets quotas of a user, a client id, both, or an IP address; each applies per node, and none removes it
+    #[command(
+        after_help = "Examples:\n  chronikctl quota set --user alice --producer-byte-rate 10MiB/s --consumer-byte-rate 20MiB/s\n  chronikctl quota set --default-user --default-client-id --request-percentage 50\n  chronikctl quota set --ip 10.0.0.7 --connection-creation-rate 20/s\n  chronikctl quota set --user alice --producer-byte-rate none"
+    )]
+    Set(SetArgs),
+    /// Lists all quotas, or those of the entities that have the given parts
+    #[command(
+        after_help = "Examples:\n  chronikctl quota list\n  chronikctl quota list --user alice"
+    )]
+    List(Entity),
+    /// Removes all quotas of one entity
+    #[command(
+        after_help = "Examples:\n  chronikctl quota delete --user alice --yes\n  chronikctl quota delete --default-ip"
+    )]
+    Delete(DeleteArgs),
+}
+
+/// What a quota is set for.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Entity {
+    /// This user
+    #[arg(long, value_name = "NAME", value_parser = user_name)]
+    user: Option<String>,
+    /// Each user that has no quota of its own
+    #[arg(long, conflicts_with = "user")]
+    default_user: bool,
+    /// This client id
+    #[arg(long, value_name = "ID")]
+    client_id: Option<String>,
+    /// Each client id that has no quota of its own
+    #[arg(long, conflicts_with = "client_id")]
+    default_client_id: bool,
+    /// This IP address, which has only a connection creation rate
+    #[arg(long, value_name = "IP")]
+    ip: Option<IpAddr>,
+    /// Each IP address that has no quota of its own
+    #[arg(long, conflicts_with = "ip")]
+    default_ip: bool,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(group = ArgGroup::new("limits").args(KEYS).required(true).multiple(true))]
+pub(crate) struct SetArgs {
+    #[command(flatten)]
+    entity: Entity,
+    /// Bytes produced per second, such as 10MiB/s
+    #[arg(long, value_name = "RATE", value_parser = byte_rate)]
+    producer_byte_rate: Option<Limit>,
+    /// Bytes fetched per second, such as 20MiB/s
+    #[arg(long, value_name = "RATE", value_parser = byte_rate)]
+    consumer_byte_rate: Option<Limit>,
+    /// Time spent on requests, in percent of one thread
+    #[arg(long, value_name = "PERCENT", value_parser = |text: &str| number(text, "%"))]
+    request_percentage: Option<Limit>,
+    /// Partitions created or deleted per second, such as 10/s
+    #[arg(long, value_name = "COUNT/s", value_parser = |text: &str| number(text, "/s"))]
+    controller_mutation_rate: Option<Limit>,
+    /// New connections per second from an IP address, such as 20/s
+    #[arg(long, value_name = "COUNT/s", value_parser = |text: &str| number(text, "/s"))]
+    connection_creation_rate: Option<Limit>,
+    #[command(flatten)]
+    consent: Consent,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DeleteArgs {
+    #[command(flatten)]
+    entity: Entity,
+    #[command(flatten)]
+    consent: Consent,
+}
+
+/// `None` removes the quota.
+#[derive(Clone, Copy, Debug)]
+struct Limit(Option<f64>);
+
+impl Entity {
+    fn parts(&self) -> Vec<QuotaEntityPart> {
+        let parts = [
+            ("user", self.user.clone(), self.default_user),
+            ("client-id", self.client_id.clone(), self.default_client_id),
+            (
+                "ip",
+                self.ip.map(|ip| ip.to_canonical().to_string()),
+                self.default_ip,
+            ),
+        ];
+        let given = parts
+            .into_iter()
+            .filter(|(_, name, is_default)| name.is_some() || *is_default);
+        given
+            .map(|(entity_type, name, _)| QuotaEntityPart {
+                entity_type: entity_type.to_owned(),
+                name,
+            })
+            .collect()
+    }
+
+    fn request(&self) -> Result<AlterQuotaRequest, Failure> {
+        let entity = self.parts();
+        if entity.is_empty() {
+            return Err(Failure::usage("the quota's entity is missing")
+                .hint("add --user, --client-id or --ip, or --default-user, --default-client-id or --default-ip"));
+        }
+        Ok(AlterQuotaRequest {
+            entity,
+            ..Default::default()
+        })
+    }
+}
+
+pub(crate) async fn run(session: &Session, quota: &Quota) -> Result<Report, Failure> {
+    match quota {
+        Quota::Set(args) => set(session, args).await,
+        Quota::List(entity) => list(session, entity).await,
+        Quota::Delete(args) => {
+            let request = AlterQuotaRequest {
+                remove: KEYS.map(str::to_owned).into(),
+                ..args.entity.request()?
+            };
+            alter(session, &args.consent, "delete", &request).await
+        }
+    }
+}
+
+async fn list(session: &Session, entity: &Entity) -> Result<Report, Failure> {
+    let call = async |to: &Client| {
+        to.with_timeout(to.security().list_quotas(QuotaListRequest {}))
+            .await
+    };
+    let (cluster_id, mut list) = query(session, call).await?;
+    let wanted = entity.parts();
+    list.quotas
+        .retain(|quota| wanted.iter().all(|part| quota.entity.contains(part)));
+    let mut table = Table::new(&COLUMNS);
+    for quota in &list.quotas {
+        for (key, value) in &quota.values {
+            table.row(vec![
+                describe_entity(&quota.entity).into(),
+                key.into(),
+                format_limit(key, Some(value)).into(),
+            ]);
+        }
+    }
+    Ok(with_table(
+        Report::of("QuotaList", &cluster_id, &list),
+        "quotas",
+        table,
+        "no quota was found",
+    ))
+}
+
+async fn set(session: &Session, args: &SetArgs) -> Result<Report, Failure> {
+    let mut request = args.entity.request()?;
+    let limits = [
+        args.producer_byte_rate,
+        args.consumer_byte_rate,
+        args.request_percentage,
+        args.controller_mutation_rate,
+        args.connection_creation_rate,
+    ];
+    for (key, limit) in KEYS.into_iter().zip(limits) {
+        match limit {
+            Some(Limit(Some(value))) => _ = request.set.insert(key.to_owned(), value),
+            Some(Limit(None)) => request.remove.push(key.to_owned()),
+            None => {}
+        }
+    }
+    alter(session, &args.consent, "set", &request).await
+}
+
+async fn alter(
+    session: &Session,
+    consent: &Consent,
+    verb: &str,
+    request: &AlterQuotaRequest,
+) -> Result<Report, Failure> {
+    let entity = describe_entity(&request.entity);
+    let mut change =
+        Change::begin(session, &format!("{verb} the quotas of {entity}"), LIST).await?;
+    let planned = change.preview(request).await?;
+    if planned.previous_values.is_empty() && planned.values.is_empty() {
+        return Err(Failure::new(Code::NotFound, format!("{entity} has no quota")).hint(LIST));
+    }
+    change.plan.changes = describe_changes(&planned);
+    change
+        .execute(consent, request, |changed, report| {
+            report
+                .headlines
+                .push((Tone::Strong, format!("quotas of {entity}, on each node:")));
+            report.headlines.extend(
+                describe_changes(changed)
+                    .iter()
+                    .map(|line| (Tone::Plain, format!("  {line}"))),
+            );
+        })
+        .await
+}
+
+fn describe_changes(changed: &QuotaChanged) -> Vec<String> {
+    let describe = |key: &str| match (changed.previous_values.get(key), changed.values.get(key)) {
+        (None, None) => None,
+        (before, after) if before == after => {
+            Some(format!("{key} stays {}", format_limit(key, after)))
+        }
+        (before, after) => Some(format!(
+            "{key} {} -> {}",
+            format_limit(key, before),
+            format_limit(key, after)
+        )),
+    };
+    KEYS.into_iter().filter_map(describe).collect()
+}
+
+/// `user=alice,client-id=<default>`, as in Kafka's tools.
+fn describe_entity(parts: &[QuotaEntityPart]) -> String {
+    let parts = parts.iter().map(|part| {
+        format!(
+            "{}={}",
+            part.entity_type,
+            part.name.as_deref().unwrap_or("<default>")
+        )
+    });
+    parts.collect::<Vec<_>>().join(",")
+}
+
+fn format_limit(key: &str, limit: Option<&f64>) -> String {
+    match limit {
+        None => "none".to_owned(),
+        Some(limit) if key.ends_with("_byte_rate") => format!("{}/s", bytes(*limit as u64)),
+        Some(limit) if key.ends_with("_percentage") => format!("{limit}%"),
+        Some(limit) => format!("{limit}/s"),
+    }
+}
+
+fn byte_rate(text: &str) -> Result<Limit, String> {
+    Ok(Limit(rate(text)?.0.map(|bytes| bytes as f64)))
+}
+
+/// A positive number, whose unit is optional.
+fn number(text: &str, unit: &str) -> Result<Limit, String> {
+    match text.strip_suffix(unit).unwrap_or(text).parse::<f64>() {
+        Ok(value) if value.is_finite() && value > 0.0 => Ok(Limit(Some(value))),
+        _ if text == "none" => Ok(Limit(None)),
+        _ => Err(format!(
+            "{text:?} is not a positive number; try 50{unit} or none"
+        )),
+    }
+}
