@@ -173,7 +173,7 @@ impl From<Denied> for ErrorCode {
 /// The message names no operation, because which one was checked can depend on whether the resource exists.
 impl From<Denied> for Rejection {
     fn from(denied: Denied) -> Self {
-        let message = "the ACLs do not allow this request; see `chronikctl can-i`";
+        let message = "the ACLs do not allow this request; see `chronikctl can-i --help`";
         (denied.into(), message.to_owned())
     }
 }
