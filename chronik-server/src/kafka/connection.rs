@@ -92,6 +92,7 @@ impl ConnectionError {
             }
             ConnectionError::Reply(CloseReason::FailedWithoutAck) => Closing::Unacknowledged,
             ConnectionError::Reply(CloseReason::Isolated) => Closing::CutOff,
+            ConnectionError::Reply(CloseReason::SessionExpired) => Closing::SessionExpired,
             ConnectionError::Reply(CloseReason::Unencodable(_) | CloseReason::NotAuthorized) => {
                 Closing::Network
             }
@@ -358,7 +359,7 @@ impl ConnectionState {
             frame.reservation,
         );
         let span = context.span().clone();
-        let mut reply = dispatch::start(context, body, &mut self.order);
+        let mut reply = dispatch::start(context, body, &mut self.order, self.session_expires_at);
         if span.is_sampled() {
             reply = Box::pin(span.run(reply));
         }

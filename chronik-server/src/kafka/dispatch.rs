@@ -6,6 +6,7 @@ use std::pin::Pin;
 use bytes::{Buf, Bytes, BytesMut};
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
+use tokio::time::Instant;
 use tracing::error;
 
 use super::api::{self, fetch::FetchRequest, produce::ProduceRequest};
@@ -51,6 +52,8 @@ pub(super) enum CloseReason {
     Isolated,
     #[error("the request was not authorized")]
     NotAuthorized,
+    #[error("the SASL session ended while a fetch waited for its turn")]
+    SessionExpired,
 }
 
 /// Why a frame is not a request. The connection is closed, because the bytes after it cannot be trusted either.
@@ -106,7 +109,7 @@ macro_rules! apis {
 
         /// Starts serving a request. Before this returns, a produce is submitted or has paused its connection, and a
         /// fetch is queued: that preserves arrival order.
-        pub(super) fn start(context: RequestContext, body: Body, order: &mut RequestOrder) -> Reply {
+        pub(super) fn start(context: RequestContext, body: Body, order: &mut RequestOrder, session_expires_at: Option<Instant>) -> Reply {
             if let Err(denied) = authorization::check_cluster_rule(&context) {
                 return Box::pin(std::future::ready(refuse(&context, &body, denied)));
             }
@@ -121,7 +124,14 @@ macro_rules! apis {
                 Body::Fetch(request) => {
                     context.span().start_phase("fetch.queue");
                     let permit = order.queue();
-                    Box::pin(async move { api::fetch::handle(context, request, permit.await).await })
+                    Box::pin(async move {
+                        let permit = permit.await;
+                        // Queued fetches that each wait for minutes would go on reading for hours after the session's end.
+                        if session_expires_at.is_some_and(|at| at <= Instant::now()) {
+                            return Outcome::Close(CloseReason::SessionExpired);
+                        }
+                        api::fetch::handle(context, request, permit).await
+                    })
                 }
                 Body::ApiVersions(request) => {
                     let view = context.broker().view();
