@@ -75,11 +75,12 @@ fn fill_placeholders(word: &str) -> String {
 
 /// Covers the commands in running text and in tables too, which no drill executes.
 #[test]
-fn every_command_in_a_runbook_parses() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/runbooks");
+fn every_command_in_a_runbook_or_the_security_guide_parses() {
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
     let (mut count, mut invalid) = (0, Vec::new());
-    for file in fs::read_dir(folder).unwrap() {
-        let path = file.unwrap().path();
+    let runbooks = fs::read_dir(docs.join("runbooks")).unwrap();
+    let runbooks = runbooks.map(|file| file.unwrap().path());
+    for path in runbooks.chain([docs.join("security.md")]) {
         let text = fs::read_to_string(&path).unwrap();
         // Backticks enclose both inline code and code blocks.
         let code = text.split('`').skip(1).step_by(2).flat_map(str::lines);
