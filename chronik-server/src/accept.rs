@@ -95,9 +95,11 @@ impl Connections {
         }
     }
 
-    /// An address at this cap can replace only its own connections.
+    /// An address at this cap can replace only its own connections. 0 means no cap.
     pub(crate) fn with_address_cap(mut self, cap: usize) -> Connections {
-        self.address_cap = cap;
+        if (1..self.cap).contains(&cap) {
+            self.address_cap = cap;
+        }
         self
     }
 

@@ -284,7 +284,7 @@ config_table! {
         max_request_bytes: Size = "100MiB", range "1MiB" to "1GiB", change Restart;
         /// Maximum number of open Kafka connections. It is lowered so that all listeners together use at most half of the hard limit of open files; the log shows the result at start. At the limit, a new connection replaces one that has not sent a request yet, or else is closed.
         connections: u32 = "10000", range "1" to "1000000", change Restart;
-        /// Maximum number of open Kafka connections from one IP address; 0 means no limit. Clients behind one NAT address or proxy count together.
+        /// Maximum number of open Kafka connections, and of admin connections, from one IP address; 0 means no limit. Beyond loopback, one address also gets at most three quarters of the admin connections. Clients behind one NAT address or proxy, or in one IPv6 /64 network, count together.
         connections_per_address: u32 = "5000", range "0" to "1000000", change Restart;
         /// Wrong passwords per minute from one IP address; 0 means no limit. Beyond it, logins from there are slowed to this rate, but only for user names that have failed.
         failed_logins_per_address: u32 = "120", range "0" to "1000000", change Restart;

@@ -30,6 +30,7 @@ pub struct LocalSecurity {
     /// The part of the status that cannot change while the node runs.
     configured: NodeSecurity,
     is_metrics_open: bool,
+    connections_per_address: usize,
     requests: RateLimit<IpAddr>,
     /// By principal; anonymous callers also by address.
     changes: RateLimit<(Principal, Option<IpAddr>)>,
@@ -74,6 +75,7 @@ impl LocalSecurity {
                 ports: kafka.chain(others).collect(),
             },
             is_metrics_open: config.admin.metrics_open,
+            connections_per_address: config.limits.connections_per_address as usize,
             requests: RateLimit::new(config.limits.admin_requests_per_address),
             changes: RateLimit::new(config.limits.metadata_changes),
         }
@@ -93,6 +95,11 @@ impl LocalSecurity {
 
     pub(super) fn is_metrics_open(&self) -> bool {
         self.is_metrics_open
+    }
+
+    /// 0 means no limit.
+    pub(super) fn connections_per_address(&self) -> usize {
+        self.connections_per_address
     }
 
     pub(super) fn super_users(&self) -> &[String] {

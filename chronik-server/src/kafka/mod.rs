@@ -44,6 +44,7 @@ const CHECKS_PER_TIMEOUT: u32 = 4;
 #[derive(Clone, Debug)]
 pub struct Limits {
     pub connections: usize,
+    /// 0 means no limit.
     pub connections_per_address: usize,
     /// Per client; 0 means no limit.
     pub metadata_changes_per_s: u32,

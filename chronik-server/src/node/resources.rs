@@ -59,10 +59,7 @@ pub(super) fn kafka_limits(config: &Config, caps: ConnectionCaps) -> kafka::Limi
     let configured = &config.limits;
     kafka::Limits {
         connections: caps.kafka,
-        connections_per_address: match configured.connections_per_address {
-            0 => usize::MAX,
-            cap => cap as usize,
-        },
+        connections_per_address: configured.connections_per_address as usize,
         metadata_changes_per_s: configured.metadata_changes,
         request_bytes: configured.queued_request_bytes.bytes(),
         frame: FrameLimits {

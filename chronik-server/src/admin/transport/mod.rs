@@ -60,15 +60,18 @@ pub(super) async fn serve(
     shutdown: impl Future<Output = ()>,
 ) {
     let metrics = state.metrics.clone();
+    let is_loopback = listener
+        .local_addr()
+        .is_ok_and(|address| address.ip().to_canonical().is_loopback());
+    // A flood from one host must leave places for the others. On loopback there are no others.
+    let share = max_connections - if is_loopback { 0 } else { max_connections / 4 };
     let mut connections = Connections::new(
         Listener::Admin,
         max_connections,
         WhenFull::EvictAny,
         metrics,
-    );
-    let is_loopback = listener
-        .local_addr()
-        .is_ok_and(|address| address.ip().to_canonical().is_loopback());
+    )
+    .with_address_cap(state.security.connections_per_address().min(share));
     let policy = CrossSitePolicy::new(is_loopback, &state.local.admin_endpoint().admin_address);
     let (stop, stopping) = watch::channel(false);
     let serve = |tcp, address, activity| {
