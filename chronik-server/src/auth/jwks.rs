@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use chronik_security::jwt::{self, Keys, MAX_JWKS_BYTES, Policy, Verified};
+use chronik_security::jwt::{self, JwksError, Keys, MAX_JWKS_BYTES, Policy, Verified};
 use chronik_security::tls::{TlsError, TlsFiles};
 use chronik_security::{Secret, http};
 use reqwest::blocking::ClientBuilder;
@@ -38,7 +38,7 @@ pub(super) struct Jwks {
 
 #[derive(Default)]
 struct State {
-    /// The last good keys.
+    /// The keys of the last well-formed JWKS.
     keys: Arc<Keys>,
     /// When the last read began, and whether it succeeded.
     last_read: Option<(Instant, bool)>,
@@ -48,7 +48,10 @@ struct State {
 pub(super) fn check(oauth: &Oauth) -> Result<(), SetupError> {
     let checked = match &oauth.jwks {
         None => Ok(()),
-        Some(source @ JwksSource::File(_)) => read_keys(source, oauth).map(drop),
+        Some(source @ JwksSource::File(_)) => match read_keys(source, oauth) {
+            Ok(keys) if keys == Keys::default() => Err(JwksError::NoUsableKey.to_string()),
+            read => read.map(drop),
+        },
         Some(JwksSource::Url(url)) => client_builder(url, oauth)
             .map(drop)
             .map_err(|error| error.to_string()),
@@ -126,7 +129,7 @@ fn keep_current(
     requests: &Receiver<()>,
     metrics: &Metrics,
 ) {
-    let mut is_failing = false;
+    let (mut is_failing, mut has_no_key) = (false, false);
     loop {
         let (began, read) = (Instant::now(), read_keys(source, oauth));
         match &read {
@@ -137,8 +140,19 @@ fn keep_current(
             ),
             _ => {}
         }
+        let had_no_key = has_no_key;
+        has_no_key = read.as_ref().is_ok_and(|keys| *keys == Keys::default());
+        if has_no_key && !had_no_key {
+            warn!(
+                "`oauth.jwks`: {}; every JWT is refused",
+                JwksError::NoUsableKey
+            );
+        }
         is_failing = read.is_err();
-        metrics.auth.jwks_failures.add(is_failing.into());
+        metrics
+            .auth
+            .jwks_failures
+            .add((is_failing || has_no_key).into());
         state.send_modify(|state| {
             state.last_read = Some((began, !is_failing));
             if let Ok(keys) = read {
@@ -188,7 +202,11 @@ fn parse_keys(content: impl Read) -> Result<Keys, String> {
         .take(MAX_JWKS_BYTES as u64 + 1)
         .read_to_end(&mut bytes);
     read.map_err(|error| chain(&error))?;
-    Keys::parse(&bytes).map_err(|error| error.to_string())
+    match Keys::parse(&bytes) {
+        // The provider has withdrawn its keys, so the previous ones must not stay.
+        Err(JwksError::NoUsableKey) => Ok(Keys::default()),
+        parsed => parsed.map_err(|error| error.to_string()),
+    }
 }
 
 fn client_builder(url: &str, oauth: &Oauth) -> Result<ClientBuilder, TlsError> {
@@ -197,4 +215,15 @@ fn client_builder(url: &str, oauth: &Oauth) -> Result<ClientBuilder, TlsError> {
         ..TlsFiles::default()
     };
     http::client_builder(url.starts_with("https:").then_some(&files))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_well_formed_jwks_withdraws_the_keys() {
+        assert_eq!(parse_keys(&br#"{"keys": []}"#[..]), Ok(Keys::default()));
+        assert!(parse_keys(&b"<html>"[..]).is_err());
+    }
 }

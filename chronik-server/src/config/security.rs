@@ -193,12 +193,14 @@ impl Config {
         }
     }
 
-    /// Whether any setting lets a client authenticate, or names an administrator.
+    /// Whether any setting lets a client or a node authenticate, or names an administrator.
     pub fn has_security_settings(&self) -> bool {
         let is_plaintext =
             |listener: &KafkaListener| listener.protocol == SecurityProtocol::Plaintext;
         !self.kafka_listeners().iter().all(is_plaintext)
             || self.admin_tls() != TlsMode::Off
+            || self.peer_tls() != TlsMode::Off
+            || self.tls.cert.is_some()
             || self.has_administrator()
     }
 
