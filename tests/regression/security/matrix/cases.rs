@@ -397,7 +397,7 @@ fn security() -> Vec<Case> {
         }),
         case(
             &[(CLUSTER, DESCRIBE)],
-            |_| message!(DescribeUserScramCredentialsRequest, users: None),
+            |_| message!(DescribeUserScramCredentialsRequest, users: Some(Vec::new())),
         ),
         case(
             &[(CLUSTER, ALTER)],

@@ -96,6 +96,8 @@ fn the_error_codes_are_those_of_apache_kafka() {
     let options = KafkaOptions::new(dir.path()).secured(&security);
     let options = options
         .with("group.initial.rebalance.delay.ms", "0")
+        // The records have old timestamps.
+        .with("log.retention.ms", "-1")
         .with("offsets.topic.num.partitions", "1");
     let (theirs, _) = run(&options.start().unwrap(), &security, &cases, &cells);
     let differences: Vec<String> = ours
