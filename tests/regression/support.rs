@@ -134,9 +134,8 @@ pub(crate) fn chaos_server() -> PathBuf {
     const NAME: &str = "chronik-server-chaos";
     static BUILT: OnceLock<()> = OnceLock::new();
     BUILT.get_or_init(|| {
-        let mut cargo = Command::new("cargo");
+        let mut cargo = xtask::step::cargo(&[]);
         cargo
-            .current_dir(workspace_dir())
             .args(["build", "--quiet", "--workspace", "--example", NAME])
             .args(["--features", "chronik-server/chaos", "--target-dir"])
             .arg(target_dir());
@@ -165,9 +164,8 @@ pub(crate) fn chaos() -> PathBuf {
 fn built(program: &str) -> PathBuf {
     static BUILT: OnceLock<()> = OnceLock::new();
     BUILT.get_or_init(|| {
-        let mut cargo = Command::new("cargo");
+        let mut cargo = xtask::step::cargo(&[]);
         cargo
-            .current_dir(workspace_dir())
             .args(["build", "--quiet", "--workspace", "--bins"])
             .args(["--test", "regression", "--target-dir"])
             .arg(target_dir());

@@ -12,6 +12,18 @@ use crate::{output, target_dir, workspace_dir};
 /// `cargo` in the root of the checkout, building into the folder this program was built into.
 pub fn cargo(arguments: &[&str]) -> Command {
     let mut command = Command::new("cargo");
+    // Cargo sets these for the program that it runs. The build script of `ring` watches them, so an inherited value
+    // would rebuild it and everything above it.
+    for name in [
+        "CARGO_MANIFEST_DIR",
+        "CARGO_PKG_NAME",
+        "CARGO_PKG_VERSION_MAJOR",
+        "CARGO_PKG_VERSION_MINOR",
+        "CARGO_PKG_VERSION_PATCH",
+        "CARGO_PKG_VERSION_PRE",
+    ] {
+        command.env_remove(name);
+    }
     command
         .current_dir(workspace_dir())
         .env("CARGO_TARGET_DIR", target_dir())
