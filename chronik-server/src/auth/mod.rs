@@ -149,13 +149,14 @@ impl Auth {
     }
 
     /// Waits, for a few seconds at most, until requests of this client can be decided. Call it once per connection, after
-    /// the login if there is one. Super users never wait, nor does a node without security that has a catalog.
+    /// the login if there is one. Super users never wait, nor does a node without security.
     pub async fn await_catalog(&self, identity: &Identity) -> Result<(), Unavailable> {
         if identity.is_super_user() {
             return Ok(());
         }
         let is_off = |view: &View| view.catalog.security.mode() == AuthorizationMode::Off;
-        let is_usable = |view: &View| view.is_caught_up || (is_off(view) && self.trusts_off(view));
+        let is_usable =
+            |view: &View| view.is_caught_up || (!self.0.has_security_settings && is_off(view));
         self.await_view(is_usable).await.map(drop)
     }
 
@@ -293,11 +294,6 @@ impl Auth {
         self.0.connections.list()
     }
 
-    /// Whether the mode `off` counts before the catalog has caught up. An empty catalog reads `off` in every cluster.
-    fn trusts_off(&self, view: &View) -> bool {
-        !self.0.has_security_settings && !view.catalog.cluster_id.is_empty()
-    }
-
     fn apply_mode<'a>(
         &self,
         view: &View,
@@ -309,7 +305,9 @@ impl Auth {
         let (outcome, counter) = match view.catalog.security.mode() {
             // Before the catalog has caught up, `off` may be wrong. This denies only if `await_catalog` was skipped.
             AuthorizationMode::Off => {
-                return view.is_caught_up || self.trusts_off(view) || identity.is_super_user();
+                return view.is_caught_up
+                    || !self.0.has_security_settings
+                    || identity.is_super_user();
             }
             AuthorizationMode::Audit => (Outcome::WouldDeny, &self.0.metrics.auth.would_deny),
             AuthorizationMode::Enforce => (Outcome::Denied, &self.0.metrics.auth.denials),

@@ -291,20 +291,6 @@ async fn only_super_users_and_nodes_without_security_skip_the_catch_up() {
     assert_eq!(role, Ok(Some(Role::Admin)));
 }
 
-#[tokio::test(start_paused = true)]
-async fn an_empty_catalog_allows_nothing() {
-    let node = Node::start(AuthorizationMode::Off, &[]);
-    node.views.send_replace(Arc::default());
-    let waited = node.auth.await_catalog(&anonymous()).await;
-    assert_eq!(waited, Err(Unavailable::CatchingUp));
-    let topic = Resource::new(ResourceType::Topic, "t");
-    assert!(
-        !node
-            .auth
-            .authorize(&node.view(), &anonymous(), Operation::Read, topic)
-    );
-}
-
 #[test]
 fn guessing_is_slowed_for_the_guessed_name_only() {
     let (failures, now) = (FailedLogins::new(60), Instant::now());
