@@ -120,8 +120,9 @@ pub async fn run(
     // These run until the very end: the admin API reports that the node is stopping, and peer messages are still
     // received.
     let mut background = JoinSet::new();
+    // Also without certificates, or `systemctl reload` would kill the node.
+    let hangup = signal(SignalKind::hangup()).map_err(ServerError::System)?;
     if !tls.certificates().is_empty() {
-        let hangup = signal(SignalKind::hangup()).map_err(ServerError::System)?;
         background.spawn(tls.clone().keep_reloading(hangup));
     }
     let peer_port = tls.port(PEER_PORT);
