@@ -10,6 +10,8 @@ use xtask::{XtaskError, output, step, target_dir, workspace_dir};
 use crate::{Outcome, fuzz, setup};
 
 const DENY_VERSION: &str = "0.20.2";
+/// Lines of each panic message that are repeated at the end of a failed run.
+const PANIC_LINES: u32 = 10;
 const FUZZ_SECONDS: u32 = 15;
 /// The simulator target only exists with this feature.
 pub(crate) const SIMULATOR: &str = "chronik-core/plant";
@@ -86,7 +88,24 @@ fn run_tests(options: &Options) -> Result<Tally, XtaskError> {
         tests.args(["--", "--include-ignored"]);
     }
     let title = "unit, property and integration tests";
-    step::run_watched(title, &mut tests, |line| tally.add(line))?;
+    let mut panics = Vec::new();
+    let mut wanted = 0;
+    let outcome = step::run_watched(title, &mut tests, |line| {
+        tally.add(line);
+        if line.starts_with("thread '") && line.contains(" panicked at ") {
+            wanted = PANIC_LINES;
+        }
+        if wanted > 0 {
+            wanted -= 1;
+            panics.push(line.to_owned());
+        }
+    });
+    if outcome.is_err() {
+        // A CI system often keeps only the end of the output.
+        output::heading("how the tests failed");
+        output::line(&panics.join("\n"));
+    }
+    outcome?;
     match &options.pattern {
         Some(pattern) if tally.passed == 0 => Err(XtaskError::Refused(format!(
             "no test name contains `{pattern}`; list them with: cargo test --workspace -- --list"

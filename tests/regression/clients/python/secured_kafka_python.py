@@ -6,7 +6,7 @@ from contextlib import closing
 
 from kafka import KafkaConsumer, KafkaProducer
 from kafka.errors import KafkaError, SaslAuthenticationFailedError
-from steps import BOUND_SECONDS, equal, until
+from steps import BOUND_SECONDS, equal
 
 
 class FailedLogins(logging.Handler):
@@ -27,7 +27,8 @@ def produce(config, topic, value):
 
 def consume(config, topic, value):
     with closing(KafkaConsumer(topic, group_id="readers", auto_offset_reset="earliest", **config)) as consumer:
-        batches = until("a record", lambda: consumer.poll(timeout_ms=100))
+        # One long poll: version 3.0.12 never uses an assignment that arrives between two polls.
+        batches = consumer.poll(timeout_ms=BOUND_SECONDS * 1000)
         equal([value], [record.value for batch in batches.values() for record in batch], "the records")
         consumer.commit()
 
