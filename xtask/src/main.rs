@@ -1,5 +1,6 @@
 //! The developer's commands: thin wrappers around the packages, cargo and third-party tools.
 
+mod audit;
 mod bench;
 mod compat;
 mod coverage;
@@ -33,6 +34,8 @@ enum Command {
     Down,
     /// Run the lints and tests that every change must pass
     Test(test::Options),
+    /// Check the licences and security advisories of the dependencies; needs the network
+    Audit,
     /// Run a regression tier and write one report; can be resumed
     Regress(regress::Options),
     /// Run a third-party client's own test suite against a node
@@ -56,6 +59,7 @@ fn main() -> ExitCode {
         Command::Up(options) => up::run(&options),
         Command::Down => down::run(),
         Command::Test(options) => test::run(&options),
+        Command::Audit => audit::run(audit::Advisories::Required),
         Command::Regress(options) => regress::run(&options),
         Command::Compat(options) => compat::run("compat", &options.arguments),
         Command::Schemathesis(options) => compat::run("schemathesis", &options.arguments),

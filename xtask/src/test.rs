@@ -1,15 +1,13 @@
 //! The checks and tests that every change must pass, cheapest first, and with `--full` the long ones.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::{env, fs};
+use std::path::Path;
 
 use clap::Args;
-use xtask::{XtaskError, output, step, target_dir, workspace_dir};
+use xtask::{XtaskError, output, step};
 
+use crate::audit::{self, Advisories};
 use crate::{Outcome, fuzz, setup};
 
-const DENY_VERSION: &str = "0.20.2";
 /// Lines of each panic message that are repeated at the end of a failed run.
 const PANIC_LINES: u32 = 10;
 const FUZZ_SECONDS: u32 = 15;
@@ -28,9 +26,6 @@ pub(crate) struct Options {
     /// Also run the long integration tests, the fuzz targets and cargo-deny
     #[arg(long)]
     pub(crate) full: bool,
-    /// Fail when the advisory database cannot be fetched
-    #[arg(long, requires = "full")]
-    pub(crate) require_advisories: bool,
 }
 
 /// Sums of the `test result:` lines.
@@ -52,7 +47,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
             seconds: FUZZ_SECONDS,
             targets: Vec::new(),
         })?;
-        check_dependencies(&install_cargo_deny()?, options.require_advisories)?;
+        audit::run(Advisories::IfReachable)?;
     }
     if !Path::new("/dev/net/tun").exists() {
         output::line(NO_NETWORKS);
@@ -114,43 +109,10 @@ fn run_tests(options: &Options) -> Result<Tally, XtaskError> {
     }
 }
 
-const NO_ADVISORIES: &str = "\n\
-    !! The advisory database could NOT be fetched: security advisories were NOT checked.\n\
-    !! With network access: cargo xtask test --full --require-advisories\n";
-
 const NO_NETWORKS: &str = "\n\
     !! This machine has no /dev/net/tun: network faults were NOT tested.\n";
 const NO_DISKS: &str = "\n\
     !! Without root and loop devices power cuts were NOT tested, nor that a killed chronik-chaos leaves no mount.\n";
-
-/// Built once for all checkouts of a user; the version is part of the path.
-fn install_cargo_deny() -> Result<PathBuf, XtaskError> {
-    let cache = env::home_dir().map_or_else(target_dir, |home| home.join(".cache/chronik"));
-    let root = cache.join(format!("cargo-deny-{DENY_VERSION}"));
-    let program = root.join("bin/cargo-deny");
-    if program.is_file() {
-        return Ok(program);
-    }
-    // The profile matters: optimising this tool takes longer than all of its runs.
-    let mut install = Command::new("cargo");
-    install
-        .current_dir(workspace_dir())
-        .env("CARGO_TARGET_DIR", target_dir().join("tools/build"))
-        .args([
-            "install",
-            "cargo-deny",
-            "--locked",
-            "--debug",
-            "--version",
-            DENY_VERSION,
-        ])
-        .arg("--root")
-        .arg(&root);
-    step::run(&format!("install cargo-deny {DENY_VERSION}"), &mut install)?;
-    let build = target_dir().join("tools/build");
-    fs::remove_dir_all(&build).map_err(XtaskError::file("remove", &build))?;
-    Ok(program)
-}
 
 fn check_format() -> Outcome {
     let mut workspace = step::cargo(&["fmt", "--all", "--check"]);
@@ -170,42 +132,6 @@ fn check_fuzz_lock() -> Outcome {
         "lock file of the fuzz targets (`cargo metadata` in tests/fuzz updates it)",
         tree.arg("tests/fuzz/Cargo.toml"),
     )
-}
-
-fn check_dependencies(deny: &Path, are_advisories_required: bool) -> Outcome {
-    let mut offline = Command::new(deny);
-    offline.current_dir(workspace_dir()).args([
-        "--log-level",
-        "error",
-        "check",
-        "licenses",
-        "bans",
-        "sources",
-    ]);
-    step::run("cargo-deny: licences, bans, sources", &mut offline)?;
-    output::heading("cargo-deny: advisories");
-    let is_fetched = Command::new(deny)
-        .current_dir(workspace_dir())
-        .args(["fetch", "db"])
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .status()
-        .is_ok_and(|status| status.success());
-    if !is_fetched {
-        output::line(NO_ADVISORIES);
-        if are_advisories_required {
-            return Err(XtaskError::Refused(
-                "the advisory database is required and cannot be fetched".into(),
-            ));
-        }
-        return Ok(());
-    }
-    let mut advisories = Command::new(deny);
-    advisories
-        .current_dir(workspace_dir())
-        .args(["check", "--disable-fetch", "advisories"]);
-    step::run("cargo-deny: advisories", &mut advisories)
 }
 
 impl Tally {
