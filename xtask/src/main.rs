@@ -5,6 +5,7 @@ mod bench;
 mod compat;
 mod coverage;
 mod dashboards;
+mod dist;
 mod docs;
 mod down;
 mod fuzz;
@@ -13,6 +14,7 @@ mod setup;
 mod sim;
 mod test;
 mod up;
+mod verify;
 
 use std::process::ExitCode;
 
@@ -52,6 +54,10 @@ enum Command {
     Coverage(coverage::Options),
     /// Regenerate the reference documents and the Grafana dashboards
     Docs,
+    /// Write the archives, the Debian package and the container image to target/dist
+    Dist(dist::Options),
+    /// Check the packages, the deployment files and the documentation with real programs
+    Verify(verify::Options),
 }
 
 fn main() -> ExitCode {
@@ -68,6 +74,8 @@ fn main() -> ExitCode {
         Command::Sim(options) => sim::run(&options),
         Command::Coverage(options) => coverage::run(&options),
         Command::Docs => docs::run(),
+        Command::Dist(options) => dist::run(&options),
+        Command::Verify(options) => verify::run(&options),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,6 +1,7 @@
 //! Installs the system packages that a command needs: with apt on Debian and Ubuntu, otherwise it lists them.
 
 use std::env;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -31,17 +32,59 @@ const fn program(program: &'static str, debian_package: &'static str) -> Require
 /// To build the server and `chronikctl`, and for the Kafka client of the README.
 pub(crate) const TO_RUN: &[Requirement] = &[program("kcat", "kcat")];
 
+const OPENSSL_HEADERS: Requirement = Requirement {
+    name: "the headers of OpenSSL",
+    debian_package: "libssl-dev",
+    program: "pkg-config",
+    probe: &["--exists", "openssl"],
+};
+
+/// To build the librdkafka of `chronik-bench`.
+pub(crate) const TO_BUILD: &[Requirement] = &[
+    program("g++", "g++"),
+    program("make", "make"),
+    program("pkg-config", "pkg-config"),
+    OPENSSL_HEADERS,
+];
+
+/// For `xtask/dist.py`.
+pub(crate) const TO_PACKAGE: &[Requirement] = &[
+    program("python3", "python3"),
+    program("objcopy", "binutils"),
+    program("dpkg-deb", "dpkg"),
+    program("buildah", "buildah"),
+    // buildah needs it unless it runs as root.
+    program("newuidmap", "uidmap"),
+    program("update-ca-certificates", "ca-certificates"),
+];
+
+/// For the scripts in `tests/regression/deploy`, which fetch the programs that Debian lacks with `micromamba`.
+pub(crate) const TO_VERIFY: &[Requirement] = &[
+    Requirement {
+        name: "PyYAML",
+        debian_package: "python3-yaml",
+        program: "env",
+        probe: &["/usr/bin/python3", "-c", "import yaml"],
+    },
+    program("kcat", "kcat"),
+    program("curl", "curl"),
+    program("openssl", "openssl"),
+    program("ip", "iproute2"),
+    program("dnsmasq", "dnsmasq-base"),
+    program("objdump", "binutils"),
+    program("podman", "podman"),
+    program("crun", "crun"),
+    program("systemd-analyze", "systemd"),
+    program("man", "man-db"),
+    program("prometheus", "prometheus"),
+];
+
 /// To build the librdkafka of `chronik-bench`, and for the third-party software that the tests run.
 pub(crate) const TO_TEST: &[Requirement] = &[
     program("g++", "g++"),
     program("make", "make"),
     program("pkg-config", "pkg-config"),
-    Requirement {
-        name: "the headers of OpenSSL",
-        debian_package: "libssl-dev",
-        program: "pkg-config",
-        probe: &["--exists", "openssl"],
-    },
+    OPENSSL_HEADERS,
     program("git", "git"),
     program("curl", "curl"),
     program("openssl", "openssl"),
@@ -146,6 +189,15 @@ pub(crate) fn find(program: &str) -> Option<PathBuf> {
     env::split_paths(&step::search_path())
         .map(|dir| dir.join(program))
         .find(|path| path.is_file())
+}
+
+/// A program that runs as root and keeps our search path, which sudo would replace.
+pub(crate) fn root_command(program: &str) -> Command {
+    let mut path = OsString::from("PATH=");
+    path.push(step::search_path());
+    let mut command = as_root(rustix::process::getuid().is_root());
+    command.arg("env").arg(path).arg(program);
+    command
 }
 
 fn as_root(is_root: bool) -> Command {

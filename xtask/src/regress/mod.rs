@@ -83,6 +83,8 @@ pub(crate) fn run(options: &Options) -> Outcome {
     if state.plan().tier == Tier::Nightly && state.plan().only.is_none() {
         setup::install_missing(setup::TO_RUN_CLIENT_SUITES)?;
         setup::install_missing(setup::TO_MEASURE_COVERAGE)?;
+        setup::install_missing(setup::TO_PACKAGE)?;
+        setup::install_missing(setup::TO_VERIFY)?;
     }
     let runner = Runner {
         table: STEPS,

@@ -79,6 +79,19 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("librdkafka-3", 90, "cargo xtask compat librdkafka --nodes 3 --server {server}"),
     Step::released("schemathesis", 30, "cargo xtask schemathesis --requests {n} --server {server}").scaled(300, 30),
 
+    Step::released("dist", 20, "cargo xtask dist --bin {bin}"),
+    Step::new("verify-image", 20, "cargo xtask verify image --bin {bin} --dist {target}/dist").needing(&["build", "dist"]),
+    Step::new("verify-package", 20, "cargo xtask verify package --bin {bin} --dist {target}/dist").needing(&["build", "dist"]),
+    Step::new("verify-systemd", 20, "cargo xtask verify systemd --bin {bin} --dist {target}/dist").needing(&["build", "dist"]),
+    Step::released("verify-compose", 30, "cargo xtask verify compose --bin {bin}"),
+    Step::released("verify-helm", 30, "cargo xtask verify helm --bin {bin}"),
+    Step::released("verify-workflows", 30, "cargo xtask verify workflows --bin {bin}"),
+    Step::released("verify-site", 30, "cargo xtask verify site --bin {bin}"),
+    // In a build directory of its own: one package alone gets other features, and would replace the release binaries.
+    Step::new("cargo-install", 150, "for name in chronik-server chronikctl chronik-bench chronik-chaos; do \
+        cargo install --locked --force --path $name --root {target}/install --target-dir {target}/install \
+        && {target}/install/bin/$name --version || exit 1; done"),
+
     // The script confirms a regression with a rerun of its own.
     Step::released("performance-produce", 20, "sh xtask/performance.sh {bin} {server} {out} baseline produce-5k").without_rerun(),
     Step::released("performance-topics", 20, "sh xtask/performance.sh {bin} {server} {out} topics create-3-partitions").without_rerun(),

@@ -1,0 +1,50 @@
+//! Builds the programs and runs `xtask/dist.py`, which packages them.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use clap::Args;
+use xtask::{XtaskError, step, target_dir, workspace_dir};
+
+use crate::{Outcome, setup};
+
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Package the programs in this directory instead of building them
+    #[arg(long, value_name = "DIR")]
+    bin: Option<PathBuf>,
+}
+
+pub(crate) fn run(options: &Options) -> Outcome {
+    let bin = find_or_build_programs(options.bin.as_deref())?;
+    package(&bin).map(drop)
+}
+
+/// Returns the directory that was named, or that of a release build. On macOS only `chronikctl` is built.
+pub(crate) fn find_or_build_programs(named: Option<&Path>) -> Result<PathBuf, XtaskError> {
+    if let Some(dir) = named {
+        return Ok(dir.to_owned());
+    }
+    let mut build = step::cargo(&["build", "--release", "--locked"]);
+    if cfg!(target_os = "linux") {
+        setup::install_missing(setup::TO_BUILD)?;
+        build.args(["--workspace", "--bins"]);
+    } else {
+        build.args(["--package", "chronikctl"]);
+    }
+    step::run("build (release)", &mut build)?;
+    Ok(target_dir().join("release"))
+}
+
+/// Returns the directory with the packages.
+pub(crate) fn package(bin: &Path) -> Result<PathBuf, XtaskError> {
+    if cfg!(target_os = "linux") {
+        setup::install_missing(setup::TO_PACKAGE)?;
+    }
+    let out = target_dir().join("dist");
+    let mut script = Command::new("python3");
+    script.arg(workspace_dir().join("xtask/dist.py"));
+    script.arg("--bin").arg(bin).arg("--out").arg(&out);
+    step::run("package", &mut script)?;
+    Ok(out)
+}
