@@ -311,3 +311,9 @@ class Producer:
         check("Delivery failed" not in self._kcat.log.read_text(), "a record was not acknowledged")
         expect_records(*self._target, self._records, *self._client)
         return len(self._records)
+
+
+def expect_watchdog(pid, address, host):
+    """Freezes a node of a cluster, and requires that its watchdog closes a client's connection to `HOST:PORT`."""
+    client = f"exec 3<>/dev/tcp/{address.replace(':', '/')} && kill -STOP {pid} && {{ cat <&3; kill -CONT {pid}; }}"
+    run("bash", "-c", client, host=host, timeout=60)

@@ -1,0 +1,77 @@
+"""Checks the units with systemd-analyze, and runs chronik.service with its sandbox under a real systemd."""
+
+import common
+from common import ROOT, check, run, step
+from machine import Machine
+
+UNITS = ROOT / "deploy/systemd"
+CONFIG = "/etc/chronik/chronik.toml"
+# In tenths, on systemd's scale from 0 to 10.
+MAX_EXPOSURE = 20
+# What the example configuration asks for. Nodes 2 and 3 never start.
+SECURE = f"""
+echo 127.0.0.1 chronik-1 >> /etc/hosts
+cd /etc/chronik
+chronikctl cert create-ca
+chronikctl cert create-node 1 --hosts chronik-1
+echo admin:an-example-password > certs/bootstrap-user
+chown -R chronik certs
+sed -i 's/^#\\([a-z_]* = \\)/\\1/' {CONFIG}
+rm -r /var/lib/chronik
+"""
+
+
+def analyze(machine):
+    step("systemd-analyze verify")
+    for unit in UNITS.iterdir():
+        run("tee", f"/lib/systemd/system/{unit.name}", input=unit.read_text(), host=machine)
+    machine.shell("systemctl daemon-reload")
+    for unit in UNITS.iterdir():
+        done = common.attempt("systemd-analyze", "verify", unit.name.replace("@", "@nightly"), host=machine)
+        check(done.returncode == 0 and not done.stdout + done.stderr, f"{unit.name}: {done.stdout}{done.stderr}")
+    report = run("systemd-analyze", "security", "--offline=true", f"--threshold={MAX_EXPOSURE}", UNITS / "chronik.service")
+    step(report.strip().splitlines()[-1])
+
+
+def body(args):
+    machine = Machine(args.dist)
+    machine.shell(f"dpkg --install {machine.deb}")
+    analyze(machine)
+
+    step("start: systemctl returns once the node has notified that it listens")
+    machine.shell("systemctl start chronik; : </dev/tcp/127.0.0.1/9092")
+    pid = machine.unit("MainPID")
+    status = machine.shell(f"cat /proc/{pid}/status").splitlines()
+    check({"Seccomp:\t2", "NoNewPrivs:\t1", "CapBnd:\t" + "0" * 16} <= set(status), f"no sandbox: {status}")
+    machine.wait_ready()
+    records = common.round_trip("127.0.0.1:9092", "kept", machine)
+
+    step("reload: a node without certificates keeps running")
+    machine.shell("systemctl reload chronik")
+    common.round_trip("127.0.0.1:9092", "reloaded", machine)
+    check(machine.unit("MainPID") == pid, "the reload ended the node")
+
+    step("kill: systemd starts the node again")
+    machine.shell(f"kill -KILL {pid}")
+    common.wait_for("a restart", lambda: machine.unit("MainPID") not in (pid, "0"))
+    machine.wait_ready()
+    common.expect_records("127.0.0.1:9092", "kept", records, machine)
+
+    step("stop: exit code 0")
+    machine.shell("systemctl stop chronik")
+    check((machine.unit("Result"), machine.unit("ExecMainStatus")) == ("success", "0"), "the stop was not clean")
+
+    step("the example as a secured cluster: the first node starts without a quorum, and reloads its certificates")
+    machine.shell(SECURE + "systemctl start chronik; systemctl reload chronik")
+    common.wait_for("the reload", lambda: "because of SIGHUP" in machine.shell("journalctl --unit=chronik --all"))
+
+    step("freeze: the watchdog works in the sandbox")
+    common.expect_watchdog(machine.unit("MainPID"), "127.0.0.1:9092", machine)
+
+    step("a bad configuration fails the start and is not retried")
+    machine.shell(f"echo 'misspelt = 1' >> {CONFIG}")
+    check(not machine.succeeds("systemctl restart chronik"), "it started")
+    check((machine.unit("SubState"), machine.unit("ExecMainStatus")) == ("failed", "2"), "systemd retries")
+
+
+common.main(body, dist=True)
