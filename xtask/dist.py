@@ -130,7 +130,7 @@ def stage_documents(tree, crates):
     if IS_LINUX:
         for file in (DEPLOY / "chronik.toml", DEPLOY / "systemd/chronik.service"):
             copy(file, tree / "share/chronik" / file.name)
-        for name in ("prometheus", "grafana"):
+        for name in ("compose", "prometheus", "grafana"):
             for file in (DEPLOY / name).rglob("*.*"):
                 copy(file, tree / "share/chronik" / file.relative_to(DEPLOY))
 

@@ -76,6 +76,8 @@ pub(crate) const TO_VERIFY: &[Requirement] = &[
     program("podman", "podman"),
     program("crun", "crun"),
     program("systemd-analyze", "systemd"),
+    program("socat", "socat"),
+    program("shellcheck", "shellcheck"),
     program("man", "man-db"),
     program("prometheus", "prometheus"),
 ];
