@@ -16,7 +16,7 @@ use crate::workload::{KeySpec, SizeSpec};
 /// audit). Exit codes: 0 pass, 1 regression or missed goal, 2 usage, 3 could not run, 4 inconclusive, 5 data integrity
 /// failure, 6 invalid measurement, 130 interrupted.
 #[derive(Debug, Parser)]
-#[command(version, args_conflicts_with_subcommands = true)]
+#[command(version = chronik_cli::VERSION, args_conflicts_with_subcommands = true)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) action: Option<Action>,
@@ -83,6 +83,8 @@ pub(crate) enum Action {
     Agent(AgentArguments),
     /// Print the JSON schema of result.json
     Schema,
+    #[command(flatten)]
+    Describe(chronik_cli::HelpCommand),
 }
 
 /// Arguments of one load: target, workload, rate and duration.

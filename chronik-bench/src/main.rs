@@ -39,7 +39,7 @@ mod workload;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 
 use crate::cli::{Action, Cli};
 use crate::error::BenchError;
@@ -60,6 +60,10 @@ fn dispatch(cli: &Cli) -> Result<Exit, BenchError> {
         None => commands::run::run(&cli.run, &signals()?),
         Some(Action::Run(arguments)) => commands::run::run(arguments, &signals()?),
         Some(Action::Schema) => commands::schema::run(),
+        Some(Action::Describe(command)) => {
+            output::line(&command.run(Cli::command()).map_err(BenchError::Usage)?);
+            Ok(Exit::Pass)
+        }
         Some(Action::FindMax(arguments)) => commands::find_max::run(arguments, &signals()?),
         Some(Action::Soak(arguments)) => commands::soak::run(arguments, &signals()?),
         Some(Action::Suite(arguments)) => commands::suite::run(arguments, &signals()?),

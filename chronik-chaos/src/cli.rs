@@ -31,7 +31,7 @@ Examples:
 /// Exit codes: 0 pass, 1 too slow, 2 usage, 3 could not run, 4 inconclusive, 5 a guarantee was violated, 130
 /// interrupted.
 #[derive(Debug, Parser)]
-#[command(version, max_term_width = 110, after_help = EXAMPLES)]
+#[command(version = chronik_cli::VERSION, max_term_width = 110, after_help = EXAMPLES)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -143,6 +143,8 @@ pub(crate) enum Command {
         /// The run to clean up; by default all runs under `.chronik/chaos`.
         run: Option<PathBuf>,
     },
+    #[command(flatten)]
+    Describe(chronik_cli::HelpCommand),
     #[command(name = crate::contain::enter::JANITOR, hide = true)]
     Janitor { run: PathBuf },
     #[command(name = crate::contain::enter::STAGE, hide = true)]

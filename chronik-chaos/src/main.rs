@@ -23,7 +23,7 @@ mod workload;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 
 use cli::{Arguments, Command};
 
@@ -67,6 +67,13 @@ fn main() -> ExitCode {
         }
         Command::Drill { name, options } => commands::drill::drill(name.as_deref(), &options),
         Command::Heal { run } => commands::heal::heal(run.as_deref()),
+        Command::Describe(command) => match command.run(Arguments::command()) {
+            Ok(text) => {
+                output::line(text);
+                Ok(0)
+            }
+            Err(problem) => Err(commands::CommandError::Usage(problem)),
+        },
         Command::Janitor { run } => commands::inside::janitor(&run),
         Command::Stage {
             run,

@@ -10,7 +10,8 @@ use crate::commands::{
     doctor, events, explain, group, health, help_json, journal, leaders, man, node, partition,
     produce, raft, rebalance, schema, snapshot, status, topic, upgrade, version, wait,
 };
-use crate::exit::Failure;
+use crate::exit::{Failure, Verdict};
+use crate::output::print;
 use crate::session::Session;
 use crate::{quorum, tui};
 
@@ -18,7 +19,7 @@ use crate::{quorum, tui};
 ///
 /// Results go to standard output, everything else to standard error.
 #[derive(Debug, Parser)]
-#[command(name = "chronikctl", version, after_long_help = EXITS, propagate_version = false)]
+#[command(name = "chronikctl", version = chronik_cli::VERSION, after_long_help = EXITS, propagate_version = false)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: Global,
@@ -182,6 +183,9 @@ pub(crate) enum Command {
     /// Writes the man pages
     #[command(after_help = "Examples:\n  chronikctl man ~/.local/share/man/man1")]
     Man(man::Args),
+    /// Prints the reference of this command line as Markdown
+    #[command(hide = true)]
+    Reference,
     /// Shows the versions of this program and of the nodes
     #[command(after_help = "Examples:\n  chronikctl version\n  chronikctl version --nodes")]
     Version(version::Args),
@@ -270,6 +274,11 @@ async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput,
         Command::Bundle(bundle) => bundle::run(session, bundle).await.map(CommandOutput::from),
         Command::Journal(args) => Ok(journal::run(session, args).into()),
         Command::Man(args) => man::run(args, Cli::command()).map(CommandOutput::Printed),
+        Command::Reference => {
+            // A reader that closes the pipe early is not an error.
+            _ = print(&(chronik_cli::render_reference(Cli::command()) + "\n"));
+            Ok(CommandOutput::Printed(Verdict::Yes))
+        }
         Command::Version(args) => version::run(session, args).await.map(CommandOutput::from),
     }
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use chronik_local::foreign::run;
 use chronik_local::workspace_dir;
 
-use crate::support::server;
+use crate::support::{bench, chaos, chronikctl, server};
 
 #[test]
 fn the_configuration_reference_is_fresh() {
@@ -23,9 +23,23 @@ fn the_compatibility_page_is_fresh() {
     assert_fresh("compatibility", "docs/compatibility.md");
 }
 
+#[test]
+fn the_command_line_references_are_fresh() {
+    for program in [server(), chronikctl(), bench(), chaos()] {
+        let file = format!(
+            "docs/reference/{}.md",
+            program.file_name().unwrap().display()
+        );
+        assert_prints(Command::new(program).arg("reference"), &file);
+    }
+}
+
 fn assert_fresh(noun: &str, file: &str) {
-    let mut command = Command::new(server());
-    let made = run("chronik-server docs", command.args([noun, "docs"])).expect("a reference");
+    assert_prints(Command::new(server()).args([noun, "docs"]), file);
+}
+
+fn assert_prints(command: &mut Command, file: &str) {
+    let made = run(file, command).expect("a reference");
     let kept = fs::read_to_string(workspace_dir().join(file)).expect("a kept reference");
     assert!(
         kept == made,

@@ -23,6 +23,18 @@ pub(crate) fn run() -> Outcome {
         let text = step::capture("chronik-server docs", server.args([noun, "docs"]))?;
         write(&file, &text)?;
     }
+    let references = workspace_dir().join("docs/reference");
+    fs::create_dir_all(&references).map_err(XtaskError::file("create", &references))?;
+    for name in [
+        "chronik-server",
+        "chronikctl",
+        "chronik-bench",
+        "chronik-chaos",
+    ] {
+        let mut program = std::process::Command::new(target_dir().join("debug").join(name));
+        let text = step::capture(&format!("{name} reference"), program.arg("reference"))?;
+        write(&format!("docs/reference/{name}.md"), &text)?;
+    }
     let mut bench = std::process::Command::new(target_dir().join("debug/chronik-bench"));
     let text = step::capture("chronik-bench schema", bench.arg("schema"))?;
     write(BENCH_SCHEMA, &text)
