@@ -372,6 +372,8 @@ pub struct Environment {
     pub variables: Vec<(String, OsString)>,
     /// `NO_COLOR` is set to something: see <https://no-color.org>.
     pub no_color: bool,
+    /// `NOTIFY_SOCKET`, on which systemd expects the state of the process.
+    pub notify_socket: Option<OsString>,
     /// The name of this machine.
     pub host_name: String,
     /// The faults that a test wants injected.
@@ -410,7 +412,9 @@ impl Environment {
                 _ => {}
             }
             environment.no_color |= name == "NO_COLOR" && !text.is_empty();
-            if name.starts_with("CHRONIK_") && !belongs_to_another_program(&name) {
+            if name == "NOTIFY_SOCKET" && !text.is_empty() {
+                environment.notify_socket = Some(text);
+            } else if name.starts_with("CHRONIK_") && !belongs_to_another_program(&name) {
                 environment.variables.push((name, text));
             }
         }
@@ -502,9 +506,11 @@ impl Default for Config {
 /// The smallest factor that survives the loss of a replica without stopping.
 const REPLICATION_FACTOR: u16 = 3;
 
-/// The load generator and the fault injector use the same prefix for their own keys.
+/// The load generator, the fault injector and the build use the same prefix for their own keys.
 fn belongs_to_another_program(name: &str) -> bool {
-    name.starts_with("CHRONIK_BENCH_") || name.starts_with("CHRONIK_CHAOS_")
+    name.starts_with("CHRONIK_BENCH_")
+        || name.starts_with("CHRONIK_CHAOS_")
+        || name == "CHRONIK_COMMIT"
 }
 
 #[cfg(test)]

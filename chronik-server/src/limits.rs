@@ -53,6 +53,13 @@ pub const LISTEN_BACKLOG: i32 = 4096;
 pub const WATCHDOG_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout of one watchdog poll for a heartbeat.
 pub const WATCHDOG_POLL_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long a port in use is tried again. The watchdog of a node that was just killed holds its Kafka ports until it
+/// has exited too.
+pub const BIND_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of a notification to systemd.
+pub const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of `chronik-server probe`.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum number of concurrent admin connections.
 pub const ADMIN_CONNECTIONS: usize = 64;
 /// Header lines of an admin request.

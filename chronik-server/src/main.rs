@@ -1,10 +1,12 @@
 //! Parses, configures, runs, and turns the outcome into an exit code.
 
+use std::ffi::OsStr;
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
+use std::time::Duration;
 
 use chronik_server::admin;
 use chronik_server::backup::restore::{self, RestoreRequest};
@@ -13,14 +15,14 @@ use chronik_server::node::cli::{self, Document, Invocation, SnapshotAction};
 use chronik_server::node::recover::{self, RecoverRequest};
 use chronik_server::node::server::{self, Exit, ServerError};
 use chronik_server::node::wal::{self, WalRequest};
-use chronik_server::node::watchdog::{self, WatchdogArgs};
+use chronik_server::node::{probe, watchdog};
 use chronik_server::storage::data_dir::DataDirError;
 use chronik_server::telemetry::logging;
 use chronik_server::telemetry::metrics::{self, Metrics};
 use chronik_server::{auth, chaos, limits, tls};
 use serde_json::json;
 use tokio::runtime::{Builder, Runtime};
-use tracing::{error, warn};
+use tracing::{error, info, warn};
 
 /// Something went wrong while running.
 const FAILED: u8 = 1;
@@ -34,12 +36,14 @@ pub(crate) fn main() -> ExitCode {
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     let environment = Environment::of_this_process();
     let (no_color, chaos) = (environment.no_color, environment.chaos.clone());
+    let notify_socket = environment.notify_socket.clone();
     match cli::parse(std::env::args_os(), environment) {
         Ok(Invocation::Serve(sources)) => match load_for_serving(sources) {
-            Ok(loaded) => serve(loaded, no_color, &chaos),
+            Ok(loaded) => serve(loaded, no_color, &chaos, notify_socket.as_deref()),
             Err(error) => report_config_error(&error),
         },
         Ok(Invocation::Check(sources)) => check(sources),
+        Ok(Invocation::Probe { sources, ready }) => run_probe(sources, ready),
         Ok(Invocation::Restore(sources, request)) => match sources.load() {
             Ok(loaded) => restore(&loaded, &request),
             Err(error) => report_config_error(&error),
@@ -51,7 +55,14 @@ pub(crate) fn main() -> ExitCode {
         Ok(Invocation::Snapshot(file, action)) => examine_snapshot(&file, action),
         Ok(Invocation::Wal(sources, request)) => read_wal(sources, &request),
         Ok(Invocation::Print(document)) => print(&text_of(document)),
-        Ok(Invocation::Watchdog(args)) => run_watchdog(args),
+        Ok(Invocation::Describe(help)) => match cli::describe(&help) {
+            Ok(text) => print(&format!("{text}\n")),
+            Err(problem) => {
+                let _ = writeln!(io::stderr(), "chronik-server: {problem}");
+                ExitCode::from(USAGE_ERROR)
+            }
+        },
+        Ok(Invocation::Watchdog(timeout)) => run_watchdog(timeout),
         Err(error) => {
             // Help and version are reported as errors too, but carry a success exit code.
             let _ = error.print();
@@ -66,8 +77,15 @@ fn load_for_serving(sources: Sources) -> Result<Loaded, ConfigError> {
     Ok(loaded)
 }
 
-fn serve(loaded: Loaded, no_color: bool, chaos: &chaos::FaultSettings) -> ExitCode {
+fn serve(
+    loaded: Loaded,
+    no_color: bool,
+    chaos: &chaos::FaultSettings,
+    notify_socket: Option<&OsStr>,
+) -> ExitCode {
     let log = logging::start(&loaded.config.log, no_color);
+    let (version, commit) = (env!("CARGO_PKG_VERSION"), chronik_cli::COMMIT);
+    info!(version, commit, "starting chronik-server");
     let planted = match chaos::install(chaos) {
         Ok(planted) => planted,
         Err(error) => {
@@ -86,7 +104,7 @@ fn serve(loaded: Loaded, no_color: bool, chaos: &chaos::FaultSettings) -> ExitCo
         }
     };
     let metrics = Arc::new(Metrics::default());
-    let outcome = runtime.block_on(server::run(loaded, planted, metrics, log));
+    let outcome = runtime.block_on(server::run(loaded, planted, metrics, log, notify_socket));
     // Tasks that still run did not stop in time, so do not wait for them.
     runtime.shutdown_background();
     match outcome {
@@ -113,18 +131,27 @@ fn restart() -> io::Error {
     }
 }
 
-fn run_watchdog(args: WatchdogArgs) -> ExitCode {
-    match watchdog::run(&args) {
+fn run_watchdog(timeout: Duration) -> ExitCode {
+    match watchdog::run(timeout) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let process = args.process;
-            let _ = writeln!(
-                io::stderr(),
-                "chronik-server: the watchdog cannot close the client connections of process {process}: {error}"
-            );
+            let _ = writeln!(io::stderr(), "chronik-server: the watchdog failed: {error}");
             ExitCode::from(FAILED)
         }
     }
+}
+
+/// A wrong configuration exits 1 too: Docker reserves the exit code 2 of a health check.
+fn run_probe(sources: Sources, ready: bool) -> ExitCode {
+    let problem = match sources.load() {
+        Ok(loaded) => match probe::run(&loaded.config, ready) {
+            Ok(text) => return print(&text),
+            Err(error) => logging::chain(&error),
+        },
+        Err(error) => logging::chain(&error),
+    };
+    let _ = writeln!(io::stderr(), "chronik-server: {problem}");
+    ExitCode::from(FAILED)
 }
 
 fn check(sources: Sources) -> ExitCode {

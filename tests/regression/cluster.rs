@@ -227,9 +227,9 @@ fn a_frozen_leader_leaves_the_metadata_and_its_clients_are_disconnected() {
     three.create_topic(1);
     three.produce(1, 0, "before");
     let leader = three.await_leader(1, TOPIC, 0, &ALL).unwrap();
+    three.node(leader).pause().unwrap();
     let mut client = TcpStream::connect(three.node(leader).kafka_address()).unwrap();
     client.set_read_timeout(Some(CHANGE_BOUND)).unwrap();
-    three.node(leader).pause().unwrap();
     assert_eq!(client.read(&mut [0]).expect("the end of the stream"), 0);
     let rest: Vec<usize> = ALL.into_iter().filter(|id| *id != leader).collect();
     three.await_leader(rest[0], TOPIC, 0, &rest).unwrap();

@@ -51,6 +51,7 @@ mod soak;
 mod state_limits;
 mod steady_state;
 mod storage;
+mod supervision;
 mod topic_configs;
 mod traces;
 mod upgrade;

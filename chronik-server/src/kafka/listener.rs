@@ -1,6 +1,7 @@
 //! Accepts the clients of all Kafka listeners, with or without TLS, and counts how their connections end.
 
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use tracing::{debug, warn};
 
 use super::connection::{self, ConnectionError};
 use super::request_context::Client;
+use super::watchdog_link::WatchdogLink;
 use super::{KafkaContext, stopped};
 use crate::accept::{Activity, Connections, WarningLimit, WhenFull};
 use crate::config::{Endpoint, KafkaListener};
@@ -74,8 +76,13 @@ pub async fn serve(
     sockets: Vec<TcpListener>,
     listeners: Vec<Arc<Listener>>,
     kafka: Arc<KafkaContext>,
+    watchdog: WatchdogLink,
     mut stopping: watch::Receiver<bool>,
 ) {
+    let mut watched = Vec::new();
+    for socket in &sockets {
+        watched.push(watchdog.hand_over(socket.as_fd()).await);
+    }
     let (limits, label) = (kafka.limits(), metrics::Listener::Kafka);
     let mut connections = Connections::new(
         label,
@@ -91,6 +98,7 @@ pub async fn serve(
             listeners[socket].clone(),
             (tcp, address),
             activity,
+            watchdog.clone(),
             for_connections.clone(),
         )
     };
@@ -99,6 +107,7 @@ pub async fn serve(
         () = stopped(&mut stopping) => {}
         () = connections.accept_any(sockets, serve) => {}
     }
+    drop(watched);
     connections.drain().await;
 }
 
@@ -107,8 +116,10 @@ async fn handle(
     listener: Arc<Listener>,
     (tcp, address): (TcpStream, SocketAddr),
     activity: Activity,
+    watchdog: WatchdogLink,
     mut stopping: watch::Receiver<bool>,
 ) {
+    let _watched = watchdog.hand_over(tcp.as_fd()).await;
     let metrics = &kafka.metrics().kafka;
     if let Err(error) = tcp.set_nodelay(true) {
         debug!(client = %address, %error, "cannot set TCP_NODELAY; closing the connection");

@@ -23,6 +23,7 @@ mod request_context;
 mod request_order;
 mod unanswered;
 mod versions;
+pub mod watchdog_link;
 
 #[cfg(test)]
 mod tests;

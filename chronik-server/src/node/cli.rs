@@ -5,9 +5,10 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use chronik_cli::HelpCommand;
 use clap::builder::Styles;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches, Subcommand, value_parser};
 
 use crate::backup::restore::RestoreRequest;
 use crate::config::definition::{Definition, definitions, find, flag_of, listener_path, sections};
@@ -16,7 +17,6 @@ use crate::config::value::{Kind, Literal};
 use crate::config::{Environment, docs, nearest};
 use crate::node::recover::{self, RecoverRequest};
 use crate::node::wal::{self, WalRequest};
-use crate::node::watchdog::WatchdogArgs;
 
 /// What the command line asks for.
 #[derive(Clone, Debug)]
@@ -25,6 +25,8 @@ pub enum Invocation {
     Serve(Sources),
     /// Validate the configuration.
     Check(Sources),
+    /// Ask the running node whether it is alive, or ready.
+    Probe { sources: Sources, ready: bool },
     /// Restore a data directory from snapshots.
     Restore(Sources, RestoreRequest),
     /// Plan or apply the recovery from a lost majority.
@@ -35,8 +37,10 @@ pub enum Invocation {
     Wal(Sources, WalRequest),
     /// Print a document and exit.
     Print(Document),
-    /// Run as the watchdog of a node.
-    Watchdog(WatchdogArgs),
+    /// Describe this command line.
+    Describe(HelpCommand),
+    /// Run as the watchdog of a node, with this timeout for its heartbeats.
+    Watchdog(Duration),
 }
 
 /// The operation to run on a snapshot file.
@@ -72,8 +76,8 @@ pub fn parse(
         .try_get_matches_from(arguments)
         .map_err(add_hint)?;
     let mut flags = flags_of(&matches, &paths);
-    if let Some(start) = matches.subcommand_matches("start") {
-        flags.extend(flags_of(start, &paths));
+    if let Some(("start" | "probe", verb)) = matches.subcommand() {
+        flags.extend(flags_of(verb, &paths));
     }
     if matches.get_flag("insecure") {
         flags.push(("security.insecure".to_owned(), "true".to_owned()));
@@ -85,7 +89,14 @@ pub fn parse(
     };
     match matches.subcommand() {
         None | Some(("start", _)) => Ok(Invocation::Serve(sources)),
-        Some(("watchdog", watchdog)) => Ok(Invocation::Watchdog(watchdog_args(watchdog))),
+        Some(("probe", probe)) => {
+            let ready = probe.get_flag("ready");
+            Ok(Invocation::Probe { sources, ready })
+        }
+        Some(("watchdog", watchdog)) => {
+            let timeout_ms = watchdog.get_one("timeout-ms").expect("clap requires it");
+            Ok(Invocation::Watchdog(Duration::from_millis(*timeout_ms)))
+        }
         Some(("compatibility", _)) => Ok(Invocation::Print(Document::Compatibility)),
         Some(("metrics", _)) => Ok(Invocation::Print(Document::MetricsReference)),
         Some(("restore", restore)) => Ok(Invocation::Restore(sources, restore_request(restore))),
@@ -107,8 +118,16 @@ pub fn parse(
             Some(("docs", _)) => Ok(Invocation::Print(Document::ConfigReference)),
             _ => Ok(Invocation::Print(Document::DefaultFile)),
         },
-        Some((name, _)) => unreachable!("clap accepted the command {name}, which is not declared"),
+        Some(_) => HelpCommand::from_arg_matches(&matches).map(Invocation::Describe),
     }
+}
+
+/// Runs a command that describes this command line. Returns the text to print, or the error.
+pub fn describe(help: &HelpCommand) -> Result<String, String> {
+    help.run(match help {
+        HelpCommand::Reference => command(&[]).long_about(format!("{ABOUT}\n\n{SETTING_FLAGS}")),
+        _ => command(&paths_of_flags(&[])),
+    })
 }
 
 /// Replaces the error for a command or flag that other brokers have with one that names the equivalent.
@@ -158,16 +177,21 @@ fn command(paths: &[String]) -> Command {
             .iter()
             .filter_map(|path| Some(flag(path, find(path)?)))
     };
-    Command::new("chronik-server")
-        .version(env!("CARGO_PKG_VERSION"))
-        .about("A Kafka-compatible log. Without arguments it serves 127.0.0.1:9092 and keeps its data in ./chronik-data.")
+    let root = Command::new("chronik-server")
+        .version(chronik_cli::VERSION)
+        .about(ABOUT)
         .after_help(EXAMPLES)
         .styles(Styles::styled())
         .disable_help_subcommand(true)
         .arg(config_file_argument())
         .arg(insecure_argument())
         .args(flags())
-        .subcommand(Command::new("start").about("Run the node; the default without a command").args(flags()))
+        .subcommand(
+            Command::new("start")
+                .about("Run the node; the default without a command")
+                .args(flags()),
+        )
+        .subcommand(probe_command().args(flags().map(|flag| flag.hide(true))))
         .subcommand(config_command())
         .subcommand(restore_command())
         .subcommand(recover::command())
@@ -175,8 +199,15 @@ fn command(paths: &[String]) -> Command {
         .subcommand(wal::command())
         .subcommand(docs_command("metrics", "Describe the metrics"))
         .subcommand(docs_command("compatibility", "Compare with Apache Kafka"))
-        .subcommand(watchdog_command())
+        .subcommand(watchdog_command());
+    HelpCommand::augment_subcommands(root)
 }
+
+const ABOUT: &str = "A Kafka-compatible log. Without arguments it serves 127.0.0.1:9092 and keeps its data in ./chronik-data.";
+
+/// Stands in the Markdown reference for the flags of the settings.
+const SETTING_FLAGS: &str = "Every key of the [configuration](../config.md) is also a flag: `kafka.listen` is \
+`--kafka-listen`. These flags go before any command, or after `start` and `probe`.";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -230,6 +261,21 @@ fn flag(path: &str, definition: &'static Definition) -> Arg {
         } => flag.action(ArgAction::Append),
         _ => flag.action(ArgAction::Set),
     }
+}
+
+fn probe_command() -> Command {
+    let ready = Arg::new("ready")
+        .long("ready")
+        .help("Ask whether the node is ready (/readyz), not whether it is alive (/healthz)")
+        .action(ArgAction::SetTrue);
+    let timeout_s = crate::limits::PROBE_TIMEOUT.as_secs();
+    Command::new("probe")
+        .about("Ask the node on this machine whether it is alive; exits 0 if so, and otherwise 1")
+        .after_help(format!(
+            "Give it the file, environment and flags of the node: it connects to `admin.listen`, with TLS if that port has it.\n\
+             It does not verify the certificate, and waits at most {timeout_s} seconds for a response."
+        ))
+        .arg(ready)
 }
 
 fn config_command() -> Command {
@@ -320,27 +366,11 @@ fn docs_command(name: &'static str, about: &'static str) -> Command {
 
 /// A hidden command: a node starts its own watchdog.
 fn watchdog_command() -> Command {
-    let number = |name: &'static str| Arg::new(name).long(name).required(true);
+    let timeout = Arg::new("timeout-ms").long("timeout-ms").required(true);
     Command::new("watchdog")
         .hide(true)
         .about("Monitor a node and close its client connections while it is frozen")
-        .arg(number("process").value_parser(value_parser!(i32).range(1..)))
-        .arg(
-            number("port")
-                .value_parser(value_parser!(u16))
-                .action(ArgAction::Append),
-        )
-        .arg(number("timeout-ms").value_parser(value_parser!(u64)))
-}
-
-fn watchdog_args(matches: &ArgMatches) -> WatchdogArgs {
-    let missing = "clap requires the argument";
-    let timeout_ms = matches.get_one("timeout-ms").expect(missing);
-    WatchdogArgs {
-        process: *matches.get_one("process").expect(missing),
-        ports: matches.get_many("port").expect(missing).copied().collect(),
-        timeout: Duration::from_millis(*timeout_ms),
-    }
+        .arg(timeout.value_parser(value_parser!(u64)))
 }
 
 fn flags_of(matches: &ArgMatches, paths: &[String]) -> Vec<(String, String)> {

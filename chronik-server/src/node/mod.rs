@@ -2,8 +2,10 @@
 
 pub mod cli;
 mod peer_runtime;
+pub mod probe;
 pub mod recover;
 mod resources;
 pub mod server;
+mod systemd;
 pub mod wal;
 pub mod watchdog;

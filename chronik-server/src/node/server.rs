@@ -1,10 +1,11 @@
 //! Binds all listeners first, then builds the components, and sequences the shutdown.
 
+use std::ffi::OsStr;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use chronik_core::catalog::{self, DEFAULT_LISTENER, Node};
 use chronik_core::consumer_group;
@@ -31,10 +32,12 @@ use crate::cluster::request_handler::{AdminHandler, PeerRequestHandler};
 use crate::cluster::version;
 use crate::config::{Config, Endpoint, IoMode, Loaded, PEER_PORT, Setting, TlsMode};
 use crate::coordinator;
+use crate::kafka::watchdog_link::WatchdogLink;
 use crate::kafka::{self, KafkaContext};
 use crate::limits;
 use crate::node::peer_runtime::PeerRuntime;
 use crate::node::resources::{self, ConnectionCaps};
+use crate::node::systemd;
 use crate::node::watchdog::Watchdog;
 use crate::peer::{self, ClusterIdentity, Peers, Transport};
 use crate::rpc::{BootstrapState, NodeDescription};
@@ -105,7 +108,10 @@ pub async fn run(
     planted: Planted,
     metrics: Arc<Metrics>,
     log: LogControl,
+    notify_socket: Option<&OsStr>,
 ) -> Result<Exit, ServerError> {
+    // First of all: without a handler, the signal ends the process.
+    let hangup = signal(SignalKind::hangup()).map_err(ServerError::System)?;
     let Loaded {
         config, settings, ..
     } = loaded;
@@ -120,11 +126,10 @@ pub async fn run(
     // These run until the very end: the admin API reports that the node is stopping, and peer messages are still
     // received.
     let mut background = JoinSet::new();
-    // Also without certificates, or `systemctl reload` would kill the node.
-    let hangup = signal(SignalKind::hangup()).map_err(ServerError::System)?;
-    if !tls.certificates().is_empty() {
-        background.spawn(tls.clone().keep_reloading(hangup));
-    }
+    match tls.certificates().is_empty() {
+        true => background.spawn(report_hangups(hangup)),
+        false => background.spawn(tls.clone().keep_reloading(hangup)),
+    };
     let peer_port = tls.port(PEER_PORT);
     let bulk_runtime = (peer_port.mode() != TlsMode::Off).then(|| PeerRuntime::start("peers-bulk"));
     let bulk_runtime = bulk_runtime.transpose().map_err(ServerError::System)?;
@@ -137,9 +142,7 @@ pub async fn run(
         let admin = admin.clone();
         move |listener| admin.serve(listener, caps.admin, std::future::pending())
     }));
-    if let Some(watchdog) = start_watchdog(&config, &listeners.addresses) {
-        peer_runtime.spawn(watchdog.send_heartbeats());
-    }
+    let watchdog = start_watchdog(&config, caps, &peer_runtime);
 
     let (data_dir, identity) = DataDir::open(&config)?;
     let data_dir = Arc::new(data_dir);
@@ -174,9 +177,12 @@ pub async fn run(
         let handler = peer_context.request_handler.clone();
         move |listener| transport.run(listener, handler, closed)
     }));
+    // Not later: recovery may take long, and a quorum needs nodes that systemd may start only after this one.
+    systemd::notify(notify_socket, "READY=1");
     let started = tokio::select! {
         started = recover(&config, planted, &identity, &peer_context, metrics.clone()) => started?,
         () = signals.next() => {
+            systemd::notify(notify_socket, "STOPPING=1");
             info!("stopped during startup, before serving any client");
             return Ok(Exit::Stop);
         }
@@ -278,7 +284,13 @@ pub async fn run(
         let first = sockets.remove(0);
         let serve = |first| {
             sockets.insert(0, first);
-            kafka::listener::serve(sockets, kafka_listeners, kafka_context, clients_stopping)
+            kafka::listener::serve(
+                sockets,
+                kafka_listeners,
+                kafka_context,
+                watchdog,
+                clients_stopping,
+            )
         };
         serve_on(first, planted, ready, serve).await;
         // A decommissioned node keeps running without its Kafka listener.
@@ -306,6 +318,10 @@ pub async fn run(
             Err(ServerError::TaskExited)
         }
     };
+    // For systemd, a process that restarts in place keeps running.
+    if !matches!(outcome, Ok(Exit::Restart)) {
+        systemd::notify(notify_socket, "STOPPING=1");
+    }
     readiness.send_replace(Readiness::stopping());
     let drain = async {
         _ = tokio::time::timeout(LEADERSHIP_TRANSFER_TIMEOUT, shard.hand_off_leadership()).await;
@@ -367,14 +383,28 @@ fn admin_handler(admin: Arc<AdminServices>) -> AdminHandler {
 
 /// Starts the watchdog, except in a single-node cluster: no other node could take over, so its clients may as well
 /// wait.
-fn start_watchdog(config: &Config, listening: &Addresses) -> Option<Watchdog> {
+fn start_watchdog(config: &Config, caps: ConnectionCaps, runtime: &PeerRuntime) -> WatchdogLink {
     if !config.node.watchdog || config.cluster.is_single_node() {
-        return None;
+        return WatchdogLink::default();
     }
-    let watchdog = Watchdog::start(&listening.kafka, config.peer.failure_timeout);
-    watchdog
-        .inspect_err(|error| warn!(%error, "cannot start the watchdog; if this process freezes, clients will wait for their own timeouts"))
-        .ok()
+    // As many again may be closed, but not yet reported to the watchdog.
+    let capacity = 2 * caps.kafka + config.kafka_listeners().len();
+    match Watchdog::start(capacity, config.peer.failure_timeout) {
+        Ok((watchdog, link)) => {
+            runtime.spawn(watchdog.send_heartbeats());
+            link
+        }
+        Err(error) => {
+            warn!(%error, "cannot start the watchdog; if this process freezes, clients will wait for their own timeouts");
+            WatchdogLink::default()
+        }
+    }
+}
+
+async fn report_hangups(mut hangup: tokio::signal::unix::Signal) {
+    while hangup.recv().await.is_some() {
+        info!("SIGHUP reloads TLS files, and this node has none; changed settings need a restart");
+    }
 }
 
 fn peer_security(port: Port, bulk_runtime: Option<&PeerRuntime>, auth: Auth) -> peer::Security {
@@ -717,7 +747,16 @@ impl Listeners {
 
 async fn bind(key: &str, endpoint: &Endpoint) -> Result<TcpListener, ServerError> {
     let address = endpoint.to_string();
-    let listener = TcpListener::bind(&address).await.and_then(|listener| {
+    let deadline = Instant::now() + limits::BIND_TIMEOUT;
+    let bound = loop {
+        match TcpListener::bind(&address).await {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < deadline => {
+                tokio::time::sleep(limits::BIND_TIMEOUT / 100).await;
+            }
+            bound => break bound,
+        }
+    };
+    let listener = bound.and_then(|listener| {
         rustix::net::listen(&listener, limits::LISTEN_BACKLOG)?;
         Ok(listener)
     });

@@ -1,92 +1,71 @@
 //! A small watchdog process that monitors this one. A process that is stopped, traced or dumping core keeps its
 //! connections open without responding, so clients wait out their own long timeouts although other nodes lead by now.
-//! The watchdog receives heartbeats from the node. When they stop, it closes the node's client connections, and accepts
-//! and closes new ones, until the node resumes.
+//! The node sends the watchdog heartbeats and a copy of each client socket, which needs no privilege. When the
+//! heartbeats stop, the watchdog closes the connections, and accepts and closes new ones, until the node resumes.
 
-mod sockets;
 #[cfg(test)]
 mod tests;
 
-use std::io;
-use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
+use std::collections::HashMap;
+use std::io::{self, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
-use rustix::process::{PTracer, Pid, set_ptracer};
-use tokio::time::{MissedTickBehavior, interval};
+use rustix::net::sockopt::socket_acceptconn;
+use rustix::net::{
+    AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, Shutdown, SocketFlags,
+    SocketType, accept, recvmsg, shutdown, socketpair,
+};
+use rustix::process::{Signal, set_parent_process_death_signal};
 use tracing::{debug, warn};
 
-use crate::limits::{WATCHDOG_HEARTBEAT_INTERVAL, WATCHDOG_POLL_TIMEOUT};
-use sockets::KafkaSockets;
-
-/// The command-line arguments of the watchdog.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WatchdogArgs {
-    /// The process that is watched.
-    pub process: i32,
-    /// The ports on which it listens for clients.
-    pub ports: Vec<u16>,
-    /// Time without heartbeats after which other nodes take over.
-    pub timeout: Duration,
-}
+use crate::kafka::watchdog_link::{Heartbeats, IDS_PER_MESSAGE, WatchdogLink};
+use crate::limits::WATCHDOG_POLL_TIMEOUT;
 
 /// The watchdog of this process; it exits when this process does.
 pub(crate) struct Watchdog {
     process: Child,
-    heartbeats: OwnedFd,
+    heartbeats: Heartbeats,
 }
 
 impl Watchdog {
-    /// Starts the watchdog of a node that listens for clients at `kafka`.
-    pub(crate) fn start(kafka: &[SocketAddr], timeout: Duration) -> io::Result<Watchdog> {
-        let ports = kafka
-            .iter()
-            .map(|address| format!("--port={}", address.port()));
-        let mut process = Command::new(std::env::current_exe()?)
-            .arg("watchdog")
-            .args(["--process", &std::process::id().to_string()])
-            .args(ports)
-            .args(["--timeout-ms", &timeout.as_millis().to_string()])
-            .stdin(Stdio::piped())
+    /// Starts a watchdog for up to `capacity` sockets. It is killed when the calling thread ends.
+    pub(crate) fn start(
+        capacity: usize,
+        timeout: Duration,
+    ) -> io::Result<(Watchdog, WatchdogLink)> {
+        let (own_end, other_end) = create_link()?;
+        let process = Command::new(std::env::current_exe()?)
+            .args(["watchdog", "--timeout-ms", &timeout.as_millis().to_string()])
+            .stdin(other_end)
             .stdout(Stdio::null())
             .spawn()?;
-        let heartbeats = OwnedFd::from(process.stdin.take().expect("stdin is piped"));
-        // A watchdog that does not read must not block the node.
-        rustix::io::ioctl_fionbio(&heartbeats, true)?;
-        let watchdog = i32::try_from(process.id()).ok().and_then(Pid::from_raw);
-        // Where only ancestors may take file descriptors, the watchdog must be allowed explicitly; elsewhere this call
-        // fails and is not needed.
-        let permitted = watchdog.map(|watchdog| set_ptracer(PTracer::ProcessID(watchdog)));
-        debug!(watchdog = process.id(), ?permitted, "watchdog started");
-        Ok(Watchdog {
+        debug!(watchdog = process.id(), "watchdog started");
+        let (link, heartbeats) = WatchdogLink::new(own_end, capacity);
+        let watchdog = Watchdog {
             process,
             heartbeats,
-        })
+        };
+        Ok((watchdog, link))
     }
 
-    /// Sends heartbeats as long as the watchdog exists; the node keeps running without it.
+    /// Sends heartbeats as long as the watchdog takes them; the node keeps running without it.
     pub(crate) async fn send_heartbeats(mut self) {
-        let mut ticks = interval(WATCHDOG_HEARTBEAT_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            match rustix::io::write(&self.heartbeats, &[1]) {
-                Ok(_) | Err(Errno::AGAIN | Errno::INTR) => {}
-                Err(_) => break,
-            }
-        }
+        let error = self.heartbeats.run().await;
         let ended = self.process.try_wait();
         warn!(
+            %error,
             ?ended,
-            "the watchdog exited; if this process freezes, clients will wait for their own timeouts"
+            "the watchdog exited or is stuck; if this process freezes, clients will wait for their own timeouts"
         );
     }
 }
 
-/// A process that restarts in place would otherwise keep the old watchdog as a zombie.
+/// A stuck watchdog would keep closed connections open, and a process that restarts in place would keep a zombie.
 impl Drop for Watchdog {
     fn drop(&mut self) {
         _ = self.process.kill();
@@ -94,42 +73,87 @@ impl Drop for Watchdog {
     }
 }
 
-/// The main loop of the watchdog; runs until the node's end of the pipe is closed.
-pub fn run(args: &WatchdogArgs) -> io::Result<()> {
-    let heartbeats = io::stdin();
-    let mut age = HeartbeatAge::default();
+fn create_link() -> Result<(OwnedFd, OwnedFd), Errno> {
+    let (family, kind) = (AddressFamily::UNIX, SocketType::SEQPACKET);
+    socketpair(family, kind, SocketFlags::CLOEXEC, None)
+}
+
+/// The main loop of the watchdog; runs until the node closes its end of standard input. `timeout` is the time without
+/// heartbeats after which other nodes take over.
+pub fn run(timeout: Duration) -> io::Result<()> {
+    // Even a stopped watchdog must not keep the ports of a dead node.
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    let link = io::stdin();
+    let (mut sockets, mut age) = (Sockets::default(), HeartbeatAge::default());
     loop {
         let begun = Instant::now();
-        match poll_heartbeat(&heartbeats)? {
-            PollResult::Closed => return Ok(()),
-            PollResult::Heartbeat => age = HeartbeatAge::default(),
-            PollResult::Timeout => age.add_empty_poll(begun.elapsed()),
+        match sockets.receive(link.as_fd())? {
+            Received::End => return Ok(()),
+            Received::Message => age = HeartbeatAge::default(),
+            Received::Nothing => age.add_empty_poll(begun.elapsed()),
         }
-        if age.0 >= args.timeout {
-            KafkaSockets::of(args)?.close_all()?;
+        if age.0 >= timeout {
+            sockets.close_connections();
         }
     }
 }
 
-enum PollResult {
-    Heartbeat,
-    Timeout,
-    Closed,
+/// The watchdog's copies of the node's Kafka listeners and client connections, by id.
+#[derive(Default)]
+struct Sockets(HashMap<u64, OwnedFd>);
+
+#[derive(Debug, PartialEq, Eq)]
+enum Received {
+    /// Every message shows that the node runs.
+    Message,
+    Nothing,
+    End,
 }
 
-/// Polls briefly for a heartbeat.
-fn poll_heartbeat(heartbeats: &io::Stdin) -> io::Result<PollResult> {
-    let mut polled = [PollFd::new(heartbeats, PollFlags::IN)];
-    let timeout = Timespec::try_from(WATCHDOG_POLL_TIMEOUT).expect("the timeout is short");
-    match poll(&mut polled, Some(&timeout)) {
-        Ok(0) | Err(Errno::INTR) => return Ok(PollResult::Timeout),
-        Ok(_) => {}
-        Err(error) => return Err(error.into()),
+impl Sockets {
+    /// Waits briefly for a message of the node, and applies it.
+    fn receive(&mut self, link: BorrowedFd<'_>) -> io::Result<Received> {
+        let timeout = Timespec::try_from(WATCHDOG_POLL_TIMEOUT).expect("the timeout is short");
+        match poll(&mut [PollFd::new(&link, PollFlags::IN)], Some(&timeout)) {
+            Ok(0) | Err(Errno::INTR) => return Ok(Received::Nothing),
+            Ok(_) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let mut bytes = [0; IDS_PER_MESSAGE * size_of::<u64>()];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        let buffers = &mut [IoSliceMut::new(&mut bytes)];
+        let length = recvmsg(link, buffers, &mut control, RecvFlags::empty())?.bytes;
+        let mut attached = control.drain().find_map(|message| match message {
+            RecvAncillaryMessage::ScmRights(mut sockets) => sockets.next(),
+            _ => None,
+        });
+        for id in bytes[..length].as_chunks().0 {
+            let id = u64::from_ne_bytes(*id);
+            match attached.take() {
+                Some(socket) => self.0.insert(id, socket),
+                None => self.0.remove(&id),
+            };
+        }
+        Ok(match length {
+            0 => Received::End,
+            _ => Received::Message,
+        })
     }
-    Ok(match rustix::io::read(heartbeats, &mut [0; 64])? {
-        0 => PollResult::Closed,
-        _ => PollResult::Heartbeat,
-    })
+
+    /// Closes all established connections and all those waiting in an accept queue.
+    fn close_connections(&mut self) {
+        self.0.retain(|_, socket| {
+            let is_listener = socket_acceptconn(&*socket) == Ok(true);
+            match is_listener {
+                // The listener is non-blocking because it is the node's own socket.
+                true => while accept(&*socket).is_ok() {},
+                // The error is ignored: the client may have disconnected first.
+                false => _ = shutdown(&*socket, Shutdown::Both),
+            }
+            is_listener
+        });
+    }
 }
 
 /// Time since the last heartbeat.

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use reqwest::blocking::{Client, ClientBuilder};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 use crate::tls::{TlsError, TlsFiles, provider};
 
@@ -15,6 +17,15 @@ pub fn client_builder(tls: Option<&TlsFiles>) -> Result<ClientBuilder, TlsError>
         None => without_trust(),
     };
     Ok(builder_with(config).https_only(tls.is_some()))
+}
+
+/// Starts a client that accepts any certificate. Only for health probes, which send no secret.
+pub fn unverified_client_builder() -> ClientBuilder {
+    let mut config = without_trust();
+    config
+        .dangerous()
+        .set_certificate_verifier(Arc::new(AnyServer));
+    builder_with(config)
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the replacement")]
@@ -30,4 +41,44 @@ pub(crate) fn without_trust() -> ClientConfig {
         .expect("ring supports the default versions")
         .with_root_certificates(RootCertStore::empty())
         .with_no_client_auth()
+}
+
+#[derive(Debug)]
+struct AnyServer;
+
+impl ServerCertVerifier for AnyServer {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        provider()
+            .signature_verification_algorithms
+            .supported_schemes()
+    }
 }

@@ -1,25 +1,11 @@
-//! Tests that the kernel's socket table is parsed, and that a listener's connections are distinguished from others.
+//! Tests that the watchdog holds a socket as long as the node does, and when it counts the node as frozen.
 
 use std::io::Read;
 use std::net::{TcpListener, TcpStream};
-use std::time::Duration;
 
-use super::sockets::{KafkaSockets, Row, row};
-use super::{HeartbeatAge, WatchdogArgs};
-use crate::limits::WATCHDOG_POLL_TIMEOUT;
+use futures_util::FutureExt;
 
-#[test]
-fn a_proc_net_tcp_row_is_parsed() {
-    let line = "   0: 0100007F:2384 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 4711 1 0 100 0";
-    let known = Row {
-        port: 9092,
-        state: 0x0A,
-        inode: 4711,
-    };
-    assert_eq!(row(line), Some(known));
-    assert_eq!(row("  sl  local_address rem_address   st tx_queue"), None);
-    assert_eq!(row(""), None);
-}
+use super::*;
 
 #[test]
 fn an_overrun_poll_does_not_count() {
@@ -30,35 +16,43 @@ fn an_overrun_poll_does_not_count() {
     assert_eq!(age.0, 2 * WATCHDOG_POLL_TIMEOUT);
 }
 
-#[test]
-fn accepted_and_queued_clients_are_closed_and_no_others() {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    listener.set_nonblocking(true).expect("it does not block");
-    let other = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let connect = |listener: &TcpListener| {
-        let stream = TcpStream::connect(listener.local_addr().expect("bound")).expect("connected");
-        stream
-            .set_read_timeout(Some(Duration::from_millis(100)))
-            .expect("set");
-        stream
+#[tokio::test]
+async fn a_connection_ends_when_the_node_closes_it_or_freezes() {
+    let (own_end, other_end) = create_link().unwrap();
+    let (link, mut heartbeats) = WatchdogLink::new(own_end, 3);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let connect = || {
+        let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let bound = Duration::from_secs(60);
+        client.set_read_timeout(Some(bound)).unwrap();
+        client
     };
-    let mut accepted = connect(&listener);
-    while listener.accept().map(std::mem::forget).is_err() {}
-    let mut queued = connect(&listener);
-    let mut elsewhere = connect(&other);
-    let args = WatchdogArgs {
-        process: std::process::id().cast_signed(),
-        ports: vec![1, listener.local_addr().expect("bound").port()],
-        timeout: Duration::ZERO,
-    };
-    KafkaSockets::of(&args)
-        .expect("it is found")
-        .close_all()
-        .expect("shut");
-    assert_eq!(accepted.read(&mut [0]).expect("the end"), 0);
-    assert_eq!(queued.read(&mut [0]).expect("the end"), 0);
-    assert!(
-        elsewhere.read(&mut [0]).is_err(),
-        "that connection stays open"
-    );
+    let (mut first, closed) = (connect(), listener.accept().unwrap().0);
+    let (mut second, open) = (connect(), listener.accept().unwrap().0);
+    listener.set_nonblocking(true).unwrap();
+
+    let _listener = link.hand_over(listener.as_fd()).await.unwrap();
+    let _open = link.hand_over(open.as_fd()).await.unwrap();
+    drop(link.hand_over(closed.as_fd()).await.unwrap());
+    drop(closed);
+    assert!(heartbeats.run().now_or_never().is_none());
+    let mut sockets = Sockets::default();
+    for held in [1, 2, 3, 2] {
+        let received = sockets.receive(other_end.as_fd()).unwrap();
+        assert_eq!((received, sockets.0.len()), (Received::Message, held));
+    }
+    assert_eq!(first.read(&mut [0]).unwrap(), 0);
+
+    let mut queued = connect();
+    poll(&mut [PollFd::new(&listener, PollFlags::IN)], None).unwrap();
+    sockets.close_connections();
+    assert_eq!(second.read(&mut [0]).unwrap(), 0);
+    assert_eq!(queued.read(&mut [0]).unwrap(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_end_when_the_watchdog_does_not_read() {
+    let (own_end, _other_end) = create_link().unwrap();
+    let (_, mut heartbeats) = WatchdogLink::new(own_end, 1);
+    assert_eq!(heartbeats.run().await.kind(), io::ErrorKind::TimedOut);
 }
