@@ -20,6 +20,7 @@ fn load(
     let mut layers = Layers::default();
     layers.add_text("chronik.toml".into(), file);
     layers.add_environment(&Environment {
+        notify_socket: None,
         variables: variables
             .iter()
             .map(|(name, text)| ((*name).to_owned(), OsString::from(text)))
