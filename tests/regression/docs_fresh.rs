@@ -1,4 +1,4 @@
-//! The generated reference documents match the code.
+//! The generated reference documents, and the messages that the documents quote, match the code.
 
 use std::fs;
 use std::process::Command;
@@ -7,6 +7,7 @@ use chronik_local::foreign::run;
 use chronik_local::workspace_dir;
 
 use crate::support::{bench, chaos, chronikctl, server};
+use crate::tidy::sources_below;
 
 #[test]
 fn the_configuration_reference_is_fresh() {
@@ -32,6 +33,45 @@ fn the_command_line_references_are_fresh() {
         );
         assert_prints(Command::new(program).arg("reference"), &file);
     }
+}
+
+#[test]
+fn the_troubleshooting_page_quotes_messages_that_exist() {
+    let root = workspace_dir();
+    let sources: Vec<String> = ["chronik-server/src", "crates"]
+        .iter()
+        .flat_map(|dir| sources_below(&root.join(dir)))
+        .filter(|path| {
+            let relative = path.strip_prefix(&root).expect("a file below the root");
+            !relative.to_string_lossy().contains("tests")
+        })
+        .map(|path| join_continued_lines(&fs::read_to_string(path).expect("a source file")))
+        .collect();
+    let page = fs::read_to_string(root.join("docs/troubleshooting.md")).expect("the page");
+    let (ours, _) = page
+        .split_once("## Messages of client libraries")
+        .expect("the section that ends our own messages");
+    let mut messages: Vec<&str> = ours
+        .lines()
+        .filter_map(|row| row.strip_prefix("| `")?.split(" | ").next())
+        .map(|cell| cell.trim_matches(['`', ' ']))
+        .collect();
+    assert!(!messages.is_empty(), "no message was found");
+    // `..` stands for a part that varies; the other parts must be in one file.
+    messages.retain(|message| {
+        !sources
+            .iter()
+            .any(|source| message.split("..").all(|part| source.contains(part.trim())))
+    });
+    assert!(
+        messages.is_empty(),
+        "docs/troubleshooting.md quotes messages that the code no longer has: {messages:#?}"
+    );
+}
+
+/// Joins the lines of string literals that are continued with a backslash.
+fn join_continued_lines(source: &str) -> String {
+    source.split("\\\n").map(str::trim_start).collect()
 }
 
 fn assert_fresh(noun: &str, file: &str) {

@@ -421,7 +421,7 @@ fn all_sources() -> Vec<PathBuf> {
     sources_below(&workspace_dir())
 }
 
-fn sources_below(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn sources_below(dir: &Path) -> Vec<PathBuf> {
     files_below(dir, ".rs")
 }
 
