@@ -86,7 +86,7 @@ networkPolicy:
 
 # How long a restarted node is ready before the next one stops, so that its old address expires in DNS caches.
 minReadySeconds: 30
-terminationGracePeriodSeconds: 60
+terminationGracePeriodSeconds: 120
 
 # These are passed to the pods unchanged.
 podSecurityContext:

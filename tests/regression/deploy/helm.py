@@ -20,7 +20,7 @@ LIGHT = "minReadySeconds=0,config.wal.segment_size=8MiB"
 # Values, and a part of the error that they must cause.
 REFUSED = [
     ("replicas=3", "set security.mode"),
-    ("security.mode=on", "security/mode"),
+    ("security.mode=on", "must be one of"),
     ("security.mode=tls", "needs security.tlsSecret"),
     (TLS, "no administrator"),
     (f"{TLS},{USER},{MONITORING}", "serviceMonitor.tokenSecret"),
@@ -28,7 +28,7 @@ REFUSED = [
     (f"{INSECURE},replicas=2", "two nodes"),
     (f"{INSECURE},replicas=0", "replicas"),
     (f"{INSECURE},replicaCount=3", "replicaCount"),
-    (f"{INSECURE},storage.size=100", "storage/size"),
+    (f"{INSECURE},storage.size=100", "not match pattern"),
     (f"{INSECURE},config.kafka.listen=:1", "set by the chart"),
     (f"{INSECURE},external.enabled=true", "set external.host"),
     (f"{INSECURE},external.enabled=true,external.host=kafka", "write {id}"),
@@ -67,6 +67,7 @@ class Release:
         self.domain = f"chronik-headless.{namespace}.svc.cluster.local"
         self.bootstrap = ",".join(f"chronik-{id}.{self.domain}:9092" for id in range(3))
         self.client = kubernetes.network.host("client", listed=False)
+        self.values = LIGHT
         self.login = []
         self.kcat = []
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
@@ -85,13 +86,14 @@ class Release:
         return self.pods["chronik-0"].exec("chronikctl", *words, *self.login)
 
     def try_upgrade(self, values):
-        command = ["upgrade", "--install", "--reuse-values", "chronik", self.chart, "--namespace", self.namespace]
-        return attempt(helm(), *command, "--set", f"{LIGHT},{values}", **self.kubernetes.client())
+        command = ["upgrade", "--install", "chronik", self.chart, "--namespace", self.namespace]
+        return attempt(helm(), *command, "--set", f"{self.values},{values}", **self.kubernetes.client())
 
     def upgrade(self, values):
-        """Installs or upgrades, and runs the pods until all are updated and ready."""
+        """Installs or upgrades with these values on top of the earlier ones, and runs the pods until all are updated and ready."""
         done = self.try_upgrade(values)
         check(done.returncode == 0, f"helm refused {values}: {done.stderr}")
+        self.values += f",{values}"
         manifest = run(helm(), "get", "manifest", "chronik", "--namespace", self.namespace, **self.kubernetes.client())
         self.kubectl("apply", "--dry-run=server", "--validate=strict", "-f", "-", input=manifest)
 
@@ -156,9 +158,22 @@ def check_insecure(release):
     release.upgrade("replicas=3")
     check(release.pods == before, "scaling restarted a node")
 
+    step("insecure: an update with a wrong setting stops at the first pod, and goes on once it is corrected")
+    check(release.try_upgrade("config.topic.typo=1").returncode == 0, "helm refused a server setting")
+    release.wait("node 2 to exit", lambda: "chronik-2" in release.pods and release.pods["chronik-2"].has_bad_configuration())
+    check("--topic-typo" in release.pods["chronik-2"].process.tail(), "the log does not name the wrong setting")
+    release.upgrade("replicas=3")
+
+    step("insecure: a node whose claim was deleted copies its data from the others")
+    wiped = release.pods["chronik-1"]
+    release.kubectl("delete", "--wait=false", "pvc/data-chronik-1", "pod/chronik-1")
+    release.wait("a new pod", lambda: release.pods.get("chronik-1", wiped) is not wiped)
+    release.upgrade("replicas=3")
+    release.ctl("wait", "healthy", "--within", "100s")
+
     step("insecure: the records survive an uninstall and a new install")
     release.uninstall()
-    release.upgrade(f"{INSECURE},bootstrap.enabled=false")
+    release.upgrade("replicas=3")
     expect_records(release.bootstrap, "first", records, release.client)
 
 

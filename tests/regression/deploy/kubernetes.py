@@ -14,6 +14,8 @@ from common import Network, Process, check, http_get, program, run, temp_dir, wa
 CONTROLLERS = "statefulset,serviceaccount,endpointslice,persistentvolume-binder,disruption,garbagecollector"
 # Six hosts in three zones, so that spreading over hosts alone does not spread over zones.
 ZONES = "aabbcc"
+# The exit code of chronik-server.
+BAD_CONFIGURATION = 2
 
 
 class Kubernetes:
@@ -135,8 +137,7 @@ class Kubernetes:
             if name not in self.pods:
                 self.pods[name] = Pod(self, manifest, self._programs)
             pod = self.pods[name]
-            pod.process.check_running()
-            ready = {"type": "Ready", "status": str(pod.probe("readinessProbe"))}
+            ready = {"type": "Ready", "status": str(not pod.has_bad_configuration() and pod.probe("readinessProbe"))}
             if not any(ready.items() <= old.items() for old in manifest["status"]["conditions"]):
                 ready["lastTransitionTime"] = run("date", "--utc", "+%FT%TZ").strip()
                 status = {"phase": "Running", "podIP": pod.host.address, "conditions": [ready]}
@@ -213,7 +214,15 @@ class Pod:
         url = f"{get['scheme'].lower()}://{self.host.address}:{port}{get['path']}"
         return http_get(url, "--insecure", host=self._kubernetes.network.gateway) is not None
 
+    def has_bad_configuration(self):
+        """Any other exit fails the check."""
+        if self.process.popen.poll() == BAD_CONFIGURATION:
+            return True
+        self.process.check_running()
+        return False
+
     def stop(self):
-        check(self.probe("livenessProbe"), f"{self.process.name} failed its liveness probe")
-        self.process.stop()
+        if not self.has_bad_configuration():
+            check(self.probe("livenessProbe"), f"{self.process.name} failed its liveness probe")
+            self.process.stop()
         self.host.ip("link del eth0")
