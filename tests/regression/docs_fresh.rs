@@ -1,4 +1,4 @@
-//! The generated reference documents, and the messages that the documents quote, match the code.
+//! The generated references and the quoted messages match the code, and all links and configurations are valid.
 
 use std::fs;
 use std::process::Command;
@@ -33,6 +33,15 @@ fn the_command_line_references_are_fresh() {
         );
         assert_prints(Command::new(program).arg("reference"), &file);
     }
+}
+
+#[test]
+fn links_and_configurations_are_valid() {
+    let mut script = Command::new("python3");
+    script.arg(workspace_dir().join("tests/regression/deploy/site.py"));
+    script.args(["--only", "sources", "--bin"]);
+    script.arg(server().parent().expect("a directory"));
+    run("site.py", &mut script).unwrap_or_else(|failed| panic!("{failed}"));
 }
 
 #[test]

@@ -40,6 +40,14 @@ pub(crate) fn run() -> Outcome {
     write(BENCH_SCHEMA, &text)
 }
 
+pub(crate) fn build_site() -> Outcome {
+    let mut script = std::process::Command::new("python3");
+    script.arg(workspace_dir().join("tests/regression/deploy/site.py"));
+    // This part of the script runs none of the programs, so they need not be built.
+    script.args(["--only", "site", "--bin"]);
+    step::run("build the site", script.arg(target_dir().join("debug")))
+}
+
 fn write(file: &str, text: &str) -> Outcome {
     let path = workspace_dir().join(file);
     fs::write(&path, text).map_err(XtaskError::file("write", &path))?;

@@ -53,7 +53,11 @@ enum Command {
     /// Measure the line coverage of the tests
     Coverage(coverage::Options),
     /// Regenerate the reference documents and the Grafana dashboards
-    Docs,
+    Docs {
+        /// Build the documentation site into target/site instead, and check its links
+        #[arg(long)]
+        site: bool,
+    },
     /// Write the archives, the Debian package and the container image to target/dist
     Dist(dist::Options),
     /// Check the packages, the deployment files and the documentation with real programs
@@ -73,7 +77,8 @@ fn main() -> ExitCode {
         Command::Fuzz(options) => fuzz::run(&options),
         Command::Sim(options) => sim::run(&options),
         Command::Coverage(options) => coverage::run(&options),
-        Command::Docs => docs::run(),
+        Command::Docs { site: false } => docs::run(),
+        Command::Docs { site: true } => docs::build_site(),
         Command::Dist(options) => dist::run(&options),
         Command::Verify(options) => verify::run(&options),
     };

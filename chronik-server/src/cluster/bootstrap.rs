@@ -380,7 +380,10 @@ impl<'a> Bootstrapper<'a> {
         });
         let seen: Vec<_> = empty.collect();
         info!(peers = ?seen.iter().map(|(node, _)| node.0).collect::<Vec<_>>(), "bootstrapping a new cluster");
-        if let Some(missing) = self.unreachable(states) {
+        // If all nodes are required, the node that started the bootstrap has seen those that this one has not reached yet.
+        if let Some(missing) = self.unreachable(states)
+            && self.requires_all_nodes().is_none()
+        {
             warn!(
                 "forming a new, empty cluster without {missing}: data there from an earlier cluster will not be part of \
                  it; in production set `cluster.bootstrap = \"all\"`"
