@@ -372,7 +372,7 @@ impl Drill {
     fn typed_on_node(&self, node: usize, line: &str) -> Command {
         let log = &self.logs[node - 1];
         let line = line
-            .replace("--config /etc/chronik.toml ", "")
+            .replace("--config /etc/chronik/chronik.toml ", "")
             .replace("/var/lib/chronik", "data")
             .replace("chronyc makestep", "echo 0 > clock-offset")
             .replace("localhost:9292", &self.admin[node - 1]);

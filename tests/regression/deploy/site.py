@@ -118,10 +118,9 @@ class Html(HTMLParser):
         self.anchors |= {value for name, value in attributes if name == "id"}
 
 
-def check_site():
-    site = ROOT / "target/site"
+def check_site(site):
     step(f"build the site into {site}, and check its links")
-    built = common.attempt(common.program("mdbook", "mdbook"), "build", ROOT)
+    built = common.attempt(common.program("mdbook", "mdbook"), "build", "--dest-dir", site, ROOT)
     # It only warns about a page that it renders wrongly, such as one with `<NAME>` outside of backticks.
     check(built.returncode == 0 and "WARN" not in built.stderr, f"mdbook:\n{built.stderr}")
     # The page for a missing address has links from the root of the web server.
@@ -186,7 +185,8 @@ def body(args):
         check_sources()
         check_configurations(args.bin)
     if args.only != "sources":
-        check_site()
+        # The whole check runs as root, whose files would be in the way of the next build.
+        check_site(ROOT / "target/site" if args.only else common.temp_dir())
     if args.only:
         return
     # `package.py` does the same with the real archive.
