@@ -83,9 +83,11 @@ def check_configurations(programs):
 
 
 def check_configuration(programs, block):
-    """Checks the block as it is, except that its files exist, and that a fragment gets the certificate that it assumes."""
+    """Creates the files that the block names. A fragment gets the certificate and the peer listener that it assumes."""
     directory = common.temp_dir()
     block = block.replace('"/etc/chronik/', f'"{directory}/').replace('"/var/lib/chronik', f'"{directory}/data')
+    if list(tomllib.loads(block)) == ["cluster"] and "peers" in block:
+        block += '[peer]\nlisten = "0.0.0.0:9192"\n'
     config = tomllib.loads(block)
     (directory / "chronik.toml").write_text(block)
     environment = {}
@@ -93,7 +95,7 @@ def check_configuration(programs, block):
     is_public = '"0.0.0.0:' in block or any("ssl" in listener.get("protocol", "") for listener in listeners)
     if "tls" in config or is_public:
         node = config.get("node", {}).get("id", 1)
-        hosts = ",".join({"localhost", "127.0.0.1", *re.findall(r'advertised = "(.*):\d+"', block)})
+        hosts = ",".join({"localhost", "127.0.0.1", *re.findall(r'(?:advertised = "|@)([\w.-]+):\d+"', block)})
         run(programs / "chronikctl", "cert", "create-ca", cwd=directory)
         run(programs / "chronikctl", "cert", "create-node", node, "--hosts", hosts, cwd=directory)
         (directory / "certs/bootstrap-user").write_text("admin:an example password\n")
