@@ -28,7 +28,7 @@ REFUSED = [
     (f"{INSECURE},replicas=2", "two nodes"),
     (f"{INSECURE},replicas=0", "replicas"),
     (f"{INSECURE},replicaCount=3", "replicaCount"),
-    (f"{INSECURE},storage.size=100", "not match pattern"),
+    (f"{INSECURE},storage.size=100GB", "not match pattern"),
     (f"{INSECURE},config.kafka.listen=:1", "set by the chart"),
     (f"{INSECURE},external.enabled=true", "set external.host"),
     (f"{INSECURE},external.enabled=true,external.host=kafka", "write {id}"),
