@@ -1,8 +1,9 @@
 """Checks the units with systemd-analyze, and runs chronik.service with its sandbox under a real systemd."""
 
 import common
+import pages
 from common import ROOT, check, run, step
-from machine import Machine
+from machine import Machine, find_one
 
 UNITS = ROOT / "deploy/systemd"
 CONFIG = "/etc/chronik/chronik.toml"
@@ -21,10 +22,18 @@ rm -r /var/lib/chronik
 """
 
 
+def install_from_archive(machine, packages):
+    step("install the archive and the unit as the documentation says")
+    archive = find_one(packages, "*-debug.tar.gz").name.replace("-debug", "")
+    for page, heading in (("install.md", "## Archive"), ("systemd.md", "## Without the package")):
+        _, commands = pages.blocks((pages.DOCS / page).read_text().partition(heading)[2])[0]
+        machine.shell(commands.replace("sudo ", "").replace("chronik-VERSION-linux-ARCH.tar.gz", f"/mnt/{archive}"))
+
+
 def analyze(machine):
     step("systemd-analyze verify")
     for unit in UNITS.iterdir():
-        run("tee", f"/lib/systemd/system/{unit.name}", input=unit.read_text(), host=machine)
+        run("tee", f"/etc/systemd/system/{unit.name}", input=unit.read_text(), host=machine)
     machine.shell("systemctl daemon-reload")
     for unit in UNITS.iterdir():
         done = common.attempt("systemd-analyze", "verify", unit.name.replace("@", "@nightly"), host=machine)
@@ -35,7 +44,7 @@ def analyze(machine):
 
 def body(args):
     machine = Machine(args.dist)
-    machine.shell(f"dpkg --install {machine.deb}")
+    install_from_archive(machine, args.dist)
     analyze(machine)
 
     step("start: systemctl returns once the node has notified that it listens")
