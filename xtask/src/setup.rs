@@ -72,7 +72,6 @@ pub(crate) const TO_VERIFY: &[Requirement] = &[
     program("ip", "iproute2"),
     program("dnsmasq", "dnsmasq-base"),
     program("objdump", "binutils"),
-    program("socat", "socat"),
     program("podman", "podman"),
     program("crun", "crun"),
     program("systemd-analyze", "systemd"),

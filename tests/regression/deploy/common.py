@@ -315,5 +315,7 @@ class Producer:
 
 def expect_watchdog(pid, address, host):
     """Freezes a node of a cluster, and requires that its watchdog closes a client's connection to `HOST:PORT`."""
-    client = f"exec 3<>/dev/tcp/{address.replace(':', '/')} && kill -STOP {pid} && {{ cat <&3; kill -CONT {pid}; }}"
-    run("bash", "-c", client, host=host, timeout=60)
+    # The response to an ApiVersions request shows that the node has accepted the connection.
+    request = r"printf '\0\0\0\12\0\22\0\0\0\0\0\1\0\0' >&3; head -c 1 <&3 | wc -c | grep -q 1"
+    connect = f"set -e; exec 3<>/dev/tcp/{address.replace(':', '/')}; {request}"
+    run("bash", "-c", f"{connect}; kill -STOP {pid}; cat <&3 >/dev/null; kill -CONT {pid}", host=host, timeout=60)

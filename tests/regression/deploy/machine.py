@@ -19,7 +19,7 @@ for dir in dev run tmp etc/systemd etc/dpkg/dpkg.cfg.d lib/systemd/system lib/sy
     mount -t tmpfs -o mode=755 tmpfs $dir
 done
 cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty dev
-mkdir dev/pts
+mkdir dev/pts etc/systemd/system
 mount -t devpts -o newinstance devpts dev/pts
 ln -s pts/ptmx dev/ptmx
 cp /lib/systemd/system/systemd-journald.service /lib/systemd/system/systemd-journald*.socket lib/systemd/system

@@ -17,7 +17,7 @@ chronikctl cert create-ca
 chronikctl cert create-node 1 --hosts chronik-1
 echo admin:an-example-password > certs/bootstrap-user
 chown -R chronik certs
-sed -i 's/^#\\([a-z_]* = \\)/\\1/' {CONFIG}
+sed 's/^#\\([a-z_]* = \\)/\\1/' /usr/local/share/chronik/chronik.toml > {CONFIG}
 rm -r /var/lib/chronik
 """
 
@@ -66,6 +66,12 @@ def body(args):
     machine.wait_ready()
     common.expect_records("127.0.0.1:9092", "kept", records, machine)
 
+    step("freeze: the watchdog works in the sandbox")
+    # Only a node that knows of others has a watchdog.
+    machine.shell(f"""sed -i '/^bootstrap =/a peers = ["1@127.0.0.1:9192", "2@127.0.0.1:9193"]' {CONFIG}; systemctl restart chronik""")
+    machine.wait_ready()
+    common.expect_watchdog(machine.unit("MainPID"), "127.0.0.1:9092", machine)
+
     step("stop: exit code 0")
     machine.shell("systemctl stop chronik")
     check((machine.unit("Result"), machine.unit("ExecMainStatus")) == ("success", "0"), "the stop was not clean")
@@ -73,9 +79,6 @@ def body(args):
     step("the example as a secured cluster: the first node starts without a quorum, and reloads its certificates")
     machine.shell(SECURE + "systemctl start chronik; systemctl reload chronik")
     common.wait_for("the reload", lambda: "because of SIGHUP" in machine.shell("journalctl --unit=chronik --all"))
-
-    step("freeze: the watchdog works in the sandbox")
-    common.expect_watchdog(machine.unit("MainPID"), "127.0.0.1:9092", machine)
 
     step("a bad configuration fails the start and is not retried")
     machine.shell(f"echo 'misspelt = 1' >> {CONFIG}")
