@@ -16,7 +16,7 @@ use chronik_server::node::recover::{self, RecoverRequest};
 use chronik_server::node::server::{self, Exit, ServerError};
 use chronik_server::node::wal::{self, WalRequest};
 use chronik_server::node::{probe, watchdog};
-use chronik_server::storage::data_dir::DataDirError;
+use chronik_server::storage::data_dir::{self, DataDirError};
 use chronik_server::telemetry::logging;
 use chronik_server::telemetry::metrics::{self, Metrics};
 use chronik_server::{auth, chaos, limits, tls};
@@ -166,6 +166,14 @@ fn check(sources: Sources) -> ExitCode {
     }
     if let Err(error) = auth::check(&loaded.config) {
         return report_config_error(&error);
+    }
+    warnings.extend(auth::warnings(&loaded.config));
+    let directory = &loaded.config.node.data_dir;
+    match data_dir::check_writable(directory) {
+        Ok(()) => {}
+        Err(error) if directory.exists() => return report_config_error(&error),
+        // A service manager may still create it, as systemd does for `StateDirectory`.
+        Err(error) => warnings.push(error.to_string()),
     }
     let exposed = loaded.config.exposed_ports().into_iter();
     warnings.extend(exposed.map(|port| format!("other hosts can reach {port}")));

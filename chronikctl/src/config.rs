@@ -209,7 +209,8 @@ impl Settings {
                 connect: global.connect_timeout,
                 call: global.timeout,
             },
-            login: Login::new(context.access.clone()),
+            login: Login::new(context.access.clone())
+                .skipping(context.is_tls_skipped.then(|| context.name.clone())),
             given_access,
             typed_access: typed,
             context,
@@ -402,6 +403,7 @@ fn context(
     let mut addresses = stripped.admin.iter().chain(&stripped.bootstrap);
     if !is_chosen && addresses.any(|address| !own_addresses.contains(address)) {
         // These may be of another cluster, which must not get the password of a context that is merely the current one.
+        context.is_tls_skipped = context.access.tls_files().is_some();
         context.access = Access::default();
     }
     if context.admin.is_empty() && context.kind == Kind::Chronik {

@@ -47,6 +47,9 @@ pub(crate) struct Context {
     /// The addresses came from flags or the environment, so nothing is persisted.
     #[serde(skip)]
     pub(crate) is_ad_hoc: bool,
+    /// Its TLS and login settings were left out, because it does not list those addresses.
+    #[serde(skip)]
+    pub(crate) is_tls_skipped: bool,
     /// Keys that another version may know: they cause a warning and are preserved.
     #[serde(flatten)]
     #[schemars(skip)]

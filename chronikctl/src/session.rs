@@ -224,7 +224,11 @@ fn combine(mut errors: Vec<AdminError>, addresses: &[String]) -> Failure {
                 "the request failed on all {count} nodes: {}",
                 messages.join("; ")
             );
-            Failure::new(code, message).hint(hint)
+            // A node that is not ready is running, and knows the next step better.
+            let has_advice =
+                |error: &&AdminError| error.code == Code::NotReady && !error.hint.is_empty();
+            let advising = errors.iter().find(has_advice);
+            Failure::new(code, message).hint(advising.map_or(hint, |error| error.hint.as_str()))
         }
     }
 }

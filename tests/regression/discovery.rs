@@ -28,6 +28,9 @@ fn nodes_form_a_cluster_as_their_records_appear_and_outlive_the_dns_server() {
     let mut cluster = nodes(&dir, &at, |_| dns_settings(dns.port));
     cluster.spawn(&THREE).unwrap();
     await_reason(&cluster, &THREE, "it has no SRV records");
+    let log = std::fs::read_to_string(cluster.node(1).log()).unwrap();
+    let is_warning = |line: &str| line.contains("WARN") && line.contains("no SRV records");
+    assert!(!log.lines().any(is_warning), "{log}");
     for count in [1, 2] {
         dns.serve(&at[..count]);
         await_reason(&cluster, &THREE, &format!("{count} of the {count} in DNS"));

@@ -338,13 +338,15 @@ impl Drill {
 
     /// Builds the command as an operator types it, adding the addresses and the login that a context would supply.
     pub(crate) fn typed(&self, line: &str, dir: &TestDir) -> Command {
-        if let Some((files, _)) = line
+        if let Some((files, home)) = line
             .strip_prefix("scp ")
             .and_then(|rest| rest.rsplit_once(' '))
         {
             let mut copy = Command::new("cp");
             copy.current_dir(dir.path()).args(files.split(' '));
-            copy.arg(self.credentials.as_ref().expect("a secured cluster"));
+            let node = home.trim_start_matches("chronik-").trim_end_matches(':');
+            let log = &self.logs[node.parse::<usize>().expect("a node's home directory") - 1];
+            copy.arg(log.parent().expect("the node's directory"));
             return copy;
         }
         let mut words = line.split(' ').map(|word| self.host(word).unwrap_or(word));
@@ -371,7 +373,11 @@ impl Drill {
     /// Builds a shell command, with the node's settings, data directory and log in place of those of an installation.
     fn typed_on_node(&self, node: usize, line: &str) -> Command {
         let log = &self.logs[node - 1];
+        let certs = self.credentials.clone().unwrap_or_default();
         let line = line
+            .replace("sudo -u chronik ", "")
+            .replace("sudo install -g chronik ", "install ")
+            .replace("/etc/chronik/certs", &certs.to_string_lossy())
             .replace("--config /etc/chronik/chronik.toml ", "")
             .replace("/var/lib/chronik", "data")
             .replace("chronyc makestep", "echo 0 > clock-offset")

@@ -70,7 +70,6 @@ pub(crate) const TO_VERIFY: &[Requirement] = &[
     program("curl", "curl"),
     program("openssl", "openssl"),
     program("ip", "iproute2"),
-    program("dnsmasq", "dnsmasq-base"),
     program("objdump", "binutils"),
     program("podman", "podman"),
     program("crun", "crun"),

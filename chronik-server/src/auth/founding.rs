@@ -1,5 +1,6 @@
 //! The authorization mode and the first user with which this node would form a new cluster.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use chronik_core::security::{AuthorizationMode, Founding, UserChange};
@@ -19,12 +20,7 @@ pub fn founding(config: &Config, has_no_cluster: bool) -> Result<Founding, Setup
         .bootstrap_user_file
         .as_deref()
         .filter(|_| may_found);
-    let first_user = file.map(read_user).transpose().map_err(|problem| {
-        SetupError(format!(
-            "cannot use `security.bootstrap_user_file`: {problem}; write one line NAME:PASSWORD into it, \
-             or remove the setting if this node joins an existing cluster"
-        ))
-    })?;
+    let first_user = file.map(read_user).transpose()?;
     let mode = match config.security.initial_authorization {
         InitialAuthorization::Auto if config.has_administrator() => AuthorizationMode::Enforce,
         InitialAuthorization::Auto | InitialAuthorization::Off => AuthorizationMode::Off,
@@ -38,9 +34,22 @@ pub fn founding(config: &Config, has_no_cluster: bool) -> Result<Founding, Setup
     })
 }
 
-fn read_user(path: &Path) -> Result<UserChange, String> {
-    let line = Secret::read(path).map_err(|error| error.to_string())?;
-    parse_user(&line).map_err(|problem| format!("{}: {problem}", path.display()))
+fn read_user(path: &Path) -> Result<UserChange, SetupError> {
+    const WRITE: &str = "write one line NAME:PASSWORD into it";
+    let unusable = |problem: String, advice: &str| {
+        SetupError(format!(
+            "cannot use `security.bootstrap_user_file`: {problem}; {advice}, \
+             or remove the setting if this node joins an existing cluster"
+        ))
+    };
+    let line = Secret::read(path).map_err(|error| match error.kind() {
+        ErrorKind::PermissionDenied => unusable(
+            error.to_string(),
+            "make it and its directory readable for the server's user",
+        ),
+        _ => unusable(error.to_string(), WRITE),
+    })?;
+    parse_user(&line).map_err(|problem| unusable(format!("{}: {problem}", path.display()), WRITE))
 }
 
 /// No error quotes the line: without a colon, all of it may be the password.

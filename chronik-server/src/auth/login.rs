@@ -61,6 +61,7 @@ impl Auth {
         user: &str,
         password: &Secret,
     ) -> Result<Identity, LoginError> {
+        self.await_view_for_admin().await?;
         Attempt::new(self, connection, Method::Basic)
             .verify_password(user, password)
             .await
@@ -78,7 +79,7 @@ impl Auth {
                 .await;
         }
         let attempt = Attempt::new(self, connection, Method::ApiToken);
-        let view = self.await_view(|view| view.is_caught_up).await?;
+        let view = self.await_view_for_admin().await?;
         match view
             .catalog
             .security

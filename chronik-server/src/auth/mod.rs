@@ -14,7 +14,9 @@ mod sasl;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::future::pending;
+use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -27,7 +29,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::audit::{Audit, Outcome};
 use crate::clock;
-use crate::config::Config;
+use crate::config::{Config, TlsMode};
 use crate::metadata::View;
 use crate::telemetry::metrics::Metrics;
 use connections::Registry;
@@ -44,6 +46,9 @@ pub use sasl::{SaslExchange, SaslStep};
 
 /// How long a client waits for the catalog, a password thread, the provider's keys, or its turn after failed logins.
 const MAX_WAIT: Duration = Duration::from_secs(5);
+/// How long a caller of the admin API waits for the catalog: less than the default timeout of `chronikctl`, which
+/// would otherwise never show the reason.
+const MAX_ADMIN_WAIT: Duration = Duration::from_secs(3);
 
 /// A cheap handle that authenticates and authorizes.
 #[derive(Clone)]
@@ -59,7 +64,7 @@ pub struct SetupError(String);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unavailable {
     #[error(
-        "the node has not caught up with the cluster's users and rights; try another node, or use a super user's certificate"
+        "the node cannot check passwords, tokens or roles: it has no quorum or no cluster yet, or is catching up"
     )]
     CatchingUp,
     #[error("too many logins are in progress, or have failed from this address; try again later")]
@@ -92,6 +97,30 @@ pub fn check(config: &Config) -> Result<(), SetupError> {
         .map_or(true, |mut entries| entries.next().is_none());
     founding(config, is_empty)?;
     jwks::check(&config.oauth)
+}
+
+/// What `config check` says about exposed secrets and a missing administrator.
+pub fn warnings(config: &Config) -> Vec<String> {
+    let listeners = config.kafka_listeners().into_iter();
+    let ports = listeners
+        .map(|listener| listener.tls)
+        .chain([config.peer_tls_files(), config.admin_tls_files()]);
+    let mut secrets: BTreeSet<_> = ports.filter_map(|files| files?.key).collect();
+    secrets.extend(config.security.bootstrap_user_file.clone());
+    // The group may read: that is how a package or a Kubernetes Secret gives a file to the server.
+    secrets.retain(|path| std::fs::metadata(path).is_ok_and(|file| file.mode() & 0o004 != 0));
+    let mut warnings: Vec<String> = secrets
+        .iter()
+        .map(|path| format!("all users can read the secret in {0}; run `chmod o-r {0}`, or give a Kubernetes Secret `defaultMode: 0440`", path.display()))
+        .collect();
+    if config.admin_tls() != TlsMode::Off && !config.has_administrator() {
+        warnings.push(
+            "neither `security.super_users` nor `security.bootstrap_user_file` is set, \
+             so a new cluster has no administrator who can log in over TLS; set one of them"
+                .to_owned(),
+        );
+    }
+    warnings
 }
 
 impl Auth {
@@ -231,7 +260,7 @@ impl Auth {
         if identity.is_super_user() || identity.is_anonymous() {
             return Ok(identity.is_super_user().then_some(Role::Admin));
         }
-        let view = self.await_view(|view| view.is_caught_up).await?;
+        let view = self.await_view_for_admin().await?;
         Ok(view.catalog.security.role(identity.principal()))
     }
 
@@ -328,6 +357,11 @@ impl Auth {
         is_wanted: impl Fn(&View) -> bool,
     ) -> Result<Arc<View>, Unavailable> {
         let waited = timeout(MAX_WAIT, self.next_view(is_wanted)).await;
+        waited.map_err(|_| Unavailable::CatchingUp)
+    }
+
+    async fn await_view_for_admin(&self) -> Result<Arc<View>, Unavailable> {
+        let waited = timeout(MAX_ADMIN_WAIT, self.next_view(|view| view.is_caught_up)).await;
         waited.map_err(|_| Unavailable::CatchingUp)
     }
 

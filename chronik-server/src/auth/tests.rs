@@ -286,6 +286,13 @@ async fn only_super_users_and_nodes_without_security_skip_the_catch_up() {
     );
     assert!(is_refused(secured.identify("ANONYMOUS")));
     assert_eq!(secured.auth.role_of(&boss).await, Ok(Some(Role::Admin)));
+    // The clock is paused. `chronikctl` gives up after five seconds.
+    let (connection, password) = (anonymous(), "secret".into());
+    let login = secured
+        .auth
+        .log_in_with_password(&connection, "root", &password);
+    let refused = timeout(Duration::from_secs(4), login).await.unwrap();
+    assert_eq!(refused.err(), Some(Unavailable::CatchingUp.into()));
     let (role, ()) =
         tokio::join!(biased; secured.auth.role_of(&root), async { set_caught_up(&secured, true) });
     assert_eq!(role, Ok(Some(Role::Admin)));

@@ -73,9 +73,13 @@ impl DnsWatch {
         state: watch::Receiver<BootstrapState>,
         lookup_wanted: Arc<Notify>,
     ) {
+        let is_member = || matches!(*state.borrow(), BootstrapState::Member { .. });
         loop {
             let before = answer.borrow().clone();
-            let next = self.look_up().await.unwrap_or_else(|error| Answer {
+            let found = self.look_up().await;
+            // The records of a new cluster appear as its nodes start.
+            let is_expected = matches!(found, Err(LookupError::NoRecords)) && !is_member();
+            let next = found.unwrap_or_else(|error| Answer {
                 failure: Some(format!(
                     "the DNS lookup of {} (`cluster.dns_service`) failed: {error}",
                     self.service
@@ -88,14 +92,16 @@ impl DnsWatch {
                 metrics.dns_failures.increment();
             }
             if next != before {
-                next.problems().for_each(|problem| warn!("{problem}"));
+                next.problems().for_each(|problem| match is_expected {
+                    true => info!("{problem}"),
+                    false => warn!("{problem}"),
+                });
                 info!(addresses = ?next.addresses, "peer addresses from DNS");
                 answer.send_replace(next);
             }
             let pause = self.refresh.min(REFRESH_WITHOUT_CLUSTER);
             tokio::time::sleep(pause).await;
-            let is_member = matches!(*state.borrow(), BootstrapState::Member { .. });
-            if is_member {
+            if is_member() {
                 let rest = self.refresh.saturating_sub(pause);
                 _ = tokio::time::timeout(rest, lookup_wanted.notified()).await;
             }

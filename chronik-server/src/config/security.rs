@@ -286,7 +286,9 @@ impl fmt::Display for UnsecuredPort {
     }
 }
 
-enum_value!(@parse SecurityProtocol, "plaintext, ssl, sasl_plaintext or sasl_ssl", "PROTOCOL", "plaintext" => Plaintext, "ssl" => Ssl, "sasl_plaintext" => SaslPlaintext, "sasl_ssl" => SaslSsl);
+enum_value!(@parse SecurityProtocol, "plaintext, ssl, sasl_plaintext or sasl_ssl", "PROTOCOL", "plaintext" => Plaintext, "ssl" => Ssl, "sasl_plaintext" => SaslPlaintext, "sasl_ssl" => SaslSsl,
+    // Kafka's spelling.
+    "PLAINTEXT" => Plaintext, "SSL" => Ssl, "SASL_PLAINTEXT" => SaslPlaintext, "SASL_SSL" => SaslSsl);
 enum_value!(@parse ClientAuth, "none, optional or required", "MODE", "none" => None, "optional" => Optional, "required" => Required);
 enum_value!(TlsMode, "auto, off, accept, prefer or require", "MODE", "off" => Off, "accept" => Accept, "prefer" => Prefer, "require" => Require);
 enum_value!(PeerIdentity, "node or any-node", "WHICH", "node" => Node, "any-node" => AnyNode);

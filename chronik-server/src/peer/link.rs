@@ -266,7 +266,19 @@ fn report_change(shared: &Shared, link: &Link, change: Liveness) {
                 SuspectReason::Refused => "connection attempts fail",
                 SuspectReason::Stalled => "its WAL is stalled",
             };
-            warn!(peer, %address, "node {peer} is suspected of failure: {why}; the partitions it leads will fail over")
+            let has_cluster = shared
+                .options()
+                .cluster_identity
+                .borrow()
+                .cluster_id
+                .is_some();
+            match has_cluster {
+                true => {
+                    warn!(peer, %address, "node {peer} is suspected of failure: {why}; the partitions it leads will fail over")
+                }
+                // The nodes of a new cluster start one after another.
+                false => info!(peer, %address, "node {peer} is not available yet: {why}"),
+            }
         }
         Liveness::Alive { boot, .. } => {
             info!(peer, %address, boot = format_args!("{boot:x}"), "node {peer} is alive")

@@ -180,8 +180,12 @@ fn log_failover(event: Event, actions: &[Action], replicas: &ReplicaTable) {
                 true => "cannot write to its disk",
                 false => "is unreachable",
             };
-            let affected = electing();
-            warn!(%node, affected, "node {cause}; electing new leaders for the Raft groups it led");
+            match electing() {
+                Some(affected) => {
+                    warn!(%node, affected, "node {cause}; electing new leaders for the Raft groups it led")
+                }
+                None => info!(%node, "node {cause}"),
+            }
         }
         Event::TickDelayed(late) => {
             if let Some(affected) = stepping_down() {

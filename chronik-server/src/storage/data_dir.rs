@@ -18,6 +18,7 @@ use crate::config::Config;
 
 pub use identity::Identity;
 use lock::Lock;
+pub use permissions::check_writable;
 pub(crate) use read_only::ReadOnlyDir;
 
 /// A data directory that this process alone uses, as long as this value lives.
@@ -142,6 +143,24 @@ pub enum DataDirError {
         /// The directory.
         path: PathBuf,
     },
+    /// The permissions keep this process out.
+    #[error(
+        "the data directory {dir} is not writable: {entry} belongs to uid {owner} with mode {mode:o}, and this process runs as uid {user}; \
+         run it as the node's user, or give it the directory: `sudo mkdir -p {dir} && sudo chown -R {user} {dir}`",
+        dir = path.display(), entry = denied.display()
+    )]
+    NotWritable {
+        /// The directory.
+        path: PathBuf,
+        /// The directory itself, an entry of it, or the parent in which it would be created.
+        denied: PathBuf,
+        /// The owner of `denied`.
+        owner: u32,
+        /// Its permission bits.
+        mode: u32,
+        /// The user of this process.
+        user: u32,
+    },
     /// An I/O operation failed.
     #[error("cannot {action} {}", path.display())]
     Io {
@@ -159,8 +178,8 @@ impl DataDir {
     /// Creates the directory if it is missing, locks it, and reads or writes its identity.
     pub fn open(config: &Config) -> Result<(Self, Identity), DataDirError> {
         let path = config.node.data_dir.clone();
-        create_directory(&path)?;
-        let lock = Lock::take(&path)?;
+        let lock = create_directory(&path).and_then(|()| Lock::take(&path));
+        let lock = lock.map_err(|error| check_writable(&path).err().unwrap_or(error))?;
         check_not_barred(&path)?;
         rollback::complete(&path, config)?;
         let identity = match Identity::read(&path)? {

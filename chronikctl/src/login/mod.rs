@@ -38,6 +38,8 @@ pub(crate) struct Login {
     loaded: Rc<RefCell<Option<Result<Loaded, Failure>>>>,
     /// The security protocol of the Kafka listener, if the admin API has reported it.
     kafka_protocol: Option<String>,
+    /// The current context, if it has TLS settings that do not apply to the given addresses.
+    skipped_context: Option<String>,
 }
 
 /// The two ports judge credentials separately.
@@ -62,6 +64,14 @@ impl Login {
             access: Rc::new(access),
             loaded: Rc::default(),
             kafka_protocol: None,
+            skipped_context: None,
+        }
+    }
+
+    pub(crate) fn skipping(self, skipped_context: Option<String>) -> Login {
+        Login {
+            skipped_context,
+            ..self
         }
     }
 
@@ -115,7 +125,13 @@ impl Login {
 
     /// The failure for TLS handshakes that no node has accepted: a setting must change, so a retry is useless.
     pub(crate) fn tls_failure(&self, explanation: &str) -> Failure {
-        Failure::new(Code::Unauthenticated, explanation).hint(match self.access.tls_files() {
+        let failure = Failure::new(Code::Unauthenticated, explanation);
+        if let (Some(name), None) = (&self.skipped_context, self.access.tls_files()) {
+            return failure.hint(format!(
+                "context {name} was skipped, because it does not list this address; add -c {name} for its TLS and login settings, or --tls-ca FILE"
+            ));
+        }
+        failure.hint(match self.access.tls_files() {
             None => "add --tls-ca FILE with the cluster's CA, or --tls for a public one; chronikctl context add saves it",
             Some(_) => "check --tls-ca, --tls-cert and the addresses; chronikctl context show --explain says where they come from",
         })

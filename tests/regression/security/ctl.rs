@@ -14,7 +14,7 @@ use rustix::fs::OFlags;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde_json::{Value, json};
 
-use super::{TIMEOUT, secured_broker};
+use super::{TIMEOUT, secured_broker, secured_options};
 use crate::ctl::{Ended, LOCAL_PORTS, command, run};
 use crate::support::{TestDir, server, test_dir};
 
@@ -237,6 +237,8 @@ fn check_refusals(home: &Home, admin: &str, kafka: &str) {
     // The current context's credentials do not go to another address.
     let elsewhere = home.data("context show --admin 127.0.0.9:1");
     assert!(elsewhere["sasl_user"].is_null(), "{elsewhere}");
+    let by_name = admin.replace("127.0.0.1", "localhost");
+    home.fail(&format!("status --admin {by_name}"), 1, "add -c local");
 }
 
 /// Types the password once the prompt has appeared. The terminal's output goes into the transcript.
@@ -300,6 +302,86 @@ pub(super) fn find_files_with(secrets: &[&str], dir: &Path) -> Vec<PathBuf> {
         .collect();
     files.sort();
     files
+}
+
+/// The flags for these admin addresses and the administrator's password.
+fn password_flags(admin: &str, security: &Security) -> String {
+    let (ca, password) = (security.ca(), security.password_file());
+    format!(
+        "--admin {admin} --tls-ca {} --sasl-user admin --password-from file:{}",
+        ca.display(),
+        password.display()
+    )
+}
+
+#[test]
+fn a_node_that_has_refused_its_key_is_not_restarted() {
+    let home = Home::new();
+    let (broker, security) = secured_broker(|options| options);
+    let flags = password_flags(&broker.admin_address().unwrap().to_string(), &security);
+    let [_, key] = security.node_paths(1);
+    let good = fs::read(&key).unwrap();
+    fs::write(&key, "damaged").unwrap();
+    home.finish(&mut home.command(&format!("cert reload --yes {flags}")));
+    for line in [
+        "node restart-check 1",
+        "cluster rolling-restart --exec false --force-unsafe --yes",
+    ] {
+        for part in ["RELOAD_FAILED", "node-1.key"] {
+            home.fail(&format!("{line} {flags}"), 11, part);
+        }
+    }
+    fs::write(&key, good).unwrap();
+    home.succeed(&format!("cert reload --yes {flags}"));
+    home.succeed(&format!(
+        "cluster rolling-restart --exec false --force-unsafe --dry-run {flags}"
+    ));
+    broker.finish();
+}
+
+#[test]
+fn a_node_that_waits_for_its_cluster_says_how_to_log_in_and_reports_no_failover() {
+    let (home, dir) = (Home::new(), test_dir());
+    let (options, security) = secured_options(&dir);
+    let mut cluster = options.cluster(3).unwrap();
+    cluster.spawn(&[1]).unwrap();
+    let log = wait::until("the other nodes to be missed", TIMEOUT, || {
+        let log = fs::read_to_string(cluster.node(1).log()).ok()?;
+        (log.contains("is not available yet") && log.contains("node is unreachable")).then_some(log)
+    });
+    let log = log.unwrap();
+    assert!(
+        !log.contains("electing new leaders") && !log.contains("suspected of failure"),
+        "{log}"
+    );
+
+    let admin = [1, 2].map(|id| cluster.node(id).admin_address().unwrap().to_string());
+    let flags = password_flags(&admin.join(","), &security);
+    home.fail(
+        &format!("doctor {flags}"),
+        3,
+        "--tls-cert FILE --tls-key FILE",
+    );
+    let client = security.dir().join("client-admin").display().to_string();
+    let diagnosis = home.data(&format!(
+        "doctor --admin {} --tls-ca {} --tls-cert {client}.crt --tls-key {client}.key",
+        admin[0],
+        security.ca().display()
+    ));
+    assert!(
+        !diagnosis.to_string().contains("ACLS_NOT_ENFORCED"),
+        "{diagnosis}"
+    );
+
+    let mut curl = Command::new("curl");
+    curl.args(["-s", "--noproxy", "*", "--cacert"])
+        .arg(security.ca());
+    let anonymous = curl
+        .arg(format!("https://{}/readyz", admin[0]))
+        .output()
+        .unwrap();
+    let body = String::from_utf8_lossy(&anonymous.stdout);
+    assert!(body.contains("log in to see the reasons"), "{anonymous:?}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! What a node refuses to start with, and what `config check` says about it.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -15,7 +16,10 @@ const FILES: &str =
     "--tls-cert node.crt --tls-key node.key --tls-ca ca.crt --kafka-protocol sasl_ssl";
 
 fn run(dir: &Path, arguments: &str) -> Result<String, LocalError> {
-    let mut command = Command::new(server());
+    run_command(Command::new(server()), dir, arguments)
+}
+
+fn run_command(mut command: Command, dir: &Path, arguments: &str) -> Result<String, LocalError> {
     command.env_clear().envs(coverage_environment());
     command.current_dir(dir).args(arguments.split(' '));
     run_within("chronik-server", &mut command, TIMEOUT)
@@ -101,11 +105,62 @@ fn bad_certificates_are_named_before_the_start() {
         assert_refused(dir.path(), FILES, &[expected]);
     }
     good.write(&path("node.crt"), &path("node.key")).unwrap();
-    let checked = run(dir.path(), &format!("{FILES} config check")).unwrap();
+    let check = |mode, flags: &str| {
+        fs::set_permissions(path("node.key"), Permissions::from_mode(mode)).unwrap();
+        run(dir.path(), &format!("{FILES} {flags}config check")).unwrap()
+    };
+    let checked = check(0o640, "--security-super-users User:CN=admin ");
     assert!(
         checked.starts_with("the configuration is valid"),
         "{checked}"
     );
+    let checked = check(0o644, "");
+    for warning in [
+        "all users can read the secret in node.key",
+        "has no administrator",
+    ] {
+        assert_eq!(checked.matches(warning).count(), 1, "{checked}");
+    }
+}
+
+#[test]
+fn missing_permissions_are_named_with_their_fix() {
+    let dir = test_dir();
+    let (data, user) = (dir.path().join("data"), dir.path().join("user"));
+    fs::create_dir(&data).unwrap();
+    fs::write(&user, "admin:hunter2\n").unwrap();
+    fs::set_permissions(&data, Permissions::from_mode(0o500)).unwrap();
+    fs::set_permissions(&user, Permissions::from_mode(0o200)).unwrap();
+    for (arguments, code, advice) in [
+        ("--node-data-dir data config check", 2, "chown -R"),
+        (
+            "--node-data-dir data --kafka-listen 127.0.0.1:0 --admin-listen 127.0.0.1:0 --peer-listen 127.0.0.1:0",
+            70,
+            "chown -R",
+        ),
+        (
+            "--security-bootstrap-user-file user config check",
+            2,
+            "readable for the server's user",
+        ),
+    ] {
+        let mut command = Command::new("setpriv");
+        // Permissions must bind root too.
+        command.arg(match rustix::process::geteuid().is_root() {
+            true => "--bounding-set=-dac_override,-dac_read_search",
+            false => "--no-new-privs",
+        });
+        command.arg(server());
+        let Err(LocalError::Command { status, output, .. }) =
+            run_command(command, dir.path(), arguments)
+        else {
+            panic!("accepted: {arguments}");
+        };
+        assert!(
+            status.code() == Some(code) && output.contains(advice),
+            "{arguments}: {output}"
+        );
+    }
 }
 
 #[test]

@@ -197,10 +197,17 @@ fn diff_configs(configs: &[NodeConfig]) -> Vec<SettingDiff> {
         // A node that only joins may leave out the keys that form a cluster.
         let is_optional = matches!(name, "cluster.peers" | "cluster.expected_nodes");
         let counts = |value: &&String| !is_optional || !value.is_empty();
-        let distinct: BTreeSet<&String> = values.values().filter(counts).collect();
+        let key = definition::find(name);
+        // Each node may keep a file elsewhere, so it only matters whether there is one.
+        let may_be_path = key.is_some_and(|key| key.kind.placeholder.starts_with("PATH"));
+        let is_path = |value: &str| may_be_path && !value.is_empty() && !value.contains("://");
+        let distinct: BTreeSet<Option<&String>> = values
+            .values()
+            .filter(counts)
+            .map(|value| (!is_path(value)).then_some(value))
+            .collect();
         let is_everywhere = values.len() == configs.len();
-        let is_per_node =
-            definition::find(name).is_some_and(|key| PER_NODE_KEYS.contains(&key.path));
+        let is_per_node = key.is_some_and(|key| PER_NODE_KEYS.contains(&key.path));
         SettingDiff {
             name: name.to_owned(),
             differs: !is_per_node && (distinct.len() > 1 || !is_everywhere),
@@ -242,6 +249,16 @@ mod tests {
         assert_eq!(differing(&[one.clone(), drift]), ["raft.tick"]);
         // A node of another version may not know a setting.
         assert_eq!(differing(&[one, config(2, &[])]), ["raft.tick"]);
+    }
+
+    #[test]
+    fn paths_may_differ_but_urls_and_a_missing_file_may_not() {
+        let differs = |key, one, two| {
+            !differing(&[config(1, &[(key, one)]), config(2, &[(key, two)])]).is_empty()
+        };
+        assert!(!differs("tls.ca", "/a/ca.crt", "/b/ca.crt"));
+        assert!(differs("tls.crl", "/a/crl.pem", ""));
+        assert!(differs("oauth.jwks", "https://a/", "https://b/"));
     }
 
     #[test]

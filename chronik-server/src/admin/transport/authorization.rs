@@ -209,7 +209,10 @@ fn unavailable(cause: Unavailable) -> AdminError {
         Unavailable::Throttled => Code::Overloaded,
         Unavailable::CatchingUp | Unavailable::NoKeys => Code::NotReady,
     };
-    AdminError::new(code, cause.to_string()).hint("try again, or try another node")
+    AdminError::new(code, cause.to_string()).hint(match cause {
+        Unavailable::CatchingUp => "retry with a super user's certificate, which needs no quorum: --tls-cert FILE --tls-key FILE",
+        Unavailable::Throttled | Unavailable::NoKeys => "try again, or try another node",
+    })
 }
 
 pub(super) fn request_id(headers: &HeaderMap) -> HeaderValue {

@@ -236,9 +236,13 @@ fn readiness(state: &State, is_viewer: bool) -> Response {
     } else {
         StatusCode::SERVICE_UNAVAILABLE
     };
-    let body = match is_viewer {
-        true => json!({ "ready": readiness.ready, "reasons": readiness.reasons }),
-        false => json!({ "ready": readiness.ready }),
+    let body = match (is_viewer, readiness.ready) {
+        (true, ready) => json!({ "ready": ready, "reasons": readiness.reasons }),
+        (false, true) => json!({ "ready": true }),
+        (false, false) => json!({
+            "ready": false,
+            "hint": "log in to see the reasons; without a quorum, only a super user's client certificate works",
+        }),
     };
     text(status, "application/json", format!("{body}\n"))
 }

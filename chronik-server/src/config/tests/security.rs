@@ -214,3 +214,9 @@ fn a_port_beyond_loopback_needs_tls_and_authentication_or_consent() {
     assert_eq!(loopback.unsecured_ports().len(), 3);
     assert!(loopback.check_exposure().is_ok() && !loopback.has_security_settings());
 }
+
+#[test]
+fn a_protocol_may_be_spelled_as_in_kafka() {
+    let (config, _) = load(FILES, &[], &[("kafka.protocol", "SASL_SSL")]).expect("valid");
+    assert_eq!(config.kafka.protocol.to_string(), "sasl_ssl");
+}

@@ -1,17 +1,46 @@
-//! Removes the access of group and others from an existing data directory. New files get none, by the process's umask.
+//! Checks this process's access to a data directory, and removes that of group and others. New files get none, by the umask.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
 use tracing::warn;
 
-use super::{LOG_DIR, RESTORED_FILE, SNAPSHOTS_DIR, identity, lock};
+use super::{DataDirError, LOG_DIR, RESTORED_FILE, SNAPSHOTS_DIR, identity, lock};
 
 const GROUP_AND_OTHERS: u32 = 0o077;
 /// Marks a directory that is shared on purpose, like `/tmp`.
 const STICKY: u32 = 0o1000;
+
+/// Fails if permissions keep this process from writing in the directory, or from creating it. Changes nothing.
+pub fn check_writable(directory: &Path) -> Result<(), DataDirError> {
+    let nearest = directory.ancestors().find(|path| path.exists());
+    let needs = [
+        (
+            nearest.unwrap_or(Path::new(".")).to_owned(),
+            Access::EXEC_OK,
+        ),
+        (directory.join(lock::FILE), Access::READ_OK),
+        (directory.join(LOG_DIR), Access::EXEC_OK),
+    ];
+    for (path, also) in needs {
+        if access(&path, Access::WRITE_OK | also) == Err(Errno::ACCESS)
+            && let Ok(metadata) = fs::metadata(&path)
+        {
+            return Err(DataDirError::NotWritable {
+                path: directory.to_owned(),
+                denied: path,
+                owner: metadata.uid(),
+                mode: metadata.mode() & 0o777,
+                user: rustix::process::geteuid().as_raw(),
+            });
+        }
+    }
+    Ok(())
+}
 
 /// Restricts the directory and what the server keeps in it. Other files in it, and files of other users, are left
 /// alone.

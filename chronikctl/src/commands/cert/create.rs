@@ -90,6 +90,8 @@ pub(crate) struct CertificateCreated {
 }
 
 const DEFAULT_CLUSTER: &str = "default";
+/// As in `docs/deployment.md`.
+const NODE_CERTS_DIR: &str = "/etc/chronik/certs";
 
 /// The name is also a file name, and needs no escaping in a principal.
 fn parse_name(text: &str) -> Result<String, String> {
@@ -157,11 +159,14 @@ pub(super) fn create_node(args: &NodeArgs) -> Result<Report, Failure> {
     let (issued, [cert, key, ca]) = args.leaf.issue(&name, |authority, validity| {
         authority.issue_node(args.id, &args.cluster_name, &args.hosts, validity)
     })?;
-    let mut next =
-        vec!["copy these three files to the node, and add to its configuration:".to_owned()];
+    let mut next = vec![format!(
+        "copy both and {} to {NODE_CERTS_DIR} on the node, and add to its configuration:",
+        ca.display()
+    )];
     let mut set = |key: &str, value: &str| next.push(format!("  {key} = {value:?}"));
     for (name, file) in [("tls.cert", &cert), ("tls.key", &key), ("tls.ca", &ca)] {
-        set(name, &file.to_string_lossy());
+        let file_name = file.file_name().unwrap_or_default();
+        set(name, &format!("{NODE_CERTS_DIR}/{}", file_name.display()));
     }
     set("kafka.protocol", "sasl_ssl");
     if args.shared {

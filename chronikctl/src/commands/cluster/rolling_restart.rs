@@ -17,9 +17,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use crate::args::{Consent, duration};
+use crate::args::{Checks, Consent, duration};
 use crate::clock;
-use crate::commands::node::{self, restart_check};
+use crate::commands::node;
+use crate::commands::node::restart_check::{self, RELOAD_FAILED};
 use crate::commands::raft::{leader, status};
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
@@ -116,7 +117,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     });
     plan.check("NODE_UNREACHABLE", is_allowed, message);
     let (_, groups) = status::fetch(session, "", true).await?;
+    let mut refused = restart_check::fetch_refused_files(session).await?;
     for row in &pending {
+        if let Some(message) = refused.remove(&row.node_id) {
+            plan.check(RELOAD_FAILED, false, message);
+        }
         // Waiting resolves the other risks.
         if let Some((check, message)) = restart_check::find_lasting_risk(row.node_id, &groups) {
             let message = format!("node {}: {message}", row.node_id);
@@ -180,6 +185,16 @@ async fn restart_all(
         let row = pending.remove(0);
         let id = row.node_id;
         wait_for(args, id, Code::Blocked, async || {
+            // The files may have changed since the plan.
+            if args.consent.checks != Checks::Warn
+                && let Some(message) = restart_check::fetch_refused_files(session)
+                    .await?
+                    .remove(&id)
+            {
+                return Ok(Some(format!(
+                    "not safe to stop: {RELOAD_FAILED}: {message}"
+                )));
+            }
             let (_, groups) = status::fetch(session, "", true).await?;
             let risk = restart_check::find_passing_risk(id, &groups);
             let lasting = restart_check::find_lasting_risk(id, &groups);

@@ -90,6 +90,10 @@ fn report_ports(
 
 /// ACLs are of use only where a Kafka listener authenticates its clients.
 fn check_authorization_mode(of: &Evidence) -> Option<Cause> {
+    // The mode is chosen when the cluster is formed.
+    if of.view.cluster_id.is_empty() {
+        return None;
+    }
     let mode = &of.security.authorization_mode;
     let mut ports = of.security.nodes.iter().flat_map(|node| &node.ports);
     (mode != "enforce" && ports.any(|port| port.kind == "kafka" && port.secured)).then(|| {
@@ -120,6 +124,7 @@ mod tests {
             taken_at: "2026-01-01T00:00:00Z".to_owned(),
             ..Evidence::default()
         };
+        evidence.view.cluster_id = "formed".to_owned();
         evidence.security.authorization_mode = mode.to_owned();
         evidence.security.nodes.push(NodeSecurity {
             ports: vec![port],

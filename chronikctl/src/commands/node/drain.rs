@@ -23,22 +23,15 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn drain(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let action = format!("drain node {}", args.node);
-    execute(session, args, "drain", &action).await
+    execute(session, args, "drain").await
 }
 
 pub(super) async fn undrain(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let action = format!("undrain node {} and rebalance replicas onto it", args.node);
-    execute(session, args, "fill", &action).await
+    execute(session, args, "fill").await
 }
 
 /// Submits the reassignments and the change of the drain mark as one request.
-async fn execute(
-    session: &Session,
-    args: &Args,
-    goal: &str,
-    action: &str,
-) -> Result<Report, Failure> {
+async fn execute(session: &Session, args: &Args, goal: &str) -> Result<Report, Failure> {
     let (_, wanted) = fetch(session, goal, Some(args.node)).await?;
     let drained = goal == "drain";
     let mut shares = wanted.nodes.iter();
@@ -64,10 +57,19 @@ async fn execute(
             }
         }
     }
+    let (action, needs_mark) = match (drained, is_marked) {
+        (true, _) => (format!("drain node {}", args.node), !is_done),
+        (false, false) => (
+            format!("undrain node {} and rebalance replicas onto it", args.node),
+            true,
+        ),
+        // It is not drained, like every new node.
+        (false, true) => (format!("rebalance replicas onto node {}", args.node), false),
+    };
     let request = Request {
         wanted,
-        mark: (!is_done).then_some(mark),
+        mark: needs_mark.then_some(mark),
         throttle: args.speed.limit(),
     };
-    execute::run(session, request, action, &args.max_wait, &args.consent).await
+    execute::run(session, request, &action, &args.max_wait, &args.consent).await
 }

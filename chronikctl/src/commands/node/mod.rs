@@ -42,7 +42,7 @@ pub(crate) enum Node {
         after_help = "Examples:\n  chronikctl node undrain 4 --yes"
     )]
     Undrain(drain::Args),
-    /// Checks whether a node is safe to stop; exits 11 if a partition would become unavailable
+    /// Checks whether a node is safe to stop; exits 11 if a partition would become unavailable, or the node has refused its TLS files
     #[command(
         after_help = "Examples:\n  chronikctl node restart-check 3\n  chronikctl node restart-check 3 && ssh node3 systemctl restart chronik"
     )]

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use chronik_admin::Code;
 use chronik_admin::v1::{ClusterView, RaftGroup, RaftStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::list;
 use crate::commands::raft::{leader, status};
+use crate::commands::security;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Table, Tone, plural};
 use crate::session::Session;
@@ -30,7 +32,7 @@ pub(crate) struct RestartCheck {
 
 #[derive(Debug, PartialEq, Eq, Serialize, JsonSchema)]
 struct Reason {
-    /// WOULD_LOSE_QUORUM, LAST_REPLICA or LEADERLESS.
+    /// WOULD_LOSE_QUORUM, LAST_REPLICA, LEADERLESS or RELOAD_FAILED.
     check: &'static str,
     count: u64,
     /// Description of the first case.
@@ -42,13 +44,47 @@ struct Reason {
 }
 
 const MAX_EXAMPLES: usize = 5;
+pub(crate) const RELOAD_FAILED: &str = "RELOAD_FAILED";
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (_, view) = list::view(session).await?;
     list::find(&view, args.node)?;
     let (_, groups) = status::fetch(session, "", true).await?;
-    let checked = check(args.node, &view, &groups);
+    let mut checked = check(args.node, &view, &groups);
+    if let Some(message) = fetch_refused_files(session).await?.remove(&args.node) {
+        checked.safe = false;
+        checked.reasons.push(Reason {
+            check: RELOAD_FAILED,
+            count: 0,
+            message,
+            groups: Vec::new(),
+            next: "chronikctl cert reload".to_owned(),
+        });
+    }
     Ok(render(&view.cluster_id, &checked))
+}
+
+/// Returns a message for each node that runs on its previous TLS files, because it has refused those on its disk.
+pub(crate) async fn fetch_refused_files(
+    session: &Session,
+) -> Result<BTreeMap<u64, String>, Failure> {
+    let nodes = match security::status::fetch(session).await {
+        Ok((_, status)) => status.nodes,
+        // A version without this method has no TLS either.
+        Err(failure) if matches!(failure.error.code, Code::InvalidArgument | Code::NotFound) => {
+            Vec::new()
+        }
+        Err(failure) => return Err(failure),
+    };
+    let refused = nodes.into_iter().filter_map(|node| {
+        let id = node.node_id;
+        let error = node.ports.into_iter().find_map(|port| port.reload_error)?;
+        Some((
+            id,
+            format!("node {id} would not start again with its TLS files: {error}"),
+        ))
+    });
+    Ok(refused.collect())
 }
 
 /// Returns the name and message of a failed check that waiting cannot resolve.
@@ -165,7 +201,7 @@ fn render(cluster_id: &str, checked: &RestartCheck) -> Report {
     for reason in &checked.reasons {
         table.row(vec![
             Cell::toned(Tone::Bad, reason.check),
-            reason.count.into(),
+            Cell::maybe((reason.count > 0).then_some(reason.count)),
             reason.message.as_str().into(),
             reason.groups.join(", ").into(),
             reason.next.as_str().into(),

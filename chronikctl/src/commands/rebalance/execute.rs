@@ -133,7 +133,7 @@ async fn verify_mark(
         ),
         (false, false) => (
             Tone::Good,
-            format!("node {node} is not drained and has {holds} replicas"),
+            format!("node {node} is no longer drained and has {holds} replicas"),
         ),
         _ => (
             Tone::Bad,

@@ -6,7 +6,7 @@ mod change;
 mod mode;
 pub(crate) mod quota;
 pub(crate) mod role;
-mod status;
+pub(crate) mod status;
 pub(crate) mod token;
 pub(crate) mod user;
 pub(crate) mod whoami;

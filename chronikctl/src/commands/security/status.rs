@@ -109,7 +109,7 @@ fn port_row(node_id: u64, port: &PortSecurity) -> Vec<Cell> {
     ]
 }
 
-pub(super) async fn fetch(session: &Session) -> Result<(Client, SecurityStatus), Failure> {
+pub(crate) async fn fetch(session: &Session) -> Result<(Client, SecurityStatus), Failure> {
     let query = |client: Client| async move {
         client
             .with_timeout(client.security().status(SecurityStatusRequest {}))

@@ -60,7 +60,7 @@ fn explain_certificate(error: &CertificateError) -> String {
     use CertificateError::*;
     match error {
         UnknownIssuer | BadSignature => {
-            "is from an unknown CA; add the CA that issued it to this side's CA file".to_owned()
+            "is from an unknown CA; add the CA that issued it to this side's CA file, or issue it again from the cluster's CA".to_owned()
         }
         ExpiredContext { not_after, .. } => format!("expired at {}; renew it", format_time(not_after.as_secs())),
         NotValidYetContext { not_before, .. } => {
