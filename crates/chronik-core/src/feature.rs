@@ -23,11 +23,12 @@ impl FeatureLevel {
     pub const V1: FeatureLevel = FeatureLevel(1);
     pub const V2: FeatureLevel = FeatureLevel(2);
     pub const V3: FeatureLevel = FeatureLevel(3);
+    pub const V4: FeatureLevel = FeatureLevel(4);
 
     /// The highest level that this program supports, at which new clusters begin.
     pub fn newest() -> FeatureLevel {
         let cap = FeatureFaults::installed().max_level;
-        cap.map_or(FeatureLevel::V3, FeatureLevel)
+        cap.map_or(FeatureLevel::V4, FeatureLevel)
     }
 
     /// Reads a level, and rejects one that this program does not support.
@@ -151,6 +152,7 @@ features! {
     Recovery V2 "recovering from the loss of a majority",
     Security V3 "managing users, API tokens, ACLs, roles and quotas",
     NamedListeners V3 "advertising named Kafka listeners",
+    ColdFiles V4 "moving old records from the WAL to cold files, and compacting them",
 }
 
 /// A feature was used before the cluster reached its level.
@@ -207,6 +209,7 @@ mod tests {
             (FeatureLevel::V1, "02 11", ""),
             (FeatureLevel::V2, "02 40 0200", ""),
             (FeatureLevel::V3, "02 40 0300", "00 00 00000000"),
+            (FeatureLevel::V4, "02 40 0400", "00 00 00000000"),
         ] {
             let bytes = bootstrap(level).encode();
             assert_eq!(
@@ -247,7 +250,7 @@ mod tests {
 
     #[test]
     fn a_catalog_keeps_its_level_and_an_unsupported_level_is_rejected() {
-        for level in [FeatureLevel::V1, FeatureLevel::V2, FeatureLevel::newest()] {
+        for level in (1..=FeatureLevel::newest().0).map(FeatureLevel) {
             let catalog = catalog_at(level);
             assert_eq!(catalog.feature_level, level);
             assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));
