@@ -337,6 +337,7 @@ fn view_to_proto(node: NodeId, view: &GroupView) -> RaftView {
         outgoing: nodes(&view.outgoing),
         progress: progress.collect(),
         damage: view.damage.as_ref().map(ToString::to_string),
+        damaged_ranges: Vec::new(),
     }
 }
 
