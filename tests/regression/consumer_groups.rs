@@ -14,11 +14,13 @@ use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 
-use crate::support::Broker;
+use crate::support::{Broker, drive, python};
 use crate::wire::Wire;
 
 const TOPIC: &str = "work";
 const GROUP: &str = "workers";
+/// A group that commits once. Its records are in the same partition as those of `GROUP`.
+const STALLED: &str = "stalled-18";
 const PARTITIONS: i32 = 100;
 /// Enough commits of all partitions that the coordinator keeps its state instead of their records.
 const COMMITS: i64 = 800;
@@ -52,8 +54,17 @@ fn a_coordinator_crash_causes_no_rebalance() {
 fn the_offsets_log_is_bounded_and_keeps_committed_offsets() {
     let mut broker = Broker::start();
     let mut wire = prepared(&broker);
+    let member = join(&mut wire);
+    assert_eq!(sync(&mut wire, &member), "everything");
+    assert_eq!(commit_to(&mut wire, STALLED, "", -1, 7), NO_ERROR);
+    let before = monitor(&broker);
+    assert!(
+        before.contains(&format!("offset {STALLED} {TOPIC} 99: 7 ")),
+        "{before}"
+    );
+    assert!(before.contains(&format!("group {GROUP}: 1 ")), "{before}");
     for offset in 0..COMMITS {
-        assert_eq!(commit(&mut wire, "", -1, offset), NO_ERROR);
+        assert_eq!(commit(&mut wire, &member, 1, offset), NO_ERROR);
     }
     let trimmed = || {
         let starts =
@@ -61,12 +72,23 @@ fn the_offsets_log_is_bounded_and_keeps_committed_offsets() {
         starts.max().filter(|start| *start > 0)
     };
     wait::until("records of commits to be let go", TRIM_BOUND, trimmed).unwrap();
+    let after = monitor(&broker);
+    for line in before.lines() {
+        assert!(after.contains(line), "`{line}` is missing in:\n{after}");
+    }
+    let latest = format!("offset {GROUP} {TOPIC} 0: {} ", COMMITS - 1);
+    assert!(after.contains(&latest), "{after}");
     for _ in 0..2 {
         broker.kill_and_restart();
         wire = Wire::connect(&broker);
         assert_eq!(fetch(&mut wire), vec![COMMITS - 1; PARTITIONS as usize]);
     }
     broker.finish();
+}
+
+/// Returns the newest record of each key, as read by a lag monitor from the start of `__consumer_offsets`.
+fn monitor(broker: &Broker) -> String {
+    drive("monitor", python("lag_monitor.py").arg(broker.bootstrap()))
 }
 
 fn prepared(broker: &Broker) -> Wire {
@@ -127,8 +149,12 @@ fn heartbeat(wire: &mut Wire, member: &str, generation: i32) -> i16 {
     wire.call(3, &request).error_code
 }
 
-/// Commits the same offset for every partition; returns the first error.
 fn commit(wire: &mut Wire, member: &str, generation: i32, offset: i64) -> i16 {
+    commit_to(wire, GROUP, member, generation, offset)
+}
+
+/// Commits the same offset for every partition; returns the first error.
+fn commit_to(wire: &mut Wire, group: &str, member: &str, generation: i32, offset: i64) -> i16 {
     let partition = |index| {
         OffsetCommitRequestPartition::default()
             .with_partition_index(index)
@@ -138,7 +164,7 @@ fn commit(wire: &mut Wire, member: &str, generation: i32, offset: i64) -> i16 {
         .with_name(TopicName(text(TOPIC)))
         .with_partitions((0..PARTITIONS).map(partition).collect());
     let request = OffsetCommitRequest::default()
-        .with_group_id(group())
+        .with_group_id(GroupId(text(group)))
         .with_member_id(text(member))
         .with_generation_id_or_member_epoch(generation)
         .with_topics(vec![topic]);

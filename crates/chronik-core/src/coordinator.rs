@@ -10,7 +10,7 @@ use bytes::Bytes;
 pub trait StateMachine: Send + Sized + 'static {
     type Config: Clone + Send;
     /// The durable state, rebuilt from a snapshot and the records after it.
-    type Image: Default + Send;
+    type Image: Default + PartialEq + Send;
     type Request: Send;
     type Reply: Send;
 
@@ -35,6 +35,9 @@ pub trait StateMachine: Send + Sized + 'static {
 
     /// Encodes the state whose appends have completed.
     fn snapshot(&self) -> Bytes;
+
+    /// Returns the same state as the newest record of each key, with the time at which it was first written.
+    fn live_records(&self) -> impl Iterator<Item = (i64, RawRecord)>;
 
     /// The number of keys with durable state.
     fn key_count(&self) -> usize;

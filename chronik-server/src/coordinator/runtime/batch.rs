@@ -16,10 +16,11 @@ pub(super) enum DecodeError {
 
 type KeyAndValue<'a> = (&'a [u8], Option<&'a [u8]>);
 
-pub(super) fn encode(records: &[RawRecord], now_ms: i64) -> BytesMut {
+/// Encodes records with their timestamps.
+pub(super) fn encode(records: &[(i64, RawRecord)]) -> BytesMut {
     let mut builder = BatchBuilder::default();
-    for record in records {
-        builder.push(now_ms, Some(&record.key), record.value.as_deref(), &[]);
+    for (at_ms, record) in records {
+        builder.push(*at_ms, Some(&record.key), record.value.as_deref(), &[]);
     }
     Bytes::from(builder.build()).into()
 }

@@ -263,8 +263,6 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         if let Err(StaleImage) = partition.on_append_result(now_ms, result.batch, result.outcome) {
             // The next request or leader change loads it again.
             self.unload(result.group);
-        } else if let Some(serving) = partition.serving() {
-            serving.snapshot_if_due(self.broker.offsets(), self.options.snapshot_after_bytes);
         }
     }
 
@@ -283,6 +281,13 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
             // A batch that is rejected immediately lets the state machine request more writes.
             while serving.has_writes() {
                 serving.write(now_ms, &mut appends, &mut in_flight);
+            }
+            if serving.is_snapshot_due(self.options.snapshot_after_bytes) {
+                serving.begin_snapshot(now_ms, &mut appends, &mut in_flight);
+            }
+            if let Some((group, epoch, offset, state)) = serving.take_snapshot(now_ms) {
+                let offsets = self.broker.offsets();
+                offsets.save_snapshot(group, epoch, offset, state);
             }
         }
         self.broker.append(appends);

@@ -22,6 +22,10 @@ const ATTEMPTS: usize = 3;
 pub(super) struct Loaded<M: StateMachine> {
     pub(super) image: M::Image,
     pub(super) next_offset: i64,
+    pub(super) snapshot_bytes: u64,
+    pub(super) bytes_since_snapshot: u64,
+    /// Some keys are only in the snapshot: it was restored from a backup, or taken by an older version.
+    pub(super) lacks_records: bool,
 }
 
 /// Why a partition cannot serve yet.
@@ -132,15 +136,23 @@ impl Loader<'_> {
         let mut loaded = Loaded {
             image,
             next_offset: snapshot.offset,
+            snapshot_bytes: snapshot
+                .state
+                .as_ref()
+                .map_or(0, |state| state.len() as u64),
+            bytes_since_snapshot: 0,
+            lacks_records: false,
         };
+        let mut from_records = M::Image::default();
         loop {
             let offset = loaded.next_offset;
             let fetched = self.fetch(offset).await?;
             if offset >= fetched.bounds.high_watermark {
+                loaded.lacks_records = from_records != loaded.image;
                 return Ok(loaded);
             }
             for bytes in &fetched.batches {
-                self.replay(&mut loaded, bytes);
+                self.replay(&mut loaded, &mut from_records, bytes);
             }
             if loaded.next_offset == offset {
                 return Err(LoadError::Stuck(offset));
@@ -171,18 +183,25 @@ impl Loader<'_> {
     }
 
     /// What cannot be decoded was not written by the coordinator, and is skipped.
-    fn replay<M: StateMachine>(&self, loaded: &mut Loaded<M>, bytes: &[u8]) {
+    fn replay<M: StateMachine>(
+        &self,
+        loaded: &mut Loaded<M>,
+        from_records: &mut M::Image,
+        bytes: &[u8],
+    ) {
         let name = || topic::partition_name(self.broker, self.topic, self.group);
         for (header, batch) in chronik_records::batch::each(bytes).map_while(Result::ok) {
             if header.next_offset() <= loaded.next_offset {
                 continue;
             }
             loaded.next_offset = header.next_offset();
+            loaded.bytes_since_snapshot += batch.len() as u64;
             let offset = header.base_offset;
             let records = batch::decode(&header, batch).inspect_err(|error| {
                 warn!(partition = name(), offset, %error, "cannot decode a batch of coordinator state; skipping it");
             });
             for (key, value) in records.unwrap_or_default() {
+                _ = M::replay(from_records, key, value);
                 if let Err(error) = M::replay(&mut loaded.image, key, value) {
                     warn!(partition = name(), offset, %error, "cannot decode a record of coordinator state; skipping it");
                 }

@@ -4,6 +4,9 @@
 //! A [`RuntimeHandle`] sends requests, and one [`CoordinatorRuntime`] task serves them. The state machines' records
 //! take the normal produce path. A partition is loaded from its snapshot and the records after it before it serves, and
 //! is unloaded as soon as its leader epoch ends.
+//!
+//! A snapshot trims the records that it covers. The live ones among them are first appended again, so that a client
+//! that reads the topic from its start finds the newest record of every key.
 
 mod batch;
 mod event_loop;

@@ -1,7 +1,8 @@
 //! One partition of an internal topic that this node leads: first it loads, then it serves.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 
+use bytes::Bytes;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::coordinator::{
     Action, AppendError, Event, RawRecord, StateMachine, Ticket, Token,
@@ -12,12 +13,14 @@ use tokio::sync::oneshot;
 
 use super::load::Loaded;
 use super::{RuntimeError, batch};
-use crate::broker::{self, Acks, Appended, Appends, Offsets, PendingAppend};
+use crate::broker::{self, Acks, Appended, Appends, PendingAppend};
 
 /// Maximum number of requests that wait while a partition loads.
 const WAITING_MAX: usize = 1_024;
 /// Maximum size up to which separate writes are merged into one batch.
 const BATCH_BYTES_MAX: usize = 1 << 20;
+/// Delay between a snapshot and its trim, so that a client that follows the topic has read the records by then.
+pub(super) const TRIM_DELAY_MS: u64 = 2_000;
 
 type ReplySender<M> = oneshot::Sender<Result<<M as StateMachine>::Reply, RuntimeError>>;
 
@@ -54,15 +57,28 @@ pub(super) struct Serving<M: StateMachine> {
     batches: u64,
     /// The first offset that the image does not cover.
     next_offset: i64,
+    /// Bytes that the state machine has written; records that a snapshot appends again do not count.
     bytes_since_snapshot: u64,
     snapshot_bytes: u64,
+    lacks_records: bool,
+    snapshot: Option<PendingSnapshot>,
+}
+
+/// A snapshot that is saved once the log has a record of every key at or after `offset`.
+struct PendingSnapshot {
+    offset: i64,
+    state: Bytes,
+    /// The batches up to this one hold those records.
+    last_batch: u64,
+    save_at_ms: u64,
 }
 
 /// One batch, the state machine's writes in it, and its outcome.
 struct SubmittedBatch {
     batch: u64,
     tokens: Vec<Token>,
-    records: usize,
+    /// The key of each record.
+    keys: Vec<Bytes>,
     bytes: usize,
     outcome: Option<Result<Appended, AppendError>>,
 }
@@ -121,8 +137,10 @@ impl<M: StateMachine> Partition<M> {
             submitted: VecDeque::new(),
             batches: 0,
             next_offset: loaded.next_offset,
-            bytes_since_snapshot: 0,
-            snapshot_bytes: 0,
+            bytes_since_snapshot: loaded.bytes_since_snapshot,
+            snapshot_bytes: loaded.snapshot_bytes,
+            lacks_records: loaded.lacks_records,
+            snapshot: None,
         };
         let before = std::mem::replace(&mut self.stage, Stage::Serving(Box::new(serving)));
         if let Stage::Loading { waiting } = before {
@@ -196,7 +214,8 @@ impl<M: StateMachine> Serving<M> {
     }
 
     pub(super) fn next_deadline_ms(&self) -> u64 {
-        self.machine.next_deadline_ms()
+        let save_at_ms = self.save_at_ms().unwrap_or(u64::MAX);
+        self.machine.next_deadline_ms().min(save_at_ms)
     }
 
     pub(super) fn tick_if_due(&mut self, now_ms: u64) {
@@ -226,8 +245,14 @@ impl<M: StateMachine> Serving<M> {
         {
             let submitted = self.submitted.pop_front().expect("the queue is not empty");
             if let Ok(appended) = outcome {
-                self.next_offset = appended.base_offset + submitted.records as i64;
-                self.bytes_since_snapshot += submitted.bytes as u64;
+                self.next_offset = appended.base_offset + submitted.keys.len() as i64;
+                if !submitted.tokens.is_empty() {
+                    self.bytes_since_snapshot += submitted.bytes as u64;
+                }
+            } else {
+                // The trim would remove the only records of the keys in this batch.
+                self.snapshot
+                    .take_if(|snapshot| submitted.batch <= snapshot.last_batch);
             }
             for token in submitted.tokens {
                 self.step(
@@ -248,8 +273,7 @@ impl<M: StateMachine> Serving<M> {
         appends: &mut Appends,
         in_flight: &mut Vec<InFlightBatch>,
     ) {
-        let (group, epoch) = (self.group, self.epoch);
-        appends.expect_epoch(epoch);
+        let timestamp = i64::try_from(now_ms).unwrap_or(i64::MAX);
         let mut writes = std::mem::take(&mut self.to_write).into_iter().peekable();
         while let Some((token, mut records)) = writes.next() {
             let mut tokens = vec![token];
@@ -261,49 +285,107 @@ impl<M: StateMachine> Serving<M> {
                 tokens.push(token);
                 records.extend(more);
             }
-            let encoded = batch::encode(&records, i64::try_from(now_ms).unwrap_or(i64::MAX));
-            let header = BatchHeader::read(&encoded).expect("the batch was just encoded");
-            self.batches += 1;
-            let (batch, bytes) = (self.batches, encoded.len());
-            self.submitted.push_back(SubmittedBatch {
-                batch,
-                tokens,
-                records: records.len(),
-                bytes,
-                outcome: None,
-            });
-            // This still means a majority has it. Requiring more would block the coordinator as soon as one
-            // replica is down.
-            let acks = Acks::All { min_replicas: 1 };
-            match appends.push(
-                group,
-                &self.config,
-                header,
-                encoded,
-                acks,
-                header.max_timestamp,
-            ) {
-                Ok(pending) => in_flight.push(InFlightBatch {
-                    group,
-                    epoch,
-                    batch,
-                    pending,
-                }),
-                Err(error) => self.on_append_result(now_ms, batch, Err(append_error(&error))),
-            }
+            let records = records.into_iter().map(|record| (timestamp, record));
+            self.submit_batch(now_ms, tokens, records.collect(), appends, in_flight);
         }
     }
 
-    /// Takes a state snapshot once enough was written since the last one, so that the records it covers can be deleted.
-    /// Large states are snapshotted less often, so that snapshot writes stay a fraction of client writes.
-    pub(super) fn snapshot_if_due(&mut self, offsets: &Offsets, after_bytes: u64) {
-        if self.bytes_since_snapshot < after_bytes.max(self.snapshot_bytes.saturating_mul(4)) {
-            return;
+    /// A snapshot is due once enough was written since the last one. Large states are snapshotted less often, so that
+    /// snapshots and their records stay a fraction of client writes.
+    pub(super) fn is_snapshot_due(&self, after_bytes: u64) -> bool {
+        let due_bytes = after_bytes.max(self.snapshot_bytes.saturating_mul(4));
+        self.snapshot.is_none() && (self.lacks_records || self.bytes_since_snapshot >= due_bytes)
+    }
+
+    /// Takes a snapshot, and appends again the live records that it will trim. All writes must have been submitted.
+    pub(super) fn begin_snapshot(
+        &mut self,
+        now_ms: u64,
+        appends: &mut Appends,
+        in_flight: &mut Vec<InFlightBatch>,
+    ) {
+        // These keys have a newer record in flight, which the image's older one must not follow.
+        let changing: HashSet<&Bytes> = self
+            .submitted
+            .iter()
+            .flat_map(|batch| &batch.keys)
+            .collect();
+        let (mut batches, mut bytes) = (Vec::<Vec<_>>::new(), 0);
+        let live = self.machine.live_records();
+        for (at_ms, record) in live.filter(|(_, record)| !changing.contains(&record.key)) {
+            let size = payload_bytes(std::slice::from_ref(&record));
+            bytes += size;
+            match batches.last_mut() {
+                Some(batch) if bytes <= BATCH_BYTES_MAX => batch.push((at_ms, record)),
+                _ => {
+                    batches.push(vec![(at_ms, record)]);
+                    bytes = size;
+                }
+            }
         }
         let state = self.machine.snapshot();
         self.snapshot_bytes = state.len() as u64;
         self.bytes_since_snapshot = 0;
-        offsets.save_snapshot(self.group, self.epoch, self.next_offset, state);
+        self.lacks_records = false;
+        self.snapshot = Some(PendingSnapshot {
+            offset: self.next_offset,
+            state,
+            last_batch: self.batches + batches.len() as u64,
+            save_at_ms: now_ms.saturating_add(TRIM_DELAY_MS),
+        });
+        for records in batches {
+            self.submit_batch(now_ms, Vec::new(), records, appends, in_flight);
+        }
+    }
+
+    /// Returns the Raft group, the epoch, the offset and the state of a snapshot that may be saved now.
+    pub(super) fn take_snapshot(&mut self, now_ms: u64) -> Option<(GroupUid, i32, i64, Bytes)> {
+        let is_ready = self.save_at_ms().is_some_and(|at_ms| at_ms <= now_ms);
+        let snapshot = self.snapshot.take_if(|_| is_ready)?;
+        Some((self.group, self.epoch, snapshot.offset, snapshot.state))
+    }
+
+    /// When the pending snapshot may be saved; unknown until its records are committed.
+    fn save_at_ms(&self) -> Option<u64> {
+        let snapshot = self.snapshot.as_ref()?;
+        let oldest = self.submitted.front();
+        let is_committed = oldest.is_none_or(|oldest| oldest.batch > snapshot.last_batch);
+        is_committed.then_some(snapshot.save_at_ms)
+    }
+
+    fn submit_batch(
+        &mut self,
+        now_ms: u64,
+        tokens: Vec<Token>,
+        records: Vec<(i64, RawRecord)>,
+        appends: &mut Appends,
+        in_flight: &mut Vec<InFlightBatch>,
+    ) {
+        let (group, epoch) = (self.group, self.epoch);
+        let encoded = batch::encode(&records);
+        let header = BatchHeader::read(&encoded).expect("the batch was just encoded");
+        self.batches += 1;
+        let batch = self.batches;
+        self.submitted.push_back(SubmittedBatch {
+            batch,
+            tokens,
+            keys: records.into_iter().map(|(_, record)| record.key).collect(),
+            bytes: encoded.len(),
+            outcome: None,
+        });
+        // This still means a majority has it. Requiring more would block the coordinator as soon as one replica is down.
+        let acks = Acks::All { min_replicas: 1 };
+        let timestamp = i64::try_from(now_ms).unwrap_or(i64::MAX);
+        appends.expect_epoch(epoch);
+        match appends.push(group, &self.config, header, encoded, acks, timestamp) {
+            Ok(pending) => in_flight.push(InFlightBatch {
+                group,
+                epoch,
+                batch,
+                pending,
+            }),
+            Err(error) => self.on_append_result(now_ms, batch, Err(append_error(&error))),
+        }
     }
 
     pub(super) fn has_writes(&self) -> bool {

@@ -1,6 +1,6 @@
 //! Batches survive a round trip, groups find the partition that Kafka would give them, and a stale image is not used.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::consumer_group::message::{
@@ -14,9 +14,9 @@ use proptest::prelude::*;
 use tokio::sync::oneshot;
 
 use super::load::Loaded;
-use super::partition::{Partition, PendingRequest, StaleImage};
+use super::partition::{Partition, PendingRequest, StaleImage, TRIM_DELAY_MS};
 use super::{RuntimeError, batch, topic};
-use crate::broker::{AppendError, Appends};
+use crate::broker::{AppendError, Appended, Appends};
 
 fn blob() -> impl Strategy<Value = Bytes> {
     prop::collection::vec(any::<u8>(), 0..200).prop_map(Bytes::from)
@@ -26,10 +26,15 @@ fn record() -> impl Strategy<Value = RawRecord> {
     (blob(), prop::option::of(blob())).prop_map(|(key, value)| RawRecord { key, value })
 }
 
+fn encode(records: &[RawRecord], now_ms: i64) -> BytesMut {
+    let timed = records.iter().map(|record| (now_ms, record.clone()));
+    batch::encode(&timed.collect::<Vec<_>>())
+}
+
 proptest! {
     #[test]
     fn a_batch_survives_the_round_trip(records in prop::collection::vec(record(), 1..30), now_ms in 0..i64::MAX) {
-        let encoded = batch::encode(&records, now_ms);
+        let encoded = encode(&records, now_ms);
         let header = BatchHeader::check(&encoded).unwrap();
         prop_assert_eq!(header.max_timestamp, now_ms);
         let decoded = batch::decode(&header, &encoded).unwrap();
@@ -39,7 +44,7 @@ proptest! {
 
     #[test]
     fn damaged_records_do_not_panic(records in prop::collection::vec(record(), 1..5), at in any::<prop::sample::Index>(), with in any::<u8>()) {
-        let mut encoded = batch::encode(&records, 0);
+        let mut encoded = encode(&records, 0);
         let at = 57 + at.index(encoded.len() - 57);
         encoded[at] = with;
         let header = BatchHeader::read(&encoded).unwrap();
@@ -83,10 +88,21 @@ fn committing() -> (
     let loaded = Loaded {
         image: Image::default(),
         next_offset: 0,
+        snapshot_bytes: 0,
+        bytes_since_snapshot: 0,
+        lacks_records: false,
     };
     let group = GroupUid::FIRST_PARTITION;
     let mut partition = Partition::loading(group, EPOCH);
     partition.activate(0, Config::default(), LogConfig::of(&topic, 1), loaded);
+    let (appends, response) = commit(&mut partition, "billing");
+    (partition, appends, response)
+}
+
+fn commit(
+    partition: &mut Partition<Coordinator>,
+    group: &str,
+) -> (Appends, oneshot::Receiver<Result<Reply, RuntimeError>>) {
     let offset = CommittedPartition {
         partition: 0,
         offset: 5,
@@ -94,7 +110,7 @@ fn committing() -> (
         metadata: String::new(),
     };
     let request = Request::CommitOffsets(CommitRequest {
-        group: "billing".to_owned(),
+        group: group.to_owned(),
         member: MemberRef::default(),
         generation: -1,
         retention_ms: None,
@@ -108,7 +124,7 @@ fn committing() -> (
     let mut appends = Appends::default();
     let serving = partition.serving().unwrap();
     serving.write(0, &mut appends, &mut Vec::new());
-    (partition, appends, response)
+    (appends, response)
 }
 
 #[test]
@@ -146,4 +162,57 @@ fn an_append_of_unknown_outcome_forces_a_reload_and_a_rejected_one_does_not() {
         response.try_recv(),
         failed(GroupError::CoordinatorNotAvailable)
     );
+}
+
+/// "billing" and "audit" have committed in batches 1 and 2, and "audit" commits again in batch 3. Then a snapshot
+/// begins, whose records are returned as batch 4.
+fn snapshotting() -> (Partition<Coordinator>, Appends) {
+    let (mut partition, _, _) = committing();
+    _ = commit(&mut partition, "audit");
+    _ = commit(&mut partition, "audit");
+    complete(&mut partition, 1);
+    complete(&mut partition, 2);
+    let mut appends = Appends::default();
+    let serving = partition.serving().unwrap();
+    assert!(serving.is_snapshot_due(1));
+    serving.begin_snapshot(9, &mut appends, &mut Vec::new());
+    (partition, appends)
+}
+
+/// Each batch of these tests has one record.
+fn complete(partition: &mut Partition<Coordinator>, batch: u64) {
+    let appended = Appended {
+        base_offset: batch as i64 - 1,
+        log_start_offset: 0,
+    };
+    assert_eq!(partition.on_append_result(0, batch, Ok(appended)), Ok(()));
+}
+
+fn trimmed_below(partition: &mut Partition<Coordinator>) -> Option<i64> {
+    let serving = partition.serving().unwrap();
+    let (_, _, offset, _) = serving.take_snapshot(9 + TRIM_DELAY_MS)?;
+    Some(offset)
+}
+
+#[test]
+fn a_snapshot_appends_the_live_records_again_except_those_with_a_newer_one_in_flight() {
+    let (mut partition, appends) = snapshotting();
+    let (again, first) = (appends.into_batches(), committing().1.into_batches());
+    assert_eq!(again.len(), 1);
+    assert_eq!(again[0].batch, first[0].batch, "also the timestamp");
+    complete(&mut partition, 3);
+    assert_eq!(trimmed_below(&mut partition), None);
+    complete(&mut partition, 4);
+    assert_eq!(trimmed_below(&mut partition), Some(2));
+}
+
+#[test]
+fn nothing_is_trimmed_if_a_record_that_the_snapshot_relies_on_is_rejected() {
+    for (rejected, appended) in [(3, 4), (4, 3)] {
+        let (mut partition, _) = snapshotting();
+        let overloaded = Err(AppendError::Overloaded);
+        assert_eq!(partition.on_append_result(0, rejected, overloaded), Ok(()));
+        complete(&mut partition, appended);
+        assert_eq!(trimmed_below(&mut partition), None);
+    }
 }

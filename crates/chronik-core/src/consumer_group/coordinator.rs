@@ -13,7 +13,7 @@ use super::image::Image;
 use super::message::{Reply, Request};
 use super::records::Record;
 use super::{commit, delete, describe, expire, fetch, heartbeat, join, leave, sync};
-use crate::coordinator::{self, AppendError, StateMachine, Ticket, Token};
+use crate::coordinator::{self, AppendError, RawRecord, StateMachine, Ticket, Token};
 
 /// The settings of a coordinator; Kafka's defaults unless a comment says why not.
 #[derive(Clone, Debug)]
@@ -129,6 +129,11 @@ impl StateMachine for Coordinator {
 
     fn snapshot(&self) -> Bytes {
         self.image.snapshot()
+    }
+
+    fn live_records(&self) -> impl Iterator<Item = (i64, RawRecord)> {
+        let records = self.image.records();
+        records.map(|record| (record.timestamp_ms().unwrap_or(0), record.encode()))
     }
 
     fn key_count(&self) -> usize {

@@ -106,7 +106,7 @@ impl Image {
         Ok(image)
     }
 
-    fn records(&self) -> impl Iterator<Item = Record> {
+    pub(super) fn records(&self) -> impl Iterator<Item = Record> {
         self.groups.iter().flat_map(|(group, image)| {
             let metadata = image.metadata.clone().map(|value| Record::Group {
                 group: group.clone(),

@@ -94,6 +94,15 @@ impl Record {
         }
     }
 
+    /// The time of the commit, or of the group's change of state; a tombstone has none.
+    pub(super) fn timestamp_ms(&self) -> Option<i64> {
+        let timestamp_ms = match self {
+            Record::Offset { value, .. } => value.as_ref()?.committed_at_ms,
+            Record::Group { value, .. } => value.as_ref()?.state_since_ms,
+        };
+        (timestamp_ms >= 0).then_some(timestamp_ms)
+    }
+
     pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Record, RecordError> {
         match codec::read_key(key)? {
             codec::Key::Offset(key) => Ok(Record::Offset {
