@@ -117,6 +117,7 @@ def main():
     group_value = struct.pack(">hh", 3, 8) + b"consumer" + struct.pack(">ihhqi", 1, -1, -1, 0, 0x7FFFFFFF)
     save("consumer_offsets_record", "group_with_many_members", bytes([len(group_key)]) + group_key + group_value)
     save("wal_segment", "zeros", bytes(8192))
+    save("cold_file", "entry-and-gap", bytes([3, 5, 0, 2, 0, 1, 120, 1, 3, 3]))
     security()
 
 

@@ -42,6 +42,8 @@ faults! {
     CommitAckedEarly "commit-acked-early" "a group's offsets are acknowledged before they are in the log",
     NoGenerationFencing "no-generation-fencing" "a member that was removed from its consumer group may still commit offsets",
     BatchSkippedAtRoll "batch-skipped-at-roll" "a read that continues in the next segment skips a batch",
+    BlockSkippedAtFileEnd "block-skipped-at-file-end" "a fetch skips the last block of a cold file",
+    ChecksumNotChecked "checksum-not-checked" "a block of a cold file is served without checking its checksum",
     FullDiskAcked "full-disk-acked" "writes are acknowledged although the disk is full",
     SyncErrorIgnored "sync-error-ignored" "disk errors are ignored",
     NotLeaderAfterPropose "not-leader-after-propose" "a leader that steps down rejects batches that the next leader may still commit",

@@ -2,11 +2,13 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use memmap2::MmapMut;
 use rustix::fs::{Advice, FallocateFlags, OFlags};
 
@@ -104,7 +106,31 @@ pub(crate) fn open_read(path: &Path, direct: bool) -> io::Result<File> {
         .open(path)
 }
 
-fn create(path: &Path) -> io::Result<File> {
+/// A file for reads from the page cache.
+pub(crate) fn open_cached(path: &Path) -> io::Result<File> {
+    let file = open_read(path, false)?;
+    no_readahead(&file)?;
+    Ok(file)
+}
+
+/// Reads into memory that is not zeroed first.
+pub(crate) fn read_exact(file: &File, start: u64, len: usize) -> io::Result<Bytes> {
+    let mut bytes = Vec::with_capacity(len);
+    while bytes.len() < len {
+        let position = start + bytes.len() as u64;
+        match rustix::io::pread(file, rustix::buffer::spare_capacity(&mut bytes), position) {
+            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(_) | Err(rustix::io::Errno::INTR) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+    // The allocator may have given more than was asked for, and the read used it.
+    bytes.truncate(len);
+    Ok(Bytes::from(bytes))
+}
+
+/// Creates a file, or empties it.
+pub(crate) fn create(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true);
     retry_on_emfile(|| options.open(path))
@@ -164,6 +190,13 @@ pub(crate) fn no_readahead(file: &File) -> io::Result<()> {
     Ok(rustix::fs::fadvise(file, 0, None, Advice::Random)?)
 }
 
+/// Starts reading a range into the page cache. Only a hint: the read that follows reports any error.
+pub(crate) fn start_reading(file: &File, position: u64, len: u64) {
+    if let Some(len) = NonZeroU64::new(len) {
+        let _ = rustix::fs::fadvise(file, position, Some(len), Advice::WillNeed);
+    }
+}
+
 /// Free space on the file system of `directory`; unlimited if the file system does not report it.
 pub(crate) fn free_bytes(directory: &Path) -> u64 {
     match rustix::fs::statvfs(directory) {
@@ -198,6 +231,16 @@ pub(crate) fn random_salt() -> io::Result<u32> {
             rustix::rand::getrandom(&mut salt[filled..], rustix::rand::GetRandomFlags::empty())?;
     }
     Ok(u32::from_le_bytes(salt))
+}
+
+/// Returns how many bytes this thread has read: by system calls, and from disks.
+#[cfg(test)]
+pub(crate) fn thread_read_bytes() -> [u64; 2] {
+    let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    ["rchar: ", "read_bytes: "].map(|name| {
+        let value = counters.lines().find_map(|line| line.strip_prefix(name));
+        value.unwrap().parse().unwrap()
+    })
 }
 
 #[cfg(test)]

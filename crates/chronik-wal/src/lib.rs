@@ -29,6 +29,7 @@
 //! | `write` | the WAL thread, the only one that appends: frames, fsyncs, rolls; the manifest of live entries |
 //! | `read` | the owner's index, read plans, blocking reads, the block cache with prefetching, read sessions |
 //! | `maintenance` | the low-priority thread: preallocation, sealing, checkpoints, recycling, defragmentation, rewrites |
+//! | `cold` | files that hold the old entries of one group each: their format, writer, reader and caches |
 //! | `recovery` | rebuilding the manifest and the index from files; torn writes and damage |
 //!
 //! # What the owner must guarantee
@@ -51,6 +52,7 @@
 //! ones. Every file in `wal/` has a valid first page: a spare gets its header and an fsync before it is renamed into
 //! place.
 
+mod cold;
 mod error;
 mod event;
 mod format;
@@ -64,6 +66,8 @@ mod recovery;
 mod stats;
 mod write;
 
+#[doc(hidden)]
+pub use cold::fuzz_cold_file;
 pub use error::{Damage, OpenError, ReadError, RejectReason, Rejected, WalError};
 pub use event::{SegmentChange, WalEvent};
 pub use format::index_file::RowRange;

@@ -63,6 +63,21 @@ pub(crate) const SEGMENT_MAX_BYTES: u64 = 1 << 31;
 /// Size of a block cache window, within which adjacent entries are read together: one huge page.
 pub(crate) const WINDOW_BYTES: usize = 2 << 20;
 
+/// Maximum length of a block of a cold file, unless it has a single entry.
+pub(crate) const COLD_BLOCK_BYTES: usize = 256 << 10;
+
+/// A cold file with this many blocks is full.
+pub(crate) const COLD_FILE_BLOCKS: u16 = 256;
+
+/// A longer footer of a cold file is taken for damage.
+pub(crate) const COLD_FOOTER_MAX_BYTES: usize = 4 << 20;
+
+/// Memory for the block indexes of cold files: those of a thousand full ones.
+pub(crate) const COLD_INDEX_CACHE_BYTES: usize = 16 << 20;
+
+/// Memory for the blocks of cold files in which a read has stopped.
+pub(crate) const COLD_BLOCK_CACHE_BYTES: usize = 16 << 20;
+
 const _: () = assert!(READ_MAX_BYTES > READ_GAP_BYTES);
 // The longest read fits a window, wherever in its blocks it starts and ends.
 const _: () = assert!(WINDOW_BYTES >= READ_MAX_BYTES as usize + 2 * BLOCK_BYTES);

@@ -14,7 +14,7 @@ use crate::format::frame::{
     FRAME_HEADER_BYTES, RecordHeader, read_record, record_bytes, u32_at, u64_at,
 };
 use crate::format::index_file::{Directory, ROW_BYTES, decode_row, read_rows_start};
-use crate::io::{blocks_up, is_out_of_descriptors, no_readahead, open_read};
+use crate::io::{blocks_up, is_out_of_descriptors, open_cached, open_read};
 use crate::limits::{BLOCK_BYTES, SORTED_BIT};
 use crate::maintenance::jobs::Jobs;
 use crate::read::open_files::{FileKind, OpenFiles};
@@ -230,13 +230,6 @@ impl Drop for Segment {
             self.maintenance.free(std::mem::take(&mut self.path));
         }
     }
-}
-
-/// A file for reads from the page cache.
-fn open_cached(path: &Path) -> io::Result<File> {
-    let file = open_read(path, false)?;
-    no_readahead(&file)?;
-    Ok(file)
 }
 
 /// Length of the smallest segment that holds a record with this many stored bytes.

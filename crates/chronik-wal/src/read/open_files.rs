@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use lru::LruCache;
 
+use crate::cold::FileId;
+
 /// The ways in which the files of one segment are opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum FileKind {
@@ -16,10 +18,16 @@ pub(crate) enum FileKind {
     Index,
 }
 
-/// Files by segment number and kind. An evicted file stays open until the read that uses it has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Key {
+    Segment(u32, FileKind),
+    Cold(FileId),
+}
+
+/// Files of segments, and cold files. An evicted file stays open until the read that uses it has ended.
 #[derive(Debug)]
 pub(crate) struct OpenFiles {
-    files: Mutex<LruCache<(u32, FileKind), Arc<File>>>,
+    files: Mutex<LruCache<Key, Arc<File>>>,
 }
 
 impl OpenFiles {
@@ -36,23 +44,39 @@ impl OpenFiles {
         kind: FileKind,
         open: impl FnOnce() -> io::Result<File>,
     ) -> io::Result<Arc<File>> {
-        if let Some(file) = self.lock().get(&(segment, kind)) {
+        self.get(Key::Segment(segment, kind), open)
+    }
+
+    pub(crate) fn get_or_open_cold(
+        &self,
+        id: FileId,
+        open: impl FnOnce() -> io::Result<File>,
+    ) -> io::Result<Arc<File>> {
+        self.get(Key::Cold(id), open)
+    }
+
+    fn get(&self, key: Key, open: impl FnOnce() -> io::Result<File>) -> io::Result<Arc<File>> {
+        if let Some(file) = self.lock().get(&key) {
             return Ok(Arc::clone(file));
         }
         let file = Arc::new(open()?);
         // Bound to a name so that it is closed after the lock is released.
-        let _evicted = self.lock().push((segment, kind), Arc::clone(&file));
+        let _evicted = self.lock().push(key, Arc::clone(&file));
         Ok(file)
     }
 
     /// Closes the files of a segment, so that deleting them frees their space.
     pub(crate) fn close_segment(&self, segment: u32) {
         for kind in [FileKind::Buffered, FileKind::Direct, FileKind::Index] {
-            let _removed = self.lock().pop(&(segment, kind));
+            let _removed = self.lock().pop(&Key::Segment(segment, kind));
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, LruCache<(u32, FileKind), Arc<File>>> {
+    pub(crate) fn close_cold(&self, id: FileId) {
+        let _removed = self.lock().pop(&Key::Cold(id));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, LruCache<Key, Arc<File>>> {
         self.files
             .lock()
             .expect("nothing panics while it holds the lock")

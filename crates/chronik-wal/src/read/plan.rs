@@ -236,7 +236,7 @@ pub(crate) fn count_within(rows: &[Row], max_bytes: u64) -> usize {
 }
 
 /// How much an entry counts toward a byte limit; erased entries take memory too.
-fn cost_of(row: &Row) -> u64 {
+pub(crate) fn cost_of(row: &Row) -> u64 {
     match row.is_erased() {
         true => ERASED_COST_BYTES,
         false => u64::from(row.len),

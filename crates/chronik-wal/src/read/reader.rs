@@ -12,7 +12,7 @@ use chronik_fault::{Fault, Planted};
 use crate::error::{Damage, ReadError};
 use crate::format::frame::RECORD_HEADER_BYTES;
 use crate::format::segment::Segment;
-use crate::io::usize_of;
+use crate::io::{read_exact, usize_of};
 use crate::limits::{READ_GAP_BYTES, READ_MAX_BYTES};
 use crate::options::Options;
 use crate::read::block_cache::{self, BlockCache, CacheCursor};
@@ -315,19 +315,4 @@ fn start_of(row: &Row) -> u64 {
 
 fn end_of(row: &Row) -> u64 {
     start_of(row) + RECORD_HEADER_BYTES as u64 + u64::from(row.len)
-}
-
-fn read_exact(file: &std::fs::File, start: u64, len: usize) -> io::Result<Bytes> {
-    let mut bytes = Vec::with_capacity(len);
-    while bytes.len() < len {
-        let position = start + bytes.len() as u64;
-        match rustix::io::pread(file, rustix::buffer::spare_capacity(&mut bytes), position) {
-            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(_) | Err(rustix::io::Errno::INTR) => {}
-            Err(errno) => return Err(errno.into()),
-        }
-    }
-    // The allocator may have given more than was asked for, and the read used it.
-    bytes.truncate(len);
-    Ok(Bytes::from(bytes))
 }

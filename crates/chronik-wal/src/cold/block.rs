@@ -1,0 +1,487 @@
+//! A block of a cold file: consecutive entries that are read and verified together.
+//!
+//! Header, 80 bytes: magic, the file's salt, checksum of the rest of the header, checksum of the body (u32), group (u64),
+//! version and codec (u8), two zeros, then the [`BlockInfo`]. That includes the block's position, so a block that was
+//! written to the wrong place is not accepted.
+//!
+//! The body is a sequence of entries and gaps. Each begins with a tag byte, which says what differs from the previous
+//! one: term, flags and version, or a base offset other than the previous next offset. Those follow, then the record
+//! count. An entry continues with the change of its timestamp, its length and its bytes; a gap with its number of
+//! entries. Numbers are LEB128 varints, and changes are zigzag-encoded.
+
+use std::io;
+use std::ops::Range;
+
+use bytes::Bytes;
+use chronik_fault::{Fault, Planted};
+
+use crate::cold::descriptor::ColdFile;
+use crate::cold::source::ByteSource;
+use crate::format::frame::{u32_at, u64_at};
+use crate::read::reader::StoredEntry;
+use crate::record::{GroupUid, Row, flags};
+
+/// The [`Row::segment`] of entries from cold files. No segment of the WAL has this number.
+pub(crate) const COLD_SEGMENT: u64 = u32::MAX as u64;
+
+pub(super) const HEADER_BYTES: usize = INFO_FROM + BlockInfo::ENCODED_BYTES;
+const INFO_FROM: usize = 28;
+const CHECKED_FROM: usize = 12;
+const MAGIC: [u8; 4] = *b"CBLK";
+const VERSION: u8 = 1;
+/// The body is stored as it is.
+const CODEC_NONE: u8 = 0;
+
+/// Upper bound of what an entry or a gap takes in a body, besides the entry's bytes.
+const FRAMING_MAX_BYTES: usize = 48;
+
+const IS_GAP: u8 = 1;
+const HAS_TERM: u8 = 2;
+const HAS_FLAGS: u8 = 4;
+const HAS_OFFSET: u8 = 8;
+
+/// Consecutive erased entries of one term, and the offsets that they spanned together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Gap {
+    pub(crate) first_index: u64,
+    pub(crate) entries: u64,
+    pub(crate) term: u64,
+    pub(crate) base_offset: u64,
+    pub(crate) record_count: u32,
+}
+
+/// What a cold file consists of.
+#[derive(Debug, Clone)]
+pub(crate) enum Item {
+    Entry(StoredEntry),
+    Gap(Gap),
+}
+
+impl Gap {
+    pub(super) fn of(row: &Row) -> Self {
+        Self {
+            first_index: row.index,
+            entries: 1,
+            term: row.term,
+            base_offset: row.base_offset,
+            record_count: row.record_count,
+        }
+    }
+
+    /// Returns a row without bytes for each entry. The last one spans all the offsets, so no row ends after the entry
+    /// that it stands for did.
+    pub(crate) fn rows(self) -> impl Iterator<Item = Row> {
+        (self.first_index..self.first_index + self.entries).map(move |index| self.row(index))
+    }
+
+    pub(super) fn last_row(self) -> Row {
+        self.row(self.first_index + self.entries - 1)
+    }
+
+    fn row(self, index: u64) -> Row {
+        let is_last = index + 1 == self.first_index + self.entries;
+        Row {
+            index,
+            base_offset: self.base_offset,
+            max_ts: i64::MIN,
+            term: self.term,
+            segment: COLD_SEGMENT,
+            position: 0,
+            len: 0,
+            record_count: if is_last { self.record_count } else { 0 },
+            flags: flags::ERASED,
+            version: 0,
+        }
+    }
+
+    /// Returns one gap for this one and the next, if that is possible.
+    fn join(self, next: Self) -> Option<Self> {
+        let span = next
+            .last_row()
+            .next_offset()
+            .checked_sub(self.base_offset)?;
+        let joined = Self {
+            entries: self.entries + next.entries,
+            record_count: span.try_into().ok()?,
+            ..self
+        };
+        (self.term == next.term).then_some(joined)
+    }
+}
+
+/// Where a block is and what it holds: a part of its header, and its row in the block index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct BlockInfo {
+    pub(super) position: u64,
+    pub(super) first_index: u64,
+    pub(super) last_index: u64,
+    pub(super) first_offset: u64,
+    pub(super) next_offset: u64,
+    pub(super) max_ts: i64,
+    /// Includes the header. It is zero for entries whose block headers were not found.
+    pub(super) len: u32,
+}
+
+impl BlockInfo {
+    pub(super) const ENCODED_BYTES: usize = 52;
+
+    pub(super) fn end(&self) -> u64 {
+        self.position + u64::from(self.len)
+    }
+
+    pub(super) fn is_missing(&self) -> bool {
+        self.len == 0
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        for number in [
+            self.position,
+            self.first_index,
+            self.last_index,
+            self.first_offset,
+            self.next_offset,
+            self.max_ts.cast_unsigned(),
+        ] {
+            out.extend_from_slice(&number.to_le_bytes());
+        }
+        out.extend_from_slice(&self.len.to_le_bytes());
+    }
+
+    /// Returns `None` unless the bytes describe a block within `file`.
+    pub(super) fn decode(bytes: &[u8], file: &ColdFile) -> Option<Self> {
+        let bytes = bytes.get(..Self::ENCODED_BYTES)?;
+        let info = Self {
+            position: u64_at(bytes, 0),
+            first_index: u64_at(bytes, 8),
+            last_index: u64_at(bytes, 16),
+            first_offset: u64_at(bytes, 24),
+            next_offset: u64_at(bytes, 32),
+            max_ts: u64_at(bytes, 40).cast_signed(),
+            len: u32_at(bytes, 48),
+        };
+        let is_within = (info.first_index..=file.last_index).contains(&info.last_index)
+            && info.len as usize > HEADER_BYTES
+            && info.position.checked_add(info.len.into())? <= file.len;
+        is_within.then_some(info)
+    }
+
+    /// Returns `None` unless the bytes begin with an intact header that belongs at this position of this file.
+    pub(super) fn from_header(
+        bytes: &[u8],
+        group: GroupUid,
+        file: &ColdFile,
+        position: u64,
+    ) -> Option<Self> {
+        let header = bytes.get(..HEADER_BYTES)?;
+        let is_intact = header[..4] == MAGIC
+            && u32_at(header, 4) == file.salt
+            && u32_at(header, 8) == checksum(&header[CHECKED_FROM..])
+            && u64_at(header, 16) == group
+            && header[24..26] == [VERSION, CODEC_NONE];
+        let info = is_intact.then(|| Self::decode(&header[INFO_FROM..], file))??;
+        (info.position == position).then_some(info)
+    }
+
+    pub(super) fn header(&self, group: GroupUid, salt: u32, body: &[u8]) -> Vec<u8> {
+        let mut header = Vec::with_capacity(HEADER_BYTES);
+        header.extend_from_slice(&MAGIC);
+        header.extend_from_slice(&salt.to_le_bytes());
+        header.extend_from_slice(&[0; 4]);
+        header.extend_from_slice(&checksum(body).to_le_bytes());
+        header.extend_from_slice(&group.to_le_bytes());
+        header.extend_from_slice(&[VERSION, CODEC_NONE, 0, 0]);
+        self.encode(&mut header);
+        let own = checksum(&header[CHECKED_FROM..]);
+        header[8..CHECKED_FROM].copy_from_slice(&own.to_le_bytes());
+        header
+    }
+}
+
+/// The columns that an entry or a gap is encoded against.
+#[derive(Debug, Clone, Copy, Default)]
+struct Previous {
+    term: u64,
+    flags: [u8; 2],
+    next_offset: u64,
+    max_ts: i64,
+}
+
+/// A block that is being filled.
+#[derive(Debug)]
+pub(super) struct BlockBuilder {
+    info: BlockInfo,
+    body: Vec<u8>,
+    previous: Previous,
+    /// The gap at the end, which is not encoded while it may grow.
+    gap: Option<Gap>,
+}
+
+impl BlockBuilder {
+    pub(super) fn new(position: u64, first_index: u64, first_offset: u64) -> Self {
+        Self {
+            info: BlockInfo {
+                position,
+                first_index,
+                last_index: first_index,
+                first_offset,
+                next_offset: first_offset,
+                max_ts: i64::MIN,
+                len: 0,
+            },
+            body: Vec::new(),
+            previous: Previous {
+                next_offset: first_offset,
+                ..Previous::default()
+            },
+            gap: None,
+        }
+    }
+
+    /// Upper bound of the block's length after one more entry of `stored_len` bytes.
+    pub(super) fn len_with(&self, stored_len: usize) -> usize {
+        HEADER_BYTES + self.body.len() + 2 * FRAMING_MAX_BYTES + stored_len
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.body.capacity()
+    }
+
+    pub(super) fn push_entry(&mut self, row: &Row, bytes: &[u8]) {
+        self.end_gap();
+        self.put_columns(0, row, [row.flags, row.version]);
+        self.put_change(row.max_ts.wrapping_sub(self.previous.max_ts));
+        self.put_varint(bytes.len() as u64);
+        self.body.extend_from_slice(bytes);
+        self.previous.max_ts = row.max_ts;
+        self.info.max_ts = self.info.max_ts.max(row.max_ts);
+    }
+
+    pub(super) fn push_gap(&mut self, gap: Gap) {
+        let joined = self.gap.and_then(|last| last.join(gap));
+        if joined.is_none() {
+            self.end_gap();
+        }
+        self.gap = joined.or(Some(gap));
+    }
+
+    /// Appends the block to `out`.
+    pub(super) fn finish(mut self, group: GroupUid, salt: u32, out: &mut Vec<u8>) -> BlockInfo {
+        self.end_gap();
+        let len = HEADER_BYTES + self.body.len();
+        self.info.len = len.try_into().expect("an entry fits into a segment");
+        out.extend_from_slice(&self.info.header(group, salt, &self.body));
+        out.extend_from_slice(&self.body);
+        self.info
+    }
+
+    fn end_gap(&mut self) {
+        if let Some(gap) = self.gap.take() {
+            self.put_columns(IS_GAP, &gap.last_row(), self.previous.flags);
+            self.put_varint(gap.entries);
+        }
+    }
+
+    fn put_columns(&mut self, kind: u8, row: &Row, flags: [u8; 2]) {
+        let tag_at = self.body.len();
+        self.body.push(kind);
+        if row.term != self.previous.term {
+            self.body[tag_at] |= HAS_TERM;
+            self.put_varint(row.term);
+        }
+        if flags != self.previous.flags {
+            self.body[tag_at] |= HAS_FLAGS;
+            self.body.extend_from_slice(&flags);
+        }
+        let skipped = row.base_offset.wrapping_sub(self.previous.next_offset);
+        if skipped != 0 {
+            self.body[tag_at] |= HAS_OFFSET;
+            self.put_change(skipped.cast_signed());
+        }
+        self.put_varint(row.record_count.into());
+        self.previous = Previous {
+            term: row.term,
+            flags,
+            next_offset: row.next_offset(),
+            ..self.previous
+        };
+        self.info.last_index = row.index;
+        self.info.next_offset = row.next_offset();
+    }
+
+    fn put_change(&mut self, change: i64) {
+        self.put_varint(((change << 1) ^ (change >> 63)).cast_unsigned());
+    }
+
+    fn put_varint(&mut self, mut number: u64) {
+        while number >= 0x80 {
+            self.body.push(number as u8 | 0x80);
+            number >>= 7;
+        }
+        self.body.push(number as u8);
+    }
+}
+
+/// A block that was read and verified.
+#[derive(Debug, Clone)]
+pub(super) struct Block {
+    info: BlockInfo,
+    body: Bytes,
+}
+
+impl Block {
+    pub(super) fn read(
+        source: &dyn ByteSource,
+        group: GroupUid,
+        file: &ColdFile,
+        info: BlockInfo,
+        planted: Planted,
+    ) -> io::Result<Self> {
+        let damaged = |reason| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+        if info.is_missing() {
+            return damaged("a block header is damaged or unreadable");
+        }
+        let bytes = source.read_range(info.position, info.len as usize)?;
+        if BlockInfo::from_header(&bytes, group, file, info.position) != Some(info) {
+            return damaged("a block header is damaged");
+        }
+        let body = bytes.slice(HEADER_BYTES..);
+        if u32_at(&bytes, CHECKED_FROM) != checksum(&body) && !planted.is(Fault::ChecksumNotChecked)
+        {
+            return damaged("a block does not match its checksum");
+        }
+        let block = Self { info, body };
+        match block.decoder().is_well_formed(&info) {
+            true => Ok(block),
+            false => damaged("the entries of a block do not match its header"),
+        }
+    }
+
+    /// Returns the entries and gaps, without those at the start whose last row `is_before` accepts.
+    pub(super) fn items(&self, is_before: impl Fn(&Row) -> bool) -> impl Iterator<Item = Item> {
+        let wanted = self.decoder().skip_while(move |decoded| match decoded {
+            Decoded::Entry(row, _) => is_before(row),
+            Decoded::Gap(gap) => is_before(&gap.last_row()),
+        });
+        wanted.map(|decoded| match decoded {
+            Decoded::Entry(row, range) => Item::Entry(StoredEntry {
+                row,
+                bytes: self.body.slice(range),
+            }),
+            Decoded::Gap(gap) => Item::Gap(gap),
+        })
+    }
+
+    fn decoder(&self) -> Decoder<'_> {
+        Decoder {
+            body: &self.body,
+            position: 0,
+            index: self.info.first_index,
+            previous: Previous {
+                next_offset: self.info.first_offset,
+                ..Previous::default()
+            },
+        }
+    }
+}
+
+/// An [`Item`] that does not hold a reference to the block's memory yet.
+enum Decoded {
+    Entry(Row, Range<usize>),
+    Gap(Gap),
+}
+
+/// Decodes a body up to its end or its first malformed byte.
+struct Decoder<'a> {
+    body: &'a [u8],
+    position: usize,
+    index: u64,
+    previous: Previous,
+}
+
+impl Decoder<'_> {
+    fn is_well_formed(mut self, info: &BlockInfo) -> bool {
+        while self.position < self.body.len() {
+            if self.next().is_none() {
+                return false;
+            }
+        }
+        (self.index, self.previous.next_offset) == (info.last_index + 1, info.next_offset)
+    }
+
+    fn byte(&mut self) -> Option<u8> {
+        let byte = *self.body.get(self.position)?;
+        self.position += 1;
+        Some(byte)
+    }
+
+    fn varint(&mut self) -> Option<u64> {
+        let mut number = 0;
+        for shift in (0..64).step_by(7) {
+            let byte = self.byte()?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Some(number);
+            }
+        }
+        None
+    }
+
+    fn change(&mut self) -> Option<i64> {
+        let number = self.varint()?;
+        Some((number >> 1).cast_signed() ^ -(number & 1).cast_signed())
+    }
+}
+
+impl Iterator for Decoder<'_> {
+    type Item = Decoded;
+
+    fn next(&mut self) -> Option<Decoded> {
+        let tag = self.byte().filter(|tag| *tag < 2 * HAS_OFFSET)?;
+        if tag & HAS_TERM != 0 {
+            self.previous.term = self.varint()?;
+        }
+        if tag & HAS_FLAGS != 0 {
+            self.previous.flags = [self.byte()?, self.byte()?];
+        }
+        let (index, mut base_offset) = (self.index, self.previous.next_offset);
+        if tag & HAS_OFFSET != 0 {
+            base_offset = base_offset.wrapping_add_signed(self.change()?);
+        }
+        let record_count = u32::try_from(self.varint()?).ok()?;
+        self.previous.next_offset = base_offset.checked_add(record_count.into())?;
+        if tag & IS_GAP != 0 {
+            let entries = self.varint().filter(|entries| *entries > 0)?;
+            self.index = index.checked_add(entries)?;
+            return Some(Decoded::Gap(Gap {
+                first_index: index,
+                entries,
+                term: self.previous.term,
+                base_offset,
+                record_count,
+            }));
+        }
+        self.index = index.checked_add(1)?;
+        self.previous.max_ts = self.previous.max_ts.wrapping_add(self.change()?);
+        let len = u32::try_from(self.varint()?).ok()?;
+        let range = self.position..self.position + len as usize;
+        self.position = Some(range.end).filter(|end| *end <= self.body.len())?;
+        let row = Row {
+            index,
+            base_offset,
+            max_ts: self.previous.max_ts,
+            term: self.previous.term,
+            segment: COLD_SEGMENT,
+            position: 0,
+            len,
+            record_count,
+            flags: self.previous.flags[0],
+            version: self.previous.flags[1],
+        };
+        Some(Decoded::Entry(row, range))
+    }
+}
+
+/// CRC-32C.
+pub(super) fn checksum(bytes: &[u8]) -> u32 {
+    crc_fast::crc32_iscsi(bytes)
+}
