@@ -62,6 +62,7 @@ faults! {
     DedupWindowLost "dedup-window-lost" "installing a snapshot loses the producer state",
     FailoverNotScheduled "failover-not-scheduled" "no campaign is scheduled when the leader's node is suspected",
     CampaignNotRetried "campaign-not-retried" "a campaign that gets no votes is not retried",
+    DamagedTailTruncated "damaged-tail-truncated" "a start cuts the log at a damaged frame although newer ones follow",
     AuthorizationSkipped "authorization-skipped" "DeleteRecords is served without checking the ACLs",
 }
 

@@ -22,7 +22,7 @@ pub enum OpenError {
         #[source]
         source: io::Error,
     },
-    #[error("{} is damaged at byte {position}: {reason}; restore it or rejoin as a new replica", path.display())]
+    #[error("{} is damaged at byte {position}: {reason}", path.display())]
     Corrupt {
         path: PathBuf,
         position: u64,
@@ -52,6 +52,19 @@ pub enum OpenError {
     },
     #[error("{} does not support direct I/O; set the I/O mode to auto or buffered", path.display())]
     DirectUnsupported { path: PathBuf },
+}
+
+impl OpenError {
+    /// Whether the files are damaged, so that another attempt will fail too.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Corrupt { .. } | Self::MissingEntries { .. } => true,
+            Self::Io {
+                operation, source, ..
+            } => *operation == "read" && crate::io::is_unreadable(source),
+            _ => false,
+        }
+    }
 }
 
 /// Why a running log stopped. Nothing is acknowledged after one of these.

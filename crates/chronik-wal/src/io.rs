@@ -222,6 +222,15 @@ pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     )
 }
 
+/// Whether a failed read says something about the data, and not about the rights or resources of the process.
+pub(crate) fn is_unreadable(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN | Errno::NODATA | Errno::ILSEQ)
+    )
+}
+
 /// Returns an unguessable number that distinguishes this use of a segment from earlier ones.
 pub(crate) fn random_salt() -> io::Result<u32> {
     let mut salt = [0; 4];

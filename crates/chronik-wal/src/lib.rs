@@ -19,7 +19,8 @@
 //! after damage.
 //!
 //! Every record and every row of an index file has a checksum, which each read verifies. A read returns the entries
-//! before the first [`Damage`], or an error if there are none.
+//! before the first [`Damage`], or an error if there are none. A damaged index file, segment header or copy of the
+//! checkpoint is rebuilt. Damaged frames that the checkpoint covers become [`LostEntries`]; newer ones fail [`open`].
 //!
 //! # Modules
 //!
@@ -48,7 +49,7 @@
 //!
 //! # Files
 //!
-//! `wal/<number>.seg` and `.idx`, `wal/checkpoint`, `wal/sorted/` for defragmented segments, `wal/pool/` for spare
+//! `wal/<number>.seg` and `.idx`, `wal/checkpoint` and its copy, `wal/sorted/` for defragmented segments, `wal/pool/` for spare
 //! ones. Every file in `wal/` has a valid first page: a spare gets its header and an fsync before it is renamed into
 //! place.
 
@@ -80,7 +81,9 @@ pub use read::plan::Plan;
 pub use read::reader::{Reader, StoredEntry};
 pub use read::session::ReadSession;
 pub use record::{Durable, GroupUid, Kind, Record, Row, Task, Trim, flags};
-pub use recovery::{ReadOnlyLog, Recovered, RecoveredGroup, Visitor, open, open_read_only};
+pub use recovery::{
+    LostEntries, ReadOnlyLog, Recovered, RecoveredGroup, Visitor, open, open_read_only,
+};
 #[doc(hidden)]
 pub use recovery::{fuzz_script, fuzz_segment};
 pub use stats::Stats;

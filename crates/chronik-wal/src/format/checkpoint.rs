@@ -9,9 +9,9 @@ use std::path::Path;
 use bytes::Bytes;
 
 use crate::error::OpenError;
+use crate::format::checkpoint_copies;
 use crate::format::frame::{u32_at, u64_at};
 use crate::format::segment::{FORMAT_VERSION, LSN_MAX, check_format};
-use crate::io::replace_file;
 use crate::record::{GroupUid, Trim};
 use crate::write::manifest::GroupState;
 
@@ -31,22 +31,9 @@ pub(crate) struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Writes the file and makes it the log's checkpoint.
+    /// Writes both copies and makes it the log's checkpoint.
     pub(crate) fn save(&self, path: &Path) -> io::Result<()> {
-        replace_file(path, &self.encode())
-    }
-
-    /// Reads the file; a log without one starts empty.
-    pub(crate) fn load(path: &Path) -> Result<Self, OpenError> {
-        match std::fs::read(path) {
-            Ok(bytes) => Self::decode(&Bytes::from(bytes), path),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            Err(source) => Err(OpenError::Io {
-                operation: "read",
-                path: path.to_owned(),
-                source,
-            }),
-        }
+        checkpoint_copies::save(path, &self.encode())
     }
 
     /// The length of the file.
@@ -72,7 +59,7 @@ impl Checkpoint {
         out
     }
 
-    fn decode(bytes: &Bytes, path: &Path) -> Result<Self, OpenError> {
+    pub(super) fn decode(bytes: &Bytes, path: &Path) -> Result<Self, OpenError> {
         let corrupt = |position: usize, reason: &str| OpenError::Corrupt {
             path: path.to_owned(),
             position: position as u64,

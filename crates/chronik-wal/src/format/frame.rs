@@ -46,6 +46,12 @@ impl FrameHeader {
         })
     }
 
+    /// Parses a header of any use of the segment, and returns its salt too.
+    pub(crate) fn parse_with_any_salt(bytes: &[u8; FRAME_HEADER_BYTES]) -> Option<(u32, Self)> {
+        let salt = u32_at(bytes, 4);
+        Some((salt, Self::parse(bytes, salt)?))
+    }
+
     /// Writes the header in front of a body.
     pub(crate) fn write(&self, salt: u32, out: &mut [u8]) {
         let out = &mut out[..FRAME_HEADER_BYTES];

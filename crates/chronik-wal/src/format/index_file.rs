@@ -78,23 +78,24 @@ impl SealedRows {
     ) -> Self {
         events.sort_by_key(|(group, _)| *group);
         let mut sealed = Self::default();
+        let mut kept: Vec<Row> = Vec::new();
         for of_group in events.chunk_by(|left, right| left.0 == right.0) {
-            let first_row = sealed.rows.len();
+            kept.clear();
             for (_, event) in of_group {
-                let keep = match event {
-                    SealEvent::Install => first_row,
+                match event {
+                    SealEvent::Install => kept.clear(),
                     SealEvent::Entry(row) => {
-                        first_row
-                            + sealed.rows[first_row..]
-                                .partition_point(|kept| kept.index < row.index)
+                        kept.truncate(kept.partition_point(|kept| kept.index < row.index));
+                        kept.push(*row);
                     }
-                };
-                sealed.rows.truncate(keep);
-                if let SealEvent::Entry(row) = event {
-                    sealed.rows.push(*row);
                 }
             }
-            sealed.close_range(of_group[0].0, segment, last_lsn, first_row, false);
+            // Only a segment with a damaged frame has gaps.
+            for run in kept.chunk_by(|left, right| left.index + 1 == right.index) {
+                let first_row = sealed.rows.len();
+                sealed.rows.extend_from_slice(run);
+                sealed.close_range(of_group[0].0, segment, last_lsn, first_row, false);
+            }
         }
         sealed
     }

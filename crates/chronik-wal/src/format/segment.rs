@@ -14,11 +14,12 @@ use crate::format::frame::{
     FRAME_HEADER_BYTES, RecordHeader, read_record, record_bytes, u32_at, u64_at,
 };
 use crate::format::index_file::{Directory, ROW_BYTES, decode_row, read_rows_start};
-use crate::io::{blocks_up, is_out_of_descriptors, open_cached, open_read};
+use crate::io::{blocks_up, is_out_of_descriptors, open_cached, open_read, replace_file};
 use crate::limits::{BLOCK_BYTES, SORTED_BIT};
 use crate::maintenance::jobs::Jobs;
 use crate::read::open_files::{FileKind, OpenFiles};
 use crate::record::{GroupUid, Kind, Row};
+use crate::recovery::index_file_of;
 
 /// A segment file that rows may point into. Plans and the index hold references to it, and it is reused only after the
 /// last one is dropped.
@@ -28,9 +29,14 @@ pub struct Segment {
     salt: u32,
     path: PathBuf,
     files: Arc<OpenFiles>,
-    /// Position of the first row in its index file.
-    rows_start: OnceLock<u64>,
-    /// Stands in for the index file in a read-only log that had to rebuild it.
+    /// Position of the first row in its index file; 0 until it is read.
+    rows_start: AtomicU64,
+    /// Its first and last lsn, once its index file may be rebuilt.
+    sealed_lsns: OnceLock<(u64, u64)>,
+    is_rebuilding: AtomicBool,
+    /// A frame is damaged, so its index file cannot be rebuilt.
+    has_bad_frame: AtomicBool,
+    /// Stands in for the index file if that was rebuilt and could not be written.
     rebuilt_rows: OnceLock<Arc<File>>,
     retired: AtomicBool,
     /// Up to here its bytes are final.
@@ -51,7 +57,10 @@ impl Segment {
             salt,
             path,
             files,
-            rows_start: OnceLock::new(),
+            rows_start: AtomicU64::new(0),
+            sealed_lsns: OnceLock::new(),
+            is_rebuilding: AtomicBool::new(false),
+            has_bad_frame: AtomicBool::new(false),
             rebuilt_rows: OnceLock::new(),
             retired: AtomicBool::new(false),
             written: AtomicU64::new(0),
@@ -104,6 +113,40 @@ impl Segment {
         Ok(())
     }
 
+    /// From now on a read that finds the index file damaged rebuilds it.
+    pub(crate) fn set_sealed(&self, first_lsn: u64, last_lsn: u64) {
+        self.sealed_lsns.get_or_init(|| (first_lsn, last_lsn));
+    }
+
+    /// Replaces the index file with one made from the frames, on the caller's thread; `false` if that is impossible.
+    pub(crate) fn rebuild_rows(&self) -> Result<bool, ReadError> {
+        let is_possible = !self.has_bad_frame.load(Ordering::Acquire);
+        let Some(lsns) = self.sealed_lsns.get().filter(|_| is_possible) else {
+            return Ok(false);
+        };
+        let failed = |source| ReadError::Io {
+            path: self.rows_path(),
+            source,
+        };
+        let file = match open_read(&self.path, false) {
+            Err(error) if is_out_of_descriptors(&error) => return Err(failed(error)),
+            Err(_) => return Ok(false),
+            Ok(file) => file,
+        };
+        if self.is_rebuilding.swap(true, Ordering::AcqRel) {
+            return Err(failed(io::Error::other("it is being rebuilt")));
+        }
+        let stored = index_file_of(self, &file, *lsns).map(|rows| {
+            replace_file(&self.rows_path(), &rows).or_else(|_| self.keep_rows_in_memory(&rows))
+        });
+        self.has_bad_frame
+            .store(stored.is_none(), Ordering::Release);
+        self.files.close_segment(self.number);
+        self.rows_start.store(0, Ordering::Release);
+        self.is_rebuilding.store(false, Ordering::Release);
+        Ok(stored.transpose().map_err(failed)?.is_some())
+    }
+
     fn rows_file(&self) -> io::Result<Arc<File>> {
         if let Some(file) = self.rebuilt_rows.get() {
             return Ok(Arc::clone(file));
@@ -114,6 +157,13 @@ impl Segment {
 
     /// Reads and verifies the directory of the index file, on behalf of the entry `index`.
     pub(crate) fn read_directory(&self, index: u64) -> Result<Directory, ReadError> {
+        match self.read_directory_once(index) {
+            Err(ReadError::Damaged(_)) if self.rebuild_rows()? => self.read_directory_once(index),
+            read => read,
+        }
+    }
+
+    fn read_directory_once(&self, index: u64) -> Result<Directory, ReadError> {
         let read = self.rows_file().and_then(|file| Directory::read(&file));
         let directory = read.map_err(|error| self.read_error(self.rows_path(), index, 0, error))?;
         let reason = "the index header does not match its checksum";
@@ -130,28 +180,43 @@ impl Segment {
         first_index: u64,
         count: usize,
     ) -> Result<impl Iterator<Item = Result<Row, ReadError>>, ReadError> {
+        let read = || self.read_rows_once(first_row, first_index, count);
+        let rows = match read() {
+            Ok(rows) if rows.iter().all(Result::is_ok) => rows,
+            Ok(_) | Err(ReadError::Damaged(_)) if self.rebuild_rows()? => read()?,
+            rows => rows?,
+        };
+        Ok(rows.into_iter())
+    }
+
+    fn read_rows_once(
+        &self,
+        first_row: u64,
+        first_index: u64,
+        count: usize,
+    ) -> Result<Vec<Result<Row, ReadError>>, ReadError> {
         let failed =
             |position, error| self.read_error(self.rows_path(), first_index, position, error);
         let file = self.rows_file().map_err(|error| failed(0, error))?;
-        let rows_start = match self.rows_start.get() {
-            Some(start) => *start,
-            None => {
-                let start = read_rows_start(&file).map_err(|error| failed(0, error))?;
-                *self.rows_start.get_or_init(|| start)
-            }
-        };
+        let mut rows_start = self.rows_start.load(Ordering::Acquire);
+        if rows_start == 0 {
+            rows_start = read_rows_start(&file).map_err(|error| failed(0, error))?;
+            self.rows_start.store(rows_start, Ordering::Release);
+        }
         let position_of = move |row: u64| rows_start + row * ROW_BYTES as u64;
         let mut bytes = vec![0; count * ROW_BYTES];
         file.read_exact_at(&mut bytes, position_of(first_row))
             .map_err(|error| failed(position_of(first_row), error))?;
-        Ok((0..count).map(move |nth| {
-            let (row, index) = (first_row + nth as u64, first_index + nth as u64);
-            let bytes = &bytes[nth * ROW_BYTES..][..ROW_BYTES];
-            decode_row(bytes, self.number, self.salt, row, index).ok_or_else(|| {
-                let reason = "an index row does not match its checksum";
-                self.damage(self.rows_path(), index, position_of(row), reason)
+        Ok((0..count)
+            .map(move |nth| {
+                let (row, index) = (first_row + nth as u64, first_index + nth as u64);
+                let bytes = &bytes[nth * ROW_BYTES..][..ROW_BYTES];
+                decode_row(bytes, self.number, self.salt, row, index).ok_or_else(|| {
+                    let reason = "an index row does not match its checksum";
+                    self.damage(self.rows_path(), index, position_of(row), reason)
+                })
             })
-        }))
+            .collect())
     }
 
     /// Checks that `record` is intact and is the entry that `row` describes.
@@ -163,6 +228,9 @@ impl Segment {
     ) -> Result<RecordHeader, ReadError> {
         let damage =
             |reason| self.damage(self.path.clone(), row.index, row.position.into(), reason);
+        if row.position == 0 {
+            return Err(damage("the entry was in an invalid frame"));
+        }
         let (header, _) = read_record(record, self.salt).map_err(damage)?;
         let found = (
             header.kind,

@@ -297,6 +297,7 @@ impl<W: Fn()> Maintenance<W> {
             match replace_file(&path, &bytes) {
                 Ok(()) => {
                     self.has_sealed = true;
+                    job.segment.set_sealed(job.first_lsn, job.last_lsn);
                     self.report(Report::Sealed {
                         segment: number,
                         ranges: sealed.ranges.into(),

@@ -41,7 +41,7 @@ impl Pool {
         let mut next_name = 0;
         for entry in std::fs::read_dir(directory)? {
             let path = entry?.path();
-            let has_size = std::fs::metadata(&path)?.len() == segment_bytes;
+            let has_size = std::fs::metadata(&path).is_ok_and(|file| file.len() == segment_bytes);
             if path.ends_with(BALLAST_NAME) && has_size {
                 continue;
             }
@@ -131,7 +131,8 @@ impl Pool {
 
     /// Takes a dead segment out of the log; the caller syncs the log's directory.
     pub(crate) fn recycle(&mut self, path: &Path) -> io::Result<Option<PathBuf>> {
-        let has_other_size = std::fs::metadata(path)?.len() != self.segment_bytes;
+        let has_other_size =
+            !std::fs::metadata(path).is_ok_and(|file| file.len() == self.segment_bytes);
         // The ballast gets the space first: the next copy needs it.
         if has_other_size || self.ready >= self.wanted + SURPLUS || !self.has_ballast() {
             remove_if_exists(path)?;

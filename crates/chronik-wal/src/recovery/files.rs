@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use super::salvage::Salvage;
 use super::{corrupt, io_error};
 use crate::error::OpenError;
+use crate::format::checkpoint_copies::COPY_NAME;
 use crate::format::index_file::Directory;
 use crate::format::segment::{Layout, SegmentHeader, rows_path};
-use crate::io::open_read;
-use crate::limits::{BLOCK_BYTES, SORTED_BIT};
+use crate::io::{is_unreadable, open_read};
+use crate::limits::{BLOCK_BYTES, SEGMENT_MAX_BYTES, SORTED_BIT};
 use crate::maintenance::remove_if_exists;
 use crate::options::Options;
 
@@ -19,6 +20,17 @@ pub(super) struct SegmentFile {
     pub(super) path: PathBuf,
     pub(super) header: SegmentHeader,
     pub(super) directory: Option<Directory>,
+    pub(super) flaw: Option<Flaw>,
+}
+
+/// What is wrong with a segment file as a whole.
+#[derive(Debug)]
+pub(super) enum Flaw {
+    /// The header is taken from the index file. Without one, it still lacks the salt and the first lsn.
+    Header(OpenError),
+    Length,
+    /// Only its index file is there.
+    Missing,
 }
 
 /// The files of both namespaces, each by number.
@@ -32,22 +44,21 @@ pub(super) fn list_segments(
     options: &Options,
     salvage: &mut Salvage,
 ) -> Result<SegmentFiles, OpenError> {
-    let mut log = list_directory(&layout.log, options, salvage)?;
-    let mut sorted = list_directory(&layout.sorted, options, salvage)?;
-    let is_misnamed = |found: &mut SegmentFile| found.path != layout.segment(found.header.number);
-    for found in log.extract_if(.., is_misnamed) {
-        let reason = "the segment number does not match the file name";
-        salvage.tolerate(corrupt(&found.path, 0, reason))?;
-    }
-    for found in sorted.extract_if(.., |found| is_misnamed(found) || found.directory.is_none()) {
-        let reason = "the sorted segment has no valid index file";
-        salvage.tolerate(corrupt(&found.path, 0, reason))?;
+    let log = list_directory(&layout.log, 0, options, salvage)?;
+    let mut sorted = list_directory(&layout.sorted, SORTED_BIT, options, salvage)?;
+    // A sorted segment cannot be scanned, so its entries are lost with its index file.
+    for found in sorted.extract_if(.., |found| found.directory.is_none()) {
+        if salvage.is_read_only() {
+            let reason = "the sorted segment has no valid index file";
+            salvage.tolerate(corrupt(&found.path, 0, reason))?;
+        }
     }
     Ok(SegmentFiles { log, sorted })
 }
 
 fn list_directory(
     directory: &Path,
+    namespace: u32,
     options: &Options,
     salvage: &mut Salvage,
 ) -> Result<Vec<SegmentFile>, OpenError> {
@@ -62,67 +73,118 @@ fn list_directory(
     };
     for entry in entries {
         let path = entry.map_err(failed)?.path();
-        match path.extension().and_then(|extension| extension.to_str()) {
-            Some("seg") => match read_segment_file(path, options, salvage) {
-                Ok(file) => found.push(file),
-                Err(error) => salvage.tolerate(error)?,
-            },
-            _ if salvage.is_read_only() => {}
+        let segment = path.with_extension("seg");
+        let is_segment = match path.extension().and_then(|extension| extension.to_str()) {
+            Some("seg") => true,
+            Some("idx") => !segment.exists(),
             // Unfinished files left by the previous process.
-            Some("tmp" | "part") => remove_if_exists(&path).map_err(failed)?,
-            Some("idx") if !path.with_extension("seg").exists() => {
-                remove_if_exists(&path).map_err(failed)?
+            Some("tmp" | "part") if !salvage.is_read_only() && !path.ends_with(COPY_NAME) => {
+                remove_if_exists(&path).map_err(failed)?;
+                false
             }
-            _ => {}
+            _ => false,
+        };
+        if is_segment {
+            match read_segment_file(segment, namespace, options, salvage) {
+                Ok(file) => found.extend(file),
+                Err(error) => salvage.tolerate(error)?,
+            }
         }
     }
     found.sort_by_key(|found| found.header.number);
     Ok(found)
 }
 
+/// `None` if there is neither a segment nor an intact index file.
 fn read_segment_file(
     path: PathBuf,
+    namespace: u32,
     options: &Options,
     salvage: &mut Salvage,
-) -> Result<SegmentFile, OpenError> {
-    let failed = |source| io_error("read", &path, source);
-    let file = open_read(&path, false).map_err(failed)?;
+) -> Result<Option<SegmentFile>, OpenError> {
+    let name = path
+        .file_stem()
+        .and_then(|stem| stem.to_str()?.parse::<u32>().ok());
+    let Some(number) = name.filter(|name| (1..SORTED_BIT).contains(name)) else {
+        return Err(corrupt(&path, 0, "the file name is not a segment number"));
+    };
+    let number = number | namespace;
+    let directory = read_directory(&rows_path(&path))?.filter(|found| found.number == number);
+    let file_bytes = match std::fs::metadata(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        file => Some(
+            file.map_err(|source| io_error("read", &path, source))?
+                .len(),
+        ),
+    };
+    let whole_blocks = file_bytes.map_or(0, |bytes| bytes - bytes % BLOCK_BYTES as u64);
+    let derived = SegmentHeader {
+        node_uuid: options.node_uuid,
+        number,
+        salt: directory.as_ref().map_or(0, |found| found.salt),
+        first_lsn: directory.as_ref().map_or(0, |found| found.first_lsn),
+        segment_bytes: whole_blocks.min(SEGMENT_MAX_BYTES),
+    };
+    let (header, flaw) = match file_bytes.map(|_| read_header(&path, number)) {
+        None if directory.is_none() => return Ok(None),
+        None => (derived, Some(Flaw::Missing)),
+        Some(Err(error)) if error.is_damage() => (derived, Some(Flaw::Header(error))),
+        Some(Err(error)) => return Err(error),
+        Some(Ok(header)) if header.node_uuid != options.node_uuid => {
+            return Err(OpenError::ForeignNode { path });
+        }
+        Some(Ok(header)) if namespace == 0 && file_bytes != Some(header.segment_bytes) => {
+            let segment_bytes = header.segment_bytes.min(whole_blocks);
+            (
+                SegmentHeader {
+                    segment_bytes,
+                    ..header
+                },
+                Some(Flaw::Length),
+            )
+        }
+        Some(Ok(header)) => (header, None),
+    };
+    let directory = directory.filter(|found| found.salt == header.salt);
+    if directory.is_none() && namespace == 0 && rows_path(&path).exists() {
+        let reason = "the index header is invalid";
+        salvage.healed.push(corrupt(&rows_path(&path), 0, reason));
+    }
+    Ok(Some(SegmentFile {
+        path,
+        header,
+        directory,
+        flaw,
+    }))
+}
+
+fn read_header(path: &Path, number: u32) -> Result<SegmentHeader, OpenError> {
     let mut page = vec![0; BLOCK_BYTES];
-    match file.read_exact_at(&mut page, 0) {
+    match open_read(path, false).and_then(|file| file.read_exact_at(&mut page, 0)) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
             return Err(corrupt(
-                &path,
+                path,
                 0,
                 "the file is shorter than a segment header",
             ));
         }
-        read => read.map_err(failed)?,
+        read => read.map_err(|source| io_error("read", path, source))?,
     }
-    let mut header = SegmentHeader::read(&page, &path)?;
-    if header.node_uuid != options.node_uuid {
-        return Err(OpenError::ForeignNode { path });
+    let header = SegmentHeader::read(&page, path)?;
+    match header.number == number {
+        true => Ok(header),
+        false => Err(corrupt(
+            path,
+            0,
+            "the segment number does not match the file name",
+        )),
     }
-    let file_bytes = file.metadata().map_err(failed)?.len();
-    if header.number & SORTED_BIT == 0 && file_bytes != header.segment_bytes {
-        let reason = "the file does not have the length of a segment";
-        salvage.tolerate(corrupt(&path, 0, reason))?;
-        let whole_blocks = file_bytes - file_bytes % BLOCK_BYTES as u64;
-        header.segment_bytes = header.segment_bytes.min(whole_blocks);
+}
+
+/// `None` if the index file is missing or damaged.
+fn read_directory(path: &Path) -> Result<Option<Directory>, OpenError> {
+    match open_read(path, false).and_then(|rows| Directory::read(&rows)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => Ok(None),
+        read => read.map_err(|source| io_error("read", path, source)),
     }
-    let directory = match open_read(&rows_path(&path), false) {
-        Ok(rows) => Directory::read(&rows).map_err(failed)?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(source) => return Err(io_error("open", &rows_path(&path), source)),
-    };
-    let directory =
-        directory.filter(|found| found.number == header.number && found.salt == header.salt);
-    if directory.is_none() && salvage.is_read_only() && rows_path(&path).exists() {
-        let reason = "the index header is invalid";
-        salvage.tolerate(corrupt(&rows_path(&path), 0, reason))?;
-    }
-    Ok(SegmentFile {
-        path,
-        header,
-        directory,
-    })
 }

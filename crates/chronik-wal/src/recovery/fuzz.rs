@@ -48,12 +48,13 @@ pub fn fuzz_segment(bytes: &[u8]) -> usize {
         path: PathBuf::from("fuzz.seg"),
         header,
         directory: None,
+        flaw: None,
     };
     replay.new_segment(&found, u64::MAX, false, 0);
-    let mut events = Vec::new();
-    if let Ok(end) = replay.replay_frames(&mut scan, header.number, header.first_lsn, &mut events) {
+    if let Ok(end) = replay.replay_frames(&mut scan, header.number, header.first_lsn) {
         // Only checks that it returns.
         let _ = scan.valid_header_after(end.position, end.next_lsn);
+        let _ = scan.frames_after_covered(&end, end.next_lsn, &mut |_, _| Ok(()));
     }
     visitor.0
 }
@@ -89,7 +90,7 @@ fn record_of(&[kind, group, term, index, offset, count, flags, len]: &[u8; 8]) -
 }
 
 /// Builds a valid segment with one frame in each block.
-fn segment_of(first_lsn: u64, frames: &[Vec<Record>]) -> Vec<u8> {
+pub(super) fn segment_of(first_lsn: u64, frames: &[Vec<Record>]) -> Vec<u8> {
     let header = SegmentHeader {
         node_uuid: [0; 16],
         number: 1,

@@ -2,11 +2,14 @@
 //!
 //! The checkpoint gives every group's state as of some lsn. Sealed segments up to there are loaded from their index
 //! files, the others are scanned frame by frame; entries newer than the checkpoint are passed to the owner. At the end,
-//! every group must have all its entries.
+//! every group must have all its entries, or placeholders for those that are lost.
 
 mod files;
 mod fuzz;
+mod header;
+mod lost;
 mod read_only;
+mod rebuild;
 mod replay;
 mod salvage;
 mod scan;
@@ -18,7 +21,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use crate::error::OpenError;
-use crate::format::checkpoint::Checkpoint;
+use crate::format::checkpoint_copies;
 use crate::format::segment::Layout;
 use crate::io::{probe_direct, sync_directory};
 use crate::limits::{BLOCK_BYTES, SEGMENT_MAX_BYTES, SEGMENT_MIN_BYTES};
@@ -30,17 +33,24 @@ use crate::write::manifest::{GroupState, Manifest};
 
 use self::files::list_segments;
 use self::replay::Replay;
-use self::salvage::Salvage;
 use self::start::Parts;
 
 pub use self::fuzz::{fuzz_script, fuzz_segment};
+pub use self::lost::LostEntries;
 pub use self::read_only::{ReadOnlyLog, open_read_only};
+pub(crate) use self::rebuild::index_file_of;
 
 /// Callbacks through which the owner of the records takes part in recovery.
 pub trait Visitor {
     /// Called for each group in the checkpoint, before any entry.
     fn checkpointed(&mut self, group: &RecoveredGroup) {
         let _ = group;
+    }
+
+    /// The term of an entry as of the checkpoint. Without it, a start fails if the entry is lost.
+    fn term(&self, group: GroupUid, index: u64) -> Option<u64> {
+        let _ = (group, index);
+        None
     }
 
     /// Called for a snapshot that was installed after the checkpoint: it discards the group's entries seen so far.
@@ -107,6 +117,10 @@ pub struct Recovered {
     pub durable_lsn: u64,
     /// Bytes of a torn last frame that were truncated.
     pub torn_bytes: u64,
+    /// Damage that cost no entry, because another file made up for it.
+    pub healed: Vec<OpenError>,
+    /// Entries that the checkpoint covers and that are lost; reading them fails.
+    pub lost: Vec<LostEntries>,
     /// Whether frames will bypass the page cache.
     pub direct_io: bool,
     index: Index,
@@ -134,16 +148,19 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
             });
         }
     };
-    let checkpoint = Checkpoint::load(&layout.checkpoint())?;
+    let loaded = checkpoint_copies::load(&layout.checkpoint())?;
     let (pool, spares) = Pool::open(
         &layout.pool,
         options.segment_bytes,
         options.preallocated_segments,
     )
     .map_err(|source| io_error("read", &layout.pool, source))?;
-    let files = list_segments(&layout, &options, &mut Salvage::default())?;
-    let mut replay = Replay::begin(direct, options.open_files, checkpoint, visitor);
+    let mut replay = Replay::begin(direct, options.open_files, loaded.checkpoint, visitor);
+    replay.planted = options.planted;
+    replay.salvage.healed.extend(loaded.damage);
+    let files = list_segments(&layout, &options, &mut replay.salvage)?;
     replay.replay(files)?;
+    loaded.outdated.map_or(Ok(()), checkpoint_copies::heal)?;
     let parts = Parts {
         options,
         layout,
@@ -162,6 +179,8 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
         checkpoint_lsn: replay.checkpoint_lsn,
         durable_lsn: replay.next_lsn - 1,
         torn_bytes: replay.torn_bytes,
+        healed: replay.salvage.healed,
+        lost: replay.lost,
         direct_io: direct,
         index: replay.index,
         parts,

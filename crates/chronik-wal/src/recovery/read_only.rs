@@ -11,6 +11,7 @@ use super::scan::Scan;
 use super::{RecoveredGroup, Visitor, groups_of, io_error};
 use crate::error::{OpenError, ReadError};
 use crate::format::checkpoint::Checkpoint;
+use crate::format::checkpoint_copies;
 use crate::format::segment::{Layout, SegmentHeader};
 use crate::io::open_read;
 use crate::options::Options;
@@ -45,8 +46,11 @@ pub fn open_read_only(
 ) -> Result<ReadOnlyLog, OpenError> {
     let layout = Layout::of(&options.dir);
     let mut salvage = Salvage::read_only();
-    let checkpoint = match Checkpoint::load(&layout.checkpoint()) {
-        Ok(checkpoint) => checkpoint,
+    let checkpoint = match checkpoint_copies::load(&layout.checkpoint()) {
+        Ok(loaded) => {
+            salvage.healed.extend(loaded.damage);
+            loaded.checkpoint
+        }
         // A log that still has its first segment can be replayed without one.
         Err(error) => salvage.tolerate(error).map(|()| Checkpoint::default())?,
     };
@@ -60,6 +64,7 @@ pub fn open_read_only(
     let mut replay = Replay::begin(false, options.open_files, checkpoint, visitor);
     replay.salvage = salvage;
     replay.replay(files)?;
+    replay.salvage.problems.append(&mut replay.salvage.healed);
     for problem in &mut replay.salvage.problems {
         if let OpenError::Corrupt { path, .. } = problem
             && path.as_os_str().is_empty()

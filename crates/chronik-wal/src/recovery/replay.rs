@@ -8,9 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use chronik_fault::{Fault, Planted};
 
-use super::files::{SegmentFile, SegmentFiles};
-use super::salvage::{Salvage, fill_gap};
+use super::files::{Flaw, SegmentFile, SegmentFiles};
+use super::header;
+use super::lost::{Gap, Losses, LostEntries, NO_SEGMENT, Next};
+use super::salvage::{MAX_GAP_ENTRIES, Salvage, fill_gap};
 use super::scan::{Scan, ScanEnd, ScanError};
 use super::start::Unsealed;
 use super::{RecoveredGroup, Visitor, corrupt, io_error};
@@ -18,7 +21,7 @@ use crate::error::OpenError;
 use crate::format::checkpoint::Checkpoint;
 use crate::format::frame::{RecordHeader, RecordView, record_bytes};
 use crate::format::index_file::{Directory, RowRange, SealEvent, SealedRows};
-use crate::format::segment::{Segment, SegmentHeader, rows_path};
+use crate::format::segment::{Segment, SegmentHeader};
 use crate::io::{drop_cache, open_read, open_write, replace_file};
 use crate::limits::SORTED_BIT;
 use crate::maintenance::jobs::{JobReceiver, Jobs};
@@ -44,7 +47,14 @@ pub(super) struct Replay<'a> {
     /// Where the newest segment that was read frame by frame ends.
     end: Option<(PathBuf, u64)>,
     /// Index files to write once the whole log is known to be good.
-    rebuilt_index_files: Vec<(PathBuf, Vec<u8>)>,
+    rebuilt_index_files: Vec<(Arc<Segment>, Vec<u8>)>,
+    rebuilt_headers: Vec<(PathBuf, SegmentHeader)>,
+    /// The segment that is being scanned, and what its index file will reflect.
+    scanned: u32,
+    events: Vec<(GroupUid, SealEvent)>,
+    losses: Losses,
+    pub(super) lost: Vec<LostEntries>,
+    pub(super) planted: Planted,
     pub(super) salvage: Salvage,
     pub(super) files: Arc<OpenFiles>,
     pub(super) jobs: Jobs,
@@ -81,6 +91,12 @@ impl<'a> Replay<'a> {
             unsealed: Vec::new(),
             end: None,
             rebuilt_index_files: Vec::new(),
+            rebuilt_headers: Vec::new(),
+            scanned: NO_SEGMENT,
+            events: Vec::new(),
+            losses: Losses::default(),
+            lost: Vec::new(),
+            planted: Planted::NOTHING,
             salvage: Salvage::default(),
             files: Arc::new(OpenFiles::new(open_files)),
             jobs,
@@ -90,23 +106,47 @@ impl<'a> Replay<'a> {
 
     pub(super) fn replay(&mut self, files: SegmentFiles) -> Result<(), OpenError> {
         let SegmentFiles { log, sorted } = files;
+        if let Some(first) = log.first() {
+            self.add_no_segment(first.path.with_file_name("0000000000.seg"));
+        }
         let mut moved = self.add_sorted(sorted);
+        let mut previous_first_lsn = 0;
         let mut previous: Option<(u32, u64)> = None;
         let mut log = log.into_iter().peekable();
-        while let Some(found) = log.next() {
+        while let Some(mut found) = log.next() {
+            if let Err(error) =
+                self.check_file(&mut found, previous_first_lsn, log.peek().is_none())
+            {
+                self.salvage.tolerate(error)?;
+                // Without a salt nothing in it can be read.
+                if found.header.first_lsn == 0 {
+                    continue;
+                }
+            }
+            previous_first_lsn = found.header.first_lsn;
             self.check_chain(&found, previous)
                 .or_else(|error| self.salvage.tolerate(error))?;
             let number = found.header.number;
             // Sources that have already been recycled were older than this segment.
             self.add_moved_before(number, &mut moved);
             let moved = moved.remove(&number);
-            let covered = |next: &SegmentFile| next.header.first_lsn <= self.checkpoint_lsn + 1;
+            let next_first_lsn = log.peek().map(|next| next.header.first_lsn);
+            let is_covered =
+                next_first_lsn.is_some_and(|lsn| (1..=self.checkpoint_lsn + 1).contains(&lsn));
             let added = match &found.directory {
                 Some(rows) if rows.last_lsn <= self.checkpoint_lsn => {
+                    let segment =
+                        self.new_segment(&found, rows.last_lsn, true, found.header.segment_bytes);
+                    if !self.salvage.is_read_only() {
+                        segment.set_sealed(rows.first_lsn, rows.last_lsn);
+                    }
                     self.add_sealed(&found, rows, moved);
                     Ok(())
                 }
-                _ if log.peek().is_some_and(covered) => self.add_rebuilt(&found, moved),
+                _ if is_covered => {
+                    let next = log.peek().filter(|next| next.header.number == number + 1);
+                    self.add_rebuilt(&found, next.map(|next| next.header.first_lsn), moved)
+                }
                 // Newer than the checkpoint: rows that were moved out of it are found here too.
                 _ => self.scan(&found, log.peek().is_none()),
             };
@@ -119,6 +159,14 @@ impl<'a> Replay<'a> {
         if self.next_lsn <= self.checkpoint_lsn {
             self.salvage.tolerate(self.lost_frames())?;
         }
+        self.lost = self.losses.take_live(&self.index)?;
+        if self
+            .lost
+            .iter()
+            .all(|lost| lost.damage.segment != NO_SEGMENT)
+        {
+            self.manifest.remove_segment(NO_SEGMENT);
+        }
         // Damage that is noted already explains missing entries better.
         if self.salvage.problems.is_empty()
             && let Some((group, first, last)) = self.manifest.missing_entries()
@@ -129,6 +177,48 @@ impl<'a> Replay<'a> {
         match self.salvage.is_read_only() {
             true => Ok(()),
             false => self.write_rebuilt_index_files(),
+        }
+    }
+
+    /// Decides what a flaw of a whole file means.
+    fn check_file(
+        &mut self,
+        found: &mut SegmentFile,
+        previous_first_lsn: u64,
+        is_newest: bool,
+    ) -> Result<(), OpenError> {
+        let last_lsn = found.directory.as_ref().map(|rows| rows.last_lsn);
+        let is_covered = last_lsn.is_some_and(|lsn| lsn <= self.checkpoint_lsn);
+        let is_served = is_covered && !self.salvage.is_read_only();
+        match found.flaw.take() {
+            Some(Flaw::Header(error)) => {
+                let min_lsn =
+                    previous_first_lsn.max(if is_newest { self.checkpoint_lsn } else { 0 });
+                let next_lsn = self.next_lsn.max(self.checkpoint_lsn + 1);
+                if last_lsn.is_none() && !header::derive_from_frames(found, min_lsn, next_lsn) {
+                    found.header.first_lsn = 0;
+                    return Err(error);
+                }
+                self.salvage.healed.push(error);
+                self.rebuilt_headers
+                    .push((found.path.clone(), found.header));
+            }
+            Some(Flaw::Length) if !is_served => {
+                return Err(corrupt(
+                    &found.path,
+                    0,
+                    "the file does not have the length of a segment",
+                ));
+            }
+            Some(Flaw::Missing) if !is_served => {
+                return Err(corrupt(&found.path, 0, "the file is missing"));
+            }
+            flaw => found.flaw = flaw,
+        }
+        // A segment is sealed only after the next one exists.
+        match is_newest && last_lsn.is_some() {
+            true => Err(corrupt(&found.path, 0, "the segment after it is missing")),
+            false => Ok(()),
         }
     }
 
@@ -175,8 +265,14 @@ impl<'a> Replay<'a> {
     }
 
     fn write_rebuilt_index_files(&mut self) -> Result<(), OpenError> {
-        for (path, rows) in self.rebuilt_index_files.drain(..) {
-            replace_file(&path, &rows).map_err(|source| io_error("write", &path, source))?;
+        for (path, header) in self.rebuilt_headers.drain(..) {
+            header::rewrite(&path, &header);
+        }
+        for (segment, rows) in self.rebuilt_index_files.drain(..) {
+            // On a full disk the rows stay in memory, and the next start rebuilds them again.
+            replace_file(&segment.rows_path(), &rows)
+                .or_else(|_| segment.keep_rows_in_memory(&rows))
+                .map_err(|source| io_error("write", &segment.rows_path(), source))?;
         }
         Ok(())
     }
@@ -201,6 +297,75 @@ impl<'a> Replay<'a> {
             .add_segment(Arc::clone(&segment), last_lsn, sealed, written);
         self.index.add_segment(Arc::clone(&segment));
         segment
+    }
+
+    fn add_no_segment(&mut self, path: PathBuf) {
+        let (files, jobs) = (Arc::clone(&self.files), self.jobs.clone());
+        let segment = Arc::new(Segment::new(NO_SEGMENT, 0, path, files, jobs));
+        self.manifest.add_segment(Arc::clone(&segment), 0, true, 0);
+        self.index.add_segment(segment);
+    }
+
+    /// Gives placeholders to the entries before `next` that no file has located.
+    fn fill_lost(&mut self, group: GroupUid, next: Next) {
+        let Some(state) = self
+            .manifest
+            .state(group)
+            .filter(|_| !self.salvage.is_read_only())
+        else {
+            return;
+        };
+        let has_lost_frames = self.losses.frame.is_some();
+        let Some(gap) = Gap::before(
+            next,
+            (group, state),
+            &self.index,
+            self.visitor,
+            has_lost_frames,
+        ) else {
+            return;
+        };
+        let segment = if has_lost_frames {
+            self.scanned
+        } else {
+            NO_SEGMENT
+        };
+        if gap.starts_log {
+            self.manifest.truncate_from(group, 0);
+            self.index.reset(group, Trim::default());
+            self.events
+                .extend((segment != NO_SEGMENT).then_some((group, SealEvent::Install)));
+        }
+        let last_term = self.visitor.term(group, next.index.saturating_sub(1));
+        let Some(range) = gap.range(group, last_term.unwrap_or(0)) else {
+            return;
+        };
+        let is_filled = segment == NO_SEGMENT || gap.entries() <= MAX_GAP_ENTRIES;
+        if segment == NO_SEGMENT || !is_filled {
+            self.insert_range(NO_SEGMENT, &range);
+        } else {
+            // As rows of the scanned segment, so that its index file will have them.
+            for index in gap.first_index..next.index {
+                let row = gap.row(segment, index, self.visitor.term(group, index).unwrap_or(0));
+                self.manifest.add_entry(group, segment, index, 0);
+                self.index.insert(group, row);
+                self.events.push((group, SealEvent::Entry(row)));
+            }
+        }
+        let segment = if is_filled { segment } else { NO_SEGMENT };
+        self.note_lost(segment, &range, last_term.is_some() && is_filled);
+    }
+
+    fn note_lost(&mut self, segment: u32, range: &RowRange, has_terms: bool) {
+        if let Some(used) = self.manifest.segment_mut(segment) {
+            let indexes = (range.first_index, range.last_index());
+            self.losses.add(
+                range.group,
+                indexes,
+                (segment, used.segment.path()),
+                has_terms,
+            );
+        }
     }
 
     /// Registers sorted segments; their row ranges substitute for the segments they were copied from.
@@ -239,9 +404,8 @@ impl<'a> Replay<'a> {
         found: &SegmentFile,
         directory: &Directory,
         moved: Option<Vec<(u32, RowRange)>>,
-    ) -> Arc<Segment> {
+    ) {
         let number = found.header.number;
-        let segment = self.new_segment(found, directory.last_lsn, true, found.header.segment_bytes);
         let moved = moved.unwrap_or_default();
         // A group whose entries were copied is read from the copy; the others are still in this segment.
         for range in &directory.ranges {
@@ -252,24 +416,31 @@ impl<'a> Replay<'a> {
         moved
             .iter()
             .for_each(|(target, range)| self.add_range(*target, range));
+        if matches!(found.flaw, Some(Flaw::Missing)) {
+            for range in &directory.ranges {
+                self.note_lost(number, range, true);
+            }
+        }
         self.next_lsn = directory.last_lsn + 1;
-        segment
     }
 
     fn add_rebuilt(
         &mut self,
         found: &SegmentFile,
+        next_first_lsn: Option<u64>,
         moved: Option<Vec<(u32, RowRange)>>,
     ) -> Result<(), OpenError> {
-        let (directory, rows) = self.rebuild_index_file(found)?;
-        let segment = self.add_sealed(found, &directory, moved);
-        if self.salvage.is_read_only() {
+        let (directory, rows, is_intact) = self.rebuild_index_file(found, next_first_lsn)?;
+        let segment = self.new_segment(found, directory.last_lsn, true, found.header.segment_bytes);
+        if is_intact && !self.salvage.is_read_only() {
+            segment.set_sealed(directory.first_lsn, directory.last_lsn);
+            // Written only once the whole log is known to be consistent: damage must not be sealed.
+            self.rebuilt_index_files.push((segment, rows));
+        } else {
             let kept = segment.keep_rows_in_memory(&rows);
-            return kept.map_err(|source| io_error("rebuild the index of", &found.path, source));
+            kept.map_err(|source| io_error("rebuild the index of", &found.path, source))?;
         }
-        // Written only once the whole log is known to be consistent: damage must not be sealed.
-        self.rebuilt_index_files
-            .push((rows_path(&found.path), rows));
+        self.add_sealed(found, &directory, moved);
         Ok(())
     }
 
@@ -281,27 +452,36 @@ impl<'a> Replay<'a> {
         // Entries after the checkpoint count only if they are replayed; their segment is lost.
         let is_unreplayed = self.salvage.is_read_only() && range.last_lsn > self.checkpoint_lsn;
         if alive && !is_unreplayed {
-            // An upper bound is good enough here.
-            let bytes = range.file_bytes();
-            let (first_index, last_index) = (range.first_index, range.last_index());
-            self.manifest.add_span(
-                range.group,
-                Span {
-                    segment,
-                    first_index,
-                    last_index,
-                    bytes,
-                },
-            );
-            self.index.insert_range(segment, range);
+            let next = Next {
+                index: range.first_index,
+                base_offset: range.first_offset,
+                max_ts: range.max_ts,
+                term: range.last_term,
+            };
+            self.fill_lost(range.group, next);
+            self.insert_range(segment, range);
         }
     }
 
-    /// Rebuilds the index file of a segment that lost it, or never got one before the process stopped.
+    fn insert_range(&mut self, segment: u32, range: &RowRange) {
+        let span = Span {
+            segment,
+            first_index: range.first_index,
+            last_index: range.last_index(),
+            // An upper bound is good enough here.
+            bytes: range.file_bytes(),
+        };
+        self.manifest.add_span(range.group, span);
+        self.index.insert_range(segment, range);
+    }
+
+    /// Rebuilds the index file of a segment that lost it, or never got one before the process stopped. Also returns
+    /// whether all of its frames are intact.
     fn rebuild_index_file(
         &mut self,
         found: &SegmentFile,
-    ) -> Result<(Directory, Vec<u8>), OpenError> {
+        next_first_lsn: Option<u64>,
+    ) -> Result<(Directory, Vec<u8>, bool), OpenError> {
         let SegmentHeader {
             number,
             salt,
@@ -314,16 +494,33 @@ impl<'a> Replay<'a> {
         let mut read = |position: u64, out: &mut [u8]| file.read_exact_at(out, position);
         let mut scan = Scan::new(&mut read, salt, segment_bytes);
         let mut events = Vec::new();
-        let end = scan
-            .frames(first_lsn, &mut |position, view| {
-                events.extend(seal_event(&row_at(&view.header, number, position), view));
-                Ok(())
-            })
-            .map_err(failed)?;
-        check_nothing_follows(&mut scan, &end, &found.path)
-            .or_else(|error| self.salvage.tolerate(error))?;
+        let mut each = |position: u64, view: &RecordView<'_>| {
+            events.extend(seal_event(&row_at(&view.header, number, position), view));
+            Ok(())
+        };
+        let first_end = scan.frames(first_lsn, &mut each).map_err(failed)?;
+        let covered_lsn = next_first_lsn.map_or(self.checkpoint_lsn, |lsn| lsn - 1);
+        let mut end = first_end;
+        while let Some(next) = scan
+            .frames_after_covered(&end, covered_lsn, &mut each)
+            .map_err(failed)?
+        {
+            end = next;
+        }
+        let last_lsn = next_first_lsn.unwrap_or(0).max(end.next_lsn) - 1;
+        let is_intact = first_end.next_lsn > last_lsn && first_end.torn_bytes == 0;
+        if !is_intact && self.salvage.is_read_only() {
+            self.salvage
+                .tolerate(invalid_frame(&found.path, &first_end))?;
+        } else if !is_intact {
+            self.losses.frame = Some((found.path.clone(), first_end.position));
+            // An entry of another term was replaced, perhaps in a lost frame.
+            events.retain(|(group, event)| match event {
+                SealEvent::Entry(row) => self.visitor.term(*group, row.index) == Some(row.term),
+                SealEvent::Install => true,
+            });
+        }
         self.end = Some((found.path.clone(), end.position));
-        let last_lsn = end.next_lsn - 1;
         let sealed = SealedRows::from_events(number, last_lsn, &mut events);
         let rows = sealed.encode(number, salt, first_lsn, last_lsn);
         let directory = Directory {
@@ -333,7 +530,7 @@ impl<'a> Replay<'a> {
             last_lsn,
             ranges: sealed.ranges,
         };
-        Ok((directory, rows))
+        Ok((directory, rows, is_intact))
     }
 
     /// Reads a segment frame by frame, from the disk and not from memory that the stopped
@@ -350,18 +547,25 @@ impl<'a> Replay<'a> {
         let file = self.open_for_scan(&found.path)?;
         let mut read = |position: u64, out: &mut [u8]| file.read_exact_at(out, position);
         let mut scan = Scan::new(&mut read, salt, segment_bytes);
-        let mut events = Vec::new();
         self.next_lsn = first_lsn;
-        let scanned = self.replay_frames(&mut scan, number, first_lsn, &mut events);
+        self.scanned = number;
+        let scanned = self.replay_frames(&mut scan, number, first_lsn);
         let failed = |error| scan_error(&found.path, error);
         let mut end: ScanEnd = scanned.map_err(failed)?;
         if self.salvage.is_read_only() {
             end = self.skip_invalid_frames(&mut scan, found, end)?;
+        } else {
+            end = self.skip_covered_frames(&mut scan, found, end)?;
+        }
+        if end.next_lsn > self.checkpoint_lsn {
+            self.apply_checkpoint_bounds();
         }
         self.next_lsn = end.next_lsn;
         self.end = Some((found.path.clone(), end.position));
         if newest {
-            check_nothing_follows(&mut scan, &end, &found.path)?;
+            if !self.planted.is(Fault::DamagedTailTruncated) {
+                check_nothing_follows(&mut scan, &end, &found.path)?;
+            }
             self.torn_bytes = end.torn_bytes;
         }
         if self.salvage.is_read_only() {
@@ -378,9 +582,30 @@ impl<'a> Replay<'a> {
             last_lsn,
             position: end.position,
             segment_bytes,
-            events,
+            events: std::mem::take(&mut self.events),
         });
         Ok(())
+    }
+
+    /// Goes on after invalid frames that the checkpoint covers: it has all of their effects but the entries' bytes.
+    fn skip_covered_frames(
+        &mut self,
+        scan: &mut Scan<'_>,
+        found: &SegmentFile,
+        mut end: ScanEnd,
+    ) -> Result<ScanEnd, OpenError> {
+        let (number, covered_lsn) = (found.header.number, self.checkpoint_lsn);
+        while end.next_lsn <= covered_lsn {
+            self.losses.frame = Some((found.path.clone(), end.position));
+            let resumed = scan.frames_after_covered(&end, covered_lsn, &mut |position, view| {
+                self.scan_record(number, position, view)
+            });
+            match resumed.map_err(|error| scan_error(&found.path, error))? {
+                Some(next_end) => end = next_end,
+                None => break,
+            }
+        }
+        Ok(end)
     }
 
     /// Replays the valid frames after the invalid one at `end`.
@@ -416,14 +641,22 @@ impl<'a> Replay<'a> {
         scan: &mut Scan<'_>,
         number: u32,
         first_lsn: u64,
-        events: &mut Vec<(GroupUid, SealEvent)>,
     ) -> Result<ScanEnd, ScanError> {
-        let mut each = |position: u64, view: &RecordView<'_>| {
-            let row = row_at(&view.header, number, position);
-            events.extend(seal_event(&row, view));
-            self.replay_record(number, &row, view)
-        };
-        scan.frames(first_lsn, &mut each)
+        scan.frames(first_lsn, &mut |position, view| {
+            self.scan_record(number, position, view)
+        })
+    }
+
+    fn scan_record(
+        &mut self,
+        number: u32,
+        position: u64,
+        view: &RecordView<'_>,
+    ) -> Result<(), String> {
+        let row = row_at(&view.header, number, position);
+        self.replay_record(number, &row, view)?;
+        self.events.extend(seal_event(&row, view));
+        Ok(())
     }
 
     fn replay_record(
@@ -488,6 +721,13 @@ impl<'a> Replay<'a> {
         }
         match view.header.kind {
             Kind::Entry => {
+                let next = Next {
+                    index: row.index,
+                    base_offset: row.base_offset,
+                    max_ts: row.max_ts,
+                    term: row.term,
+                };
+                self.fill_lost(group, next);
                 let bytes = record_bytes(row.len as usize) as u64;
                 self.manifest.add_entry(group, segment, row.index, bytes);
                 self.insert_row(group, row);
@@ -509,9 +749,25 @@ impl<'a> Replay<'a> {
         let ends: Vec<_> = self
             .manifest
             .states()
-            .map(|(uid, state)| (uid, state.trim, state.last_index, state.next_offset))
+            .map(|(uid, state)| {
+                (
+                    uid,
+                    state.trim,
+                    state.last_index,
+                    state.last_term,
+                    state.next_offset,
+                )
+            })
             .collect();
-        for (uid, trim, last_index, next_offset) in ends {
+        for (uid, trim, last_index, term, next_offset) in ends {
+            // Nothing tells the age of lost entries at the end, so retention by time must keep them.
+            let end = Next {
+                index: last_index + 1,
+                base_offset: next_offset,
+                max_ts: i64::MAX,
+                term,
+            };
+            self.fill_lost(uid, end);
             self.manifest.truncate_from(uid, last_index + 1);
             self.manifest.trim_through(uid, trim.index);
             self.index
@@ -522,6 +778,10 @@ impl<'a> Replay<'a> {
 
 /// An invalid frame that is followed by a valid one is damage, not a torn write.
 fn check_nothing_follows(scan: &mut Scan<'_>, end: &ScanEnd, path: &Path) -> Result<(), OpenError> {
+    if scan.is_unreadable(end) {
+        let reason = format!("the frame of lsn {} cannot be read", end.next_lsn);
+        return Err(corrupt(path, end.position, &reason));
+    }
     let valid = scan.valid_header_after(end.position, end.next_lsn);
     let Some(valid) = valid.map_err(|error| scan_error(path, error))? else {
         return Ok(());
@@ -538,12 +798,12 @@ pub(super) fn invalid_frame(path: &Path, end: &ScanEnd) -> OpenError {
     corrupt(path, end.position, &reason)
 }
 
-fn row_at(header: &RecordHeader, number: u32, position: u64) -> Row {
+pub(super) fn row_at(header: &RecordHeader, number: u32, position: u64) -> Row {
     let position = u32::try_from(position).expect("a segment is below 2 GiB");
     header.row(number, position)
 }
 
-fn seal_event(row: &Row, view: &RecordView<'_>) -> Option<(GroupUid, SealEvent)> {
+pub(super) fn seal_event(row: &Row, view: &RecordView<'_>) -> Option<(GroupUid, SealEvent)> {
     match view.header.kind {
         Kind::Entry => Some((view.header.group, SealEvent::Entry(*row))),
         Kind::SnapshotInstall | Kind::GroupCreate => Some((view.header.group, SealEvent::Install)),

@@ -1,4 +1,5 @@
-//! What a replay does about damage: a node's start fails, and a read-only replay notes it and goes on.
+//! What a replay does about damage: a node's start fails unless another file makes up for it, and a read-only replay
+//! notes it and goes on.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use crate::read::index::Index;
 use crate::record::{GroupUid, Kind, Row, Trim};
 
 /// The longest gap that is filled with placeholder rows; as many records fit into the largest frame.
-const MAX_GAP_ENTRIES: u64 = 1 << 20;
+pub(super) const MAX_GAP_ENTRIES: u64 = 1 << 20;
 
 /// The damage that a replay has passed over. The default tolerates none.
 #[derive(Debug, Default)]
@@ -19,6 +20,8 @@ pub(super) struct Salvage {
     /// The newest frame that was replayed, or that the checkpoint covers.
     replayed_lsn: u64,
     pub(super) problems: Vec<OpenError>,
+    /// Damage that cost no entry.
+    pub(super) healed: Vec<OpenError>,
     /// For each group, the offset after its last entry that could not be replayed.
     pub(super) unreplayed: BTreeMap<GroupUid, u64>,
 }

@@ -1,9 +1,14 @@
 //! Scans the frames of one segment and determines where they end.
 
+use std::collections::BTreeSet;
 use std::io;
+use std::ops::{Range, RangeInclusive};
 
-use crate::format::frame::{FRAME_HEADER_BYTES, FrameHeader, RecordView, read_frame};
-use crate::io::AlignedBuffer;
+use crate::format::frame::{
+    FRAME_HEADER_BYTES, FrameHeader, RECORD_HEADER_BYTES, RecordHeader, RecordView, read_frame,
+    read_record, record_bytes,
+};
+use crate::io::{AlignedBuffer, blocks_up, is_unreadable, usize_of};
 use crate::limits::BLOCK_BYTES;
 
 /// Bytes that are read at once.
@@ -42,6 +47,8 @@ pub(crate) struct Scan<'a> {
     window: AlignedBuffer,
     window_start: u64,
     window_filled: usize,
+    /// The blocks that could not be read; they are scanned as zeros.
+    unreadable: BTreeSet<u64>,
 }
 
 impl<'a> Scan<'a> {
@@ -54,6 +61,7 @@ impl<'a> Scan<'a> {
             window,
             window_start: 0,
             window_filled: 0,
+            unreadable: BTreeSet::new(),
         }
     }
 
@@ -78,6 +86,77 @@ impl<'a> Scan<'a> {
         let header = self.header_at(position)?;
         let resumed = header.map(|header| self.frames_from(position, header.lsn, each));
         resumed.transpose()
+    }
+
+    /// Continues after the invalid frame at `end` if the frames that are lost with it are at most `covered_lsn`. Their
+    /// intact records are passed to `each` too.
+    pub(crate) fn frames_after_covered(
+        &mut self,
+        end: &ScanEnd,
+        covered_lsn: u64,
+        each: &mut dyn FnMut(u64, &RecordView<'_>) -> Result<(), String>,
+    ) -> Result<Option<ScanEnd>, ScanError> {
+        let after = end.position + end.torn_bytes.max(BLOCK_BYTES as u64);
+        if end.next_lsn > covered_lsn || after > self.segment_bytes {
+            return Ok(None);
+        }
+        let found = self.valid_header_after(after - BLOCK_BYTES as u64, end.next_lsn + 1)?;
+        let next_lsn = match found {
+            Some(position) => self
+                .header_at(position)?
+                .map_or(u64::MAX, |header| header.lsn),
+            None => end.next_lsn + 1,
+        };
+        // More than one frame lost at the end of a file says nothing about how many followed.
+        if next_lsn > covered_lsn + 1 || (found.is_none() && end.next_lsn < covered_lsn) {
+            return Ok(None);
+        }
+        let bytes = end.position..found.unwrap_or(self.segment_bytes);
+        let records_end = self.intact_records(bytes, end.next_lsn..=next_lsn - 1, each)?;
+        let position = found.unwrap_or(after.max(records_end.next_multiple_of(BLOCK_BYTES as u64)));
+        self.frames_from(position, next_lsn, each).map(Some)
+    }
+
+    /// Finds records without the help of their frame, and returns where the last one ends. The salt in the checksum
+    /// keeps a payload from passing for one.
+    fn intact_records(
+        &mut self,
+        Range {
+            start: mut position,
+            end,
+        }: Range<u64>,
+        lsns: RangeInclusive<u64>,
+        each: &mut dyn FnMut(u64, &RecordView<'_>) -> Result<(), String>,
+    ) -> Result<u64, ScanError> {
+        let (salt, mut records_end) = (self.salt, position);
+        while position + RECORD_HEADER_BYTES as u64 <= end {
+            let raw = self.bytes(position, RECORD_HEADER_BYTES)?.first_chunk();
+            let header = raw.and_then(RecordHeader::parse);
+            let len = header
+                .filter(|header| lsns.contains(&header.lsn))
+                .map(|header| record_bytes(header.len as usize));
+            if let Some(len) = len.filter(|len| position + *len as u64 <= end)
+                && let Ok((header, stored)) = read_record(self.bytes(position, len)?, salt)
+            {
+                let view = RecordView {
+                    header,
+                    position: 0,
+                    stored,
+                };
+                each(position, &view).map_err(|reason| ScanError::Corrupt { position, reason })?;
+                position += len as u64;
+                records_end = position;
+            } else {
+                position += 8;
+            }
+        }
+        Ok(records_end)
+    }
+
+    /// Whether the invalid frame at `end` has a block that cannot be read, so that it may have been complete.
+    pub(crate) fn is_unreadable(&self, end: &ScanEnd) -> bool {
+        let frame = end.position..end.position + end.torn_bytes.max(1);
+        self.unreadable.range(frame).next().is_some()
     }
 
     fn frames_from(
@@ -149,6 +228,31 @@ impl<'a> Scan<'a> {
         Ok(header.filter(|header| header.records > 0))
     }
 
+    fn bytes(&mut self, position: u64, len: usize) -> Result<&[u8], ScanError> {
+        let skipped = usize_of(position % BLOCK_BYTES as u64);
+        let blocks = self.blocks(position - skipped as u64, blocks_up(skipped + len))?;
+        Ok(&blocks[skipped..][..len])
+    }
+
+    fn fill_window(&mut self, position: u64, bytes: usize) -> io::Result<()> {
+        let window = &mut self.window.bytes_mut()[..bytes];
+        match (self.read)(position, window) {
+            Err(error) if is_unreadable(&error) => {}
+            read => return read,
+        }
+        let positions = (position..).step_by(BLOCK_BYTES);
+        for (position, block) in positions.zip(window.chunks_mut(BLOCK_BYTES)) {
+            match (self.read)(position, block) {
+                Err(error) if is_unreadable(&error) => {
+                    block.fill(0);
+                    self.unreadable.insert(position);
+                }
+                read => read?,
+            }
+        }
+        Ok(())
+    }
+
     /// Returns a range of the file; the caller checks that it lies within the file.
     fn blocks(&mut self, position: u64, bytes: usize) -> Result<&[u8], ScanError> {
         let inside = position >= self.window_start
@@ -159,11 +263,39 @@ impl<'a> Scan<'a> {
             let wanted = bytes.max(WINDOW_BYTES).min(left);
             self.window.grow(wanted);
             self.window_filled = 0;
-            (self.read)(position, &mut self.window.bytes_mut()[..wanted]).map_err(ScanError::Io)?;
+            self.fill_window(position, wanted).map_err(ScanError::Io)?;
             self.window_start = position;
             self.window_filled = wanted;
         }
         let start = usize::try_from(position - self.window_start).expect("the window is in memory");
         Ok(&self.window.bytes()[start..start + bytes])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::{Kind, Record};
+    use crate::recovery::fuzz::segment_of;
+
+    #[test]
+    fn an_unreadable_block_costs_its_frame_and_is_no_torn_write() {
+        let frame = vec![Record::new(Kind::HardState, 1, "vote".into())];
+        let bytes = segment_of(1, &vec![frame; 3]);
+        let mut read = |position: u64, out: &mut [u8]| {
+            let range = usize_of(position)..usize_of(position) + out.len();
+            if range.contains(&(2 * BLOCK_BYTES)) {
+                return Err(rustix::io::Errno::IO.into());
+            }
+            out.copy_from_slice(&bytes[range]);
+            Ok(())
+        };
+        let mut scan = Scan::new(&mut read, 7, bytes.len() as u64);
+        let end = scan.frames(1, &mut |_, _| Ok(())).unwrap();
+        assert!(end.next_lsn == 2 && scan.is_unreadable(&end));
+        for (covered_lsn, next_lsn) in [(1, None), (2, Some(4))] {
+            let resumed = scan.frames_after_covered(&end, covered_lsn, &mut |_, _| Ok(()));
+            assert_eq!(resumed.unwrap().map(|end| end.next_lsn), next_lsn);
+        }
     }
 }

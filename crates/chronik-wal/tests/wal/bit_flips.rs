@@ -144,10 +144,12 @@ fn unreadable_entries(log: &Log, group: GroupUid) -> Vec<u64> {
 }
 
 #[test]
-fn a_flipped_bit_in_an_index_row_costs_that_entry_only() {
+fn a_flipped_bit_in_an_index_row_that_cannot_be_rebuilt_costs_that_entry_only() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let log = filled_log(dir.path());
     let path = dir.path().join("wal/0000000001.idx");
+    // The header of the first frame, which no read of an entry needs.
+    flip(&path.with_extension("seg"), 4096 * 8);
     // The rows of group 1 follow the header and two row ranges.
     let rows_start = 64 + 2 * 80;
     let rows = log

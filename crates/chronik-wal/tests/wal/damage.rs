@@ -127,9 +127,10 @@ fn a_log_shorter_than_its_checkpoint_is_rejected() {
     let mut bytes = fs::read(&path).expect("the segment");
     bytes[2 * BLOCK..3 * BLOCK].fill(0);
     fs::write(&path, bytes).expect("the segment can be written");
+    // This owner does not know its terms, so the entry cannot get a placeholder.
     assert!(matches!(
         entries_of(dir.path()),
-        Err(OpenError::Corrupt { .. })
+        Err(OpenError::MissingEntries { .. })
     ));
 }
 
@@ -145,6 +146,7 @@ fn a_lost_sealed_segment_is_noticed_by_its_group() {
     log.checkpoint(vec![]);
     log.close();
     fs::remove_file(segment(dir.path(), 2)).expect("it is there");
+    fs::remove_file(segment(dir.path(), 2).with_extension("idx")).expect("it is there");
     let rejected = entries_of(dir.path()).expect_err("entries are missing");
     assert!(
         matches!(rejected, OpenError::MissingEntries { group: 1, .. }),
@@ -184,7 +186,7 @@ fn newer_formats_and_foreign_files_have_their_own_errors() {
 }
 
 #[test]
-fn a_damaged_checkpoint_is_rejected() {
+fn a_damaged_checkpoint_without_a_copy_is_rejected() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut log = Log::open(&options(dir.path())).expect("an empty directory");
     log.append(vec![create(1)]);
@@ -192,6 +194,7 @@ fn a_damaged_checkpoint_is_rejected() {
     log.close();
     let path = dir.path().join("wal/checkpoint");
     let whole = fs::read(&path).expect("the checkpoint");
+    fs::remove_file(dir.path().join("wal/checkpoint-copy.part")).expect("it is there");
     for position in 0..whole.len() {
         let mut damaged = whole.clone();
         damaged[position] ^= 0x10;

@@ -1,5 +1,6 @@
 //! The log as its owner uses it: through the public interface, on real files.
 
+mod bad_sectors;
 mod basics;
 mod bit_flips;
 mod damage;

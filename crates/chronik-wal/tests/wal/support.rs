@@ -115,7 +115,16 @@ pub(crate) fn recover(options: &Options) -> Result<(Recovered, Seen), OpenError>
 
 impl Log {
     pub(crate) fn open(options: &Options) -> Result<Self, OpenError> {
-        let (mut recovered, seen) = recover(options)?;
+        let mut seen = Seen::default();
+        let log = Self::open_with(options, &mut seen)?;
+        Ok(Self { seen, ..log })
+    }
+
+    pub(crate) fn open_with(
+        options: &Options,
+        visitor: &mut dyn Visitor,
+    ) -> Result<Self, OpenError> {
+        let mut recovered = chronik_wal::open(options.clone(), visitor)?;
         let groups = std::mem::take(&mut recovered.groups)
             .into_iter()
             .map(|group| (group.uid, group))
@@ -130,7 +139,7 @@ impl Log {
             reader,
             index,
             groups,
-            seen,
+            seen: Seen::default(),
             events,
             done: HashSet::new(),
             next_token: 0,

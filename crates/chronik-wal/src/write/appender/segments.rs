@@ -411,7 +411,6 @@ pub(crate) fn activate_segment(
             path
         }
     };
-    let file = open_write(&path, direct)?;
     let salt = random_salt()?;
     let mut page = AlignedBuffer::new(BLOCK_BYTES);
     let header = SegmentHeader {
@@ -422,8 +421,26 @@ pub(crate) fn activate_segment(
         segment_bytes,
     };
     header.write(page.bytes_mut());
-    file.write_all_at(page.bytes(), 0)?;
-    file.sync_all()?;
+    let written = open_write(&path, direct).and_then(|file| {
+        file.write_all_at(page.bytes(), 0)?;
+        file.sync_all().map(|()| file)
+    });
+    let file = match written {
+        // Nothing was acknowledged in a spare, so a bad one is replaced by a new file.
+        Err(error) if spare.is_some() && !is_disk_full(&error) => {
+            remove_if_exists(&path)?;
+            return activate_segment(
+                layout,
+                options,
+                direct,
+                number,
+                first_lsn,
+                segment_bytes,
+                None,
+            );
+        }
+        written => written?,
+    };
     std::fs::rename(&path, layout.segment(number))?;
     sync_directory(&layout.log)?;
     sync_directory(&layout.pool)?;
