@@ -8,7 +8,7 @@ use crate::commands::security::{self, acl, can_i, quota, role, token, user, whoa
 use crate::commands::{
     CommandOutput, api, bundle, cert, check, cluster, completions, config, consume, context,
     doctor, events, explain, group, health, help_json, journal, leaders, man, node, partition,
-    produce, raft, rebalance, schema, snapshot, status, topic, upgrade, version, wait,
+    produce, raft, rebalance, schema, snapshot, status, storage, topic, upgrade, version, wait,
 };
 use crate::exit::{Failure, Verdict};
 use crate::output::print;
@@ -89,6 +89,9 @@ pub(crate) enum Command {
     /// Manages snapshots of node state, and restores nodes from them
     #[command(subcommand, alias = "snapshots")]
     Snapshot(snapshot::Snapshot),
+    /// Shows the nodes' logs on disk, and finds and handles damage in them
+    #[command(subcommand)]
+    Storage(storage::Storage),
     /// Manages topics, and shows their size and traffic
     #[command(subcommand, alias = "topics")]
     Topic(topic::Topic),
@@ -242,6 +245,9 @@ async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput,
         Command::Snapshot(snapshot) => snapshot::run(session, snapshot)
             .await
             .map(CommandOutput::from),
+        Command::Storage(storage) => storage::run(session, storage)
+            .await
+            .map(CommandOutput::from),
         Command::Topic(topic) => topic::run(session, topic).await.map(CommandOutput::from),
         Command::Group(group) => group::run(session, group).await.map(CommandOutput::from),
         Command::Produce(args) => produce::run(session, args).await,
@@ -295,6 +301,7 @@ pub(crate) fn is_read(command: &Command) -> bool {
             node::Node::List(_) | node::Node::Describe(_) | node::Node::RestartCheck(_)
         ),
         Command::Snapshot(snapshot) => snapshot::is_read(snapshot),
+        Command::Storage(storage) => matches!(storage, storage::Storage::Status(_)),
         Command::Topic(topic) => matches!(topic, topic::Topic::List(_) | topic::Topic::Describe(_)),
         Command::Group(group) => matches!(
             group,

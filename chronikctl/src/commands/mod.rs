@@ -30,6 +30,7 @@ pub(crate) mod schema;
 pub(crate) mod security;
 pub(crate) mod snapshot;
 pub(crate) mod status;
+pub(crate) mod storage;
 mod suggest;
 pub(crate) mod topic;
 pub(crate) mod upgrade;

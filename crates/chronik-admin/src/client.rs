@@ -33,6 +33,7 @@ use crate::v1::placement_client::PlacementClient;
 use crate::v1::raft_client::RaftClient;
 use crate::v1::security_client::SecurityClient;
 use crate::v1::snapshots_client::SnapshotsClient;
+use crate::v1::storage_client::StorageClient;
 use crate::v1::topics_client::TopicsClient;
 use crate::v1::upgrade_client::UpgradeClient;
 
@@ -96,6 +97,7 @@ services! {
     configs: ConfigsClient,
     groups: GroupsClient,
     snapshots: SnapshotsClient,
+    storage: StorageClient,
     upgrade: UpgradeClient,
     security: SecurityClient,
 }

@@ -373,6 +373,12 @@ pub const METHODS: &[Method] = &[
         "/v1/snapshots/delete",
         "Permanently deletes a snapshot.",
     ),
+    read::<v1::StorageStatusRequest, v1::StorageStatus>(
+        "Storage",
+        "Status",
+        "/v1/storage/status",
+        "Each node's WAL, cold files, backlogs and scrub, and the damage that is not repaired yet.",
+    ),
     Method {
         role: None,
         ..read::<v1::WhoAmIRequest, v1::Identity>(

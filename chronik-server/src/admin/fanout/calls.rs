@@ -54,6 +54,7 @@ peer_calls! {
     Group(GroupDescribeRequest) -> Group(Group);
     Seek(GroupSeekRequest) -> Group(Group);
     DeleteGroup(GroupDeleteRequest) -> GroupDeleted(GroupDeleted);
+    Storage(StorageStatusRequest) -> Storage(NodeStorage);
     ListSnapshots(SnapshotListRequest) -> Snapshots(SnapshotNode);
     InspectSnapshot(SnapshotInspectRequest) -> SnapshotContent(SnapshotContent);
     VerifySnapshot(SnapshotVerifyRequest) -> SnapshotVerification(SnapshotVerification);

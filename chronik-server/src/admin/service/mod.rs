@@ -14,6 +14,7 @@ mod sampler;
 mod security;
 mod snapshots;
 mod startup;
+mod storage;
 mod topics;
 mod upgrade;
 
@@ -50,6 +51,7 @@ use raft::RaftService;
 use sampler::MetricSampler;
 use security::SecurityService;
 use snapshots::SnapshotService;
+use storage::StorageService;
 use topics::TopicService;
 use upgrade::UpgradeService;
 
@@ -122,6 +124,7 @@ pub(crate) struct AdminServices {
     configs: ConfigService,
     groups: GroupService,
     snapshots: SnapshotService,
+    storage: StorageService,
     sampler: MetricSampler,
 }
 
@@ -161,6 +164,7 @@ impl AdminServices {
             groups: GroupService::new(fanout.clone(), broker.clone(), coordinator),
             sampler: MetricSampler::new(metric_limits, broker.clone()),
             snapshots: SnapshotService::new(fanout.clone(), broker.clone(), snapshots),
+            storage: StorageService::new(fanout.clone(), broker.clone(), local.clone()),
             local,
             security,
             broker,
@@ -178,6 +182,7 @@ impl AdminServices {
         configs: ConfigService,
         groups: GroupService,
         snapshots: SnapshotService,
+        storage: StorageService,
         sampler: MetricSampler
     );
 
@@ -245,6 +250,7 @@ impl AdminServices {
             Request::Group(it) => Response::Group(groups.describe_local(&it.group).await?),
             Request::Seek(it) => Response::Group(groups.seek_local(&it).await?),
             Request::DeleteGroup(it) => Response::GroupDeleted(groups.delete_local(&it).await?),
+            Request::Storage(_) => Response::Storage(self.storage.status_local().await?),
             Request::ListSnapshots(_) => Response::Snapshots(snapshots.list_local(None)),
             Request::CreateSnapshot(it) => Response::Snapshots(snapshots.create_local(&it)?),
             Request::InspectSnapshot(it) => {

@@ -8,6 +8,7 @@ use chronik_admin::v1::placement_server::{Placement, PlacementServer};
 use chronik_admin::v1::raft_server::{Raft, RaftServer};
 use chronik_admin::v1::security_server::{Security, SecurityServer};
 use chronik_admin::v1::snapshots_server::{Snapshots, SnapshotsServer};
+use chronik_admin::v1::storage_server::{Storage, StorageServer};
 use chronik_admin::v1::topics_server::{Topics, TopicsServer};
 use chronik_admin::v1::upgrade_server::{Upgrade, UpgradeServer};
 use chronik_admin::v1::*;
@@ -47,6 +48,7 @@ pub(super) async fn serve(api: Api, call: Call, request: Request<Incoming>) -> R
         "chronik.admin.v1.Configs" => serve!(ConfigsServer, max_bytes),
         "chronik.admin.v1.Groups" => serve!(GroupsServer, max_bytes),
         "chronik.admin.v1.Snapshots" => serve!(SnapshotsServer, max_bytes),
+        "chronik.admin.v1.Storage" => serve!(StorageServer, max_bytes),
         "chronik.admin.v1.Security" => serve!(SecurityServer, max_bytes),
         _ => Ok(Status::unimplemented("unknown service").into_http()),
     };

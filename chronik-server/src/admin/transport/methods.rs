@@ -70,6 +70,9 @@ macro_rules! for_each_method {
                 Create: create(SnapshotCreateRequest) -> SnapshotList;
                 Delete: delete(SnapshotDeleteRequest) -> SnapshotDeleted;
             }
+            Storage in storage {
+                Status: status(StorageStatusRequest) -> StorageStatus;
+            }
             Security in security {
                 WhoAmI: who_am_i(WhoAmIRequest) -> Identity;
                 CanI: can_i(CanIRequest) -> AccessDecision;

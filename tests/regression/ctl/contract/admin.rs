@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 
 use super::cluster::{FIXED_TIME_MS, FakeCluster, NODES};
 use super::environment::CLUSTER;
-use super::{placement, security, snapshots};
+use super::{placement, security, snapshots, storage};
 
 /// A request as received.
 pub(super) enum AdminRequest {
@@ -113,6 +113,7 @@ fn handle(cluster: &FakeCluster, node: u64, method: &Method, request: &AdminRequ
             "Placement" => placement::handle(cluster, other, request),
             "Security" => security::handle(cluster, other, request),
             "Snapshots" => snapshots::handle(cluster, other, request),
+            "Storage" => storage::handle(cluster, other, request),
             _ => Err(unknown(other)),
         },
     }

@@ -12,6 +12,7 @@ mod placement;
 mod rules;
 mod security;
 mod snapshots;
+mod storage;
 mod text;
 
 use std::collections::BTreeSet;

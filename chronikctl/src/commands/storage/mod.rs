@@ -1,0 +1,24 @@
+//! `chronikctl storage`: the nodes' logs on disk, and the damage in them.
+
+mod status;
+
+use clap::Subcommand;
+
+use crate::exit::Failure;
+use crate::output::Report;
+use crate::session::Session;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Storage {
+    /// Shows each node's WAL, cold files, backlogs and scrub; exits 10 while damage is not repaired
+    #[command(
+        after_help = "Examples:\n  chronikctl storage status\n  chronikctl storage status --node 2 -o wide\n  chronikctl storage status -o json | jq '.data.nodes[].damage'"
+    )]
+    Status(status::Args),
+}
+
+pub(crate) async fn run(session: &Session, storage: &Storage) -> Result<Report, Failure> {
+    match storage {
+        Storage::Status(args) => status::run(session, args).await,
+    }
+}

@@ -1,0 +1,173 @@
+//! `chronikctl storage status`: a row for each node, and one for each damaged range with the next step.
+
+use chronik_admin::client::Client;
+use chronik_admin::v1::{
+    DamagedRange, NodeStorage, ScrubPass, ScrubStatus, StorageStatus, StorageStatusRequest,
+};
+
+use crate::clock;
+use crate::exit::{Failure, Verdict};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, bytes, operand, plural};
+use crate::session::Session;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Only this node
+    #[arg(long, value_name = "NODE")]
+    node: Option<u64>,
+}
+
+const NODE_COLUMNS: [Column; 10] = [
+    Column::number("node"),
+    Column::number("wal"),
+    Column::number("bound"),
+    Column::number("to-move"),
+    Column::number("cold"),
+    Column::number("files"),
+    Column::number("to-compact"),
+    Column::text("scrub"),
+    Column::text("last-scrub"),
+    Column::text("next-scrub").wide(),
+];
+
+const DAMAGE_COLUMNS: [Column; 8] = [
+    Column::number("node"),
+    Column::text("partition"),
+    Column::text("offsets"),
+    Column::text("repair"),
+    Column::text("next"),
+    Column::text("file").wide(),
+    Column::number("position").wide(),
+    Column::text("reason").wide(),
+];
+
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let (_, status) = fetch(session, args.node).await?;
+    Ok(render(&status))
+}
+
+pub(super) async fn fetch(
+    session: &Session,
+    node_id: Option<u64>,
+) -> Result<(Client, StorageStatus), Failure> {
+    let query = |client: Client| async move {
+        let mut storage = client.storage();
+        let request = StorageStatusRequest { node_id };
+        client.with_timeout(storage.status(request)).await
+    };
+    let (client, status) = session.query(query).await?;
+    session.check_cluster(&status.cluster_id)?;
+    Ok((client, status))
+}
+
+pub(super) fn render(status: &StorageStatus) -> Report {
+    let mut report = Report::of("StorageStatus", &status.cluster_id, status);
+    let (mut nodes, mut damage) = (Table::new(&NODE_COLUMNS), Table::new(&DAMAGE_COLUMNS));
+    for node in &status.nodes {
+        nodes.row(node_row(node));
+        for found in &node.damage {
+            let range = found.range.clone().unwrap_or_default();
+            damage.row(damage_row(node.node_id, &found.group, range));
+        }
+        report
+            .warnings
+            .extend(node.error.iter().map(|error| Warning {
+                code: "NODE_UNREACHABLE".to_owned(),
+                message: format!("node {}: {error}", node.node_id),
+            }));
+        let notes = describe_obstacles(node).into_iter();
+        let notes = notes.map(|note| (Tone::Warn, format!("node {}: {note}", node.node_id)));
+        report.footers.extend(notes);
+    }
+    let ranges = status.nodes.iter().map(|node| node.damaged_ranges).sum();
+    let headline = match ranges {
+        0 => (Tone::Good, "no known damage".to_owned()),
+        _ => {
+            report.verdict = Verdict::No;
+            let ranges = plural(ranges, "range");
+            (Tone::Bad, format!("DAMAGED: {ranges} not repaired"))
+        }
+    };
+    report.headlines.push(headline);
+    report.rows = Rows::Field("nodes");
+    report.tables = vec![nodes, damage];
+    report
+}
+
+/// The pass that the node is working on.
+pub(super) fn running_pass(scrub: &ScrubStatus) -> Option<&ScrubPass> {
+    let mut passes = scrub.requested.iter().chain(&scrub.scheduled);
+    passes.find(|pass| pass.state == "running")
+}
+
+fn node_row(node: &NodeStorage) -> Vec<Cell> {
+    let Some(scrub) = &node.scrub else {
+        let mut cells = vec![node.node_id.into(), Cell::toned(Tone::Bad, "UNREACHABLE")];
+        cells.resize_with(NODE_COLUMNS.len(), Cell::none);
+        return cells;
+    };
+    let progress = running_pass(scrub).map(|pass| {
+        let percent = pass.done_bytes.saturating_mul(100) / pass.total_bytes.max(1);
+        let scope = pass.scope.as_ref().map(|scope| format!(" ({scope})"));
+        let (total, scope) = (bytes(pass.total_bytes), scope.unwrap_or_default());
+        format!("{percent}% of {total}{scope}")
+    });
+    vec![
+        node.node_id.into(),
+        bytes(node.wal_bytes).into(),
+        bytes(node.wal_keep_bytes).into(),
+        bytes(node.move_backlog_bytes).into(),
+        bytes(node.cold_bytes).into(),
+        node.cold_files.into(),
+        node.compaction_backlog.into(),
+        progress.as_deref().unwrap_or("idle").into(),
+        Cell::maybe(scrub.completed_at_ms.map(clock::rfc3339)),
+        clock::rfc3339(scrub.next_at_ms).into(),
+    ]
+}
+
+fn damage_row(node: u64, group: &str, range: DamagedRange) -> Vec<Cell> {
+    let offsets = range.first_offset.zip(range.last_offset);
+    let (tone, next) = match (range.state.as_str(), range.waiting_for.first()) {
+        ("repairing" | "rebuilding", _) => (Tone::Warn, None),
+        ("waiting", Some(peer)) => (Tone::Bad, Some(format!("explain node {peer}"))),
+        ("lost", _) => {
+            let skip = format!("storage skip --dry-run {}", operand(group));
+            (Tone::Bad, Some(skip))
+        }
+        ("disabled", _) => (Tone::Bad, Some("upgrade status".to_owned())),
+        _ => (Tone::Bad, Some("doctor".to_owned())),
+    };
+    vec![
+        node.into(),
+        group.into(),
+        Cell::maybe(offsets.map(|(first, last)| format!("{first} to {last}"))),
+        Cell::toned(tone, range.state),
+        Cell::maybe(next.map(|next| format!("chronikctl {next}"))),
+        range.file.into(),
+        range.position.into(),
+        range.reason.into(),
+    ]
+}
+
+/// Says what keeps the WAL of a node from shrinking, and what follows from that.
+fn describe_obstacles(node: &NodeStorage) -> Vec<String> {
+    let mut notes = Vec::new();
+    if node.reachable && !node.cold_files_enabled {
+        let note = "nothing is moved, compacted or repaired below feature level 4; see chronikctl upgrade status";
+        notes.push(note.to_owned());
+    }
+    if let Some(group) = &node.pinned_by {
+        notes.push(format!(
+            "uncommitted or damaged entries keep {} in the WAL; see chronikctl raft status --group {group}",
+            plural(node.pinned_segments, "segment")
+        ));
+    }
+    if let Some(limit) = node.produce_rate_limit {
+        notes.push(format!(
+            "the WAL holds twice its bound, so producers are slowed to {}/s",
+            bytes(limit)
+        ));
+    }
+    notes
+}

@@ -1,0 +1,99 @@
+//! The storage of a fake cluster. In the degraded one, node 1 waits for a copy of a range, and node 2 has lost one.
+
+use chronik_admin::v1::*;
+use chronik_admin::{AdminError, Code};
+
+use super::admin::{AdminRequest, Outcome, respond, unknown};
+use super::cluster::{DEAD, FIXED_TIME_MS, FakeCluster, NODES};
+use super::environment::CLUSTER;
+
+const GIB: u64 = 1 << 30;
+const DAY_MS: u64 = 86_400_000;
+
+pub(super) fn handle(cluster: &FakeCluster, name: &str, request: &AdminRequest) -> Outcome {
+    match name {
+        "Storage.Status" => {
+            let request: StorageStatusRequest = request.read();
+            respond(status(cluster, request.node_id)?)
+        }
+        other => Err(unknown(other)),
+    }
+}
+
+fn status(cluster: &FakeCluster, only: Option<u64>) -> Result<StorageStatus, AdminError> {
+    if let Some(id) = only.filter(|id| !NODES.contains(id)) {
+        let error = AdminError::new(Code::NotFound, format!("there is no node {id}"));
+        return Err(error.hint("chronikctl node list"));
+    }
+    let is_wanted = |id: &u64| only.is_none_or(|only| only == *id);
+    let nodes = NODES.into_iter().filter(is_wanted);
+    Ok(StorageStatus {
+        cluster_id: CLUSTER.to_owned(),
+        nodes: nodes.map(|id| node(cluster, id)).collect(),
+    })
+}
+
+fn node(cluster: &FakeCluster, node_id: u64) -> NodeStorage {
+    if !cluster.is_reachable(node_id) {
+        return NodeStorage {
+            node_id,
+            error: Some("not connected".to_owned()),
+            ..NodeStorage::default()
+        };
+    }
+    let healthy = NodeStorage {
+        node_id,
+        reachable: true,
+        wal_bytes: 63 * GIB,
+        wal_keep_bytes: 64 * GIB,
+        cold_files_enabled: true,
+        cold_bytes: 337 * GIB,
+        cold_files: 5400,
+        compaction_backlog: node_id - 1,
+        scrub: Some(scrub(node_id)),
+        ..NodeStorage::default()
+    };
+    if !cluster.is_degraded() {
+        return healthy;
+    }
+    let is_lost = node_id == 2;
+    let damage = ReplicaDamage {
+        group: if is_lost { "orders/0" } else { "audit/0" }.to_owned(),
+        range: Some(DamagedRange {
+            state: if is_lost { "lost" } else { "waiting" }.to_owned(),
+            file: "/var/lib/chronik/wal/0000000007.seg".to_owned(),
+            position: 81_952,
+            reason: "a record does not match its checksum".to_owned(),
+            first_offset: Some(if is_lost { 50 } else { 3 }),
+            last_offset: Some(if is_lost { 59 } else { 4 }),
+            waiting_for: (!is_lost).then_some(DEAD).into_iter().collect(),
+            ..DamagedRange::default()
+        }),
+    };
+    NodeStorage {
+        wal_bytes: 66 * GIB,
+        move_backlog_bytes: 2 * GIB,
+        pinned_segments: 16,
+        pinned_by: Some(damage.group.clone()),
+        damaged_ranges: 1,
+        damage: vec![damage],
+        ..healthy
+    }
+}
+
+/// Node 1 is a quarter into its scheduled pass.
+fn scrub(node_id: u64) -> ScrubStatus {
+    let scheduled = ScrubPass {
+        state: "running".to_owned(),
+        started_at_ms: FIXED_TIME_MS + 4 * DAY_MS,
+        done_bytes: 100 * GIB,
+        total_bytes: 400 * GIB,
+        ..ScrubPass::default()
+    };
+    ScrubStatus {
+        completed_at_ms: Some(FIXED_TIME_MS),
+        next_at_ms: FIXED_TIME_MS + 11 * DAY_MS,
+        scheduled: (node_id == 1).then_some(scheduled),
+        requested: None,
+    }
+}
