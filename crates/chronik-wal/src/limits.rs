@@ -34,8 +34,8 @@ pub(crate) const MAINTENANCE_STEP_BYTES: usize = 2 << 20;
 pub(crate) const PREALLOCATION_BYTES_PER_S: u64 = 64 << 20;
 pub(crate) const DEFRAG_BYTES_PER_S: u64 = 20 << 20;
 
-/// Entries that are this close in one segment are read together.
-pub(crate) const READ_GAP_BYTES: u64 = 32 << 10;
+/// Entries that are this close in one segment are read together: a disk reads whole sectors anyway.
+pub(crate) const READ_GAP_BYTES: u64 = BLOCK_BYTES as u64;
 
 /// Maximum length of one read, unless a single record is longer. The clients' default fetch size per partition, 1 MiB,
 /// takes one read.

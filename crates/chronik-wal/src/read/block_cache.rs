@@ -1,18 +1,19 @@
 //! The block cache: windows are ranges of segments held in reusable memory. Entries of several groups are interleaved
 //! and mostly read together, so a piece is loaded along with adjacent ones, in one disk read that bypasses the page
-//! cache, and readers get a reference to that memory instead of a copy.
+//! cache, and readers get a reference to that memory instead of a copy. The index rows of a request are known before it
+//! reads, so only windows of which enough is wanted are loaded; the caller reads the other pieces on their own.
 
-use std::cmp::Reverse;
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, IoSliceMut};
 use std::ops::Range;
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
 use crate::format::segment::Segment;
-use crate::io::{AlignedBuffer, usize_of};
+use crate::io::{AlignedBuffer, start_reading, usize_of};
 use crate::limits::{BLOCK_BYTES, READ_MAX_BYTES, WINDOW_BYTES};
 
 mod prefetch;
@@ -33,18 +34,9 @@ const LONG_PIECE_BYTES: u64 = WINDOW / 4;
 /// may wait behind it.
 const WINDOWS_PER_READ: usize = 4;
 
-/// A window pays off if at least one in this many of its bytes was served by the time it is evicted. A third is usual
-/// with three replicas, because each node leads a third of what it holds; and small pieces cost forty times as much per
-/// byte when read on their own.
-const USEFUL_SHARE: usize = 8;
-
-/// Number of consecutive windows that must fail to pay off before reads bypass the cache, and of paying windows that
-/// restore the full credit.
-const MAX_CREDIT: u32 = 16;
-
-/// While windows do not pay off, one in this many pieces tries the cache again; a prime, so that it does not fall into
-/// step with window boundaries.
-const PIECES_PER_PROBE: usize = 61;
+/// A window is loaded once one in this many of its bytes is wanted. A third is usual with three replicas, because each
+/// node leads a third of what it holds; and small pieces cost forty times as much per byte when read on their own.
+const DENSE_SHARE: u64 = 8;
 
 /// The block cache of one log. Its total memory is bounded, including what readers still hold.
 #[derive(Debug, Default)]
@@ -53,8 +45,6 @@ pub(crate) struct BlockCache {
     max_windows: usize,
     lru: Mutex<LruState>,
     pool: Arc<BufferPool>,
-    credit: AtomicU32,
-    bypassed: AtomicUsize,
     cursors_opened: AtomicU64,
 }
 
@@ -63,6 +53,8 @@ pub(crate) struct BlockCache {
 struct LruState {
     windows: Vec<Window>,
     clock: u64,
+    /// Bytes that recent requests wanted of windows that are not cached, least recently wanted first.
+    demand: VecDeque<(WindowKey, u64)>,
 }
 
 #[derive(Debug)]
@@ -80,11 +72,13 @@ struct WindowKey {
     start: u64,
 }
 
-/// A window that contains wanted pieces, up to `end`.
+/// A window that contains `bytes` of wanted pieces, up to `end`.
+#[derive(Clone, Copy)]
 struct WantedWindow<'a> {
     segment: &'a Segment,
     key: WindowKey,
     end: u64,
+    bytes: u64,
 }
 
 /// Memory that no window uses at present.
@@ -99,7 +93,6 @@ struct BufferPool {
 struct PooledBuffer {
     buffer: Option<AlignedBuffer>,
     len: usize,
-    served_bytes: AtomicUsize,
     pool: Arc<BufferPool>,
 }
 
@@ -112,7 +105,7 @@ struct SharedBuffer(Arc<PooledBuffer>);
 pub(crate) struct CacheCursor<'a> {
     windows: &'a BlockCache,
     number: u64,
-    /// The windows of the pieces that were known in advance, in log order.
+    /// The windows that this request alone makes worth loading, in log order.
     keys: Vec<WindowKey>,
     /// Windows that must not be evicted before their pieces are served.
     _pinned: Vec<Arc<PooledBuffer>>,
@@ -122,7 +115,6 @@ pub(crate) struct CacheCursor<'a> {
 #[derive(Debug)]
 struct CurrentWindow {
     key: WindowKey,
-    memory: Arc<PooledBuffer>,
     bytes: Bytes,
 }
 
@@ -134,8 +126,6 @@ impl BlockCache {
             max_windows: budget_bytes / WINDOW_BYTES,
             lru: Mutex::default(),
             pool: Arc::default(),
-            credit: AtomicU32::new(MAX_CREDIT),
-            bypassed: AtomicUsize::new(0),
             cursors_opened: AtomicU64::new(0),
         }
     }
@@ -153,28 +143,42 @@ impl BlockCache {
         }
     }
 
-    /// Returns a cursor for reading several pieces.
-    pub(crate) fn cursor(&self) -> CacheCursor<'_> {
-        self.cursor_for(std::iter::empty())
-    }
-
-    /// Returns a cursor for pieces that are known in advance: their windows are pinned against eviction, and missing
-    /// ones are loaded in few reads.
+    /// Returns a cursor for these pieces. Their cached windows are pinned against eviction, and missing ones are loaded
+    /// in few reads if they are dense enough.
     pub(crate) fn cursor_for<'a>(
         &self,
         pieces: impl Iterator<Item = (&'a Segment, Range<u64>)>,
     ) -> CacheCursor<'_> {
-        let wanted_windows = wanted_windows(pieces);
+        let pieces: Vec<_> = pieces.collect();
+        let wanted_windows = wanted_windows(pieces.iter().cloned());
+        let number = self.cursors_opened.fetch_add(1, Ordering::Relaxed) + 1;
+        let pinned = self.pin_or_load(wanted_windows.iter().copied());
+        if pinned.len() < wanted_windows.len() {
+            self.start_exact_reads(pieces.into_iter());
+        }
+        let dense = wanted_windows.iter().filter(|wanted| wanted.is_dense());
         CacheCursor {
             windows: self,
-            number: self.cursors_opened.fetch_add(1, Ordering::Relaxed) + 1,
-            keys: wanted_windows.iter().map(|wanted| wanted.key).collect(),
-            _pinned: self.pin_or_load(wanted_windows.into_iter()),
+            number,
+            keys: dense.map(|wanted| wanted.key).collect(),
+            _pinned: pinned,
             last: None,
         }
     }
 
-    /// Pins the cached windows, then loads as many of the missing ones as there is memory for.
+    /// Asks the disk for all pieces that will be read on their own, so that the reader does not wait for each in turn.
+    fn start_exact_reads<'a>(&self, pieces: impl Iterator<Item = (&'a Segment, Range<u64>)>) {
+        for (segment, Range { start, end }) in pieces {
+            if end - start < LONG_PIECE_BYTES
+                && self.find(WindowKey::of(segment, start), start).is_none()
+                && let Ok(file) = segment.file()
+            {
+                start_reading(&file, start, end - start);
+            }
+        }
+    }
+
+    /// Pins the cached windows, then loads as many of the missing, dense ones as there is memory for.
     fn pin_or_load<'a>(
         &self,
         wanted_windows: impl Iterator<Item = WantedWindow<'a>>,
@@ -183,13 +187,14 @@ impl BlockCache {
         for wanted in wanted_windows {
             match self.find(wanted.key, wanted.end) {
                 Some(memory) => pinned.push(memory),
-                None => missing.push(wanted),
+                None if self.add_demand(wanted) => missing.push(wanted),
+                None => {}
             }
         }
         let reads = missing
             .chunk_by(|left, right| left.key.next() == right.key)
             .flat_map(|adjacent| adjacent.chunks(WINDOWS_PER_READ));
-        for read in reads.take_while(|_| self.has_credit()) {
+        for read in reads {
             // A read error is reported later, when the piece is requested.
             match self.open(read[0].segment, read[0].key, read.len()) {
                 Ok(opened) if !opened.is_empty() => pinned.extend(opened),
@@ -197,6 +202,24 @@ impl BlockCache {
             }
         }
         pinned
+    }
+
+    /// Returns whether a window is dense, together with what recent requests wanted of it: the consumers of a group, or
+    /// the catch-up reads of many partitions, each want little of it. As many windows are remembered as the cache would
+    /// have kept.
+    fn add_demand(&self, mut wanted: WantedWindow<'_>) -> bool {
+        let demand = &mut lock(&self.lru).demand;
+        let known = demand.iter().position(|(key, _)| *key == wanted.key);
+        let known = known.and_then(|at| demand.remove(at));
+        wanted.bytes += known.map_or(0, |(_, bytes)| bytes);
+        if wanted.is_dense() {
+            return true;
+        }
+        demand.push_back((wanted.key, wanted.bytes));
+        if demand.len() > self.max_windows {
+            demand.pop_front();
+        }
+        false
     }
 
     fn find(&self, key: WindowKey, end: u64) -> Option<Arc<PooledBuffer>> {
@@ -255,15 +278,12 @@ impl BlockCache {
     /// Returns a buffer for one more window: a free one, a new one, or that of the least recently used window.
     fn acquire_buffer(&self, len: usize) -> Option<PooledBuffer> {
         let buffer = self.pool.take(self.max_windows).or_else(|| {
-            let evicted = self.evict()?;
-            self.update_credit(&evicted);
-            drop(evicted);
+            drop(self.evict()?);
             self.pool.take(self.max_windows)
         })?;
         Some(PooledBuffer {
             buffer: Some(buffer),
             len,
-            served_bytes: AtomicUsize::new(0),
             pool: Arc::clone(&self.pool),
         })
     }
@@ -276,35 +296,6 @@ impl BlockCache {
             .filter(|(_, window)| Arc::strong_count(&window.memory) == 1)
             .min_by_key(|(_, window)| window.used_at)?;
         Some(lru.windows.swap_remove(oldest))
-    }
-
-    fn update_credit(&self, evicted: &Window) {
-        let served_bytes = evicted.memory.served_bytes.load(Ordering::Relaxed);
-        // It was prefetched and never used, which says nothing about the layout of pieces.
-        if served_bytes == 0 {
-            return;
-        }
-        let paid = served_bytes >= evicted.memory.len / USEFUL_SHARE;
-        let credit = self.credit.load(Ordering::Relaxed);
-        let changed = if paid {
-            (credit + 1).min(MAX_CREDIT)
-        } else {
-            credit.saturating_sub(1)
-        };
-        // Concurrent readers may lose an update; this is only an estimate.
-        self.credit.store(changed, Ordering::Relaxed);
-    }
-
-    fn has_credit(&self) -> bool {
-        self.credit.load(Ordering::Relaxed) > 0
-    }
-
-    fn should_load(&self) -> bool {
-        self.has_credit()
-            || self
-                .bypassed
-                .fetch_add(1, Ordering::Relaxed)
-                .is_multiple_of(PIECES_PER_PROBE)
     }
 }
 
@@ -327,11 +318,11 @@ impl CacheCursor<'_> {
         // A piece that ends in the next window is put together from both.
         let border = end - end % WINDOW;
         if start >= border {
-            return self.read_within_window(segment, start, end);
+            return Ok(self.read_within_window(segment, start, end));
         }
         let parts = (
-            self.read_within_window(segment, start, border)?,
-            self.read_within_window(segment, border, end)?,
+            self.read_within_window(segment, start, border),
+            self.read_within_window(segment, border, end),
         );
         Ok(match parts {
             (Some(left), Some(right)) => Some([left, right].concat().into()),
@@ -339,15 +330,10 @@ impl CacheCursor<'_> {
         })
     }
 
-    /// Returns bytes of one window, which is loaded if it is not cached and is worth loading.
-    fn read_within_window(
-        &mut self,
-        segment: &Segment,
-        start: u64,
-        end: u64,
-    ) -> io::Result<Option<Bytes>> {
+    /// Returns bytes of one window, if it is cached.
+    fn read_within_window(&mut self, segment: &Segment, start: u64, end: u64) -> Option<Bytes> {
         if start == end {
-            return Ok(Some(Bytes::new()));
+            return Some(Bytes::new());
         }
         let key = WindowKey::of(segment, start);
         let from = key.start;
@@ -355,36 +341,17 @@ impl CacheCursor<'_> {
             current.key == key && end - from <= current.bytes.len() as u64
         };
         if !self.last.as_ref().is_some_and(is_current) {
-            // Drop the previous window first, or its memory could not be reused for the next one.
-            self.last = None;
-            self.last = self.find_or_load(segment, key, end)?;
+            let bytes = self.windows.find(key, end)?.share();
+            self.last = Some(CurrentWindow { key, bytes });
         }
-        let served = self.last.as_ref().and_then(|current| {
-            let served_bytes = usize_of(end - start);
-            current
-                .memory
-                .served_bytes
-                .fetch_add(served_bytes, Ordering::Relaxed);
-            part(&current.bytes, start - from, end - from)
-        });
-        Ok(served)
+        part(&self.last.as_ref()?.bytes, start - from, end - from)
     }
+}
 
-    fn find_or_load(
-        &self,
-        segment: &Segment,
-        key: WindowKey,
-        end: u64,
-    ) -> io::Result<Option<CurrentWindow>> {
-        let memory = match self.windows.find(key, end) {
-            None if self.windows.should_load() => self.windows.open(segment, key, 1)?.pop(),
-            found => found,
-        };
-        Ok(memory.map(|memory| CurrentWindow {
-            key,
-            bytes: memory.share(),
-            memory,
-        }))
+impl WantedWindow<'_> {
+    fn is_dense(&self) -> bool {
+        let len = WINDOW.min(self.segment.written() - self.key.start);
+        self.bytes * DENSE_SHARE >= len
     }
 }
 
@@ -469,15 +436,31 @@ fn wanted_windows<'a>(
         }
         for from in (start - start % WINDOW..end).step_by(WINDOW_BYTES) {
             let (key, end) = (WindowKey::of(segment, from), end.min(from + WINDOW));
-            match wanted_windows.last_mut().filter(|wanted| wanted.key == key) {
-                Some(wanted) => wanted.end = wanted.end.max(end),
-                None => wanted_windows.push(WantedWindow { segment, key, end }),
+            let bytes = end - start.max(from);
+            let mut wanted = WantedWindow {
+                segment,
+                key,
+                end,
+                bytes,
+            };
+            if !(wanted_windows.last_mut()).is_some_and(|last| merge(&mut wanted, last)) {
+                wanted_windows.push(wanted);
             }
         }
     }
-    wanted_windows.sort_unstable_by_key(|wanted| (wanted.key, Reverse(wanted.end)));
-    wanted_windows.dedup_by_key(|wanted| wanted.key);
+    wanted_windows.sort_unstable_by_key(|wanted| wanted.key);
+    wanted_windows.dedup_by(merge);
     wanted_windows
+}
+
+/// Adds `other` to `kept` if they are the same window.
+fn merge<'a>(other: &mut WantedWindow<'a>, kept: &mut WantedWindow<'a>) -> bool {
+    let is_same = other.key == kept.key;
+    if is_same {
+        kept.end = kept.end.max(other.end);
+        kept.bytes += other.bytes;
+    }
+    is_same
 }
 
 /// Fills the buffers in order from the file, and shortens those that the file does not fill.

@@ -74,7 +74,8 @@ impl Reader {
     /// allowed.
     pub fn read(&self, plan: &Plan) -> Result<Vec<StoredEntry>, ReadError> {
         let choice = self.choose(plan, &mut ReadSession::default());
-        self.read_chosen(&mut self.cache.cursor(), plan, choice)
+        let mut cache_cursor = self.cache.cursor_for(choice.pieces());
+        self.read_chosen(&mut cache_cursor, plan, choice)
     }
 
     /// Reads the entries for one client request. Groups that are ahead of the client's other groups may get less than
@@ -92,12 +93,7 @@ impl Reader {
             .iter()
             .map(|plan| self.choose(plan, read_session))
             .collect();
-        let pieces = choices
-            .iter()
-            .flat_map(|choice| &choice.chosen)
-            .flat_map(|chosen| {
-                runs(&chosen.rows).map(|run| (chosen.segment.as_ref(), byte_range(run)))
-            });
+        let pieces = choices.iter().flat_map(Choice::pieces);
         let mut cache_cursor = self.cache.cursor_for(pieces);
         let stops = choices.iter().filter_map(|choice| {
             let Chosen { segment, rows } = choice.chosen.last()?;
@@ -129,7 +125,6 @@ impl Reader {
         let Pick::Bytes { from, .. } = plan.pick else {
             return Ok(());
         };
-        let mut cache_cursor = self.cache.cursor();
         for part in &plan.parts {
             let mut cursor = RowCursor::for_all(part);
             cursor.seek(from, None)?;
@@ -137,7 +132,7 @@ impl Reader {
                 for rows in split(&chunk?, |rows| count_within(rows, EACH_BYTES)) {
                     let mut entries = Vec::with_capacity(rows.len());
                     read_entries(
-                        &mut cache_cursor,
+                        &mut self.cache.cursor_for(pieces(part.segment(), rows)),
                         plan.group,
                         part.segment(),
                         rows,
@@ -215,6 +210,21 @@ impl Reader {
 struct Choice<'a> {
     chosen: Vec<Chosen<'a>>,
     errors: Vec<ReadError>,
+}
+
+impl Choice<'_> {
+    fn pieces(&self) -> impl Iterator<Item = (&Segment, Range<u64>)> {
+        let chosen = self.chosen.iter();
+        chosen.flat_map(|chosen| pieces(chosen.segment, &chosen.rows))
+    }
+}
+
+/// Returns the byte ranges in which these rows are read.
+fn pieces<'a>(
+    segment: &'a Segment,
+    rows: &[Row],
+) -> impl Iterator<Item = (&'a Segment, Range<u64>)> {
+    runs(rows).map(move |run| (segment, byte_range(run)))
 }
 
 /// Adds entries of one segment, up to the first that cannot be read. Erased entries have no bytes.

@@ -219,7 +219,8 @@ fn sequential_and_random_reads_return_the_requested_entries() {
     let (mut read_session, mut offset) = (ReadSession::default(), 0);
     let mut prefetches = 0;
     let jumps = [0, 0, 1, 0, ENTRIES - 3, 0, 137].into_iter().cycle();
-    for (jump, max_bytes) in jumps.zip([1, 2_000, 100_000, 1 << 20].repeat(100)) {
+    let mixed = jumps.zip([1, 2_000, 100_000, 1 << 20].repeat(100));
+    for (jump, max_bytes) in [(0, 1 << 20); 6].into_iter().chain(mixed) {
         offset = (offset + jump) % ENTRIES;
         let plan = log.index.plan(1, From::Offset(offset), max_bytes);
         let read = log

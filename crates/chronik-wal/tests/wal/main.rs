@@ -4,6 +4,7 @@ mod bad_sectors;
 mod basics;
 mod bit_flips;
 mod damage;
+mod density;
 mod kill;
 mod model;
 mod rewrite;

@@ -89,6 +89,7 @@ impl Prefetch {
             segment: &segment,
             key,
             end: key.start + WINDOW,
+            bytes: WINDOW,
         });
         cache.pin_or_load(wanted_windows.take_while(|wanted| wanted.end <= end));
     }

@@ -34,11 +34,24 @@ fn segment_of(blocks: usize) -> (Segment, NamedTempFile, Vec<u8>) {
     (segment, file, bytes)
 }
 
+/// Returns a piece that makes the window of `position` dense, as far as it is written.
+fn dense(segment: &Segment, position: u64) -> (&Segment, Range<u64>) {
+    let start = position - position % WINDOW;
+    (
+        segment,
+        start..segment.written().min(start + WINDOW / DENSE_SHARE),
+    )
+}
+
+/// Reads a piece in a request that wants much of its windows.
 fn get(windows: &BlockCache, segment: &Segment, start: u64, end: u64) -> Option<Bytes> {
-    windows
-        .cursor()
-        .piece(segment, start, end)
-        .expect("it can be read")
+    let pieces = [
+        dense(segment, start),
+        dense(segment, end),
+        (segment, start..end),
+    ];
+    let mut cursor = windows.cursor_for(pieces.into_iter());
+    cursor.piece(segment, start, end).expect("it can be read")
 }
 
 #[test]
@@ -111,7 +124,7 @@ fn a_pinned_window_is_not_evicted() {
     // The least recently used window is needed last, and must not be read again.
     file.as_file().write_all_at(&[0; 100], 0).expect("written");
     let starts = [2 * WINDOW, 3 * WINDOW, 0];
-    let pieces = starts.map(|start| (&segment, start..start + 100));
+    let pieces = starts.map(|start| dense(&segment, start));
     let mut cursor = windows.cursor_for(pieces.into_iter());
     file.as_file().set_len(0).expect("truncated");
     for start in starts {
@@ -121,22 +134,18 @@ fn a_pinned_window_is_not_evicted() {
 }
 
 #[test]
-fn scattered_pieces_bypass_the_cache() {
+fn a_window_is_loaded_once_recent_requests_want_an_eighth_of_it() {
     let (segment, _file, _bytes) = segment_of(4096);
     segment.set_written(u64::MAX);
-    let windows = BlockCache::new(false, WINDOW_BYTES);
-    let keys = (0..400).map(|round| (round % 7) * WINDOW);
-    let served = keys.filter(|start| get(&windows, &segment, *start, start + 100).is_some());
-    let served = served.count();
-    // The one window that is left serves a seventh of them.
-    assert!(served < 400 / 4, "{served} windows were loaded for nothing");
-    // The cache notices when reads become adjacent again.
-    let piece = 64 << 10;
-    let regained = (0..PIECES_PER_PROBE as u64 * 32).filter(|round| {
-        let start = round * piece % (7 * WINDOW);
-        get(&windows, &segment, start, start + piece).is_some()
-    });
-    assert!(regained.count() > PIECES_PER_PROBE * 16);
+    let windows = BlockCache::new(false, 2 * WINDOW_BYTES);
+    let is_cached = |window: u64| {
+        let Range { start, end } = window * WINDOW..window * WINDOW + WINDOW / 32;
+        let mut cursor = windows.cursor_for([(&segment, start..end)].into_iter());
+        cursor.piece(&segment, start, end).unwrap().is_some()
+    };
+    // The cache would have evicted each of them before its next use.
+    assert!(!(0..60).any(|round| is_cached(round % 3)));
+    assert_eq!([7; 5].map(is_cached), [false, false, false, true, true]);
 }
 
 #[test]
@@ -146,7 +155,7 @@ fn a_short_file_bypasses_the_cache() {
     let windows = BlockCache::new(false, 4 * WINDOW_BYTES);
     assert!(get(&windows, &segment, 8000, 9000).is_none());
     let pieces = [8000..9000, WINDOW..WINDOW + 100];
-    let mut cursor = windows.cursor_for(pieces.iter().map(|piece| (&segment, piece.clone())));
+    let mut cursor = windows.cursor_for(pieces.iter().map(|piece| dense(&segment, piece.start)));
     for Range { start, end } in pieces {
         assert_eq!(cursor.piece(&segment, start, end).unwrap(), None);
     }
@@ -187,8 +196,12 @@ impl Client {
 
     /// One request, for a piece of another group in each of these windows.
     fn request(&mut self, windows: &[u64]) -> Option<Prefetch> {
-        let ends = windows.iter().map(|window| window * WINDOW + 100);
-        let pieces = ends.clone().map(|end| (&*self.segment, end - 100..end));
+        self.request_bytes(windows, WINDOW / DENSE_SHARE)
+    }
+
+    fn request_bytes(&mut self, windows: &[u64], len: u64) -> Option<Prefetch> {
+        let ends = windows.iter().map(|window| window * WINDOW + len);
+        let pieces = ends.clone().map(|end| (&*self.segment, end - len..end));
         let cursor = self.windows.cursor_for(pieces);
         let stops = ends.map(|end| (&self.segment, end));
         self.prefetch_state.step(&self.windows, &cursor, stops)
@@ -237,19 +250,29 @@ fn no_prefetch_after_a_seek_or_with_concurrent_readers() {
     client.request(&[0]);
     assert!(client.request(&[2]).is_none(), "forward");
     assert!(client.request(&[1]).is_none(), "back");
-    client.windows.cursor();
+    client.windows.cursor_for(std::iter::empty());
     assert!(
         client.request(&[2]).is_none(),
         "another reader before the request"
     );
     let prefetch = client.request(&[3]).unwrap();
-    client.windows.cursor();
+    client.windows.cursor_for(std::iter::empty());
     prefetch.run();
     assert_eq!(
         client.loaded(),
         [0, 1, 2, 3],
         "another reader after the request"
     );
+}
+
+#[test]
+fn no_prefetch_for_a_client_that_wants_little_of_each_window() {
+    let mut client = Client::new(8);
+    client.request(&[0, 1, 2]);
+    for window in 0..5 {
+        assert!(client.request_bytes(&[window], 4096).is_none());
+    }
+    assert_eq!(client.loaded(), [0, 1, 2]);
 }
 
 #[test]
