@@ -350,7 +350,7 @@ impl Block {
             return damaged("a block does not match its checksum");
         }
         let block = Self { info, body };
-        match block.decoder().is_well_formed(&info) {
+        match block.decoder().matches_header(&info) {
             true => Ok(block),
             false => damaged("the entries of a block do not match its header"),
         }
@@ -399,7 +399,7 @@ struct Decoder<'a> {
 }
 
 impl Decoder<'_> {
-    fn is_well_formed(mut self, info: &BlockInfo) -> bool {
+    fn matches_header(mut self, info: &BlockInfo) -> bool {
         while self.position < self.body.len() {
             if self.next().is_none() {
                 return false;
