@@ -270,7 +270,9 @@ fn exit_code(error: &ServerError) -> u8 {
         | ServerError::AuditFile { .. }
         | ServerError::IdInUse(_) => USAGE_ERROR,
         ServerError::DataDir(DataDirError::InUse { .. }) => FAILED,
-        ServerError::DataDir(_) | ServerError::Start(_) => STORAGE_FAILED,
+        ServerError::DataDir(_) | ServerError::Start(_) | ServerError::Damaged { .. } => {
+            STORAGE_FAILED
+        }
         ServerError::Listen { .. } | ServerError::System(_) | ServerError::TaskExited => FAILED,
     }
 }

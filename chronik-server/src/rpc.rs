@@ -48,7 +48,8 @@ pub(crate) enum MemberStatus {
     Barred = 88,
 }
 
-/// The metadata leader's reply to a node that suspects its data directory of being an older copy.
+/// The metadata leader's reply to a node that suspects its data directory of being an older copy, or found it
+/// damaged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RollbackVerdict {
     Unconfirmed,
@@ -90,6 +91,8 @@ pub(crate) enum Request {
         incarnation: u64,
         lost: Option<LostEntries>,
     },
+    /// For the metadata leader: can every Raft group do without the sender's data, which is damaged?
+    ConfirmRejoin,
     /// For a replica or its leader: up to which index does the replica hold the log?
     HeldIndex {
         group: GroupUid,
@@ -201,6 +204,7 @@ impl Request {
                 &mut out
             }
             Request::Quorum => out.u8(7),
+            Request::ConfirmRejoin => out.u8(24),
             Request::CleanOffsets(logs) => {
                 out.u8(8).count(logs.len());
                 logs.iter().for_each(|log| log.write(&mut out));
@@ -285,6 +289,7 @@ impl Request {
                 incarnation: input.u64()?,
                 boot: input.u64()?,
             },
+            24 => Request::ConfirmRejoin,
             12 => Request::ConfirmRollback {
                 incarnation: input.u64()?,
                 lost: match input.u8()? {

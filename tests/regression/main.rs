@@ -25,6 +25,7 @@ mod connection_limits;
 mod consumer_groups;
 mod cross_site;
 mod ctl;
+mod damaged_start;
 mod data_at_rest;
 mod data_dir_formats;
 mod discovery;

@@ -155,7 +155,7 @@ fn damage_is_named_and_the_other_records_are_exported() {
         );
         assert!(offsets.len() == 6 || exported.code == 1, "{exported:?}");
     };
-    // In a sealed segment, and in the active one, where it keeps the node from starting.
+    // In a sealed segment, and in the active one.
     for (offset, others) in [(1, [0, 2, 3, 4, 5]), (4, [0, 1, 2, 3, 5])] {
         let (file, position) = find_in_log(data, value(offset).as_bytes());
         flip(&file, position);

@@ -82,18 +82,24 @@ impl SnapshotRegistry {
         self.rows.insert(id, row);
     }
 
-    /// Returns the snapshots beyond the newest `keep` of each kind: of the whole node, and of each group.
+    /// Returns the snapshots beyond the newest `keep` of each kind: of the whole node, and of each group. A damaged one
+    /// takes no place, and goes once the whole node has `keep` newer ones.
     pub(crate) fn surplus(&self, keep: usize) -> Vec<u64> {
         let mut kept: BTreeMap<Option<GroupUid>, usize> = BTreeMap::new();
-        let complete = self.rows.iter().rev();
-        let complete = complete.filter(|(_, row)| matches!(row.state, State::Complete(_)));
         let is_surplus = |(_, row): &(&u64, &Row)| {
             let count = kept.entry(row.group.as_ref().map(|(group, _)| *group));
             let count = count.or_default();
-            *count += 1;
-            *count > keep
+            match row.state {
+                State::Complete(_) => {
+                    *count += 1;
+                    *count > keep
+                }
+                State::Damaged(_) => *count >= keep,
+                State::Creating { .. } | State::Failed(_) => false,
+            }
         };
-        complete.filter(is_surplus).map(|(id, _)| *id).collect()
+        let newest = self.rows.iter().rev();
+        newest.filter(is_surplus).map(|(id, _)| *id).collect()
     }
 
     /// Returns the creation time of the newest snapshot of the whole node.
@@ -137,6 +143,9 @@ mod tests {
         assert_eq!(registry.surplus(1), [52, 51, 50]);
         assert_eq!(registry.surplus(2), [50]);
         assert_eq!(registry.newest_ms(), Some(53));
+        registry.set_state(52, State::Damaged(String::new()));
+        assert_eq!(registry.surplus(1), [52, 51, 50]);
+        assert!(registry.surplus(2).is_empty());
         assert_eq!(registry.reserve(1000, row(None)), 1000);
     }
 

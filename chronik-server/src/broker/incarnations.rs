@@ -1,10 +1,12 @@
-//! Tells another node whether it may use its node id, and confirms that a node's data directory was rolled back.
+//! Tells another node whether it may use its node id, and confirms that a node's data directory was rolled back or
+//! may be given up.
 
 use std::time::Duration;
 
 use chronik_core::catalog::Ending;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::plan::membership::without_majority;
+use futures_util::future::join_all;
 
 use super::{Leadership, MetadataWatch};
 use crate::peer::Peers;
@@ -97,6 +99,33 @@ impl Incarnations {
         if !is_confirmed {
             return Some(RollbackVerdict::Unconfirmed);
         }
+        self.check_majorities(node, |_, _| true).await
+    }
+
+    /// The metadata leader's verdict on a node whose log is damaged. None if this node is not the metadata leader.
+    pub(crate) async fn confirm_rejoin(&self, node: NodeId) -> Option<RollbackVerdict> {
+        self.leadership.local_quorum().await?;
+        let view = self.metadata.view();
+        // Another damaged node sends heartbeats too, and counts as in sync for a while; only a started one has a log.
+        let has_log = |other: NodeId| async move {
+            let index = self.held_index(other, GroupUid::META, other, 0).await;
+            index.map(|_| other)
+        };
+        let started = join_all(view.catalog.nodes.keys().copied().map(has_log)).await;
+        let counts = |group, other| {
+            let leader = view.reachable_leader(group).node;
+            let has_leader = group == GroupUid::META || leader.is_some_and(|leader| leader != node);
+            has_leader && started.contains(&Some(other))
+        };
+        self.check_majorities(node, counts).await
+    }
+
+    /// Whether every Raft group has a majority without `node`, of the in-sync replicas that `counts` accepts.
+    async fn check_majorities(
+        &self,
+        node: NodeId,
+        counts: impl Fn(GroupUid, NodeId) -> bool,
+    ) -> Option<RollbackVerdict> {
         let groups = self.shard.inspect().await?.groups;
         let meta = groups.iter().find(|view| view.group == GroupUid::META)?;
         let view = self.metadata.view();
@@ -105,7 +134,7 @@ impl Incarnations {
                 GroupUid::META => meta.voters.contains(&view.catalog.replica_on(other)),
                 _ => view.is_in_sync(group, other),
             };
-            is_in_isr && !view.unreachable.contains_key(&other)
+            is_in_isr && !view.unreachable.contains_key(&other) && counts(group, other)
         };
         Some(match without_majority(&view.catalog, node, is_in_sync) {
             None => RollbackVerdict::Rejoin,
@@ -136,26 +165,33 @@ impl Incarnations {
 
     /// The leader is asked first: a log never loses a committed entry, so a shorter log afterwards is proof.
     async fn has_lost_entries(&self, node: NodeId, incarnation: u64, lost: LostEntries) -> bool {
-        let held_index = async |target: NodeId| {
-            let group = lost.group;
-            if target == self.node {
-                return self.local_held_index(group, node, incarnation).await;
-            }
-            let request = Request::HeldIndex {
-                group,
-                node,
-                incarnation,
-            };
-            match request.send(&self.peers, target, CALL_TIMEOUT).await? {
-                Reply::HeldIndex(index) => Some(index),
-                _ => None,
-            }
-        };
+        let held_index = |target| self.held_index(target, lost.group, node, incarnation);
         let Some(acknowledged) = held_index(lost.leader).await else {
             return false;
         };
         let last_index = held_index(node).await;
         last_index.is_some_and(|last_index| last_index < acknowledged)
+    }
+
+    async fn held_index(
+        &self,
+        target: NodeId,
+        group: GroupUid,
+        node: NodeId,
+        incarnation: u64,
+    ) -> Option<u64> {
+        if target == self.node {
+            return self.local_held_index(group, node, incarnation).await;
+        }
+        let request = Request::HeldIndex {
+            group,
+            node,
+            incarnation,
+        };
+        match request.send(&self.peers, target, CALL_TIMEOUT).await? {
+            Reply::HeldIndex(index) => Some(index),
+            _ => None,
+        }
     }
 
     async fn is_suspected(&self, node: NodeId) -> bool {

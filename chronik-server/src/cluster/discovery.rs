@@ -160,6 +160,13 @@ impl Discovery {
         probe(self.port.clone(), self.seeds()).await
     }
 
+    /// Connects to the members that the seeds know, for a node that cannot read its catalog.
+    pub(crate) async fn find_own_cluster(&mut self) {
+        self.lookup_wanted.notify_one();
+        let probed = self.probe_seeds().await;
+        self.learn_from_own_cluster(probed);
+    }
+
     /// The latest answer; an empty one without DNS.
     pub(crate) fn dns_answer(&self) -> Answer {
         let answer = self.dns.as_ref().map(|answer| answer.borrow().clone());

@@ -192,7 +192,7 @@ pub(crate) async fn query_member_status(
     statuses.max()
 }
 
-async fn broadcast(peers: &Peers, request: &Request) -> Vec<Reply> {
+pub(super) async fn broadcast(peers: &Peers, request: &Request) -> Vec<Reply> {
     let send = |node: NodeId| request.send(peers, node, CALL_TIMEOUT);
     let replies = join_all(peers.members().into_iter().map(send)).await;
     replies.into_iter().flatten().collect()

@@ -5,5 +5,6 @@ pub(crate) mod discovery;
 mod dns;
 pub(crate) mod fencing;
 pub(crate) mod registration;
+pub(crate) mod rejoin;
 pub(crate) mod request_handler;
 pub(crate) mod version;

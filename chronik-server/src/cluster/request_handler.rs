@@ -203,6 +203,10 @@ impl Inbox for PeerRequestHandler {
                         .await;
                     verdict.map_or(Reply::NotLeader(None), Reply::Rollback)
                 }
+                Request::ConfirmRejoin => {
+                    let verdict = broker.incarnations().confirm_rejoin(from).await;
+                    verdict.map_or(Reply::NotLeader(None), Reply::Rollback)
+                }
                 Request::HeldIndex {
                     group,
                     node,

@@ -28,6 +28,7 @@ use crate::cluster::bootstrap::{self, Bootstrapper, JoinError};
 use crate::cluster::discovery::Discovery;
 use crate::cluster::fencing::{FenceMonitor, Fenced};
 use crate::cluster::registration::Registration;
+use crate::cluster::rejoin::{self, NoRejoin};
 use crate::cluster::request_handler::{AdminHandler, PeerRequestHandler};
 use crate::cluster::version;
 use crate::config::{Config, Endpoint, IoMode, Loaded, PEER_PORT, Setting, TlsMode};
@@ -45,7 +46,7 @@ use crate::shard::{self, Health, Membership, MetaBootstrap, NodeUpdate, SyncWatc
 use crate::storage::DirectoryId;
 use crate::storage::data_dir::{DataDir, DataDirError, Identity};
 use crate::storage::snapshot::Restored;
-use crate::telemetry::logging::LogControl;
+use crate::telemetry::logging::{self, LogControl};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::traces::Exporter;
 use crate::tls::{self, Port, Tls};
@@ -73,6 +74,16 @@ pub enum ServerError {
     },
     #[error("cannot recover the node from its data directory")]
     Start(#[source] Box<dyn std::error::Error + Send + Sync>),
+    #[error(
+        "{damage}. The node may have promised what is lost, so it cannot start with this data, and it does not rejoin by itself: {refusal}. \
+         Start it again once that has changed; or export what only it has with `chronik-server wal dump {0}`, \
+         run `chronik-server wal set-aside {0}`, and start it empty (docs/damaged-data.md)", path.display()
+    )]
+    Damaged {
+        damage: String,
+        refusal: NoRejoin,
+        path: PathBuf,
+    },
     #[error("cannot get a listener's address, install a signal handler or start a thread")]
     System(#[source] io::Error),
     #[error("a task exited unexpectedly; see the log for the cause")]
@@ -179,8 +190,29 @@ pub async fn run(
     }));
     // Not later: recovery may take long, and a quorum needs nodes that systemd may start only after this one.
     systemd::notify(notify_socket, "READY=1");
+    let recovery = async {
+        match recover(&config, planted, &identity, &peer_context, metrics.clone()).await {
+            Ok(started) => Ok(Some(started)),
+            Err(error) if error.is_damage() => {
+                let peers = &peer_context.peers;
+                give_up_damaged(
+                    &config,
+                    &error,
+                    (&data_dir, &identity),
+                    &mut discovery,
+                    peers,
+                )
+                .await?;
+                Ok(None)
+            }
+            Err(error) => Err(ServerError::Start(Box::new(error))),
+        }
+    };
     let started = tokio::select! {
-        started = recover(&config, planted, &identity, &peer_context, metrics.clone()) => started?,
+        started = recovery => match started? {
+            Some(started) => started,
+            None => return Ok(Exit::Restart),
+        },
         () = signals.next() => {
             systemd::notify(notify_socket, "STOPPING=1");
             info!("stopped during startup, before serving any client");
@@ -827,7 +859,7 @@ async fn recover(
     identity: &Identity,
     peer_context: &PeerContext,
     metrics: Arc<Metrics>,
-) -> Result<shard::Started, ServerError> {
+) -> Result<shard::Started, shard::StartError> {
     let start = shard::Start {
         log: log_options(config, planted, identity),
         planted,
@@ -851,9 +883,44 @@ async fn recover(
         metrics,
     };
     let started = tokio::task::spawn_blocking(move || shard::start(start)).await;
-    started
-        .expect("recovery does not panic")
-        .map_err(|error| ServerError::Start(Box::new(error)))
+    started.expect("recovery does not panic")
+}
+
+/// Marks a log that cannot be replayed to be set aside by the next start, if the cluster can do without it.
+async fn give_up_damaged(
+    config: &Config,
+    error: &shard::StartError,
+    (data_dir, identity): (&Arc<DataDir>, &Identity),
+    discovery: &mut Discovery,
+    peers: &Peers,
+) -> Result<(), ServerError> {
+    let damage = logging::chain(error);
+    let consent = if config.cluster.is_single_node() {
+        Err(NoRejoin::Alone)
+    } else if data_dir.has_damaged_data() {
+        Err(NoRejoin::Repeated)
+    } else {
+        warn!(
+            damage,
+            "the log is damaged; asking the other nodes whether they can do without it"
+        );
+        rejoin::await_consent(identity, discovery, peers).await
+    };
+    if let Err(refusal) = consent {
+        let path = data_dir.path().to_owned();
+        return Err(ServerError::Damaged {
+            damage,
+            refusal,
+            path,
+        });
+    }
+    error!(
+        damage,
+        "the log is damaged; setting the data aside and rejoining the cluster"
+    );
+    let data_dir = data_dir.clone();
+    let marked = tokio::task::spawn_blocking(move || data_dir.mark_damaged()).await;
+    Ok(marked.expect("writing does not panic")?)
 }
 
 pub(super) fn log_options(

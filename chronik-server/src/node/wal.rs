@@ -1,4 +1,4 @@
-//! `chronik-server wal verify | dump`: reads the data directory of a stopped node, and changes nothing in it.
+//! `chronik-server wal verify | dump | set-aside`, on the data directory of a stopped node. Only the last one changes it.
 
 mod dump;
 mod verify;
@@ -13,7 +13,7 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 
 use super::resources;
 use crate::shard::offline::OfflineLog;
-use crate::storage::data_dir::{DataDirError, ReadOnlyDir};
+use crate::storage::data_dir::{DataDir, DataDirError, ReadOnlyDir};
 use crate::telemetry::logging;
 
 /// What the command line asks for.
@@ -30,6 +30,7 @@ pub enum Verb {
     List,
     /// Print the records of this partition.
     Export(Selection),
+    SetAside,
 }
 
 #[derive(Clone, Debug)]
@@ -95,6 +96,8 @@ Examples:
       list the partitions and their offsets
   chronik-server wal dump /var/lib/chronik --partition orders/0 > orders-0.jsonl
       export the records; load them with: chronikctl produce orders --from-dump --uncommitted include --file orders-0.jsonl
+  chronik-server wal set-aside /var/lib/chronik
+      give up the data of a node that cannot start; it then joins its cluster empty
 
 Exit codes: 0 no damage found, 1 damaged or failed, 2 a running node, or no such data directory or partition.
 See docs/damaged-data.md.";
@@ -112,16 +115,19 @@ pub(super) fn command() -> Command {
     let verify = Command::new("verify")
         .about("Check the log, its indexes, the checkpoint and the snapshots")
         .arg(directory.clone());
+    let set_aside = Command::new("set-aside")
+        .about("Move all data to DIR/damaged-<time>, so that the node starts empty")
+        .arg(directory.clone());
     let dump = Command::new("dump")
         .about("List the partitions, or export the records of one")
         .args([directory, partition]);
     Command::new("wal")
-        .about("Read the data directory of a stopped node without changing it")
+        .about("Check, export or set aside the data of a stopped node")
         .after_help(EXAMPLES)
         .subcommand_required(true)
         .arg_required_else_help(true)
         .disable_help_subcommand(true)
-        .subcommands([verify, dump].map(|verb| verb.after_help(EXAMPLES)))
+        .subcommands([verify, dump, set_aside].map(|verb| verb.after_help(EXAMPLES)))
 }
 
 fn parse_partition(text: &str) -> Result<Verb, &'static str> {
@@ -141,6 +147,7 @@ pub(super) fn request(matches: &ArgMatches) -> WalRequest {
         directory: chosen.get_one("directory").cloned(),
         verb: match verb {
             "verify" => Verb::Verify,
+            "set-aside" => Verb::SetAside,
             _ => chosen.get_one("partition").cloned().unwrap_or(Verb::List),
         },
     }
@@ -148,6 +155,9 @@ pub(super) fn request(matches: &ArgMatches) -> WalRequest {
 
 /// Prints the result to standard output, and progress and warnings to standard error.
 pub fn run(path: &Path, verb: &Verb) -> Result<(), WalError> {
+    if matches!(verb, Verb::SetAside) {
+        return Ok(set_aside(path)?);
+    }
     let directory = match ReadOnlyDir::open(path) {
         Ok(directory) => directory.ok_or_else(|| Cause::NoNode(path.to_owned()))?,
         Err(DataDirError::InUse { path, .. }) => return Err(Cause::Running(path).into()),
@@ -173,7 +183,8 @@ pub fn run(path: &Path, verb: &Verb) -> Result<(), WalError> {
         ));
     }
     let outcome = match verb {
-        Verb::Verify => verify::verify(path, identity, &log),
+        Verb::Verify => verify::verify(path, &directory, &log),
+        Verb::SetAside => unreachable!("it reads no log"),
         Verb::List => dump::list_replicas(&log),
         Verb::Export(selection) => dump::export_records(&log, selection),
     };
@@ -184,13 +195,26 @@ pub fn run(path: &Path, verb: &Verb) -> Result<(), WalError> {
     }
 }
 
+fn set_aside(path: &Path) -> Result<(), Cause> {
+    let kept = DataDir::set_aside(path).map_err(|error| match error {
+        DataDirError::InUse { path, .. } => Cause::Running(path),
+        DataDirError::NoNode { path } => Cause::NoNode(path),
+        error => Cause::DataDir(error),
+    })?;
+    let line = format!(
+        "moved the data to {}; the node will start empty",
+        kept.display()
+    );
+    Ok(writeln!(io::stdout(), "{line}")?)
+}
+
 /// Describes the damage that was met while the log was opened.
 fn describe_problems(log: &OfflineLog) -> impl Iterator<Item = String> {
     let groups = log.undecodable.iter().map(|group| logging::chain(group));
     log.wal.problems.iter().map(describe_problem).chain(groups)
 }
 
-/// Describes damage to a file, without the remedy that a starting node suggests.
+/// Describes damage to a file, for a line that already says that it is damaged.
 fn describe_problem(problem: &OpenError) -> String {
     match problem {
         OpenError::Corrupt {

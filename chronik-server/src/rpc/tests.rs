@@ -33,6 +33,7 @@ fn requests_and_replies_round_trip() {
         }]),
         Request::TransferLeadership(vec![(GroupUid(1030), NodeId(2))]),
         Request::Quorum,
+        Request::ConfirmRejoin,
         Request::MemberStatus {
             incarnation: 2,
             boot: 9,

@@ -37,7 +37,7 @@ mod tail_cache;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use event_loop::startup::{Start, Started, start};
+pub(crate) use event_loop::startup::{Start, StartError, Started, start};
 pub(crate) use health::Health;
 pub(crate) use leader_updates::NodeUpdate;
 pub(crate) use log_io::SyncWatch;

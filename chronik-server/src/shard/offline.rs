@@ -174,10 +174,7 @@ impl OfflineReplica {
     }
 
     pub(crate) fn group(&self) -> &RaftGroup {
-        match &self.state {
-            State::Metadata(replica) => replica.group(),
-            State::Partition(replica) => replica.core().group(),
-        }
+        self.state.group()
     }
 
     /// A row of another term stands for a lost entry, or was replaced by one.

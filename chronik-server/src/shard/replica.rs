@@ -56,6 +56,15 @@ pub(crate) enum State {
     Partition(Box<PartitionReplica>),
 }
 
+impl State {
+    pub(crate) fn group(&self) -> &RaftGroup {
+        match self {
+            State::Metadata(replica) => replica.group(),
+            State::Partition(replica) => replica.core().group(),
+        }
+    }
+}
+
 /// Identifies the replica that wrote records. While they are in flight, it may be destroyed and another replica of the
 /// same group created, which must not mistake them for its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -101,8 +101,11 @@ pub enum DataDirError {
         /// The cluster of the configuration.
         configured: String,
     },
-    /// The identity file cannot be parsed.
-    #[error("{} is damaged ({reason}); restore it from a copy, because it is the only record of the directory's node and cluster", path.display())]
+    /// Neither the identity file nor its copy can be parsed.
+    #[error(
+        "{} is damaged ({reason}) and has no intact copy; restore it, or run `chronik-server wal set-aside {}` and start the node empty",
+        path.display(), path.parent().unwrap_or(path).display()
+    )]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -168,6 +171,7 @@ impl DataDir {
             None => create_identity(&path, config)?,
         };
         check_owner(&path, &identity, config)?;
+        identity.heal(&path);
         permissions::restrict(&path);
         Ok((Self { path, _lock: lock }, identity))
     }
@@ -176,7 +180,7 @@ impl DataDir {
     pub fn open_existing(config: &Config) -> Result<(Self, Identity), DataDirError> {
         let path = config.node.data_dir.clone();
         let no_node = || DataDirError::NoNode { path: path.clone() };
-        if !path.join(identity::FILE).exists() {
+        if !has_identity(&path) {
             return Err(no_node());
         }
         let lock = Lock::take(&path)?;
@@ -260,6 +264,27 @@ impl DataDir {
         rollback::begin(&self.path)
     }
 
+    /// The same for contents that are damaged.
+    pub(crate) fn mark_damaged(&self) -> Result<(), DataDirError> {
+        rollback::begin_damaged(&self.path)
+    }
+
+    /// Whether it still holds damaged data that was moved aside.
+    pub(crate) fn has_damaged_data(&self) -> bool {
+        rollback::has_damaged_data(&self.path)
+    }
+
+    /// Moves the contents of a stopped node's directory into a subdirectory, which is returned.
+    pub(crate) fn set_aside(path: &Path) -> Result<PathBuf, DataDirError> {
+        if !has_identity(path) && !path.join(LOG_DIR).join("pool").is_dir() {
+            return Err(DataDirError::NoNode {
+                path: path.to_owned(),
+            });
+        }
+        let _lock = Lock::take(path)?;
+        rollback::set_aside(path)
+    }
+
     /// The path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
@@ -291,10 +316,18 @@ fn create_directory(path: &Path) -> Result<(), DataDirError> {
     }
 }
 
+fn has_log(path: &Path) -> bool {
+    fs::read_dir(path.join(LOG_DIR)).is_ok_and(|mut entries| entries.next().is_some())
+}
+
+fn has_identity(path: &Path) -> bool {
+    [identity::FILE, identity::COPY]
+        .iter()
+        .any(|name| path.join(name).exists())
+}
+
 fn create_identity(path: &Path, config: &Config) -> Result<Identity, DataDirError> {
-    let has_log =
-        fs::read_dir(path.join(LOG_DIR)).is_ok_and(|mut entries| entries.next().is_some());
-    if has_log {
+    if has_log(path) {
         return Err(DataDirError::IdentityMissing {
             path: path.join(identity::FILE),
         });
@@ -361,6 +394,23 @@ fn replace_file(directory: &Path, name: &str, text: &str) -> Result<(), DataDirE
         source,
     })?;
     sync_directory(directory)
+}
+
+/// Replaces the second copy of a file. Without a text, or without space for it, removes it: it must not be outdated.
+fn replace_copy(directory: &Path, name: &str, text: Option<&str>) -> Result<(), DataDirError> {
+    if text.is_some_and(|text| replace_file(directory, name, text).is_ok()) {
+        return Ok(());
+    }
+    let path = directory.join(name);
+    match fs::remove_file(&path) {
+        Ok(()) => sync_directory(directory),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(source) => Err(DataDirError::Io {
+            action: "remove",
+            path,
+            source,
+        }),
+    }
 }
 
 fn sync_directory(path: &Path) -> Result<(), DataDirError> {

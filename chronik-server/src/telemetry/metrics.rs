@@ -400,6 +400,8 @@ metrics_table! {
         disk_full: Gauge = "chronik_wal_disk_full";
         /// Times that damaged data was found on disk; a replica counts once for each damaged file.
         damage_found: Counter = "chronik_wal_damage_found_total";
+        /// Damaged index files, segment headers and copies of the checkpoint that were rebuilt from other files of this node.
+        files_healed: Counter = "chronik_wal_files_healed_total";
         /// Replicas on this node that are known to have damaged data on disk.
         damaged_replicas: Gauge = "chronik_wal_damaged_replicas";
     }

@@ -152,6 +152,7 @@ features! {
     Recovery V2 "recovering from the loss of a majority",
     Security V3 "managing users, API tokens, ACLs, roles and quotas",
     NamedListeners V3 "advertising named Kafka listeners",
+    Rejoin V4 "rejoining without an operator after damage to the newest part of the log",
     ColdFiles V4 "moving old records from the WAL to cold files, and compacting them",
 }
 

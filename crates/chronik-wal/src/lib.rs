@@ -73,6 +73,7 @@ pub use error::{Damage, OpenError, ReadError, RejectReason, Rejected, WalError};
 pub use event::{SegmentChange, WalEvent};
 pub use format::index_file::RowRange;
 pub use format::segment::Segment;
+pub use io::is_unreadable;
 pub use maintenance::rewrite::{Rewrite, RewriteRequest, Rewritten};
 pub use options::{IoMode, Options};
 pub use read::block_cache::Prefetch;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::{Cause, describe_problem, describe_problems, note};
 use crate::shard::offline::{Found, OfflineLog};
-use crate::storage::data_dir::{Identity, RESTORED_FILE};
+use crate::storage::data_dir::{RESTORED_FILE, ReadOnlyDir};
 use crate::storage::snapshot::{self, SnapshotDir};
 use crate::telemetry::logging;
 
@@ -22,15 +22,21 @@ struct Report {
     progress_at: Instant,
 }
 
-pub(super) fn verify(path: &Path, identity: &Identity, log: &OfflineLog) -> Result<(), Cause> {
+pub(super) fn verify(path: &Path, directory: &ReadOnlyDir, log: &OfflineLog) -> Result<(), Cause> {
     let mut report = Report {
         damage_count: 0,
         output_error: None,
         progress_at: Instant::now(),
     };
+    if let Some(file) = &directory.damaged_identity {
+        report.add_damage(format_args!(
+            "{}: a start restores it from its copy",
+            file.display()
+        ));
+    }
     describe_problems(log).for_each(|problem| report.add_damage(problem));
     let restored = Some(path.join(RESTORED_FILE)).filter(|file| file.exists());
-    if log.wal.groups.is_empty() && identity.incarnation > 0 && restored.is_none() {
+    if log.wal.groups.is_empty() && directory.identity.incarnation > 0 && restored.is_none() {
         report.add_damage("the metadata log is missing");
     }
     let records = check_replicas(log, &mut report);

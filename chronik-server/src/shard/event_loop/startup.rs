@@ -8,9 +8,9 @@ use chronik_core::election;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::wire::WireError;
 use chronik_fault::Planted;
-use chronik_wal::{RecoveredGroup, WalEvent};
+use chronik_wal::{LostEntries, RecoveredGroup, WalEvent};
 use tokio::sync::{mpsc, watch};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::Shard;
 use crate::metadata::View;
@@ -29,12 +29,15 @@ use crate::shard::peer_io::PeerIo;
 use crate::shard::read_index::ReadIndexQueue;
 use crate::shard::readiness::Readiness;
 use crate::shard::recovery::Replay;
-use crate::shard::replica::{GroupName, Replica, ReplicaTable, RestoredState, RestoredStateError};
+use crate::shard::replica::{
+    GroupName, Replica, ReplicaTable, RestoredState, RestoredStateError, State,
+};
 use crate::shard::router::ShardRouter;
 use crate::shard::settings::Settings;
 use crate::shard::snapshot_source::StateLog;
 use crate::shard::tail_cache::TailCache;
 use crate::storage::snapshot::{Restored, RestoredError};
+use crate::telemetry::logging;
 use crate::telemetry::metrics::Metrics;
 
 /// Everything that a shard needs to start.
@@ -90,12 +93,28 @@ pub(crate) enum StartError {
         #[source]
         source: WireError,
     },
+    #[error("entries of {group} that may not be committed are lost")]
+    UncommittedLost {
+        group: GroupName,
+        #[source]
+        source: chronik_wal::Damage,
+    },
     #[error("the snapshot that the node was restored from cannot be used: restore it again")]
     Restored(#[source] RestoredError),
     #[error("the snapshot that the node was restored from cannot be used")]
     RestoredState(#[from] RestoredStateError),
     #[error("cannot start a thread of the shard")]
     Thread(#[from] std::io::Error),
+}
+
+impl StartError {
+    /// Whether the log has lost something that the node may have promised.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            StartError::Log(error) => error.is_damage(),
+            other => matches!(other, StartError::UncommittedLost { .. }),
+        }
+    }
 }
 
 /// Capacity of the shard's inbox; a full inbox rejects requests.
@@ -108,7 +127,15 @@ const ISR_REJOIN_AFTER: Duration = Duration::from_secs(2);
 /// Recovers the log and starts the shard's thread. Returns before groups have leaders.
 pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let mut replay = Replay::default();
-    let recovered = chronik_wal::open(start.log.clone(), &mut replay)?;
+    let mut recovered = chronik_wal::open(start.log.clone(), &mut replay)?;
+    for damage in &recovered.healed {
+        warn!(
+            damage = logging::chain(damage),
+            "healed a damaged file; check the disk"
+        );
+        start.metrics.wal.files_healed.increment();
+    }
+    let lost = std::mem::take(&mut recovered.lost);
     info!(
         replicas = recovered.groups.len(),
         direct_io = recovered.direct_io,
@@ -126,6 +153,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             group: GroupName::from_uid(uid),
             source,
         })?;
+        check_committed(&state, &lost)?;
         states.push((uid, state, nodes));
     }
     let restored = restored_state(&start, &recovered.groups, settings.max_batch_bytes)?;
@@ -203,8 +231,12 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     shard.step_elections(election::Event::Started);
     // Before any peer can ask whether it is still a member.
     shard.publish_view();
+    let thread = spawn(shard)?;
+    for LostEntries { group, damage, .. } in lost {
+        let _ = sender.send(LogEvent::Wal(WalEvent::Damaged { group, damage }).into());
+    }
     Ok(Started {
-        thread: spawn(shard)?,
+        thread,
         shard: ShardRouter::new(sender, metrics),
         view: view_receiver,
         reader,
@@ -213,6 +245,21 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         health: health_receiver,
         state_log,
     })
+}
+
+/// Only committed entries can be fetched from a peer. Others may exist nowhere else, although this replica's
+/// acknowledgement counts towards their majority.
+fn check_committed(state: &State, lost: &[LostEntries]) -> Result<(), StartError> {
+    let group = state.group();
+    let is_uncommitted =
+        |lost: &&LostEntries| lost.group == group.uid().0 && lost.last_index > group.committed();
+    match lost.iter().find(is_uncommitted) {
+        Some(lost) if !group.is_sole_member() => Err(StartError::UncommittedLost {
+            group: GroupName::from_uid(group.uid()),
+            source: lost.damage.clone(),
+        }),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the initial state of groups that are not in the log: none, unless the node was restored and has not run

@@ -1,18 +1,23 @@
-//! The identity of a data directory: a small file that is written atomically.
+//! The identity of a data directory: a small file that is written atomically, and a copy of it.
+//!
+//! Only the identity of a member has a copy. From then on nothing but its feature level changes, so a copy stays usable
+//! even if an older program, which does not know of it, has run in between.
 
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use chronik_core::feature::{FeatureLevel, LevelRange, UnsupportedLevel};
 use toml::de::{DeTable, DeValue};
+use tracing::warn;
 use uuid::Uuid;
 
-use super::{DataDirError, replace_file};
+use super::{DataDirError, has_log, replace_copy, replace_file};
 use crate::config::Config;
 
 /// The file in the data directory.
 pub(super) const FILE: &str = "meta.toml";
+pub(super) const COPY: &str = "meta.toml.copy";
 
 /// The node and cluster that a data directory belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,9 +77,46 @@ impl Identity {
 
     /// Reads the identity of a directory that has one.
     pub(super) fn read(directory: &Path) -> Result<Option<Self>, DataDirError> {
-        let path = directory.join(FILE);
-        let text = match fs::read_to_string(&path) {
-            Ok(text) => text,
+        let first = Self::read_file(directory, FILE);
+        let is_lost = match &first {
+            // Without its log a node must not come back as the same incarnation.
+            Ok(found) => found.is_none() && has_log(directory),
+            Err(error) => matches!(error, DataDirError::Damaged { .. }),
+        };
+        match is_lost.then(|| Self::read_file(directory, COPY)) {
+            Some(Ok(Some(copy))) => Ok(Some(copy)),
+            _ => first,
+        }
+    }
+
+    /// Rewrites both files unless they have this identity. A failure costs only the redundancy.
+    pub(super) fn heal(&self, directory: &Path) {
+        if let Some(file) = damaged_file(directory) {
+            warn!(file = %file.display(), "healed a damaged file; check the disk");
+        }
+        let has = |name| Self::read_file(directory, name).ok().flatten();
+        let is_intact = has(FILE).as_ref() == Some(self)
+            && has(COPY).as_ref() == self.is_member().then_some(self);
+        if !is_intact && let Err(error) = self.write(directory) {
+            warn!(%error, "cannot write both copies of the identity; the next start tries again");
+        }
+    }
+
+    fn is_member(&self) -> bool {
+        self.incarnation > 0 && !self.cluster_id.is_empty()
+    }
+
+    fn read_file(directory: &Path, name: &str) -> Result<Option<Self>, DataDirError> {
+        let path = directory.join(name);
+        let damaged = |reason| DataDirError::Damaged {
+            path: directory.join(name),
+            reason,
+        };
+        let text = match fs::read(&path) {
+            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            Err(error) if chronik_wal::is_unreadable(&error) => {
+                return Err(damaged(error.to_string()));
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(source) => {
                 return Err(DataDirError::Io {
@@ -84,10 +126,10 @@ impl Identity {
                 });
             }
         };
-        let damaged = |reason| DataDirError::Damaged {
-            path: path.clone(),
-            reason,
-        };
+        // A flipped bit must not pass for another format.
+        if text.contains("checksum = ") && !has_valid_checksum(&text) {
+            return Err(damaged("it does not match its checksum".to_owned()));
+        }
         let fields = Fields::parse(&text).map_err(damaged)?;
         // Check the format first: a newer one may give the other fields another meaning.
         let format = fields.number("format").map_err(damaged)?;
@@ -106,7 +148,7 @@ impl Identity {
             });
         }
         if !has_valid_checksum(&text) {
-            return Err(damaged("it does not match its checksum".to_owned()));
+            return Err(damaged("it has no checksum".to_owned()));
         }
         let feature_level = match format {
             FORMAT_OF_LEVEL_1 => FeatureLevel::V1,
@@ -127,7 +169,9 @@ impl Identity {
 
     /// Writes the identity atomically, even across a power failure.
     pub(super) fn write(&self, directory: &Path) -> Result<(), DataDirError> {
-        replace_file(directory, FILE, &with_checksum(&self.text()))
+        let text = with_checksum(&self.text());
+        replace_file(directory, FILE, &text)?;
+        replace_copy(directory, COPY, self.is_member().then_some(&text))
     }
 
     fn text(&self) -> String {
@@ -175,6 +219,16 @@ impl Identity {
                 .collect::<Result<_, _>>()?,
         })
     }
+}
+
+/// The identity file or its copy, if one of them is there and damaged.
+pub(super) fn damaged_file(directory: &Path) -> Option<PathBuf> {
+    [FILE, COPY]
+        .into_iter()
+        .find_map(|name| match Identity::read_file(directory, name) {
+            Err(DataDirError::Damaged { path, .. }) => Some(path),
+            _ => None,
+        })
 }
 
 /// The format of everything in the data directory.

@@ -18,6 +18,7 @@ const STICKY: u32 = 0o1000;
 pub(super) fn restrict(directory: &Path) {
     let own_entries = [
         identity::FILE,
+        identity::COPY,
         lock::FILE,
         RESTORED_FILE,
         LOG_DIR,

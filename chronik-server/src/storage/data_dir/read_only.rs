@@ -1,6 +1,6 @@
 //! The data directory of a stopped node, opened without writing to it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::{DataDirError, Identity, LOG_DIR, Lock, identity};
 
@@ -8,6 +8,8 @@ use super::{DataDirError, Identity, LOG_DIR, Lock, identity};
 #[derive(Debug)]
 pub(crate) struct ReadOnlyDir {
     pub(crate) identity: Identity,
+    /// The copy of the identity that cannot be read.
+    pub(crate) damaged_identity: Option<PathBuf>,
     _lock: Option<Lock>,
 }
 
@@ -21,6 +23,7 @@ impl ReadOnlyDir {
         match Identity::read(path)? {
             Some(identity) => Ok(Some(ReadOnlyDir {
                 identity,
+                damaged_identity: identity::damaged_file(path),
                 _lock: lock,
             })),
             None if path.join(LOG_DIR).join("pool").is_dir() => {

@@ -1,4 +1,4 @@
-//! The file that lists where the nodes were before their cluster was moved. Only a moved node has it.
+//! The file that lists where the nodes were before their cluster was moved. Only a moved node has it, and a copy.
 
 use std::fs;
 use std::io;
@@ -7,9 +7,10 @@ use std::path::Path;
 use chronik_core::discovery::RetiredAddresses;
 use chronik_core::ids::NodeId;
 
-use super::{DataDirError, replace_file};
+use super::{DataDirError, replace_copy, replace_file};
 
 const FILE: &str = "retired-addresses";
+const COPY: &str = "retired-addresses.copy";
 
 pub(super) fn read(directory: &Path) -> Result<RetiredAddresses, DataDirError> {
     let path = directory.join(FILE);
@@ -17,6 +18,12 @@ pub(super) fn read(directory: &Path) -> Result<RetiredAddresses, DataDirError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(RetiredAddresses::new()),
         text => text.and_then(|text| parse(&text)),
     };
+    let read = read.or_else(|error| {
+        let copy = fs::read_to_string(directory.join(COPY)).and_then(|text| parse(&text));
+        // If it cannot be healed now, the next start reads the copy again.
+        copy.inspect(|retired| _ = write(directory, retired))
+            .map_err(|_| error)
+    });
     read.map_err(|source| DataDirError::Io {
         action: "read",
         path,
@@ -26,7 +33,9 @@ pub(super) fn read(directory: &Path) -> Result<RetiredAddresses, DataDirError> {
 
 /// Replaces the file atomically, even across a power failure.
 pub(super) fn write(directory: &Path, retired: &RetiredAddresses) -> Result<(), DataDirError> {
-    replace_file(directory, FILE, &format(retired))
+    let text = format(retired);
+    replace_file(directory, FILE, &text)?;
+    replace_copy(directory, COPY, Some(&text))
 }
 
 fn format(retired: &RetiredAddresses) -> String {

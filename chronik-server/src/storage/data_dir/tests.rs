@@ -110,6 +110,7 @@ fn a_truncated_identity_is_not_recreated() {
     let (_scratch, config) = scratch();
     drop(DataDir::open(&config).expect("created"));
     let whole = fs::read_to_string(meta_of(&config)).expect("text");
+    fs::remove_file(config.node.data_dir.join(identity::COPY)).expect("removed");
     for length in 0..whole.len() {
         fs::write(meta_of(&config), &whole[..length]).expect("written");
         assert!(
@@ -120,16 +121,35 @@ fn a_truncated_identity_is_not_recreated() {
 }
 
 #[test]
-fn every_flipped_bit_of_the_identity_is_rejected() {
+fn every_flipped_bit_of_the_identity_is_noticed_and_the_other_copy_heals_it() {
     let (_scratch, config) = scratch();
-    drop(DataDir::open(&config).expect("created"));
+    let path = &config.node.data_dir;
+    let (_, created) = DataDir::open(&config).expect("created");
     let whole = fs::read(meta_of(&config)).expect("text");
-    for bit in 0..whole.len() * 8 {
-        let mut flipped = whole.clone();
-        flipped[bit / 8] ^= 1 << (bit % 8);
-        fs::write(meta_of(&config), flipped).expect("written");
-        assert!(Identity::read(&config.node.data_dir).is_err(), "bit {bit}");
+    for file in [identity::FILE, identity::COPY].map(|name| path.join(name)) {
+        for bit in 0..whole.len() * 8 {
+            let mut flipped = whole.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            fs::write(&file, flipped).expect("written");
+            assert_eq!(
+                identity::damaged_file(path).as_ref(),
+                Some(&file),
+                "bit {bit}"
+            );
+            assert_eq!(Identity::read(path).expect("read").as_ref(), Some(&created));
+        }
+        DataDir::open(&config).expect("healed");
+        assert_eq!(fs::read(&file).expect("text"), whole);
     }
+}
+
+#[test]
+fn the_copy_of_the_identity_does_not_outlive_the_log() {
+    let (_scratch, config) = scratch();
+    let (_, created) = DataDir::open(&config).expect("created");
+    fs::remove_file(meta_of(&config)).expect("removed");
+    let (_, found) = DataDir::open(&config).expect("created again");
+    assert_ne!(found.node_uuid, created.node_uuid);
 }
 
 #[test]
@@ -150,6 +170,9 @@ fn a_log_without_identity_is_not_overwritten() {
     fs::create_dir(config.node.data_dir.join(LOG_DIR)).expect("created");
     fs::write(config.node.data_dir.join(LOG_DIR).join("1.seg"), "x").expect("written");
     fs::remove_file(meta_of(&config)).expect("removed");
+    DataDir::open(&config).expect("its copy is enough");
+    fs::remove_file(meta_of(&config)).expect("removed");
+    fs::remove_file(config.node.data_dir.join(identity::COPY)).expect("removed");
     assert!(matches!(
         rejection(&config),
         DataDirError::IdentityMissing { .. }
