@@ -91,10 +91,7 @@ impl Replica {
     }
 
     pub(crate) fn group(&self) -> &RaftGroup {
-        match &self.state {
-            State::Metadata(metadata) => metadata.group(),
-            State::Partition(partition) => partition.core().group(),
-        }
+        self.state.group()
     }
 
     /// Messages, ticks, trims and output must go through this replica instead, which keeps its state in step.
