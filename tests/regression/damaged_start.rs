@@ -95,9 +95,9 @@ fn a_member_repairs_a_covered_frame_and_rejoins_after_damage_to_a_newer_one() {
 fn a_member_keeps_its_damaged_log_while_a_partition_depends_on_it() {
     let dir = test_dir();
     let mut cluster = start_cluster(&dir);
-    create_topic(&dir, cluster.node(1), "pairs", "2");
+    create_topic(&dir, cluster.node(1), "single", "1");
     damage_node_3(&mut cluster);
-    assert_refuses(cluster.node_mut(3), "partition pairs/");
+    assert_refuses(cluster.node_mut(3), "partition single/");
 }
 
 fn options(dir: &TestDir) -> ChronikOptions {
