@@ -386,9 +386,9 @@ impl BenchLog {
                     }
                 }
                 WalEvent::Segment(change) => self.on_segment_change(change)?,
-                WalEvent::Checkpointed { .. } | WalEvent::Rewritten { .. } => {}
                 WalEvent::Damaged { damage, .. } => return Err(damage.into()),
                 WalEvent::Failed(error) => return Err(error.into()),
+                _ => {}
             }
         }
     }
@@ -426,7 +426,7 @@ impl BenchLog {
             self.index.trim(GROUP, trim);
             self.submit(vec![record])?;
             self.writer
-                .checkpoint(Vec::new())
+                .checkpoint(Vec::new(), Vec::new())
                 .map_err(|rejected| rejected.reason)?;
         }
         Ok(())

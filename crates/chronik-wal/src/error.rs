@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
-use crate::record::GroupUid;
+use crate::record::{GroupUid, Row};
 
 /// Why a log could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +84,7 @@ pub enum WalError {
     #[error("Raft group {group:#x}: index {index} or its offset is beyond 2^62")]
     OutOfRange { group: GroupUid, index: u64 },
     #[error(
-        "Raft group {group:#x}: index {index} does not follow {last_index} (trimmed at {trim_index})"
+        "Raft group {group:#x}: index {index} does not follow {last_index} (trimmed or moved through {trim_index})"
     )]
     Gap {
         group: GroupUid,
@@ -105,18 +105,73 @@ pub enum ReadError {
     Damaged(Damage),
 }
 
-/// An entry that cannot be read: a checksum does not match, or the file is short, missing or unreadable.
+impl ReadError {
+    pub(crate) fn into_damage(self) -> Result<Damage, Self> {
+        match self {
+            Self::Damaged(damage) => Ok(damage),
+            Self::Io { .. } => Err(self),
+        }
+    }
+}
+
+/// A file that holds entries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum FileId {
+    /// A segment together with its index file.
+    Segment(u32),
+    Cold {
+        group: GroupUid,
+        first_index: u64,
+        generation: u64,
+    },
+}
+
+/// Consecutive entries that cannot be read: a checksum does not match, or the file is short, missing or unreadable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{} is damaged at byte {position}: {reason}", path.display())]
 pub struct Damage {
-    /// Log index of the entry.
+    /// Log index of the first entry.
     pub index: u64,
-    /// Number of the segment that holds it.
-    pub segment: u32,
-    /// The segment file or its index file.
+    pub last_index: u64,
+    /// Bounds of their offsets; 0 and `u64::MAX` where those are unknown.
+    pub first_offset: u64,
+    pub next_offset: u64,
+    pub file: FileId,
     pub path: PathBuf,
     pub position: u64,
     pub reason: String,
+}
+
+impl Damage {
+    /// Adds the offsets of an entry whose row is intact.
+    pub(crate) fn of_row(self, row: &Row) -> Self {
+        Self {
+            first_offset: row.base_offset,
+            next_offset: row.next_offset(),
+            ..self
+        }
+    }
+}
+
+/// Why cold files could not be replaced.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplaceError {
+    #[error(transparent)]
+    Damaged(Damage),
+    #[error(transparent)]
+    Io(#[from] WalError),
+    #[error("{0}")]
+    Invalid(&'static str),
+    #[error("the entries are no longer part of the log")]
+    Gone,
+    #[error("another replacement is running, or the entries have not been moved to cold files yet")]
+    Busy,
+    #[error("the entries are not known to be committed")]
+    Uncommitted,
+    #[error("cold files are not enabled")]
+    Disabled,
+    #[error("the WAL has stopped")]
+    Stopped,
 }
 
 /// Why tasks were rejected; they are returned unchanged.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::error::{Damage, WalError};
 use crate::format::index_file::RowRange;
 use crate::format::segment::Segment;
+use crate::mover::held::HeldFile;
 use crate::record::{Durable, GroupUid};
 
 /// An event of the log. The sink is called on the WAL thread and must not block.
@@ -16,13 +17,15 @@ pub enum WalEvent<T> {
     Segment(SegmentChange),
     /// A checkpoint that covers everything up to `lsn` is on disk.
     Checkpointed { lsn: u64 },
-    /// The oldest pending [`crate::RewriteRequest`] has been executed up to this index; `None` if there was nothing to
-    /// do, or no space to do it.
-    Rewritten {
-        group: GroupUid,
-        last_index: Option<u64>,
-    },
-    /// Defragmentation or a rewrite found a damaged entry of this group. Nothing of that segment was copied.
+    /// A checkpoint is needed as soon as possible. This is sent once until the next one is requested.
+    CheckpointDue,
+    /// The cold files of these groups changed: hand each to [`crate::Index::apply_cold`].
+    Cold(Vec<ColdChange>),
+    /// A committed [`crate::Replacement`] is in a checkpoint on disk.
+    Replaced { group: GroupUid },
+    /// A round could not move some or all groups. Their entries stay in the WAL, and it is retried.
+    MoveFailed(WalError),
+    /// The mover stopped at damaged entries of this group. It goes on once they are repaired or trimmed.
     Damaged { group: GroupUid, damage: Damage },
     /// A write or sync failed: the process must stop, nothing after it is acknowledged.
     Failed(WalError),
@@ -31,20 +34,22 @@ pub enum WalEvent<T> {
 /// See [`WalEvent::Segment`].
 #[derive(Debug)]
 pub enum SegmentChange {
-    /// Rows may now point into this segment. After the first one this is a roll: a good
-    /// moment for a checkpoint.
+    /// Rows may now point into this segment.
     Opened(Arc<Segment>),
     /// The segment's rows are now in its index file.
     Sealed {
         segment: u64,
         ranges: Arc<[RowRange]>,
     },
-    /// Live rows of `sources` were copied into `target`.
-    Moved {
-        target: Arc<Segment>,
-        sources: Vec<u64>,
-        ranges: Arc<[RowRange]>,
-    },
     /// The segment holds no live entries and is about to be reused.
     Recycled { segment: u64 },
+}
+
+/// See [`WalEvent::Cold`].
+#[derive(Debug)]
+pub struct ColdChange {
+    pub group: GroupUid,
+    /// All its files.
+    pub(crate) files: Arc<[HeldFile]>,
+    pub(crate) clean_offset: u64,
 }

@@ -1,5 +1,5 @@
 //! One shared, segmented write-ahead log for all Raft groups of a node. It is both the Raft log and the Kafka log, so a
-//! record is written exactly once; to the log itself, records are opaque bytes with a few columns.
+//! record is written once before it is acknowledged; to the log itself, records are opaque bytes with a few columns.
 //!
 //! # Data flow
 //!
@@ -12,6 +12,12 @@
 //! A full segment is sealed: its rows go to an index file, and the index keeps one span per group. A checkpoint,
 //! requested by the owner, stores every group as of one log sequence number (LSN). A segment that has no live entries
 //! as of the checkpoint on disk, and whose last frame the checkpoint covers, is reused once no plan holds it.
+//!
+//! The segments are a bounded window. Once [cold files are enabled](Writer::enable_cold_files), the mover copies
+//! committed entries from the oldest segments, and from mostly dead ones, to files that belong to one group each, so a
+//! group's log is cold files and then segments, without a gap. The checkpoint lists those files. The order is always: sync
+//! files and directories, change the manifest, checkpoint, and only then recycle or unlink. A [`Replacement`] rewrites
+//! cold files for compaction and repair, and a [`Scrub`] verifies a file; both run on the caller's thread.
 //!
 //! On restart, [`open`] loads the groups from the checkpoint and entry locations from the index files, scans newer
 //! segments frame by frame, and passes every entry after the checkpoint to the owner's [`Visitor`].
@@ -27,9 +33,10 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `format` | on-disk formats: frames and records, segment headers, index files, the checkpoint |
-//! | `write` | the WAL thread, the only one that appends: frames, fsyncs, rolls; the manifest of live entries |
+//! | `write` | the WAL thread, the only one that appends: frames, fsyncs, rolls; the manifest of live entries, and the planning of rounds |
 //! | `read` | the owner's index, read plans, blocking reads, the block cache with prefetching, read sessions |
-//! | `maintenance` | the low-priority thread: preallocation, sealing, checkpoints, recycling, defragmentation, rewrites |
+//! | `maintenance` | the low-priority thread: preallocation, sealing, checkpoints, recycling, unlinking |
+//! | `mover` | the thread that moves entries to cold files; replacements and scrubbing |
 //! | `cold` | files that hold the old entries of one group each: their format, writer, reader and caches |
 //! | `recovery` | rebuilding the manifest and the index from files; torn writes and damage |
 //!
@@ -38,20 +45,23 @@
 //! - A group starts with a [`Kind::GroupCreate`] record. Its uid may be reused after a [`Kind::GroupDestroy`], and then
 //!   has none of the earlier data.
 //! - An entry's index is at most one above the group's last; a later record of an index replaces it and everything
-//!   above it.
+//!   above it. An entry that was reported as committed is never replaced.
 //! - [`Index::reset`], [`Index::trim`] and [`Index::remove`] are called once the corresponding records are durable;
-//!   rows and segment changes are applied in the order of the events.
+//!   rows, segment changes and [`ColdChange`]s are applied in the order of the events.
 //! - After [`WalEvent::Failed`] the process stops. The kernel may report a lost write only once, so a retry could
 //!   acknowledge lost data.
 //! - Retriable writes stay within [`Writer::writable_bytes`]: the rest of the space is for trimming, without which
 //!   nothing is ever freed.
-//! - A checkpoint is requested promptly while [`Writer::wants_checkpoint`], even if no group changed.
+//! - A checkpoint is requested at once after [`WalEvent::CheckpointDue`], and within seconds while
+//!   [`Writer::wants_checkpoint`], even if no group changed.
+//! - Producers are slowed to [`Writer::rate_limit`].
 //!
 //! # Files
 //!
-//! `wal/<number>.seg` and `.idx`, `wal/checkpoint` and its copy, `wal/sorted/` for defragmented segments, `wal/pool/` for spare
-//! ones. Every file in `wal/` has a valid first page: a spare gets its header and an fsync before it is renamed into
-//! place.
+//! `wal/<number>.seg` and `.idx`, `wal/checkpoint` and its copy, `wal/pool/` for spare segments, and
+//! `cold/<uid>/<first index>-<generation>`. Every file in `wal/` has a valid first page: a spare gets its header and an
+//! fsync before it is renamed into place. Segments in `wal/sorted/`, from older versions, are read until the first rounds
+//! have drained them.
 
 mod cold;
 mod error;
@@ -60,6 +70,7 @@ mod format;
 mod io;
 mod limits;
 mod maintenance;
+mod mover;
 mod options;
 mod read;
 mod record;
@@ -69,19 +80,23 @@ mod write;
 
 #[doc(hidden)]
 pub use cold::fuzz_cold_file;
-pub use error::{Damage, OpenError, ReadError, RejectReason, Rejected, WalError};
-pub use event::{SegmentChange, WalEvent};
+pub use error::{
+    Damage, FileId, OpenError, ReadError, RejectReason, Rejected, ReplaceError, WalError,
+};
+pub use event::{ColdChange, SegmentChange, WalEvent};
 pub use format::index_file::RowRange;
 pub use format::segment::Segment;
 pub use io::is_unreadable;
-pub use maintenance::rewrite::{Rewrite, RewriteRequest, Rewritten};
-pub use options::{IoMode, Options};
+pub use mover::replacement::{Replacement, Rewritten};
+pub use mover::scrub::{Scrub, ScrubStep};
+pub use mover::store::ColdStore;
+pub use options::{IoMode, Options, Stage, StageHook};
 pub use read::block_cache::Prefetch;
-pub use read::index::{Extent, From, Index, Retention, SealedPiece};
+pub use read::index::{ColdPiece, Extent, From, Index, Retention};
 pub use read::plan::Plan;
 pub use read::reader::{Reader, StoredEntry};
 pub use read::session::ReadSession;
-pub use record::{Durable, GroupUid, Kind, Record, Row, Task, Trim, flags};
+pub use record::{Durable, GroupUid, Kind, MovePolicy, Record, Row, Task, Trim, flags};
 pub use recovery::{
     LostEntries, ReadOnlyLog, Recovered, RecoveredGroup, Visitor, open, open_read_only,
 };

@@ -1,10 +1,12 @@
 //! All limits of the log, each with its unit in the name.
 
+use std::time::Duration;
+
 /// Frames, headers and segments start and end on multiples of this, because a sector that
 /// was acknowledged must never be written again.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
-/// Segment numbers fit 31 bits: the top bit marks the sorted namespace.
+/// Segment numbers fit 31 bits: the top bit marks the sorted segments that older versions wrote.
 pub(crate) const SORTED_BIT: u32 = 1 << 31;
 
 /// How many submits and checkpoints may wait for the WAL thread.
@@ -32,7 +34,47 @@ pub(crate) const DISK_FULL_RETRY_MS: u64 = 200;
 /// grows faster.
 pub(crate) const MAINTENANCE_STEP_BYTES: usize = 2 << 20;
 pub(crate) const PREALLOCATION_BYTES_PER_S: u64 = 64 << 20;
-pub(crate) const DEFRAG_BYTES_PER_S: u64 = 20 << 20;
+
+/// The pace of unlinking cold files, and what a small one counts as. A full disk is not paced.
+pub(crate) const UNLINK_BYTES_PER_S: u64 = 1 << 30;
+pub(crate) const UNLINK_MIN_BYTES: u64 = 256 << 10;
+
+/// A checkpoint is due when the log has grown by this many times its length.
+pub(crate) const LOG_BYTES_PER_CHECKPOINT_BYTE: u64 = 32;
+
+/// The checkpoints that replacements cause stay below this rate.
+pub(crate) const CHECKPOINT_BYTES_PER_S: u64 = 2 << 20;
+
+/// With more spans than this in memory, the oldest segments are moved to cold files.
+pub(crate) const WINDOW_MAX_SPANS: u64 = 500_000;
+
+/// The most that one round moves.
+pub(crate) const ROUND_MAX_BYTES: u64 = 4 << 30;
+
+/// The budget for the buffers of all groups in a round.
+pub(crate) const MOVE_BUFFER_BYTES: usize = 64 << 20;
+
+/// The mover's pace while the log is idle, and what the fsyncs of one group count as.
+pub(crate) const MOVE_BYTES_PER_S: u64 = 64 << 20;
+pub(crate) const MOVE_SYNC_COST_BYTES: u64 = 16 << 10;
+
+/// Pause after a round that failed or had no space.
+pub(crate) const MOVE_RETRY: Duration = Duration::from_secs(1);
+
+/// Producers are never slowed to less than this.
+pub(crate) const RATE_LIMIT_MIN_BYTES_PER_S: u64 = 1 << 20;
+
+/// A log that has not rolled for this long gives up the spare segments beyond its bound.
+pub(crate) const IDLE_AFTER: Duration = Duration::from_secs(5);
+
+/// How long a repair waits for the mover to reach the damage.
+pub(crate) const LEASE_WAIT: Duration = Duration::from_secs(30);
+
+/// The mover and the scrubber read this much of a segment at once, and this many rows of each group. They read single
+/// records if the segment is larger than the wanted entries by this ratio.
+pub(crate) const LIVE_READ_BYTES: usize = 1 << 20;
+pub(crate) const LIVE_CHUNK_ROWS: u64 = 128;
+pub(crate) const LIVE_SPARSE_RATIO: u64 = 8;
 
 /// Entries that are this close in one segment are read together: a disk reads whole sectors anyway.
 pub(crate) const READ_GAP_BYTES: u64 = BLOCK_BYTES as u64;
@@ -41,18 +83,14 @@ pub(crate) const READ_GAP_BYTES: u64 = BLOCK_BYTES as u64;
 /// takes one read.
 pub(crate) const READ_MAX_BYTES: u64 = (WINDOW_BYTES - 2 * BLOCK_BYTES) as u64;
 
-/// A sorted segment replaces at most this many sources.
-pub(crate) const DEFRAG_SOURCES: usize = 16;
-
-/// A segment is defragmented when less than this share of it is live.
+/// A segment is sparse, and may be moved early, when less than this share of it is live.
 pub(crate) const SPARSE_PERCENT: u64 = 50;
 
-/// The same on a full disk, where a smaller gain is worth a copy. A copy that may need the space of the ballast is no
-/// longer than this share of a segment.
+/// The same on a full disk, where a smaller gain is worth a copy.
 pub(crate) const SPARSE_PERCENT_WHEN_FULL: u64 = 75;
 
-/// Headers, and rounding to whole blocks, of a copy, its index file and a checkpoint.
-pub(crate) const COPY_OVERHEAD_BYTES: u64 = 4 * BLOCK_BYTES as u64;
+/// The ballast is at most as long as this many segments.
+pub(crate) const BALLAST_MAX_SEGMENTS: u64 = 3;
 
 /// Smallest segment: a header and a few frames.
 pub(crate) const SEGMENT_MIN_BYTES: u64 = 16 * BLOCK_BYTES as u64;
@@ -68,6 +106,9 @@ pub(crate) const COLD_BLOCK_BYTES: usize = 256 << 10;
 
 /// A cold file with this many blocks is full.
 pub(crate) const COLD_FILE_BLOCKS: u16 = 256;
+
+/// A group's policy cannot end a cold file that holds less than this for its size.
+pub(crate) const COLD_FILE_MIN_BYTES: u64 = 64 << 10;
 
 /// A longer footer of a cold file is taken for damage.
 pub(crate) const COLD_FOOTER_MAX_BYTES: usize = 4 << 20;

@@ -1,6 +1,8 @@
 //! Options for opening a log.
 
+use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_fault::Planted;
@@ -20,13 +22,15 @@ pub enum IoMode {
 /// The log's location and sizes.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The node's data directory; everything of the log is in `dir/wal`.
+    /// The node's data directory; the log is in `dir/wal` and `dir/cold`.
     pub dir: PathBuf,
     /// Stamped into every segment, so that another node's directory is rejected.
     pub node_uuid: [u8; 16],
     /// Length of new segment files, a multiple of 4 KiB. Existing segments keep theirs, and a
     /// record that is longer gets a segment of its own.
     pub segment_bytes: u64,
+    /// Beyond this size the oldest segments are moved to cold files. It is capped at a quarter of the disk.
+    pub keep_bytes: u64,
     /// Number of preallocated segments that the maintenance thread keeps ready.
     pub preallocated_segments: usize,
     /// How segments are written.
@@ -41,6 +45,8 @@ pub struct Options {
     pub linger_max: Duration,
     /// A bug to inject, so that a test can check that it is detected.
     pub planted: Planted,
+    /// Lets a test stop the process in the middle of a round.
+    pub on_stage: StageHook,
 }
 
 impl Options {
@@ -50,6 +56,7 @@ impl Options {
             dir: dir.into(),
             node_uuid,
             segment_bytes: 128 << 20,
+            keep_bytes: 64 << 30,
             preallocated_segments: 2,
             io: IoMode::Auto,
             frame_max: 4 << 20,
@@ -57,6 +64,70 @@ impl Options {
             open_files: 256,
             linger_max: Duration::from_micros(100),
             planted: Planted::NOTHING,
+            on_stage: StageHook::default(),
         }
+    }
+}
+
+/// A point in a round of the mover, or in a replacement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// All files of a round are written, and none is synced.
+    Written,
+    Synced,
+    /// The manifest lists the files of a round or a replacement, and no checkpoint does.
+    Accepted,
+    /// A checkpoint lists them, and nothing is recycled or unlinked yet.
+    Checkpointed,
+    /// A segment was recycled after a round.
+    Recycled,
+    ReplacementWritten,
+    ReplacementSynced,
+}
+
+impl Stage {
+    pub const ALL: [Stage; 7] = [
+        Self::Written,
+        Self::Synced,
+        Self::Accepted,
+        Self::Checkpointed,
+        Self::Recycled,
+        Self::ReplacementWritten,
+        Self::ReplacementSynced,
+    ];
+
+    /// Returns its name on command lines.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Written => "written",
+            Self::Synced => "synced",
+            Self::Accepted => "accepted",
+            Self::Checkpointed => "checkpointed",
+            Self::Recycled => "recycled",
+            Self::ReplacementWritten => "replacement-written",
+            Self::ReplacementSynced => "replacement-synced",
+        }
+    }
+}
+
+/// A function that is called at every [`Stage`], on the thread that reached it. The default does nothing.
+#[derive(Clone, Default)]
+pub struct StageHook(Option<Arc<dyn Fn(Stage) + Send + Sync>>);
+
+impl StageHook {
+    pub fn new(hook: impl Fn(Stage) + Send + Sync + 'static) -> Self {
+        Self(Some(Arc::new(hook)))
+    }
+
+    pub(crate) fn reach(&self, stage: Stage) {
+        if let Some(hook) = &self.0 {
+            hook(stage);
+        }
+    }
+}
+
+impl fmt::Debug for StageHook {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("StageHook").finish_non_exhaustive()
     }
 }

@@ -42,7 +42,7 @@ impl Kind {
 
 /// Bits of [`Record::flags`] that the log understands; the others are the caller's.
 pub mod flags {
-    /// The entry has no stored bytes any more: a [`crate::Rewrite`] dropped them. Its row remains, so that the log has
+    /// The entry has no stored bytes any more: a [`crate::Replacement`] dropped them. Its row remains, so that the log has
     /// no gap.
     pub const ERASED: u8 = 0x40;
 }
@@ -150,4 +150,16 @@ pub struct Trim {
     pub index: u64,
     pub term: u64,
     pub offset: u64,
+}
+
+/// Which of a group's entries may move to cold files, and where those end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct MovePolicy {
+    /// The entries through this index are committed and have been submitted. It is not stored, and starts at 0 again
+    /// with a snapshot install.
+    pub committed: u64,
+    /// A file ends when its timestamps span this, because retention deletes whole files.
+    pub file_span_ms: Option<u64>,
+    /// A file ends when it holds this much, for the same reason.
+    pub file_bytes: Option<u64>,
 }

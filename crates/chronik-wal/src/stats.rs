@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::maintenance::preallocation_rate::Written;
+use crate::record::GroupUid;
 
 /// A snapshot of the counters.
 #[derive(Debug, Clone, Default)]
@@ -32,7 +33,26 @@ pub struct Stats {
     pub rolls: u64,
     pub checkpoints: u64,
     pub recycled: u64,
-    pub defragmented_bytes: u64,
+    /// Length of all segments in the log.
+    pub wal_bytes: u64,
+    /// The bound of the WAL, after the cap for the size of the disk.
+    pub keep_bytes: u64,
+    /// Runs of one group's entries in one segment; each takes memory.
+    pub spans: u64,
+    pub cold_files: u64,
+    pub cold_bytes: u64,
+    /// Bytes written by rounds, by replacements, and of checkpoints (counted once for both copies).
+    pub moved_bytes: u64,
+    pub replaced_bytes: u64,
+    pub checkpoint_bytes: u64,
+    pub rounds: u64,
+    pub failed_rounds: u64,
+    /// Segments that are due to leave the WAL and are held by uncommitted or damaged entries.
+    pub pinned_segments: u64,
+    /// A group that holds the oldest of them.
+    pub pinned_by: Option<GroupUid>,
+    /// See [`crate::Writer::rate_limit`].
+    pub rate_limit: Option<u64>,
     /// No further segment is available: reject writes that users can retry. The remaining space is for trimming.
     pub disk_full: bool,
     pub durable_lsn: u64,
@@ -43,7 +63,7 @@ pub struct Stats {
 const BUCKETS: usize = 4 * 40;
 
 /// The shared counters.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) frame_bytes: AtomicU64,
     pub(crate) frames: AtomicU64,
@@ -56,50 +76,51 @@ pub(crate) struct Counters {
     pub(crate) rolls: AtomicU64,
     pub(crate) checkpoints: AtomicU64,
     pub(crate) recycled: AtomicU64,
-    pub(crate) defragmented_bytes: AtomicU64,
+    pub(crate) wal_bytes: AtomicU64,
+    pub(crate) keep_bytes: AtomicU64,
+    pub(crate) spans: AtomicU64,
+    pub(crate) cold_files: AtomicU64,
+    pub(crate) cold_bytes: AtomicU64,
+    pub(crate) moved_bytes: AtomicU64,
+    pub(crate) replaced_bytes: AtomicU64,
+    pub(crate) checkpoint_bytes: AtomicU64,
+    pub(crate) rounds: AtomicU64,
+    pub(crate) failed_rounds: AtomicU64,
+    pub(crate) pinned_segments: AtomicU64,
+    pub(crate) pinned_by: AtomicU64,
+    /// 0 if producers are not slowed.
+    pub(crate) rate_limit: AtomicU64,
+    /// The WAL thread tells the maintenance thread how many spares to keep and how long the ballast must be, if that is
+    /// more than usual.
+    pub(crate) spare_limit: AtomicU64,
+    pub(crate) ballast_bytes: AtomicU64,
     pub(crate) durable_lsn: AtomicU64,
     pub(crate) checkpoint_lsn: AtomicU64,
     /// Bytes that the log can still write without touching its reserve.
     pub(crate) free_space_bytes: AtomicU64,
     /// Bytes submitted and not yet written.
     queued_bytes: AtomicU64,
-    /// Only the maintenance thread changes it.
+    /// Only the maintenance thread clears it.
     disk_full: AtomicBool,
+    cold_files_enabled: AtomicBool,
+    /// The mover has fallen behind the log.
+    behind: AtomicBool,
+    /// A round uses the space of the ballast.
+    ballast_lent: AtomicBool,
     wants_checkpoint: AtomicBool,
     /// Set before the close command is sent, so that a full queue cannot keep the WAL thread from exiting.
     closing: AtomicBool,
     sync_max_us: AtomicU64,
     sync_total_us: AtomicU64,
-    syncs: Box<[AtomicU64]>,
+    syncs: Buckets,
 }
 
-impl Default for Counters {
+#[derive(Debug)]
+struct Buckets(Box<[AtomicU64]>);
+
+impl Default for Buckets {
     fn default() -> Self {
-        Self {
-            frame_bytes: AtomicU64::default(),
-            frames: AtomicU64::default(),
-            records: AtomicU64::default(),
-            segments_unsealed: AtomicU64::default(),
-            segments_sealed: AtomicU64::default(),
-            segments_sorted: AtomicU64::default(),
-            pool: AtomicU64::default(),
-            queue: AtomicU64::default(),
-            rolls: AtomicU64::default(),
-            checkpoints: AtomicU64::default(),
-            recycled: AtomicU64::default(),
-            defragmented_bytes: AtomicU64::default(),
-            durable_lsn: AtomicU64::default(),
-            checkpoint_lsn: AtomicU64::default(),
-            free_space_bytes: AtomicU64::default(),
-            queued_bytes: AtomicU64::default(),
-            disk_full: AtomicBool::default(),
-            // The previous process may have stopped before it had freed everything.
-            wants_checkpoint: AtomicBool::new(true),
-            closing: AtomicBool::default(),
-            sync_max_us: AtomicU64::default(),
-            sync_total_us: AtomicU64::default(),
-            syncs: (0..BUCKETS).map(|_| AtomicU64::new(0)).collect(),
-        }
+        Self((0..BUCKETS).map(|_| AtomicU64::new(0)).collect())
     }
 }
 
@@ -155,6 +176,36 @@ impl Counters {
         self.disk_full.store(full, Ordering::Relaxed);
     }
 
+    /// Returns whether that is new.
+    pub(crate) fn enable_cold_files(&self) -> bool {
+        !self.cold_files_enabled.swap(true, Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_cold_files_enabled(&self) -> bool {
+        self.cold_files_enabled.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_behind(&self, behind: bool) {
+        self.behind.store(behind, Ordering::Relaxed);
+    }
+
+    /// Whether the mover should run as fast as it can.
+    pub(crate) fn is_move_urgent(&self) -> bool {
+        self.behind.load(Ordering::Relaxed) || self.is_disk_full() || self.is_closing()
+    }
+
+    pub(crate) fn rate_limit(&self) -> Option<u64> {
+        Some(self.rate_limit.load(Ordering::Relaxed)).filter(|limit| *limit > 0)
+    }
+
+    pub(crate) fn lend_ballast(&self, lent: bool) {
+        self.ballast_lent.store(lent, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_ballast_lent(&self) -> bool {
+        self.ballast_lent.load(Ordering::SeqCst)
+    }
+
     pub(crate) fn queue_bytes(&self, bytes: usize) {
         Self::add(&self.queued_bytes, bytes as u64);
     }
@@ -180,14 +231,14 @@ impl Counters {
 
     pub(crate) fn synced(&self, took: Duration) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        Self::add(&self.syncs[bucket_of(us)], 1);
+        Self::add(&self.syncs.0[bucket_of(us)], 1);
         Self::add(&self.sync_total_us, us);
         self.sync_max_us.fetch_max(us, Ordering::Relaxed);
     }
 
     pub(crate) fn view(&self, direct_io: bool) -> Stats {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let syncs: Vec<u64> = self.syncs.iter().map(get).collect();
+        let syncs: Vec<u64> = self.syncs.0.iter().map(get).collect();
         Stats {
             direct_io,
             frame_bytes: get(&self.frame_bytes),
@@ -205,7 +256,19 @@ impl Counters {
             rolls: get(&self.rolls),
             checkpoints: get(&self.checkpoints),
             recycled: get(&self.recycled),
-            defragmented_bytes: get(&self.defragmented_bytes),
+            wal_bytes: get(&self.wal_bytes),
+            keep_bytes: get(&self.keep_bytes),
+            spans: get(&self.spans),
+            cold_files: get(&self.cold_files),
+            cold_bytes: get(&self.cold_bytes),
+            moved_bytes: get(&self.moved_bytes),
+            replaced_bytes: get(&self.replaced_bytes),
+            checkpoint_bytes: get(&self.checkpoint_bytes),
+            rounds: get(&self.rounds),
+            failed_rounds: get(&self.failed_rounds),
+            pinned_segments: get(&self.pinned_segments),
+            pinned_by: (get(&self.pinned_segments) > 0).then(|| get(&self.pinned_by)),
+            rate_limit: self.rate_limit(),
             disk_full: self.disk_full.load(Ordering::Relaxed),
             durable_lsn: get(&self.durable_lsn),
             checkpoint_lsn: get(&self.checkpoint_lsn),

@@ -29,14 +29,13 @@ pub(crate) struct ColdFile {
     pub(crate) blocks: u16,
     /// It has a footer and no longer grows.
     pub(crate) is_closed: bool,
-    pub(crate) is_compacted: bool,
 }
 
 const _: () = assert!(size_of::<ColdFile>() == ColdFile::ENCODED_BYTES);
 
 /// Identifies a file in caches, whatever its length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct FileId {
+pub(crate) struct ColdKey {
     group: GroupUid,
     first_index: u64,
     generation: u64,
@@ -47,7 +46,7 @@ impl ColdFile {
     pub(crate) const ENCODED_BYTES: usize = 88;
 
     /// Returns the descriptor of a file that has no entry yet.
-    pub(super) fn empty(first_index: u64, generation: u64, salt: u32) -> Self {
+    pub(crate) fn empty(first_index: u64, generation: u64, salt: u32) -> Self {
         Self {
             first_index,
             last_index: first_index.wrapping_sub(1),
@@ -62,12 +61,11 @@ impl ColdFile {
             salt,
             blocks: 0,
             is_closed: false,
-            is_compacted: false,
         }
     }
 
-    pub(super) fn id(&self, group: GroupUid) -> FileId {
-        FileId {
+    pub(super) fn id(&self, group: GroupUid) -> ColdKey {
+        ColdKey {
             group,
             first_index: self.first_index,
             generation: self.generation,
@@ -103,7 +101,7 @@ impl ColdFile {
         }
         out.extend_from_slice(&self.salt.to_le_bytes());
         out.extend_from_slice(&self.blocks.to_le_bytes());
-        out.extend_from_slice(&[self.is_closed.into(), self.is_compacted.into()]);
+        out.extend_from_slice(&[self.is_closed.into(), 0]);
     }
 
     /// Decodes the first [`Self::ENCODED_BYTES`]. They have no checksum of their own.
@@ -123,7 +121,6 @@ impl ColdFile {
             salt: u32_at(bytes, 80),
             blocks: u16::from_le_bytes([bytes[84], bytes[85]]),
             is_closed: bytes[86] != 0,
-            is_compacted: bytes[87] != 0,
         };
         let is_possible = (file.first_index..=NUMBER_MAX).contains(&file.last_index)
             && (1..=NUMBER_MAX).contains(&file.len)

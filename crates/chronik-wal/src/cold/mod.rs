@@ -25,10 +25,10 @@ mod store;
 mod tests;
 mod writer;
 
-pub(crate) use block::{COLD_SEGMENT, Gap, Item};
-pub(crate) use descriptor::{ColdFile, FileId};
+pub(crate) use block::{Gap, Item};
+pub(crate) use descriptor::{ColdFile, ColdKey};
 pub(crate) use error::{ColdError, DamagedRange};
 pub use fuzz::fuzz_cold_file;
-pub(crate) use reader::ColdReader;
-pub(crate) use store::ColdStore;
+pub(crate) use reader::{ColdReader, Verification};
+pub(crate) use store::ColdDirectory;
 pub(crate) use writer::ColdWriter;

@@ -15,7 +15,7 @@ use crate::cold::block_index::BlockIndex;
 use crate::cold::descriptor::ColdFile;
 use crate::cold::error::{ColdError, DamagedRange};
 use crate::cold::source::{ByteSource, is_lack_of_resources};
-use crate::cold::store::ColdStore;
+use crate::cold::store::ColdDirectory;
 use crate::io::{drop_cache, open_cached, start_reading};
 use crate::limits::COLD_BLOCK_BYTES;
 use crate::read::index::From;
@@ -26,13 +26,22 @@ use crate::record::{GroupUid, Row};
 /// Reads one file as of one descriptor. It does not know where the log was trimmed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ColdReader<'a> {
-    store: &'a ColdStore,
+    store: &'a ColdDirectory,
     group: GroupUid,
     file: ColdFile,
 }
 
+/// How far the verification of a file has come.
+#[derive(Debug, Default)]
+pub(crate) struct Verification {
+    index: Option<BlockIndex>,
+    is_footer_damaged: bool,
+    verified_blocks: usize,
+    found: Vec<DamagedRange>,
+}
+
 impl<'a> ColdReader<'a> {
-    pub(super) fn new(store: &'a ColdStore, group: GroupUid, file: ColdFile) -> Self {
+    pub(super) fn new(store: &'a ColdDirectory, group: GroupUid, file: ColdFile) -> Self {
         Self { store, group, file }
     }
 
@@ -182,20 +191,22 @@ impl<'a> ColdReader<'a> {
     }
 
     /// Reads the whole file from the disk, not from any cache, and lists its damage in order. `pace` is called with the
-    /// length of each block that was read, and may end the verification.
+    /// length of each block that was read, and may interrupt the verification: the result is then `None`, and a call with
+    /// the same `progress` continues.
     pub(crate) fn verify(
         &self,
+        progress: &mut Verification,
         pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
-    ) -> Result<Vec<DamagedRange>, ColdError> {
+    ) -> Result<Option<Vec<DamagedRange>>, ColdError> {
         // Not a cached descriptor, which would still read a file that was deleted.
         let verified = open_cached(&self.store.path(self.group, &self.file)).and_then(|file| {
             drop_cache(&file)?;
-            let damage = self.verify_source(&file, pace);
+            let damage = self.verify_source(&file, progress, pace);
             // Leave the page cache to clients.
             drop_cache(&file).and(damage)
         });
         match verified.map_err(|error| self.file_error(error)) {
-            Err(ColdError::Damaged(damage)) => Ok(vec![damage]),
+            Err(ColdError::Damaged(damage)) => Ok(Some(vec![damage])),
             verified => verified,
         }
     }
@@ -203,14 +214,22 @@ impl<'a> ColdReader<'a> {
     pub(super) fn verify_source(
         &self,
         source: &dyn ByteSource,
+        progress: &mut Verification,
         pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
-    ) -> io::Result<Vec<DamagedRange>> {
-        let footer = BlockIndex::read_footer(source, &self.file)?;
-        let is_footer_damaged = self.file.is_closed && footer.is_none();
-        let mut index = footer.unwrap_or_default();
-        index.extend(source, self.group, &self.file)?;
-        let mut found: Vec<DamagedRange> = Vec::new();
-        for info in index.blocks(&self.file) {
+    ) -> io::Result<Option<Vec<DamagedRange>>> {
+        let index = match &mut progress.index {
+            Some(index) => index,
+            unread => {
+                let footer = BlockIndex::read_footer(source, &self.file)?;
+                progress.is_footer_damaged = self.file.is_closed && footer.is_none();
+                let mut index = footer.unwrap_or_default();
+                index.extend(source, self.group, &self.file)?;
+                unread.insert(index)
+            }
+        };
+        let found = &mut progress.found;
+        for info in &index.blocks(&self.file)[progress.verified_blocks..] {
+            progress.verified_blocks += 1;
             let read = Block::read(source, self.group, &self.file, *info, self.store.planted);
             match (
                 read.map_err(|error| self.error(info, error)),
@@ -226,10 +245,10 @@ impl<'a> ColdReader<'a> {
                 (Err(ColdError::Damaged(next)), _) => found.push(next),
             }
             if pace(info.len.into()).is_break() {
-                break;
+                return Ok(None);
             }
         }
-        if is_footer_damaged {
+        if progress.is_footer_damaged {
             let position = index.blocks(&self.file).last().map_or(0, BlockInfo::end);
             let (index, offset) = (self.file.last_index + 1, self.file.next_offset);
             found.push(DamagedRange {
@@ -240,7 +259,7 @@ impl<'a> ColdReader<'a> {
                 reason: "the footer is damaged".to_owned(),
             });
         }
-        Ok(found)
+        Ok(Some(std::mem::take(found)))
     }
 
     /// Returns an index that covers the file, and caches it.

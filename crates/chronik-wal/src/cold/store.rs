@@ -12,7 +12,7 @@ use lru::LruCache;
 
 use crate::cold::block::Block;
 use crate::cold::block_index::BlockIndex;
-use crate::cold::descriptor::{ColdFile, FileId};
+use crate::cold::descriptor::{ColdFile, ColdKey};
 use crate::cold::reader::ColdReader;
 use crate::io::{open_cached, sync_directory};
 use crate::limits::{COLD_BLOCK_CACHE_BYTES, COLD_INDEX_CACHE_BYTES};
@@ -24,19 +24,19 @@ const CACHE_SLOT_BYTES: usize = 256;
 
 /// See the module documentation. All threads of a log share one.
 #[derive(Debug)]
-pub(crate) struct ColdStore {
+pub(crate) struct ColdDirectory {
     root: PathBuf,
     is_root_durable: AtomicBool,
     files: Arc<OpenFiles>,
     /// Whether writes bypass the page cache.
     pub(super) direct: bool,
     pub(super) planted: Planted,
-    pub(super) indexes: Cache<FileId, Arc<BlockIndex>>,
+    pub(super) indexes: Cache<ColdKey, Arc<BlockIndex>>,
     /// Blocks in which a read has stopped, by position: the next read usually continues there.
-    pub(super) blocks: Cache<(FileId, u64), Block>,
+    pub(super) blocks: Cache<(ColdKey, u64), Block>,
 }
 
-impl ColdStore {
+impl ColdDirectory {
     pub(crate) fn new(
         data_directory: &Path,
         files: Arc<OpenFiles>,
@@ -96,9 +96,8 @@ impl ColdStore {
         self.files.get_or_open_cold(file.id(group), open)
     }
 
-    /// Makes the name of a new file of this group durable.
-    pub(super) fn sync_directories(&self, group: GroupUid) -> io::Result<()> {
-        sync_directory(&self.directory(group))?;
+    /// Makes the names of the groups' directories durable.
+    pub(crate) fn sync_root(&self) -> io::Result<()> {
         sync_directory(&self.root)?;
         if !self.is_root_durable.load(Ordering::Acquire) {
             sync_directory(self.root.parent().expect("it is in the data directory"))?;

@@ -16,6 +16,7 @@ use super::block::BlockInfo;
 use super::source::ByteSource;
 use super::store::Cache;
 use super::*;
+use crate::cold::block::COLD_SEGMENT;
 use crate::io::{drop_cache, probe_direct, thread_read_bytes};
 use crate::read::index::From;
 use crate::read::open_files::OpenFiles;
@@ -27,7 +28,7 @@ const FIRST_INDEX: u64 = 100;
 
 struct Fixture {
     directory: TempDir,
-    store: Arc<ColdStore>,
+    store: Arc<ColdDirectory>,
 }
 
 impl Fixture {
@@ -50,7 +51,7 @@ impl Fixture {
         for entry in entries {
             writer.push(&entry.row, &entry.bytes).unwrap();
         }
-        writer.finish_unsynced(close).unwrap()
+        writer.finish(close).unwrap()
     }
 
     /// Writes blocks of `per_block` entries in rounds of `per_round`.
@@ -63,7 +64,7 @@ impl Fixture {
                 }
                 writer.flush().unwrap();
             }
-            let file = writer.finish_unsynced(false).unwrap();
+            let file = writer.finish(false).unwrap();
             writer = ColdWriter::resume(&self.store, GROUP, file);
         }
         writer.finish(false).unwrap()
@@ -91,7 +92,11 @@ impl Fixture {
 
     fn verify(&self, file: ColdFile) -> Vec<DamagedRange> {
         let reader = self.store.reader(GROUP, file);
-        reader.verify(&mut |_| ControlFlow::Continue(())).unwrap()
+        let mut progress = Verification::default();
+        let mut steps = std::iter::repeat_with(|| {
+            reader.verify(&mut progress, &mut |_| ControlFlow::Break(()))
+        });
+        steps.find_map(Result::unwrap).unwrap()
     }
 
     fn blocks(&self, file: ColdFile) -> Vec<BlockInfo> {
@@ -112,9 +117,9 @@ impl Fixture {
     }
 }
 
-fn store_in(directory: &TempDir) -> Arc<ColdStore> {
+fn store_in(directory: &TempDir) -> Arc<ColdDirectory> {
     let (path, files) = (directory.path(), Arc::new(OpenFiles::new(4)));
-    Arc::new(ColdStore::new(
+    Arc::new(ColdDirectory::new(
         path,
         files,
         probe_direct(path),
@@ -299,8 +304,8 @@ proptest! {
         let bad = sector(at) as u64..sector(at) as u64 + 4096;
         let expected = indexes_overlapping(&blocks, |range| range.start < bad.end && range.end > bad.start);
         let reader = fixture.store.reader(GROUP, file);
-        let damage = reader.verify_source(&BadSector(intact.into(), bad), &mut |_| ControlFlow::Continue(()));
-        prop_assert_eq!(indexes_of(&damage.unwrap()), expected);
+        let damage = reader.verify_source(&BadSector(intact.into(), bad), &mut Verification::default(), &mut |_| ControlFlow::Continue(()));
+        prop_assert_eq!(indexes_of(&damage.unwrap().unwrap()), expected);
     }
 }
 

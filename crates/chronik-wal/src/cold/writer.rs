@@ -13,15 +13,15 @@ use crate::cold::block::{BlockBuilder, BlockInfo, Gap};
 use crate::cold::block_index::encode_footer;
 use crate::cold::descriptor::ColdFile;
 use crate::cold::error::ColdError;
-use crate::cold::store::ColdStore;
-use crate::io::{blocks_up, create, open_write, random_salt};
+use crate::cold::store::ColdDirectory;
+use crate::io::{blocks_up, create, open_write, random_salt, sync_directory};
 use crate::limits::{BLOCK_BYTES, COLD_BLOCK_BYTES, COLD_FILE_BLOCKS};
 use crate::record::{GroupUid, Row};
 
 /// The only writer of its file. After an error it must be dropped; the file is then valid as of its last descriptor.
 #[derive(Debug)]
 pub(crate) struct ColdWriter {
-    store: Arc<ColdStore>,
+    store: Arc<ColdDirectory>,
     group: GroupUid,
     /// The file before this round, unless it is new.
     resumed: Option<ColdFile>,
@@ -33,13 +33,12 @@ pub(crate) struct ColdWriter {
     blocks: Vec<BlockInfo>,
     current: Option<BlockBuilder>,
     has_opened: bool,
-    has_created: bool,
 }
 
 impl ColdWriter {
     /// Begins a file. Its first write replaces any file of the same name.
     pub(crate) fn create(
-        store: &Arc<ColdStore>,
+        store: &Arc<ColdDirectory>,
         group: GroupUid,
         first_index: u64,
         generation: u64,
@@ -52,7 +51,7 @@ impl ColdWriter {
     }
 
     /// Continues an open file. The first write discards what an unfinished round left beyond `file.len`.
-    pub(crate) fn resume(store: &Arc<ColdStore>, group: GroupUid, file: ColdFile) -> Self {
+    pub(crate) fn resume(store: &Arc<ColdDirectory>, group: GroupUid, file: ColdFile) -> Self {
         assert!(!file.is_closed, "a closed file does not grow");
         Self {
             store: Arc::clone(store),
@@ -63,7 +62,6 @@ impl ColdWriter {
             blocks: Vec::new(),
             current: None,
             has_opened: false,
-            has_created: false,
         }
     }
 
@@ -140,21 +138,8 @@ impl ColdWriter {
         Ok(())
     }
 
-    /// Ends the round, with a footer if `close`, and makes the file and its name durable.
+    /// Ends the round, with a footer if `close`. The caller syncs the file, and the directories of a new one.
     pub(crate) fn finish(mut self, close: bool) -> io::Result<ColdFile> {
-        self.end_round(close)?.sync_data()?;
-        if self.has_created {
-            self.store.sync_directories(self.group)?;
-        }
-        Ok(self.file)
-    }
-
-    /// For the mutant that records a file before its fsync.
-    pub(crate) fn finish_unsynced(mut self, close: bool) -> io::Result<ColdFile> {
-        self.end_round(close).map(|_| self.file)
-    }
-
-    fn end_round(&mut self, close: bool) -> io::Result<File> {
         assert!(self.file.blocks > 0, "a file has entries");
         self.end_block();
         let footer = if close { self.footer()? } else { Vec::new() };
@@ -162,7 +147,8 @@ impl ColdWriter {
         self.unwritten.resize(len - footer.len(), 0);
         self.unwritten.extend(footer);
         self.file.is_closed = close;
-        self.write_sectors()
+        self.write_sectors()?;
+        Ok(self.file)
     }
 
     /// Returns no bytes if a block of an earlier round is missing: readers then keep searching for the headers.
@@ -189,7 +175,7 @@ impl ColdWriter {
         }
     }
 
-    fn write_sectors(&mut self) -> io::Result<File> {
+    fn write_sectors(&mut self) -> io::Result<()> {
         let file = self.open()?;
         let len = self.unwritten.len() - self.unwritten.len() % BLOCK_BYTES;
         // Direct I/O needs aligned memory.
@@ -200,7 +186,7 @@ impl ColdWriter {
         file.write_all_at(&memory[start..], self.file.len)?;
         self.file.len += len as u64;
         self.unwritten = self.unwritten[len..].to_vec();
-        Ok(file)
+        Ok(())
     }
 
     fn open(&mut self) -> io::Result<File> {
@@ -219,7 +205,9 @@ impl ColdWriter {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => create()?,
                 created => created?,
             };
-            self.has_created = true;
+            if self.resumed.is_some() {
+                sync_directory(&self.store.directory(self.group))?;
+            }
         }
         let file = open_write(&path, self.store.direct)?;
         file.set_len(self.file.len)?;

@@ -2,12 +2,16 @@
 //!
 //! Magic, version (u32), checksum of what follows (u32), lsn, groups (u64), then the groups
 //! with length-prefixed blobs. It is replaced as a whole.
+//!
+//! Once cold files are enabled it has version 3 and continues with the number of groups that have any (u64), and for each
+//! its uid, clean offset, number of files (u64) and their descriptors.
 
 use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
 
+use crate::cold::ColdFile;
 use crate::error::OpenError;
 use crate::format::checkpoint_copies;
 use crate::format::frame::{u32_at, u64_at};
@@ -16,6 +20,7 @@ use crate::record::{GroupUid, Trim};
 use crate::write::manifest::GroupState;
 
 const MAGIC: [u8; 8] = *b"CHRONCKP";
+const COLD_VERSION: u32 = 3;
 const CHECKED_FROM: usize = 16;
 const GROUPS_FROM: usize = 32;
 /// Size of a group without its blob contents: nine numbers and five length prefixes.
@@ -28,6 +33,16 @@ const ABSENT: u32 = u32::MAX;
 pub(crate) struct Checkpoint {
     pub(crate) lsn: u64,
     pub(crate) groups: Vec<(GroupUid, GroupState)>,
+    /// `None` until cold files are enabled, so that older programs can read the file.
+    pub(crate) cold: Option<Vec<ColdList>>,
+}
+
+/// The cold files of one group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ColdList {
+    pub(crate) group: GroupUid,
+    pub(crate) clean_offset: u64,
+    pub(crate) files: Vec<ColdFile>,
 }
 
 impl Checkpoint {
@@ -40,21 +55,28 @@ impl Checkpoint {
     pub(crate) fn file_bytes(&self) -> usize {
         let blobs = self.groups.iter().flat_map(|(_, group)| blobs_of(group));
         let blob_bytes: usize = blobs.flatten().map(Bytes::len).sum();
-        GROUPS_FROM + self.groups.len() * GROUP_BYTES + blob_bytes
+        let list_bytes = |list: &ColdList| 3 * 8 + list.files.len() * ColdFile::ENCODED_BYTES;
+        let cold = self.cold.as_ref();
+        let cold_bytes = cold.map_or(0, |lists| 8 + lists.iter().map(list_bytes).sum::<usize>());
+        GROUPS_FROM + self.groups.len() * GROUP_BYTES + blob_bytes + cold_bytes
     }
 
     fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.file_bytes());
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
+        let version = self.cold.as_ref().map_or(FORMAT_VERSION, |_| COLD_VERSION);
+        out.extend_from_slice(&version.to_le_bytes());
         out.extend_from_slice(&[0; 4]);
         out.extend_from_slice(&self.lsn.to_le_bytes());
         out.extend_from_slice(&(self.groups.len() as u64).to_le_bytes());
         for (uid, group) in &self.groups {
             encode_group(*uid, group, &mut out);
         }
+        if let Some(lists) = &self.cold {
+            encode_cold(lists, &mut out);
+        }
         debug_assert_eq!(out.len(), self.file_bytes());
-        let checksum = crc32c::crc32c(&out[CHECKED_FROM..]);
+        let checksum = checksum(&out);
         out[12..16].copy_from_slice(&checksum.to_le_bytes());
         out
     }
@@ -68,9 +90,9 @@ impl Checkpoint {
         if bytes.len() < GROUPS_FROM || bytes[0..8] != MAGIC {
             return Err(corrupt(0, "it is not a checkpoint"));
         }
-        check_format(u32_at(bytes, 8), path)?;
-        let checksum = crc32c::crc32c(&bytes[CHECKED_FROM..]);
-        if u32_at(bytes, 12) != checksum || u64_at(bytes, 16) > LSN_MAX {
+        let version = u32_at(bytes, 8);
+        check_format(version, FORMAT_VERSION..=COLD_VERSION, path)?;
+        if u32_at(bytes, 12) != checksum(bytes) || u64_at(bytes, 16) > LSN_MAX {
             return Err(corrupt(8, "the checkpoint does not match its checksum"));
         }
         let mut cursor = Cursor {
@@ -83,11 +105,50 @@ impl Checkpoint {
                 .ok_or_else(|| corrupt(cursor.position, "a group's state is truncated"))?;
             groups.push(group);
         }
+        let cold = (version == COLD_VERSION).then(|| {
+            let lists = decode_cold(&mut cursor);
+            lists.ok_or_else(|| corrupt(cursor.position, "a list of cold files is invalid"))
+        });
         Ok(Self {
             lsn: u64_at(bytes, 16),
             groups,
+            cold: cold.transpose()?,
         })
     }
+}
+
+/// It depends on the version, so that a flipped bit cannot hide the cold files.
+fn checksum(file: &[u8]) -> u32 {
+    crc32c::crc32c_append(u32_at(file, 8) - FORMAT_VERSION, &file[CHECKED_FROM..])
+}
+
+fn encode_cold(lists: &[ColdList], out: &mut Vec<u8>) {
+    out.extend_from_slice(&(lists.len() as u64).to_le_bytes());
+    for list in lists {
+        for number in [list.group, list.clean_offset, list.files.len() as u64] {
+            out.extend_from_slice(&number.to_le_bytes());
+        }
+        list.files.iter().for_each(|file| file.encode(out));
+    }
+}
+
+fn decode_cold(cursor: &mut Cursor<'_>) -> Option<Vec<ColdList>> {
+    let mut lists = Vec::new();
+    for _ in 0..cursor.number()? {
+        let (group, clean_offset) = (cursor.number()?, cursor.number()?);
+        let mut files: Vec<ColdFile> = Vec::new();
+        for _ in 0..cursor.number()? {
+            let file = ColdFile::decode(&cursor.take(ColdFile::ENCODED_BYTES)?)?;
+            let follows = |last: &ColdFile| last.last_index + 1 == file.first_index;
+            files.push(files.last().is_none_or(follows).then_some(file)?);
+        }
+        lists.push(ColdList {
+            group,
+            clean_offset,
+            files,
+        });
+    }
+    Some(lists)
 }
 
 fn blobs_of(group: &GroupState) -> [Option<&Bytes>; 5] {
@@ -181,5 +242,56 @@ impl Cursor<'_> {
         // A copy, so that one group does not keep the whole file in memory.
         self.take(len as usize)
             .map(|blob| Some(Bytes::copy_from_slice(&blob)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn checkpoint(files: u64) -> Checkpoint {
+        let file = |index| ColdFile {
+            last_index: index,
+            len: 4096,
+            ..ColdFile::empty(index, index, 7)
+        };
+        let list = ColdList {
+            group: 5,
+            clean_offset: 9,
+            files: (1..=files).map(file).collect(),
+        };
+        Checkpoint {
+            lsn: 3,
+            groups: vec![(5, GroupState::default())],
+            cold: (files > 0).then(|| vec![list]),
+        }
+    }
+
+    fn decode(bytes: Vec<u8>) -> Option<Checkpoint> {
+        Checkpoint::decode(&bytes.into(), Path::new("checkpoint")).ok()
+    }
+
+    #[test]
+    fn both_versions_are_read_back_and_not_taken_for_each_other() {
+        for (files, version) in [(0, 2), (3, 3)] {
+            let mut bytes = checkpoint(files).encode();
+            assert_eq!(bytes[8], version);
+            assert_eq!(decode(bytes.clone()), Some(checkpoint(files)));
+            bytes[8] ^= 1;
+            assert_eq!(decode(bytes), None);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn no_bytes_behind_a_valid_checksum_cause_a_panic(at: prop::sample::Index, byte: u8) {
+            let mut bytes = checkpoint(3).encode();
+            *at.get_mut(&mut bytes[CHECKED_FROM..]) = byte;
+            let checksum = checksum(&bytes);
+            bytes[12..16].copy_from_slice(&checksum.to_le_bytes());
+            decode(bytes);
+        }
     }
 }

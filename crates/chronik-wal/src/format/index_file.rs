@@ -37,7 +37,7 @@ pub struct RowRange {
     pub(crate) bytes: u64,
     /// The last frame of the source: a snapshot installed after it invalidates the row range.
     pub(crate) last_lsn: u64,
-    /// How many of its rows still have a record, if a [`crate::Rewrite`] has processed it.
+    /// How many of its rows still have a record, if compaction wrote it into a sorted segment.
     pub(crate) rewritten: Option<u32>,
 }
 
@@ -94,23 +94,15 @@ impl SealedRows {
             for run in kept.chunk_by(|left, right| left.index + 1 == right.index) {
                 let first_row = sealed.rows.len();
                 sealed.rows.extend_from_slice(run);
-                sealed.close_range(of_group[0].0, segment, last_lsn, first_row, false);
+                sealed.close_range(of_group[0].0, segment, last_lsn, first_row);
             }
         }
         sealed
     }
 
     /// Makes the rows from `first_row` on a row range, if there are any.
-    pub(crate) fn close_range(
-        &mut self,
-        group: GroupUid,
-        source: u32,
-        last_lsn: u64,
-        first_row: usize,
-        is_rewritten: bool,
-    ) {
+    fn close_range(&mut self, group: GroupUid, source: u32, last_lsn: u64, first_row: usize) {
         let rows = &self.rows[first_row..];
-        let stored = || rows.iter().filter(|row| !row.is_erased()).count();
         let (Some(first), Some(last)) = (rows.first(), rows.last()) else {
             return;
         };
@@ -130,7 +122,7 @@ impl SealedRows {
             last_term: last.term,
             bytes: rows.iter().map(|row| u64::from(row.len)).sum(),
             last_lsn,
-            rewritten: is_rewritten.then(|| count(stored())),
+            rewritten: None,
         });
     }
 

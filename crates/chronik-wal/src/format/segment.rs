@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,14 +10,17 @@ use std::sync::{Arc, OnceLock};
 
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use crate::error::{Damage, OpenError, ReadError};
+use crate::error::{Damage, FileId, OpenError, ReadError};
 use crate::format::frame::{
     FRAME_HEADER_BYTES, RecordHeader, read_record, record_bytes, u32_at, u64_at,
 };
 use crate::format::index_file::{Directory, ROW_BYTES, decode_row, read_rows_start};
-use crate::io::{blocks_up, is_out_of_descriptors, open_cached, open_read, replace_file};
+use crate::io::{
+    blocks_up, drop_cache, is_out_of_descriptors, open_cached, open_read, read_exact, replace_file,
+};
 use crate::limits::{BLOCK_BYTES, SORTED_BIT};
 use crate::maintenance::jobs::Jobs;
+use crate::maintenance::pool::BALLAST_NAME;
 use crate::read::open_files::{FileKind, OpenFiles};
 use crate::record::{GroupUid, Kind, Row};
 use crate::recovery::index_file_of;
@@ -155,21 +159,32 @@ impl Segment {
         self.files.get_or_open(self.number, FileKind::Index, open)
     }
 
-    /// Reads and verifies the directory of the index file, on behalf of the entry `index`.
-    pub(crate) fn read_directory(&self, index: u64) -> Result<Directory, ReadError> {
-        match self.read_directory_once(index) {
-            Err(ReadError::Damaged(_)) if self.rebuild_rows()? => self.read_directory_once(index),
-            read => read,
+    /// Verifies the segment header and the directory of the index file, which is rebuilt if it is damaged. Later reads
+    /// go to the disk, and find out if a file was deleted.
+    pub(crate) fn verify_headers(&self) -> Result<(), ReadError> {
+        self.files.close_segment(self.number);
+        if let Err(error) = self.verify_directory()
+            && !(matches!(error, ReadError::Damaged(_)) && self.rebuild_rows()?)
+        {
+            return Err(error);
+        }
+        let read =
+            |file: Arc<File>| drop_cache(&file).and_then(|()| read_exact(&file, 0, BLOCK_BYTES));
+        let page = self.file().and_then(read);
+        let page = page.map_err(|error| self.read_error(self.path.clone(), 0, 0, error))?;
+        match SegmentHeader::read(&page, &self.path) {
+            Ok(header) if (header.number, header.salt) == (self.number, self.salt) => Ok(()),
+            _ => Err(self.damage(self.path.clone(), 0, 0, "the segment header is invalid")),
         }
     }
 
-    fn read_directory_once(&self, index: u64) -> Result<Directory, ReadError> {
-        let read = self.rows_file().and_then(|file| Directory::read(&file));
-        let directory = read.map_err(|error| self.read_error(self.rows_path(), index, 0, error))?;
-        let reason = "the index header does not match its checksum";
-        directory
-            .filter(|directory| (directory.number, directory.salt) == (self.number, self.salt))
-            .ok_or_else(|| self.damage(self.rows_path(), index, 0, reason))
+    fn verify_directory(&self) -> Result<(), ReadError> {
+        let read = |file: Arc<File>| drop_cache(&file).and_then(|()| Directory::read(&file));
+        let directory = self.rows_file().and_then(read);
+        match directory.map_err(|error| self.read_error(self.rows_path(), 0, 0, error))? {
+            Some(found) if (found.number, found.salt) == (self.number, self.salt) => Ok(()),
+            _ => Err(self.damage(self.rows_path(), 0, 0, "the index header is invalid")),
+        }
     }
 
     /// Reads `count` rows of the index file from row number `first_row` on, and verifies each by itself. `first_index` is
@@ -266,7 +281,10 @@ impl Segment {
     ) -> ReadError {
         ReadError::Damaged(Damage {
             index,
-            segment: self.number,
+            last_index: index,
+            first_offset: 0,
+            next_offset: u64::MAX,
+            file: FileId::Segment(self.number),
             path,
             position,
             reason: reason.to_owned(),
@@ -332,6 +350,10 @@ impl Layout {
         }
     }
 
+    pub(crate) fn ballast(&self) -> PathBuf {
+        self.pool.join(BALLAST_NAME)
+    }
+
     pub(crate) fn checkpoint(&self) -> PathBuf {
         self.log.join("checkpoint")
     }
@@ -346,12 +368,19 @@ pub(crate) fn rows_path(segment: &Path) -> PathBuf {
 pub(crate) const FORMAT_VERSION: u32 = 2;
 
 /// Rejects a file of another format version.
-pub(crate) fn check_format(found: u32, path: &Path) -> Result<(), OpenError> {
-    let (path, known) = (path.to_owned(), FORMAT_VERSION);
-    match found.cmp(&known) {
-        std::cmp::Ordering::Equal => Ok(()),
-        std::cmp::Ordering::Less => Err(OpenError::OlderFormat { path, found, known }),
-        std::cmp::Ordering::Greater => Err(OpenError::NewerFormat { path, found, known }),
+pub(crate) fn check_format(
+    found: u32,
+    known: RangeInclusive<u32>,
+    path: &Path,
+) -> Result<(), OpenError> {
+    let (path, (oldest, known)) = (path.to_owned(), known.into_inner());
+    if found < oldest {
+        let known = oldest;
+        Err(OpenError::OlderFormat { path, found, known })
+    } else if found > known {
+        Err(OpenError::NewerFormat { path, found, known })
+    } else {
+        Ok(())
     }
 }
 
@@ -400,7 +429,7 @@ impl SegmentHeader {
         if u32_at(page, HEADER_CHECKED_BYTES) != crc32c::crc32c(&page[..HEADER_CHECKED_BYTES]) {
             return Err(corrupt("the segment header does not match its checksum"));
         }
-        check_format(u32_at(page, 8), path)?;
+        check_format(u32_at(page, 8), FORMAT_VERSION..=FORMAT_VERSION, path)?;
         if u64_at(page, 32) > LSN_MAX {
             return Err(corrupt("the segment header has an impossible lsn"));
         }

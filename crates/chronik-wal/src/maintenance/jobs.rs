@@ -1,25 +1,33 @@
-//! The channel to the maintenance thread: a bounded queue of jobs, and a list of segments that are no longer in use.
+//! The channel to the maintenance thread: a bounded queue of jobs, and lists of the segments and cold files that are no longer in use.
 
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use crate::cold::ColdFile;
 use crate::limits::QUEUE_JOBS;
 use crate::maintenance::Job;
+use crate::record::GroupUid;
+
+#[derive(Debug, Default)]
+struct Freed {
+    segments: Vec<PathBuf>,
+    cold: Vec<(GroupUid, ColdFile)>,
+}
 
 /// The sending end, held by all other threads.
 #[derive(Debug, Clone)]
 pub(crate) struct Jobs {
     queue: SyncSender<Job>,
-    freed: Arc<Mutex<Vec<PathBuf>>>,
+    freed: Arc<Mutex<Freed>>,
 }
 
 /// The maintenance thread's receiving end.
 #[derive(Debug)]
 pub(crate) struct JobReceiver {
     queue: Receiver<Job>,
-    freed: Arc<Mutex<Vec<PathBuf>>>,
+    freed: Arc<Mutex<Freed>>,
 }
 
 impl Jobs {
@@ -45,9 +53,20 @@ impl Jobs {
     /// Lists a segment for recycling. The thread that drops the last reference can neither block on the queue nor retry
     /// later.
     pub(crate) fn free(&self, segment: PathBuf) {
-        lock(&self.freed).push(segment);
+        lock(&self.freed).segments.push(segment);
         // If the queue is full, the jobs in it also make the maintenance thread check the list.
         self.try_send(Job::Recycle);
+    }
+
+    /// The same for a cold file.
+    pub(crate) fn unlink(&self, group: GroupUid, file: ColdFile) {
+        let mut freed = lock(&self.freed);
+        freed.cold.push((group, file));
+        let is_first = freed.cold.len() == 1;
+        drop(freed);
+        if is_first {
+            self.try_send(Job::Recycle);
+        }
     }
 }
 
@@ -66,15 +85,23 @@ impl JobReceiver {
     }
 
     pub(crate) fn has_freed(&self) -> bool {
-        !lock(&self.freed).is_empty()
+        !lock(&self.freed).segments.is_empty()
     }
 
     pub(crate) fn take_freed(&self) -> Option<PathBuf> {
-        lock(&self.freed).pop()
+        lock(&self.freed).segments.pop()
+    }
+
+    pub(crate) fn has_unlinked(&self) -> bool {
+        !lock(&self.freed).cold.is_empty()
+    }
+
+    pub(crate) fn take_unlinked(&self) -> Option<(GroupUid, ColdFile)> {
+        lock(&self.freed).cold.pop()
     }
 }
 
-fn lock(freed: &Mutex<Vec<PathBuf>>) -> std::sync::MutexGuard<'_, Vec<PathBuf>> {
+fn lock(freed: &Mutex<Freed>) -> std::sync::MutexGuard<'_, Freed> {
     freed
         .lock()
         .expect("nothing panics while it holds the lock")

@@ -1,31 +1,33 @@
 //! The low-priority maintenance thread: it preallocates spare segments, seals, writes checkpoints, recycles and
-//! defragments, so that the WAL thread only appends.
+//! unlinks, so that the WAL thread only appends.
 
-pub(crate) mod defrag;
 pub(crate) mod jobs;
 pub(crate) mod pool;
 pub(crate) mod preallocation_rate;
-pub(crate) mod rewrite;
 
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{RecvTimeoutError, SyncSender};
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
-use crate::error::{Damage, ReadError, WalError};
+use crate::cold::ColdDirectory;
+use crate::error::WalError;
 use crate::format::checkpoint::Checkpoint;
 use crate::format::index_file::{RowRange, SealEvent, SealedRows};
 use crate::format::segment::{Layout, Segment, rows_path};
-use crate::io::{free_bytes, is_disk_full, replace_file, sync_directory};
+use crate::io::{is_disk_full, replace_file, sync_directory, usize_of};
 use crate::limits::{
-    DEFRAG_BYTES_PER_S, MAINTENANCE_STEP_BYTES, PREALLOCATION_BYTES_PER_S, WINDOW_BYTES,
+    PREALLOCATION_BYTES_PER_S, UNLINK_BYTES_PER_S, UNLINK_MIN_BYTES, WINDOW_BYTES,
 };
-use crate::maintenance::defrag::{CopyError, Defrag, DefragJob};
 use crate::maintenance::jobs::JobReceiver;
 use crate::maintenance::pool::{Pool, Preallocation};
 use crate::maintenance::preallocation_rate::PreallocationRate;
+use crate::mover::Moved;
+use crate::mover::held::ColdContext;
+use crate::mover::store::{Reporter, Request};
 use crate::read::block_cache::BlockCache;
 use crate::record::GroupUid;
 use crate::stats::Counters;
@@ -33,7 +35,7 @@ use crate::stats::Counters;
 /// Retry interval while the disk is full.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Every roll leads to a checkpoint, which often frees a segment, so wait this long for a recycled segment before
+/// A roll often leads to a checkpoint that frees a segment, so wait this long for a recycled segment before
 /// preallocating another.
 const RECYCLING_GRACE: Duration = Duration::from_secs(2);
 
@@ -47,13 +49,15 @@ pub(crate) enum Job {
     /// `dead` are the segments that may be recycled once the checkpoint is on disk.
     Checkpoint {
         checkpoint: Checkpoint,
+        number: u64,
         dead: Vec<u32>,
     },
-    /// The last reference to some segments was dropped.
+    /// The last reference to some segments or cold files was dropped.
     Recycle,
     /// The WAL thread took a spare segment.
     SpareTaken,
-    Defrag(DefragJob),
+    /// The WAL thread gave up a spare segment.
+    RemoveSpare(PathBuf),
     Stop,
 }
 
@@ -66,7 +70,7 @@ pub(crate) struct SealJob {
     pub(crate) events: Vec<(GroupUid, SealEvent)>,
 }
 
-/// The result of the maintenance thread's work.
+/// What the other threads of the log tell the WAL thread.
 #[derive(Debug)]
 pub(crate) enum Report {
     Sealed {
@@ -75,77 +79,69 @@ pub(crate) enum Report {
     },
     Checkpointed {
         lsn: u64,
+        number: u64,
         dead: Vec<u32>,
     },
     SpareReady {
         path: PathBuf,
     },
     Recycled,
-    Moved {
-        target: Arc<Segment>,
-        sources: Vec<u32>,
-        last_lsn: u64,
-        bytes: u64,
-        /// The copy was requested by the owner of the log.
-        is_rewrite: bool,
-        ranges: Arc<[RowRange]>,
-    },
-    DefragAbandoned {
-        /// The unreadable entry, if that was the cause.
-        damaged: Option<(GroupUid, Damage)>,
-    },
+    /// Cold files were unlinked, so there is more free space.
+    Unlinked,
+    /// The mover has seen all files of earlier processes.
+    Swept,
+    Moved(Moved),
+    Request(Request),
     Failed(WalError),
 }
 
 /// The maintenance thread's state; [`Maintenance::run`] is its thread.
-pub(crate) struct Maintenance<W> {
+pub(crate) struct Maintenance {
     layout: Layout,
     direct: bool,
     pool: Pool,
     preallocation_rate: PreallocationRate,
     counters: Arc<Counters>,
     jobs: JobReceiver,
-    reports: SyncSender<Report>,
-    /// Wakes the WAL thread to process the reports.
-    wake: W,
+    reporter: Reporter,
+    cold: Arc<ColdDirectory>,
     preallocation: Option<Preallocation>,
-    defrag: Option<Defrag>,
     /// Seals, and the newest checkpoint, that failed on a full disk and await a retry.
     seals: VecDeque<SealJob>,
-    checkpoint: Option<(Checkpoint, Vec<u32>)>,
+    checkpoint: Option<(Checkpoint, u64, Vec<u32>)>,
     /// The block cache for reads of old records, allocated once there are any.
     cache: Arc<BlockCache>,
     has_sealed: bool,
     due: Option<Instant>,
+    /// Unlinking has its own pace, so that a large deletion delays nothing else.
+    next_unlink: Instant,
 }
 
-impl<W: Fn()> Maintenance<W> {
+impl Maintenance {
     pub(crate) fn new(
         layout: Layout,
-        direct: bool,
         pool: Pool,
-        counters: Arc<Counters>,
+        context: &ColdContext,
         jobs: JobReceiver,
-        reports: SyncSender<Report>,
-        wake: W,
+        reporter: Reporter,
     ) -> Self {
         let due = Some(Instant::now());
         Self {
             layout,
-            direct,
+            direct: context.direct,
             pool,
             preallocation_rate: PreallocationRate::new(Instant::now()),
-            counters,
+            counters: Arc::clone(&context.counters),
             jobs,
-            reports,
-            wake,
+            reporter,
+            cold: Arc::clone(&context.directory),
             preallocation: None,
-            defrag: None,
             seals: VecDeque::new(),
             checkpoint: None,
             cache: Arc::default(),
             has_sealed: false,
             due,
+            next_unlink: Instant::now(),
         }
     }
 
@@ -160,11 +156,18 @@ impl<W: Fn()> Maintenance<W> {
     pub(crate) fn run(mut self) {
         lower_priority();
         loop {
-            let done = match self.jobs.next(self.due) {
+            let unlink_due = self.jobs.has_unlinked().then_some(self.next_unlink);
+            let job = self.jobs.next(self.due.into_iter().chain(unlink_due).min());
+            let limit = usize_of(self.counters.spare_limit.load(Ordering::Relaxed));
+            let ballast_bytes = self.counters.ballast_bytes.load(Ordering::Relaxed);
+            self.pool.set_sizes(limit, ballast_bytes);
+            let done = match job {
                 Ok(Job::Stop) | Err(RecvTimeoutError::Disconnected) => break,
                 Ok(job) => self.do_job(job),
-                Err(RecvTimeoutError::Timeout) => self.step(),
+                Err(_) if self.due.is_some_and(|due| due <= Instant::now()) => self.step(),
+                Err(RecvTimeoutError::Timeout) => Ok(()),
             };
+            self.unlink_one();
             if let Err(error) = done {
                 self.report(Report::Failed(error));
                 break;
@@ -176,9 +179,24 @@ impl<W: Fn()> Maintenance<W> {
     }
 
     fn report(&self, report: Report) {
-        // If the WAL thread has exited, the report can be dropped.
-        if self.reports.send(report).is_ok() {
-            (self.wake)();
+        self.reporter.send(report);
+    }
+
+    /// Unlinks a cold file if the pace allows it. A file that cannot be removed is left to the next start.
+    fn unlink_one(&mut self) {
+        if Instant::now() >= self.next_unlink
+            && let Some((group, file)) = self.jobs.take_unlinked()
+        {
+            let bytes =
+                std::fs::metadata(self.cold.path(group, &file)).map_or(0, |file| file.len());
+            let _ = self.cold.remove(group, &file);
+            if !self.counters.is_disk_full() {
+                let pause = throttle_delay(bytes.max(UNLINK_MIN_BYTES), UNLINK_BYTES_PER_S);
+                self.next_unlink = Instant::now() + pause;
+            }
+            if !self.jobs.has_unlinked() {
+                self.report(Report::Unlinked);
+            }
         }
     }
 
@@ -188,13 +206,17 @@ impl<W: Fn()> Maintenance<W> {
                 self.seals.push_back(job);
                 self.seal_waiting()?;
             }
-            Job::Checkpoint { checkpoint, dead } => {
-                self.checkpoint = Some((checkpoint, dead));
+            Job::Checkpoint {
+                checkpoint,
+                number,
+                dead,
+            } => {
+                self.checkpoint = Some((checkpoint, number, dead));
                 self.save_checkpoint()?;
             }
             Job::Recycle => {
                 // The WAL thread may be waiting for space in the job queue, which is available now.
-                (self.wake)();
+                (self.reporter.wake)();
                 self.recycle_one()?;
                 if self.jobs.has_freed() {
                     self.due = Some(Instant::now());
@@ -212,7 +234,10 @@ impl<W: Fn()> Maintenance<W> {
                     self.due = Some(Instant::now() + RECYCLING_GRACE);
                 }
             }
-            Job::Defrag(job) => self.start_defrag(job)?,
+            Job::RemoveSpare(path) => {
+                self.pool.taken();
+                remove_if_exists(&path).map_err(|source| failed("remove", &path, source))?;
+            }
             Job::Stop => {}
         }
         if self.due.is_none() && self.has_background_work() {
@@ -225,7 +250,6 @@ impl<W: Fn()> Maintenance<W> {
         self.has_waiting_writes()
             || self.jobs.has_freed()
             || self.preallocation.is_some()
-            || self.defrag.is_some()
             || self.pool.wants_more()
             || !self.pool.has_ballast()
             || self.should_prefault_cache()
@@ -261,18 +285,15 @@ impl<W: Fn()> Maintenance<W> {
             self.recycle_one()?;
             Duration::ZERO
         } else if !self.pool.has_ballast() {
-            // A running copy still needs the ballast's space for its index file.
-            match self.defrag.is_none() && self.pool.create_ballast().is_ok() {
+            match !self.counters.is_ballast_lent() && self.pool.create_ballast().is_ok() {
                 true => Duration::ZERO,
-                false => self.handle_disk_full()?,
+                false => self.handle_disk_full(),
             }
         } else if self.should_preallocate() {
             self.preallocate_step()?
         } else if self.should_prefault_cache() {
             self.cache.preallocate_window();
             throttle_delay(WINDOW_BYTES as u64, PREALLOCATION_BYTES_PER_S)
-        } else if self.defrag.is_some() {
-            self.defrag_step()?
         } else {
             RECONSIDER
         };
@@ -319,14 +340,15 @@ impl<W: Fn()> Maintenance<W> {
 
     fn save_checkpoint(&mut self) -> Result<(), WalError> {
         let path = self.layout.checkpoint();
-        while let Some((checkpoint, dead)) = self.checkpoint.take() {
+        while let Some((checkpoint, number, dead)) = self.checkpoint.take() {
             match checkpoint.save(&path) {
-                Ok(()) => self.report(Report::Checkpointed {
-                    lsn: checkpoint.lsn,
-                    dead,
-                }),
+                Ok(()) => {
+                    let (lsn, bytes) = (checkpoint.lsn, checkpoint.file_bytes() as u64);
+                    Counters::add(&self.counters.checkpoint_bytes, bytes);
+                    self.report(Report::Checkpointed { lsn, number, dead });
+                }
                 Err(error) if is_disk_full(&error) => {
-                    self.checkpoint = Some((checkpoint, dead));
+                    self.checkpoint = Some((checkpoint, number, dead));
                     if !self.pool.drop_ballast() {
                         self.counters.set_disk_full(true);
                         return Ok(());
@@ -376,7 +398,7 @@ impl<W: Fn()> Maintenance<W> {
             Some(preallocation) => preallocation,
             None => match self.pool.start_preallocation(self.direct) {
                 Ok(preallocation) => preallocation,
-                Err(error) if is_disk_full(&error) => return self.handle_disk_full(),
+                Err(error) if is_disk_full(&error) => return Ok(self.handle_disk_full()),
                 Err(source) => return Err(failed("preallocate", self.pool.directory(), source)),
             },
         };
@@ -392,7 +414,7 @@ impl<W: Fn()> Maintenance<W> {
             }
             Err(error) if is_disk_full(&error) => {
                 preallocation.abandon();
-                return self.handle_disk_full();
+                return Ok(self.handle_disk_full());
             }
             Err(source) => return Err(failed("preallocate", self.pool.directory(), source)),
         }
@@ -402,66 +424,12 @@ impl<W: Fn()> Maintenance<W> {
         ))
     }
 
-    /// Handles a lack of disk space for a spare segment. A copy that has already reserved its space may free some.
-    fn handle_disk_full(&mut self) -> Result<Duration, WalError> {
+    /// Handles a lack of disk space for a spare segment or the ballast; returns the time until the next attempt.
+    fn handle_disk_full(&self) -> Duration {
         if !self.pool.has_reserve() {
             self.counters.set_disk_full(true);
         }
-        match self.defrag.is_some() {
-            true => self.defrag_step(),
-            false => Ok(RETRY),
-        }
-    }
-
-    fn start_defrag(&mut self, job: DefragJob) -> Result<(), WalError> {
-        // Twice its length is enough for a copy and its index file. A rewrite may free nothing, so the ballast is not
-        // dropped for it.
-        let is_short_of_space = free_bytes(&self.layout.log) < 2 * job.capacity;
-        if is_short_of_space && job.rewrite.is_none() {
-            self.counters.set_disk_full(true);
-            self.pool.drop_ballast();
-        }
-        match Defrag::start(job, self.direct) {
-            Ok(defrag) => self.defrag = Some(defrag),
-            Err(error) => self.defrag_failed(error)?,
-        }
-        Ok(())
-    }
-
-    fn defrag_step(&mut self) -> Result<Duration, WalError> {
-        let Some(mut defrag) = self.defrag.take() else {
-            return Ok(Duration::ZERO);
-        };
-        let copied = match defrag.step(MAINTENANCE_STEP_BYTES) {
-            Ok(copied) => copied,
-            Err(error) => {
-                defrag.abandon();
-                self.defrag_failed(error)?;
-                return Ok(RETRY);
-            }
-        };
-        if copied > 0 {
-            self.defrag = Some(defrag);
-            return Ok(throttle_delay(copied, DEFRAG_BYTES_PER_S));
-        }
-        match defrag.finish() {
-            Ok(moved) => self.report(moved),
-            Err(error) => self.defrag_failed(error)?,
-        }
-        Ok(Duration::ZERO)
-    }
-
-    /// A full disk aborts a copy, and so does a damaged source, whose readers will get an error. A target that cannot
-    /// be written fails the log.
-    fn defrag_failed(&self, error: CopyError) -> Result<(), WalError> {
-        let damaged = match error {
-            CopyError::Source(group, ReadError::Damaged(damage)) => Some((group, damage)),
-            CopyError::Source(_, ReadError::Io { .. }) => None,
-            CopyError::Target(WalError::Io { source, .. }) if is_disk_full(&source) => None,
-            CopyError::Target(error) => return Err(error),
-        };
-        self.report(Report::DefragAbandoned { damaged });
-        Ok(())
+        RETRY
     }
 }
 
@@ -481,11 +449,11 @@ pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
     }
 }
 
-fn throttle_delay(bytes: u64, bytes_per_s: u64) -> Duration {
-    Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / bytes_per_s)
+pub(crate) fn throttle_delay(bytes: u64, bytes_per_s: u64) -> Duration {
+    Duration::from_micros(bytes.saturating_mul(1_000_000) / bytes_per_s)
 }
 
-fn lower_priority() {
+pub(crate) fn lower_priority() {
     // A container may forbid it; the work is paced anyway.
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 10);
 }

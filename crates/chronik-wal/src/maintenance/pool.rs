@@ -7,15 +7,15 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use crate::io::{AlignedBuffer, create_reserved, open_write, sync_directory};
-use crate::limits::MAINTENANCE_STEP_BYTES;
+use crate::limits::{BALLAST_MAX_SEGMENTS, MAINTENANCE_STEP_BYTES};
 use crate::maintenance::remove_if_exists;
 
 /// Number of recycled segments that are kept beyond the wanted number.
-const SURPLUS: usize = 2;
+pub(crate) const SURPLUS: usize = 2;
 
-/// A file as long as a segment that is deleted when the disk is full. It makes room for what
-/// frees segments: a checkpoint, and a copy of the live entries of sparse segments.
-const BALLAST_NAME: &str = "ballast";
+/// A file at least as long as a segment that is deleted when the disk is full. It makes room for what
+/// frees segments: a checkpoint, and a round that moves the live entries of sparse segments.
+pub(crate) const BALLAST_NAME: &str = "ballast";
 
 /// The maintenance thread's view of the pool directory.
 #[derive(Debug)]
@@ -23,6 +23,9 @@ pub(crate) struct Pool {
     directory: PathBuf,
     segment_bytes: u64,
     wanted: usize,
+    /// Recycled segments are kept while fewer spares than this are ready.
+    limit: usize,
+    ballast_bytes: u64,
     ready: usize,
     next_name: u64,
     /// The zeros that fill new segments, allocated on first use.
@@ -41,8 +44,11 @@ impl Pool {
         let mut next_name = 0;
         for entry in std::fs::read_dir(directory)? {
             let path = entry?.path();
-            let has_size = std::fs::metadata(&path).is_ok_and(|file| file.len() == segment_bytes);
-            if path.ends_with(BALLAST_NAME) && has_size {
+            let len = std::fs::metadata(&path).map_or(0, |file| file.len());
+            let has_size = len == segment_bytes;
+            let is_ballast_size =
+                (segment_bytes..=BALLAST_MAX_SEGMENTS * segment_bytes).contains(&len);
+            if path.ends_with(BALLAST_NAME) && is_ballast_size {
                 continue;
             }
             let name = path
@@ -67,6 +73,8 @@ impl Pool {
                 directory: directory.to_owned(),
                 segment_bytes,
                 wanted,
+                limit: wanted + SURPLUS,
+                ballast_bytes: segment_bytes,
                 ready,
                 next_name,
                 zeros: None,
@@ -83,13 +91,19 @@ impl Pool {
         self.directory.join(BALLAST_NAME)
     }
 
+    /// Takes over the sizes that the WAL thread asks for, where they are above the usual ones.
+    pub(crate) fn set_sizes(&mut self, limit: usize, ballast_bytes: u64) {
+        self.limit = limit.max(self.wanted + SURPLUS);
+        self.ballast_bytes = ballast_bytes.max(self.segment_bytes);
+    }
+
     pub(crate) fn has_ballast(&self) -> bool {
-        self.ballast().exists()
+        std::fs::metadata(self.ballast()).is_ok_and(|file| file.len() >= self.ballast_bytes)
     }
 
     /// Creates the ballast file; leaves nothing behind if there is no space for it.
     pub(crate) fn create_ballast(&self) -> io::Result<()> {
-        let loaded = create_reserved(&self.ballast(), self.segment_bytes);
+        let loaded = create_reserved(&self.ballast(), self.ballast_bytes);
         if loaded.is_err() {
             self.drop_ballast();
         }
@@ -133,8 +147,8 @@ impl Pool {
     pub(crate) fn recycle(&mut self, path: &Path) -> io::Result<Option<PathBuf>> {
         let has_other_size =
             !std::fs::metadata(path).is_ok_and(|file| file.len() == self.segment_bytes);
-        // The ballast gets the space first: the next copy needs it.
-        if has_other_size || self.ready >= self.wanted + SURPLUS || !self.has_ballast() {
+        // The ballast gets the space first: the next round needs it.
+        if has_other_size || self.ready >= self.limit || !self.has_ballast() {
             remove_if_exists(path)?;
             return Ok(None);
         }

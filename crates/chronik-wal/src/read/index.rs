@@ -1,14 +1,16 @@
 //! The location of every live entry: in-memory rows for unsealed segments, one span per group and segment for sealed
-//! ones. It is owned by one thread and has no lock.
+//! ones, and the list of cold files. It is owned by one thread and has no lock.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
-use crate::event::SegmentChange;
+use crate::error::{Damage, FileId};
+use crate::event::{ColdChange, SegmentChange};
 use crate::format::index_file::RowRange;
 use crate::format::segment::Segment;
+use crate::mover::held::HeldFile;
 use crate::read::plan::{Part, Pick, Plan};
 use crate::record::{GroupUid, Row, Trim};
 use crate::write::manifest::share;
@@ -39,16 +41,19 @@ pub struct Extent {
     pub next_offset: u64,
 }
 
-/// Contiguous entries of a group in one sealed segment.
+/// The live entries of a group in one cold file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SealedPiece {
+pub struct ColdPiece {
     pub first_index: u64,
     pub last_index: u64,
+    pub first_offset: u64,
     pub next_offset: u64,
+    /// Stored bytes; an estimate once the file is partly trimmed.
     pub bytes: u64,
+    /// The length of the file.
+    pub file_bytes: u64,
+    /// `i64::MIN` if all entries are erased.
     pub max_ts: i64,
-    /// A [`crate::Rewrite`] has processed it.
-    pub is_rewritten: bool,
 }
 
 /// What retention keeps; `None` keeps everything.
@@ -100,17 +105,21 @@ impl Index {
                     }
                 }
             }
-            SegmentChange::Moved {
-                target,
-                sources,
-                ranges,
-            } => {
-                self.move_ranges(target.short_number(), &sources, &ranges);
-                self.segments.insert(target.short_number(), target);
-            }
             SegmentChange::Recycled { segment } => {
                 self.segments.remove(&short(segment));
             }
+        }
+    }
+
+    /// Applies a change to a group's cold files.
+    pub fn apply_cold(&mut self, change: ColdChange) {
+        // A group is removed and reset before those records are durable, so the files may be of an earlier log of its uid.
+        // The new log has no entries yet, so they either reach beyond it or count as trimmed.
+        if let Some(group) = self.groups.get_mut(&change.group)
+            && let Some(last) = change.files.last()
+            && (group.trim.index + 1..=group.last_index()).contains(&last.file.last_index)
+        {
+            group.set_cold(change);
         }
     }
 
@@ -163,22 +172,32 @@ impl Index {
         let Some(entries) = self.groups.get(&group) else {
             return Plan::default();
         };
-        let mut plan = Plan {
-            group,
-            parts: Vec::new(),
-            pick: Pick::Bytes { from, max_bytes },
+        let mut plan = entries.empty_plan(group, Pick::Bytes { from, max_bytes });
+        let is_before = |last_index, next_offset| match from {
+            From::Offset(offset) => next_offset <= offset,
+            From::Index(index) => last_index < index,
         };
-        let skipped = entries.spans.partition_point(|span| match from {
-            From::Offset(offset) => span.next_offset <= offset,
-            From::Index(index) => span.last_index < index,
-        });
+        let passed = (entries.cold)
+            .partition_point(|held| is_before(held.file.last_index, held.file.next_offset));
+        let cold = &entries.cold[passed..];
+        let skipped =
+            (entries.spans).partition_point(|span| is_before(span.last_index, span.next_offset));
         // Spans may turn out to hold almost nothing; the reader stops once it has enough.
-        let mut budget = match skipped < entries.spans.len() {
+        let mut budget = match !cold.is_empty() || skipped < entries.spans.len() {
             true => (max_bytes as u64).max(min_if_sealed),
             false => max_bytes as u64,
         };
+        for (number, held) in cold.iter().enumerate() {
+            if budget == 0 && number > 0 {
+                return plan;
+            }
+            plan.cold.push(held.clone());
+            if number > 0 {
+                budget = budget.saturating_sub(held.file.bytes);
+            }
+        }
         for (number, span) in entries.spans.iter().enumerate().skip(skipped) {
-            if budget == 0 && !plan.parts.is_empty() {
+            if budget == 0 && !plan.is_empty() {
                 return plan;
             }
             plan.parts.extend(self.sealed_part(span));
@@ -209,7 +228,7 @@ impl Index {
         let mut indexes = entries.rows_first + start as u64..;
         for row in entries.rows.iter().skip(start) {
             let len = u64::from(row.len);
-            if len > budget && !plan.parts.is_empty() {
+            if len > budget && (!plan.parts.is_empty() || (budget == 0 && !plan.cold.is_empty())) {
                 return;
             }
             budget = budget.saturating_sub(len);
@@ -251,11 +270,15 @@ impl Index {
         ts: i64,
     ) -> Option<Plan> {
         let entries = self.groups.get(&group)?;
-        let mut plan = Plan {
-            group,
-            parts: Vec::new(),
-            pick: Pick::FirstAtOrAfter { offset, ts },
-        };
+        let mut plan = entries.empty_plan(group, Pick::FirstAtOrAfter { offset, ts });
+        for held in entries.cold.iter() {
+            if held.file.next_offset > offset && held.file.max_ts >= ts {
+                plan.cold.push(held.clone());
+                if entries.is_whole_after(held, offset) {
+                    break;
+                }
+            }
+        }
         let is_newer = |span: &&Span| span.next_offset > offset && span.max_ts >= ts;
         let newer = entries.spans.iter().filter(is_newer);
         plan.parts
@@ -267,18 +290,14 @@ impl Index {
                 &mut plan,
             );
         }
-        (!plan.parts.is_empty()).then_some(plan)
+        (!plan.is_empty()).then_some(plan)
     }
 
     /// The entry with the newest record of those that end after `offset`, the earliest of them
     /// if there are several.
     pub fn max_timestamp(&self, group: GroupUid, offset: u64) -> Option<Plan> {
         let entries = self.groups.get(&group)?;
-        let mut plan = Plan {
-            group,
-            parts: Vec::new(),
-            pick: Pick::Newest { offset },
-        };
+        let mut plan = entries.empty_plan(group, Pick::Newest { offset });
         let newest_row = entries
             .rows
             .iter()
@@ -297,7 +316,18 @@ impl Index {
             .filter(is_whole)
             .map(|(_, span)| span.max_ts)
             .max();
-        let floor = newest_whole.max(newest_row.map(|(_, row)| row.max_ts));
+        let files = || {
+            entries
+                .cold
+                .iter()
+                .filter(|held| held.file.next_offset > offset)
+        };
+        let whole_files = files().filter(|held| entries.is_whole_after(held, offset));
+        let floor = newest_whole
+            .max(whole_files.map(|held| held.file.max_ts).max())
+            .max(newest_row.map(|(_, row)| row.max_ts));
+        let candidates = files().filter(|held| Some(held.file.max_ts) >= floor);
+        plan.cold.extend(candidates.cloned());
         let candidates = spans().filter(|span| Some(span.max_ts) >= floor);
         plan.parts
             .extend(candidates.filter_map(|span| self.sealed_part(span)));
@@ -306,26 +336,32 @@ impl Index {
         {
             self.push_unsealed_row(row.at(entries.rows_first + number as u64), &mut plan);
         }
-        (!plan.parts.is_empty()).then_some(plan)
+        (!plan.is_empty()).then_some(plan)
     }
 
     /// Stored bytes of the group's live entries; an estimate once a sealed segment is
     /// partly trimmed.
     pub fn bytes(&self, group: GroupUid) -> u64 {
-        self.groups.get(&group).map_or(0, |group| group.bytes)
+        self.groups.get(&group).map_or(0, GroupIndex::total_bytes)
     }
 
     /// Returns the trim point that satisfies `retention`, if it is above the current one. Unsealed segments are cut at
-    /// any entry, sealed ones only at the end of a segment.
+    /// any entry, sealed ones and cold files only at their end.
     pub fn offset_to_keep(&self, group: GroupUid, retention: Retention) -> Option<Trim> {
         let entries = self.groups.get(&group)?;
-        let mut left = entries.bytes;
+        let mut left = entries.total_bytes();
         let mut keep = None;
+        let files = entries.cold.iter().map(|held| Unit {
+            bytes: entries.piece(held).bytes,
+            max_ts: held.file.max_ts,
+            end: held.end(),
+            term_known: true,
+        });
         let spans = entries.spans.iter().map(Span::as_unit);
         let rows = (entries.rows_first..)
             .zip(&entries.rows)
             .map(|(index, row)| row.as_unit(index));
-        for unit in spans.chain(rows) {
+        for unit in files.chain(spans).chain(rows) {
             let too_many = retention
                 .bytes
                 .is_some_and(|bytes| left.saturating_sub(unit.bytes) >= bytes);
@@ -346,32 +382,79 @@ impl Index {
         keep
     }
 
-    /// The group's entries in sealed segments, a piece per segment, in the order of the log.
-    pub fn sealed(&self, group: GroupUid) -> impl Iterator<Item = SealedPiece> + '_ {
-        let entries = self.groups.get(&group);
-        let spans = entries.into_iter().flat_map(|entries| &entries.spans);
-        spans.map(|span| SealedPiece {
-            first_index: span.first_index,
-            last_index: span.last_index,
-            next_offset: span.next_offset,
-            bytes: span.bytes,
-            max_ts: span.max_ts,
-            is_rewritten: span.is_rewritten,
+    /// The group's cold files, in the order of the log.
+    pub fn cold_files(&self, group: GroupUid) -> impl Iterator<Item = ColdPiece> + '_ {
+        let entries = self.groups.get(&group).into_iter();
+        entries.flat_map(|entries| entries.cold.iter().map(|held| entries.piece(held)))
+    }
+
+    /// The last index in the group's cold files, or its trim index if it has none.
+    pub fn cold_index(&self, group: GroupUid) -> u64 {
+        self.groups.get(&group).map_or(0, GroupIndex::cold_index)
+    }
+
+    /// The clean offset that a [`crate::Replacement`] set, as of the checkpoint on disk.
+    pub fn clean_offset(&self, group: GroupUid) -> u64 {
+        self.groups
+            .get(&group)
+            .map_or(0, |group| group.clean_offset)
+    }
+
+    /// Returns the part of the damage that is still in the group's log and still read from its file, if any. Its offsets
+    /// are bounded by those of its span or file.
+    pub fn locate(&self, group: GroupUid, damage: &Damage) -> Option<Damage> {
+        let entries = self.groups.get(&group)?;
+        let (index, first_offset, next_offset) = match damage.file {
+            FileId::Segment(segment) => {
+                let index = damage.index.max(entries.cold_index() + 1);
+                let first_offset = self.offsets_in(group, index, segment)?.0;
+                let last = self.offsets_in(group, damage.last_index, segment);
+                (
+                    index,
+                    first_offset,
+                    last.map_or(entries.extent().next_offset, |(_, next)| next),
+                )
+            }
+            FileId::Cold { .. } => {
+                let held = entries.cold.iter().find(|held| held.id() == damage.file)?;
+                let piece = entries.piece(held);
+                (
+                    damage.index.max(piece.first_index),
+                    piece.first_offset,
+                    piece.next_offset,
+                )
+            }
+        };
+        let last_index = damage.last_index.min(entries.last_index());
+        (index <= last_index).then(|| Damage {
+            index,
+            last_index,
+            first_offset: damage.first_offset.max(first_offset),
+            next_offset: damage.next_offset.min(next_offset),
+            ..damage.clone()
         })
     }
 
-    /// Whether the entry `index` is still part of the group's log, and is read from this segment.
-    pub fn is_in_segment(&self, group: GroupUid, index: u64, segment: u32) -> bool {
+    /// Bounds of the offsets of the entry `index`, if it is part of the group's log and is read from this segment.
+    pub(crate) fn offsets_in(
+        &self,
+        group: GroupUid,
+        index: u64,
+        segment: u32,
+    ) -> Option<(u64, u64)> {
         if let Some(row) = self.row(group, index) {
-            return row.segment == u64::from(segment);
+            return (row.segment == u64::from(segment))
+                .then(|| (row.base_offset, row.next_offset()));
         }
-        self.groups.get(&group).is_some_and(|entries| {
-            let number = entries
-                .spans
-                .partition_point(|span| span.last_index < index);
-            let span = entries.spans.get(number);
-            span.is_some_and(|span| span.first_index <= index && span.segment == segment)
-        })
+        let entries = self.groups.get(&group)?;
+        let number = entries
+            .spans
+            .partition_point(|span| span.last_index < index);
+        let span = entries.spans.get(number)?;
+        let before = entries.spans[..number].last();
+        let first_offset = before.map_or(entries.cold_offset(), |before| before.next_offset);
+        (span.first_index <= index && span.segment == segment)
+            .then_some((first_offset, span.next_offset))
     }
 
     /// Whether the group's log is known here.
@@ -383,18 +466,19 @@ impl Index {
         self.segments.insert(segment.short_number(), segment);
     }
 
-    /// During recovery, applies the start and end of a log as recorded in the checkpoint.
+    /// During recovery, applies the start, the end and the cold files of a log as recorded in the checkpoint.
     pub(crate) fn apply_checkpoint_bounds(
         &mut self,
-        group: GroupUid,
+        cold: ColdChange,
         trim: Trim,
         last_index: u64,
         next_offset: u64,
     ) {
-        if let Some(group) = self.groups.get_mut(&group) {
+        if let Some(group) = self.groups.get_mut(&cold.group) {
             group.truncate_from(last_index + 1, next_offset);
             group.trim_through(trim);
             group.trim = trim;
+            group.set_cold(cold);
         }
     }
 
@@ -405,36 +489,6 @@ impl Index {
             group.bytes += range.bytes;
             group.spans.push(Span::of(segment, range));
             group.rows_first = range.last_index() + 1;
-        }
-    }
-
-    fn move_ranges(&mut self, target: u32, sources: &[u64], ranges: &[RowRange]) {
-        for range in ranges {
-            let Some(group) = self.groups.get_mut(&range.group) else {
-                continue;
-            };
-            for span in &mut group.spans {
-                let from_source = sources.contains(&u64::from(span.segment));
-                if from_source
-                    && span.first_index <= range.last_index()
-                    && span.last_index >= range.first_index
-                {
-                    span.segment = target;
-                    span.range_row = range.first_row;
-                    span.range_index = range.first_index;
-                    // Entries that are missing from the row range are already trimmed or superseded on disk; the owner has
-                    // not yet applied that to the index.
-                    span.first_index = span.first_index.max(range.first_index);
-                    span.last_index = span.last_index.min(range.last_index());
-                    if range.rewritten.is_some() {
-                        let bytes = share(range.bytes, span.entries(), u64::from(range.rows));
-                        group.bytes = group.bytes - span.bytes + bytes;
-                        span.bytes = bytes;
-                        span.max_ts = range.max_ts;
-                        span.is_rewritten = true;
-                    }
-                }
-            }
         }
     }
 }
@@ -518,8 +572,6 @@ struct Span {
     last_term: u64,
     bytes: u64,
     was_cut: bool,
-    /// A [`crate::Rewrite`] has processed it.
-    is_rewritten: bool,
     /// A span whose tail was truncated does not know the term of its new last entry.
     term_known: bool,
 }
@@ -537,7 +589,6 @@ impl Span {
             last_term: range.last_term,
             bytes: range.bytes,
             was_cut: false,
-            is_rewritten: range.rewritten.is_some(),
             term_known: true,
         }
     }
@@ -578,10 +629,14 @@ struct Unit {
     term_known: bool,
 }
 
-/// The log of one group: spans, then rows, without a gap.
+/// The log of one group: cold files, spans, then rows, without a gap.
 #[derive(Debug)]
 struct GroupIndex {
     trim: Trim,
+    cold: Arc<[HeldFile]>,
+    cold_bytes: u64,
+    clean_offset: u64,
+    /// Of the spans and rows.
     bytes: u64,
     spans: Vec<Span>,
     /// Index of the first row, or of the next entry if there is none.
@@ -593,6 +648,9 @@ impl GroupIndex {
     fn starting_after(trim: Trim) -> Self {
         Self {
             trim,
+            cold: Arc::default(),
+            cold_bytes: 0,
+            clean_offset: 0,
             bytes: 0,
             spans: Vec::new(),
             rows_first: trim.index + 1,
@@ -611,8 +669,74 @@ impl GroupIndex {
             first_index: self.trim.index + 1,
             last_index: self.last_index(),
             first_offset: self.trim.offset,
-            next_offset: last_row.or(last_span).unwrap_or(self.trim.offset),
+            next_offset: last_row.or(last_span).unwrap_or(self.cold_offset()),
         }
+    }
+
+    fn total_bytes(&self) -> u64 {
+        self.cold_bytes + self.bytes
+    }
+
+    fn cold_index(&self) -> u64 {
+        self.cold
+            .last()
+            .map_or(self.trim.index, |held| held.file.last_index)
+    }
+
+    fn cold_offset(&self) -> u64 {
+        self.cold
+            .last()
+            .map_or(self.trim.offset, |held| held.file.next_offset)
+    }
+
+    fn empty_plan(&self, group: GroupUid, pick: Pick) -> Plan {
+        Plan {
+            group,
+            trim: self.trim,
+            pick,
+            ..Plan::default()
+        }
+    }
+
+    /// Whether the newest record of a file is neither trimmed nor before `offset`.
+    fn is_whole_after(&self, held: &HeldFile, offset: u64) -> bool {
+        held.file.first_index > self.trim.index
+            && held.file.first_offset >= offset
+            && held.file.max_ts >= 0
+    }
+
+    fn piece(&self, held: &HeldFile) -> ColdPiece {
+        let file = &held.file;
+        let first_index = file.first_index.max(self.trim.index + 1);
+        let entries_from = |index: u64| file.last_index + 1 - index;
+        ColdPiece {
+            first_index,
+            last_index: file.last_index,
+            first_offset: file.first_offset.max(self.trim.offset),
+            next_offset: file.next_offset,
+            bytes: share(
+                file.bytes,
+                entries_from(first_index),
+                entries_from(file.first_index),
+            ),
+            file_bytes: file.len,
+            max_ts: file.max_ts,
+        }
+    }
+
+    /// Reads the entries of these files from there instead of the WAL.
+    fn set_cold(&mut self, change: ColdChange) {
+        (self.cold, self.clean_offset) = (change.files, change.clean_offset);
+        self.trim_cold();
+        self.drop_wal_through(self.cold_index());
+    }
+
+    fn trim_cold(&mut self) {
+        let gone = (self.cold).partition_point(|held| held.file.last_index <= self.trim.index);
+        if gone > 0 {
+            self.cold = self.cold[gone..].into();
+        }
+        self.cold_bytes = self.cold.iter().map(|held| self.piece(held).bytes).sum();
     }
 
     fn push(&mut self, row: Row) {
@@ -652,23 +776,29 @@ impl GroupIndex {
         if trim.index <= self.trim.index {
             return;
         }
-        let gone = self
-            .spans
-            .partition_point(|span| span.last_index <= trim.index);
+        self.trim = trim;
+        self.trim_cold();
+        self.drop_wal_through(trim.index);
+    }
+
+    fn drop_wal_through(&mut self, index: u64) {
+        let gone = self.spans.partition_point(|span| span.last_index <= index);
         self.bytes -= self.spans.drain(..gone).map(|span| span.bytes).sum::<u64>();
         if let Some(span) = self.spans.first_mut()
-            && span.first_index <= trim.index
+            && span.first_index <= index
         {
-            self.bytes -= span.cut_to(trim.index + 1, span.last_index);
+            self.bytes -= span.cut_to(index + 1, span.last_index);
         }
-        while !self.rows.is_empty() && self.rows_first <= trim.index {
+        while !self.rows.is_empty() && self.rows_first <= index {
             self.bytes -= self.rows.pop_front().map_or(0, |row| u64::from(row.len));
             self.rows_first += 1;
         }
         if self.rows.is_empty() && self.spans.is_empty() {
-            self.rows_first = self.rows_first.max(trim.index + 1);
+            self.rows_first = self.rows_first.max(index + 1);
         }
-        self.trim = trim;
+        if self.spans.len() < self.spans.capacity() / 4 {
+            self.spans.shrink_to(self.spans.len() * 2);
+        }
         if self.rows.capacity() > 64 && self.rows.len() < self.rows.capacity() / 4 {
             self.rows.shrink_to(self.rows.len() * 2);
         }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use lru::LruCache;
 
-use crate::cold::FileId;
+use crate::cold::ColdKey;
 
 /// The ways in which the files of one segment are opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -21,7 +21,7 @@ pub(crate) enum FileKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Key {
     Segment(u32, FileKind),
-    Cold(FileId),
+    Cold(ColdKey),
 }
 
 /// Files of segments, and cold files. An evicted file stays open until the read that uses it has ended.
@@ -49,7 +49,7 @@ impl OpenFiles {
 
     pub(crate) fn get_or_open_cold(
         &self,
-        id: FileId,
+        id: ColdKey,
         open: impl FnOnce() -> io::Result<File>,
     ) -> io::Result<Arc<File>> {
         self.get(Key::Cold(id), open)
@@ -72,7 +72,7 @@ impl OpenFiles {
         }
     }
 
-    pub(crate) fn close_cold(&self, id: FileId) {
+    pub(crate) fn close_cold(&self, id: ColdKey) {
         let _removed = self.lock().pop(&Key::Cold(id));
     }
 

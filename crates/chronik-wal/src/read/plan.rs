@@ -1,21 +1,29 @@
-//! A read plan lists where the wanted entries may be: durable ones only, in segments that it pins against reuse. The
+//! A read plan lists where the wanted entries may be: durable ones only, in files that it pins against reuse. The
 //! exact entries are chosen later, on a thread that may read index files.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
+
+use crate::cold::Item;
 
 use crate::error::ReadError;
 use crate::format::segment::Segment;
+use crate::mover::held::HeldFile;
 use crate::read::cursor::RowCursor;
 use crate::read::index::From;
-use crate::record::{GroupUid, Row};
+use crate::read::reader::StoredEntry;
+use crate::record::{GroupUid, Row, Trim};
 
 /// How much an erased entry counts toward a byte limit.
 const ERASED_COST_BYTES: u64 = 64;
 
-/// What to read; pins the segments that contain it.
+/// What to read; pins the files that contain it.
 #[derive(Debug, Clone, Default)]
 pub struct Plan {
     pub(crate) group: GroupUid,
+    /// They come before the parts. The first may begin with entries up to `trim`, which are not read.
+    pub(crate) cold: Vec<HeldFile>,
+    pub(crate) trim: Trim,
     pub(crate) parts: Vec<Part>,
     pub(crate) pick: Pick,
 }
@@ -75,40 +83,52 @@ pub(crate) struct Chosen<'a> {
 impl Plan {
     /// Whether there is nothing to read.
     pub fn is_empty(&self) -> bool {
-        self.parts.is_empty()
+        self.cold.is_empty() && self.parts.is_empty()
     }
 
-    /// Returns the newest record timestamp of the first entry that a read would return, without reading the entry. It
-    /// may read an index file, so call it where blocking is allowed.
+    /// Returns the newest record timestamp of the first entry that a read would return, without reading an entry of the
+    /// WAL. It may read other files, so call it where blocking is allowed.
     pub fn first_timestamp(&self) -> Option<i64> {
-        let chosen = self.choose(None, &|_| 1, &mut Vec::new());
-        Some(chosen.first()?.rows.first()?.max_ts).filter(|ms| *ms >= 0)
+        let mut cold = Vec::new();
+        let chosen = self.choose(None, &|_| 1, &mut cold, &mut Vec::new());
+        let first = cold.first().map(|entry| &entry.row);
+        let first = first.or_else(|| chosen.first()?.rows.first())?;
+        Some(first.max_ts).filter(|ms| *ms >= 0)
     }
 
+    /// The first row, if the plan begins in the WAL.
     pub(crate) fn first_row(&self) -> Option<Row> {
         let Pick::Bytes { from, .. } = self.pick else {
             return None;
         };
-        let mut rows = RowCursor::for_bytes(self.parts.first()?, 0);
+        let first = self.parts.first().filter(|_| self.cold.is_empty())?;
+        let mut rows = RowCursor::for_bytes(first, 0);
         rows.seek(from, None).ok()?;
         rows.next()?.ok()?.first().copied()
     }
 
     /// Chooses the rows to read. They begin near `likely_index` if a client continues where it left off, and
     /// `count_near` returns how many of the given rows it may read now. They end before the first unreadable row, whose
-    /// error is added to `errors`.
+    /// error is added to `errors`. The entries before them, from cold files, are read at once and added to `cold`.
     pub(crate) fn choose(
         &self,
         likely_index: Option<u64>,
         count_near: &dyn Fn(&[Row]) -> usize,
+        cold: &mut Vec<StoredEntry>,
         errors: &mut Vec<ReadError>,
     ) -> Vec<Chosen<'_>> {
         let one = match self.pick {
             Pick::Bytes { from, max_bytes } => {
-                return self.fill(from, max_bytes as u64, likely_index, count_near, errors);
+                let mut left_bytes = max_bytes as u64;
+                let read = self.read_cold(from, &mut left_bytes, cold);
+                if read.map_err(|error| errors.push(error)) != Ok(ControlFlow::Continue(())) {
+                    return Vec::new();
+                }
+                let wanted = (from, left_bytes, usize::from(cold.is_empty()));
+                return self.fill(wanted, likely_index, count_near, errors);
             }
-            Pick::FirstAtOrAfter { offset, ts } => self.first_at_or_after(offset, ts),
-            Pick::Newest { offset } => self.newest(offset),
+            Pick::FirstAtOrAfter { offset, ts } => self.first_at_or_after(offset, ts, cold),
+            Pick::Newest { offset } => self.newest(offset, cold),
         };
         let one = one.map_err(|error| errors.push(error)).unwrap_or_default();
         let chosen = one.map(|(segment, row)| Chosen {
@@ -130,10 +150,54 @@ impl Plan {
         rows.any(|row| wants_all || row.record_count > 0)
     }
 
-    fn fill(
+    fn read_cold(
         &self,
         from: From,
-        mut left_bytes: u64,
+        left_bytes: &mut u64,
+        entries: &mut Vec<StoredEntry>,
+    ) -> Result<ControlFlow<()>, ReadError> {
+        for held in &self.cold {
+            let read = held
+                .reader()
+                .read(self.untrimmed(from), left_bytes, entries);
+            if read.map_err(|error| held.read_error(error))?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Passes the entries of the cold files, without their gaps, to `visit_entry`.
+    pub(crate) fn visit_cold(
+        &self,
+        from: From,
+        visit_entry: &mut dyn FnMut(StoredEntry) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>, ReadError> {
+        for held in &self.cold {
+            let visited = held
+                .reader()
+                .visit(self.untrimmed(from), &mut |item| match item {
+                    Item::Entry(entry) => visit_entry(entry),
+                    Item::Gap(_) => ControlFlow::Continue(()),
+                });
+            if visited.map_err(|error| held.read_error(error))?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    fn untrimmed(&self, from: From) -> From {
+        match from {
+            From::Index(index) => From::Index(index.max(self.trim.index + 1)),
+            From::Offset(offset) => From::Offset(offset.max(self.trim.offset)),
+        }
+    }
+
+    /// Chooses rows within `left_bytes`, but at least `min_rows`.
+    fn fill(
+        &self,
+        (from, mut left_bytes, min_rows): (From, u64, usize),
         likely_index: Option<u64>,
         count_near: &dyn Fn(&[Row]) -> usize,
         errors: &mut Vec<ReadError>,
@@ -162,7 +226,7 @@ impl Plan {
                     chunk.retain(|row| !row.is_erased());
                 }
                 // Progress takes precedence over the limit: the first entry always fits.
-                let least = usize::from(chosen.is_empty() && rows.is_empty());
+                let least = min_rows * usize::from(chosen.is_empty() && rows.is_empty());
                 let fits = count_within(&chunk, left_bytes)
                     .min(count_near(&chunk))
                     .max(least);
@@ -189,7 +253,17 @@ impl Plan {
         &self,
         offset: u64,
         ts: i64,
+        cold: &mut Vec<StoredEntry>,
     ) -> Result<Option<(&Arc<Segment>, Row)>, ReadError> {
+        for held in &self.cold {
+            let found = held
+                .reader()
+                .first_at_or_after(offset.max(self.trim.offset), ts);
+            if let Some(entry) = found.map_err(|error| held.read_error(error))? {
+                cold.push(entry);
+                return Ok(None);
+            }
+        }
         let has_it = |row: &Row| has_records_after(row, offset) && row.max_ts >= ts;
         for part in &self.parts {
             for chunk in RowCursor::for_all(part) {
@@ -201,7 +275,24 @@ impl Plan {
         Ok(None)
     }
 
-    fn newest(&self, offset: u64) -> Result<Option<(&Arc<Segment>, Row)>, ReadError> {
+    fn newest(
+        &self,
+        offset: u64,
+        cold: &mut Vec<StoredEntry>,
+    ) -> Result<Option<(&Arc<Segment>, Row)>, ReadError> {
+        let mut newest_cold: Option<StoredEntry> = None;
+        for held in &self.cold {
+            if newest_cold
+                .as_ref()
+                .is_none_or(|best| held.file.max_ts > best.row.max_ts)
+            {
+                let found = held.reader().newest(offset.max(self.trim.offset));
+                let found = found.map_err(|error| held.read_error(error))?;
+                // Of equal ones, the last is the maximum.
+                let both = found.into_iter().chain(newest_cold);
+                newest_cold = both.max_by_key(|entry| entry.row.max_ts);
+            }
+        }
         let mut newest: Option<(&Arc<Segment>, Row)> = None;
         for part in &self.parts {
             for chunk in RowCursor::for_all(part) {
@@ -213,7 +304,10 @@ impl Plan {
                 }
             }
         }
-        Ok(newest)
+        let is_newest =
+            |entry: &StoredEntry| newest.is_none_or(|(_, row)| entry.row.max_ts >= row.max_ts);
+        cold.extend(newest_cold.filter(is_newest));
+        Ok(newest.filter(|_| cold.is_empty()))
     }
 }
 

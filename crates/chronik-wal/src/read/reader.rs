@@ -107,7 +107,8 @@ impl Reader {
             .collect()
     }
 
-    /// Passes every entry of a plan to `visit_entry`, without a size limit. Call it where blocking is allowed.
+    /// Passes every entry of a plan to `visit_entry`, without a size limit and without the gaps of cold files. Call it
+    /// where blocking is allowed.
     pub fn each(
         &self,
         plan: &Plan,
@@ -125,6 +126,9 @@ impl Reader {
         let Pick::Bytes { from, .. } = plan.pick else {
             return Ok(());
         };
+        if plan.visit_cold(from, visit_entry)?.is_break() {
+            return Ok(());
+        }
         for part in &plan.parts {
             let mut cursor = RowCursor::for_all(part);
             cursor.seek(from, None)?;
@@ -166,8 +170,9 @@ impl Reader {
 
     fn choose<'a>(&self, plan: &'a Plan, read_session: &mut ReadSession) -> Choice<'a> {
         let near = |rows: &[Row]| read_session.count_near(plan.group, rows, self.reach);
-        let mut errors = Vec::new();
-        let mut chosen = plan.choose(read_session.index_of(plan.group), &near, &mut errors);
+        let (mut cold, mut errors) = (Vec::new(), Vec::new());
+        let likely_index = read_session.index_of(plan.group);
+        let mut chosen = plan.choose(likely_index, &near, &mut cold, &mut errors);
         if self.planted.is(Fault::BatchSkippedAtRoll) {
             for later in chosen.iter_mut().skip(1) {
                 later.rows.remove(0);
@@ -176,16 +181,24 @@ impl Reader {
         if let Some(newest) = chosen.last().and_then(|chosen| chosen.rows.last()) {
             read_session.record_position(plan.group, newest, self.reach);
         }
-        Choice { chosen, errors }
+        Choice {
+            cold,
+            chosen,
+            errors,
+        }
     }
 
     fn read_chosen(
         &self,
         cache_cursor: &mut CacheCursor<'_>,
         plan: &Plan,
-        Choice { chosen, mut errors }: Choice<'_>,
+        Choice {
+            cold: mut entries,
+            chosen,
+            mut errors,
+        }: Choice<'_>,
     ) -> Result<Vec<StoredEntry>, ReadError> {
-        let mut entries = Vec::with_capacity(chosen.iter().map(|chosen| chosen.rows.len()).sum());
+        entries.reserve(chosen.iter().map(|chosen| chosen.rows.len()).sum());
         let read = chosen.iter().try_for_each(|Chosen { segment, rows }| {
             read_entries(cache_cursor, plan.group, segment, rows, &mut entries)
         });
@@ -208,6 +221,8 @@ impl Reader {
 
 /// The rows of a plan that are to be read, and the errors encountered while finding them.
 struct Choice<'a> {
+    /// The entries before those rows, which are read already.
+    cold: Vec<StoredEntry>,
     chosen: Vec<Chosen<'a>>,
     errors: Vec<ReadError>,
 }
@@ -245,7 +260,9 @@ fn read_entries(
             let Some(mut record) = records.next() else {
                 break;
             };
-            segment.verify_entry(group, &row, &record)?;
+            if let Err(error) = segment.verify_entry(group, &row, &record) {
+                return Err(ReadError::Damaged(error.into_damage()?.of_row(&row)));
+            }
             record.advance(RECORD_HEADER_BYTES);
             record
         };

@@ -65,8 +65,8 @@ fn list_directory(
     let failed = |source| io_error("read", directory, source);
     let mut found = Vec::new();
     let entries = match std::fs::read_dir(directory) {
-        // A copy of a data directory may lack the empty directories.
-        Err(error) if error.kind() == io::ErrorKind::NotFound && salvage.is_read_only() => {
+        // Only older versions made a directory of sorted segments.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Ok(found);
         }
         entries => entries.map_err(failed)?,

@@ -13,6 +13,7 @@ use crate::format::checkpoint::Checkpoint;
 use crate::format::frame::{FRAME_HEADER_BYTES, FrameHeader, RecordHeader, write_record};
 use crate::format::segment::SegmentHeader;
 use crate::limits::BLOCK_BYTES;
+use crate::options::Options;
 use crate::record::{GroupUid, Kind, Record, Row};
 
 /// This many records of a script always fit into a block, whatever their contents.
@@ -34,7 +35,8 @@ pub fn fuzz_segment(bytes: &[u8]) -> usize {
     };
     let whole = bytes.len() / BLOCK_BYTES * BLOCK_BYTES;
     let mut visitor = Everything(0);
-    let mut replay = Replay::begin(false, 1, Checkpoint::default(), &mut visitor);
+    let options = Options::new("fuzz", [0; 16]);
+    let mut replay = Replay::begin(false, &options, Checkpoint::default(), &mut visitor);
     let mut read = |position: u64, out: &mut [u8]| {
         let start = usize::try_from(position).map_err(io::Error::other)?;
         let from = bytes
@@ -50,7 +52,7 @@ pub fn fuzz_segment(bytes: &[u8]) -> usize {
         directory: None,
         flaw: None,
     };
-    replay.new_segment(&found, u64::MAX, false, 0);
+    replay.new_segment(&found, u64::MAX, false);
     if let Ok(end) = replay.replay_frames(&mut scan, header.number, header.first_lsn) {
         // Only checks that it returns.
         let _ = scan.valid_header_after(end.position, end.next_lsn);

@@ -4,11 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use super::Visitor;
-use crate::error::{Damage, OpenError};
+use crate::error::{Damage, FileId, OpenError};
 use crate::format::index_file::RowRange;
 use crate::read::index::{From, Index};
-use crate::record::{GroupUid, Row};
-use crate::write::manifest::GroupState;
+use crate::record::{GroupUid, Row, Trim};
 
 /// The segment of placeholders between sealed segments. It has no files.
 pub(super) const NO_SEGMENT: u32 = 0;
@@ -17,9 +16,7 @@ pub(super) const NO_SEGMENT: u32 = 0;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LostEntries {
     pub group: GroupUid,
-    /// Names the first of them.
     pub damage: Damage,
-    pub last_index: u64,
 }
 
 /// The entry that follows a possible gap, or the end of the log.
@@ -46,19 +43,19 @@ impl Gap {
     /// A lost frame may have replaced entries that are still found in older frames; their terms give them away.
     pub(super) fn before(
         next: Next,
-        (group, state): (GroupUid, &GroupState),
+        (group, wal_start): (GroupUid, Trim),
         index: &Index,
         visitor: &dyn Visitor,
         has_lost_frames: bool,
     ) -> Option<Gap> {
-        let dead_index = state.trim.index;
+        let dead_index = wal_start.index;
         let extent = index.extent(group)?;
         let before_next = next.index.saturating_sub(1);
         let mut last = extent.last_index.min(before_next);
         if last == before_next && !has_lost_frames {
             return None;
         }
-        let mut first_offset = state.trim.offset;
+        let mut first_offset = wal_start.offset;
         while last > dead_index {
             let plan = index.plan_first(group, From::Index(last));
             let Some(row) = plan.first_row().filter(|row| row.index == last) else {
@@ -147,16 +144,15 @@ impl Losses {
         };
         let damage = Damage {
             index,
-            segment,
+            last_index,
+            first_offset: 0,
+            next_offset: u64::MAX,
+            file: FileId::Segment(segment),
             path: path.to_owned(),
             position,
             reason: reason.to_owned(),
         };
-        let lost = LostEntries {
-            group,
-            damage,
-            last_index,
-        };
+        let lost = LostEntries { group, damage };
         self.found.push((lost, has_terms));
     }
 
@@ -164,16 +160,18 @@ impl Losses {
     pub(super) fn take_live(&mut self, index: &Index) -> Result<Vec<LostEntries>, OpenError> {
         let mut live = Vec::new();
         for (mut lost, has_terms) in self.found.drain(..) {
-            let (group, segment) = (lost.group, lost.damage.segment);
+            let (group, FileId::Segment(segment)) = (lost.group, lost.damage.file) else {
+                continue;
+            };
             let is_lost = |at: &u64| match index.row(group, *at) {
                 Some(row) => row.position == 0,
-                None => index.is_in_segment(group, *at, segment),
+                None => index.offsets_in(group, *at, segment).is_some(),
             };
             let Some(log) = index.extent(group) else {
                 continue;
             };
             let mut indexes =
-                lost.damage.index.max(log.first_index)..=lost.last_index.min(log.last_index);
+                lost.damage.index.max(log.first_index)..=lost.damage.last_index.min(log.last_index);
             let Some(first) = indexes.find(is_lost) else {
                 continue;
             };
@@ -181,7 +179,7 @@ impl Losses {
             if !has_terms {
                 return Err(OpenError::MissingEntries { group, first, last });
             }
-            (lost.damage.index, lost.last_index) = (first, last);
+            (lost.damage.index, lost.damage.last_index) = (first, last);
             live.push(lost);
         }
         Ok(live)

@@ -131,11 +131,11 @@ pub struct Recovered {
 pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, OpenError> {
     check_options(&options)?;
     let layout = Layout::of(&options.dir);
-    for directory in [&options.dir, &layout.log, &layout.pool, &layout.sorted] {
+    for directory in [&options.dir, &layout.log, &layout.pool] {
         std::fs::create_dir_all(directory)
             .map_err(|source| io_error("create", directory, source))?;
     }
-    for directory in [&options.dir, &layout.log, &layout.sorted] {
+    for directory in [&options.dir, &layout.log] {
         sync_directory(directory).map_err(|source| io_error("sync", directory, source))?;
     }
     let direct = match options.io {
@@ -155,8 +155,7 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
         options.preallocated_segments,
     )
     .map_err(|source| io_error("read", &layout.pool, source))?;
-    let mut replay = Replay::begin(direct, options.open_files, loaded.checkpoint, visitor);
-    replay.planted = options.planted;
+    let mut replay = Replay::begin(direct, &options, loaded.checkpoint, visitor);
     replay.salvage.healed.extend(loaded.damage);
     let files = list_segments(&layout, &options, &mut replay.salvage)?;
     replay.replay(files)?;
@@ -169,7 +168,8 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
         manifest: replay.manifest,
         unsealed: replay.unsealed,
         next_number: replay.next_number,
-        next_sorted: replay.next_sorted,
+        context: replay.context,
+        known_cold: replay.known_cold,
         files: replay.files,
         jobs: replay.jobs,
         job_receiver: replay.job_receiver,

@@ -61,7 +61,7 @@ pub fn open_read_only(
         (last_lsn <= checkpoint.lsn).then(|| (file.path.clone(), file.header, last_lsn))
     });
     let sealed = sealed.collect();
-    let mut replay = Replay::begin(false, options.open_files, checkpoint, visitor);
+    let mut replay = Replay::begin(false, options, checkpoint, visitor);
     replay.salvage = salvage;
     replay.replay(files)?;
     replay.salvage.problems.append(&mut replay.salvage.healed);
@@ -105,7 +105,7 @@ impl ReadOnlyLog {
                 .read(&self.index.plan(group, From::Index(index), max_bytes));
             next_index = match &read {
                 Ok(entries) => entries.last().map(|entry| entry.row.index + 1),
-                Err(ReadError::Damaged(damage)) => Some(damage.index.max(index) + 1),
+                Err(ReadError::Damaged(damage)) => Some(damage.last_index.max(index) + 1),
                 Err(ReadError::Io { .. }) => None,
             };
             // Damage tends to be contiguous: do not read a whole chunk for each of its entries.

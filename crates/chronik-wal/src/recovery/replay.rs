@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_fault::{Fault, Planted};
+use chronik_fault::Fault;
 
 use super::files::{Flaw, SegmentFile, SegmentFiles};
 use super::header;
@@ -17,18 +17,20 @@ use super::salvage::{MAX_GAP_ENTRIES, Salvage, fill_gap};
 use super::scan::{Scan, ScanEnd, ScanError};
 use super::start::Unsealed;
 use super::{RecoveredGroup, Visitor, corrupt, io_error};
-use crate::error::OpenError;
+use crate::cold::ColdFile;
+use crate::error::{FileId, OpenError};
 use crate::format::checkpoint::Checkpoint;
-use crate::format::frame::{RecordHeader, RecordView, record_bytes};
+use crate::format::frame::{RecordHeader, RecordView};
 use crate::format::index_file::{Directory, RowRange, SealEvent, SealedRows};
 use crate::format::segment::{Segment, SegmentHeader};
 use crate::io::{drop_cache, open_read, open_write, replace_file};
-use crate::limits::SORTED_BIT;
 use crate::maintenance::jobs::{JobReceiver, Jobs};
+use crate::mover::held::ColdContext;
+use crate::options::Options;
 use crate::read::index::Index;
 use crate::read::open_files::OpenFiles;
 use crate::record::{GroupUid, Kind, Row, Trim};
-use crate::write::manifest::{Manifest, Span};
+use crate::write::manifest::Manifest;
 
 /// The state of a recovery.
 pub(super) struct Replay<'a> {
@@ -41,7 +43,6 @@ pub(super) struct Replay<'a> {
     pub(super) bounds_applied: bool,
     pub(super) next_lsn: u64,
     pub(super) next_number: u32,
-    pub(super) next_sorted: u32,
     pub(super) torn_bytes: u64,
     pub(super) unsealed: Vec<Unsealed>,
     /// Where the newest segment that was read frame by frame ends.
@@ -54,7 +55,9 @@ pub(super) struct Replay<'a> {
     events: Vec<(GroupUid, SealEvent)>,
     losses: Losses,
     pub(super) lost: Vec<LostEntries>,
-    pub(super) planted: Planted,
+    pub(super) context: Arc<ColdContext>,
+    /// The cold files of the checkpoint.
+    pub(super) known_cold: Vec<(GroupUid, ColdFile)>,
     pub(super) salvage: Salvage,
     pub(super) files: Arc<OpenFiles>,
     pub(super) jobs: Jobs,
@@ -64,18 +67,33 @@ pub(super) struct Replay<'a> {
 impl<'a> Replay<'a> {
     pub(super) fn begin(
         direct: bool,
-        open_files: usize,
+        options: &Options,
         checkpoint: Checkpoint,
         visitor: &'a mut dyn Visitor,
     ) -> Self {
         let (jobs, job_receiver) = Jobs::new();
-        let mut manifest = Manifest::default();
+        let mut manifest = Manifest::new(options.planted);
         let mut index = Index::default();
         for (uid, state) in checkpoint.groups {
             visitor.checkpointed(&RecoveredGroup::of(uid, &state));
             // Already trimmed entries may be found again; the trim point is applied afterwards.
             index.reset(uid, Trim::default());
             manifest.add_group(uid, state);
+        }
+        let files = Arc::new(OpenFiles::new(options.open_files));
+        let context = Arc::new(ColdContext::new(
+            options,
+            direct,
+            Arc::clone(&files),
+            jobs.clone(),
+        ));
+        if checkpoint.cold.is_some() {
+            context.counters.enable_cold_files();
+        }
+        let mut known_cold = Vec::new();
+        for list in checkpoint.cold.unwrap_or_default() {
+            manifest.load_cold(&context, &list);
+            known_cold.extend(list.files.into_iter().map(|file| (list.group, file)));
         }
         Self {
             visitor,
@@ -86,7 +104,6 @@ impl<'a> Replay<'a> {
             bounds_applied: false,
             next_lsn: 1,
             next_number: 1,
-            next_sorted: 1,
             torn_bytes: 0,
             unsealed: Vec::new(),
             end: None,
@@ -96,9 +113,10 @@ impl<'a> Replay<'a> {
             events: Vec::new(),
             losses: Losses::default(),
             lost: Vec::new(),
-            planted: Planted::NOTHING,
+            context,
+            known_cold,
             salvage: Salvage::default(),
-            files: Arc::new(OpenFiles::new(open_files)),
+            files,
             jobs,
             job_receiver,
         }
@@ -135,8 +153,7 @@ impl<'a> Replay<'a> {
                 next_first_lsn.is_some_and(|lsn| (1..=self.checkpoint_lsn + 1).contains(&lsn));
             let added = match &found.directory {
                 Some(rows) if rows.last_lsn <= self.checkpoint_lsn => {
-                    let segment =
-                        self.new_segment(&found, rows.last_lsn, true, found.header.segment_bytes);
+                    let segment = self.new_segment(&found, rows.last_lsn, true);
                     if !self.salvage.is_read_only() {
                         segment.set_sealed(rows.first_lsn, rows.last_lsn);
                     }
@@ -163,7 +180,7 @@ impl<'a> Replay<'a> {
         if self
             .lost
             .iter()
-            .all(|lost| lost.damage.segment != NO_SEGMENT)
+            .all(|lost| lost.damage.file != FileId::Segment(NO_SEGMENT))
         {
             self.manifest.remove_segment(NO_SEGMENT);
         }
@@ -282,7 +299,6 @@ impl<'a> Replay<'a> {
         found: &SegmentFile,
         last_lsn: u64,
         sealed: bool,
-        written: u64,
     ) -> Arc<Segment> {
         let SegmentHeader { number, salt, .. } = found.header;
         let segment = Arc::new(Segment::new(
@@ -293,8 +309,12 @@ impl<'a> Replay<'a> {
             self.jobs.clone(),
         ));
         segment.set_written(u64::MAX);
-        self.manifest
-            .add_segment(Arc::clone(&segment), last_lsn, sealed, written);
+        self.manifest.add_segment(
+            Arc::clone(&segment),
+            last_lsn,
+            sealed,
+            found.header.segment_bytes,
+        );
         self.index.add_segment(Arc::clone(&segment));
         segment
     }
@@ -308,9 +328,9 @@ impl<'a> Replay<'a> {
 
     /// Gives placeholders to the entries before `next` that no file has located.
     fn fill_lost(&mut self, group: GroupUid, next: Next) {
-        let Some(state) = self
+        let Some(wal_start) = self
             .manifest
-            .state(group)
+            .wal_start(group)
             .filter(|_| !self.salvage.is_read_only())
         else {
             return;
@@ -318,7 +338,7 @@ impl<'a> Replay<'a> {
         let has_lost_frames = self.losses.frame.is_some();
         let Some(gap) = Gap::before(
             next,
-            (group, state),
+            (group, wal_start),
             &self.index,
             self.visitor,
             has_lost_frames,
@@ -331,7 +351,7 @@ impl<'a> Replay<'a> {
             NO_SEGMENT
         };
         if gap.starts_log {
-            self.manifest.truncate_from(group, 0);
+            self.manifest.truncate_from(group, 0, 0);
             self.index.reset(group, Trim::default());
             self.events
                 .extend((segment != NO_SEGMENT).then_some((group, SealEvent::Install)));
@@ -347,7 +367,7 @@ impl<'a> Replay<'a> {
             // As rows of the scanned segment, so that its index file will have them.
             for index in gap.first_index..next.index {
                 let row = gap.row(segment, index, self.visitor.term(group, index).unwrap_or(0));
-                self.manifest.add_entry(group, segment, index, 0);
+                self.manifest.add_entry(group, segment, &row);
                 self.index.insert(group, row);
                 self.events.push((group, SealEvent::Entry(row)));
             }
@@ -377,8 +397,7 @@ impl<'a> Replay<'a> {
             let Some(directory) = &found.directory else {
                 continue;
             };
-            self.new_segment(&found, directory.last_lsn, true, found.header.segment_bytes);
-            self.next_sorted = (number & !SORTED_BIT) + 1;
+            self.new_segment(&found, directory.last_lsn, true);
             for range in &directory.ranges {
                 let ranges = moved.entry(range.source).or_default();
                 // If entries were copied twice, the newer copy is complete.
@@ -431,7 +450,7 @@ impl<'a> Replay<'a> {
         moved: Option<Vec<(u32, RowRange)>>,
     ) -> Result<(), OpenError> {
         let (directory, rows, is_intact) = self.rebuild_index_file(found, next_first_lsn)?;
-        let segment = self.new_segment(found, directory.last_lsn, true, found.header.segment_bytes);
+        let segment = self.new_segment(found, directory.last_lsn, true);
         if is_intact && !self.salvage.is_read_only() {
             segment.set_sealed(directory.first_lsn, directory.last_lsn);
             // Written only once the whole log is known to be consistent: damage must not be sealed.
@@ -464,14 +483,7 @@ impl<'a> Replay<'a> {
     }
 
     fn insert_range(&mut self, segment: u32, range: &RowRange) {
-        let span = Span {
-            segment,
-            first_index: range.first_index,
-            last_index: range.last_index(),
-            // An upper bound is good enough here.
-            bytes: range.file_bytes(),
-        };
-        self.manifest.add_span(range.group, span);
+        self.manifest.add_range(segment, range);
         self.index.insert_range(segment, range);
     }
 
@@ -543,7 +555,7 @@ impl<'a> Replay<'a> {
             segment_bytes,
             ..
         } = found.header;
-        let segment = self.new_segment(found, u64::MAX, false, 0);
+        let segment = self.new_segment(found, u64::MAX, false);
         let file = self.open_for_scan(&found.path)?;
         let mut read = |position: u64, out: &mut [u8]| file.read_exact_at(out, position);
         let mut scan = Scan::new(&mut read, salt, segment_bytes);
@@ -563,7 +575,7 @@ impl<'a> Replay<'a> {
         self.next_lsn = end.next_lsn;
         self.end = Some((found.path.clone(), end.position));
         if newest {
-            if !self.planted.is(Fault::DamagedTailTruncated) {
+            if !self.context.planted.is(Fault::DamagedTailTruncated) {
                 check_nothing_follows(&mut scan, &end, &found.path)?;
             }
             self.torn_bytes = end.torn_bytes;
@@ -574,7 +586,6 @@ impl<'a> Replay<'a> {
         let last_lsn = end.next_lsn - 1;
         if !newest && let Some(used) = self.manifest.segment_mut(number) {
             used.last_lsn = last_lsn;
-            used.written_bytes = end.position;
         }
         self.unsealed.push(Unsealed {
             segment,
@@ -728,12 +739,11 @@ impl<'a> Replay<'a> {
                     term: row.term,
                 };
                 self.fill_lost(group, next);
-                let bytes = record_bytes(row.len as usize) as u64;
-                self.manifest.add_entry(group, segment, row.index, bytes);
+                self.manifest.add_entry(group, segment, row);
                 self.insert_row(group, row);
             }
             Kind::SnapshotInstall | Kind::GroupCreate => {
-                self.manifest.truncate_from(group, 0);
+                self.manifest.truncate_from(group, 0, 0);
                 self.index.reset(group, Trim::default());
             }
             _ => {}
@@ -768,10 +778,15 @@ impl<'a> Replay<'a> {
                 term,
             };
             self.fill_lost(uid, end);
-            self.manifest.truncate_from(uid, last_index + 1);
-            self.manifest.trim_through(uid, trim.index);
-            self.index
-                .apply_checkpoint_bounds(uid, trim, last_index, next_offset);
+            self.manifest
+                .truncate_from(uid, last_index + 1, next_offset);
+            // Segments that other groups keep alive still hold entries that were moved.
+            let wal_start = self.manifest.wal_start(uid).unwrap_or(trim);
+            self.manifest.trim_through(uid, wal_start.index);
+            if let Some(cold) = self.manifest.cold_change(uid) {
+                self.index
+                    .apply_checkpoint_bounds(cold, trim, last_index, next_offset);
+            }
         }
     }
 }

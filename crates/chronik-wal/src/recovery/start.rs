@@ -8,22 +8,26 @@ use std::sync::mpsc::sync_channel;
 use chronik_inbox::{Sender, inbox};
 
 use super::{Recovered, io_error};
+use crate::cold::ColdFile;
 use crate::error::OpenError;
 use crate::event::WalEvent;
 use crate::format::index_file::SealEvent;
 use crate::format::segment::{Layout, Segment};
-use crate::io::open_write;
+use crate::io::{disk_bytes, open_write};
 use crate::limits::{BLOCK_BYTES, QUEUE_COMMANDS, QUEUE_REPORTS};
 use crate::maintenance::jobs::{JobReceiver, Jobs};
 use crate::maintenance::pool::Pool;
 use crate::maintenance::{Job, Maintenance, Report, SealJob};
+use crate::mover;
+use crate::mover::held::ColdContext;
+use crate::mover::store::{ColdStore, Reporter};
 use crate::options::Options;
 use crate::read::index::Index;
 use crate::read::open_files::OpenFiles;
 use crate::read::reader::Reader;
 use crate::record::GroupUid;
 use crate::stats::Counters;
-use crate::write::appender::{Active, Appender, Command, LoopState, activate_segment};
+use crate::write::appender::{Active, Appender, Command, LoopState, Moves, activate_segment};
 use crate::write::manifest::Manifest;
 use crate::write::writer::Writer;
 
@@ -57,24 +61,43 @@ impl Recovered {
         };
         let (commands, command_receiver) = inbox(QUEUE_COMMANDS);
         let (reports, report_receiver) = sync_channel::<Report>(QUEUE_REPORTS);
-        let counters = Arc::new(Counters::default());
+        let counters = Arc::clone(&parts.context.counters);
+        // The previous process may have stopped before it had freed everything.
+        counters.set_wants_checkpoint(true);
+        let keep_bytes = parts
+            .options
+            .keep_bytes
+            .min(disk_bytes(&parts.layout.log) / 4);
+        let keep_bytes = keep_bytes.max(parts.options.segment_bytes);
+        Counters::set(&counters.keep_bytes, keep_bytes);
         Counters::set(&counters.durable_lsn, durable_lsn);
         Counters::set(&counters.checkpoint_lsn, self.checkpoint_lsn);
         let to_wake: Sender<Command<T>> = commands.clone();
         let reader = Reader::new(direct_io, &parts.options);
-        let maintenance = Maintenance::new(
-            parts.layout.clone(),
-            direct_io,
-            parts.pool,
-            Arc::clone(&counters),
-            parts.job_receiver,
+        let reporter = Reporter {
             reports,
             // A full queue wakes the WAL thread as well.
-            move || drop(to_wake.try_send(Command::Wake)),
+            wake: Arc::new(move || drop(to_wake.try_send(Command::Wake))),
+        };
+        let maintenance = Maintenance::new(
+            parts.layout.clone(),
+            parts.pool,
+            &parts.context,
+            parts.job_receiver,
+            reporter.clone(),
         )
         .with_cache(reader.cache());
         let maintenance = spawn("wal-maintenance", &parts.layout.log, move || {
             maintenance.run()
+        })?;
+        let cold_store = ColdStore {
+            context: parts.context,
+            reporter,
+        };
+        let (rounds, round_receiver) = sync_channel(1);
+        let (store, known) = (cold_store.clone(), parts.known_cold);
+        let mover = spawn("wal-mover", &parts.layout.log, move || {
+            mover::run(&store.context, known, &round_receiver, &store.reporter)
         })?;
         let backlog: VecDeque<Job> = parts
             .unsealed
@@ -82,7 +105,7 @@ impl Recovered {
             .map(|full| Job::Seal(full.into_job()))
             .collect();
         let log = parts.layout.log.clone();
-        let appender = Appender {
+        let mut appender = Appender {
             state: LoopState::new(parts.options.frame_max, backlog),
             options: parts.options,
             layout: parts.layout,
@@ -90,7 +113,6 @@ impl Recovered {
             manifest: parts.manifest,
             active,
             next_lsn,
-            next_sorted: parts.next_sorted,
             spares: parts.spares.into(),
             counters: Arc::clone(&counters),
             commands: command_receiver,
@@ -98,6 +120,7 @@ impl Recovered {
             files: parts.files,
             jobs: parts.jobs,
             maintenance,
+            moves: Moves::new(rounds, mover, keep_bytes),
             sink,
         };
         appender.count_segments();
@@ -107,6 +130,7 @@ impl Recovered {
             counters,
             thread: Some(thread),
             direct_io,
+            cold_store,
         };
         Ok((writer, reader, index))
     }
@@ -123,7 +147,8 @@ pub(super) struct Parts {
     /// Segments without an index file, in order; the newest may become the active one again.
     pub(super) unsealed: Vec<Unsealed>,
     pub(super) next_number: u32,
-    pub(super) next_sorted: u32,
+    pub(super) context: Arc<ColdContext>,
+    pub(super) known_cold: Vec<(GroupUid, ColdFile)>,
     pub(super) files: Arc<OpenFiles>,
     pub(super) jobs: Jobs,
     pub(super) job_receiver: JobReceiver,
@@ -160,8 +185,12 @@ impl Parts {
             self.jobs.clone(),
         ));
         index.add_segment(Arc::clone(&segment));
-        self.manifest
-            .add_segment(Arc::clone(&segment), u64::MAX, false, 0);
+        self.manifest.add_segment(
+            Arc::clone(&segment),
+            u64::MAX,
+            false,
+            self.options.segment_bytes,
+        );
         Ok(Active {
             segment,
             file,

@@ -1,16 +1,24 @@
 //! The log's manifest of every group and every segment: the state that a checkpoint stores, and which segments still
 //! hold live entries. The WAL thread feeds it every record it writes, and recovery every record it finds.
 
+mod cold;
+pub(crate) mod rounds;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use chronik_fault::{Fault, Planted};
 use rustc_hash::FxHashMap;
 
 use crate::format::frame::{RecordHeader, record_bytes};
-use crate::format::index_file::{RANGE_BYTES, ROW_BYTES, RowRange};
+use crate::format::index_file::RowRange;
 use crate::format::segment::Segment;
-use crate::record::{GroupUid, Kind, Trim};
+use crate::limits::SORTED_BIT;
+use crate::mover::held::HeldFile;
+use crate::record::{GroupUid, Kind, Row, Trim};
+
+use self::cold::GroupCold;
 
 /// A group as of the newest record.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -41,8 +49,11 @@ impl GroupState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Span {
     pub(crate) segment: u32,
+    /// The row of `first_index` in the index file, once the segment is sealed.
+    pub(crate) first_row: u32,
     pub(crate) first_index: u64,
     pub(crate) last_index: u64,
+    pub(crate) next_offset: u64,
     /// Their size in the file; exact until the span is cut, then a proportional estimate.
     pub(crate) bytes: u64,
 }
@@ -54,10 +65,15 @@ impl Span {
 
     fn cut_to(&mut self, first_index: u64, last_index: u64) {
         let before = self.entries();
+        self.first_row += rows_between(self.first_index, first_index);
         self.first_index = first_index;
         self.last_index = last_index;
         self.bytes = share(self.bytes, self.entries(), before);
     }
+}
+
+fn rows_between(first_index: u64, index: u64) -> u32 {
+    u32::try_from(index - first_index).expect("a segment has fewer than 2^32 rows")
 }
 
 /// `bytes * part / whole` without overflow.
@@ -70,6 +86,8 @@ pub(crate) fn share(bytes: u64, part: u64, whole: u64) -> u64 {
 #[derive(Debug, Default)]
 struct LogState {
     state: GroupState,
+    cold: GroupCold,
+    /// The entries after the cold files.
     spans: VecDeque<Span>,
 }
 
@@ -79,29 +97,12 @@ pub(crate) struct SegmentUse {
     pub(crate) segment: Arc<Segment>,
     pub(crate) last_lsn: u64,
     pub(crate) sealed: bool,
-    /// Bytes the segment can hold or holds, to compare the live ones with.
-    pub(crate) written_bytes: u64,
-    live_spans: u64,
+    pub(crate) file_bytes: u64,
+    /// Its live entries are to be moved to cold files.
+    is_due: bool,
+    pub(crate) live_spans: u64,
     live_entries: u64,
     live_bytes: u64,
-}
-
-impl SegmentUse {
-    /// Size of a copy of its live entries, including their part of the index file.
-    fn copy_bytes(&self) -> u64 {
-        let index = self.live_spans * RANGE_BYTES as u64 + self.live_entries * ROW_BYTES as u64;
-        self.live_bytes + index
-    }
-}
-
-/// How large one defragmentation copy may be.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct CopyLimit {
-    pub(crate) sources: usize,
-    /// For the entries alone.
-    pub(crate) live_bytes: u64,
-    /// For the entries and their index file.
-    pub(crate) disk_bytes: u64,
 }
 
 /// Why a record cannot follow the ones before it.
@@ -120,15 +121,28 @@ const NUMBER_MAX: u64 = 1 << 62;
 pub(crate) struct Manifest {
     groups: FxHashMap<GroupUid, LogState>,
     segments: BTreeMap<u32, SegmentUse>,
+    /// Cold files that the checkpoint on disk may still list.
+    dropped: Vec<HeldFile>,
+    cold_totals: (u64, u64),
+    /// The owner may be waiting for entries to be moved.
+    has_wanted: bool,
+    planted: Planted,
 }
 
 impl Manifest {
+    pub(crate) fn new(planted: Planted) -> Self {
+        Self {
+            planted,
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn add_group(&mut self, uid: GroupUid, state: GroupState) {
         self.groups.insert(
             uid,
             LogState {
                 state,
-                spans: VecDeque::new(),
+                ..LogState::default()
             },
         );
     }
@@ -138,14 +152,16 @@ impl Manifest {
         segment: Arc<Segment>,
         last_lsn: u64,
         sealed: bool,
-        written_bytes: u64,
+        file_bytes: u64,
     ) {
         let number = segment.short_number();
         let added = SegmentUse {
             segment,
             last_lsn,
             sealed,
-            written_bytes,
+            file_bytes,
+            // Nothing writes sorted segments any more, so they are drained.
+            is_due: number & SORTED_BIT != 0,
             live_spans: 0,
             live_entries: 0,
             live_bytes: 0,
@@ -155,6 +171,25 @@ impl Manifest {
 
     pub(crate) fn segment_mut(&mut self, number: u32) -> Option<&mut SegmentUse> {
         self.segments.get_mut(&number)
+    }
+
+    /// Notes where the segment's spans are in its new index file.
+    pub(crate) fn set_sealed(&mut self, number: u32, ranges: &[RowRange]) {
+        for range in ranges {
+            let spans = self.groups.get_mut(&range.group);
+            let spans = spans
+                .into_iter()
+                .flat_map(|group| group.spans.iter_mut().rev());
+            for span in spans.take_while(|span| span.first_index >= range.first_index) {
+                if span.segment == number && span.last_index <= range.last_index() {
+                    span.first_row =
+                        range.first_row + rows_between(range.first_index, span.first_index);
+                }
+            }
+        }
+        if let Some(used) = self.segments.get_mut(&number) {
+            used.sealed = true;
+        }
     }
 
     pub(crate) fn segments(&self) -> impl Iterator<Item = &SegmentUse> {
@@ -171,6 +206,13 @@ impl Manifest {
 
     pub(crate) fn state(&self, uid: GroupUid) -> Option<&GroupState> {
         self.groups.get(&uid).map(|group| &group.state)
+    }
+
+    /// The last entry that is not in the WAL: the end of the cold files, or the trim point.
+    pub(crate) fn wal_start(&self, uid: GroupUid) -> Option<Trim> {
+        let group = self.groups.get(&uid)?;
+        let last = group.cold.files.last();
+        Some(last.map_or(group.state.trim, HeldFile::end))
     }
 
     pub(crate) fn states(&self) -> impl Iterator<Item = (GroupUid, &GroupState)> {
@@ -225,7 +267,10 @@ impl Manifest {
                 group.state.snapshot = Some(stored());
                 group.state.install_lsn = header.lsn;
                 group.state.restart(trim);
-                self.truncate_from(header.group, 0);
+                self.truncate_from(header.group, 0, 0);
+                if !self.planted.is(Fault::ColdSurvivesInstall) {
+                    self.reset_cold(header.group);
+                }
             }
             Kind::TrimPrefix => {
                 if trim.index > group.state.last_index {
@@ -237,10 +282,12 @@ impl Manifest {
                 if trim.index > group.state.trim.index {
                     group.state.trim = trim;
                     self.trim_through(header.group, trim.index);
+                    self.trim_cold(header.group);
                 }
             }
             Kind::GroupDestroy => {
-                self.truncate_from(header.group, 0);
+                self.truncate_from(header.group, 0, 0);
+                self.reset_cold(header.group);
                 self.groups.remove(&header.group);
             }
         }
@@ -248,45 +295,46 @@ impl Manifest {
     }
 
     fn append(&mut self, header: &RecordHeader, segment: u32) -> Result<(), SequenceError> {
-        let state = &mut self
-            .groups
-            .get_mut(&header.group)
-            .ok_or(SequenceError::UnknownGroup)?
-            .state;
-        if header.index > state.last_index + 1 || header.index <= state.trim.index {
+        let group = self.groups.get_mut(&header.group);
+        let group = group.ok_or(SequenceError::UnknownGroup)?;
+        let (moved_index, state) = (group.moved_index(), &mut group.state);
+        if header.index > state.last_index + 1 || header.index <= moved_index {
             return Err(SequenceError::Gap {
                 last_index: state.last_index,
-                trim_index: state.trim.index,
+                trim_index: moved_index,
             });
         }
         state.last_index = header.index;
         state.last_term = header.term;
         state.next_offset = header.base_offset + u64::from(header.record_count);
-        let bytes = record_bytes(header.len as usize) as u64;
-        self.add_entry(header.group, segment, header.index, bytes);
+        self.add_entry(header.group, segment, &header.row(segment, 0));
         Ok(())
     }
 
     /// Puts one live entry at the end of a group; it supersedes the same index and all
     /// above. Entries of unknown groups are dead already.
-    pub(crate) fn add_entry(&mut self, uid: GroupUid, segment: u32, index: u64, bytes: u64) {
-        self.truncate_from(uid, index);
+    pub(crate) fn add_entry(&mut self, uid: GroupUid, segment: u32, row: &Row) {
+        let (index, bytes) = (row.index, record_bytes(row.len as usize) as u64);
+        self.truncate_from(uid, index, row.base_offset);
         let Some(group) = self.groups.get_mut(&uid) else {
             return;
         };
         match group.spans.back_mut() {
             Some(last) if last.segment == segment && last.last_index + 1 == index => {
                 last.last_index = index;
+                last.next_offset = row.next_offset();
                 last.bytes += bytes;
                 if let Some(used) = self.segments.get_mut(&segment) {
                     used.live_entries += 1;
                     used.live_bytes += bytes;
                 }
             }
-            _ => self.add_span(
+            _ => self.push_span(
                 uid,
                 Span {
                     segment,
+                    first_row: 0,
+                    next_offset: row.next_offset(),
                     first_index: index,
                     last_index: index,
                     bytes,
@@ -297,8 +345,21 @@ impl Manifest {
 
     /// The same for entries that are contiguous in an index file. Their span is not merged, because adjacent spans may
     /// come from another part of the file.
-    pub(crate) fn add_span(&mut self, uid: GroupUid, span: Span) {
-        self.truncate_from(uid, span.first_index);
+    pub(crate) fn add_range(&mut self, segment: u32, range: &RowRange) {
+        self.truncate_from(range.group, range.first_index, range.first_offset);
+        let span = Span {
+            segment,
+            first_row: range.first_row,
+            first_index: range.first_index,
+            last_index: range.last_index(),
+            next_offset: range.next_offset,
+            // An upper bound is good enough here.
+            bytes: range.file_bytes(),
+        };
+        self.push_span(range.group, span);
+    }
+
+    fn push_span(&mut self, uid: GroupUid, span: Span) {
         let Some(group) = self.groups.get_mut(&uid) else {
             return;
         };
@@ -311,8 +372,8 @@ impl Manifest {
         group.spans.push_back(span);
     }
 
-    /// Marks all entries from `index` on as dead.
-    pub(crate) fn truncate_from(&mut self, uid: GroupUid, index: u64) {
+    /// Marks all entries from `index` on as dead; what is left ends at `next_offset`.
+    pub(crate) fn truncate_from(&mut self, uid: GroupUid, index: u64, next_offset: u64) {
         let Some(group) = self.groups.get_mut(&uid) else {
             return;
         };
@@ -323,6 +384,7 @@ impl Manifest {
             let before = *span;
             if span.first_index < index {
                 span.cut_to(span.first_index, index - 1);
+                span.next_offset = next_offset;
                 release(&mut self.segments, before, Some(*span));
                 return;
             }
@@ -331,7 +393,7 @@ impl Manifest {
         }
     }
 
-    /// Marks all entries up to `index` as dead.
+    /// Marks all entries of the WAL up to `index` as dead.
     pub(crate) fn trim_through(&mut self, uid: GroupUid, index: u64) {
         let Some(group) = self.groups.get_mut(&uid) else {
             return;
@@ -348,13 +410,22 @@ impl Manifest {
             }
             release(&mut self.segments, before, None);
             group.spans.pop_front();
+            if group.spans.len() < group.spans.capacity() / 4 {
+                group.spans.shrink_to(2 * group.spans.len());
+            }
         }
     }
 
-    /// The first entries that a group should have and no segment holds.
+    /// The first entries that a group should have and no file holds.
     pub(crate) fn missing_entries(&self) -> Option<(GroupUid, u64, u64)> {
         for (uid, group) in &self.groups {
             let mut next = group.state.trim.index + 1;
+            if let Some(first) = group.cold.files.first()
+                && first.file.first_index > next
+            {
+                return Some((*uid, next, first.file.first_index - 1));
+            }
+            next = group.moved_index() + 1;
             for span in &group.spans {
                 if span.first_index != next {
                     return Some((*uid, next, span.first_index.saturating_sub(1)));
@@ -378,96 +449,13 @@ impl Manifest {
             .collect()
     }
 
-    /// Sealed segments whose live share is below `live_percent`, oldest first, as long as their live entries stay
-    /// within `limit`.
-    pub(crate) fn sparse_segments(
-        &self,
-        live_percent: u64,
-        limit: CopyLimit,
-        is_readable: impl Fn(u32) -> bool,
-    ) -> Vec<u32> {
-        let mut left = limit;
-        let mut sparse = Vec::new();
-        for used in self.segments.values() {
-            let is_sparse = used.live_bytes * 100 < used.written_bytes * live_percent;
-            let wanted = used.sealed && used.live_spans > 0 && is_sparse;
-            let number = used.segment.short_number();
-            let fits = sparse.len() < limit.sources
-                && used.live_bytes <= left.live_bytes
-                && used.copy_bytes() <= left.disk_bytes;
-            if wanted && fits && is_readable(number) {
-                left.live_bytes -= used.live_bytes;
-                left.disk_bytes -= used.copy_bytes();
-                sparse.push(number);
-            }
-        }
-        sparse
-    }
-
-    /// The group's live spans that lie entirely within `first_index` to `last_index`, are in sealed segments that a
-    /// checkpoint of `lsn` covers, and fit into `capacity` bytes.
-    pub(crate) fn checkpointed_spans(
-        &self,
-        uid: GroupUid,
-        (first_index, last_index): (u64, u64),
-        lsn: u64,
-        capacity: u64,
-    ) -> Vec<Span> {
-        let Some(group) = self.groups.get(&uid) else {
-            return Vec::new();
+    /// Whether a checkpoint may free space, at once or through a round for sparse segments.
+    pub(crate) fn has_reclaimable(&self, moves_sparse: bool, is_disk_full: bool) -> bool {
+        let is_reclaimable = |used: &SegmentUse| {
+            let is_sparse = moves_sparse && !used.is_due && used.is_sparse(is_disk_full);
+            is_sparse || (used.sealed && used.live_spans == 0)
         };
-        let mut taken = 0;
-        let fits = |span: &&Span| {
-            let used = self.segments.get(&span.segment);
-            let is_covered = used.is_some_and(|used| used.sealed && used.last_lsn <= lsn);
-            // The first one came from a segment, so it fits into one.
-            let fits = taken == 0 || taken + span.bytes <= capacity;
-            taken += span.bytes;
-            is_covered && span.last_index <= last_index && fits
-        };
-        let spans = group.spans.iter();
-        let later = spans.skip_while(|span| span.first_index < first_index);
-        later.take_while(fits).copied().collect()
-    }
-
-    /// Live spans of these segments, by group and index.
-    pub(crate) fn live_spans(&self, segments: &[u32]) -> Vec<(GroupUid, Span)> {
-        let mut live: Vec<(GroupUid, Span)> = Vec::new();
-        for (uid, group) in &self.groups {
-            let inside = group
-                .spans
-                .iter()
-                .filter(|span| segments.contains(&span.segment));
-            live.extend(inside.map(|span| (*uid, *span)));
-        }
-        live.sort_by_key(|(uid, span)| (*uid, span.first_index));
-        live
-    }
-
-    /// Records that the entries of `ranges` are now in `target`; entries that died during the copy stay dead.
-    pub(crate) fn move_ranges(&mut self, target: u32, sources: &[u32], ranges: &[RowRange]) {
-        for range in ranges {
-            let Some(group) = self.groups.get_mut(&range.group) else {
-                continue;
-            };
-            for span in &mut group.spans {
-                let inside =
-                    span.first_index >= range.first_index && span.last_index <= range.last_index();
-                if inside && sources.contains(&span.segment) {
-                    release(&mut self.segments, *span, None);
-                    span.segment = target;
-                    if range.rewritten.is_some() {
-                        let rows = u64::from(range.rows);
-                        span.bytes = share(range.file_bytes(), span.entries(), rows);
-                    }
-                    if let Some(used) = self.segments.get_mut(&target) {
-                        used.live_spans += 1;
-                        used.live_entries += span.entries();
-                        used.live_bytes += span.bytes;
-                    }
-                }
-            }
-        }
+        !self.dropped.is_empty() || self.segments.values().any(is_reclaimable)
     }
 }
 
@@ -481,6 +469,3 @@ fn release(segments: &mut BTreeMap<u32, SegmentUse>, before: Span, after: Option
         segment.live_spans -= 1;
     }
 }
-
-#[cfg(test)]
-mod tests;

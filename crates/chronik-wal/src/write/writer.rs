@@ -12,8 +12,8 @@ use crate::error::{RejectReason, Rejected};
 use crate::format::frame::record_bytes;
 use crate::format::segment::bytes_to_hold;
 use crate::limits::SEGMENT_MAX_BYTES;
-use crate::maintenance::rewrite::RewriteRequest;
-use crate::record::{GroupUid, Task};
+use crate::mover::store::ColdStore;
+use crate::record::{GroupUid, MovePolicy, Task};
 use crate::stats::{Counters, Stats};
 use crate::write::appender::Command;
 
@@ -25,6 +25,7 @@ pub struct Writer<T> {
     /// `None` once the log is closed.
     pub(crate) thread: Option<JoinHandle<()>>,
     pub(crate) direct_io: bool,
+    pub(crate) cold_store: ColdStore,
 }
 
 impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
@@ -56,22 +57,48 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
     }
 
     /// Requests a checkpoint of everything submitted so far. `states` are the callers' blobs, as of this call, of the
-    /// groups that changed since the last one.
+    /// groups that changed since the last one. A group without an entry in `policies` keeps its last one.
     pub fn checkpoint(
         &self,
         states: Vec<(GroupUid, Bytes)>,
+        policies: Vec<(GroupUid, MovePolicy)>,
     ) -> Result<(), Rejected<Vec<(GroupUid, Bytes)>>> {
-        self.send(Command::Checkpoint(states))
-            .map_err(|(reason, command)| match command {
-                Command::Checkpoint(returned) => Rejected { reason, returned },
+        self.send(Command::Checkpoint(states, policies)).map_err(
+            |(reason, command)| match command {
+                Command::Checkpoint(returned, _) => Rejected { reason, returned },
                 _ => unreachable!("a rejected command is the one that was sent"),
-            })
+            },
+        )
     }
 
-    /// Requests a rewrite of entries at the next checkpoint; [`crate::WalEvent::Rewritten`] reports how far it got.
-    pub fn rewrite(&self, request: RewriteRequest) -> Result<(), RejectReason> {
-        self.send(Command::Rewrite(request))
+    /// Lets entries move to cold files. After the next checkpoint, older programs cannot open the log, and it starts with
+    /// cold files enabled.
+    pub fn enable_cold_files(&self) {
+        if self.counters.enable_cold_files() {
+            self.counters.set_wants_checkpoint(true);
+        }
+    }
+
+    pub fn has_cold_files_enabled(&self) -> bool {
+        self.counters.has_cold_files_enabled()
+    }
+
+    /// Has each group's entries through an index moved to cold files now; they must be committed and submitted. One call
+    /// rolls the active segment at most once. [`crate::WalEvent::Cold`] reports the progress.
+    pub fn move_to_cold(&self, groups: Vec<(GroupUid, u64)>) -> Result<(), RejectReason> {
+        self.send(Command::Move(groups))
             .map_err(|(reason, _)| reason)
+    }
+
+    /// Returns the handle for compaction, repair and scrubbing.
+    pub fn cold_store(&self) -> ColdStore {
+        self.cold_store.clone()
+    }
+
+    /// The bytes per second that producers should be slowed to, while the WAL holds twice its bound and the mover is
+    /// working that off.
+    pub fn rate_limit(&self) -> Option<u64> {
+        self.counters.rate_limit()
     }
 
     fn send(&self, command: Command<T>) -> Result<(), (RejectReason, Command<T>)> {
@@ -99,7 +126,7 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
         }
     }
 
-    /// Whether a checkpoint may free space although no group has changed since the last one.
+    /// Whether a checkpoint may free space, or the mover needs newer commit indexes, although no group has changed since the last one.
     pub fn wants_checkpoint(&self) -> bool {
         self.counters.wants_checkpoint()
     }

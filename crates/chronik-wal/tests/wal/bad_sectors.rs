@@ -67,7 +67,7 @@ fn write_log(dir: &Path) -> Files {
             log.append(GROUPS.map(of).into());
         }
         if index == COVERED {
-            log.wait(|log| log.index.sealed(1).count() == 4);
+            log.wait(|log| log.writer.stats().segments_sealed == 4);
             log.checkpoint(vec![]);
         }
     }
@@ -96,8 +96,9 @@ fn start(dir: &Path) -> Result<[Vec<(GroupUid, u64)>; 2], OpenError> {
     let recovered = chronik_wal::open(options(dir), &mut Terms)?;
     assert_eq!(recovered.groups[0].hard_state, Some(Bytes::from("vote")));
     let lost = recovered.lost.iter();
-    let reported = lost
-        .flat_map(|lost| (lost.damage.index..=lost.last_index).map(|index| (lost.group, index)));
+    let reported = lost.flat_map(|lost| {
+        (lost.damage.index..=lost.damage.last_index).map(|index| (lost.group, index))
+    });
     let mut reported: Vec<_> = reported.collect();
     reported.sort_unstable();
     let (writer, reader, index) = recovered.start::<(), _>(|_| ())?;

@@ -1,6 +1,5 @@
-//! Tests the basic data paths: append, read, reopen, seal, checkpoint, recycle, move.
+//! Tests the basic data paths: append, read, reopen, seal, checkpoint, recycle.
 
-use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -339,47 +338,6 @@ fn a_segment_stays_while_a_plan_holds_it() {
 }
 
 #[test]
-fn live_rows_of_sparse_segments_are_moved() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let options = tiny_options(dir.path());
-    let mut log = Log::open(&options).expect("an empty directory");
-    log.append(vec![create(1), create(2)]);
-    for index in 1..=40 {
-        let busy = entry(1, index, 1, index - 1, vec![1; 6000]);
-        log.append(vec![
-            busy,
-            entry(2, index, 1, index - 1, format!("idle {index}")),
-        ]);
-    }
-    log.append(vec![trim(
-        1,
-        Trim {
-            index: 40,
-            term: 1,
-            offset: 40,
-        },
-    )]);
-    log.wait(|log| log.writer.stats().segments_unsealed == 1);
-    log.checkpoint(vec![]);
-    log.wait(|log| log.moved == 1);
-    assert_eq!(log.read_all(2).len(), 40);
-    log.checkpoint(vec![]);
-    log.wait(|log| log.recycled >= 3);
-    let expected: Vec<_> = (1..=40).map(|index| format!("idle {index}")).collect();
-    assert_eq!(bodies(&log.read_all(2)), expected);
-    log.close();
-    let mut log = Log::open(&options).expect("what was written");
-    assert_eq!(bodies(&log.read_all(2)), expected);
-    log.append(vec![entry(2, 30, 2, 29, "new")]);
-    log.close();
-    let log = Log::open(&options).expect("what was written");
-    let mut expected = expected[..29].to_vec();
-    expected.push("new".to_owned());
-    assert_eq!(bodies(&log.read_all(2)), expected);
-    log.close();
-}
-
-#[test]
 fn long_tasks_are_split_and_long_records_are_not() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let options = tiny_options(dir.path());
@@ -470,49 +428,6 @@ fn an_installed_snapshot_discards_earlier_entries() {
             }
         );
     }
-    log.close();
-}
-
-#[test]
-fn moved_rows_can_be_moved_again_after_a_restart() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let options = tiny_options(dir.path());
-    let mut log = Log::open(&options).expect("an empty directory");
-    log.append((1..=3).map(create).collect());
-    for index in 1..=40 {
-        let of = |group, body: Vec<u8>| entry(group, index, 1, index - 1, body);
-        let idle = format!("idle {index}").into_bytes();
-        log.append(vec![of(1, vec![1; 6000]), of(2, idle), of(3, vec![3; 400])]);
-    }
-    let whole = |group| {
-        trim(
-            group,
-            Trim {
-                index: 40,
-                term: 1,
-                offset: 40,
-            },
-        )
-    };
-    log.append(vec![whole(1)]);
-    log.wait(|log| log.writer.stats().segments_unsealed == 1);
-    log.checkpoint(vec![]);
-    log.wait(|log| log.moved == 1);
-    log.close();
-
-    // Now row ranges of several sources are next to each other in one sorted segment.
-    let mut log = Log::open(&options).expect("what was written");
-    log.append(vec![whole(3)]);
-    log.checkpoint(vec![]);
-    log.wait(|log| log.moved == 1);
-    log.checkpoint(vec![]);
-    log.wait(|log| log.recycled >= 3);
-    log.expect_alive();
-    let expected: Vec<_> = (1..=40).map(|index| format!("idle {index}")).collect();
-    assert_eq!(bodies(&log.read_all(2)), expected);
-    log.close();
-    let log = Log::open(&options).expect("what was written");
-    assert_eq!(bodies(&log.read_all(2)), expected);
     log.close();
 }
 
@@ -643,43 +558,5 @@ fn superseding_entries_may_be_recycled_before_the_superseded_ones() {
     let extent = log.index.extent(1).expect("it is there");
     assert_eq!((extent.first_index, extent.last_index), (17, 16));
     assert_eq!(log.read_all(2).len(), 3);
-    log.close();
-}
-
-#[test]
-fn a_damaged_segment_stays_and_does_not_stop_the_log() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let options = tiny_options(dir.path());
-    let mut log = Log::open(&options).expect("an empty directory");
-    log.append((1..=2).map(create).collect());
-    log.append(vec![entry(2, 1, 1, 0, "idle")]);
-    let row = log.index.row(2, 1).expect("it is unsealed");
-    for index in 1..=12 {
-        log.append(vec![entry(1, index, 1, index - 1, vec![1; 6000])]);
-    }
-    log.append(vec![trim(
-        1,
-        Trim {
-            index: 12,
-            term: 1,
-            offset: 12,
-        },
-    )]);
-    log.wait(|log| log.writer.stats().segments_unsealed == 1);
-    let path = dir.path().join(format!("wal/{:010}.seg", row.segment));
-    let file = std::fs::OpenOptions::new()
-        .write(true)
-        .open(path)
-        .expect("the segment");
-    file.write_all_at(b"rot", row.position.into())
-        .expect("it can be written");
-    // It would be copied with each checkpoint.
-    for _ in 0..3 {
-        log.checkpoint(vec![]);
-        log.wait(|log| !log.damaged.is_empty());
-        log.append(vec![entry(2, 2, 1, 1, "goes on")]);
-    }
-    assert_eq!(log.damaged.len(), 1, "{:?}", log.damaged);
-    log.expect_alive();
     log.close();
 }

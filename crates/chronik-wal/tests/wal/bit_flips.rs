@@ -5,26 +5,15 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use chronik_wal::{
-    From, GroupUid, IoMode, Options, Record, Rewrite, RewriteRequest, Rewritten, Row,
-};
+use chronik_wal::{From, GroupUid, IoMode, Options, Record};
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use crate::support::{Log, Seen, create, entry, tiny_options};
+use crate::support::{Log, Seen, create, entry, files_below, tiny_options};
 
 const GROUPS: [GroupUid; 2] = [1, 2];
 const ENTRIES: u64 = 60;
 const ROW_BYTES: u64 = 44;
-
-#[derive(Debug)]
-struct KeepAll;
-
-impl Rewrite for KeepAll {
-    fn rewrite(&self, _: &Row, _: &[u8]) -> Rewritten {
-        Rewritten::Unchanged
-    }
-}
 
 fn options(dir: &Path) -> Options {
     Options {
@@ -40,7 +29,7 @@ fn body(group: GroupUid, index: u64) -> Vec<u8> {
     format!("{group}:{index:04} ").repeat(180).into_bytes()
 }
 
-/// A log with sealed segments, a sorted one, an active one and a checkpoint.
+/// A log with sealed segments, a cold file, an active one and a checkpoint.
 fn filled_log(dir: &Path) -> Log {
     let mut log = Log::open(&options(dir)).expect("an empty directory");
     log.append(GROUPS.map(create).into());
@@ -53,35 +42,24 @@ fn filled_log(dir: &Path) -> Log {
         });
         log.append(entries.collect());
     }
-    let rolls = log.writer.stats().rolls;
-    log.wait(|log| log.index.sealed(1).count() as u64 == rolls);
-    assert!(rewrite(&mut log, 2).is_some());
+    log.wait(|log| log.writer.stats().segments_unsealed == 1);
+    log.writer.enable_cold_files();
+    log.move_to_cold(2, ENTRIES / 3);
+    log.checkpoint(vec![]);
     log
 }
 
-/// Copies the first sealed entries of a group into a sorted segment; returns the last index copied.
-fn rewrite(log: &mut Log, group: GroupUid) -> Option<u64> {
-    let request = RewriteRequest {
-        group,
-        first_index: 0,
-        last_index: ENTRIES,
-        rewrite: Arc::new(KeepAll),
-    };
-    let before = log.rewritten.len();
-    log.writer.rewrite(request).expect("the queue is not full");
-    // It begins with the first checkpoint that finds no defragmentation running.
-    while log.rewritten.len() == before {
-        log.checkpoint(vec![]);
-    }
-    log.rewritten[before]
+/// The last entry of group 1 in the first segment.
+fn last_in_first_segment(log: &Log) -> u64 {
+    let entries = log.read_all(1).into_iter();
+    entries.take_while(|entry| entry.row.segment == 1).count() as u64
 }
 
-/// Segments, index files and the checkpoint.
+/// Segments, index files, cold files and the checkpoint.
 fn files_of(dir: &Path) -> Vec<PathBuf> {
-    let entries = ["wal", "wal/sorted"]
+    let paths = files_below(dir)
         .into_iter()
-        .flat_map(|directory| fs::read_dir(dir.join(directory)).expect("a directory of the log"));
-    let paths = entries.map(|entry| entry.expect("an entry").path());
+        .filter(|path| !path.ends_with("ballast"));
     let is_final = |path: &PathBuf| {
         path.extension()
             .is_none_or(|end| end == "seg" || end == "idx")
@@ -152,12 +130,7 @@ fn a_flipped_bit_in_an_index_row_that_cannot_be_rebuilt_costs_that_entry_only() 
     flip(&path.with_extension("seg"), 4096 * 8);
     // The rows of group 1 follow the header and two row ranges.
     let rows_start = 64 + 2 * 80;
-    let rows = log
-        .index
-        .sealed(1)
-        .next()
-        .expect("a sealed segment")
-        .last_index;
+    let rows = last_in_first_segment(&log);
     for row in 0..rows {
         for byte in (row % 4..ROW_BYTES).step_by(4) {
             let bit = (rows_start + row * ROW_BYTES + byte) * 8 + row % 8;
@@ -170,30 +143,10 @@ fn a_flipped_bit_in_an_index_row_that_cannot_be_rebuilt_costs_that_entry_only() 
 }
 
 #[test]
-fn a_rewrite_does_not_copy_a_damaged_payload() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut log = filled_log(dir.path());
-    let row = log.read_all(1)[4].row;
-    let path = dir.path().join(format!("wal/{:010}.seg", row.segment));
-    flip(&path, (u64::from(row.position) + 1000) * 8);
-    assert_eq!(rewrite(&mut log, 1), None);
-    assert_eq!(log.damaged.len(), 1);
-    assert_eq!(unreadable_entries(&log, 1), [5]);
-    assert_eq!(unreadable_entries(&log, 2), []);
-    log.expect_alive();
-    log.close();
-}
-
-#[test]
 fn a_truncated_segment_serves_its_remaining_entries() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let log = filled_log(dir.path());
-    let last = log
-        .index
-        .sealed(1)
-        .next()
-        .expect("a sealed segment")
-        .last_index;
+    let last = last_in_first_segment(&log);
     let row = log.read(1, From::Index(last), 1)[0].row;
     let path = dir.path().join(format!("wal/{:010}.seg", row.segment));
     let file = fs::File::options().write(true).open(path);
@@ -296,11 +249,10 @@ proptest! {
             flip(path, bit.index(usize::try_from(bits).expect("a small file")) as u64);
         }
         let unreadable = GROUPS.map(|group| unreadable_entries(&log, group));
-        // Half of the cases keep a damaged checkpoint, which a rewrite would replace.
+        // Half of the cases keep a damaged checkpoint, which a round would replace.
         if flips.len() % 2 == 0 {
-            for group in GROUPS {
-                rewrite(&mut log, group);
-            }
+            log.writer.move_to_cold(vec![(1, ENTRIES), (2, ENTRIES)]).expect("the queue is not full");
+            log.wait(|log| GROUPS.iter().all(|group| log.index.cold_index(*group) == ENTRIES || log.damaged.iter().any(|(damaged, _)| damaged == group)));
             prop_assert_eq!(GROUPS.map(|group| unreadable_entries(&log, group)), unreadable);
         }
         log.expect_alive();

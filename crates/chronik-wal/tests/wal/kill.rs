@@ -5,11 +5,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use bytes::Bytes;
-use chronik_wal::{Index, Retention, Trim};
+use chronik_wal::{Index, Options, Retention, Rewritten, Stage, StageHook, Trim};
 
-use crate::support::{Log, create, entry, tiny_options, trim};
+use crate::support::{Log, entry, open_cold, tiny_options, trim};
 
 const DIRECTORY: &str = "CHRONIK_WAL_TEST_DIRECTORY";
+const STAGE: &str = "CHRONIK_WAL_TEST_STAGE";
 const GROUPS: u64 = 3;
 const ROUNDS: usize = 12;
 
@@ -24,12 +25,17 @@ fn child_appends_until_it_is_killed() {
     let Ok(dir) = std::env::var(DIRECTORY) else {
         return;
     };
-    let mut log = Log::open(&tiny_options(Path::new(&dir))).expect("what the last child left");
-    for group in 1..=GROUPS {
-        if !log.groups.contains_key(&group) {
-            log.append(vec![create(group)]);
-        }
-    }
+    let stage = std::env::var(STAGE).unwrap_or_default();
+    let options = Options {
+        keep_bytes: 256 << 10,
+        on_stage: StageHook::new(move |reached| {
+            if reached.name() == stage {
+                std::process::exit(0);
+            }
+        }),
+        ..tiny_options(Path::new(&dir))
+    };
+    let mut log = open_cold(&options, &[1, 2, 3]);
     let mut out = std::io::stdout().lock();
     for round in 0_u64.. {
         let records = (1..=GROUPS).map(|group| {
@@ -40,6 +46,15 @@ fn child_appends_until_it_is_killed() {
         log.expect_alive();
         let next = next_index(&log.index, 1) - 1;
         writeln!(out, "durable {next}").expect("the parent listens");
+        (1..=GROUPS).for_each(|group| log.commit(group, next));
+        if round % 20 == 19
+            && let Ok(mut replacement) = log.writer.cold_store().replace(3, 0..=u64::MAX)
+        {
+            let copied = replacement.copy_through(next / 2, &mut |_, _| Rewritten::Unchanged);
+            copied
+                .and_then(|()| replacement.commit(None))
+                .expect("the group is unchanged");
+        }
         // The first group keeps little, so that segments become sparse and are moved.
         if round % 7 == 6 {
             let keep = Retention {
@@ -58,10 +73,7 @@ fn child_appends_until_it_is_killed() {
             if let Some(point) = log.index.offset_to_keep(2, slow) {
                 log.append(vec![trim(2, point)]);
             }
-            // A full queue is no reason to stop: the next round asks again.
-            let _ = log
-                .writer
-                .checkpoint(vec![(1, Bytes::from(format!("state {next}")))]);
+            log.request_checkpoint(vec![(1, Bytes::from(format!("state {next}")))]);
         }
     }
 }
@@ -84,14 +96,24 @@ fn nothing_acknowledged_is_lost_by_a_kill() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut acknowledged = 0;
     for round in 0..ROUNDS {
-        acknowledged = acknowledged.max(run_child_and_kill(dir.path(), 5 + round * round * 4));
+        acknowledged = acknowledged.max(run_child(dir.path(), 5 + round * round * 4, ""));
         verify(dir.path(), acknowledged);
     }
     assert!(acknowledged > ROUNDS as u64 * 5);
 }
 
-/// Lets a child acknowledge `lines` appends, kills it, and returns the last index it printed.
-fn run_child_and_kill(dir: &Path, lines: usize) -> u64 {
+#[test]
+fn nothing_acknowledged_is_lost_at_any_stage_of_a_round() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut acknowledged = 0;
+    for stage in Stage::ALL.iter().chain(Stage::ALL.iter().rev()) {
+        acknowledged = acknowledged.max(run_child(dir.path(), 10_000, stage.name()));
+        verify(dir.path(), acknowledged);
+    }
+}
+
+/// Runs a child until it exits at `stage`, or kills it after `lines` appends. Returns the last index it printed.
+fn run_child(dir: &Path, lines: usize, stage: &str) -> u64 {
     let this = std::env::current_exe().expect("a test has a program");
     let mut child = Command::new(this)
         .args([
@@ -101,6 +123,7 @@ fn run_child_and_kill(dir: &Path, lines: usize) -> u64 {
             "--test-threads=1",
         ])
         .env(DIRECTORY, dir)
+        .env(STAGE, stage)
         .stdout(Stdio::piped())
         .spawn()
         .expect("the test can start itself");
@@ -120,8 +143,9 @@ fn run_child_and_kill(dir: &Path, lines: usize) -> u64 {
             killed = true;
         }
     }
-    child.wait().expect("it ended");
-    assert!(killed, "the child ended by itself after {seen} appends");
+    let status = child.wait().expect("it ended");
+    assert_eq!(killed, stage.is_empty(), "{stage:?} after {seen} appends");
+    assert!(killed || status.success());
     last
 }
 

@@ -3,11 +3,13 @@
 mod bad_sectors;
 mod basics;
 mod bit_flips;
+mod cold;
 mod damage;
 mod density;
+mod full_disk;
 mod kill;
 mod model;
-mod rewrite;
+mod repair;
 mod scale;
 mod settings;
 mod support;

@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use bytes::Bytes;
-use chronik_wal::{From, Kind, Options, Record, Trim};
+use chronik_wal::{From, Kind, Options, Record, ReplaceError, Rewritten, Trim};
 use proptest::prelude::*;
 use tempfile::TempDir;
 
@@ -45,6 +45,18 @@ enum Step {
     Checkpoint {
         with_states: bool,
     },
+    /// Commits a share of the entries. A move is either awaited, or overlaps the next steps.
+    Commit {
+        group: usize,
+        share: u8,
+        awaits_move: Option<bool>,
+    },
+    /// Erases every `nth` entry in a share of the cold files' entries, and shortens the one before it.
+    Compact {
+        group: usize,
+        share: u8,
+        nth: u64,
+    },
     WaitForSeals,
     Reopen,
     /// Continues with a copy of the files, as a killed process would leave them.
@@ -62,6 +74,9 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         4 => (group.clone(), any::<u8>()).prop_map(|(group, share)| Step::Trim { group, share }),
         1 => (group.clone(), 0..20_u64).prop_map(|(group, distance)| Step::Install { group, distance }),
         1 => group.clone().prop_map(|group| Step::Destroy { group }),
+        6 => (group.clone(), any::<(u8, Option<bool>)>())
+            .prop_map(|(group, (share, awaits_move))| Step::Commit { group, share, awaits_move }),
+        3 => (group.clone(), any::<u8>(), 1..5_u64).prop_map(|(group, share, nth)| Step::Compact { group, share, nth }),
         2 => group.prop_map(|group| Step::Vote { group }),
         3 => any::<bool>().prop_map(|with_states| Step::Checkpoint { with_states }),
         2 => Just(Step::WaitForSeals),
@@ -74,12 +89,14 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 #[derive(Debug, Clone, Default, PartialEq)]
 struct ModelGroup {
     trim: Trim,
-    /// Term and body of the entries after the trim point; each spans one offset.
+    /// Term and body of the entries after the trim point; each spans one offset. Erased ones have no body.
     entries: Vec<(u64, Bytes)>,
     vote: Option<Bytes>,
     snapshot: Option<Bytes>,
     state: Option<Bytes>,
     term: u64,
+    committed: u64,
+    clean_offset: u64,
 }
 
 impl ModelGroup {
@@ -99,20 +116,21 @@ struct Harness {
     /// `None` only while the log is being reopened.
     log: Option<Log>,
     groups: BTreeMap<u64, ModelGroup>,
-    next_uid: u64,
     written: u64,
 }
 
 impl Harness {
     fn new(dir: TempDir) -> Self {
-        let options = tiny_options(dir.path());
+        let options = Options {
+            keep_bytes: 192 << 10,
+            ..tiny_options(dir.path())
+        };
         let log = Some(Log::open(&options).expect("an empty directory"));
         Self {
             dir,
             options,
             log,
             groups: BTreeMap::new(),
-            next_uid: 1,
             written: 0,
         }
     }
@@ -144,8 +162,9 @@ impl Harness {
     fn step(&mut self, step: &Step) {
         match *step {
             Step::Create => {
-                let uid = self.next_uid;
-                self.next_uid += 1;
+                let uid = (1..)
+                    .find(|uid| !self.groups.contains_key(uid))
+                    .expect("one is free");
                 self.groups.insert(uid, ModelGroup::default());
                 self.log().append(vec![create(uid)]);
             }
@@ -178,6 +197,12 @@ impl Harness {
                 self.groups.get_mut(&uid).expect("picked").vote = Some(vote);
             }
             Step::Checkpoint { with_states } => self.checkpoint(with_states),
+            Step::Commit {
+                group,
+                share,
+                awaits_move,
+            } => self.commit(group, share, awaits_move),
+            Step::Compact { group, share, nth } => self.compact(group, share, nth),
             Step::WaitForSeals => self
                 .log()
                 .wait(|log| log.writer.stats().segments_unsealed <= 1),
@@ -189,10 +214,74 @@ impl Harness {
         }
     }
 
-    /// The maintenance thread may be busy with anything while the files are copied.
+    fn commit(&mut self, group: usize, share: u8, awaits_move: Option<bool>) {
+        let Some(uid) = self.pick(group) else { return };
+        let model = self.groups.get_mut(&uid).expect("picked");
+        let index =
+            model.trim.index + (model.entries.len() as u64 * u64::from(share)).div_ceil(255);
+        model.committed = model.committed.max(index);
+        let (index, log) = (model.committed, self.log());
+        log.writer.enable_cold_files();
+        log.commit(uid, index);
+        log.policies
+            .get_mut(&uid)
+            .expect("it was just set")
+            .file_bytes = Some(0);
+        match awaits_move {
+            Some(true) => log.move_to_cold(uid, index),
+            Some(false) => log
+                .writer
+                .move_to_cold(vec![(uid, index)])
+                .expect("the queue is not full"),
+            None => {}
+        }
+    }
+
+    fn compact(&mut self, group: usize, share: u8, nth: u64) {
+        let Some(uid) = self.pick(group) else { return };
+        let log = self.log.as_mut().expect("it is open");
+        let mut replacement = match log.writer.cold_store().replace(uid, 0..=u64::MAX) {
+            Err(ReplaceError::Gone | ReplaceError::Disabled) => return,
+            begun => begun.expect("no other is running"),
+        };
+        let model = self.groups.get_mut(&uid).expect("picked");
+        let first = replacement.next_index();
+        assert_eq!(first, model.trim.index + 1);
+        let last = first + (replacement.last_index() - first) * u64::from(share) / 255;
+        let copied = replacement.copy_through(last, &mut |row, stored| {
+            let body = &mut model.entries[usize::try_from(row.index - first).expect("small")].1;
+            assert_eq!(stored, body);
+            match row.index % nth {
+                0 => {
+                    body.clear();
+                    Rewritten::Erased
+                }
+                1 => {
+                    body.truncate(body.len().div_ceil(2));
+                    Rewritten::Replaced {
+                        bytes: body.clone(),
+                        max_ts: 0,
+                    }
+                }
+                _ => Rewritten::Unchanged,
+            }
+        });
+        copied.expect("nothing is damaged");
+        model.clean_offset = model.offset_of(last + 1);
+        replacement
+            .commit(Some(model.clean_offset))
+            .expect("the group is unchanged");
+        let before = log.replaced;
+        log.wait(|log| log.replaced > before);
+        self.compare();
+    }
+
+    /// The maintenance thread and the mover may be busy with anything but a roll or a checkpoint while the files are copied.
     fn crash(&mut self) {
+        self.log().append(vec![]);
+        self.log().wait(|log| !log.has_running_checkpoint());
         let copy = tempfile::tempdir().expect("a temporary directory");
-        copy_files(&self.options.dir.join("wal"), &copy.path().join("wal"));
+        copy_files(&self.options.dir, copy.path());
         self.close();
         self.options.dir = copy.path().to_owned();
         self.dir = copy;
@@ -217,7 +306,7 @@ impl Harness {
         let first = model
             .next_index()
             .saturating_sub(back)
-            .max(model.trim.index + 1);
+            .max(model.trim.index.max(model.committed) + 1);
         model.term += u64::from(back > 0);
         model
             .entries
@@ -276,7 +365,7 @@ impl Harness {
             vote: model.vote.take(),
             state: model.state.take(),
             term: model.term + 1,
-            entries: Vec::new(),
+            ..ModelGroup::default()
         };
         self.log().append(vec![record]);
     }
@@ -304,16 +393,23 @@ impl Harness {
             for ((nth, (term, body)), stored) in model.entries.iter().enumerate().zip(&entries) {
                 let index = model.trim.index + 1 + nth as u64;
                 let row = stored.row;
-                assert_eq!(
-                    (row.index, row.term, row.base_offset),
-                    (index, *term, model.offset_of(index))
-                );
+                assert_eq!((row.index, row.term), (index, *term));
+                assert!(body.is_empty() || row.base_offset == model.offset_of(index));
                 assert_eq!(stored.bytes, body);
+                // A read from any offset finds the next remaining entry, however small its limit.
+                let found = log.read(*uid, From::Offset(model.offset_of(index)), 1);
+                let next = entries[nth..].iter().find(|entry| !entry.bytes.is_empty());
+                assert_eq!(
+                    found.first().map(|entry| entry.row),
+                    next.map(|entry| entry.row)
+                );
             }
-            if let Some(last) = entries.last() {
-                let found = log.read(*uid, From::Offset(last.row.base_offset), 1);
-                assert_eq!(found[0].row, last.row);
-            }
+            assert!(log.index.cold_index(*uid) <= model.committed.max(model.trim.index));
+            // It may be forgotten with the files that it is about.
+            assert!(
+                model.clean_offset <= model.trim.offset
+                    || log.index.clean_offset(*uid) == model.clean_offset
+            );
             let extent = log.index.extent(*uid).expect("a known group");
             assert_eq!(
                 (extent.first_index, extent.last_index),
@@ -348,12 +444,11 @@ impl Harness {
 
 fn copy_files(source: &Path, target: &Path) {
     fs::create_dir_all(target).expect("the target can be created");
-    let entries = fs::read_dir(source).expect("the source is there");
+    // An empty directory of cold files may be gone by now.
+    let entries = fs::read_dir(source).into_iter().flatten();
     let mut paths: Vec<_> = entries
         .map(|entry| entry.expect("it can be read").path())
         .collect();
-    // Copy index files before their segments: a sorted segment is deleted in the opposite order, and the source never
-    // has one without its index file.
     paths.sort();
     for path in paths {
         let copy = target.join(path.file_name().expect("entries have names"));

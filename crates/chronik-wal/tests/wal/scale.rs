@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use chronik_wal::{From, Kind, Options, Record};
 
-use crate::support::{Log, create, entry, recover, tiny_options};
+use crate::support::{Log, bytes_below, create, entry, open_cold, recover, tiny_options};
 
 const GROUPS: u64 = 10_000;
 
@@ -77,6 +77,74 @@ fn a_group_that_fills_its_segments_is_read_once() {
     }
     let (read, wanted) = (read_bytes() - before, offset * ENTRY_BYTES as u64);
     assert!(read < wanted + wanted / 10, "{read} bytes for {wanted}");
+    log.close();
+}
+
+#[test]
+fn a_window_of_many_groups_writes_little() {
+    fill_window(125, 8 << 20, 8);
+}
+
+#[test]
+#[ignore = "full: it writes 4 GiB"]
+fn a_window_of_4000_groups_writes_little() {
+    fill_window(4000, 256 << 20, 8);
+}
+
+/// Stores several windows' worth of 16 KiB batches, with the proportions of 4,000 groups in a window of 256 MiB.
+fn fill_window(groups: u64, keep_bytes: u64, windows: u64) {
+    const BATCH_BYTES: u64 = 16_500;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let segment_bytes = keep_bytes / 32;
+    let options = Options {
+        segment_bytes,
+        keep_bytes,
+        frame_max: 128 << 10,
+        ..tiny_options(dir.path())
+    };
+    let uids = Vec::from_iter(1..=groups);
+    let mut log = open_cold(&options, &uids);
+    log.checkpoint(
+        uids.iter()
+            .map(|uid| (*uid, Bytes::from(vec![1; 340])))
+            .collect(),
+    );
+    let body = Bytes::from(vec![7; BATCH_BYTES as usize]);
+    let entries = windows * keep_bytes / groups / BATCH_BYTES;
+    for index in 1..=entries {
+        for some in uids.chunks(28) {
+            log.append(
+                some.iter()
+                    .map(|uid| entry(*uid, index, 1, index - 1, body.clone()))
+                    .collect(),
+            );
+            some.iter().for_each(|uid| log.commit(*uid, index));
+            log.tick_until(|log| log.writer.rate_limit().is_none());
+        }
+    }
+    log.tick_until(|log| log.writer.stats().wal_bytes <= keep_bytes);
+    let (stats, stored) = (log.writer.stats(), entries * groups * BATCH_BYTES);
+    // A segment that is not a recycled one may be written with zeros first.
+    let zeros = 3 * keep_bytes;
+    let written = stats.frame_bytes + zeros + stats.moved_bytes + 2 * stats.checkpoint_bytes;
+    assert!(
+        written * 10 <= stored * 25,
+        "{written} for {stored}: {stats:#?}"
+    );
+    assert!(stats.cold_files <= groups && stats.spans <= keep_bytes / BATCH_BYTES);
+    assert!(bytes_below(&dir.path().join("cold")) * 10 <= stored * 12);
+    log.close();
+
+    let log = Log::open(&options).expect("nothing is damaged");
+    let (before, mut offset) = (read_bytes(), 0);
+    while offset < log.index.cold_index(1) {
+        offset += log.read(1, From::Offset(offset), 64 << 10).len() as u64;
+    }
+    let (read, served) = (read_bytes() - before, offset * BATCH_BYTES);
+    assert!(
+        served > 0 && read * 10 <= served * 15,
+        "{read} for {served}"
+    );
     log.close();
 }
 

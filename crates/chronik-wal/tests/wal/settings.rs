@@ -91,7 +91,7 @@ fn reading_many_segments_keeps_few_files_open() {
     let mut log = Log::open(&options).expect("an empty directory");
     log.append(vec![create(1)]);
     let last = append(&mut log, 40, 40_000);
-    log.wait(|log| log.index.sealed(1).count() == 39);
+    log.wait(|log| log.index.row(1, 39).is_none());
     assert_holds(&log, 1, last);
     // The writer has the active segment open.
     assert_eq!(open_log_files(dir.path()), options.open_files + 1);

@@ -1,14 +1,14 @@
 //! Test support: a log owner that behaves like a shard, and a temporary directory.
 
 use std::collections::{BTreeMap, HashSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, sync_channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_wal::{
-    From, GroupUid, Index, IoMode, Kind, OpenError, Options, Reader, Record, Recovered,
-    RecoveredGroup, Row, StoredEntry, Task, Trim, Visitor, WalEvent, Writer,
+    Damage, From, GroupUid, Index, IoMode, Kind, MovePolicy, OpenError, Options, Reader, Record,
+    Recovered, RecoveredGroup, Row, StoredEntry, Task, Trim, Visitor, WalEvent, Writer,
 };
 
 pub(crate) const NODE: [u8; 16] = *b"a node for tests";
@@ -100,10 +100,11 @@ pub(crate) struct Log {
     next_token: u64,
     pub(crate) checkpoints: u64,
     pub(crate) recycled: u64,
-    pub(crate) moved: u64,
-    /// Progress of each rewrite, in order.
-    pub(crate) rewritten: Vec<Option<u64>>,
-    pub(crate) damaged: Vec<String>,
+    requested_checkpoints: u64,
+    /// Passed with every checkpoint.
+    pub(crate) policies: BTreeMap<GroupUid, MovePolicy>,
+    pub(crate) replaced: u64,
+    pub(crate) damaged: Vec<(GroupUid, Damage)>,
     pub(crate) failed: Option<String>,
 }
 
@@ -145,8 +146,9 @@ impl Log {
             next_token: 0,
             checkpoints: 0,
             recycled: 0,
-            moved: 0,
-            rewritten: Vec::new(),
+            requested_checkpoints: 0,
+            policies: BTreeMap::new(),
+            replaced: 0,
             damaged: Vec::new(),
             failed: None,
         })
@@ -163,16 +165,23 @@ impl Log {
                 }
             }
             WalEvent::Segment(change) => {
-                match &change {
-                    chronik_wal::SegmentChange::Recycled { .. } => self.recycled += 1,
-                    chronik_wal::SegmentChange::Moved { .. } => self.moved += 1,
-                    _ => {}
-                }
+                self.recycled += u64::from(matches!(
+                    change,
+                    chronik_wal::SegmentChange::Recycled { .. }
+                ));
                 self.index.apply(change);
             }
             WalEvent::Checkpointed { .. } => self.checkpoints += 1,
-            WalEvent::Rewritten { last_index, .. } => self.rewritten.push(last_index),
-            WalEvent::Damaged { damage, .. } => self.damaged.push(damage.to_string()),
+            // Tests without cold files choose their checkpoints themselves.
+            WalEvent::CheckpointDue if self.writer.has_cold_files_enabled() => {
+                self.request_checkpoint(vec![])
+            }
+            WalEvent::CheckpointDue | WalEvent::MoveFailed(_) => {}
+            WalEvent::Cold(changes) => changes
+                .into_iter()
+                .for_each(|change| self.index.apply_cold(change)),
+            WalEvent::Replaced { .. } => self.replaced += 1,
+            WalEvent::Damaged { group, damage } => self.damaged.push((group, damage)),
             WalEvent::Failed(error) => self.failed = Some(error.to_string()),
         }
     }
@@ -186,6 +195,34 @@ impl Log {
                 .expect("the log reports an event");
             self.handle_event(event);
         }
+    }
+
+    /// The same for a state that no event announces. Meanwhile it takes the checkpoints of an owner's timer.
+    pub(crate) fn tick_until(&mut self, enough: impl Fn(&Self) -> bool) {
+        let deadline = Instant::now() + MAX_WAIT;
+        while !enough(self) {
+            assert!(Instant::now() < deadline, "{:#?}", self.writer.stats());
+            self.expect_alive();
+            match self.events.recv_timeout(Duration::from_millis(5)) {
+                Ok(event) => self.handle_event(event),
+                Err(_) if self.writer.wants_checkpoint() && !self.has_running_checkpoint() => {
+                    self.request_checkpoint(vec![])
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    pub(crate) fn commit(&mut self, group: GroupUid, index: u64) {
+        self.policies.entry(group).or_default().committed = index;
+    }
+
+    /// Moves a group's entries through `index` to cold files.
+    pub(crate) fn move_to_cold(&mut self, group: GroupUid, index: u64) {
+        self.writer
+            .move_to_cold(vec![(group, index)])
+            .expect("the queue is not full");
+        self.wait(|log| log.index.cold_index(group) >= index);
     }
 
     /// Asserts that the log has not failed, which most tests do not expect.
@@ -214,6 +251,10 @@ impl Log {
             .cloned()
             .collect();
         for record in &others {
+            // A checkpoint that follows must not report the commit index of the old log.
+            if matches!(record.kind, Kind::SnapshotInstall | Kind::GroupDestroy) {
+                self.policies.remove(&record.group);
+            }
             if record.kind == Kind::GroupCreate {
                 self.index.reset(record.group, trim_of(record));
             }
@@ -231,11 +272,21 @@ impl Log {
     }
 
     pub(crate) fn checkpoint(&mut self, states: Vec<(GroupUid, Bytes)>) {
-        let before = self.checkpoints;
+        self.request_checkpoint(states);
+        self.wait(|log| !log.has_running_checkpoint());
+    }
+
+    /// A full disk may merge checkpoints, and this then stays true.
+    pub(crate) fn has_running_checkpoint(&self) -> bool {
+        self.checkpoints < self.requested_checkpoints
+    }
+
+    pub(crate) fn request_checkpoint(&mut self, states: Vec<(GroupUid, Bytes)>) {
+        self.requested_checkpoints += 1;
+        let policies = self.policies.clone().into_iter().collect();
         self.writer
-            .checkpoint(states)
+            .checkpoint(states, policies)
             .expect("the queue is not full");
-        self.wait(|log| log.checkpoints > before || log.failed.is_some());
     }
 
     pub(crate) fn read(&self, group: GroupUid, from: From, max_bytes: usize) -> Vec<StoredEntry> {
@@ -263,4 +314,72 @@ pub(crate) fn trim_of(record: &Record) -> Trim {
         term: record.term,
         offset: record.base_offset,
     }
+}
+
+/// All files below a directory, in order.
+pub(crate) fn files_below(directory: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let paths = entries.flat_map(|entry| match entry.path() {
+        path if path.is_dir() => files_below(&path),
+        path => vec![path],
+    });
+    let mut paths = Vec::from_iter(paths);
+    paths.sort();
+    paths
+}
+
+pub(crate) fn bytes_below(directory: &Path) -> u64 {
+    let files = files_below(directory).into_iter();
+    files
+        .flat_map(std::fs::metadata)
+        .map(|file| file.len())
+        .sum()
+}
+
+/// The body that [`fill`] gives an entry.
+pub(crate) fn filled_body(group: GroupUid, index: u64) -> Vec<u8> {
+    format!("{group:04}:{index:010} ").repeat(240).into_bytes()
+}
+
+/// Appends committed entries of 3,840 bytes to each group, with their indexes as timestamps.
+pub(crate) fn fill(log: &mut Log, groups: &[GroupUid], entries: u64) {
+    for _ in 0..entries {
+        let next = |group: &GroupUid| {
+            let index = log.index.extent(*group).expect("it was created").last_index + 1;
+            Record {
+                max_ts: index.cast_signed(),
+                ..entry(*group, index, 1, index - 1, filled_body(*group, index))
+            }
+        };
+        let records = Vec::from_iter(groups.iter().map(next));
+        log.append(records.clone());
+        for record in records {
+            log.commit(record.group, record.index);
+        }
+    }
+}
+
+/// Asserts that the group has exactly these entries of [`fill`].
+pub(crate) fn assert_filled(log: &Log, group: GroupUid, indexes: std::ops::RangeInclusive<u64>) {
+    for from in [From::Index(0), From::Offset(0)] {
+        let entries = log.read(group, from, usize::MAX);
+        let found = Vec::from_iter(entries.iter().map(|entry| entry.row.index));
+        assert_eq!(found, Vec::from_iter(indexes.clone()), "group {group}");
+        assert!(
+            entries
+                .iter()
+                .all(|entry| entry.bytes == filled_body(group, entry.row.index))
+        );
+    }
+}
+
+/// Opens a log with cold files, and creates the groups that it lacks.
+pub(crate) fn open_cold(options: &Options, groups: &[GroupUid]) -> Log {
+    let mut log = Log::open(options).expect("nothing is damaged");
+    log.writer.enable_cold_files();
+    let new = groups
+        .iter()
+        .filter(|group| !log.groups.contains_key(group));
+    log.append(new.copied().map(create).collect());
+    log
 }

@@ -70,7 +70,8 @@ proptest! {
         let files = OpenFiles::new(1).into();
         let segment = Segment::new(5, 9, dir.path().join("5.seg"), files, Jobs::new().0);
         std::fs::write(segment.rows_path(), sealed.encode(5, 9, 70, 77)).expect("it can be written");
-        let directory = segment.read_directory(0).expect("it is whole");
+        let file = File::open(segment.rows_path()).expect("it was written");
+ let directory = Directory::read(&file).ok().flatten().expect("it is whole");
         prop_assert_eq!((directory.number, directory.salt), (5, 9));
         prop_assert_eq!((directory.first_lsn, directory.last_lsn), (70, 77));
         prop_assert_eq!(directory.ranges.len(), expected.len());

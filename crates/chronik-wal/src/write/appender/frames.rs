@@ -21,6 +21,8 @@ use crate::write::manifest::SequenceError;
 struct WalFrame<T> {
     filled: usize,
     records: u32,
+    /// A record in it may end the life of older entries.
+    has_deletion: bool,
     done: Vec<Durable<T>>,
 }
 
@@ -39,6 +41,9 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             self.publish_free_space();
             self.counters
                 .unqueue_bytes(frame.filled - FRAME_HEADER_BYTES);
+        }
+        if frame.has_deletion {
+            self.check_reclaimable();
         }
         if !frame.done.is_empty() {
             (self.sink)(WalEvent::Durable(frame.done));
@@ -59,6 +64,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         let mut frame = WalFrame {
             filled: FRAME_HEADER_BYTES,
             records: 0,
+            has_deletion: false,
             done: Vec::new(),
         };
         while let Some(Work::Task(mut pending)) = self.state.work.pop_front() {
@@ -125,6 +131,10 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         let out = &mut self.state.buffer.bytes_mut()[frame.filled..];
         frame.filled += write_record(&header, segment.salt(), &record.head, &record.body, out);
         frame.records += 1;
+        frame.has_deletion |= matches!(
+            record.kind,
+            Kind::TrimPrefix | Kind::SnapshotInstall | Kind::GroupDestroy
+        );
         match record.kind {
             Kind::Entry => {
                 let row = header.row(number, position);

@@ -1,10 +1,12 @@
 //! The WAL thread: one loop that turns everything queued into a frame, writes it, fsyncs it and notifies the owner. One
 //! write is in flight at a time, so only the newest frame can be torn.
 
+mod checkpoints;
 mod frames;
+mod moves;
 mod segments;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,21 +25,22 @@ use crate::format::segment::{Layout, Segment};
 use crate::io::AlignedBuffer;
 use crate::limits::{DISK_FULL_RETRY_MS, LINGER_PAUSE_FRAMES, PENDING_BYTES, TINY_FRAME_BYTES};
 use crate::maintenance::jobs::Jobs;
-use crate::maintenance::rewrite::RewriteRequest;
 use crate::maintenance::{Job, Report};
 use crate::options::Options;
 use crate::read::open_files::OpenFiles;
-use crate::record::{GroupUid, Record, Row, Task};
+use crate::record::{GroupUid, MovePolicy, Record, Row, Task};
 use crate::stats::Counters;
 use crate::write::manifest::Manifest;
 
+use self::checkpoints::Checkpoints;
+pub(crate) use self::moves::Moves;
 pub(crate) use self::segments::activate_segment;
 
 pub(crate) enum Command<T> {
     Submit(Vec<Task<T>>),
-    Checkpoint(Vec<(GroupUid, Bytes)>),
-    Rewrite(RewriteRequest),
-    /// The maintenance thread has a report.
+    Checkpoint(Vec<(GroupUid, Bytes)>, Vec<(GroupUid, MovePolicy)>),
+    Move(Vec<(GroupUid, u64)>),
+    /// Another thread has a report.
     Wake,
     Close,
 }
@@ -66,7 +69,8 @@ struct PendingTask<T> {
 
 enum Work<T> {
     Task(PendingTask<T>),
-    Checkpoint(Vec<(GroupUid, Bytes)>),
+    Checkpoint(Vec<(GroupUid, Bytes)>, Vec<(GroupUid, MovePolicy)>),
+    Move(Vec<(GroupUid, u64)>),
 }
 
 /// The WAL thread's state; [`Appender::run`] is its thread.
@@ -77,7 +81,6 @@ pub(crate) struct Appender<T, S> {
     pub(crate) manifest: Manifest,
     pub(crate) active: Active,
     pub(crate) next_lsn: u64,
-    pub(crate) next_sorted: u32,
     pub(crate) spares: VecDeque<PathBuf>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) commands: Inbox<Command<T>>,
@@ -85,6 +88,7 @@ pub(crate) struct Appender<T, S> {
     pub(crate) files: Arc<OpenFiles>,
     pub(crate) jobs: Jobs,
     pub(crate) maintenance: JoinHandle<()>,
+    pub(crate) moves: Moves,
     pub(crate) sink: S,
     pub(crate) state: LoopState<T>,
 }
@@ -97,13 +101,7 @@ pub(crate) struct LoopState<T> {
     /// Jobs that did not fit into the maintenance thread's queue.
     backlog: VecDeque<Job>,
     closing: bool,
-    copy_running: bool,
-    /// Segments that could not be copied: their live entries stay in place.
-    unreadable: BTreeSet<u32>,
-    /// Queued rewrites; each starts at the next checkpoint at which no copy is running.
-    rewrites: VecDeque<RewriteRequest>,
-    /// The group whose rewrite is in progress.
-    rewriting: Option<GroupUid>,
+    checkpoints: Checkpoints,
     last_frame_bytes: usize,
     linger_pause: u32,
 }
@@ -116,18 +114,15 @@ impl<T> LoopState<T> {
             work_bytes: 0,
             backlog,
             closing: false,
-            copy_running: false,
-            unreadable: BTreeSet::new(),
-            rewrites: VecDeque::new(),
-            rewriting: None,
+            checkpoints: Checkpoints::default(),
             last_frame_bytes: usize::MAX,
             linger_pause: 0,
         }
     }
 }
 
-/// A panic in this thread must not leave a process that looks alive.
-struct AbortOnPanic;
+/// A panic in a thread of the log must not leave a process that looks alive.
+pub(crate) struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {
@@ -145,6 +140,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             (self.sink)(WalEvent::Failed(error));
             // If the queue is full the maintenance thread ends with the process.
             self.jobs.try_send(Job::Stop);
+            self.counters.close();
             return;
         }
         self.stop_maintenance();
@@ -155,11 +151,16 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             // The order matters: the report that a wake-up announces is already queued when the wake-up is received.
             self.drain_commands();
             self.handle_reports()?;
+            self.run_timers();
             self.dispatch_jobs();
             match self.state.work.front() {
                 None if self.state.closing => return Ok(()),
                 None => self.wait_for_command(),
-                Some(Work::Checkpoint(_)) => self.checkpoint(),
+                Some(Work::Checkpoint(..) | Work::Move(_)) => match self.state.work.pop_front() {
+                    Some(Work::Checkpoint(states, policies)) => self.checkpoint(states, policies),
+                    Some(Work::Move(groups)) => self.move_to_cold(groups)?,
+                    _ => unreachable!("it was the first"),
+                },
                 Some(Work::Task(_)) => {
                     self.linger();
                     if !self.write_frame()? && !self.wait_for_space()? {
@@ -177,9 +178,31 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             self.state.closing = true;
             return;
         }
-        match self.commands.recv() {
+        let timers = [
+            self.moves.retry_at,
+            self.moves.idle_at,
+            self.state.checkpoints.request_at,
+        ];
+        let received = match timers.into_iter().flatten().min() {
+            Some(at) => (self.commands).recv_timeout(at.saturating_duration_since(Instant::now())),
+            None => self.commands.recv().map_err(RecvTimeoutError::from),
+        };
+        match received {
             Ok(command) => self.accept(command),
-            Err(_) => self.state.closing = true,
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => self.state.closing = true,
+        }
+    }
+
+    fn run_timers(&mut self) {
+        let expires =
+            |timer: &mut Option<Instant>| timer.take_if(|at| *at <= Instant::now()).is_some();
+        if expires(&mut self.state.checkpoints.request_at) {
+            self.request_checkpoint();
+        }
+        if expires(&mut self.moves.retry_at) | expires(&mut self.moves.idle_at) {
+            self.start_round();
+            self.count_segments();
         }
     }
 
@@ -212,13 +235,15 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                     self.state.work.push_back(Work::Task(pending));
                 }
             }
-            Command::Checkpoint(states) => {
+            Command::Checkpoint(states, policies) => {
                 self.counters.dequeued();
-                self.state.work.push_back(Work::Checkpoint(states));
+                self.state
+                    .work
+                    .push_back(Work::Checkpoint(states, policies));
             }
-            Command::Rewrite(request) => {
+            Command::Move(groups) => {
                 self.counters.dequeued();
-                self.state.rewrites.push_back(request);
+                self.state.work.push_back(Work::Move(groups));
             }
             Command::Wake => {}
             Command::Close => self.state.closing = true,
@@ -269,10 +294,11 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         Ok(true)
     }
 
-    /// Lets the maintenance thread finish its jobs, and forwards its reports.
+    /// Lets the mover abandon its round and the maintenance thread finish its jobs, and forwards their reports.
     fn stop_maintenance(mut self) {
+        self.moves.rounds = None;
         self.state.backlog.push_back(Job::Stop);
-        while !self.maintenance.is_finished() {
+        while !self.maintenance.is_finished() || !self.moves.thread.is_finished() {
             self.dispatch_jobs();
             if let Ok(report) = self.reports.recv_timeout(Duration::from_millis(10)) {
                 self.handle_final_report(report);

@@ -1,0 +1,207 @@
+//! Reads and verifies live entries of one sealed segment in the order of the file, for the mover and the scrubber.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+use crate::error::{Damage, ReadError};
+use crate::format::frame::RECORD_HEADER_BYTES;
+use crate::format::segment::Segment;
+use crate::io::{AlignedBuffer, blocks_up, usize_of};
+use crate::limits::{BLOCK_BYTES, LIVE_CHUNK_ROWS, LIVE_READ_BYTES, LIVE_SPARSE_RATIO};
+use crate::record::{GroupUid, Row};
+use crate::write::manifest::Span;
+
+/// Spans of one sealed segment.
+#[derive(Debug)]
+pub(crate) struct Source {
+    pub(crate) segment: Arc<Segment>,
+    pub(crate) file_bytes: u64,
+    pub(crate) spans: Vec<(GroupUid, Span)>,
+}
+
+/// Merges the spans of a [`Source`] by position. A span ends at its first run of damaged entries.
+#[derive(Debug)]
+pub(crate) struct LiveEntries {
+    cursors: Vec<SpanCursor>,
+    /// The position of each unfinished cursor's next record, and the cursor's number.
+    next: BinaryHeap<Reverse<(u32, usize)>>,
+    records: Records,
+}
+
+impl LiveEntries {
+    pub(crate) fn new(source: Source, direct: bool) -> Self {
+        let bytes: u64 = source.spans.iter().map(|(_, span)| span.bytes).sum();
+        let is_sparse = bytes * LIVE_SPARSE_RATIO < source.file_bytes;
+        let cursors = source.spans.into_iter().map(|(group, span)| SpanCursor {
+            group,
+            span,
+            unread_index: span.first_index,
+            rows: VecDeque::new(),
+            next_offset: 0,
+            damage: None,
+        });
+        let cursors = Vec::from_iter(cursors);
+        Self {
+            next: (0..cursors.len()).map(|nth| Reverse((0, nth))).collect(),
+            cursors,
+            records: Records {
+                segment: source.segment,
+                direct,
+                read_ahead: if is_sparse { 0 } else { LIVE_READ_BYTES },
+                buffer: AlignedBuffer::new(2 * LIVE_READ_BYTES),
+                start: 0,
+                filled: 0,
+                read_bytes: 0,
+            },
+        }
+    }
+
+    pub(crate) fn read_bytes(&self) -> u64 {
+        self.records.read_bytes
+    }
+
+    /// Passes at most one intact entry to `visit_entry`. Returns `false` at the end, and an error only if the process
+    /// lacks resources.
+    pub(crate) fn step(
+        &mut self,
+        visit_entry: impl FnOnce(GroupUid, &Row, &[u8]),
+    ) -> Result<bool, ReadError> {
+        let Some(Reverse((_, nth))) = self.next.pop() else {
+            return Ok(false);
+        };
+        let cursor = &mut self.cursors[nth];
+        match cursor.rows.pop_front() {
+            None => cursor.read_rows(&self.records.segment)?,
+            Some(Err(damage)) => cursor.add_damage(*damage),
+            Some(Ok(row)) => match (self.records.read(cursor.group, &row), &mut cursor.damage) {
+                (Err(ReadError::Damaged(damage)), _) => cursor.add_damage(damage.of_row(&row)),
+                (Err(error), _) => return Err(error),
+                (Ok(_), Some(damage)) => {
+                    damage.next_offset = damage.next_offset.min(row.base_offset);
+                    return Ok(true);
+                }
+                (Ok(stored), None) => {
+                    cursor.next_offset = row.next_offset();
+                    visit_entry(cursor.group, &row, stored);
+                }
+            },
+        }
+        match cursor.rows.front() {
+            Some(Ok(row)) => self.next.push(Reverse((row.position, nth))),
+            None if cursor.unread_index > cursor.span.last_index => {}
+            _ => self.next.push(Reverse((0, nth))),
+        }
+        Ok(true)
+    }
+
+    /// Takes the damage that was found; call it at the end.
+    pub(crate) fn take_damage(&mut self) -> Vec<(GroupUid, Damage)> {
+        let cursors = self.cursors.iter_mut();
+        let found = cursors.filter_map(|cursor| Some((cursor.group, *cursor.damage.take()?)));
+        found.collect()
+    }
+}
+
+#[derive(Debug)]
+struct SpanCursor {
+    group: GroupUid,
+    span: Span,
+    /// The first entry whose row has not been read.
+    unread_index: u64,
+    rows: VecDeque<Result<Row, Box<Damage>>>,
+    /// Where the last intact entry ended.
+    next_offset: u64,
+    damage: Option<Box<Damage>>,
+}
+
+impl SpanCursor {
+    fn read_rows(&mut self, segment: &Segment) -> Result<(), ReadError> {
+        let first_index = self.unread_index;
+        let count = LIVE_CHUNK_ROWS.min(self.span.last_index + 1 - first_index);
+        self.unread_index += count;
+        let first_row = u64::from(self.span.first_row) + (first_index - self.span.first_index);
+        match segment.read_rows(first_row, first_index, usize_of(count)) {
+            Ok(rows) => {
+                for row in rows {
+                    self.rows.push_back(match row {
+                        Ok(row) => Ok(row),
+                        Err(error) => Err(Box::new(error.into_damage()?)),
+                    });
+                }
+            }
+            Err(error) => self.rows.push_back(Err(Box::new(Damage {
+                last_index: self.unread_index - 1,
+                ..error.into_damage()?
+            }))),
+        }
+        Ok(())
+    }
+
+    fn add_damage(&mut self, mut damage: Damage) {
+        damage.first_offset = damage.first_offset.max(self.next_offset);
+        damage.next_offset = damage.next_offset.min(self.span.next_offset);
+        match &mut self.damage {
+            Some(run) => {
+                (run.last_index, run.next_offset) = (damage.last_index, damage.next_offset)
+            }
+            None => self.damage = Some(Box::new(damage)),
+        }
+    }
+}
+
+/// The part of the segment file that was read last.
+#[derive(Debug)]
+struct Records {
+    segment: Arc<Segment>,
+    direct: bool,
+    read_ahead: usize,
+    buffer: AlignedBuffer,
+    start: u64,
+    filled: usize,
+    read_bytes: u64,
+}
+
+impl Records {
+    /// Returns the stored bytes of a verified entry, so that damage never gets a new checksum.
+    fn read(&mut self, group: GroupUid, row: &Row) -> Result<&[u8], ReadError> {
+        if row.is_erased() {
+            return Ok(&[]);
+        }
+        let start = u64::from(row.position);
+        let len = RECORD_HEADER_BYTES + row.len as usize;
+        if start < self.start || usize_of(start - self.start) + len > self.filled {
+            // A bad sector may belong to a later entry.
+            let read = self.fill(start, len, self.read_ahead);
+            read.or_else(|_| self.fill(start, len, 0))
+                .map_err(|error| {
+                    let path = self.segment.path().to_owned();
+                    self.segment.read_error(path, row.index, start, error)
+                })?;
+        }
+        let record = &self.buffer.bytes()[usize_of(start - self.start)..][..len];
+        self.segment.verify_entry(group, row, record)?;
+        Ok(&record[RECORD_HEADER_BYTES..])
+    }
+
+    fn fill(&mut self, start: u64, len: usize, read_ahead: usize) -> io::Result<()> {
+        (self.start, self.filled) = (start - start % BLOCK_BYTES as u64, 0);
+        let needed = usize_of(start - self.start) + len;
+        let wanted = blocks_up(needed) + read_ahead;
+        self.buffer.grow(wanted);
+        let file = self.segment.window_file(self.direct)?;
+        while self.filled < needed {
+            let out = &mut self.buffer.bytes_mut()[self.filled..wanted];
+            match file.read_at(out, self.start + self.filled as u64) {
+                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok(read) => self.filled += read,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.read_bytes += self.filled as u64;
+        Ok(())
+    }
+}

@@ -1,0 +1,161 @@
+//! Cuts consecutive entries of one group into cold files, for a round or a replacement.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use chronik_fault::Fault;
+
+use crate::cold::{ColdFile, ColdWriter, Gap};
+use crate::error::WalError;
+use crate::io::{open_write, sync_directory};
+use crate::limits::COLD_FILE_MIN_BYTES;
+use crate::maintenance::failed;
+use crate::mover::held::{ColdContext, HeldFile};
+use crate::record::{GroupUid, MovePolicy, Row};
+
+/// Dropping it deletes the files that it created.
+#[derive(Debug)]
+pub(crate) struct Output {
+    context: Arc<ColdContext>,
+    group: GroupUid,
+    policy: MovePolicy,
+    open: Option<(ColdWriter, HeldFile)>,
+    written: Written,
+    is_empty: bool,
+}
+
+/// Complete files, in the order of the log.
+#[derive(Debug, Default)]
+pub(crate) struct Written {
+    /// The first file as it was before, if it has grown.
+    pub(crate) resumed: Option<HeldFile>,
+    pub(crate) files: Vec<HeldFile>,
+}
+
+impl Output {
+    /// Entries go to the end of the open file `resumed`, or to a new file.
+    pub(crate) fn new(
+        context: &Arc<ColdContext>,
+        group: GroupUid,
+        policy: MovePolicy,
+        resumed: Option<HeldFile>,
+    ) -> Self {
+        let open = resumed.clone().map(|held| {
+            let writer = ColdWriter::resume(&context.directory, group, held.file);
+            (writer, held)
+        });
+        Self {
+            context: Arc::clone(context),
+            group,
+            policy,
+            open,
+            written: Written {
+                resumed,
+                files: Vec::new(),
+            },
+            is_empty: true,
+        }
+    }
+
+    pub(crate) fn push(&mut self, row: &Row, stored: &[u8]) -> Result<(), WalError> {
+        let writer = self.writer_for(row.index, row.max_ts);
+        let pushed = writer.and_then(|writer| writer.push(row, stored));
+        pushed.map_err(|source| self.write_error(source))
+    }
+
+    pub(crate) fn push_gap(&mut self, gap: Gap) -> Result<(), WalError> {
+        let writer = self.writer_for(gap.first_index, i64::MIN);
+        let pushed = writer.and_then(|writer| writer.push_gap(gap));
+        pushed.map_err(|source| self.write_error(source))
+    }
+
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        let open = self.open.as_ref();
+        open.map_or(0, |(writer, _)| writer.buffered_bytes())
+    }
+
+    pub(crate) fn flush(&mut self) -> Result<(), WalError> {
+        let flushed = self.open.as_mut().map(|(writer, _)| writer.flush());
+        let flushed = flushed.unwrap_or(Ok(()));
+        flushed.map_err(|source| self.write_error(source))
+    }
+
+    /// Writes the rest, without an fsync. The last file stays open unless `close`.
+    pub(crate) fn finish(mut self, close: bool) -> Result<Written, WalError> {
+        if self.is_empty {
+            return Ok(Written::default());
+        }
+        let ended = self.end_file(close);
+        ended.map_err(|source| self.write_error(source))?;
+        Ok(self.written)
+    }
+
+    fn writer_for(&mut self, index: u64, max_ts: i64) -> io::Result<&mut ColdWriter> {
+        self.is_empty = false;
+        if let Some((writer, _)) = &self.open
+            && (writer.is_full() || ends_before(&writer.file(), max_ts, self.policy))
+        {
+            self.end_file(true)?;
+        }
+        if self.open.is_none() {
+            let generation = self.context.next_generation.fetch_add(1, Ordering::Relaxed);
+            let writer =
+                ColdWriter::create(&self.context.directory, self.group, index, generation)?;
+            let held = HeldFile::new(&self.context, self.group, writer.file());
+            self.open = Some((writer, held));
+        }
+        Ok(&mut self.open.as_mut().expect("it was just opened").0)
+    }
+
+    fn end_file(&mut self, close: bool) -> io::Result<()> {
+        if let Some((writer, mut held)) = self.open.take() {
+            held.file = writer.finish(close)?;
+            self.written.files.push(held);
+        }
+        Ok(())
+    }
+
+    fn write_error(&self, source: io::Error) -> WalError {
+        let directory = self.context.directory.directory(self.group);
+        failed("write a file in", &directory, source)
+    }
+}
+
+/// Whether the policy puts an entry with this timestamp into the next file.
+fn ends_before(file: &ColdFile, max_ts: i64, policy: MovePolicy) -> bool {
+    let is_large = |bytes: u64| file.bytes >= bytes.max(COLD_FILE_MIN_BYTES);
+    let is_old = |span| file.first_ts >= 0 && max_ts > file.first_ts.saturating_add_unsigned(span);
+    policy.file_bytes.is_some_and(is_large) || policy.file_span_ms.is_some_and(is_old)
+}
+
+impl Written {
+    /// What the files have gained on disk.
+    pub(crate) fn bytes(&self) -> u64 {
+        let len = |held: &HeldFile| held.file.len;
+        self.files.iter().map(len).sum::<u64>() - self.resumed.as_ref().map_or(0, len)
+    }
+
+    /// Makes the files and their names durable, once [`sync_root`] has done so for the group's directory.
+    pub(crate) fn sync(&self, context: &ColdContext) -> Result<(), WalError> {
+        if context.planted.is(Fault::ColdRecordedBeforeSync) {
+            return Ok(());
+        }
+        for path in self.files.iter().map(HeldFile::path) {
+            let synced = open_write(&path, false).and_then(|file| file.sync_data());
+            synced.map_err(|source| failed("sync", &path, source))?;
+        }
+        if self.files.len() > usize::from(self.resumed.is_some()) {
+            let mut directory = self.files[0].path();
+            directory.pop();
+            sync_directory(&directory).map_err(|source| failed("sync", &directory, source))?;
+        }
+        Ok(())
+    }
+}
+
+/// Makes the directories of all groups durable.
+pub(crate) fn sync_root(context: &ColdContext) -> Result<(), WalError> {
+    let synced = context.directory.sync_root();
+    synced.map_err(|source| failed("sync", context.directory.root(), source))
+}

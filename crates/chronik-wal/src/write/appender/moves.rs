@@ -1,0 +1,330 @@
+//! The WAL thread's side of cold files: it starts rounds, accepts their results and those of replacements, and sizes
+//! the space that is kept for them. It never waits for the mover.
+
+use std::sync::mpsc::SyncSender;
+use std::thread::JoinHandle;
+use std::time::Instant;
+
+use chronik_fault::Fault;
+
+use super::Appender;
+use crate::error::{ReplaceError, WalError};
+use crate::event::WalEvent;
+use crate::io::{free_bytes, usize_of};
+use crate::limits::{
+    BALLAST_MAX_SEGMENTS, BLOCK_BYTES, IDLE_AFTER, MOVE_BYTES_PER_S, MOVE_RETRY,
+    RATE_LIMIT_MIN_BYTES_PER_S,
+};
+use crate::maintenance::Job;
+use crate::maintenance::pool::SURPLUS;
+use crate::mover::store::{LeaseRequest, Request, Wanted};
+use crate::mover::{Moved, Round};
+use crate::options::Stage;
+use crate::record::GroupUid;
+use crate::stats::Counters;
+use crate::write::manifest::rounds::{self, Space, Window};
+
+/// The WAL thread's knowledge of the mover.
+#[derive(Debug)]
+pub(crate) struct Moves {
+    /// `None` once the log is closing.
+    pub(super) rounds: Option<SyncSender<Round>>,
+    pub(super) thread: JoinHandle<()>,
+    keep_bytes: u64,
+    /// No file is created before the mover has seen all that exist.
+    is_swept: bool,
+    /// The space that the running round may take; 0 if there is none.
+    pub(super) running_bytes: u64,
+    /// The same for the last round, until its segments are released.
+    unreleased_bytes: u64,
+    bytes_per_s: u64,
+    /// Whether the WAL has reached its bound, so that it needs the segments of a round again.
+    has_filled_window: bool,
+    /// The segment that was rolled for a move. One round takes it together with the older ones, once it is sealed.
+    pub(super) awaited_seal: Option<u32>,
+    pub(super) retry_at: Option<Instant>,
+    /// When the log counts as idle, unless it rolls before; `None` if it does.
+    pub(super) idle_at: Option<Instant>,
+    waiting: Vec<LeaseRequest>,
+}
+
+impl Moves {
+    pub(crate) fn new(rounds: SyncSender<Round>, thread: JoinHandle<()>, keep_bytes: u64) -> Self {
+        Self {
+            rounds: Some(rounds),
+            thread,
+            keep_bytes,
+            is_swept: false,
+            running_bytes: 0,
+            unreleased_bytes: 0,
+            bytes_per_s: MOVE_BYTES_PER_S,
+            has_filled_window: false,
+            awaited_seal: None,
+            retry_at: None,
+            idle_at: None,
+            waiting: Vec::new(),
+        }
+    }
+}
+
+impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
+    /// Starts a round, if there is work and the last one has released its segments.
+    pub(super) fn start_round(&mut self) {
+        let is_idle = self.moves.is_swept && self.moves.running_bytes == 0;
+        if !is_idle || self.state.checkpoints.has_unrecorded_round() {
+            return;
+        }
+        self.moves.unreleased_bytes = 0;
+        let is_waiting = self.moves.retry_at.is_some() || self.moves.awaited_seal.is_some();
+        if is_waiting || !self.counters.has_cold_files_enabled() {
+            return;
+        }
+        let covered_lsn = self.state.checkpoints.lsn;
+        match rounds::mark_oldest(&mut self.manifest, self.moves.keep_bytes, covered_lsn) {
+            Window::WithinBound => {}
+            Window::Marked => self.moves.has_filled_window = true,
+            Window::NeedsCheckpoint => return self.request_checkpoint(),
+        }
+        rounds::mark_sparse(
+            &mut self.manifest,
+            covered_lsn,
+            self.counters.is_disk_full(),
+        );
+        let mut free = 0;
+        let plan = rounds::plan(&mut self.manifest, || {
+            free = free_bytes(&self.layout.log);
+            let ballast = std::fs::metadata(self.layout.ballast()).map_or(0, |file| file.len());
+            let reserve = free.saturating_add(ballast);
+            Space {
+                // The log grows meanwhile.
+                usual_bytes: free / 3,
+                // The checkpoint that frees the segments needs space too.
+                reserve_bytes: reserve
+                    .saturating_sub(checkpoint_space(self.state.checkpoints.file_bytes)),
+            }
+        });
+        Counters::set(&self.counters.pinned_by, plan.pinned_by.unwrap_or(0));
+        Counters::set(&self.counters.pinned_segments, plan.pinned_segments);
+        if plan.awaits_commit {
+            self.counters.set_wants_checkpoint(true);
+        }
+        if plan.lacks_space {
+            self.moves.retry_at = Some(Instant::now() + MOVE_RETRY);
+        }
+        if let (Some(mut round), Some(mover)) = (plan.round, &self.moves.rounds) {
+            round.ballast = (round.disk_bytes > free / 2).then(|| self.layout.ballast());
+            let bytes = round.disk_bytes;
+            if mover.try_send(round).is_ok() {
+                (self.moves.running_bytes, self.moves.unreleased_bytes) = (bytes, bytes);
+            }
+        }
+    }
+
+    pub(super) fn on_swept(&mut self) -> Result<(), WalError> {
+        self.moves.is_swept = true;
+        self.grant_leases()?;
+        self.start_round();
+        Ok(())
+    }
+
+    pub(super) fn on_moved(&mut self, moved: Moved) -> Result<(), WalError> {
+        let planned_bytes = std::mem::take(&mut self.moves.running_bytes);
+        if self.counters.is_closing() {
+            return Ok(());
+        }
+        if let Some(error) = moved.error {
+            Counters::add(&self.counters.failed_rounds, 1);
+            self.moves.retry_at = Some(Instant::now() + MOVE_RETRY);
+            (self.sink)(WalEvent::MoveFailed(error));
+        } else if planned_bytes >= rounds::round_bytes(self.moves.keep_bytes) / 2 {
+            self.moves.bytes_per_s = moved.bytes_per_s;
+        }
+        let (mut changed, mut damaged) = (Vec::new(), Vec::new());
+        for result in moved.groups {
+            let (group, install_lsn) = (result.group, result.install_lsn);
+            let bytes = result.written.as_ref().map_or(0, |files| files.bytes());
+            Counters::add(&self.counters.moved_bytes, bytes);
+            if self
+                .manifest
+                .accept_moved(group, install_lsn, result.written)
+            {
+                changed.push(group);
+            }
+            if let Some(damage) = result.damage
+                && self.manifest.set_damage(group, install_lsn, &damage)
+            {
+                damaged.push(WalEvent::Damaged { group, damage });
+            }
+        }
+        if !changed.is_empty() {
+            Counters::add(&self.counters.rounds, 1);
+            self.state.checkpoints.unrecorded.has_round = true;
+            self.on_accepted(changed);
+            self.request_checkpoint();
+        }
+        damaged.into_iter().for_each(&mut self.sink);
+        self.grant_leases()?;
+        self.start_round();
+        self.count_segments();
+        Ok(())
+    }
+
+    fn on_accepted(&mut self, groups: Vec<GroupUid>) {
+        self.announce_cold(groups);
+        if self.options.planted.is(Fault::RecycledBeforeRecorded) {
+            let dead = self.manifest.dead_segments(u64::MAX);
+            dead.into_iter().for_each(|number| self.retire(number));
+        }
+        self.options.on_stage.reach(Stage::Accepted);
+    }
+
+    pub(super) fn announce_cold(&mut self, groups: Vec<GroupUid>) {
+        let changes = groups.into_iter();
+        let changes = changes.filter_map(|group| self.manifest.cold_change(group));
+        let changes = changes.collect();
+        (self.sink)(WalEvent::Cold(changes));
+    }
+
+    /// Has these committed entries moved at once, with at most one roll for all.
+    pub(super) fn move_to_cold(&mut self, groups: Vec<(GroupUid, u64)>) -> Result<(), WalError> {
+        if !self.counters.has_cold_files_enabled() {
+            return Ok(());
+        }
+        let (active, mut needs_roll) = (self.active.segment.short_number(), false);
+        for (group, index) in groups {
+            needs_roll |= self.manifest.want_moved(group, index) == Some(active);
+        }
+        if needs_roll && !self.counters.is_disk_full() && self.roll()? {
+            self.moves.awaited_seal.get_or_insert(active);
+        }
+        self.start_round();
+        Ok(())
+    }
+
+    /// A reply fails only if the caller has stopped waiting.
+    pub(super) fn handle_request(&mut self, request: Request) -> Result<(), WalError> {
+        match request {
+            _ if self.counters.is_closing() => {}
+            Request::Lease(request) if !self.counters.has_cold_files_enabled() => {
+                let _ = request.reply.try_send(Err(ReplaceError::Disabled));
+            }
+            Request::Lease(request) => {
+                self.moves.waiting.push(request);
+                self.grant_leases()?;
+            }
+            Request::Replace {
+                lease,
+                files,
+                clean_offset,
+                reply,
+            } => {
+                let accepted = self.manifest.accept_replaced(&lease, files, clean_offset);
+                let (group, install_lsn) = (lease.group, lease.install_lsn);
+                drop(lease);
+                if let Some(clean_offset) = accepted {
+                    let replaced = (group, install_lsn, clean_offset);
+                    self.state.checkpoints.unrecorded.replaced.push(replaced);
+                    self.state.checkpoints.request_soon();
+                    self.on_accepted(vec![group]);
+                    // The group may have been waiting for this repair.
+                    self.start_round();
+                    self.count_segments();
+                }
+                let _ = reply.try_send(accepted.map(drop).ok_or(ReplaceError::Gone));
+            }
+            Request::List(reply) => _ = reply.try_send(self.manifest.list_files()),
+            Request::Hold(file, reply) => _ = reply.try_send(self.manifest.hold(file)),
+            Request::Drain(segment) => {
+                rounds::mark(&mut self.manifest, vec![segment]);
+                self.start_round();
+            }
+        }
+        Ok(())
+    }
+
+    /// Answers the waiting replacements, except repairs that the mover has yet to reach.
+    fn grant_leases(&mut self) -> Result<(), WalError> {
+        if !self.moves.is_swept {
+            return Ok(());
+        }
+        let mut unreached = Vec::new();
+        for request in std::mem::take(&mut self.moves.waiting) {
+            let lease = match Instant::now() < request.deadline {
+                true => self.manifest.lease(request.group, &request.wanted),
+                false => Err(ReplaceError::Busy),
+            };
+            if let Some(lease) = lease.transpose() {
+                let _ = request.reply.try_send(lease);
+            } else if let Wanted::Repair(index) = request.wanted {
+                unreached.push((request.group, index));
+                self.moves.waiting.push(request);
+            }
+        }
+        match unreached.is_empty() {
+            true => Ok(()),
+            false => self.move_to_cold(unreached),
+        }
+    }
+
+    /// The ballast must hold a round of one full segment and its checkpoint, so that a full disk can always be emptied.
+    pub(super) fn size_ballast(&self, groups: usize) {
+        if self.counters.has_cold_files_enabled() {
+            let segment_bytes = self.options.segment_bytes;
+            let padding = segment_bytes.min((groups * 2 * BLOCK_BYTES) as u64);
+            let extra = padding + checkpoint_space(self.state.checkpoints.file_bytes);
+            // Rounded, so that the file is rarely made anew.
+            let bytes = segment_bytes + extra.next_power_of_two();
+            let bytes = bytes.min(BALLAST_MAX_SEGMENTS * segment_bytes);
+            Counters::set(&self.counters.ballast_bytes, bytes);
+        }
+    }
+
+    /// Hurries the mover, and then slows producers, as the WAL outgrows its bound. Pinned segments do not count: slowing
+    /// producers would not free them.
+    pub(super) fn publish_backlog(&self) {
+        let (keep_bytes, moving_bytes) = (self.moves.keep_bytes, self.moves.unreleased_bytes);
+        let backlog = match moving_bytes {
+            0 => 0,
+            _ => moving_bytes + rounds::window_bytes(&self.manifest),
+        };
+        self.counters.set_behind(backlog > keep_bytes / 2 * 3);
+        let limit = match backlog > 2 * keep_bytes {
+            true => (self.moves.bytes_per_s / 5 * 4).max(RATE_LIMIT_MIN_BYTES_PER_S),
+            false => 0,
+        };
+        Counters::set(&self.counters.rate_limit, limit);
+    }
+
+    /// A round frees many segments at once. They stay as spares, or their successors would have to be written with zeros
+    /// first; but not beyond the bound of an idle log, or if the next round needs their space.
+    pub(super) fn limit_spares(&mut self, wal_bytes: u64) {
+        let mut limit = self.options.preallocated_segments + SURPLUS;
+        if !self.moves.has_filled_window {
+            return;
+        }
+        let round_bytes = rounds::round_bytes(self.moves.keep_bytes);
+        if free_bytes(&self.layout.log) / 3 >= round_bytes {
+            let growth = self.moves.idle_at.map_or(0, |_| 2 * round_bytes);
+            let bytes = (self.moves.keep_bytes + growth).saturating_sub(wal_bytes);
+            limit = limit.max(usize_of(
+                bytes.min(2 * round_bytes) / self.options.segment_bytes,
+            ));
+        }
+        Counters::set(&self.counters.spare_limit, limit as u64);
+        while self.spares.len() > limit {
+            let spare = self.spares.pop_back().expect("there are too many");
+            self.state.backlog.push_back(Job::RemoveSpare(spare));
+        }
+    }
+
+    pub(super) fn note_roll(&mut self) {
+        if self.moves.has_filled_window {
+            self.moves.idle_at = Some(Instant::now() + IDLE_AFTER);
+        }
+    }
+}
+
+/// The space for writing a checkpoint, which may have grown by the files of a round.
+fn checkpoint_space(file_bytes: u64) -> u64 {
+    2 * (file_bytes + BLOCK_BYTES as u64)
+}

@@ -1,0 +1,348 @@
+//! Tests when entries move to cold files, how those are read and deleted, and what may happen during a round.
+
+use std::fs;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::Mutex;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+
+use bytes::Bytes;
+use chronik_wal::{
+    From, Kind, MovePolicy, Options, Plan, Record, ReplaceError, Retention, Rewritten, Stage,
+    StageHook, Trim,
+};
+
+use crate::support::{
+    Log, MAX_WAIT, assert_filled, bytes_below, create, entry, files_below, fill, open_cold,
+    tiny_options, trim,
+};
+
+const KEEP_BYTES: u64 = 512 << 10;
+
+fn options(dir: &Path) -> Options {
+    Options {
+        keep_bytes: KEEP_BYTES,
+        ..tiny_options(dir)
+    }
+}
+
+fn through(index: u64) -> Trim {
+    Trim {
+        index,
+        term: 1,
+        offset: index,
+    }
+}
+
+fn cold_files(dir: &Path) -> usize {
+    files_below(&dir.join("cold")).len()
+}
+
+/// Stops the mover once, when one of its rounds has synced its files.
+struct Gate {
+    reached: Receiver<()>,
+    _open_on_drop: SyncSender<()>,
+}
+
+impl Gate {
+    fn in_round(number: usize, options: &mut Options) -> Self {
+        let ((arrive, reached), (_open_on_drop, opened)) = (sync_channel(1), sync_channel(0));
+        let state = Mutex::new((0, opened));
+        options.on_stage = StageHook::new(move |stage| {
+            if stage == Stage::Synced {
+                let (rounds, opened) = &mut *state.lock().expect("no panic");
+                *rounds += 1;
+                if *rounds == number && arrive.send(()).is_ok() {
+                    let _ = opened.recv_timeout(MAX_WAIT);
+                }
+            }
+        });
+        Self {
+            reached,
+            _open_on_drop,
+        }
+    }
+
+    fn wait(&self, log: &mut Log) {
+        log.tick_until(|_| self.reached.try_recv().is_ok());
+    }
+}
+
+#[test]
+fn nothing_moves_and_older_programs_can_start_until_cold_files_are_enabled() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let version = || fs::read(dir.path().join("wal/checkpoint")).expect("a checkpoint")[8];
+    let mut log = Log::open(&options(dir.path())).expect("an empty directory");
+    log.append(vec![create(1), create(2)]);
+    fill(&mut log, &[1, 2], 120);
+    log.writer.move_to_cold(vec![(1, 120)]).expect("not full");
+    log.checkpoint(vec![]);
+    let begun = log.writer.cold_store().replace(1, 0..=9);
+    assert!(matches!(begun, Err(ReplaceError::Disabled)));
+    assert_eq!((version(), cold_files(dir.path())), (2, 0));
+    log.writer.enable_cold_files();
+    log.tick_until(|log| log.writer.stats().wal_bytes <= KEEP_BYTES);
+    assert_eq!((version(), cold_files(dir.path())), (3, 2));
+    log.close();
+    let log = Log::open(&options(dir.path())).expect("nothing is damaged");
+    assert!(log.writer.has_cold_files_enabled());
+    assert_filled(&log, 1, 1..=120);
+    log.close();
+}
+
+#[test]
+fn retention_unlinks_whole_files_and_lookups_respect_a_trim_inside_one() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut log = open_cold(&options(dir.path()), &[1]);
+    let policy = MovePolicy {
+        file_span_ms: Some(9),
+        ..MovePolicy::default()
+    };
+    log.policies.insert(1, policy);
+    fill(&mut log, &[1], 40);
+    log.checkpoint(vec![]);
+    log.move_to_cold(1, 40);
+    fill(&mut log, &[1], 2);
+    let ends = Vec::from_iter(log.index.cold_files(1).map(|file| file.last_index));
+    assert_eq!(
+        (ends, log.index.bytes(1)),
+        (vec![10, 20, 30, 40], 42 * 3840)
+    );
+    let retention = Retention {
+        oldest_ts: Some(25),
+        limit_index: 42,
+        ..Retention::default()
+    };
+    assert_eq!(log.index.offset_to_keep(1, retention), Some(through(20)));
+
+    let slow_reader = log.index.plan_first(1, From::Index(1));
+    log.append(vec![trim(1, through(25))]);
+    log.tick_until(|_| cold_files(dir.path()) == 3);
+    assert_eq!(log.reader.read(&slow_reader).expect("it is held").len(), 1);
+    drop(slow_reader);
+    log.tick_until(|_| cold_files(dir.path()) == 2);
+
+    for _ in 0..2 {
+        assert_filled(&log, 1, 26..=42);
+        assert_eq!(log.index.bytes(1), 17 * 3840);
+        let index_of =
+            |plan: Option<Plan>| Some(log.reader.read(&plan?).expect("intact").first()?.row.index);
+        for (ts, index) in [(0, Some(26)), (33, Some(33)), (41, Some(41)), (43, None)] {
+            assert_eq!(
+                index_of(log.index.first_at_or_after_timestamp(1, 0, ts)),
+                index
+            );
+        }
+        assert_eq!(index_of(log.index.max_timestamp(1, 0)), Some(42));
+        assert_eq!(
+            log.index.plan_first(1, From::Offset(0)).first_timestamp(),
+            Some(26)
+        );
+        let mut visited = 0;
+        let plan = log.index.plan(1, From::Index(0), usize::MAX);
+        let read = log.reader.each(&plan, &mut |_| {
+            visited += 1;
+            ControlFlow::Continue(())
+        });
+        assert!(read.is_ok() && visited == 17);
+        log.close();
+        log = open_cold(&options(dir.path()), &[]);
+    }
+    log.move_to_cold(1, 42);
+    log.append(vec![entry(1, 43, 1, 42, "older")]);
+    let newest = log.index.max_timestamp(1, 0).expect("there are entries");
+    let newest = log.reader.read(&newest).expect("intact");
+    assert_eq!(
+        Vec::from_iter(newest.iter().map(|entry| entry.row.index)),
+        [42]
+    );
+    log.close();
+}
+
+#[test]
+fn an_uncommitted_entry_pins_its_segment_until_it_is_committed() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut log = open_cold(&options(dir.path()), &[1, 2]);
+    log.append(vec![entry(2, 1, 1, 0, "a"), entry(2, 2, 1, 1, "b")]);
+    log.commit(2, 1);
+    fill(&mut log, &[1], 200);
+    log.tick_until(|log| log.writer.stats().wal_bytes <= KEEP_BYTES + (64 << 10));
+    let stats = log.writer.stats();
+    assert_eq!((stats.pinned_segments, stats.pinned_by), (1, Some(2)));
+    assert_eq!(log.index.cold_index(2), 1);
+    log.commit(2, 2);
+    log.tick_until(|log| log.index.cold_index(2) == 2 && log.writer.stats().pinned_segments == 0);
+    log.checkpoint(vec![]);
+    log.append(vec![entry(
+        2,
+        2,
+        2,
+        1,
+        "a committed entry is never replaced",
+    )]);
+    assert!(log.failed.is_some());
+    log.close();
+}
+
+#[test]
+fn a_deletion_frees_its_space_on_an_idle_log_within_its_window() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut log = open_cold(&tiny_options(dir.path()), &[1, 2, 3]);
+    fill(&mut log, &[1, 2, 3], 100);
+    log.checkpoint(vec![]);
+    assert_eq!(log.writer.stats().rounds, 0);
+    let destroy = |group| Record::new(Kind::GroupDestroy, group, Bytes::new());
+    log.append(vec![destroy(1), destroy(2)]);
+    // The active segment, spares and the ballast remain.
+    log.tick_until(|_| bytes_below(dir.path()) < 100 * 3840 * 13 / 10 + 6 * (64 << 10));
+    assert_filled(&log, 3, 1..=100);
+    log.append(vec![destroy(3)]);
+    log.tick_until(|_| cold_files(dir.path()) == 0);
+    log.close();
+}
+
+#[test]
+fn a_round_leaves_nothing_to_a_log_that_begins_meanwhile() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut options = tiny_options(dir.path());
+    let gate = Gate::in_round(2, &mut options);
+    let groups = [1, 2, 3, 4, 5];
+    let mut log = open_cold(&options, &groups);
+    for index in [5, 10] {
+        fill(&mut log, &groups, 5);
+        let all = groups.map(|group| (group, index));
+        log.writer.move_to_cold(all.into()).expect("not full");
+        log.wait(|log| log.index.cold_index(1) >= 5);
+    }
+    gate.wait(&mut log);
+    let install = Record {
+        kind: Kind::SnapshotInstall,
+        ..trim(1, through(2))
+    };
+    log.append(vec![
+        install,
+        Record::new(Kind::GroupDestroy, 2, Bytes::new()),
+    ]);
+    // One trim removes the file that grows, the other ends inside it.
+    log.append(vec![create(2), trim(3, through(7)), trim(4, through(3))]);
+    for (group, first) in [(1, 3), (2, 1)] {
+        log.append(
+            (first..=12)
+                .map(|index| entry(group, index, 2, index - 1, "new"))
+                .collect(),
+        );
+    }
+    // A replacement neither waits for the round nor fails because of it.
+    let mut replacement = log.writer.cold_store().replace(5, 0..=5).expect("a file");
+    drop(gate);
+    log.wait(|log| (3..=5).all(|group| log.index.cold_index(group) == 10));
+    let copied = replacement.copy_through(5, &mut |_, _| Rewritten::Unchanged);
+    copied
+        .and_then(|()| replacement.commit(Some(5)))
+        .expect("its file has not grown");
+    log.wait(|log| log.replaced == 1);
+    log.tick_until(|_| cold_files(dir.path()) == 4);
+    for _ in 0..2 {
+        for (group, entries) in [(1, 10), (2, 12)] {
+            let found = log.read_all(group);
+            assert!(found.len() == entries && found.iter().all(|entry| entry.bytes == "new"));
+        }
+        for (group, first) in [(3, 8), (4, 4), (5, 1)] {
+            assert_filled(&log, group, first..=10);
+        }
+        assert_eq!(log.index.clean_offset(5), 5);
+        log.close();
+        log = open_cold(&options, &[]);
+    }
+    let merged = log.writer.cold_store().replace(5, 0..=10);
+    merged
+        .and_then(|files| files.commit(None))
+        .expect("two files");
+    log.wait(|log| log.replaced == 1);
+    assert_eq!(
+        (log.index.cold_files(5).count(), log.index.clean_offset(5)),
+        (1, 5)
+    );
+    log.close();
+}
+
+#[test]
+fn producers_are_slowed_while_the_log_holds_twice_its_bound() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut options = options(dir.path());
+    let gate = Gate::in_round(1, &mut options);
+    let mut log = open_cold(&options, &[1]);
+    fill(&mut log, &[1], 160);
+    gate.wait(&mut log);
+    assert_eq!(log.writer.rate_limit(), None);
+    fill(&mut log, &[1], 120);
+    assert!(log.writer.rate_limit().is_some());
+    drop(gate);
+    log.tick_until(|log| log.writer.rate_limit().is_none());
+    log.close();
+}
+
+#[test]
+fn a_start_discards_unknown_files_and_unrecorded_bytes() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut log = open_cold(&options(dir.path()), &[1]);
+    fill(&mut log, &[1], 5);
+    log.move_to_cold(1, 5);
+    log.checkpoint(vec![]);
+    log.close();
+    let cold = dir.path().join("cold");
+    let file = files_below(&cold).remove(0);
+    let bytes = fs::read(&file).expect("the file");
+    fs::write(&file, bytes.repeat(2)).expect("a longer file");
+    fs::write(file.with_file_name(format!("{:020}-2", 6)), "unknown").expect("a file");
+    let mut log = open_cold(&options(dir.path()), &[]);
+    log.tick_until(|_| bytes_below(&cold) == bytes.len() as u64);
+    assert_filled(&log, 1, 1..=5);
+    log.close();
+}
+
+/// Turns a sealed segment into a sorted one, as older versions wrote them.
+fn make_sorted(dir: &Path, source: u32, target: u32) {
+    fs::create_dir_all(dir.join("wal/sorted")).expect("a directory");
+    for extension in ["seg", "idx"] {
+        let path = dir.join(format!("wal/{source:010}.{extension}"));
+        let mut bytes = fs::read(&path).expect("a sealed segment");
+        bytes[12..16].copy_from_slice(&(target | 1 << 31).to_le_bytes());
+        let (checked, at) = match extension {
+            "seg" => (64, 64),
+            _ => (64 + 80 * usize::from(bytes[20]), 44),
+        };
+        bytes[at..at + 4].fill(0);
+        let checksum = crc32c::crc32c(&bytes[..checked]);
+        bytes[at..at + 4].copy_from_slice(&checksum.to_le_bytes());
+        fs::write(
+            dir.join(format!("wal/sorted/{target:010}.{extension}")),
+            bytes,
+        )
+        .expect("a file");
+        fs::remove_file(path).expect("it was just read");
+    }
+}
+
+#[test]
+fn sorted_segments_of_older_versions_are_read_and_drained() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let options = tiny_options(dir.path());
+    let mut log = Log::open(&options).expect("an empty directory");
+    log.append(vec![create(1), create(2)]);
+    fill(&mut log, &[1, 2], 40);
+    log.checkpoint(vec![]);
+    log.close();
+    for (source, target) in [(1, 2), (3, 1), (4, 3)] {
+        make_sorted(dir.path(), source, target);
+    }
+    let mut log = open_cold(&options, &[]);
+    assert_filled(&log, 1, 1..=40);
+    fill(&mut log, &[1, 2], 1);
+    log.tick_until(|_| files_below(&dir.path().join("wal/sorted")).is_empty());
+    log.close();
+    let log = open_cold(&options, &[]);
+    assert_filled(&log, 1, 1..=41);
+    assert_filled(&log, 2, 1..=41);
+    log.close();
+}

@@ -1,0 +1,67 @@
+//! Tests that a deletion frees a full disk although every segment still has live entries.
+
+use std::path::Path;
+use std::process::Command;
+
+use bytes::Bytes;
+use chronik_wal::{Kind, Options, Record};
+
+use crate::support::{Log, assert_filled, bytes_below, create, fill, tiny_options};
+
+const DIRECTORY: &str = "CHRONIK_WAL_TEST_SMALL_DISK";
+const DISK_BYTES: u64 = 8 << 20;
+
+/// It runs itself again in a mount namespace, in which the directory is a small file system.
+#[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test process has no configuration"
+)]
+fn a_deletion_empties_a_full_disk() {
+    if let Ok(dir) = std::env::var(DIRECTORY) {
+        for enables_late in [true, false] {
+            let dir = Path::new(&dir).join("data");
+            fill_and_delete(&dir, enables_late);
+            std::fs::remove_dir_all(dir).expect("the log is closed");
+        }
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let script =
+        format!(r#"mount -t tmpfs -o size={DISK_BYTES} tmpfs "${DIRECTORY}" && exec "$@""#);
+    let status = Command::new("unshare")
+        .args(["--map-root-user", "--mount", "sh", "-c", &script, "sh"])
+        .arg(std::env::current_exe().expect("a test has a program"))
+        .args(["--exact", "full_disk::a_deletion_empties_a_full_disk"])
+        .env(DIRECTORY, dir.path())
+        .status();
+    assert!(status.expect("unshare is installed").success());
+}
+
+/// Without cold files the whole disk fills with segments, and only the ballast has space for a round.
+fn fill_and_delete(dir: &Path, enables_late: bool) {
+    let options = Options {
+        segment_bytes: 256 << 10,
+        ..tiny_options(dir)
+    };
+    let mut log = Log::open(&options).expect("an empty directory");
+    log.append((1..=3).map(create).collect());
+    if !enables_late {
+        log.writer.enable_cold_files();
+    }
+    let mut entries = 0;
+    while !log.writer.is_disk_full() {
+        log.tick_until(|log| log.writer.is_disk_full() || log.writer.writable_bytes() > 0);
+        if log.writer.writable_bytes() > 0 {
+            fill(&mut log, &[1, 2, 3], 1);
+            entries += 1;
+        }
+    }
+    assert!(entries * 3 * 3840 > DISK_BYTES / 2, "{entries} entries");
+    log.writer.enable_cold_files();
+    log.append(vec![Record::new(Kind::GroupDestroy, 1, Bytes::new())]);
+    let bound = entries * 2 * 3840 * 13 / 10 + DISK_BYTES / 4;
+    log.tick_until(|log| log.writer.writable_bytes() > 1 << 20 && bytes_below(dir) <= bound);
+    assert_filled(&log, 2, 1..=entries);
+    log.close();
+}
