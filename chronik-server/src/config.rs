@@ -306,9 +306,11 @@ config_table! {
 
     /// Compaction of topics that keep the newest record of each key.
     compaction: Compaction {
-        /// Time between two checks for partitions that need compaction. While some do, each pass starts when the previous one ends.
+        /// Time between two checks for partitions that need compaction. While some do, each pass starts when another one ends.
         check_interval: Duration = "15s", range "100ms" to "1h", change Restart;
-        /// Memory for the keys of one compaction pass; a partition with more keys in one full segment is not compacted.
+        /// Number of partitions that are compacted at once, at low priority.
+        threads: u32 = "2", range "1" to "64", change Restart;
+        /// Memory for keys, divided among `compaction.threads`. A pass takes one key per 32 bytes; a partition with more new keys needs several passes, each of which rewrites it.
         dedupe_buffer_bytes: Size = "64MiB", range "1MiB" to "64GiB", change Restart;
     }
 

@@ -875,8 +875,11 @@ async fn recover(
         cache_bytes: config.cache.tail_bytes.bytes() as usize,
         retention_interval: config.retention.check_interval,
         producer_id_expiration: config.retention.producer_id_expiration,
-        compaction_interval: config.compaction.check_interval,
-        key_bytes: config.compaction.dedupe_buffer_bytes.in_memory(),
+        compaction: shard::CompactorOptions {
+            check_interval: config.compaction.check_interval,
+            threads: config.compaction.threads as usize,
+            dedupe_buffer_bytes: config.compaction.dedupe_buffer_bytes.in_memory(),
+        },
         min_insync_replicas: config.cluster.in_sync_minimum().into(),
         snapshot_log_entries: config.raft.snapshot_log_entries,
         restored: Restored::of(&config.node.data_dir, identity),

@@ -18,7 +18,7 @@ use tokio::sync::{Notify, oneshot};
 use super::history::Change;
 use super::inspect::{Inspection, NodeLiveness, Transfer};
 use super::leader_updates::NodeUpdate;
-use super::maintenance::KeyScan;
+use super::maintenance::FinishedPass;
 use super::metadata_service::Membership;
 use super::snapshot_source::Captured;
 use crate::peer::{GroupMessage, Liveness};
@@ -85,8 +85,8 @@ pub(crate) enum LogEvent {
         fetch: Fetch,
         entries: Vec<Entry>,
     },
-    /// The result of a compaction key scan.
-    KeysScanned(KeyScan),
+    /// The result of a compaction pass.
+    PassFinished(Box<FinishedPass>),
 }
 
 /// A change of the cluster's metadata, of leadership, or of the node's lifecycle.
@@ -210,7 +210,7 @@ impl Event {
             },
             Event::Log(LogEvent::Wal(_)) => EventKind::Log,
             Event::Log(LogEvent::EntriesRead { .. }) => EventKind::Fetched,
-            Event::Log(LogEvent::KeysScanned(_)) => EventKind::CompactionScan,
+            Event::Log(LogEvent::PassFinished(_)) => EventKind::CompactionPass,
             Event::Control(event) => match event {
                 ControlEvent::SetMembership(_) => EventKind::Membership,
                 ControlEvent::AwaitProposal { .. } | ControlEvent::Propose { .. } => {

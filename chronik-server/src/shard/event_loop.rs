@@ -267,9 +267,10 @@ impl Shard {
                     replica.group_mut().fetched(fetch.id, entries);
                 }
             }
-            LogEvent::KeysScanned(scan) => {
+            LogEvent::PassFinished(pass) => {
+                let (replicas, index) = (&mut self.replicas, self.log.index());
                 self.compactor
-                    .on_keys_scanned(scan, &self.replicas, &self.log, &self.damaged)
+                    .on_pass_finished(*pass, replicas, index, &self.damaged)
             }
         }
     }
@@ -467,9 +468,6 @@ impl Shard {
         self.publish_health();
         self.poll_disk();
         gauges::update(&self.metrics, &self.replicas, &self.log.writer().stats());
-        if self.compactor.take_checkpoint_request() {
-            self.checkpointer.request();
-        }
         if now >= self.checkpointer.next_deadline() {
             self.checkpointer.run(now, &mut self.replicas, &self.log);
         }
@@ -478,7 +476,7 @@ impl Shard {
         }
         if now >= self.compactor.next_deadline() {
             self.compactor
-                .run(now, &self.replicas, &self.log, &self.damaged);
+                .run(now, &mut self.replicas, &self.log, &self.damaged);
         }
         if tick.reconcile {
             self.reconcile_members();

@@ -41,6 +41,7 @@ pub(crate) use event_loop::startup::{Start, StartError, Started, start};
 pub(crate) use health::Health;
 pub(crate) use leader_updates::NodeUpdate;
 pub(crate) use log_io::SyncWatch;
+pub(crate) use maintenance::CompactorOptions;
 pub(crate) use metadata_service::{Membership, MetaBootstrap};
 pub(crate) use router::ShardRouter;
 pub(crate) use snapshot_source::StateLog;

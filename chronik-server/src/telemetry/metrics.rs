@@ -308,6 +308,10 @@ metrics_table! {
     compaction: CompactionMetrics {
         /// Completed compaction passes over a partition.
         passes: Counter = "chronik_compaction_passes_total";
+        /// Compaction passes that failed, or ended at a batch that fails its checksum; the log names the partition.
+        failures: Counter = "chronik_compaction_failures_total";
+        /// Partitions that are due for compaction and wait for one of `compaction.threads`.
+        waiting: Gauge = "chronik_compaction_waiting_partitions";
     }
 
     /// Other nodes, by node id.

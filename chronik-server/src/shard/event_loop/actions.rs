@@ -138,11 +138,8 @@ impl Shard {
                 self.checkpointer
                     .on_complete(&self.replicas, &mut self.log, &self.metrics)
             }
-            WalEvent::Rewritten { group, last_index } => {
-                let (group, replicas) = (GroupUid(group), &mut self.replicas);
-                self.compactor
-                    .on_rewritten(group, last_index, replicas, &self.log, &self.damaged);
-            }
+            // The index has the clean offset that this made durable.
+            WalEvent::Replaced { .. } => {}
             WalEvent::Damaged { group, damage } => {
                 let (group, index) = (GroupUid(group), self.log.index());
                 if self

@@ -23,7 +23,7 @@ use crate::shard::event::LogEvent;
 use crate::shard::health::{Health, HealthMonitor};
 use crate::shard::leader_updates::{self, NodeUpdate, UpdateBroadcaster};
 use crate::shard::log_io::{CatchUpReader, LogIo, SyncWatch};
-use crate::shard::maintenance::{Checkpointer, Compactor, Retention, Ticker};
+use crate::shard::maintenance::{Checkpointer, Compactor, CompactorOptions, Retention, Ticker};
 use crate::shard::metadata_service::MetadataService;
 use crate::shard::peer_io::PeerIo;
 use crate::shard::read_index::ReadIndexQueue;
@@ -58,8 +58,7 @@ pub(crate) struct Start {
     pub(crate) cache_bytes: usize,
     pub(crate) retention_interval: Duration,
     pub(crate) producer_id_expiration: Duration,
-    pub(crate) compaction_interval: Duration,
-    pub(crate) key_bytes: usize,
+    pub(crate) compaction: CompactorOptions,
     pub(crate) min_insync_replicas: u32,
     pub(crate) snapshot_log_entries: u64,
     /// The snapshot that this node was restored from, if any.
@@ -169,6 +168,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         let _ = damage_reports.send(LogEvent::Wal(WalEvent::Damaged { group, damage }).into());
     });
     let metrics = start.metrics;
+    let cold_store = writer.cold_store();
     let catch_up_reader = CatchUpReader::start(reader.clone(), sender.clone(), start.planted)?;
     let state_log = Arc::new(StateLog::default());
     let (view, view_receiver) = watch::channel(Arc::new(View::default()));
@@ -208,10 +208,9 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             start.min_insync_replicas,
         ),
         compactor: Compactor::start(
-            start.compaction_interval,
-            start.key_bytes,
-            start.min_insync_replicas,
+            start.compaction,
             reader.clone(),
+            cold_store,
             sender.clone(),
             metrics.clone(),
         )?,

@@ -1,25 +1,27 @@
-//! Key compaction of the partitions that this node holds, one pass at a time.
+//! Key compaction of the partitions that this node holds.
 //!
-//! The shard picks the partition that benefits most. A dedicated thread scans its new records for the offsets of their
-//! keys, then the log's low-priority thread copies the surviving records, and readers are redirected to the copy. Each
-//! replica compacts independently; replicas only agree on when tombstones may be removed (see [`CleanLog`]).
+//! Each check finds the partitions that are due, has their entries moved from the WAL to cold files where needed, and
+//! queues them for the compaction threads ([`pass`]). Each replica compacts independently; replicas only agree on when
+//! tombstones may be removed (see [`CleanLog`]).
 
 mod cleaner;
-mod key_scan;
+mod pass;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
+use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::compaction::{
-    Candidate, CleanProgress, CompactionConfig, OffsetMap, Pass, Segment, next_pass,
+    CleanProgress, ColdFile, CompactionConfig, LogState, PassEnd, PassReport, Schedule, Step,
     tombstones_below,
 };
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_inbox::Sender;
-use chronik_wal::{From, Index, Reader, RewriteRequest, SealedPiece};
+use chronik_wal::{ColdPiece, ColdStore, From, Index, Reader};
 use tracing::{info, warn};
 
 use crate::clock;
@@ -27,69 +29,68 @@ use crate::rpc::CleanLog;
 use crate::shard::damage::DamagedReplicas;
 use crate::shard::event::Event;
 use crate::shard::log_io::LogIo;
-use crate::shard::replica::{Replica, ReplicaTable};
+use crate::shard::replica::{MetadataReplica, Replica, ReplicaTable};
 use crate::telemetry::metrics::Metrics;
-use cleaner::Cleaner;
-use key_scan::Job;
-pub(crate) use key_scan::KeyScan;
+pub(crate) use pass::FinishedPass;
+use pass::{Job, PassError, Worker};
 
-/// The running pass, the work that earlier passes left, and the progress reported by other nodes.
+/// The node's `compaction.*` settings.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CompactorOptions {
+    pub(crate) check_interval: Duration,
+    pub(crate) threads: usize,
+    /// For all threads together.
+    pub(crate) dedupe_buffer_bytes: usize,
+}
+
+/// The compacted logs, the passes that wait or run, and the progress reported by other nodes.
 pub(crate) struct Compactor {
     deadline: Instant,
     interval: Duration,
-    dedupe_buffer_bytes: usize,
-    min_insync_replicas: u32,
-    scans: SyncSender<Job>,
-    running: Option<RunningPass>,
-    /// A rewrite was requested, and it starts with a checkpoint.
-    needs_checkpoint: bool,
-    retained: HashMap<GroupUid, RetainedTombstones>,
-    /// Logs whose keys do not fit in the dedupe buffer.
-    too_large: HashSet<GroupUid>,
-    /// The clean offsets reported by other replicas.
-    reported: BTreeMap<(GroupUid, u64), CleanLog>,
+    logs: HashMap<GroupUid, CompactedLog>,
+    /// Holds each log at most once.
+    queue: VecDeque<GroupUid>,
+    idle_threads: Vec<SyncSender<Job>>,
+    running: HashMap<GroupUid, RunningPass>,
+    /// The latest report of each other node.
+    reported: HashMap<GroupUid, Vec<CleanLog>>,
     metrics: Arc<Metrics>,
 }
 
+struct CompactedLog {
+    schedule: Schedule,
+    /// The next pass waits until this entry is in a cold file.
+    awaited_index: Option<u64>,
+    is_queued: bool,
+}
+
 struct RunningPass {
-    group: GroupUid,
-    candidate: Candidate,
+    thread: SyncSender<Job>,
     config: CompactionConfig,
-    /// `None` during the key scan.
-    cleaner: Option<Arc<Cleaner>>,
+    /// Set when the replica is destroyed: a later replica of the same group must not take the pass's result.
+    is_cancelled: Arc<AtomicBool>,
     since: Instant,
 }
 
-/// Tombstones that the last pass over a log could not remove yet.
-#[derive(Clone, Copy)]
-struct RetainedTombstones {
-    until_ms: i64,
-    /// The offset below which the other members' reports allowed tombstone removal at that time.
-    tombstones_below: i64,
-    at_ms: i64,
-}
-
 impl Compactor {
-    /// Starts the key scan thread, which returns its results through the shard's inbox.
+    /// Starts the threads, which return their results through the shard's inbox.
     pub(crate) fn start(
-        interval: Duration,
-        dedupe_buffer_bytes: usize,
-        min_insync_replicas: u32,
+        options: CompactorOptions,
         reader: Reader,
+        store: ColdStore,
         inbox: Sender<Event>,
         metrics: Arc<Metrics>,
     ) -> std::io::Result<Compactor> {
+        let worker = Worker::new(reader, store, options.dedupe_buffer_bytes / options.threads);
+        let threads = (0..options.threads).map(|_| worker.clone().spawn(inbox.clone()));
         Ok(Compactor {
-            deadline: Instant::now() + interval,
-            interval,
-            dedupe_buffer_bytes,
-            min_insync_replicas,
-            scans: key_scan::start(reader, inbox)?,
-            running: None,
-            needs_checkpoint: false,
-            retained: HashMap::new(),
-            too_large: HashSet::new(),
-            reported: BTreeMap::new(),
+            deadline: Instant::now() + options.check_interval,
+            interval: options.check_interval,
+            logs: HashMap::new(),
+            queue: VecDeque::new(),
+            idle_threads: threads.collect::<Result<_, _>>()?,
+            running: HashMap::new(),
+            reported: HashMap::new(),
             metrics,
         })
     }
@@ -98,100 +99,103 @@ impl Compactor {
         self.deadline
     }
 
+    /// Checks all compacted logs. Their moves are requested together, so that a check ends at most one WAL segment.
     pub(crate) fn run(
         &mut self,
         now: Instant,
-        replicas: &ReplicaTable,
-        log: &LogIo,
-        damaged: &DamagedReplicas,
-    ) {
-        self.deadline = now + self.interval;
-        self.start_pass(replicas, log, damaged);
-    }
-
-    /// Returns whether a rewrite was requested since the last call: it waits for the next checkpoint.
-    pub(crate) fn take_checkpoint_request(&mut self) -> bool {
-        std::mem::take(&mut self.needs_checkpoint)
-    }
-
-    /// The key scan has finished: starts rewriting the log with its result.
-    pub(crate) fn on_keys_scanned(
-        &mut self,
-        scan: KeyScan,
-        replicas: &ReplicaTable,
-        log: &LogIo,
-        damaged: &DamagedReplicas,
-    ) {
-        let KeyScan {
-            group,
-            keys,
-            reached_index,
-        } = scan;
-        let Some(reached_index) = reached_index else {
-            self.running = None;
-            return;
-        };
-        let Some(running) = self.running.as_mut().filter(|pass| pass.group == group) else {
-            return;
-        };
-        let is_scanned = |piece: &SealedPiece| piece.last_index <= reached_index;
-        let last = log.index().sealed(group.0).take_while(is_scanned).last();
-        let Some(last) = last.filter(|last| last.last_index >= running.candidate.dirty_from) else {
-            warn!(partition = %replicas.name(group), keys = keys.len(), "the keys of one segment do not fit in `compaction.dedupe_buffer_bytes`; the partition is not compacted");
-            self.too_large.insert(group);
-            self.running = None;
-            return self.start_pass(replicas, log, damaged);
-        };
-        running.candidate.last_index = running.candidate.last_index.min(last.last_index);
-        running.candidate.next_offset = running.candidate.next_offset.min(last.next_offset as i64);
-        self.start_rewrite(group, keys, replicas, log);
-    }
-
-    /// Handles the end of a rewrite step: part of the log is clean, or nothing could be rewritten.
-    pub(crate) fn on_rewritten(
-        &mut self,
-        group: GroupUid,
-        last_index: Option<u64>,
         replicas: &mut ReplicaTable,
         log: &LogIo,
         damaged: &DamagedReplicas,
     ) {
-        let Some(running) = self.running.take_if(|pass| pass.group == group) else {
+        // The entries to move must have reached the writer; the next tick tries again.
+        if log.has_unsubmitted() {
             return;
-        };
-        // A failed pass waits for the next check: starting now would pick the same partition again.
-        let (Some(reached), Some(cleaner)) = (last_index, running.cleaner.clone()) else {
+        }
+        self.deadline = now + self.interval;
+        // An outdated catalog may name a topic that is no longer compacted.
+        let is_current = replicas.metadata().is_some_and(MetadataReplica::is_current);
+        if !is_current || !log.writer().has_cold_files_enabled() {
             return;
-        };
-        if let Some(partition) = replicas.partition_mut(group) {
-            partition.cache_mut().remove_through(reached);
         }
-        if reached < running.candidate.last_index {
-            self.running = Some(running);
-            return self.request_rewrite(reached + 1, log);
+        let now_ms = clock::wall_ms();
+        let mut before = std::mem::take(&mut self.logs);
+        let mut moves = Vec::new();
+        for (replica, config) in compacted_replicas(replicas) {
+            let group = replica.uid();
+            let mut compacted = before.remove(&group).unwrap_or_else(|| CompactedLog {
+                schedule: Schedule::new(&config, now_ms),
+                awaited_index: None,
+                is_queued: false,
+            });
+            let is_busy = compacted.is_queued || self.running.contains_key(&group);
+            let mut is_due = false;
+            if !is_busy && damaged.local(group).is_none() {
+                let files = cold_files(group, log.index());
+                let state = self.log_state(replica, &files, log.index());
+                let can_move = compacted.awaited_index.is_none();
+                match compacted
+                    .schedule
+                    .next_step(&state, &config, can_move, now_ms)
+                {
+                    Some(Step::Move) => compacted.awaited_index = Some(replica.group().trimmable()),
+                    Some(Step::Pass) => is_due = true,
+                    None => {}
+                }
+                is_due |= compacted.take_finished_move(group, log.index());
+                moves.extend(compacted.awaited_index.map(|index| (group.0, index)));
+            }
+            self.logs.insert(group, compacted);
+            if is_due {
+                self.enqueue(group);
+            }
         }
-        let pass = cleaner.pass();
-        let took_ms = running.since.elapsed().as_millis() as u64;
-        info!(partition = %replicas.name(group), keys = pass.keys.len(), took_ms, "compaction pass finished");
-        self.metrics.compaction.passes.increment();
-        let retained = RetainedTombstones {
-            until_ms: cleaner.tombstones_until_ms(),
-            tombstones_below: pass.tombstones_below,
-            at_ms: pass.now_ms,
-        };
-        self.retained.insert(group, retained);
-        self.start_pass(replicas, log, damaged);
+        self.queue.retain(|group| self.logs.contains_key(group));
+        if !moves.is_empty() {
+            // The next check repeats a request that was rejected.
+            _ = log.writer().move_to_cold(moves);
+        }
+        self.start_passes(replicas, log.index(), damaged);
     }
 
-    /// Returns the clean offsets of the local compacted logs, to report to other nodes.
+    /// The cold files of these groups have changed: starts the passes that waited for a move.
+    pub(crate) fn on_cold_changes(
+        &mut self,
+        groups: &[GroupUid],
+        replicas: &mut ReplicaTable,
+        index: &Index,
+        damaged: &DamagedReplicas,
+    ) {
+        for group in groups {
+            let compacted = self.logs.get_mut(group);
+            if compacted.is_some_and(|compacted| compacted.take_finished_move(*group, index)) {
+                self.enqueue(*group);
+            }
+        }
+        self.start_passes(replicas, index, damaged);
+    }
+
+    /// Takes the result of a pass, and gives its thread the next log.
+    pub(crate) fn on_pass_finished(
+        &mut self,
+        FinishedPass { group, result }: FinishedPass,
+        replicas: &mut ReplicaTable,
+        index: &Index,
+        damaged: &DamagedReplicas,
+    ) {
+        let Some(running) = self.running.remove(&group) else {
+            return;
+        };
+        if !running.is_cancelled.load(Ordering::SeqCst) {
+            self.record_result(group, result, &running, replicas);
+        }
+        self.idle_threads.push(running.thread);
+        self.start_passes(replicas, index, damaged);
+    }
+
+    /// Returns the durable clean offsets of the local compacted logs, to report to other nodes.
     pub(crate) fn clean_offsets(&self, replicas: &ReplicaTable, index: &Index) -> Vec<CleanLog> {
-        let offsets = self.compacted(replicas).map(|(replica, _)| CleanLog {
-            group: replica.uid(),
-            replica: replica.group().replica(),
-            members_as_of: replica.group().members_as_of(),
-            offset: clean_offset(replica.uid(), index),
-        });
-        offsets.collect()
+        let compacted = self.logs.keys().filter_map(|group| replicas.get(*group));
+        compacted.map(|replica| clean_log(replica, index)).collect()
     }
 
     pub(crate) fn on_clean_offsets(
@@ -200,212 +204,221 @@ impl Compactor {
         reports: Vec<CleanLog>,
         replicas: &ReplicaTable,
     ) {
+        let is_from_sender = |report: &CleanLog| ReplicaId(report.replica).node() == from;
         for report in reports {
             // Accept only reports about the sender's own replicas, for groups with a replica on this node.
-            if ReplicaId(report.replica).node() == from && replicas.contains(report.group) {
-                self.reported.insert((report.group, report.replica), report);
+            if is_from_sender(&report) && replicas.contains(report.group) {
+                let known = self.reported.entry(report.group).or_default();
+                known.retain(|earlier| !is_from_sender(earlier));
+                known.push(report);
             }
         }
     }
 
     pub(crate) fn remove_group(&mut self, group: GroupUid) {
-        self.retained.remove(&group);
-        self.too_large.remove(&group);
-        self.reported.retain(|(other, _), _| *other != group);
+        self.reported.remove(&group);
+        self.logs.remove(&group);
+        if let Some(running) = self.running.get(&group) {
+            running.is_cancelled.store(true, Ordering::SeqCst);
+        }
     }
 
-    /// Starts a pass over the dirtiest log, unless one is running.
-    fn start_pass(&mut self, replicas: &ReplicaTable, log: &LogIo, damaged: &DamagedReplicas) {
-        if self.running.is_some() {
-            return;
+    fn enqueue(&mut self, group: GroupUid) {
+        if let Some(compacted) = self.logs.get_mut(&group)
+            && !std::mem::replace(&mut compacted.is_queued, true)
+        {
+            self.queue.push_back(group);
         }
-        let now_ms = clock::wall_ms();
-        let mut best: Option<(GroupUid, Candidate, CompactionConfig)> = None;
-        for (replica, config) in self.compacted(replicas) {
-            let group = replica.uid();
-            // A pass over a damaged log would fail every time and starve other partitions.
-            if !self.too_large.contains(&group)
-                && damaged.local(group).is_none()
-                && let Some(candidate) = self.candidate(replica, &config, now_ms, log.index())
-                && best.is_none_or(|(_, other, _)| candidate.dirty > other.dirty)
-            {
-                best = Some((group, candidate, config));
+    }
+
+    fn start_passes(
+        &mut self,
+        replicas: &mut ReplicaTable,
+        index: &Index,
+        damaged: &DamagedReplicas,
+    ) {
+        while !self.idle_threads.is_empty()
+            && let Some(group) = self.queue.pop_front()
+        {
+            let Some(compacted) = self.logs.get_mut(&group) else {
+                continue;
+            };
+            compacted.is_queued = false;
+            // A later check finds these again.
+            if self.running.contains_key(&group) || damaged.local(group).is_some() {
+                continue;
+            }
+            let Some(job) = self.plan_pass(group, replicas, index) else {
+                continue;
+            };
+            // Once the log counts as clean, neither a consumer nor a new replica may get an erased record from memory.
+            if let Some(partition) = replicas.partition_mut(group) {
+                let cold_index = index.cold_index(group.0);
+                partition.cache_mut().remove_through(cold_index);
+                partition.core_mut().group_mut().evict(cold_index);
+            }
+            let running = RunningPass {
+                thread: self.idle_threads.pop().expect("a thread is idle"),
+                config: job.config,
+                is_cancelled: job.is_cancelled.clone(),
+                since: Instant::now(),
+            };
+            if running.thread.try_send(job).is_ok() {
+                self.running.insert(group, running);
             }
         }
-        let Some((group, candidate, config)) = best else {
-            return;
-        };
-        let seed = uuid::Uuid::new_v4().as_u64_pair();
-        let keys = OffsetMap::new(seed, self.dedupe_buffer_bytes);
-        self.running = Some(RunningPass {
-            group,
-            candidate,
-            config,
-            cleaner: None,
-            since: Instant::now(),
-        });
-        if candidate.dirty_from > candidate.last_index {
-            return self.start_rewrite(group, keys, replicas, log);
-        }
-        let job = Job {
-            group,
-            name: replicas.name(group),
-            plan: log
-                .index()
-                .plan(group.0, From::Index(candidate.dirty_from), usize::MAX),
-            last_index: candidate.last_index,
-            keys,
-        };
-        if self.scans.try_send(job).is_err() {
-            self.running = None;
-        }
+        self.metrics.compaction.waiting.set_len(self.queue.len());
     }
 
-    /// The local replicas of compacted topics.
-    fn compacted<'a>(
-        &self,
-        replicas: &'a ReplicaTable,
-    ) -> impl Iterator<Item = (&'a Replica, CompactionConfig)> + use<'a> {
-        let topics = replicas
-            .catalog()
-            .into_iter()
-            .flat_map(|catalog| catalog.topics.values());
-        let min_insync_replicas = self.min_insync_replicas;
-        topics.flat_map(move |topic| {
-            let config = LogConfig::of(topic, min_insync_replicas).compaction;
-            topic.partitions.iter().filter_map(move |partition| {
-                let config = config?;
-                Some((replicas.get(partition.group)?, config))
-            })
+    /// Returns nothing if the log has no cold file, or is no longer compacted.
+    fn plan_pass(&self, group: GroupUid, replicas: &ReplicaTable, index: &Index) -> Option<Job> {
+        let replica = replicas.get(group)?;
+        let name = replica.name();
+        let (topic, _) = name.topic_partition()?;
+        let config = compaction_config(replicas.catalog()?.topics.get(topic)?)?;
+        let schedule = &self.logs.get(&group)?.schedule;
+        let files = cold_files(group, index);
+        let state = self.log_state(replica, &files, index);
+        let (now_ms, dirty_from) = (clock::wall_ms(), schedule.dirty_from(&state));
+        (!files.is_empty()).then(|| Job {
+            group,
+            files: index.cold_files(group.0).collect(),
+            dirty: Some(index.plan(group.0, From::Offset(dirty_from as u64), usize::MAX)),
+            dirty_from,
+            config,
+            now_ms,
+            tombstones_below: state.tombstones_below,
+            may_remove_tombstones: schedule.may_remove_tombstones(&state, now_ms),
+            producers: producer_batches(replica),
+            is_cancelled: Arc::default(),
         })
     }
 
-    fn candidate(
-        &self,
-        replica: &Replica,
-        config: &CompactionConfig,
-        now_ms: i64,
-        index: &Index,
-    ) -> Option<Candidate> {
-        let group = replica.uid();
-        let segments: Vec<Segment> = index.sealed(group.0).map(segment).collect();
-        let may_drop_tombstones = self.retained.get(&group).is_some_and(|retained| {
-            retained.until_ms <= now_ms
-                && (retained.until_ms > retained.at_ms
-                    || self.tombstones_below(replica, index) > retained.tombstones_below)
-        });
-        let committed = replica.group().committed();
-        next_pass(&segments, committed, config, now_ms, may_drop_tombstones)
-    }
-
-    fn start_rewrite(
+    fn record_result(
         &mut self,
         group: GroupUid,
-        keys: OffsetMap,
+        result: Result<PassReport, PassError>,
+        running: &RunningPass,
         replicas: &ReplicaTable,
-        log: &LogIo,
     ) {
-        let replica = replicas.get(group);
-        let tombstones_below =
-            replica.map_or(0, |replica| self.tombstones_below(replica, log.index()));
-        let Some(running) = &mut self.running else {
+        let Some(CompactedLog { schedule, .. }) = self.logs.get_mut(&group) else {
             return;
         };
-        let pass = Pass {
-            keys,
-            now_ms: clock::wall_ms(),
-            delete_retention_ms: running.config.delete_retention_ms,
-            tombstones_below,
+        let (partition, now_ms) = (replicas.name(group), clock::wall_ms());
+        let metrics = &self.metrics.compaction;
+        let report = match result {
+            Ok(report) => report,
+            Err(error) if error.is_interruption() => return,
+            Err(error) => {
+                warn!(%partition, %error, "a compaction pass failed; it is retried in a minute");
+                metrics.failures.increment();
+                return schedule.on_failure(now_ms);
+            }
         };
-        let producers = replica.map(producer_batches).unwrap_or_default();
-        running.cleaner = Some(Arc::new(Cleaner::new(
-            pass,
-            running.candidate.next_offset,
-            producers,
-        )));
-        self.request_rewrite(0, log);
+        schedule.on_pass(&report, &running.config, now_ms);
+        let clean_offset = report.clean_offset;
+        if let Some(bytes) = report.clean_bytes {
+            let took_ms = running.since.elapsed().as_millis() as u64;
+            info!(%partition, clean_offset, bytes, took_ms, "compaction pass finished");
+            metrics.passes.increment();
+        }
+        match report.end {
+            PassEnd::MapFull => self.enqueue(group),
+            PassEnd::CorruptBatch => {
+                warn!(%partition, offset = clean_offset, "a batch fails its checksum; the replica is not compacted beyond it");
+                metrics.failures.increment();
+            }
+            PassEnd::ColdFilesEnd | PassEnd::TooYoung => {}
+        }
     }
 
-    fn request_rewrite(&mut self, first_index: u64, log: &LogIo) {
-        let Some(RunningPass {
-            group,
-            candidate,
-            cleaner: Some(cleaner),
-            ..
-        }) = &self.running
-        else {
-            return;
-        };
-        let request = RewriteRequest {
-            group: group.0,
-            first_index,
-            last_index: candidate.last_index,
-            rewrite: cleaner.clone(),
-        };
-        match log.writer().rewrite(request) {
-            Ok(()) => self.needs_checkpoint = true,
-            Err(_) => self.running = None,
+    fn log_state<'a>(
+        &self,
+        replica: &Replica,
+        files: &'a [ColdFile],
+        index: &Index,
+    ) -> LogState<'a> {
+        let log = replica.partition().map(|partition| partition.log());
+        LogState {
+            files,
+            bytes: index.bytes(replica.uid().0),
+            start_offset: log.map_or(0, |log| log.start_offset()),
+            high_watermark: log.map_or(0, |log| log.high_watermark()),
+            clean_offset: index.clean_offset(replica.uid().0) as i64,
+            tombstones_below: self.tombstones_below(replica, index),
         }
     }
 
     /// Returns the offset below which tombstones no longer supersede any record, as far as this node knows.
     fn tombstones_below(&self, replica: &Replica, index: &Index) -> i64 {
-        let group = replica.group();
-        let members = group.members();
+        let members = replica.group().members();
         if members.is_joint() {
             return 0;
         }
-        let members_as_of = group.members_as_of();
-        let report_of = |member: u64| match member == group.replica() {
-            true => Some(CleanProgress {
-                members_as_of,
-                clean_offset: clean_offset(group.uid(), index),
-            }),
-            false => {
-                let report = self.reported.get(&(group.uid(), member))?;
-                Some(CleanProgress {
-                    members_as_of: report.members_as_of,
-                    clean_offset: report.offset,
-                })
-            }
+        let own = clean_log(replica, index);
+        let report_of = |member: u64| {
+            let others = self.reported.get(&own.group).into_iter().flatten();
+            let mut reports = std::iter::once(&own).chain(others);
+            let report = reports.find(|report| report.replica == member)?;
+            Some(CleanProgress {
+                members_as_of: report.members_as_of,
+                clean_offset: report.offset,
+            })
         };
         let all = members.voters.iter().chain(&members.learners).copied();
-        tombstones_below(all, members_as_of, report_of)
+        tombstones_below(all, own.members_as_of, report_of)
     }
 }
 
-fn clean_offset(group: GroupUid, index: &Index) -> i64 {
-    let clean = index.sealed(group.0).take_while(|piece| piece.is_rewritten);
-    clean.last().map_or(0, |piece| piece.next_offset as i64)
+impl CompactedLog {
+    /// Returns true once, when the awaited entry has reached a cold file.
+    fn take_finished_move(&mut self, group: GroupUid, index: &Index) -> bool {
+        let is_moved = |awaited: &mut u64| *awaited <= index.cold_index(group.0);
+        self.awaited_index.take_if(is_moved).is_some()
+    }
 }
 
-/// Returns, per producer, the base offsets of the batches from which its state is recovered.
-fn producer_batches(replica: &Replica) -> HashMap<i64, Vec<i64>> {
-    let producers = replica
-        .partition()
-        .into_iter()
-        .flat_map(|partition| partition.log().producers().iter());
-    producers
-        .map(|(id, producer)| {
-            (
-                id,
-                producer
-                    .batches
-                    .iter()
-                    .map(|batch| batch.base_offset)
-                    .collect(),
-            )
-        })
-        .collect()
+/// The local replicas of compacted topics.
+fn compacted_replicas(
+    replicas: &ReplicaTable,
+) -> impl Iterator<Item = (&Replica, CompactionConfig)> {
+    let topics = (replicas.catalog().into_iter()).flat_map(|catalog| catalog.topics.values());
+    let compacted = topics.filter_map(|topic| Some((topic, compaction_config(topic)?)));
+    compacted.flat_map(move |(topic, config)| {
+        let partitions = topic.partitions.iter();
+        partitions.filter_map(move |partition| Some((replicas.get(partition.group)?, config)))
+    })
 }
 
-fn segment(piece: SealedPiece) -> Segment {
-    Segment {
-        first_index: piece.first_index,
-        last_index: piece.last_index,
+/// A coordinator trims its internal topic itself.
+fn compaction_config(topic: &Topic) -> Option<CompactionConfig> {
+    LogConfig::of(topic, 1)
+        .compaction
+        .filter(|_| !topic.internal)
+}
+
+fn cold_files(group: GroupUid, index: &Index) -> Vec<ColdFile> {
+    let file = |piece: ColdPiece| ColdFile {
+        first_offset: piece.first_offset as i64,
         next_offset: piece.next_offset as i64,
         bytes: piece.bytes,
-        max_timestamp: piece.max_ts,
-        is_clean: piece.is_rewritten,
+    };
+    index.cold_files(group.0).map(file).collect()
+}
+
+fn clean_log(replica: &Replica, index: &Index) -> CleanLog {
+    CleanLog {
+        group: replica.uid(),
+        replica: replica.group().replica(),
+        members_as_of: replica.group().members_as_of(),
+        offset: index.clean_offset(replica.uid().0) as i64,
     }
+}
+
+/// Returns the base offsets of the batches from which the state of producers is recovered.
+fn producer_batches(replica: &Replica) -> HashSet<i64> {
+    let partition = replica.partition().into_iter();
+    let producers = partition.flat_map(|partition| partition.log().producers().iter());
+    let batches = producers.flat_map(|(_, producer)| &producer.batches);
+    batches.map(|batch| batch.base_offset).collect()
 }

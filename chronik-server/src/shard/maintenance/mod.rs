@@ -8,6 +8,6 @@ mod retention;
 mod ticker;
 
 pub(crate) use checkpointer::Checkpointer;
-pub(crate) use compactor::{Compactor, KeyScan};
+pub(crate) use compactor::{Compactor, CompactorOptions, FinishedPass};
 pub(crate) use retention::{Retention, delete_records, keep_state};
 pub(crate) use ticker::{RECONCILE_INTERVAL, Ticker};

@@ -184,8 +184,8 @@ labels! {
         LeaderAndIsr = "leader_update",
         /// Compaction progress reported by another node.
         Clean = "compaction_progress",
-        /// Keys that compaction found in a log.
-        CompactionScan = "compaction_scan",
+        /// The result of a compaction pass.
+        CompactionPass = "compaction_pass",
         /// Entries read from disk for another node.
         Fetched = "catch_up_read",
         /// A change of the catalog.

@@ -216,7 +216,7 @@ pub const KEYS: &[ConfigKey] = &[
             min: 1,
             max: i64::MAX,
         },
-        description: "Maximum time that a record of a compacted topic stays uncompacted, whatever the dirty ratio. Only full segments are compacted: see wal.segment_size.",
+        description: "Maximum time that a record of a compacted topic stays uncompacted, whatever the dirty ratio, also on an idle node. The pass begins at the next compaction.check_interval.",
     },
     ConfigKey {
         name: "max.message.bytes",

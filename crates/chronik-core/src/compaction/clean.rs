@@ -35,18 +35,21 @@ pub enum Retained {
     Records(BatchHeader, Vec<u8>),
 }
 
-/// Records the offset of each key in a batch. Unparsable records are skipped, since they are never dropped.
+/// Records the offset of each key in a batch, from offset `from` on. Unparsable records are skipped, since they are never
+/// dropped.
 pub fn index_keys(
     header: &BatchHeader,
     bytes: &[u8],
+    from: i64,
     keys: &mut OffsetMap,
 ) -> Result<(), OffsetMapFull> {
     if header.is_control() {
         return Ok(());
     }
     for record in records(header, bytes).map_while(Result::ok) {
-        if let Some(key) = record.key {
-            keys.put(key, record.offset(header))?;
+        let offset = record.offset(header);
+        if let Some(key) = record.key.filter(|_| offset >= from) {
+            keys.put(key, offset)?;
         }
     }
     Ok(())

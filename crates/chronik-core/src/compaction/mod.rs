@@ -1,8 +1,9 @@
 //! The I/O-free part of key compaction: a log keeps the newest record of each key.
 //!
-//! One *pass* first finds the offset of the newest record of each key ([`OffsetMap`]) in the segments of the log that no pass
-//! has scanned yet, and then processes the log from its start ([`Pass::clean`]): a record is removed if a newer one
-//! with the same key follows. Offsets never change, and batches keep their position, with fewer records or none.
+//! One *pass* first finds the offset of the newest record of each key ([`OffsetMap`]), from the log's *clean offset* on
+//! and as far as the keys fit. It then processes the log from its start ([`Pass::clean`]): a record is removed if a newer
+//! one with the same key follows. Offsets never change, and batches keep their position, with fewer records or none.
+//! [`Schedule`] decides when a pass is due.
 //!
 //! A record without a value, a tombstone, supersedes older ones and must eventually be removed too. When a pass first
 //! processes its batch, the batch gets a *delete horizon* `delete.retention.ms` later; the tombstone is removed after
@@ -18,4 +19,7 @@ mod tests;
 
 pub use clean::{Outcome, Pass, Retained, index_keys, without_records};
 pub use offset_map::{OffsetMap, OffsetMapFull};
-pub use plan::{Candidate, CleanProgress, CompactionConfig, Segment, next_pass, tombstones_below};
+pub use plan::{
+    CleanProgress, ColdFile, CompactionConfig, LogState, PassEnd, PassReport, Schedule, Step,
+    tombstones_below,
+};

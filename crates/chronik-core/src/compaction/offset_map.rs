@@ -10,7 +10,6 @@ pub struct OffsetMap {
     seed: (u64, u64),
     slots: Vec<Slot>,
     used: usize,
-    max_slots: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -24,23 +23,25 @@ const EMPTY: Slot = Slot {
     hash: [0; 2],
     offset: -1,
 };
-const MIN_SLOTS: usize = 64;
+const MIN_SLOTS: usize = 2;
 
 /// No further key fits into the memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the offset map is full")]
-pub struct OffsetMapFull;
+#[error("the offset map is full at offset {offset}")]
+pub struct OffsetMapFull {
+    /// The offset of the record whose key did not fit.
+    pub offset: i64,
+}
 
 impl OffsetMap {
-    pub fn new(seed: (u64, u64), max_bytes: usize) -> OffsetMap {
-        let max_slots = max_bytes / size_of::<Slot>();
-        // A power of two, rounded down.
-        let max_slots = (max_slots / 2 + 1).next_power_of_two();
+    /// Allocates a map for at most `records` keys, within `max_bytes`. It never grows, which would need a second copy.
+    pub fn new(seed: (u64, u64), records: u64, max_bytes: usize) -> OffsetMap {
+        let wanted = usize::try_from(records.saturating_mul(2)).unwrap_or(usize::MAX);
+        let slots = wanted.min(max_bytes / size_of::<Slot>()).max(MIN_SLOTS);
         OffsetMap {
             seed,
-            slots: vec![EMPTY; MIN_SLOTS],
+            slots: vec![EMPTY; slots],
             used: 0,
-            max_slots: max_slots.max(MIN_SLOTS),
         }
     }
 
@@ -59,8 +60,7 @@ impl OffsetMap {
         if self.slots[at].offset < 0 {
             // A load factor of at most three quarters keeps probe sequences short.
             if (self.used + 1) * 4 > self.slots.len() * 3 {
-                self.grow()?;
-                return self.put(key, offset);
+                return Err(OffsetMapFull { offset });
             }
             self.used += 1;
         }
@@ -83,24 +83,11 @@ impl OffsetMap {
 
     /// The slot of a key, or the empty one where it would go.
     fn find_slot(&self, hash: [u64; 2]) -> usize {
-        let mask = self.slots.len() - 1;
-        let mut at = hash[0] as usize & mask;
+        let slots = self.slots.len();
+        let mut at = (hash[0] % slots as u64) as usize;
         while self.slots[at].offset >= 0 && self.slots[at].hash != hash {
-            at = (at + 1) & mask;
+            at = if at + 1 == slots { 0 } else { at + 1 };
         }
         at
-    }
-
-    fn grow(&mut self) -> Result<(), OffsetMapFull> {
-        let slots = self.slots.len() * 2;
-        if slots > self.max_slots {
-            return Err(OffsetMapFull);
-        }
-        let before = std::mem::replace(&mut self.slots, vec![EMPTY; slots]);
-        for slot in before.into_iter().filter(|slot| slot.offset >= 0) {
-            let at = self.find_slot(slot.hash);
-            self.slots[at] = slot;
-        }
-        Ok(())
     }
 }

@@ -1,17 +1,31 @@
-//! Decides which partition is due for a compaction pass, and over which part of its log.
+//! Decides when a log is due for a compaction pass, and when its tombstones may be removed.
 
-/// The part of a log in one WAL segment, which is compacted as a whole or not at all.
+/// A move may end the active WAL segment of the whole node, so the dirty ratio asks for one only for this many bytes...
+const MIN_MOVE_BYTES: u64 = 1 << 20;
+/// ...or for records that have waited this long.
+const MAX_MOVE_WAIT_MS: i64 = 600_000;
+const RETRY_AFTER_MS: i64 = 60_000;
+
+/// One of the files that hold the start of a log. Only they can be compacted; the rest of the log is in the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Segment {
-    pub first_index: u64,
-    pub last_index: u64,
-    /// The offset after its last record.
+pub struct ColdFile {
+    pub first_offset: i64,
     pub next_offset: i64,
     pub bytes: u64,
-    /// The timestamp of its newest record.
-    pub max_timestamp: i64,
-    /// Whether a pass has scanned its keys and compacted it.
-    pub is_clean: bool,
+}
+
+/// A replica's log at the time of a check.
+#[derive(Clone, Copy, Debug)]
+pub struct LogState<'a> {
+    pub files: &'a [ColdFile],
+    /// Bytes in the files and in the WAL.
+    pub bytes: u64,
+    pub start_offset: i64,
+    pub high_watermark: i64,
+    /// The clean offset that is on disk.
+    pub clean_offset: i64,
+    /// See [`tombstones_below`].
+    pub tombstones_below: i64,
 }
 
 /// A topic's settings for when its partitions are compacted.
@@ -26,58 +40,183 @@ pub struct CompactionConfig {
     pub delete_retention_ms: i64,
 }
 
-/// A compaction pass that is due.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Candidate {
-    /// The first entry that no pass has scanned.
-    pub dirty_from: u64,
-    pub last_index: u64,
-    /// The offset after the pass's last record.
-    pub next_offset: i64,
-    /// The fraction of the log that is dirty.
-    pub dirty: f64,
+/// The work that a log needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Move the committed entries from the WAL to cold files, then run a pass.
+    Move,
+    /// Run a pass over the cold files.
+    Pass,
 }
 
-/// Returns the next pass over a log, if one is due. `segments` begin at the log start; entries above `committed` are
-/// excluded.
-pub fn next_pass(
-    segments: &[Segment],
-    committed: u64,
-    config: &CompactionConfig,
-    now_ms: i64,
-    may_drop_tombstones: bool,
-) -> Option<Candidate> {
-    let youngest = now_ms.saturating_sub_unsigned(config.min_lag_ms);
-    let is_cleanable = |segment: &&Segment| {
-        segment.last_index <= committed && (segment.is_clean || segment.max_timestamp <= youngest)
-    };
-    let reach = segments.iter().take_while(is_cleanable).count();
-    let segments = &segments[..reach];
-    let last = segments.last()?;
-    let clean = segments
-        .iter()
-        .take_while(|segment| segment.is_clean)
-        .count();
-    let bytes = |segments: &[Segment]| segments.iter().map(|segment| segment.bytes).sum::<u64>();
-    let (clean_bytes, dirty_bytes) = (bytes(&segments[..clean]), bytes(&segments[clean..]));
-    let dirty = dirty_bytes as f64 / (clean_bytes + dirty_bytes).max(1) as f64;
-    let candidate = Candidate {
-        dirty_from: segments
-            .get(clean)
-            .map_or(last.last_index + 1, |segment| segment.first_index),
-        last_index: last.last_index,
-        next_offset: last.next_offset,
-        dirty,
-    };
-    if clean == segments.len() {
-        // Nothing is dirty, but tombstones that no longer supersede any record may be removed.
-        return may_drop_tombstones.then_some(candidate);
+/// Why a pass scanned no further keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PassEnd {
+    ColdFilesEnd,
+    /// The next pass goes on at once.
+    MapFull,
+    /// The next batch is younger than the minimum lag.
+    TooYoung,
+    /// The next batch fails its checksum, so its keys are unknown.
+    CorruptBatch,
+}
+
+/// The result of a pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PassReport {
+    pub end: PassEnd,
+    /// The timestamp of the batch at which the scan ended, if it met any.
+    pub end_timestamp: Option<i64>,
+    pub clean_offset: i64,
+    /// The size of what the pass kept; `None` if it had no reason to rewrite the log.
+    pub clean_bytes: Option<u64>,
+    /// When the first retained tombstone may be removed.
+    pub tombstones_until_ms: i64,
+    /// The limit for tombstones that the pass applied.
+    pub tombstones_below: i64,
+    pub started_ms: i64,
+}
+
+/// What a replica remembers between checks and passes. It is not stored: after a restart the age of dirty records and
+/// the horizons of tombstones are unknown, and one early pass finds them out.
+#[derive(Clone, Debug)]
+pub struct Schedule {
+    created_ms: i64,
+    /// The dirty records date from this time on; 0 if it is unknown.
+    oldest_ms: i64,
+    /// The high watermark, and the check at which it was first seen.
+    newest: (i64, i64),
+    /// As of the last pass, which may not be on disk yet.
+    clean_offset: i64,
+    clean_bytes: u64,
+    /// From this time on, a pass may be able to remove tombstones...
+    tombstones_due_ms: i64,
+    /// ...if the members are clean beyond this offset.
+    tombstones_blocked_at: i64,
+    retry_at_ms: i64,
+}
+
+impl Schedule {
+    pub fn new(config: &CompactionConfig, now_ms: i64) -> Schedule {
+        Schedule {
+            created_ms: now_ms,
+            oldest_ms: 0,
+            newest: (0, now_ms),
+            clean_offset: 0,
+            clean_bytes: 0,
+            tombstones_due_ms: now_ms.saturating_add(config.delete_retention_ms),
+            tombstones_blocked_at: 0,
+            retry_at_ms: 0,
+        }
     }
-    let oldest = now_ms.saturating_sub_unsigned(config.max_lag_ms);
-    let is_late = segments[clean..]
-        .iter()
-        .any(|segment| segment.max_timestamp < oldest);
-    (dirty >= config.dirty_ratio || is_late).then_some(candidate)
+
+    /// Checks a log. Without `can_move`, only its cold files count.
+    pub fn next_step(
+        &mut self,
+        log: &LogState<'_>,
+        config: &CompactionConfig,
+        can_move: bool,
+        now_ms: i64,
+    ) -> Option<Step> {
+        let dirty_from = self.dirty_from(log);
+        if self.newest.0 != log.high_watermark {
+            self.newest = (log.high_watermark, now_ms);
+        }
+        if log.high_watermark <= dirty_from {
+            self.oldest_ms = now_ms;
+        }
+        if now_ms < self.retry_at_ms {
+            return None;
+        }
+        let cold_end = log.files.last().map_or(0, |file| file.next_offset);
+        let cold_bytes: u64 = log.files.iter().map(|file| file.bytes).sum();
+        let clean_bytes = self.estimate_clean_bytes(log.files, dirty_from);
+        let cleanable = self.estimate_cleanable_fraction(config, now_ms);
+        let is_late = self.oldest_ms < now_ms.saturating_sub_unsigned(config.max_lag_ms);
+        let cleanable_bytes = cleanable * log.bytes.saturating_sub(clean_bytes) as f64;
+        let is_due_up_to = |bytes: u64| {
+            let dirty = cleanable_bytes.min(bytes.saturating_sub(clean_bytes) as f64);
+            let has_ratio = dirty >= config.dirty_ratio * (clean_bytes as f64 + dirty);
+            cleanable > 0.0 && (is_late || has_ratio)
+        };
+        let is_worth_moving = is_late
+            || log.bytes.saturating_sub(cold_bytes) >= MIN_MOVE_BYTES
+            || now_ms.saturating_sub(self.oldest_ms.max(self.created_ms)) >= MAX_MOVE_WAIT_MS;
+        let is_wal_dirty = log.high_watermark > dirty_from.max(cold_end);
+        if can_move && is_wal_dirty && is_worth_moving && is_due_up_to(log.bytes) {
+            return Some(Step::Move);
+        }
+        let has_tombstones = !log.files.is_empty() && self.may_remove_tombstones(log, now_ms);
+        (has_tombstones || (cold_end > dirty_from && is_due_up_to(cold_bytes)))
+            .then_some(Step::Pass)
+    }
+
+    /// The offset from which the next pass scans keys.
+    pub fn dirty_from(&self, log: &LogState<'_>) -> i64 {
+        let clean_offset = self.clean_offset.max(log.clean_offset);
+        clean_offset.max(log.start_offset)
+    }
+
+    /// Whether a pass is worthwhile even if it finds no new keys.
+    pub fn may_remove_tombstones(&self, log: &LogState<'_>, now_ms: i64) -> bool {
+        self.tombstones_due_ms <= now_ms && log.tombstones_below > self.tombstones_blocked_at
+    }
+
+    pub fn on_pass(&mut self, report: &PassReport, config: &CompactionConfig, now_ms: i64) {
+        if let Some(timestamp) = report.end_timestamp {
+            // A producer's clock that is ahead must not postpone the maximum lag.
+            self.oldest_ms = match report.end {
+                PassEnd::TooYoung => timestamp,
+                _ => timestamp.clamp(0, now_ms.max(0)),
+            };
+        }
+        if report.end == PassEnd::CorruptBatch {
+            self.on_failure(now_ms);
+        }
+        let Some(clean_bytes) = report.clean_bytes else {
+            return;
+        };
+        (self.clean_offset, self.clean_bytes) = (report.clean_offset, clean_bytes);
+        let was_blocked = report.tombstones_until_ms <= report.started_ms;
+        self.tombstones_blocked_at = if was_blocked {
+            report.tombstones_below
+        } else {
+            0
+        };
+        // Each earlier pass has left a horizon. A log that is written to removes them in its ordinary passes.
+        let pause_ms = config.delete_retention_ms / 10;
+        self.tombstones_due_ms = (report.tombstones_until_ms).max(now_ms.saturating_add(pause_ms));
+    }
+
+    pub fn on_failure(&mut self, now_ms: i64) {
+        self.retry_at_ms = now_ms.saturating_add(RETRY_AFTER_MS);
+    }
+
+    /// One file may hold both clean and dirty entries; only the last pass knows how much of it is clean.
+    fn estimate_clean_bytes(&self, files: &[ColdFile], dirty_from: i64) -> u64 {
+        let (mut at_least, mut at_most) = (0, 0);
+        for file in files {
+            if file.next_offset <= dirty_from {
+                at_least += file.bytes;
+                at_most += file.bytes;
+            } else if file.first_offset < dirty_from {
+                at_most += file.bytes;
+            }
+        }
+        self.clean_bytes.clamp(at_least, at_most)
+    }
+
+    /// The fraction of the dirty records that is older than the minimum lag, if they were written at a steady rate. The
+    /// pass itself looks at each batch.
+    fn estimate_cleanable_fraction(&self, config: &CompactionConfig, now_ms: i64) -> f64 {
+        if config.min_lag_ms == 0 {
+            return 1.0;
+        }
+        let youngest_ms = now_ms.saturating_sub_unsigned(config.min_lag_ms);
+        let cleanable_ms = youngest_ms.saturating_sub(self.oldest_ms);
+        let dirty_ms = self.newest.1.saturating_sub(self.oldest_ms).max(1);
+        (cleanable_ms as f64 / dirty_ms as f64).clamp(0.0, 1.0)
+    }
 }
 
 /// One replica's report on the compaction progress of its log.

@@ -109,8 +109,7 @@ enum Slot {
 #[derive(Clone, Default)]
 struct Node {
     log: Vec<Slot>,
-    /// Number of entries that have been compacted.
-    clean: usize,
+    clean_offset: i64,
     reported: BTreeMap<u64, CleanProgress>,
 }
 
@@ -244,22 +243,27 @@ impl World {
         let is_empty = self.nodes[node].log.is_empty();
         CleanProgress {
             members_as_of: if is_empty { 0 } else { self.members(node).1 },
-            clean_offset: self.end_offset(self.nodes[node].clean),
+            clean_offset: self.nodes[node].clean_offset,
         }
     }
 
     fn clean(&mut self, at: usize, entries: usize, max_keys: usize) {
         let reach = self.committed().min(self.nodes[at].log.len()).min(entries);
-        let mut keys = OffsetMap::new((1, 2), max_keys * 24);
-        let mut dirty = self.nodes[at].clean;
-        for slot in self.nodes[at].log.iter().take(reach).skip(dirty) {
+        let mut keys = OffsetMap::new((1, 2), u64::MAX, max_keys * 24);
+        let from = self.nodes[at].clean_offset;
+        let (mut dirty, mut clean_offset) = (0, self.end_offset(reach));
+        for slot in self.nodes[at].log.iter().take(reach) {
+            dirty += 1;
             if let Slot::Batch(Some(stored)) = slot {
                 let header = BatchHeader::read(stored).expect("a batch");
-                if index_keys(&header, &stored[batch::HEADER_LEN..], &mut keys).is_err() {
+                let body = &stored[batch::HEADER_LEN..];
+                // The pass ends inside this batch.
+                if let Err(full) = index_keys(&header, body, from, &mut keys) {
+                    assert!(full.offset > from, "every pass makes progress");
+                    clean_offset = full.offset;
                     break;
                 }
             }
-            dirty += 1;
         }
         if self.nodes[at].log.is_empty() {
             return;
@@ -293,7 +297,7 @@ impl World {
                 }
             }
         }
-        node.clean = node.clean.max(dirty);
+        node.clean_offset = from.max(clean_offset);
     }
 
     fn state<'a>(log: impl Iterator<Item = &'a Slot>) -> BTreeMap<Vec<u8>, u8> {
@@ -339,15 +343,15 @@ proptest! {
         for record in records(&header, &bytes) {
             let _ = record;
         }
-        let mut keys = OffsetMap::new((0, 0), 1 << 20);
-        let _ = index_keys(&header, &bytes, &mut keys);
+        let mut keys = OffsetMap::new((0, 0), 100, 1 << 20);
+        let _ = index_keys(&header, &bytes, 0, &mut keys);
         let pass = Pass { keys, now_ms: 0, delete_retention_ms: 0, tombstones_below: 0 };
         pass.clean(&header, &bytes);
     }
 
     #[test]
     fn keys_are_found_as_long_as_they_fit(puts in prop::collection::vec((any::<u16>(), 0i64..9999), 0..3000)) {
-        let mut keys = OffsetMap::new((3, 4), 24 * 2048);
+        let mut keys = OffsetMap::new((3, 4), 3000, 24 * 2000);
         let mut expected = BTreeMap::new();
         for (key, offset) in puts {
             if keys.put(&key.to_be_bytes(), offset).is_ok() {
@@ -367,7 +371,7 @@ fn a_tombstone_is_removed_after_its_horizon_once_all_replicas_are_clean() {
     record(0, Some(b"k"), None, &mut bytes);
     let first = header(10, 1);
     let mut pass = Pass {
-        keys: OffsetMap::new((0, 0), 1 << 10),
+        keys: OffsetMap::new((0, 0), 10, 1 << 10),
         now_ms: 5_000,
         delete_retention_ms: 100,
         tombstones_below: 100,
@@ -390,44 +394,121 @@ fn a_tombstone_is_removed_after_its_horizon_once_all_replicas_are_clean() {
     }
 }
 
+const NOW_MS: i64 = 1_000_000_000;
+const MIB: u64 = 1 << 20;
+const CONFIG: CompactionConfig = CompactionConfig {
+    dirty_ratio: 0.5,
+    min_lag_ms: 0,
+    max_lag_ms: i64::MAX as u64,
+    delete_retention_ms: 1_000,
+};
+/// A pass that has left 4 MiB below offset 100, and no tombstone.
+const PASS: PassReport = PassReport {
+    end: PassEnd::ColdFilesEnd,
+    end_timestamp: Some(NOW_MS),
+    clean_offset: 100,
+    clean_bytes: Some(4 * MIB),
+    tombstones_until_ms: i64::MAX,
+    tombstones_below: 0,
+    started_ms: NOW_MS,
+};
+
+fn schedule_after(report: PassReport, config: &CompactionConfig) -> Schedule {
+    let mut schedule = Schedule::new(config, NOW_MS);
+    schedule.on_pass(&report, config, NOW_MS);
+    schedule
+}
+
+/// Checks the log of [`PASS`], which has since grown by some bytes in its cold file and in the WAL.
+fn check(
+    schedule: &mut Schedule,
+    config: &CompactionConfig,
+    (cold, wal): (u64, u64),
+    after_ms: i64,
+) -> Option<Step> {
+    let file = ColdFile {
+        first_offset: 0,
+        next_offset: 100 + cold as i64,
+        bytes: 4 * MIB + cold,
+    };
+    let log = LogState {
+        files: &[file],
+        bytes: file.bytes + wal,
+        start_offset: 0,
+        high_watermark: file.next_offset + wal as i64,
+        clean_offset: 100,
+        tombstones_below: 100,
+    };
+    schedule.next_step(&log, config, true, NOW_MS + after_ms)
+}
+
 #[test]
-fn a_pass_is_due_at_the_dirty_ratio_or_the_maximum_lag() {
-    let segment = |number: u64, max_timestamp: i64, is_clean: bool| Segment {
-        first_index: number * 10,
-        last_index: number * 10 + 9,
-        next_offset: number as i64 * 10 + 10,
-        bytes: 100,
-        max_timestamp,
-        is_clean,
+fn a_pass_is_due_at_the_dirty_ratio_and_small_moves_wait() {
+    let eager = CompactionConfig {
+        dirty_ratio: 0.0,
+        ..CONFIG
     };
+    for (config, dirty, after_ms, expected) in [
+        (CONFIG, (2 * MIB, MIB), 1, None),
+        (CONFIG, (2 * MIB, 2 * MIB), 1, Some(Step::Move)),
+        (CONFIG, (4 * MIB, 0), 1, Some(Step::Pass)),
+        (CONFIG, (4 * MIB, 10), 1, Some(Step::Pass)),
+        (eager, (0, 0), 600_000, None),
+        (eager, (0, 10), 1, None),
+        (eager, (0, 10), 600_000, Some(Step::Move)),
+    ] {
+        let step = check(&mut schedule_after(PASS, &config), &config, dirty, after_ms);
+        assert_eq!(step, expected, "{dirty:?} after {after_ms} ms");
+    }
+}
+
+#[test]
+fn the_maximum_lag_counts_from_the_last_check_that_found_the_log_clean() {
     let config = CompactionConfig {
-        dirty_ratio: 0.5,
-        min_lag_ms: 50,
         max_lag_ms: 1_000,
-        delete_retention_ms: 0,
+        ..CONFIG
     };
-    let next = |segments: &[Segment], committed, now_ms| {
-        let found = next_pass(segments, committed, &config, now_ms, false);
-        found.map(|found| (found.dirty_from, found.last_index))
+    let schedule = &mut schedule_after(PASS, &config);
+    assert_eq!(check(schedule, &config, (0, 0), 5_000), None);
+    assert_eq!(check(schedule, &config, (0, 10), 6_000), None);
+    assert_eq!(check(schedule, &config, (0, 10), 6_001), Some(Step::Move));
+    // After a restart their age is unknown.
+    let restarted = &mut Schedule::new(&config, NOW_MS);
+    assert_eq!(check(restarted, &config, (0, 10), 0), Some(Step::Move));
+}
+
+#[test]
+fn records_within_the_minimum_lag_do_not_count_as_dirty() {
+    let config = CompactionConfig {
+        min_lag_ms: 1_000,
+        ..CONFIG
     };
-    let half = [segment(0, 0, true), segment(1, 100, false)];
-    assert_eq!(next(&half, 99, 200), Some((10, 19)));
-    // Too young, or not committed.
-    assert_eq!(next(&half, 99, 149), None);
-    assert_eq!(next(&half, 18, 200), None);
-    let third = [
-        segment(0, 0, true),
-        segment(1, 0, true),
-        segment(2, 100, false),
-    ];
-    assert_eq!(next(&third, 99, 200), None);
-    assert_eq!(next(&third, 99, 1_101), Some((20, 29)));
-    assert_eq!(next(&half[..1], 99, 9_999), None);
-    let found = next_pass(&half[..1], 99, &config, 9_999, true);
-    assert_eq!(
-        found.map(|found| (found.dirty_from, found.last_index)),
-        Some((10, 9))
-    );
+    let (schedule, dirty) = (&mut schedule_after(PASS, &config), (0, 8 * MIB));
+    assert_eq!(check(schedule, &config, dirty, 800), None);
+    assert_eq!(check(schedule, &config, dirty, 1_300), None);
+    assert_eq!(check(schedule, &config, dirty, 1_500), Some(Step::Move));
+}
+
+#[test]
+fn tombstones_cause_a_pass_once_it_can_remove_them() {
+    for (until_ms, tombstones_below, after_ms, expected) in [
+        (NOW_MS + 500, 100, 499, None),
+        (NOW_MS + 500, 100, 500, Some(Step::Pass)),
+        // They were due already, so only the progress of another member can change anything.
+        (NOW_MS, 100, 500, None),
+        (NOW_MS, 99, 500, Some(Step::Pass)),
+    ] {
+        let report = PassReport {
+            tombstones_until_ms: until_ms,
+            tombstones_below,
+            ..PASS
+        };
+        let schedule = &mut schedule_after(report, &CONFIG);
+        assert_eq!(check(schedule, &CONFIG, (0, 0), after_ms), expected);
+    }
+    let restarted = &mut Schedule::new(&CONFIG, NOW_MS);
+    assert_eq!(check(restarted, &CONFIG, (0, 0), 999), None);
+    assert_eq!(check(restarted, &CONFIG, (0, 0), 1_000), Some(Step::Pass));
 }
 
 #[test]
@@ -442,12 +523,12 @@ fn a_rewritten_batch_without_record_timestamps_keeps_its_append_time() {
         ..header(10, 2)
     };
     let mut pass = Pass {
-        keys: OffsetMap::new((0, 0), 1 << 10),
+        keys: OffsetMap::new((0, 0), 10, 1 << 10),
         now_ms: 5_000,
         delete_retention_ms: 100,
         tombstones_below: 0,
     };
-    index_keys(&untimed, &bytes, &mut pass.keys).unwrap();
+    index_keys(&untimed, &bytes, 0, &mut pass.keys).unwrap();
     let Retained::Records(rewritten, _) = pass.clean(&untimed, &bytes).retained else {
         panic!("the older record is dropped")
     };

@@ -5,7 +5,7 @@ compacted_confluent.py write  BOOTSTRAP TOPIC MODEL SEED RECORDS CODEC
 compacted_confluent.py verify BOOTSTRAP TOPIC MODEL
 
 MODEL is a file with the newest value of each key. `write` adds what was acknowledged; `verify` reads the topic from its
-beginning, compares, and prints how many records it saw and how many there ever were.
+beginning, compares, and prints how many records it saw, how many there ever were, and how many keys have a value.
 """
 
 import json
@@ -23,7 +23,8 @@ TIMEOUT_SECONDS = 60
 CONFIG = {
     "cleanup.policy": "compact",
     "min.cleanable.dirty.ratio": "0.01",
-    "delete.retention.ms": "0",
+    "max.compaction.lag.ms": "2000",
+    "delete.retention.ms": "10000",
 }
 
 
@@ -109,7 +110,7 @@ def verify(bootstrap, topic, path):
     equal(sorted(expected), sorted(newest), "keys")
     differ = [key for key in expected if newest[key] != expected[key]]
     equal([], differ, "values that differ")
-    print(f"seen {seen} of {end}", flush=True)
+    print(f"seen {seen} of {end} live {len(expected)}", flush=True)
 
 
 {"create": create, "write": write, "verify": verify}[sys.argv[1]](*sys.argv[2:])

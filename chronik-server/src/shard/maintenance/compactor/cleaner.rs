@@ -1,13 +1,12 @@
-//! Applies a compaction pass to each log entry, on the log's low-priority thread.
+//! Applies a compaction pass to each log entry.
 
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::collections::HashSet;
 
 use bytes::Bytes;
 use chronik_core::compaction::{Outcome, Pass, Retained, without_records};
 use chronik_core::partition::Control;
 use chronik_records::{BatchHeader, Compression, batch, compress, decompress_records};
-use chronik_wal::{Rewrite, Rewritten, Row};
+use chronik_wal::{Rewritten, Row};
 
 use crate::limits::LARGE_BATCH_BYTES;
 use crate::shard::log_io::CHANGES_MEMBERS;
@@ -18,28 +17,83 @@ pub(super) struct Cleaner {
     pass: Pass,
     /// The offset after the last record of the pass. That record's batch is kept as a placeholder.
     end_offset: i64,
-    /// Per producer, the base offsets of the batches from which its state is recovered.
-    producers: HashMap<i64, Vec<i64>>,
+    /// The base offsets of the batches from which the state of producers is recovered.
+    producers: HashSet<i64>,
     /// When the first retained tombstone may be removed.
-    tombstones_until_ms: AtomicI64,
+    tombstones_until_ms: i64,
+    kept_bytes: u64,
 }
 
-impl Rewrite for Cleaner {
-    fn rewrite(&self, row: &Row, stored: &[u8]) -> Rewritten {
-        if row.flags & CHANGES_MEMBERS != 0 || Control::is(stored) {
-            return Rewritten::Unchanged;
+/// What a log entry holds.
+pub(super) enum Content {
+    /// The entry with which a leader started its term, or one that was erased before it was replicated.
+    Empty,
+    Members,
+    Control,
+    /// A batch with a valid checksum.
+    Batch(BatchHeader),
+    CorruptBatch,
+}
+
+impl Content {
+    pub(super) fn of(row: &Row, stored: &[u8]) -> Content {
+        if row.flags & CHANGES_MEMBERS != 0 {
+            return Content::Members;
         }
-        if stored.is_empty() {
-            // The empty entry with which a leader started its term.
-            return Rewritten::Erased;
+        match BatchHeader::read(stored) {
+            _ if stored.is_empty() => Content::Empty,
+            _ if Control::is(stored) => Content::Control,
+            Ok(header) if header.len() == stored.len() && header.crc == batch::checksum(stored) => {
+                Content::Batch(header)
+            }
+            _ => Content::CorruptBatch,
         }
-        let Ok(header) = BatchHeader::read(stored) else {
-            return Rewritten::Unchanged;
+    }
+}
+
+impl Cleaner {
+    pub(super) fn new(pass: Pass, end_offset: i64, producers: HashSet<i64>) -> Cleaner {
+        Cleaner {
+            pass,
+            end_offset,
+            producers,
+            tombstones_until_ms: i64::MAX,
+            kept_bytes: 0,
+        }
+    }
+
+    pub(super) fn tombstones_until_ms(&self) -> i64 {
+        self.tombstones_until_ms
+    }
+
+    pub(super) fn kept_bytes(&self) -> u64 {
+        self.kept_bytes
+    }
+
+    pub(super) fn rewrite(&mut self, row: &Row, stored: &[u8]) -> Rewritten {
+        let rewritten = match Content::of(row, stored) {
+            Content::Batch(header) => self.rewrite_batch(header, stored),
+            Content::Empty => Rewritten::Erased,
+            Content::Control if self.is_spent_expiry(row, stored) => Rewritten::Erased,
+            // A corrupt batch must not get a new checksum: readers must be able to detect the corruption.
+            Content::Control | Content::Members | Content::CorruptBatch => Rewritten::Unchanged,
         };
-        // A corrupt batch must not get a new checksum: readers must be able to detect the corruption.
-        if header.len() != stored.len() || header.crc != batch::checksum(stored) {
-            return Rewritten::Unchanged;
-        }
+        self.kept_bytes += match &rewritten {
+            Rewritten::Unchanged => stored.len() as u64,
+            Rewritten::Erased => 0,
+            Rewritten::Replaced { bytes, .. } => bytes.len() as u64,
+        };
+        rewritten
+    }
+
+    /// An expiry of producers is no longer needed once every member has compacted beyond it: a later member gets the
+    /// producers with its snapshot.
+    fn is_spent_expiry(&self, row: &Row, stored: &[u8]) -> bool {
+        (row.base_offset as i64) < self.pass.tombstones_below
+            && matches!(Control::decode(stored), Ok(Control::ExpireProducers(_)))
+    }
+
+    fn rewrite_batch(&mut self, header: BatchHeader, stored: &[u8]) -> Rewritten {
         let Ok(records) = decompress_records(stored, LARGE_BATCH_BYTES) else {
             return Rewritten::Unchanged;
         };
@@ -48,8 +102,7 @@ impl Rewrite for Cleaner {
             tombstones_until_ms,
         } = self.pass.clean(&header, &records);
         if let Some(until_ms) = tombstones_until_ms {
-            self.tombstones_until_ms
-                .fetch_min(until_ms, Ordering::Relaxed);
+            self.tombstones_until_ms = self.tombstones_until_ms.min(until_ms);
         }
         match retained {
             Retained::Unchanged => Rewritten::Unchanged,
@@ -65,31 +118,10 @@ impl Rewrite for Cleaner {
             },
         }
     }
-}
-
-impl Cleaner {
-    pub(super) fn new(pass: Pass, end_offset: i64, producers: HashMap<i64, Vec<i64>>) -> Cleaner {
-        Cleaner {
-            pass,
-            end_offset,
-            producers,
-            tombstones_until_ms: AtomicI64::new(i64::MAX),
-        }
-    }
-
-    pub(super) fn pass(&self) -> &Pass {
-        &self.pass
-    }
-
-    pub(super) fn tombstones_until_ms(&self) -> i64 {
-        self.tombstones_until_ms.load(Ordering::Relaxed)
-    }
 
     /// Whether an empty batch must be kept: to mark the end of the log, or to detect its producer's duplicates.
     fn needs_placeholder(&self, header: &BatchHeader) -> bool {
-        let offsets = self.producers.get(&header.producer_id);
-        let is_remembered = offsets.is_some_and(|offsets| offsets.contains(&header.base_offset));
-        header.next_offset() >= self.end_offset || (header.is_idempotent() && is_remembered)
+        header.next_offset() >= self.end_offset || self.producers.contains(&header.base_offset)
     }
 }
 
