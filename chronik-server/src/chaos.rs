@@ -1,4 +1,4 @@
-//! Fault injection for tests: a chosen bug and a clock offset. Only builds with the feature `chaos` include it.
+//! Fault injection for tests: a chosen bug, a clock offset and fail points. Only builds with the feature `chaos` include it.
 
 /// The faults that a test wants injected.
 #[derive(Clone, Debug, Default)]
@@ -9,31 +9,41 @@ pub struct FaultSettings {
     /// `CHRONIK_CLOCK_OFFSET_FILE`: a file with the clock offset in milliseconds, which may change at any time.
     #[cfg(feature = "chaos")]
     pub clock_offset_file: Option<std::path::PathBuf>,
+    /// `CHRONIK_CHAOS_STAGE_FILE`: a file that may name a stage of a move to cold files. The thread that next reaches
+    /// the stage renames the file to the extension `reached`, and waits until that file is removed.
+    #[cfg(feature = "chaos")]
+    pub stage_file: Option<std::path::PathBuf>,
     /// `CHRONIK_CHAOS_MAX_FEATURE_LEVEL` and `CHRONIK_CHAOS_SKIP_VERSION_GATE`.
     #[cfg(feature = "chaos")]
     pub features: chronik_fault::FeatureFaults,
 }
 
-pub(crate) use hooks::clock_offset_ms;
 pub use hooks::install;
+pub(crate) use hooks::{clock_offset_ms, stage_hook};
 
 #[cfg(feature = "chaos")]
 mod hooks {
-    use std::path::PathBuf;
+    use std::path::{Path, PathBuf};
     use std::sync::OnceLock;
+    use std::time::Duration;
 
     use chronik_fault::{Fault, Planted, UnknownFault};
+    use chronik_wal::{Stage, StageHook};
     use tracing::warn;
 
     use super::FaultSettings;
 
     static CLOCK_OFFSET_FILE: OnceLock<PathBuf> = OnceLock::new();
+    static STAGE_FILE: OnceLock<PathBuf> = OnceLock::new();
 
     /// Warns that this is a fault-injection build, and injects the requested faults.
     pub fn install(settings: &FaultSettings) -> Result<Planted, UnknownFault> {
         let fault: Option<Fault> = settings.mutant.as_deref().map(str::parse).transpose()?;
         if let Some(file) = &settings.clock_offset_file {
             CLOCK_OFFSET_FILE.get_or_init(|| file.clone());
+        }
+        if let Some(file) = &settings.stage_file {
+            STAGE_FILE.get_or_init(|| file.clone());
         }
         settings.features.install();
         warn!(
@@ -48,6 +58,24 @@ mod hooks {
         let text = CLOCK_OFFSET_FILE.get().map(std::fs::read_to_string);
         let text = text.and_then(Result::ok).unwrap_or_default();
         text.trim().parse().unwrap_or(0)
+    }
+
+    pub(crate) fn stage_hook() -> StageHook {
+        match STAGE_FILE.get() {
+            Some(file) => StageHook::new(move |stage| pause_if_named(file, stage)),
+            None => StageHook::default(),
+        }
+    }
+
+    fn pause_if_named(file: &Path, stage: Stage) {
+        let is_named = std::fs::read_to_string(file).is_ok_and(|name| name.trim() == stage.name());
+        let reached = file.with_extension("reached");
+        if is_named && std::fs::rename(file, &reached).is_ok() {
+            warn!(stage = stage.name(), "pausing at a fail point");
+            while reached.exists() {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+        }
     }
 }
 
@@ -65,5 +93,10 @@ mod hooks {
     /// This build has no clock offset.
     pub(crate) fn clock_offset_ms() -> i64 {
         0
+    }
+
+    /// This build has no fail points.
+    pub(crate) fn stage_hook() -> chronik_wal::StageHook {
+        chronik_wal::StageHook::default()
     }
 }

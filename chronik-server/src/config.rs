@@ -260,6 +260,8 @@ config_table! {
     wal: Wal {
         /// Size of new segment files; existing segments keep their size and stay readable.
         segment_size: Size = "128MiB", range "8MiB" to "2GiB", change Restart;
+        /// The window: once the WAL is larger than this, or than a quarter of the disk, its oldest records move to cold files, which belong to one partition each. Records that expire inside the window are written only once.
+        keep_bytes: Size = "64GiB", range "8MiB" to "64TiB", change Restart;
         /// Number of preallocated segment files, so that rolling to a new segment does not delay writes. While fsyncs are large and gain nothing from preallocation, one is enough. The last one is the reserve for a full disk.
         preallocated_segments: u32 = "2", range "1" to "64", change Restart;
         /// How segments are written: `direct` bypasses the page cache, `buffered` uses it, `auto` is direct wherever supported.
@@ -406,6 +408,9 @@ impl Environment {
                 }
                 "CHRONIK_CHAOS_SKIP_VERSION_GATE" => {
                     environment.chaos.features.skips_version_gate = !text.is_empty();
+                }
+                "CHRONIK_CHAOS_STAGE_FILE" => {
+                    environment.chaos.stage_file = Some(PathBuf::from(&text));
                 }
                 "CHRONIK_CLOCK_OFFSET_FILE" => {
                     environment.chaos.clock_offset_file = Some(PathBuf::from(text));

@@ -70,7 +70,16 @@ const DASHBOARDS: [(&str, &str, &[Panel]); 4] = [
         Panel("Reads", "ops", "Consumers that lag read from disk.", &[
             ("from memory", "sum(rate(chronik_fetch_cache_hits_total{}[]))"),
             ("from disk", "sum(rate(chronik_fetch_cache_misses_total{}[]))")]),
-        Panel("Defragmentation", "Bps", "Bytes moved so that sparse segments can be recycled.", &[("{{instance}}", "rate(chronik_wal_defragmented_bytes_total{}[])")]),
+        Panel("Bytes read from disk", "Bps", "Reads cost more than they serve where partitions are interleaved in the WAL.", &[
+            ("read", "sum(rate(chronik_wal_read_bytes_total{}[]))"),
+            ("served", "sum(rate(chronik_wal_served_bytes_total{}[]))")]),
+        Panel("Stored bytes", "bytes", "Of all nodes.", &[
+            ("WAL", "sum(chronik_wal_size_bytes{})"),
+            ("cold files", "sum(chronik_cold_size_bytes{})")]),
+        Panel("Cold files", "short", "Each belongs to one partition.", &[("{{instance}}", "chronik_cold_files{}")]),
+        Panel("Moved to cold files", "Bps", "Records that outlive the WAL's window.", &[("{{instance}}", "rate(chronik_cold_moved_bytes_total{}[])")]),
+        Panel("WAL backlog", "bytes", "Bytes beyond the window. Once they equal it, producers are slowed.", &[("{{instance}}", "chronik_wal_backlog_bytes{}")]),
+        Panel("Pinned segments", "short", "Held in the WAL by uncommitted or damaged entries.", &[("{{instance}}", "chronik_wal_pinned_segments{}")]),
         Panel("Timeouts", "ops", "Disk and network waits that timed out.", &[("{{operation}}", "sum by (operation) (rate(chronik_io_timeouts_total{}[]))")]),
         Panel("Damaged replicas", "short", "Anything above 0 needs a repair.", &[("{{instance}}", "chronik_wal_damaged_replicas{}")]),
         Panel("Snapshot files", "bytes", "Size of the retained snapshots.", &[("{{instance}}", "chronik_snapshot_files_bytes{}")]),

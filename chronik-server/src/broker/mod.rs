@@ -23,6 +23,7 @@ use chronik_fault::Planted;
 use tokio::sync::watch;
 
 pub use crate::metadata::{Leader, View};
+pub use crate::shard::ProducerLimit;
 pub use crate::shard::event::{
     AppendError, Appended, Bounds, Description, GroupError, Hint, KeptState, OffsetQuery,
     ProposeError, ReadError, ReadPartition, Source, TrimError,
@@ -132,6 +133,16 @@ impl Broker {
         if !batches.is_empty() {
             self.shard.send(DataEvent::Append(batches));
         }
+    }
+
+    /// The rate to which producers must be slowed while the WAL is far beyond its window.
+    pub fn producer_limit(&self) -> ProducerLimit {
+        self.shard.producer_limit()
+    }
+
+    /// See [`ShardRouter::enable_cold_files`].
+    pub(crate) async fn enable_cold_files(&self) {
+        self.shard.enable_cold_files().await;
     }
 
     pub fn fetcher(&self) -> &Fetcher {

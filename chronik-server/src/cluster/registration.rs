@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::catalog::{Command, Node, Outcome};
+use chronik_core::feature::Feature;
 use chronik_core::ids::NodeId;
 use tokio::sync::{mpsc, watch};
 use tracing::{error, info};
@@ -19,6 +20,9 @@ use crate::storage::data_dir::{DataDir, Identity};
 pub(crate) struct Registration {
     node: Node,
     identity: Identity,
+    /// The identity has changed since it was last written.
+    is_identity_dirty: bool,
+    has_write_failed: bool,
     data_dir: Arc<DataDir>,
     broker: Broker,
     peers: Peers,
@@ -44,6 +48,8 @@ impl Registration {
         Self {
             node,
             identity,
+            is_identity_dirty: false,
+            has_write_failed: false,
             data_dir,
             broker,
             peers,
@@ -90,10 +96,13 @@ impl Registration {
         let cluster_id = &view.catalog.cluster_id;
         if self.identity.cluster_id.is_empty() && !cluster_id.is_empty() {
             self.identity.cluster_id = cluster_id.to_string();
-            self.write_identity().await;
+            self.is_identity_dirty = true;
         }
         if view.catalog.feature_level > self.identity.feature_level {
             self.identity.feature_level = view.catalog.feature_level;
+            self.is_identity_dirty = true;
+        }
+        if self.is_identity_dirty {
             self.write_identity().await;
         }
         if !self.identity.cluster_id.is_empty()
@@ -129,12 +138,20 @@ impl Registration {
         futures_util::future::join_all(others.map(send)).await;
     }
 
-    async fn write_identity(&self) {
+    /// Cold files are enabled only now, because from now on a program that cannot read them refuses the directory.
+    async fn write_identity(&mut self) {
         let (data_dir, identity) = (self.data_dir.clone(), self.identity.clone());
         let write = move || data_dir.write_identity(&identity);
         let written = tokio::task::spawn_blocking(write).await;
         if let Err(error) = written.expect("writing does not panic") {
-            error!(%error, "cannot persist the cluster id and feature level; the next start reads them from the catalog again");
+            if !std::mem::replace(&mut self.has_write_failed, true) {
+                error!(%error, "cannot persist the cluster id and feature level; retrying, and writing no cold files until then");
+            }
+            return;
+        }
+        (self.is_identity_dirty, self.has_write_failed) = (false, false);
+        if self.identity.feature_level >= Feature::ColdFiles.level() {
+            self.broker.enable_cold_files().await;
         }
     }
 }

@@ -46,6 +46,7 @@ impl KafkaContext {
         let quota_usage = Usage::new(
             broker.view_changes(),
             limits.metadata_changes_per_s,
+            broker.producer_limit(),
             metrics.clone(),
         );
         KafkaContext {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use chronik_core::catalog::{self, DEFAULT_LISTENER, Node};
 use chronik_core::consumer_group;
-use chronik_core::feature::UnsupportedLevel;
+use chronik_core::feature::{Feature, UnsupportedLevel};
 use chronik_core::ids::{NodeId, ReplicaId};
 use chronik_core::security::Founding;
 use chronik_fault::{Fault, Planted};
@@ -862,6 +862,7 @@ async fn recover(
 ) -> Result<shard::Started, shard::StartError> {
     let start = shard::Start {
         log: log_options(config, planted, identity),
+        has_cold_files: identity.feature_level >= Feature::ColdFiles.level(),
         planted,
         node: NodeId(config.node.id.into()),
         boot: peer_context.boot,
@@ -933,12 +934,14 @@ pub(super) fn log_options(
 ) -> chronik_wal::Options {
     let mut options = chronik_wal::Options::new(&config.node.data_dir, identity.node_uuid);
     options.segment_bytes = config.wal.segment_size.bytes();
+    options.keep_bytes = config.wal.keep_bytes.bytes();
     options.preallocated_segments = config.wal.preallocated_segments as usize;
     options.frame_max = config.wal.frame_max.bytes() as usize;
     options.linger_max = config.wal.linger_max;
     options.read_bytes = config.cache.read_bytes.bytes() as usize;
     options.open_files = resources::open_log_files();
     options.planted = planted;
+    options.on_stage = crate::chaos::stage_hook();
     options.io = match config.wal.io {
         IoMode::Auto => chronik_wal::IoMode::Auto,
         IoMode::Direct => chronik_wal::IoMode::Direct,

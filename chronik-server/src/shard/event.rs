@@ -94,6 +94,8 @@ pub(crate) enum LogEvent {
 pub(crate) enum ControlEvent {
     /// This node is now a member of a cluster.
     SetMembership(Box<Membership>),
+    /// The data directory durably names a feature level that allows cold files.
+    EnableColdFiles,
     /// Registers the caller waiting for a proposal of this node, before the proposal is sent anywhere.
     AwaitProposal {
         number: u64,
@@ -212,7 +214,9 @@ impl Event {
             Event::Log(LogEvent::EntriesRead { .. }) => EventKind::Fetched,
             Event::Log(LogEvent::PassFinished(_)) => EventKind::CompactionPass,
             Event::Control(event) => match event {
-                ControlEvent::SetMembership(_) => EventKind::Membership,
+                ControlEvent::SetMembership(_) | ControlEvent::EnableColdFiles => {
+                    EventKind::Membership
+                }
                 ControlEvent::AwaitProposal { .. } | ControlEvent::Propose { .. } => {
                     EventKind::Propose
                 }

@@ -33,7 +33,9 @@ use super::health::HealthMonitor;
 use super::inspect::{self, Inspection, Transfer, TransferError, Transferring};
 use super::leader_updates::{NodeUpdate, UpdateBroadcaster};
 use super::log_io::LogIo;
-use super::maintenance::{self, Checkpointer, Compactor, Retention, Ticker, gauges, membership};
+use super::maintenance::{
+    self, Checkpointer, Compactor, Retention, Ticker, WindowMonitor, gauges, membership,
+};
 use super::metadata_service::MetadataService;
 use super::peer_io::PeerIo;
 use super::read_index::{ReadIndexQueue, ReadRequest};
@@ -66,6 +68,7 @@ struct Shard {
     health: HealthMonitor,
     ticker: Ticker,
     checkpointer: Checkpointer,
+    window: WindowMonitor,
     retention: Retention,
     compactor: Compactor,
     reassignment_ages: gauges::ReassignmentAges,
@@ -278,6 +281,7 @@ impl Shard {
     fn on_control(&mut self, event: ControlEvent) -> Option<oneshot::Sender<()>> {
         match event {
             ControlEvent::SetMembership(membership) => self.set_membership(*membership),
+            ControlEvent::EnableColdFiles => self.log.writer().enable_cold_files(),
             ControlEvent::AwaitProposal { number, reply } => {
                 self.metadata.await_proposal(number, reply)
             }
@@ -467,7 +471,9 @@ impl Shard {
         }
         self.publish_health();
         self.poll_disk();
-        gauges::update(&self.metrics, &self.replicas, &self.log.writer().stats());
+        let stats = self.log.writer().stats();
+        gauges::update(&self.metrics, &self.replicas, &stats);
+        self.window.update(now, &stats, &self.replicas);
         if now >= self.checkpointer.next_deadline() {
             self.checkpointer.run(now, &mut self.replicas, &self.log);
         }
@@ -506,7 +512,7 @@ impl Shard {
             return;
         }
         if self.log.is_disk_full() {
-            // More segments are worth defragmenting on a full disk.
+            // It releases dead segments, and tells the WAL which entries may move.
             self.checkpointer.request();
             warn!(
                 "the disk is full; rejecting writes and transferring leadership until space is freed"

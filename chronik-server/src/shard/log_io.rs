@@ -17,8 +17,8 @@ use chronik_core::wire;
 use chronik_fault::Fault;
 use chronik_inbox::Inbox;
 use chronik_wal::{
-    Durable, From, Index, Kind, Record, RejectReason, Retention, SegmentChange, Task, WalEvent,
-    Writer,
+    ColdChange, Durable, From, Index, Kind, Record, RejectReason, Retention, SegmentChange, Task,
+    WalEvent, Writer,
 };
 
 use super::event::{Event, LogEvent};
@@ -109,7 +109,7 @@ impl LogIo {
         &self.index
     }
 
-    /// For checkpoints, rewrites and statistics. Records must go through this struct, which keeps them in order.
+    /// For checkpoints, cold files and statistics. Records must go through this struct, which keeps them in order.
     pub(crate) fn writer(&self) -> &Writer<Token> {
         &self.writer
     }
@@ -385,6 +385,12 @@ impl LogIo {
 
     pub(crate) fn on_segment_change(&mut self, change: SegmentChange) {
         self.index.apply(change);
+    }
+
+    pub(crate) fn on_cold_changes(&mut self, changes: Vec<ColdChange>) {
+        for change in changes {
+            self.index.apply_cold(change);
+        }
     }
 
     /// Starts reading the entries that a lagging follower needs.

@@ -42,6 +42,7 @@ pub(crate) use health::Health;
 pub(crate) use leader_updates::NodeUpdate;
 pub(crate) use log_io::SyncWatch;
 pub(crate) use maintenance::CompactorOptions;
+pub use maintenance::ProducerLimit;
 pub(crate) use metadata_service::{Membership, MetaBootstrap};
 pub(crate) use router::ShardRouter;
 pub(crate) use snapshot_source::StateLog;

@@ -13,6 +13,7 @@ use super::event::{
 use super::history::Change;
 use super::inspect::{Inspection, NodeLiveness, Transfer, TransferError, Transferring};
 use super::leader_updates::NodeUpdate;
+use super::maintenance::ProducerLimit;
 use super::metadata_service::Membership;
 use super::snapshot_source::Captured;
 use crate::peer::{GroupMessage, Liveness};
@@ -24,12 +25,25 @@ use crate::telemetry::metrics::{Metrics, Queue};
 #[derive(Clone)]
 pub(crate) struct ShardRouter {
     inbox: Sender<Event>,
+    producer_limit: ProducerLimit,
     metrics: Arc<Metrics>,
 }
 
 impl ShardRouter {
-    pub(super) fn new(inbox: Sender<Event>, metrics: Arc<Metrics>) -> ShardRouter {
-        ShardRouter { inbox, metrics }
+    pub(super) fn new(
+        inbox: Sender<Event>,
+        producer_limit: ProducerLimit,
+        metrics: Arc<Metrics>,
+    ) -> ShardRouter {
+        ShardRouter {
+            inbox,
+            producer_limit,
+            metrics,
+        }
+    }
+
+    pub(crate) fn producer_limit(&self) -> ProducerLimit {
+        self.producer_limit.clone()
     }
 
     /// Queues an event. If the inbox is full or the shard has stopped, the caller learns it immediately: a dropped
@@ -60,6 +74,11 @@ impl ShardRouter {
     /// Notifies the shard that this node is now a member of a cluster.
     pub(crate) fn set_membership(&self, membership: Membership) {
         self.send(ControlEvent::SetMembership(Box::new(membership)));
+    }
+
+    /// Lets the WAL write cold files. Call it only once an older program would refuse the data directory.
+    pub(crate) async fn enable_cold_files(&self) {
+        self.send_reliably(ControlEvent::EnableColdFiles).await;
     }
 
     /// Transfers leadership of these groups to these nodes, where that is possible immediately.
@@ -122,12 +141,16 @@ impl ShardRouter {
     /// Makes the shard flush its pending writes, and returns when it has stopped.
     pub(crate) async fn stop(&self) {
         let (reply, stopped) = oneshot::channel();
-        let inbox = self.inbox.clone();
-        // The inbox may be full: the shard drains it, and this event must not be lost.
-        let send = move || inbox.send(ControlEvent::Stop { reply }.into()).is_ok();
-        if matches!(tokio::task::spawn_blocking(send).await, Ok(true)) {
+        if self.send_reliably(ControlEvent::Stop { reply }).await {
             let _ = stopped.await;
         }
+    }
+
+    /// Waits for room in the inbox, for an event that must not be lost. Returns false if the shard has stopped.
+    async fn send_reliably(&self, event: ControlEvent) -> bool {
+        let inbox = self.inbox.clone();
+        let send = move || inbox.send(event.into()).is_ok();
+        matches!(tokio::task::spawn_blocking(send).await, Ok(true))
     }
 
     async fn call<T, E: Into<Event>>(

@@ -295,6 +295,8 @@ impl DataDir {
 const BARRED_MARK: &str = "barred";
 /// The directory of the log inside the data directory.
 const LOG_DIR: &str = "wal";
+/// The directory of cold files inside the data directory.
+const COLD_DIR: &str = "cold";
 /// The directory of snapshots inside the data directory.
 pub(crate) const SNAPSHOTS_DIR: &str = "snapshots";
 /// The initial state of a restored node, kept until its log contains it.
@@ -317,7 +319,9 @@ fn create_directory(path: &Path) -> Result<(), DataDirError> {
 }
 
 fn has_log(path: &Path) -> bool {
-    fs::read_dir(path.join(LOG_DIR)).is_ok_and(|mut entries| entries.next().is_some())
+    let has_files =
+        |name| fs::read_dir(path.join(name)).is_ok_and(|mut entries| entries.next().is_some());
+    has_files(LOG_DIR) || has_files(COLD_DIR)
 }
 
 fn has_identity(path: &Path) -> bool {

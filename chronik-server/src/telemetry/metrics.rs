@@ -396,8 +396,20 @@ metrics_table! {
         recycled: Counter = "chronik_wal_segments_recycled_total";
         /// Checkpoints written.
         checkpoints: Counter = "chronik_wal_checkpoints_total";
-        /// Bytes moved so that sparse segments could be recycled.
-        defragmented: Counter = "chronik_wal_defragmented_bytes_total";
+        /// Bytes of checkpoints written.
+        checkpoint_bytes: Counter = "chronik_wal_checkpoint_bytes_total";
+        /// Size of the segments in the WAL, without spare ones.
+        size: Gauge = "chronik_wal_size_bytes";
+        /// The window: `wal.keep_bytes`, or a quarter of the disk if that is less.
+        window: Gauge = "chronik_wal_window_bytes";
+        /// By how much the WAL exceeds its window.
+        backlog: Gauge = "chronik_wal_backlog_bytes";
+        /// Segments that should have left the WAL, but hold uncommitted or damaged entries.
+        pinned_segments: Gauge = "chronik_wal_pinned_segments";
+        /// Bytes read from segments and cold files for consumers, followers and compaction, with indexes and prefetches.
+        read_bytes: Counter = "chronik_wal_read_bytes_total";
+        /// Bytes of entries that those reads returned.
+        served_bytes: Counter = "chronik_wal_served_bytes_total";
         /// 1 if frames bypass the page cache, 0 if they go through it.
         direct_io: Gauge = "chronik_wal_direct_io";
         /// 1 while no further segment can be allocated.
@@ -408,6 +420,22 @@ metrics_table! {
         files_healed: Counter = "chronik_wal_files_healed_total";
         /// Replicas on this node that are known to have damaged data on disk.
         damaged_replicas: Gauge = "chronik_wal_damaged_replicas";
+    }
+
+    /// Cold files, which hold the records that have left the WAL.
+    cold: ColdMetrics {
+        /// Cold files.
+        files: Gauge = "chronik_cold_files";
+        /// Size of all cold files.
+        size: Gauge = "chronik_cold_size_bytes";
+        /// Bytes written to move entries from the WAL to cold files.
+        moved: Counter = "chronik_cold_moved_bytes_total";
+        /// Bytes written by compaction and repair to replace cold files.
+        replaced: Counter = "chronik_cold_replaced_bytes_total";
+        /// Rounds of moving that were completed.
+        rounds: Counter = "chronik_cold_rounds_total";
+        /// Rounds of moving that could not write their files; they are retried.
+        failed_rounds: Counter = "chronik_cold_failed_rounds_total";
     }
 
     /// The export of traces.

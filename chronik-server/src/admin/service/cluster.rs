@@ -121,6 +121,7 @@ impl ClusterService {
         let cluster_id = catalog.cluster_id.to_string();
         let mut health = health::assess_cluster(request, &cluster_id, &nodes, &groups);
         health::check_replication(catalog, &mut health);
+        health.warnings.extend(health::check_cold_files(catalog));
         let foreign = self.peers.foreign_clusters();
         let only_copy = health::find_only_copy(&cluster_id, &nodes, &foreign);
         if let Some(reason) = only_copy.or_else(|| health::find_other_cluster(&nodes, &foreign)) {

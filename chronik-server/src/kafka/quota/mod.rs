@@ -1,4 +1,4 @@
-//! Enforces Kafka's client quotas and `limits.metadata_changes`.
+//! Enforces Kafka's client quotas, `limits.metadata_changes`, and the backpressure of the WAL.
 //!
 //! - [`Usage`]: the node's token buckets, which connections share.
 //! - [`Throttle`]: the quotas of one connection. Its requests are charged here, and report the throttle time.
@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::auth::Identity;
-use crate::broker::View;
+use crate::broker::{ProducerLimit, View};
 use crate::telemetry::metrics::{Metrics, QuotaKind};
 pub(super) use gate::Gate;
 pub(super) use throttle::{Strictness, Throttle};
@@ -46,12 +46,16 @@ pub(super) struct Usage {
     metadata_changes: Mutex<Buckets<(Principal, Option<IpAddr>)>>,
     /// 0 means no limit.
     metadata_changes_per_s: u32,
+    producer_limit: ProducerLimit,
+    /// One bucket for all producers, charged only while that limit applies.
+    producers: Mutex<Buckets<()>>,
 }
 
 impl Usage {
     pub(super) fn new(
         views: watch::Receiver<Arc<View>>,
         metadata_changes_per_s: u32,
+        producer_limit: ProducerLimit,
         metrics: Arc<Metrics>,
     ) -> Usage {
         Usage {
@@ -62,6 +66,8 @@ impl Usage {
             connections: Mutex::new(Buckets::new(BUCKETS, BURST_MS)),
             metadata_changes: Mutex::new(Buckets::new(BUCKETS, BURST_MS)),
             metadata_changes_per_s,
+            producer_limit,
+            producers: Mutex::new(Buckets::new(1, BURST_MS)),
         }
     }
 
@@ -95,6 +101,12 @@ impl Usage {
 
     fn debt_ms(&self, quota: &ClientQuota) -> u64 {
         lock(&self.clients).throttle_ms(&quota.shared_by, quota.rate, self.now_ms())
+    }
+
+    fn charge_wal(&self, bytes: usize) -> u64 {
+        self.producer_limit.bytes_per_second().map_or(0, |rate| {
+            lock(&self.producers).charge(&(), rate as f64, bytes as f64, self.now_ms())
+        })
     }
 
     fn charge_metadata_change(&self, identity: &Identity) -> u64 {

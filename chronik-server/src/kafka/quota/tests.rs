@@ -37,7 +37,12 @@ impl Node {
             security: Founding::default(),
         });
         let views = watch::Sender::new(Arc::new(view));
-        let usage = Arc::new(Usage::new(views.subscribe(), 10, Arc::default()));
+        let usage = Arc::new(Usage::new(
+            views.subscribe(),
+            10,
+            ProducerLimit::default(),
+            Arc::default(),
+        ));
         let node = Node { views, usage };
         node.set_quota(key, Some(value));
         node
@@ -107,6 +112,26 @@ async fn producers_share_their_quota_even_with_a_new_connection_for_each_request
         })
         .await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn producers_share_the_rate_that_the_wal_allows() {
+    let node = Node::with_quota("consumer_byte_rate", 1.0);
+    node.usage.producer_limit.set(Some(RATE as u64));
+    assert_rate(RATE, async |produced| {
+        let mut gate = node.connect();
+        loop {
+            await_turn(&mut gate, 0).await;
+            gate.throttle().charge_produce(1 << 20);
+            produced.fetch_add(1 << 20, Relaxed);
+            sleep(Duration::from_millis(2)).await;
+        }
+    })
+    .await;
+    node.usage.producer_limit.set(None);
+    let gate = node.connect();
+    gate.throttle().charge_produce(1 << 30);
+    assert_eq!(gate.throttle().settle(), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -91,6 +91,8 @@ impl Throttle {
 
     /// Called when the request is read, so that the requests pipelined behind it stay unread.
     pub(in crate::kafka) fn charge_produce(&self, request_bytes: usize) {
+        let debt_ms = self.usage.charge_wal(request_bytes);
+        self.mute(QuotaKind::WalBacklog, debt_ms.min(SHORT_WAIT_MS));
         if let Some(state) = self.state_with_quotas()
             && let Some(quota) = &state.quotas.produce
         {

@@ -9,7 +9,7 @@ use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Action;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_core::raft::{Leadership, RaftAction};
-use chronik_wal::{SegmentChange, WalEvent};
+use chronik_wal::WalEvent;
 use tracing::{error, info, warn};
 
 use super::Shard;
@@ -123,17 +123,10 @@ impl Shard {
                     }
                 }
             }
-            WalEvent::Segment(change) => {
-                match change {
-                    SegmentChange::Opened(_) => self.checkpointer.request(),
-                    // The checkpoint frees the sources of the copy.
-                    SegmentChange::Moved { .. } if self.log.is_disk_full() => {
-                        self.checkpointer.request()
-                    }
-                    _ => {}
-                }
-                self.log.on_segment_change(change);
-            }
+            WalEvent::Segment(change) => self.log.on_segment_change(change),
+            WalEvent::Cold(changes) => self.log.on_cold_changes(changes),
+            WalEvent::MoveFailed(error) => self.window.on_move_failed(&error),
+            WalEvent::CheckpointDue => self.checkpointer.request(),
             WalEvent::Checkpointed { .. } => {
                 self.checkpointer
                     .on_complete(&self.replicas, &mut self.log, &self.metrics)

@@ -23,7 +23,9 @@ use crate::shard::event::LogEvent;
 use crate::shard::health::{Health, HealthMonitor};
 use crate::shard::leader_updates::{self, NodeUpdate, UpdateBroadcaster};
 use crate::shard::log_io::{CatchUpReader, LogIo, SyncWatch};
-use crate::shard::maintenance::{Checkpointer, Compactor, CompactorOptions, Retention, Ticker};
+use crate::shard::maintenance::{
+    Checkpointer, Compactor, CompactorOptions, ProducerLimit, Retention, Ticker, WindowMonitor,
+};
 use crate::shard::metadata_service::MetadataService;
 use crate::shard::peer_io::PeerIo;
 use crate::shard::read_index::ReadIndexQueue;
@@ -43,6 +45,8 @@ use crate::telemetry::metrics::Metrics;
 /// Everything that a shard needs to start.
 pub(crate) struct Start {
     pub(crate) log: chronik_wal::Options,
+    /// The data directory names a feature level that allows cold files.
+    pub(crate) has_cold_files: bool,
     pub(crate) planted: Planted,
     pub(crate) node: NodeId,
     /// Different for every start of the process.
@@ -162,6 +166,9 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         // Sending fails only after the shard has stopped, and then no caller is waiting.
         let _ = wal_events.send(LogEvent::Wal(event).into());
     })?;
+    if start.has_cold_files {
+        writer.enable_cold_files();
+    }
     let damage_reports = sender.clone();
     let reader = reader.on_damage(move |group, damage| {
         // Queued before the client gets its error, so a `health` that follows the error shows the damage.
@@ -174,6 +181,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let (view, view_receiver) = watch::channel(Arc::new(View::default()));
     let (leader_changes, leader_receiver) = watch::channel(0);
     let (updates, update_receiver) = mpsc::channel(QUEUED_UPDATES);
+    let producer_limit = ProducerLimit::default();
     let mut shard = Shard {
         inbox,
         replicas: ReplicaTable::default(),
@@ -201,7 +209,8 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         broadcaster: UpdateBroadcaster::new(updates),
         health,
         ticker: Ticker::new(start.tick),
-        checkpointer: Checkpointer::new(start.snapshot_log_entries),
+        checkpointer: Checkpointer::new(start.snapshot_log_entries, start.log.segment_bytes),
+        window: WindowMonitor::new(producer_limit.clone()),
         retention: Retention::new(
             start.retention_interval,
             start.producer_id_expiration,
@@ -236,7 +245,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     }
     Ok(Started {
         thread,
-        shard: ShardRouter::new(sender, metrics),
+        shard: ShardRouter::new(sender, producer_limit, metrics),
         view: view_receiver,
         reader,
         leader_changes: leader_receiver,

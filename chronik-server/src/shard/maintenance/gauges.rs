@@ -95,7 +95,11 @@ pub(crate) fn update(metrics: &Metrics, replicas: &ReplicaTable, stats: &Stats) 
         metadata.term.set_unsigned(group.term());
         metadata.commit_index.set_unsigned(group.committed());
     }
-    let wal = &metrics.wal;
+    update_storage(metrics, stats);
+}
+
+fn update_storage(metrics: &Metrics, stats: &Stats) {
+    let (wal, cold) = (&metrics.wal, &metrics.cold);
     wal.bytes.follow(stats.frame_bytes);
     wal.frames.follow(stats.frames);
     wal.records.follow(stats.records);
@@ -109,7 +113,20 @@ pub(crate) fn update(metrics: &Metrics, replicas: &ReplicaTable, stats: &Stats) 
     );
     wal.recycled.follow(stats.recycled);
     wal.checkpoints.follow(stats.checkpoints);
-    wal.defragmented.follow(stats.defragmented_bytes);
+    wal.checkpoint_bytes.follow(stats.checkpoint_bytes);
+    wal.size.set_unsigned(stats.wal_bytes);
+    wal.window.set_unsigned(stats.keep_bytes);
+    wal.backlog
+        .set_unsigned(stats.wal_bytes.saturating_sub(stats.keep_bytes));
+    wal.pinned_segments.set_unsigned(stats.pinned_segments);
+    wal.read_bytes.follow(stats.read_bytes);
+    wal.served_bytes.follow(stats.served_bytes);
+    cold.files.set_unsigned(stats.cold_files);
+    cold.size.set_unsigned(stats.cold_bytes);
+    cold.moved.follow(stats.moved_bytes);
+    cold.replaced.follow(stats.replaced_bytes);
+    cold.rounds.follow(stats.rounds);
+    cold.failed_rounds.follow(stats.failed_rounds);
     wal.direct_io.set(stats.direct_io.into());
     wal.disk_full.set(stats.disk_full.into());
     metrics.queue.record_depth(Queue::Wal, stats.queue);

@@ -6,8 +6,11 @@ pub(crate) mod gauges;
 pub(crate) mod membership;
 mod retention;
 mod ticker;
+mod window;
 
 pub(crate) use checkpointer::Checkpointer;
 pub(crate) use compactor::{Compactor, CompactorOptions, FinishedPass};
 pub(crate) use retention::{Retention, delete_records, keep_state};
 pub(crate) use ticker::{RECONCILE_INTERVAL, Ticker};
+pub use window::ProducerLimit;
+pub(crate) use window::WindowMonitor;

@@ -146,6 +146,8 @@ labels! {
         ConnectionCreationRate = "connection_creation_rate",
         /// Changes of the catalog.
         MetadataChanges = "metadata_changes",
+        /// Bytes of produce requests, while the WAL holds twice `wal.keep_bytes`.
+        WalBacklog = "wal_backlog",
     }
 
     /// What the peer port refused.
@@ -258,7 +260,7 @@ labels! {
         Open = "open",
         /// Full and indexed.
         Sealed = "sealed",
-        /// Written by defragmentation.
+        /// Written by an earlier version, and not yet moved to cold files.
         Sorted = "sorted",
         /// Spare and ready.
         Pool = "pool",

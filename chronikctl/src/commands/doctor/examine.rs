@@ -91,9 +91,13 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         .health
         .iter()
         .flat_map(|health| health.reasons.iter().chain(&health.warnings));
-    for reason in
-        all.filter(|reason| ["SINGLE_REPLICA", "LOW_REPLICATION_FACTOR"].contains(&&*reason.code))
-    {
+    let of_the_catalog = [
+        "SINGLE_REPLICA",
+        "LOW_REPLICATION_FACTOR",
+        "COLD_FILES_DISABLED",
+        "COMPACTION_DISABLED",
+    ];
+    for reason in all.filter(|reason| of_the_catalog.contains(&&*reason.code)) {
         causes.push(Cause::from(reason).with(reason.items.clone()));
     }
     if view.cluster_id.is_empty() {

@@ -1,0 +1,97 @@
+//! What the shard does about a WAL that has outgrown its window: it slows producers, and names what holds it back.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use chronik_core::ids::GroupUid;
+use chronik_wal::{Stats, WalError};
+use tracing::warn;
+
+use crate::shard::replica::ReplicaTable;
+
+/// The rate to which all producers of this node together are slowed. The shard sets it, and connections read it.
+#[derive(Clone, Debug, Default)]
+pub struct ProducerLimit(Arc<AtomicU64>);
+
+impl ProducerLimit {
+    pub(crate) fn bytes_per_second(&self) -> Option<u64> {
+        Some(self.0.load(Relaxed)).filter(|rate| *rate > 0)
+    }
+
+    pub(crate) fn set(&self, bytes_per_second: Option<u64>) {
+        self.0.store(bytes_per_second.unwrap_or(0), Relaxed);
+    }
+}
+
+pub(crate) struct WindowMonitor {
+    limit: ProducerLimit,
+    next_warning: Instant,
+    next_failure_warning: Instant,
+}
+
+const MIN_PRODUCER_BYTES_PER_S: u64 = 1 << 20;
+const WARN_AGAIN_AFTER: Duration = Duration::from_mins(5);
+
+impl WindowMonitor {
+    pub(crate) fn new(limit: ProducerLimit) -> WindowMonitor {
+        WindowMonitor {
+            limit,
+            next_warning: Instant::now(),
+            next_failure_warning: Instant::now(),
+        }
+    }
+
+    /// A round is retried for as long as it fails, so not every failure is logged.
+    pub(crate) fn on_move_failed(&mut self, error: &WalError) {
+        let now = Instant::now();
+        if now >= self.next_failure_warning {
+            self.next_failure_warning = now + WARN_AGAIN_AFTER;
+            warn!(%error, "cannot move records to cold files; they stay in the WAL, and the move is retried");
+        }
+    }
+
+    pub(crate) fn update(&mut self, now: Instant, stats: &Stats, replicas: &ReplicaTable) {
+        self.limit.set(stats.rate_limit.map(|rate| {
+            let led = replicas
+                .iter()
+                .filter(|replica| replica.group().is_leader());
+            producers_share(rate, led.count(), replicas.count())
+        }));
+        if now < self.next_warning {
+            return;
+        }
+        let (wal_bytes, keep_bytes) = (stats.wal_bytes, stats.keep_bytes);
+        if stats.rate_limit.is_some() {
+            warn!(
+                wal_bytes,
+                keep_bytes,
+                "the WAL grows faster than its records move to cold files; slowing producers until the disk keeps up"
+            );
+        } else if let Some(group) = stats.pinned_by.filter(|_| wal_bytes / 2 > keep_bytes) {
+            let partition = replicas.name(GroupUid(group));
+            warn!(%partition, segments = stats.pinned_segments, "uncommitted or damaged entries keep WAL segments from being freed; see `chronikctl doctor`");
+        } else {
+            return;
+        }
+        self.next_warning = now + WARN_AGAIN_AFTER;
+    }
+}
+
+/// The WAL's rate covers replication too, which is never slowed: producers get the share of the replicas led here.
+fn producers_share(wal_bytes_per_s: u64, led: usize, replicas: usize) -> u64 {
+    let share = wal_bytes_per_s.saturating_mul(led as u64) / replicas.max(1) as u64;
+    share.max(MIN_PRODUCER_BYTES_PER_S)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn producers_get_the_share_of_the_leaders_and_are_never_stopped() {
+        assert_eq!(producers_share(90 << 20, 7, 7), 90 << 20);
+        assert_eq!(producers_share(90 << 20, 7, 21), 30 << 20);
+        assert_eq!(producers_share(90 << 20, 0, 0), MIN_PRODUCER_BYTES_PER_S);
+    }
+}
