@@ -24,7 +24,6 @@ const STALLED: &str = "stalled-18";
 const PARTITIONS: i32 = 100;
 /// Enough commits of all partitions that the coordinator keeps its state instead of their records.
 const COMMITS: i64 = 800;
-/// Commit records are trimmed after the next checkpoint, which happens every few seconds.
 const TRIM_BOUND: Duration = Duration::from_secs(60);
 const NO_ERROR: i16 = 0;
 const NOT_COORDINATOR: i16 = 16;

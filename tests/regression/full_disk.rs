@@ -20,6 +20,7 @@ const BOUND: Duration = Duration::from_secs(120);
 const REJECTION_MS: u32 = 3_000;
 /// Number of 1 KiB records per MiB.
 const MIB: usize = 1024;
+const DISK_MIB: u64 = 60;
 
 #[test]
 fn a_full_follower_applies_a_topic_deletion_after_a_restart() {
@@ -63,7 +64,7 @@ fn a_full_follower_applies_shorter_retention() {
     nodes.finish();
 }
 
-/// Every segment holds records of both topics, so none is freed unless its live records are copied first.
+/// Every segment holds records of both topics, so none is freed unless its live records move to cold files first.
 #[test]
 #[ignore = "full: slow"]
 fn deleting_a_topic_frees_full_disks_whose_segments_it_shares() {
@@ -103,7 +104,7 @@ impl Nodes {
             .with("wal.preallocated_segments", "1")
             .with("replica.lag_max_time", "2s");
         let mut cluster = options.cluster(ALL.len()).unwrap();
-        let mount = |id: &usize| SmallDisk::mount(cluster.node(*id).data_dir());
+        let mount = |id: &usize| SmallDisk::mount(cluster.node(*id).data_dir(), DISK_MIB);
         let disks = small.iter().map(mount).collect();
         cluster.start().unwrap();
         let nodes = Nodes {
@@ -204,21 +205,22 @@ impl Nodes {
     }
 }
 
-/// A file system of 60 MiB that outlives restarts of a node. A child process keeps it mounted in a namespace of its own
+/// A small file system that outlives restarts of a node. A child process keeps it mounted in a namespace of its own
 /// until its standard input is closed.
-struct SmallDisk {
+pub(crate) struct SmallDisk {
     holder: Child,
     root: PathBuf,
 }
 
 impl SmallDisk {
     /// Makes `data_dir` a link to a directory on the new file system.
-    fn mount(data_dir: &Path) -> SmallDisk {
+    pub(crate) fn mount(data_dir: &Path, mib: u64) -> SmallDisk {
         let mount_point = data_dir.with_file_name("disk");
         fs::create_dir_all(&mount_point).unwrap();
-        let script = "mount -t tmpfs -o size=60m none \"$0\" && echo mounted && exec cat";
+        let script =
+            format!("mount -t tmpfs -o size={mib}m none \"$0\" && echo mounted && exec cat");
         let mut holder = Command::new("unshare")
-            .args(["--user", "--map-root-user", "--mount", "sh", "-c", script])
+            .args(["--user", "--map-root-user", "--mount", "sh", "-c", &script])
             .arg(&mount_point)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -235,7 +237,8 @@ impl SmallDisk {
 
     /// Fills the remaining space, which is too small for a segment.
     fn use_up(&self) {
-        let refused = fs::write(self.root.join("other"), vec![0; 60 << 20]).unwrap_err();
+        let refused =
+            fs::write(self.root.join("other"), vec![0; (DISK_MIB << 20) as usize]).unwrap_err();
         assert_eq!(refused.kind(), std::io::ErrorKind::StorageFull);
     }
 }

@@ -19,6 +19,7 @@ mod bench;
 mod chaos;
 mod clients;
 mod cluster;
+mod cold_files;
 mod compaction;
 mod connect;
 mod connection_limits;

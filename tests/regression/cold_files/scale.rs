@@ -1,0 +1,345 @@
+//! Counts what a node's memory, start, reads, writes and disk cost while the stored bytes double.
+//!
+//! `CHRONIK_TEST_STORED_MIB` scales the bytes, the partitions and the window, and `CHRONIK_TEST_SERVER` names another
+//! server program, such as a release build.
+
+use std::fs;
+use std::mem::MaybeUninit;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use chronik_client::{topic_name, verified_batches};
+use chronik_local::{ChronikOptions, Node, wait};
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::messages::{BrokerId, FetchRequest, ProduceRequest};
+use rustix::fs::inotify;
+
+use super::{
+    BOUND, MIB, SEGMENT_BYTES, allocated_bytes, await_leaders, await_window, batch_at,
+    create_topic, delete_topic, now_ms, with_window,
+};
+use crate::full_disk::SmallDisk;
+use crate::support::{Broker, choice, counter, server, test_dir};
+use crate::wire::Wire;
+
+const GIB: f64 = (1 << 30) as f64;
+/// The node may keep a quarter of these open for reads, which is far fewer than it has files.
+const DESCRIPTOR_LIMIT: u64 = 1024;
+const STORAGE_ERROR: i16 = 56;
+
+#[test]
+#[ignore = "full: stores 4 GiB"]
+fn costs_stay_flat_while_the_stored_bytes_double() {
+    let mib = choice("CHRONIK_TEST_STORED_MIB").map_or(4096, |text| text.parse().unwrap());
+    let program = choice("CHRONIK_TEST_SERVER").map_or_else(server, PathBuf::from);
+    let mut figures = Figures::default();
+    count_growth(&program, mib * MIB, &mut figures);
+    // This disk is in memory.
+    count_full_disk(&program, (mib / 8).max(256) * MIB, &mut figures);
+    assert!(figures.exceeded.is_empty(), "{:?}", figures.exceeded);
+}
+
+fn count_growth(program: &Path, total: u64, figures: &mut Figures) {
+    let (dir, window) = (test_dir(), total / 16);
+    let options = ChronikOptions::new(with_few_descriptors(program, dir.path()), dir.path());
+    let mut broker = Broker::of(with_window(options, window).start().unwrap(), dir);
+    let [mut kept, mut doomed] = create_shared_topics(&broker, total);
+    let mut small = Topic::create(&broker, "small", kept.batches.len() / 5, 1 << 10);
+    while small.stored_bytes() < total / 32 {
+        assert!(small.write_round(&broker));
+    }
+    let (mut stored, mut written) = (0, 0);
+    let [half, all] = [total / 2, total].map(|target| {
+        let before = stored;
+        while stored < target {
+            assert!(kept.write_round(&broker) && doomed.write_round(&broker));
+            stored = small.stored_bytes() + kept.stored_bytes() + doomed.stored_bytes();
+        }
+        await_window(&broker, stored - before);
+        let [asked, on_disk] = count_io(&broker, ["wchar:", "write_bytes:"]);
+        written += asked.max(on_disk);
+        restart(&mut broker, stored)
+    });
+
+    // Below a gigabyte, the allocator's noise would decide.
+    let gib = ((all.stored - half.stored) as f64 / GIB).max(1.0);
+    let growth = |of: fn(&Start) -> u64| of(&all) as f64 - of(&half) as f64;
+    figures.check(
+        "heap growth, MB per GiB",
+        growth(|it| it.heap) / 1e6 / gib,
+        5.0,
+    );
+    figures.check("cold files opened at start", all.cold_opens as f64, 0.0);
+    let most = 3 * (window / SEGMENT_BYTES) + 32;
+    figures.check(
+        "WAL files opened at start",
+        all.wal_opens as f64,
+        most as f64,
+    );
+    // The open segment is read whole, and may be of any length.
+    let most = (SEGMENT_BYTES + 2 * MIB) as f64;
+    figures.check(
+        "growth of the bytes read at start",
+        growth(|it| it.read),
+        most,
+    );
+    figures.check(
+        "bytes written per byte stored",
+        written as f64 / stored as f64,
+        2.5,
+    );
+
+    await_window(&broker, 0);
+    for topic in [&kept, &small] {
+        let before = count_io(&broker, ["rchar:", "read_bytes:"]);
+        let served = topic.replay(&mut Wire::connect(&broker), topic.batches.len() / 2);
+        let after = count_io(&broker, ["rchar:", "read_bytes:"]);
+        let ratio = (after[0] - before[0]).max(after[1] - before[1]) as f64 / served as f64;
+        let name = format!(
+            "bytes read per byte served, batches of {} B",
+            topic.batch.len()
+        );
+        figures.check(&name, ratio, 1.5);
+    }
+    kept.replay_all(&broker);
+    let open_files = broker.sample().unwrap().open_files;
+    let most = DESCRIPTOR_LIMIT / 4 + 64;
+    figures.check(
+        "descriptors after reading everything",
+        open_files as f64,
+        most as f64,
+    );
+
+    let live = small.stored_bytes() + kept.stored_bytes();
+    count_deletion(&broker, live, window, "an idle node", figures);
+    small.replay_all(&broker);
+    broker.finish();
+}
+
+fn count_full_disk(program: &Path, disk_bytes: u64, figures: &mut Figures) {
+    let (dir, window) = (test_dir(), disk_bytes / 16);
+    let options = with_window(ChronikOptions::new(program, dir.path()), window);
+    let mut cluster = options.cluster(1).unwrap();
+    let _disk = SmallDisk::mount(cluster.node(1).data_dir(), disk_bytes / MIB);
+    cluster.start().unwrap();
+    let node = cluster.node(1);
+    let [mut kept, mut doomed] = create_shared_topics(node, disk_bytes);
+    let is_full = || counter(node, "chronik_wal_disk_full") == 1;
+    loop {
+        let accepted = [kept.write_round(node), doomed.write_round(node)];
+        if accepted.contains(&false) && is_full() {
+            break;
+        }
+    }
+    let stored = kept.stored_bytes() + doomed.stored_bytes();
+    println!(
+        "a disk of {} MiB is full with {} MiB",
+        disk_bytes / MIB,
+        stored / MIB
+    );
+
+    count_deletion(node, kept.stored_bytes(), window, "a full disk", figures);
+    wait::until("writes to be accepted", BOUND, || {
+        kept.write_round(node).then_some(())
+    })
+    .unwrap();
+    kept.replay_all(node);
+    crate::reassignment::finish(cluster, &[]);
+}
+
+fn count_deletion(node: &Node, live: u64, window: u64, place: &str, figures: &mut Figures) {
+    let used = || allocated_bytes(node.data_dir());
+    let (before, most) = (used(), live * 13 / 10 + window);
+    println!(
+        "{place} uses {} MiB, and {} MiB stay live",
+        before / MIB,
+        live / MIB
+    );
+    delete_topic(node, "doomed");
+    // The check below reports a timeout.
+    _ = wait::until("free space", BOUND, || (used() <= most).then_some(()));
+    let name = format!("MiB used after a deletion on {place}");
+    figures.check(&name, (used() / MIB) as f64, (most / MIB) as f64);
+}
+
+/// Two topics of 16 KiB batches, with a partition for about every MiB. The second gets 40 % of the bytes.
+fn create_shared_topics(node: &Node, bytes: u64) -> [Topic; 2] {
+    let partitions = (bytes / MIB * 1000 / 1024) as usize;
+    [("kept", 6), ("doomed", 4)]
+        .map(|(name, tenths)| Topic::create(node, name, partitions * tenths / 10, 16 << 10))
+}
+
+fn with_few_descriptors(program: &Path, dir: &Path) -> PathBuf {
+    let (script, program) = (dir.join("server"), program.display());
+    let text = format!("#!/bin/sh\nulimit -n {DESCRIPTOR_LIMIT} && exec '{program}' \"$@\"\n");
+    fs::write(&script, text).unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+    script
+}
+
+/// Every figure is printed before any fails the test.
+#[derive(Default)]
+struct Figures {
+    exceeded: Vec<String>,
+}
+
+impl Figures {
+    fn check(&mut self, name: &str, value: f64, most: f64) {
+        let line = format!("{name}: {value:.2}, at most {most:.2}");
+        println!("{line}");
+        self.exceeded.extend((value > most).then_some(line));
+    }
+}
+
+/// What a start cost. All but the counts of files are bytes.
+#[derive(Debug)]
+struct Start {
+    stored: u64,
+    /// Anonymous resident memory: the live heap, and what the allocator has not returned.
+    heap: u64,
+    read: u64,
+    wal_opens: u64,
+    cold_opens: u64,
+}
+
+fn restart(broker: &mut Broker, stored: u64) -> Start {
+    broker.stop().unwrap();
+    let cold = fs::read_dir(broker.data_dir().join("cold")).unwrap();
+    let cold = watch_opens(cold.map(|entry| entry.unwrap().path()));
+    let wal = watch_opens([broker.data_dir().join("wal")]);
+    broker.start().unwrap();
+    await_leaders(broker);
+    let start = Start {
+        stored,
+        heap: process_figure(broker, "status", "RssAnon:") << 10,
+        read: process_figure(broker, "io", "rchar:"),
+        wal_opens: count_opens(&wal),
+        cold_opens: count_opens(&cold),
+    };
+    println!("{start:?}");
+    start
+}
+
+fn watch_opens(directories: impl IntoIterator<Item = PathBuf>) -> OwnedFd {
+    let flags = inotify::CreateFlags::NONBLOCK | inotify::CreateFlags::CLOEXEC;
+    let watch = inotify::init(flags).unwrap();
+    for directory in directories {
+        inotify::add_watch(&watch, directory, inotify::WatchFlags::OPEN).unwrap();
+    }
+    watch
+}
+
+fn count_opens(watch: &OwnedFd) -> u64 {
+    let mut buffer = [MaybeUninit::uninit(); 4096];
+    let (mut events, mut count) = (inotify::Reader::new(watch, &mut buffer), 0);
+    while let Ok(event) = events.next() {
+        count += u64::from(event.events() == inotify::ReadFlags::OPEN);
+    }
+    count
+}
+
+/// Two counters of bytes: what the process asked for, and what reached the disk.
+fn count_io(node: &Node, names: [&str; 2]) -> [u64; 2] {
+    names.map(|name| process_figure(node, "io", name))
+}
+
+fn process_figure(node: &Node, file: &str, name: &str) -> u64 {
+    let text = fs::read_to_string(format!("/proc/{}/{file}", node.pid().unwrap())).unwrap();
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name))
+        .unwrap();
+    line.split_whitespace().next().unwrap().parse().unwrap()
+}
+
+/// A topic whose partitions get the same batch of one record, in turn.
+struct Topic {
+    name: &'static str,
+    batch: Bytes,
+    /// The acknowledged batches of each partition.
+    batches: Vec<u64>,
+}
+
+impl Topic {
+    fn create(node: &Node, name: &'static str, partitions: usize, batch_bytes: usize) -> Topic {
+        const FRAMING_BYTES: usize = 70;
+        create_topic(node, name, partitions as i32);
+        Topic {
+            name,
+            batch: batch_at(&vec![b'x'; batch_bytes - FRAMING_BYTES], now_ms()),
+            batches: vec![0; partitions],
+        }
+    }
+
+    fn stored_bytes(&self) -> u64 {
+        self.batches.iter().sum::<u64>() * self.batch.len() as u64
+    }
+
+    /// Writes one batch to every partition, a MiB per request. Returns false if a full disk rejected any.
+    fn write_round(&mut self, node: &Node) -> bool {
+        let mut wire = Wire::connect_to(node.kafka_address());
+        let partitions: Vec<i32> = (0..self.batches.len() as i32).collect();
+        let mut is_complete = true;
+        for chunk in partitions.chunks(MIB as usize / self.batch.len()) {
+            let data = chunk.iter().map(|index| {
+                PartitionProduceData::default()
+                    .with_index(*index)
+                    .with_records(Some(self.batch.clone()))
+            });
+            let topic = TopicProduceData::default()
+                .with_name(topic_name(self.name))
+                .with_partition_data(data.collect());
+            let request = ProduceRequest::default()
+                .with_acks(-1)
+                .with_timeout_ms(30_000)
+                .with_topic_data(vec![topic]);
+            for result in &wire.call(9, &request).responses[0].partition_responses {
+                assert!(
+                    [0, STORAGE_ERROR].contains(&result.error_code),
+                    "{result:?}"
+                );
+                is_complete &= result.error_code == 0;
+                self.batches[result.index as usize] += u64::from(result.error_code == 0);
+            }
+        }
+        is_complete
+    }
+
+    fn replay_all(&self, node: &Node) {
+        let mut wire = Wire::connect_to(node.kafka_address());
+        for partition in 0..self.batches.len() {
+            self.replay(&mut wire, partition);
+        }
+    }
+
+    /// Reads and verifies every acknowledged batch of a partition. Returns the bytes served.
+    fn replay(&self, wire: &mut Wire, partition: usize) -> u64 {
+        let (mut offset, mut served) = (0, 0);
+        while offset < self.batches[partition] as i64 {
+            let wanted = FetchPartition::default()
+                .with_partition(partition as i32)
+                .with_fetch_offset(offset)
+                .with_partition_max_bytes(1 << 20);
+            let topic = FetchTopic::default()
+                .with_topic(topic_name(self.name))
+                .with_partitions(vec![wanted]);
+            let request = FetchRequest::default()
+                .with_replica_id(BrokerId(-1))
+                .with_max_bytes(1 << 20)
+                .with_topics(vec![topic]);
+            let response = wire.call(4, &request);
+            let found = &response.responses[0].partitions[0];
+            let records = found.records.as_deref().unwrap_or_default();
+            assert!(found.error_code == 0 && !records.is_empty(), "{found:?}");
+            for batch in verified_batches(records) {
+                assert_eq!(batch.unwrap().0.base_offset, offset);
+                offset += 1;
+            }
+            served += records.len() as u64;
+        }
+        served
+    }
+}
