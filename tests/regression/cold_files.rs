@@ -50,15 +50,7 @@ fn records_in_cold_files_are_read_searched_and_deleted() {
     for topic in topics {
         assert_has_numbers(&broker, topic, 0..RECORDS);
     }
-    let served = counter(&broker, "chronik_cold_size_bytes");
-    wait::until("the bytes of the reads in the metrics", BOUND, || {
-        let names = [
-            "chronik_wal_read_bytes_total",
-            "chronik_wal_served_bytes_total",
-        ];
-        (names.iter().all(|name| counter(&broker, name) > served / 2)).then_some(())
-    })
-    .unwrap();
+    assert!(counter(&broker, "chronik_wal_served_bytes_total") > RECORDS * RECORD_BYTES);
     let found = kcat(
         &broker,
         &["-Q", "-t", &format!("orders:0:{}", first_ms + 17)],

@@ -70,8 +70,8 @@ const DASHBOARDS: [(&str, &str, &[Panel]); 4] = [
         Panel("Reads", "ops", "Consumers that lag read from disk.", &[
             ("from memory", "sum(rate(chronik_fetch_cache_hits_total{}[]))"),
             ("from disk", "sum(rate(chronik_fetch_cache_misses_total{}[]))")]),
-        Panel("Bytes read from disk", "Bps", "Reads cost more than they serve where partitions are interleaved in the WAL.", &[
-            ("read", "sum(rate(chronik_wal_read_bytes_total{}[]))"),
+        Panel("Bytes read from disk", "Bps", "The disk also reads to move, compact and scrub.", &[
+            ("read", "sum(rate(chronik_disk_read_bytes_total{}[]))"),
             ("served", "sum(rate(chronik_wal_served_bytes_total{}[]))")]),
         Panel("Stored bytes", "bytes", "Of all nodes.", &[
             ("WAL", "sum(chronik_wal_size_bytes{})"),

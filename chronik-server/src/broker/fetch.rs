@@ -188,6 +188,9 @@ impl Fetcher {
             .observe(started_at.elapsed());
         let results;
         (results, *read_session) = read.expect("reading does not panic");
+        let entries = results.iter().flatten().flatten();
+        let bytes = entries.map(|entry| entry.bytes.len() as u64).sum();
+        self.metrics.wal.served_bytes.add(bytes);
         let to_read_error = |error: chronik_wal::ReadError| ReadError::Storage(error.to_string());
         results
             .into_iter()

@@ -46,7 +46,7 @@ impl DamagedReplicas {
         self.remote.insert(node, groups.into_iter().collect());
     }
 
-    /// A read, defragmentation or compaction found a damaged entry. Returns whether that is new.
+    /// A read, the mover or compaction found a damaged entry. Returns whether that is new.
     pub(crate) fn record(
         &mut self,
         group: GroupUid,
@@ -56,9 +56,7 @@ impl DamagedReplicas {
         metrics: &Metrics,
     ) -> bool {
         // The entry may have been trimmed or replaced since the read was planned.
-        if !index.is_in_segment(group.0, damage.index, damage.segment)
-            || !self.insert_local(group, damage)
-        {
+        if index.locate(group.0, damage).is_none() || !self.insert_local(group, damage) {
             return false;
         }
         let name = replicas.name(group);
@@ -84,9 +82,7 @@ impl DamagedReplicas {
         index: &Index,
         metrics: &Metrics,
     ) -> bool {
-        let intact = self.retain_local(|group, damage| {
-            index.is_in_segment(group.0, damage.index, damage.segment)
-        });
+        let intact = self.retain_local(|group, damage| index.locate(group.0, damage).is_some());
         for group in &intact {
             info!(partition = %replicas.name(*group), "the damaged entries are no longer part of the log");
         }
@@ -128,7 +124,10 @@ mod tests {
     fn damage(file: &str, index: u64) -> Damage {
         Damage {
             index,
-            segment: 1,
+            last_index: index,
+            first_offset: 0,
+            next_offset: u64::MAX,
+            file: chronik_wal::FileId::Segment(1),
             path: file.into(),
             position: 0,
             reason: String::new(),

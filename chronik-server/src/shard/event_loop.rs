@@ -266,6 +266,8 @@ impl Shard {
                 fetch,
                 entries,
             } => {
+                let bytes = entries.iter().map(|entry| entry.data.len() as u64).sum();
+                self.metrics.wal.served_bytes.add(bytes);
                 if let Some(replica) = self.replicas.touch(group) {
                     replica.group_mut().fetched(fetch.id, entries);
                 }

@@ -406,9 +406,7 @@ metrics_table! {
         backlog: Gauge = "chronik_wal_backlog_bytes";
         /// Segments that should have left the WAL, but hold uncommitted or damaged entries.
         pinned_segments: Gauge = "chronik_wal_pinned_segments";
-        /// Bytes read from segments and cold files for consumers, followers and compaction, with indexes and prefetches.
-        read_bytes: Counter = "chronik_wal_read_bytes_total";
-        /// Bytes of entries that those reads returned.
+        /// Bytes of entries that were read from segments and cold files for consumers and followers.
         served_bytes: Counter = "chronik_wal_served_bytes_total";
         /// 1 if frames bypass the page cache, 0 if they go through it.
         direct_io: Gauge = "chronik_wal_direct_io";
@@ -456,6 +454,8 @@ metrics_table! {
         resident_memory: Gauge = "process_resident_memory_bytes";
         /// Peak resident memory.
         resident_memory_peak: Gauge = "process_resident_memory_peak_bytes";
+        /// Bytes that the disk read for this process: for consumers and followers, and to move, compact and scrub.
+        disk_read: Counter = "chronik_disk_read_bytes_total";
         /// Open file descriptors.
         open_files: Gauge = "process_open_fds";
         /// Threads.

@@ -124,7 +124,19 @@ impl Shard {
                 }
             }
             WalEvent::Segment(change) => self.log.on_segment_change(change),
-            WalEvent::Cold(changes) => self.log.on_cold_changes(changes),
+            WalEvent::Cold(changes) => {
+                let groups: Vec<GroupUid> = changes
+                    .iter()
+                    .map(|change| GroupUid(change.group))
+                    .collect();
+                self.log.on_cold_changes(changes);
+                self.compactor.on_cold_changes(
+                    &groups,
+                    &mut self.replicas,
+                    self.log.index(),
+                    &self.damaged,
+                );
+            }
             WalEvent::MoveFailed(error) => self.window.on_move_failed(&error),
             WalEvent::CheckpointDue => self.checkpointer.request(),
             WalEvent::Checkpointed { .. } => {

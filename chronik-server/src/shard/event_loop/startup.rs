@@ -240,7 +240,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     // Before any peer can ask whether it is still a member.
     shard.publish_view();
     let thread = spawn(shard)?;
-    for LostEntries { group, damage, .. } in lost {
+    for LostEntries { group, damage } in lost {
         let _ = sender.send(LogEvent::Wal(WalEvent::Damaged { group, damage }).into());
     }
     Ok(Started {

@@ -119,8 +119,6 @@ fn update_storage(metrics: &Metrics, stats: &Stats) {
     wal.backlog
         .set_unsigned(stats.wal_bytes.saturating_sub(stats.keep_bytes));
     wal.pinned_segments.set_unsigned(stats.pinned_segments);
-    wal.read_bytes.follow(stats.read_bytes);
-    wal.served_bytes.follow(stats.served_bytes);
     cold.files.set_unsigned(stats.cold_files);
     cold.size.set_unsigned(stats.cold_bytes);
     cold.moved.follow(stats.moved_bytes);

@@ -19,6 +19,10 @@ pub(super) fn refresh(metrics: &ProcessMetrics) {
             .open_files
             .set_len(directory.count().saturating_sub(1));
     }
+    let io = fs::read_to_string("/proc/self/io").ok();
+    if let Some(bytes) = io.and_then(|io| field(&io, "read_bytes:")) {
+        metrics.disk_read.follow(bytes.unsigned_abs());
+    }
     if let Some(times) = Times::read() {
         metrics.cpu.follow(times.cpu);
         let booted = fs::read_to_string("/proc/stat").ok();
