@@ -259,8 +259,9 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
 /// acknowledgement counts towards their majority.
 fn check_committed(state: &State, lost: &[LostEntries]) -> Result<(), StartError> {
     let group = state.group();
-    let is_uncommitted =
-        |lost: &&LostEntries| lost.group == group.uid().0 && lost.last_index > group.committed();
+    let is_uncommitted = |lost: &&LostEntries| {
+        lost.group == group.uid().0 && lost.damage.last_index > group.committed()
+    };
     match lost.iter().find(is_uncommitted) {
         Some(lost) if !group.is_sole_member() => Err(StartError::UncommittedLost {
             group: GroupName::from_uid(group.uid()),

@@ -425,7 +425,7 @@ fn check(
     config: &CompactionConfig,
     (cold, wal): (u64, u64),
     after_ms: i64,
-) -> Option<Step> {
+) -> Option<plan::Step> {
     let file = ColdFile {
         first_offset: 0,
         next_offset: 100 + cold as i64,
@@ -450,12 +450,12 @@ fn a_pass_is_due_at_the_dirty_ratio_and_small_moves_wait() {
     };
     for (config, dirty, after_ms, expected) in [
         (CONFIG, (2 * MIB, MIB), 1, None),
-        (CONFIG, (2 * MIB, 2 * MIB), 1, Some(Step::Move)),
-        (CONFIG, (4 * MIB, 0), 1, Some(Step::Pass)),
-        (CONFIG, (4 * MIB, 10), 1, Some(Step::Pass)),
+        (CONFIG, (2 * MIB, 2 * MIB), 1, Some(plan::Step::Move)),
+        (CONFIG, (4 * MIB, 0), 1, Some(plan::Step::Pass)),
+        (CONFIG, (4 * MIB, 10), 1, Some(plan::Step::Pass)),
         (eager, (0, 0), 600_000, None),
         (eager, (0, 10), 1, None),
-        (eager, (0, 10), 600_000, Some(Step::Move)),
+        (eager, (0, 10), 600_000, Some(plan::Step::Move)),
     ] {
         let step = check(&mut schedule_after(PASS, &config), &config, dirty, after_ms);
         assert_eq!(step, expected, "{dirty:?} after {after_ms} ms");
@@ -471,10 +471,16 @@ fn the_maximum_lag_counts_from_the_last_check_that_found_the_log_clean() {
     let schedule = &mut schedule_after(PASS, &config);
     assert_eq!(check(schedule, &config, (0, 0), 5_000), None);
     assert_eq!(check(schedule, &config, (0, 10), 6_000), None);
-    assert_eq!(check(schedule, &config, (0, 10), 6_001), Some(Step::Move));
+    assert_eq!(
+        check(schedule, &config, (0, 10), 6_001),
+        Some(plan::Step::Move)
+    );
     // After a restart their age is unknown.
     let restarted = &mut Schedule::new(&config, NOW_MS);
-    assert_eq!(check(restarted, &config, (0, 10), 0), Some(Step::Move));
+    assert_eq!(
+        check(restarted, &config, (0, 10), 0),
+        Some(plan::Step::Move)
+    );
 }
 
 #[test]
@@ -486,17 +492,20 @@ fn records_within_the_minimum_lag_do_not_count_as_dirty() {
     let (schedule, dirty) = (&mut schedule_after(PASS, &config), (0, 8 * MIB));
     assert_eq!(check(schedule, &config, dirty, 800), None);
     assert_eq!(check(schedule, &config, dirty, 1_300), None);
-    assert_eq!(check(schedule, &config, dirty, 1_500), Some(Step::Move));
+    assert_eq!(
+        check(schedule, &config, dirty, 1_500),
+        Some(plan::Step::Move)
+    );
 }
 
 #[test]
 fn tombstones_cause_a_pass_once_it_can_remove_them() {
     for (until_ms, tombstones_below, after_ms, expected) in [
         (NOW_MS + 500, 100, 499, None),
-        (NOW_MS + 500, 100, 500, Some(Step::Pass)),
+        (NOW_MS + 500, 100, 500, Some(plan::Step::Pass)),
         // They were due already, so only the progress of another member can change anything.
         (NOW_MS, 100, 500, None),
-        (NOW_MS, 99, 500, Some(Step::Pass)),
+        (NOW_MS, 99, 500, Some(plan::Step::Pass)),
     ] {
         let report = PassReport {
             tombstones_until_ms: until_ms,
@@ -508,7 +517,10 @@ fn tombstones_cause_a_pass_once_it_can_remove_them() {
     }
     let restarted = &mut Schedule::new(&CONFIG, NOW_MS);
     assert_eq!(check(restarted, &CONFIG, (0, 0), 999), None);
-    assert_eq!(check(restarted, &CONFIG, (0, 0), 1_000), Some(Step::Pass));
+    assert_eq!(
+        check(restarted, &CONFIG, (0, 0), 1_000),
+        Some(plan::Step::Pass)
+    );
 }
 
 #[test]
