@@ -100,7 +100,7 @@ pub(crate) enum StartError {
     UncommittedLost {
         group: GroupName,
         #[source]
-        source: chronik_wal::Damage,
+        source: Box<chronik_wal::Damage>,
     },
     #[error("the snapshot that the node was restored from cannot be used: restore it again")]
     Restored(#[source] RestoredError),
@@ -265,7 +265,7 @@ fn check_committed(state: &State, lost: &[LostEntries]) -> Result<(), StartError
     match lost.iter().find(is_uncommitted) {
         Some(lost) if !group.is_sole_member() => Err(StartError::UncommittedLost {
             group: GroupName::from_uid(group.uid()),
-            source: lost.damage.clone(),
+            source: Box::new(lost.damage.clone()),
         }),
         _ => Ok(()),
     }
