@@ -12,7 +12,7 @@ use kafka_protocol::messages::{BrokerId, TopicName};
 use kafka_protocol::records::RecordBatchDecoder;
 
 use crate::ctl::{self, Ended};
-use crate::support::{TestDir, counter, drive, server, test_dir, tolerant_options};
+use crate::support::{TestDir, chaos_server, counter, drive, server, test_dir, tolerant_options};
 use crate::wire::Wire;
 
 const BOUND: Duration = Duration::from_secs(60);
@@ -98,6 +98,26 @@ fn a_member_keeps_its_damaged_log_while_a_partition_depends_on_it() {
     create_topic(&dir, cluster.node(1), "single", "1");
     damage_node_3(&mut cluster);
     assert_refuses(cluster.node_mut(3), "partition single/");
+}
+
+/// The mutant starts where the tests above expect a refusal, and has lost acknowledged records.
+#[test]
+#[ignore = "full: needs the server with fault injection"]
+fn the_mutant_that_truncates_a_damaged_tail_is_caught() {
+    let dir = test_dir();
+    let options = ChronikOptions::new(chaos_server(), dir.path()).with("wal.segment_size", "8MiB");
+    let mut node = options.start().unwrap();
+    create_topic(&dir, &node, "orders", "1");
+    produce(&node, 0..3);
+    let checkpoint = read_checkpoint(&node);
+    produce(&node, 3..6);
+    node.stop().unwrap();
+    damage_after_checkpoint(&node, checkpoint, 3);
+    assert_refuses(&mut node, "it knows no other member");
+    node.set("chaos.mutant", "damaged-tail-truncated");
+    node.start().unwrap();
+    await_records(&node, 3);
+    node.stop().unwrap();
 }
 
 fn options(dir: &TestDir) -> ChronikOptions {

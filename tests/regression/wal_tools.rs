@@ -184,6 +184,54 @@ fn damage_is_named_and_the_other_records_are_exported() {
 }
 
 #[test]
+fn cold_files_are_verified_exported_and_surveyed_for_a_recovery() {
+    let dir = test_dir();
+    let options = tolerant_options(&dir).with("wal.segment_size", "8MiB");
+    let mut node = options.with("wal.keep_bytes", "32MiB").start().unwrap();
+    let fill = "ctl topic create orders -p 1 -r 1 --config retention.ms=-1 --yes
+        echo the oldest record | kcat -b $BROKER -P -t orders
+        ctl topic create filler -p 1 -r 1 --yes
+        for line in $(seq 60); do printf '%0900000d\n' 0; done | kcat -b $BROKER -P -t filler
+        echo the newest record | kcat -b $BROKER -P -t orders";
+    succeed(&dir, &node, fill);
+    let data = node.data_dir().to_owned();
+    let is_moved = || (!data.join("wal/0000000001.seg").exists()).then_some(());
+    wait::until("the first segment to be recycled", BOUND, is_moved).unwrap();
+    node.stop().unwrap();
+    let export = || wal(&dir, &data, &["dump", "--partition=orders/0"]);
+    assert_eq!(wal(&dir, &data, &["verify"]).code, 0);
+    assert_eq!(
+        column(&export(), "value"),
+        ["the oldest record", "the newest record"]
+    );
+    succeed(
+        &dir,
+        &node,
+        "CHRONIK_NODE_DATA_DIR=$DATA server recover plan plan",
+    );
+
+    let text = b"the oldest record";
+    let mut files = fingerprint(&data.join("cold")).into_keys();
+    let found = files.find_map(|path| {
+        let bytes = fs::read(&path).ok()?;
+        let position = bytes
+            .windows(text.len())
+            .take(BLOCK)
+            .position(|at| at == text)?;
+        Some((path, position))
+    });
+    let (file, position) = found.expect("the record is in a cold file");
+    flip(&file, position);
+    let verified = wal(&dir, &data, &["verify"]);
+    let named = format!("DAMAGED orders/0, offset 0: {}", file.display());
+    assert!(
+        verified.code == 1 && verified.stdout.contains(&named),
+        "{verified:?}"
+    );
+    assert_eq!(column(&export(), "value"), ["the newest record"]);
+}
+
+#[test]
 #[ignore = "full: three nodes and a restart of all"]
 fn entries_that_a_later_leader_replaced_are_not_exported() {
     let dir = test_dir();

@@ -1,5 +1,6 @@
 //! Events that the log reports to its owner; all come from the WAL thread, in order.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::error::{Damage, WalError};
@@ -27,6 +28,8 @@ pub enum WalEvent<T> {
     MoveFailed(WalError),
     /// The mover stopped at damaged entries of this group. It goes on once they are repaired or trimmed.
     Damaged { group: GroupUid, damage: Damage },
+    /// A read found this index file damaged, and it was rebuilt from its segment.
+    Healed(PathBuf),
     /// A write or sync failed: the process must stop, nothing after it is acknowledged.
     Failed(WalError),
 }

@@ -1,4 +1,4 @@
-//! `wal verify`: reads every entry, sealed segment and snapshot, and prints one line for each damage.
+//! `wal verify`: reads every entry, sealed segment, cold file and snapshot, and prints one line for each damage.
 
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -6,6 +6,8 @@ use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::{Duration, Instant};
+
+use chronik_wal::OpenError;
 
 use super::{Cause, describe_problem, describe_problems, note};
 use crate::shard::offline::{Found, OfflineLog};
@@ -41,17 +43,8 @@ pub(super) fn verify(path: &Path, directory: &ReadOnlyDir, log: &OfflineLog) -> 
     }
     let records = check_replicas(log, &mut report);
 
-    let sealed = log.wal.check_sealed();
-    let total = sealed.len() as u64;
-    report.begin_step(format_args!(
-        "checking the frames of {total} sealed segments"
-    ));
-    for (done, checked) in (1..).zip(sealed) {
-        if let Err(problem) = checked {
-            report.add_damage(describe_problem(&problem));
-        }
-        report.show_progress(done, total);
-    }
+    report.check_files("sealed segments", log.wal.check_sealed());
+    report.check_files("cold files", log.wal.check_cold());
 
     let snapshots = SnapshotDir::of(path);
     let ids = snapshots.list_read_only().unwrap_or_else(|error| {
@@ -103,6 +96,21 @@ impl Report {
     fn add_damage(&mut self, what: impl Display) {
         self.damage_count += 1;
         self.print(format_args!("DAMAGED {what}"));
+    }
+
+    fn check_files(
+        &mut self,
+        kind: &str,
+        checks: impl ExactSizeIterator<Item = Result<(), OpenError>>,
+    ) {
+        let total = checks.len() as u64;
+        self.begin_step(format_args!("checking {total} {kind}"));
+        for (done, checked) in (1..).zip(checks) {
+            if let Err(problem) = checked {
+                self.add_damage(describe_problem(&problem));
+            }
+            self.show_progress(done, total);
+        }
     }
 
     fn begin_step(&mut self, what: impl Display) {

@@ -138,6 +138,10 @@ impl Shard {
                 );
             }
             WalEvent::MoveFailed(error) => self.window.on_move_failed(&error),
+            WalEvent::Healed(file) => {
+                warn!(file = %file.display(), "healed a damaged file; check the disk");
+                self.metrics.wal.files_healed.increment();
+            }
             WalEvent::CheckpointDue => self.checkpointer.request(),
             WalEvent::Checkpointed { .. } => {
                 self.checkpointer

@@ -19,6 +19,7 @@ use crate::io::{
     blocks_up, drop_cache, is_out_of_descriptors, open_cached, open_read, read_exact, replace_file,
 };
 use crate::limits::{BLOCK_BYTES, SORTED_BIT};
+use crate::maintenance::Job;
 use crate::maintenance::jobs::Jobs;
 use crate::maintenance::pool::BALLAST_NAME;
 use crate::read::open_files::{FileKind, OpenFiles};
@@ -148,7 +149,12 @@ impl Segment {
         self.files.close_segment(self.number);
         self.rows_start.store(0, Ordering::Release);
         self.is_rebuilding.store(false, Ordering::Release);
-        Ok(stored.transpose().map_err(failed)?.is_some())
+        let is_healed = stored.transpose().map_err(failed)?.is_some();
+        if is_healed {
+            // A full queue costs only the report.
+            self.maintenance.try_send(Job::Healed(self.rows_path()));
+        }
+        Ok(is_healed)
     }
 
     fn rows_file(&self) -> io::Result<Arc<File>> {

@@ -58,6 +58,8 @@ pub(crate) enum Job {
     SpareTaken,
     /// The WAL thread gave up a spare segment.
     RemoveSpare(PathBuf),
+    /// A reader has rebuilt this index file; the job only passes that on.
+    Healed(PathBuf),
     Stop,
 }
 
@@ -86,6 +88,7 @@ pub(crate) enum Report {
         path: PathBuf,
     },
     Recycled,
+    Healed(PathBuf),
     /// Cold files were unlinked, so there is more free space.
     Unlinked,
     /// The mover has seen all files of earlier processes.
@@ -222,6 +225,7 @@ impl Maintenance {
                     self.due = Some(Instant::now());
                 }
             }
+            Job::Healed(path) => self.report(Report::Healed(path)),
             Job::SpareTaken => {
                 self.pool.taken();
                 if self.pool.is_empty() {

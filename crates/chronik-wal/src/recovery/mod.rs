@@ -158,6 +158,15 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
     let mut replay = Replay::begin(direct, &options, loaded.checkpoint, visitor);
     replay.salvage.healed.extend(loaded.damage);
     let files = list_segments(&layout, &options, &mut replay.salvage)?;
+    // An empty log would discard them as unknown files.
+    let cold = std::fs::read_dir(replay.context.directory.root());
+    if files.log.is_empty() && cold.is_ok_and(|mut groups| groups.next().is_some()) {
+        return Err(corrupt(
+            &layout.log,
+            0,
+            "it has no segment, although there are cold files",
+        ));
+    }
     replay.replay(files)?;
     loaded.outdated.map_or(Ok(()), checkpoint_copies::heal)?;
     let parts = Parts {

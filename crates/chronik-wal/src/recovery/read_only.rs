@@ -1,14 +1,17 @@
 //! Reads the log of a stopped process without changing a file, as far as its damage allows.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::files::list_segments;
 use super::replay::{Replay, invalid_frame, scan_error};
 use super::salvage::Salvage;
 use super::scan::Scan;
-use super::{RecoveredGroup, Visitor, groups_of, io_error};
+use super::{RecoveredGroup, Visitor, corrupt, groups_of, io_error};
+use crate::cold::{ColdDirectory, ColdError, ColdFile, Verification};
 use crate::error::{OpenError, ReadError};
 use crate::format::checkpoint::Checkpoint;
 use crate::format::checkpoint_copies;
@@ -35,6 +38,8 @@ pub struct ReadOnlyLog {
     pub torn_bytes: u64,
     /// The segments that were not scanned because the checkpoint covers them, each with its last lsn.
     sealed: Vec<(PathBuf, SegmentHeader, u64)>,
+    cold_directory: Arc<ColdDirectory>,
+    cold_files: Vec<(GroupUid, ColdFile)>,
     index: Index,
     reader: Reader,
 }
@@ -72,7 +77,14 @@ pub fn open_read_only(
             path.clone_from(&layout.log);
         }
     }
+    let is_live = |(group, file): &(GroupUid, ColdFile)| {
+        let mut live = replay.index.cold_files(*group);
+        live.any(|piece| piece.last_index == file.last_index)
+    };
+    replay.known_cold.retain(is_live);
     Ok(ReadOnlyLog {
+        cold_directory: Arc::clone(&replay.context.directory),
+        cold_files: replay.known_cold,
         groups: groups_of(&replay.manifest),
         problems: replay.salvage.problems,
         unreplayed: replay.salvage.unreplayed,
@@ -122,6 +134,26 @@ impl ReadOnlyLog {
     pub fn check_sealed(&self) -> impl ExactSizeIterator<Item = Result<(), OpenError>> + '_ {
         let sealed = self.sealed.iter();
         sealed.map(|(path, header, last_lsn)| check_frames(path, header, *last_lsn))
+    }
+
+    /// Checks what [`Self::entries`] does not notice of the cold files, a file per step: their footers.
+    pub fn check_cold(&self) -> impl ExactSizeIterator<Item = Result<(), OpenError>> + '_ {
+        self.cold_files.iter().map(|(group, file)| {
+            let reader = self.cold_directory.reader(*group, *file);
+            let damage = match reader.verify(&mut Verification::default(), &mut |_| {
+                ControlFlow::Continue(())
+            }) {
+                Ok(ranges) => ranges
+                    .into_iter()
+                    .flatten()
+                    .find(|range| range.indexes.is_empty()),
+                Err(ColdError::Damaged(range)) => Some(range),
+                Err(ColdError::Io { path, source }) => return Err(io_error("read", &path, source)),
+            };
+            damage.map_or(Ok(()), |range| {
+                Err(corrupt(&range.path, range.position, &range.reason))
+            })
+        })
     }
 }
 

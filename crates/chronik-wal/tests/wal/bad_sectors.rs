@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use chronik_wal::{From, GroupUid, IoMode, Kind, OpenError, Options, Record, Row, Visitor};
 
-use crate::support::{Log, create, entry, tiny_options};
+use crate::support::{Log, Seen, create, entry, tiny_options};
 
 const BLOCK: usize = 4096;
 const GROUPS: [GroupUid; 2] = [1, 2];
@@ -251,13 +251,14 @@ fn a_missing_or_unreadable_file_costs_at_most_its_entries() {
 fn a_read_rebuilds_a_damaged_index_file() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let files = write_log(dir.path());
-    let log = Log::open(&options(dir.path())).expect("an intact log");
+    let mut log = Log::open(&options(dir.path())).expect("an intact log");
     for bad in [Bad::Zeroed, Bad::Misplaced] {
         let index = segment(dir.path(), 2).with_extension("idx");
         damage(&index, 0, bad, &files[&segment(dir.path(), 1)]);
         assert_eq!(log.read_all(1).len() as u64, ENTRIES);
         assert!(fs::read(&index).expect("the index file") == files[&index]);
     }
+    log.wait(|log| log.healed == 2);
     log.close();
 }
 
@@ -288,4 +289,50 @@ fn an_empty_active_segment_gets_a_new_header() {
     for _ in 0..2 {
         assert_eq!(start(dir.path()).expect("it starts"), [[], []]);
     }
+}
+
+#[test]
+fn a_bad_sector_in_a_cold_file_costs_its_block_and_a_check_finds_it() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = dir.path();
+    let other = write_log(dir)
+        .remove(&segment(dir, 1))
+        .expect("a segment")
+        .repeat(3);
+    let mut log = Log::open(&options(dir)).expect("an intact log");
+    log.writer.enable_cold_files();
+    log.move_to_cold(1, COVERED);
+    log.checkpoint(vec![]);
+    log.close();
+    let only_child = |path: PathBuf| {
+        let entry = fs::read_dir(path).expect("a directory").next();
+        entry.expect("one entry").expect("an entry").path()
+    };
+    let file = only_child(only_child(dir.join("cold")));
+    let whole = fs::read(&file).expect("a cold file");
+    let check = || {
+        let log =
+            chronik_wal::open_read_only(&options(dir), &mut Seen::default()).expect("it opens");
+        assert!(log.problems.is_empty() && log.check_cold().all(|file| file.is_ok()));
+        log.entries(1).flatten().count() as u64
+    };
+    assert_eq!(
+        (start(dir).expect("it starts"), check()),
+        ([vec![], vec![]], ENTRIES)
+    );
+    let moved = Vec::from_iter((1..=COVERED).map(|index| (1, index)));
+    for bad in [Bad::Flipped, Bad::Zeroed, Bad::Misplaced] {
+        for block in [0, 5] {
+            damage(&file, block, bad, &other);
+            assert_eq!(start(dir).expect("it starts")[0], moved, "{bad:?} {block}");
+            assert_eq!(check(), ENTRIES - COVERED);
+            fs::write(&file, &whole).expect("a cold file");
+        }
+    }
+    fs::remove_dir_all(dir.join("wal")).expect("the log's directory");
+    assert!(
+        start(dir)
+            .expect_err("only cold files are left")
+            .is_damage()
+    );
 }

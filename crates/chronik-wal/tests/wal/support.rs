@@ -103,6 +103,7 @@ pub(crate) struct Log {
     requested_checkpoints: u64,
     /// Passed with every checkpoint.
     pub(crate) policies: BTreeMap<GroupUid, MovePolicy>,
+    pub(crate) healed: u64,
     pub(crate) replaced: u64,
     pub(crate) damaged: Vec<(GroupUid, Damage)>,
     pub(crate) failed: Option<String>,
@@ -148,6 +149,7 @@ impl Log {
             recycled: 0,
             requested_checkpoints: 0,
             policies: BTreeMap::new(),
+            healed: 0,
             replaced: 0,
             damaged: Vec::new(),
             failed: None,
@@ -180,6 +182,7 @@ impl Log {
             WalEvent::Cold(changes) => changes
                 .into_iter()
                 .for_each(|change| self.index.apply_cold(change)),
+            WalEvent::Healed(_) => self.healed += 1,
             WalEvent::Replaced { .. } => self.replaced += 1,
             WalEvent::Damaged { group, damage } => self.damaged.push((group, damage)),
             WalEvent::Failed(error) => self.failed = Some(error.to_string()),

@@ -158,6 +158,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 self.spares.push_back(path);
                 self.count_segments();
             }
+            Report::Healed(path) => (self.sink)(WalEvent::Healed(path)),
             Report::Recycled => {
                 Counters::add(&self.counters.recycled, 1);
                 self.publish_free_space();
