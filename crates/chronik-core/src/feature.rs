@@ -154,6 +154,7 @@ features! {
     NamedListeners V3 "advertising named Kafka listeners",
     Rejoin V4 "rejoining without an operator after damage to the newest part of the log",
     ColdFiles V4 "moving old records from the WAL to cold files, and compacting them",
+    Repair V4 "repairing damaged data from other replicas",
 }
 
 /// A feature was used before the cluster reached its level.

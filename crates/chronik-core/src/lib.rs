@@ -14,6 +14,7 @@
 //! - [`consumer_group`]: the classic group coordinator.
 //! - [`discovery`]: the addresses of members, and when nodes found through DNS form a cluster.
 //! - [`plan`]: replica placement, and the steps from a Raft group's current membership to its target.
+//! - [`repair`]: how a damaged replica is repaired, and which entries of its peers it may take.
 //! - [`security`]: users, ACLs, roles and quotas, and the decisions that follow from them.
 //! - [`throttle`]: token buckets, for reassignments and for the rate limits of clients.
 //! - [`wire`]: the small bounded reader and writer that the disk formats above share.
@@ -29,6 +30,7 @@ pub mod ids;
 pub mod partition;
 pub mod plan;
 pub mod raft;
+pub mod repair;
 pub mod security;
 pub mod throttle;
 pub mod wire;

@@ -59,6 +59,8 @@ faults! {
     ListenAfterElection "listen-after-election" "a node opens its listeners only after the election, so a stopped cluster never starts again",
     ShardWaitsForDisk "shard-waits-for-disk" "the shard's event loop waits for each fsync",
     CreationNotResent "creation-not-resent" "a topic creation that is lost with the metadata leader is not sent to the next one",
+    RepairTakesUncommitted "repair-takes-uncommitted" "a repair takes entries that the peer does not know to be committed",
+    RepairTakesOtherTerm "repair-takes-other-term" "a repair takes entries of another term than the damaged ones",
     AckBeforeSync "ack-before-sync" "votes and append responses are sent before the fsync",
     StaleTermAccepted "stale-term-accepted" "messages of an older term are accepted as current",
     TruncationSkipped "truncation-skipped" "truncating the log does not roll back the producer state",

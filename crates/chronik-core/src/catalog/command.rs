@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{Listeners, Node, NodeVersion, PartitionRecovery};
 use crate::feature::{Feature, FeatureLevel};
-use crate::ids::{NodeId, TopicId};
+use crate::ids::{NodeId, ReplicaId, TopicId};
 use crate::security::{Founding, SecurityChange};
 use crate::wire::{Reader, WireError, Writer};
 
@@ -69,6 +69,12 @@ pub enum Command {
     RecoverPartitions {
         at_ms: i64,
         partitions: Vec<PartitionRecovery>,
+    },
+    /// Replaces a replica with a new one on the same node: a reassignment without it, then one back.
+    RebuildReplica {
+        topic: TopicId,
+        partition: u32,
+        replica: ReplicaId,
     },
     /// Removes the node permanently.
     RemoveNode(NodeId),
@@ -199,6 +205,7 @@ impl Command {
         match self {
             Command::RegisterVersion(_) => Some(Feature::NodeVersions),
             Command::RecoverPartitions { .. } => Some(Feature::Recovery),
+            Command::RebuildReplica { .. } => Some(Feature::Repair),
             Command::ChangeSecurity { .. } => Some(Feature::Security),
             Command::RegisterNode(node) if node.listeners != Listeners::default() => {
                 Some(Feature::NamedListeners)
@@ -306,6 +313,13 @@ impl Command {
                 out.u8(88).i64(*at_ms).count(partitions.len());
                 partitions.iter().for_each(|one| one.encode(&mut out));
             }
+            Command::RebuildReplica {
+                topic,
+                partition,
+                replica,
+            } => {
+                out.u8(112).raw(&topic.0).u32(*partition).u64(replica.0);
+            }
             Command::RemoveNode(node) => {
                 out.u8(11).u64(node.0);
             }
@@ -398,6 +412,11 @@ impl Command {
             88 => Command::RecoverPartitions {
                 at_ms: input.i64()?,
                 partitions: read_all(&mut input, 37, PartitionRecovery::decode)?,
+            },
+            112 => Command::RebuildReplica {
+                topic: TopicId(input.array()?),
+                partition: input.u32()?,
+                replica: ReplicaId(input.u64()?),
             },
             11 => Command::RemoveNode(NodeId(input.u64()?)),
             // Legacy format from before stable replicas were recorded.

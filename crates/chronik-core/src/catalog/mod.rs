@@ -55,6 +55,8 @@ pub struct Catalog {
     pub throttle: Option<u64>,
     /// Paused reassignment operations, identified by the catalog version at which they started.
     pub paused: OrdSet<u64>,
+    /// Reassignment operations that remove a replica only to add a new one on the same node afterwards.
+    rebuilds: OrdSet<u64>,
     pub recoveries: Recoveries,
     /// Empty below feature level 3.
     pub security: Security,
@@ -243,6 +245,7 @@ impl Default for Catalog {
             drained: OrdSet::new(),
             throttle: None,
             paused: OrdSet::new(),
+            rebuilds: OrdSet::new(),
             recoveries: Recoveries::default(),
             security: Security::default(),
             incarnations: OrdMap::new(),
@@ -424,6 +427,11 @@ impl Catalog {
                 partition,
                 reassigned_at,
             )]),
+            Command::RebuildReplica {
+                topic,
+                partition,
+                replica,
+            } => Outcome::Topics(vec![self.start_rebuild(topic, partition, replica)]),
             Command::RemoveNode(node) => self.remove_node(node),
             Command::SetThrottle { limit, expected } => self.set_throttle(limit, expected),
             Command::PauseReassignments {
@@ -489,6 +497,10 @@ impl Catalog {
             }
             self.security.write(&mut out);
         }
+        if self.feature_level >= FeatureLevel::V4 {
+            out.count(self.rebuilds.len());
+            self.rebuilds.iter().for_each(|id| _ = out.u64(*id));
+        }
         out.finish()
     }
 
@@ -546,6 +558,10 @@ impl Catalog {
                 node.listeners = Listeners::read(&mut input)?;
             }
             catalog.security = Security::read(&mut input)?;
+        }
+        if catalog.feature_level >= FeatureLevel::V4 {
+            let rebuilds = command::read_all(&mut input, 8, |input| input.u64())?;
+            catalog.rebuilds = rebuilds.into_iter().collect();
         }
         for node in nodes {
             catalog.nodes.insert(node.id, Arc::new(node));

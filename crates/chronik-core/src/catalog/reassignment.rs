@@ -10,7 +10,7 @@ use super::{
     Catalog, CatalogError, Destination, Outcome, Partition, Precondition, Reassignment,
     ReassignmentPlan, Topic, TopicOutcome,
 };
-use crate::ids::{NodeId, TopicId};
+use crate::ids::{NodeId, ReplicaId, TopicId};
 
 impl Partition {
     pub fn is_reassigning(&self) -> bool {
@@ -154,6 +154,40 @@ impl Catalog {
         TopicOutcome::Reassigned(self.put(topic))
     }
 
+    /// Starts the reassignment that removes a replica; finishing it starts the one that adds a new replica there. The old
+    /// replica thus votes until it has left the Raft group, and a partition rebuilds one replica at a time.
+    pub(super) fn start_rebuild(
+        &mut self,
+        id: TopicId,
+        number: u32,
+        replica: ReplicaId,
+    ) -> TopicOutcome {
+        let topic = self.topic_by_id(id);
+        let partition = topic.and_then(|topic| topic.partitions.get(number as usize));
+        let Some(partition) = partition else {
+            return TopicOutcome::Rejected(CatalogError::UnknownPartition);
+        };
+        let node = replica.node();
+        // A retried proposal may be committed twice.
+        if !partition.replicas.contains(&node)
+            || self.replica_in(partition, node) != replica
+            || replica.removal_count() >= ReplicaId::MAX_REMOVAL_COUNT
+        {
+            return TopicOutcome::Rejected(CatalogError::Placement);
+        }
+        let removal = Reassignment {
+            topic: id,
+            partition: number,
+            to: Destination::Nodes(without(&partition.replicas, &[node])),
+            expected: Precondition::At(partition.replicas.clone()),
+        };
+        let outcome = self.start_reassignment(removal, false);
+        if matches!(outcome, TopicOutcome::Reassigned(_)) {
+            self.rebuilds.insert(self.version);
+        }
+        outcome
+    }
+
     pub(super) fn set_throttle(
         &mut self,
         limit: Option<u64>,
@@ -178,11 +212,14 @@ impl Catalog {
         Outcome::Done
     }
 
-    /// Drops the pauses of operations that have no reassignment left.
+    /// Drops the pauses and rebuilds of operations that have no reassignment left.
     pub(super) fn clear_finished_pauses(&mut self) {
-        let paused = self.paused.iter().copied();
-        let over: Vec<u64> = paused.filter(|id| !self.is_in_progress(*id)).collect();
-        over.iter().for_each(|id| _ = self.paused.remove(id));
+        let marked = self.paused.iter().chain(&self.rebuilds).copied();
+        let over: Vec<u64> = marked.filter(|id| !self.is_in_progress(*id)).collect();
+        for id in &over {
+            self.paused.remove(id);
+            self.rebuilds.remove(id);
+        }
     }
 
     fn is_in_progress(&self, operation: u64) -> bool {
@@ -210,6 +247,11 @@ impl Catalog {
             partition.count_removal(node);
         }
         partition.original_replicas.clear();
+        if self.rebuilds.contains(&reassigned_at) {
+            let all = partition.stable_replicas.clone();
+            partition.original_replicas = std::mem::replace(&mut partition.replicas, all);
+            partition.reassigned_at = self.version;
+        }
         let moved = self.put(topic);
         self.clear_finished_pauses();
         TopicOutcome::Reassigned(moved)

@@ -268,6 +268,10 @@ impl Catalog {
                 partition: recovery.partition,
             });
         }
+        // The operation gets another id below, so the replica that a rebuild removes would not be added again.
+        if partition.is_reassigning() && self.rebuilds.contains(&partition.reassigned_at) {
+            partition.replicas.clone_from(&partition.stable_replicas);
+        }
         discard_other_replicas(&mut partition, node, recovery.keeps_log)?;
         let leader = ForcedLeader {
             replica: self.replica_in(&partition, node),

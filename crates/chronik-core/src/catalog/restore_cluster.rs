@@ -68,6 +68,7 @@ impl Catalog {
             drained: OrdSet::new(),
             throttle: self.throttle,
             paused: OrdSet::new(),
+            rebuilds: OrdSet::new(),
             recoveries: super::Recoveries::default(),
             security: self.security.clone(),
             incarnations: OrdMap::unit(first, latest),

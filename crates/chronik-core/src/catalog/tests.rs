@@ -437,6 +437,36 @@ fn a_rollback_restores_the_last_stable_assignment() {
 }
 
 #[test]
+fn a_rebuild_removes_one_replica_at_a_time_and_adds_a_new_one_in_its_place() {
+    let mut catalog = four_nodes();
+    catalog.feature_level = FeatureLevel::V4;
+    let topic = catalog.topic("moved").unwrap().id;
+    let rebuild = |node| Command::RebuildReplica {
+        topic,
+        partition: 0,
+        replica: ReplicaId::new(NodeId(node), 1),
+    };
+    assert_eq!(Command::decode(&rebuild(2).encode()), Ok(rebuild(2)));
+    catalog.apply(rebuild(2));
+    catalog.apply(rebuild(3));
+    assert_eq!(replicas(&catalog), [1, 3]);
+    assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
+    let mut superseded = catalog.clone();
+    reassign_to(&mut superseded, &[1, 3, 4]);
+    finish(&mut superseded);
+    assert!(!partition(&superseded).is_reassigning());
+
+    finish(&mut catalog);
+    assert_eq!(partition(&catalog).removal_count(NodeId(2)), 1);
+    assert_eq!(partition(&catalog).adding(), [NodeId(2)]);
+    finish(&mut catalog);
+    // A second copy of the proposal names the replica that is gone.
+    catalog.apply(rebuild(2));
+    assert_eq!(replicas(&catalog), [1, 2, 3]);
+    assert!(!partition(&catalog).is_reassigning() && catalog.rebuilds.is_empty());
+}
+
+#[test]
 fn a_pause_ends_with_its_operation() {
     let mut catalog = four_nodes();
     let pause = |operation, is_paused| Command::PauseReassignments {

@@ -732,6 +732,11 @@ impl RaftGroup {
         }
     }
 
+    /// Where each term of the stored log begins, oldest first.
+    pub fn terms(&self) -> &[TermStart] {
+        self.node.store().terms()
+    }
+
     /// The terms of the log, for the checkpoint.
     pub fn encode(&self, out: &mut Writer) {
         out.u8(STATE_VERSION);
