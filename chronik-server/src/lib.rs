@@ -18,6 +18,7 @@ pub mod limits;
 pub mod metadata;
 pub mod node;
 pub mod peer;
+mod repair;
 pub mod rpc;
 mod shard;
 pub mod storage;

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use chronik_core::catalog::{Command, Proposal};
 use chronik_core::feature::{FeatureLevel, LevelRange};
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::repair::Offer;
 use chronik_core::wire::{Reader, WireError, Writer};
 
 use crate::peer::{CallError, Peers};
@@ -99,6 +100,14 @@ pub(crate) enum Request {
         node: NodeId,
         incarnation: u64,
     },
+    /// Asks for the first entries of a range that is damaged on the sender. Needs `Feature::Repair`.
+    Entries {
+        group: GroupUid,
+        first_index: u64,
+        last_index: u64,
+    },
+    /// Asks a leader to read the next part of its log. Needs `Feature::Repair`.
+    VerifyLog { group: GroupUid, first_index: u64 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,6 +131,11 @@ pub(crate) enum Reply {
     MemberStatus(MemberStatus),
     Rollback(RollbackVerdict),
     HeldIndex(u64),
+    Offer(Offer),
+    /// The log can be read up to this index; `u64::MAX` at its end.
+    Verified {
+        next_index: u64,
+    },
 }
 
 /// Rejects a join request without levels. A program from before feature levels logs the text; a later one recognizes it
@@ -230,6 +244,12 @@ impl Request {
                 node,
                 incarnation,
             } => out.u8(13).u64(group.0).u64(node.0).u64(*incarnation),
+            Request::Entries {
+                group,
+                first_index,
+                last_index,
+            } => out.u8(112).u64(group.0).u64(*first_index).u64(*last_index),
+            Request::VerifyLog { group, first_index } => out.u8(113).u64(group.0).u64(*first_index),
         };
         out.finish()
     }
@@ -305,6 +325,15 @@ impl Request {
                 node: NodeId(input.u64()?),
                 incarnation: input.u64()?,
             },
+            112 => Request::Entries {
+                group: GroupUid(input.u64()?),
+                first_index: input.u64()?,
+                last_index: input.u64()?,
+            },
+            113 => Request::VerifyLog {
+                group: GroupUid(input.u64()?),
+                first_index: input.u64()?,
+            },
             other => return Err(input.unknown("request type", other.into())),
         };
         input.end()?;
@@ -354,6 +383,8 @@ impl Reply {
             Reply::Rollback(RollbackVerdict::NoMajority(group)) => _ = out.u8(12).text(group),
             Reply::Rollback(RollbackVerdict::Rejoin) => _ = out.u8(13),
             Reply::HeldIndex(index) => _ = out.u8(14).u64(*index),
+            Reply::Offer(offer) => offer.write(out.u8(112)),
+            Reply::Verified { next_index } => _ = out.u8(113).u64(*next_index),
         }
         out.finish()
     }
@@ -400,6 +431,10 @@ impl Reply {
             12 => Reply::Rollback(RollbackVerdict::NoMajority(input.text()?)),
             13 => Reply::Rollback(RollbackVerdict::Rejoin),
             14 => Reply::HeldIndex(input.u64()?),
+            112 => Reply::Offer(Offer::read(&mut input)?),
+            113 => Reply::Verified {
+                next_index: input.u64()?,
+            },
             other => return Err(input.unknown("reply type", other.into())),
         };
         input.end()?;

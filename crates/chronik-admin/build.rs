@@ -14,8 +14,9 @@ const CONTRACT: &str = "proto/chronik/admin/v1/admin.proto";
 /// Messages with a password or a token; `lib.rs` gives them a `Debug` without their fields.
 const SECRET: [&str; 3] = ["SetUserRequest", "SaltedPassword", "TokenCreated"];
 /// Messages of requests whose names do not end in `Request`.
-const REQUEST_PARTS: [&str; 5] = [
+const REQUEST_PARTS: [&str; 6] = [
     "Expect",
+    "OffsetRange",
     "Acl",
     "AclFilter",
     "QuotaEntityPart",

@@ -1,5 +1,7 @@
 //! The data directory between two starts: flipped bits, changed settings, file modes and open files.
 
+mod repair;
+
 use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -29,7 +31,7 @@ use kafka_protocol::records::RecordBatchDecoder;
 
 use crate::ctl::{self, Ended};
 use crate::pipelining::batch;
-use crate::support::{TestDir, counter, drive, server, test_dir, tolerant_options};
+use crate::support::{TestDir, chaos_server, counter, drive, server, test_dir, tolerant_options};
 use crate::wire::Wire;
 
 const TOPIC: &str = "stored";
@@ -60,11 +62,19 @@ fn a_flipped_bit_in_a_batch_header_is_reported() {
 
 #[test]
 fn a_flipped_bit_in_an_index_row_skips_no_record() {
-    serves_all_but_the_victim(|node| {
+    let dir = test_dir();
+    let mut node = small_segments(&dir).start().unwrap();
+    write_records(&node, 1);
+    seal_first_segment(&node, &[&node]);
+    restart_with(&mut node, |node| {
         // A row begins with the base offset and the newest timestamp. The base offset becomes 0.
         let row = [VICTIM.to_le_bytes(), timestamp(VICTIM).to_le_bytes()].concat();
         flip(&first_segment(node, "idx"), &row, 0);
     });
+    // The index file is rebuilt from its segment.
+    assert_eq!(fetch(&node, 0), Ok((0..RECORDS).map(value).collect()));
+    assert_eq!(offset_at(&node, timestamp(VICTIM)), Ok(VICTIM));
+    node.stop().unwrap();
 }
 
 fn serves_all_but_the_victim(damage: impl Fn(&Node)) {
@@ -119,13 +129,24 @@ fn a_flipped_bit_in_a_committed_offset_returns_no_wrong_offset() {
     .unwrap();
     assert_is_refused();
     assert_damage_is_reported(&node, &dir, "__consumer_offsets");
+
+    repair::await_lost(&node);
+    let skipped = repair::skip(&node, &dir, "__consumer_offsets");
+    assert_eq!(skipped.code, 0, "{skipped:?}");
+    let answer = wait::until("a coordinator", BOUND, || committed_offset(&node).ok());
+    assert_eq!(answer.unwrap(), -1);
     node.stop().unwrap();
 }
 
 #[test]
-fn leadership_leaves_a_damaged_replica_and_does_not_come_back() {
+fn leadership_stays_away_from_a_replica_that_cannot_be_repaired() {
     let dir = test_dir();
-    let (mut cluster, preferred) = three_replicas(&dir);
+    let below_level_4 = ChronikOptions::new(chaos_server(), dir.path())
+        .with("chaos.max_feature_level", "3")
+        .with("peer.failure_timeout", "5s")
+        .with("raft.election_ticks", "20")
+        .with("wal.segment_size", "8MiB");
+    let (mut cluster, preferred) = three_replicas(below_level_4);
     restart_with(cluster.node_mut(preferred), flip_payload);
     lead_on(&cluster, &dir, preferred);
     assert_eq!(fetch(cluster.node(preferred), VICTIM), Err(STORAGE_ERROR));
@@ -167,6 +188,13 @@ fn leadership_leaves_a_damaged_replica_and_does_not_come_back() {
     .unwrap();
     let refused = transfer(leader, &dir, preferred);
     assert!(refused.stderr.contains("TARGET_DAMAGED"), "{refused:?}");
+    wait::until("the reason why it is not repaired", BOUND, || {
+        let doctor = chronikctl(leader, &dir, &["doctor"]).stdout;
+        doctor
+            .contains("repairs need feature level 4")
+            .then_some(())
+    })
+    .unwrap();
 
     // The leader balancing round that returns the witness topic's partitions to the restarted node would return the
     // damaged one, too.
@@ -181,9 +209,9 @@ fn leadership_leaves_a_damaged_replica_and_does_not_come_back() {
 }
 
 #[test]
-fn a_follower_catches_up_from_an_undamaged_replica() {
+fn a_follower_catches_up_although_its_leader_is_damaged() {
     let dir = test_dir();
-    let (mut cluster, damaged) = three_replicas(&dir);
+    let (mut cluster, damaged) = three_replicas(small_segments(&dir));
     restart_with(cluster.node_mut(damaged), flip_payload);
     lead_on(&cluster, &dir, damaged);
     let wiped = damaged % ALL.len() + 1;
@@ -317,8 +345,8 @@ fn small_segments(dir: &TestDir) -> ChronikOptions {
 }
 
 /// Starts three nodes with the records in a sealed segment. Also returns the preferred leader of their partition.
-fn three_replicas(dir: &TestDir) -> (Cluster, usize) {
-    let options = small_segments(dir).with_numbered("node.rack", "rack-");
+fn three_replicas(options: ChronikOptions) -> (Cluster, usize) {
+    let options = options.with_numbered("node.rack", "rack-");
     let mut cluster = options.cluster(ALL.len()).unwrap();
     cluster.start().unwrap();
     for (topic, partitions) in [(TOPIC, 1), (FILLER, 1), ("witness", 12)] {

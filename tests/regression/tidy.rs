@@ -49,7 +49,7 @@ const SERVER_LAYERS: [&[&str]; 8] = [
     &["metadata", "peer", "rpc"],
     &["shard"],
     &["broker"],
-    &["auth", "backup", "cluster", "coordinator"],
+    &["auth", "backup", "cluster", "coordinator", "repair"],
     &["admin", "kafka"],
     &["node"],
 ];

@@ -12,7 +12,8 @@ use chronik_admin::v1::{
     AdminEndpointRequest, NodeReport, NodeReportRequest, PeerRequest, PeerResponse,
 };
 use chronik_admin::{AdminError, Code};
-use chronik_core::ids::NodeId;
+use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::repair::SkipConsent;
 use prost::Message;
 
 use super::errors::{overloaded, unknown_node};
@@ -105,6 +106,16 @@ impl Fanout {
     /// Returns the state of this node's replicas and failure detector.
     pub(super) async fn inspect(&self) -> Result<Inspection, AdminError> {
         self.shard.inspect().await.ok_or_else(overloaded)
+    }
+
+    /// Lets the repair of this node's replica give up lost records.
+    pub(super) async fn skip_lost(
+        &self,
+        group: GroupUid,
+        consent: SkipConsent,
+    ) -> Result<(), AdminError> {
+        let accepted = self.shard.skip_lost(group, consent).await;
+        accepted.ok_or_else(overloaded)
     }
 
     /// Returns the liveness of the other nodes.

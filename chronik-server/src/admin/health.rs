@@ -8,8 +8,8 @@ mod replication;
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_admin::v1::{
-    Health, HealthRequest, Lag, LeaderChanged, NodeReport, NodeRow, Progress, RaftGroup, RaftNode,
-    RaftStatus, RaftView, Reason,
+    DamagedRange, Health, HealthRequest, Lag, LeaderChanged, NodeReport, NodeRow, Progress,
+    RaftGroup, RaftNode, RaftStatus, RaftView, Reason,
 };
 use chronik_core::ids::{GroupUid, NodeId};
 
@@ -185,6 +185,9 @@ fn assess_group(
     if views.iter().any(|view| view.damage.is_some()) {
         problems.push("DAMAGED");
     }
+    if find_lost_range(&views).is_some() {
+        problems.push("DATA_LOST");
+    }
     match leader {
         None => problems.push("LEADERLESS"),
         Some(leader) => {
@@ -228,6 +231,11 @@ fn assess_group(
         views,
         last_election: None,
     }
+}
+
+fn find_lost_range(views: &[RaftView]) -> Option<&DamagedRange> {
+    let mut ranges = views.iter().flat_map(|view| &view.damaged_ranges);
+    ranges.find(|range| range.state == "lost")
 }
 
 /// The row of a node that has no view of a Raft group: the node is unreachable, or does not host the group.
@@ -327,6 +335,7 @@ fn group_reasons(groups: &[RaftGroup]) -> Vec<Reason> {
             HAS,
             "a replica with damaged data on disk; see `chronikctl doctor`",
         ),
+        ("DATA_LOST", HAS, "damaged data that no replica can repair"),
         ("UNDER_REPLICATED", IS, "under-replicated"),
         ("LAGGING", HAS, "a lagging replica"),
     ];
@@ -338,11 +347,16 @@ fn group_reasons(groups: &[RaftGroup]) -> Vec<Reason> {
             continue;
         };
         let examples = affected.iter().take(EXAMPLES);
+        let mut message = format!("{} {problem}", groups_subject(&affected, verb));
+        if let Some(lost) = find_lost_range(&first.views).filter(|_| code == "DATA_LOST") {
+            message = format!("{message}; {}: {}", first.name, lost.summary);
+        }
         reasons.push(Reason {
             code: code.to_owned(),
             count: affected.len() as u64,
-            message: format!("{} {problem}", groups_subject(&affected, verb)),
+            message,
             hint: match code {
+                "DATA_LOST" => format!("chronikctl storage skip --dry-run {}", first.name),
                 "DAMAGED" | "MAJORITY_LOST" => {
                     format!("chronikctl explain partition {}", first.name)
                 }

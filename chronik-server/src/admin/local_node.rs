@@ -10,6 +10,7 @@ use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::Catalog;
 use chronik_core::feature::{Feature, LevelRange};
 use chronik_core::ids::{NodeId, ReplicaId};
+use chronik_core::repair::RepairState;
 use rustix::process::{Resource, getrlimit};
 use rustix::system::uname;
 use tokio::sync::watch;
@@ -17,6 +18,7 @@ use tokio::sync::watch;
 use super::{Readiness, history};
 use crate::clock;
 use crate::config::{self, Origin};
+use crate::shard::DamagedFile;
 use crate::shard::inspect::{self, GroupView, Inspection, Role};
 use crate::telemetry::logging::{self, LogControl};
 use crate::telemetry::metrics::{FetchPhase, Metrics, ProducePhase, Seconds};
@@ -320,6 +322,8 @@ fn view_to_proto(node: NodeId, view: &GroupView) -> RaftView {
         active: peer.is_active,
         in_sync: peer.is_in_sync,
     });
+    let damaged = view.damage.iter();
+    let damaged = damaged.flat_map(|(name, files)| files.iter().map(move |file| (name, file)));
     RaftView {
         node_id: node.0,
         reachable: true,
@@ -336,8 +340,39 @@ fn view_to_proto(node: NodeId, view: &GroupView) -> RaftView {
         learners: nodes(&view.learners),
         outgoing: nodes(&view.outgoing),
         progress: progress.collect(),
-        damage: view.damage.as_ref().map(ToString::to_string),
-        damaged_ranges: Vec::new(),
+        damage: damaged
+            .clone()
+            .next()
+            .map(|(_, file)| file.damage.to_string()),
+        damaged_ranges: damaged.flat_map(damaged_ranges).collect(),
+    }
+}
+
+/// One range for each run of lost offsets, or one for the file if there is none.
+fn damaged_ranges((partition, file): (&String, &DamagedFile)) -> Vec<DamagedRange> {
+    let range = DamagedRange {
+        state: file.state.name().to_owned(),
+        file: file.damage.path.display().to_string(),
+        position: file.damage.position,
+        reason: file.damage.reason.clone(),
+        summary: file.state.describe(partition),
+        ..DamagedRange::default()
+    };
+    let RepairState::Incomplete(losses) = &file.state else {
+        return vec![range];
+    };
+    let range = DamagedRange {
+        waiting_for: losses.waiting_for.iter().map(|node| node.0).collect(),
+        ..range
+    };
+    let of_offsets = losses.offsets.iter().map(|offsets| DamagedRange {
+        first_offset: Some(offsets.start),
+        last_offset: Some(offsets.end - 1),
+        ..range.clone()
+    });
+    match losses.offsets.is_empty() {
+        true => vec![range.clone()],
+        false => of_offsets.collect(),
     }
 }
 

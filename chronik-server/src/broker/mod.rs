@@ -11,6 +11,7 @@ mod metadata_watch;
 mod offsets;
 mod proposals;
 mod reassignments;
+mod repair_source;
 mod security;
 mod topics;
 
@@ -38,6 +39,7 @@ use metadata_watch::MetadataWatch;
 pub use offsets::{BatchFound, EpochEnd, Offsets};
 pub use proposals::Proposals;
 pub use reassignments::Reassignments;
+pub(crate) use repair_source::{RepairSource, VERIFY_BYTES};
 pub use security::{SecurityChangeError, SecurityChanges, new_salt_key};
 pub use topics::{AddPartitionsError, CreateTopicError, MIN_INSYNC_REPLICAS, TopicSpec, Topics};
 
@@ -79,6 +81,7 @@ pub struct Broker {
     reassignments: Reassignments,
     leadership: Leadership,
     incarnations: Incarnations,
+    repair_source: RepairSource,
 }
 
 impl Broker {
@@ -93,6 +96,7 @@ impl Broker {
     ) -> Broker {
         let (node, settings) = (settings.node, Arc::new(settings));
         let metadata = MetadataWatch::new(view, leader_changes);
+        let repair_source = RepairSource::new(shard.clone(), reader.clone());
         let fetcher = Fetcher::new(shard.clone(), reader, metrics.clone());
         let proposals = Proposals::new(
             settings.clone(),
@@ -124,6 +128,7 @@ impl Broker {
             fetcher,
             proposals,
             leadership,
+            repair_source,
         }
     }
 
@@ -176,6 +181,10 @@ impl Broker {
 
     pub fn incarnations(&self) -> &Incarnations {
         &self.incarnations
+    }
+
+    pub(crate) fn repair_source(&self) -> &RepairSource {
+        &self.repair_source
     }
 
     pub fn settings(&self) -> &Settings {

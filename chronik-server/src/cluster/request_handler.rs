@@ -218,6 +218,17 @@ impl Inbox for PeerRequestHandler {
                         .await;
                     index.map_or(Reply::NotLeader(None), Reply::HeldIndex)
                 }
+                Request::Entries {
+                    group,
+                    first_index,
+                    last_index,
+                } => {
+                    let source = broker.repair_source();
+                    source.offer(group, first_index, last_index).await
+                }
+                Request::VerifyLog { group, first_index } => {
+                    broker.repair_source().verify(group, first_index).await
+                }
             }
         });
         async move {

@@ -230,6 +230,9 @@ pub async fn run(
         started.reader,
         metrics.clone(),
     );
+    let ((jobs, store), peers) = (started.repairs, peer_context.peers.clone());
+    crate::repair::start(jobs, store, shard.clone(), broker.clone(), peers)
+        .map_err(ServerError::System)?;
     // Only the catalog as it was stored shows that the cluster was moved, so it is read before any peer can change it.
     // The shard has published it when it responds to its first request.
     _ = shard.node_liveness().await;

@@ -54,6 +54,15 @@ fn requests_and_replies_round_trip() {
             node: NodeId(3),
             incarnation: 2,
         },
+        Request::Entries {
+            group: GroupUid(1030),
+            first_index: 4,
+            last_index: 9,
+        },
+        Request::VerifyLog {
+            group: GroupUid(1030),
+            first_index: 4,
+        },
         Request::LeaderIneligible(true),
         Request::Damaged(vec![GroupUid(1030)]),
         Request::CleanOffsets(vec![CleanLog {
@@ -89,6 +98,8 @@ fn requests_and_replies_round_trip() {
         Reply::Rollback(RollbackVerdict::NoMajority("partition a/0".to_owned())),
         Reply::Rollback(RollbackVerdict::Rejoin),
         Reply::HeldIndex(7),
+        Reply::Offer(Offer::Lacks { through: 7 }),
+        Reply::Verified { next_index: 7 },
         Reply::NotLeader(None),
         Reply::NotLeader(Some(NodeId(0))),
         Reply::Rejected("no".to_owned()),
@@ -146,6 +157,15 @@ fn a_node_registers_only_itself_and_a_stranger_may_only_join() {
         (propose(Command::RemoveNode(other)), false, true),
         (Request::Admin(Bytes::new()), false, true),
         (Request::LeaderIneligible(true), false, true),
+        (
+            Request::Entries {
+                group: GroupUid(1030),
+                first_index: 4,
+                last_index: 9,
+            },
+            false,
+            true,
+        ),
     ] {
         let allowed = [false, true].map(|is_member| request.is_allowed_from(sender, is_member));
         assert_eq!(allowed, [of_stranger, of_member], "{request:?}");

@@ -1,12 +1,13 @@
 //! Replicas whose log is damaged on disk, on this node and on others.
 //!
 //! A damaged replica still replicates and votes. It is out of the ISR, serves no follower fetches, and leads only while no
-//! intact replica can. The mark ends when the damaged entries leave the log or the process restarts.
+//! intact replica can. The mark ends when the damaged entries are replaced or leave the log, or the process restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::ids::{GroupUid, NodeId};
-use chronik_wal::{Damage, Index};
+use chronik_core::repair::RepairState;
+use chronik_wal::{Damage, FileId, Index};
 use tracing::{error, info};
 
 use super::replica::ReplicaTable;
@@ -14,16 +15,30 @@ use crate::telemetry::metrics::Metrics;
 
 #[derive(Debug, Default)]
 pub(crate) struct DamagedReplicas {
-    /// For each damaged file of a local replica, the damaged entry with the highest index.
-    local: BTreeMap<GroupUid, Vec<Damage>>,
+    local: BTreeMap<GroupUid, BTreeMap<FileId, DamagedFile>>,
     /// What each of the other nodes reported last.
     remote: BTreeMap<NodeId, BTreeSet<GroupUid>>,
+}
+
+/// A file with damaged entries of one local replica.
+#[derive(Clone, Debug)]
+pub(crate) struct DamagedFile {
+    /// The known damage with the highest index. A repair finds the rest.
+    pub(crate) damage: Damage,
+    pub(crate) state: RepairState,
 }
 
 impl DamagedReplicas {
     /// Damage in the local replica of a group, if any was found.
     pub(crate) fn local(&self, group: GroupUid) -> Option<&Damage> {
-        self.local.get(&group)?.first()
+        self.files(group).next().map(|file| &file.damage)
+    }
+
+    pub(crate) fn files(&self, group: GroupUid) -> impl Iterator<Item = &DamagedFile> {
+        self.local
+            .get(&group)
+            .into_iter()
+            .flat_map(BTreeMap::values)
     }
 
     pub(crate) fn local_groups(&self) -> Vec<GroupUid> {
@@ -32,8 +47,7 @@ impl DamagedReplicas {
 
     /// The highest index that the local replica is known to be unable to send to a follower.
     pub(crate) fn last_damaged_index(&self, group: GroupUid) -> Option<u64> {
-        let found = self.local.get(&group)?;
-        found.iter().map(|damage| damage.index).max()
+        self.files(group).map(|file| file.damage.last_index).max()
     }
 
     /// Whether another node reported its replica of a group as damaged.
@@ -42,11 +56,15 @@ impl DamagedReplicas {
         groups.is_some_and(|groups| groups.contains(&group))
     }
 
-    pub(crate) fn set_remote(&mut self, node: NodeId, groups: Vec<GroupUid>) {
-        self.remote.insert(node, groups.into_iter().collect());
+    /// Returns the groups whose replica on that node became damaged or intact.
+    pub(crate) fn set_remote(&mut self, node: NodeId, groups: Vec<GroupUid>) -> Vec<GroupUid> {
+        let known = self.remote.entry(node).or_default();
+        let before = std::mem::replace(known, groups.into_iter().collect());
+        before.symmetric_difference(known).copied().collect()
     }
 
-    /// A read, the mover or compaction found a damaged entry. Returns whether that is new.
+    /// A read, the mover, compaction or the scrubber found damage. Returns whether it is the first of this group in its
+    /// file.
     pub(crate) fn record(
         &mut self,
         group: GroupUid,
@@ -55,8 +73,9 @@ impl DamagedReplicas {
         index: &Index,
         metrics: &Metrics,
     ) -> bool {
-        // The entry may have been trimmed or replaced since the read was planned.
-        if index.locate(group.0, damage).is_none() || !self.insert_local(group, damage) {
+        // The entries may have been trimmed or replaced since the read was planned.
+        let located = index.locate(group.0, damage);
+        if !located.is_some_and(|damage| self.insert_local(group, damage)) {
             return false;
         }
         let name = replicas.name(group);
@@ -67,38 +86,75 @@ impl DamagedReplicas {
             file = %damage.path.display(),
             position = damage.position,
             reason = damage.reason,
-            "damaged data on disk is not served; leadership of {name} moves to an intact replica if there is one; see `chronikctl doctor`"
+            "damaged data on disk is not served; {name} is repaired if there is an intact copy; check the disk, and see `chronikctl doctor`"
         );
         metrics.wal.damage_found.increment();
-        metrics.wal.damaged_replicas.set_len(self.local.len());
+        self.update_gauges(metrics);
         true
     }
 
-    /// Drops the damage that retention, a deletion or a reassignment has removed from this node. Returns whether a
-    /// replica is no longer damaged.
-    pub(crate) fn clear_trimmed(
+    /// Records how an attempt to repair a file ended.
+    pub(crate) fn set_state(
         &mut self,
+        (group, id): (GroupUid, FileId),
+        state: RepairState,
+        replicas: &ReplicaTable,
+    ) {
+        let files = self.local.get_mut(&group);
+        let Some(file) = files.and_then(|files| files.get_mut(&id)) else {
+            return;
+        };
+        if file.state == state {
+            return;
+        }
+        let name = replicas.name(group).to_string();
+        let path = file.damage.path.display();
+        let summary = state.describe(&name);
+        match state.is_lost() {
+            true => {
+                error!(partition = %name, file = %path, "no replica has an intact copy: {summary}")
+            }
+            false => info!(partition = %name, file = %path, "still damaged: {summary}"),
+        }
+        file.state = state;
+    }
+
+    /// Drops the damage that a repair, retention, a deletion or a reassignment has removed from this node, except in the
+    /// group that is being repaired. Returns whether a replica is no longer damaged.
+    pub(crate) fn clear_removed(
+        &mut self,
+        repairing: Option<GroupUid>,
         replicas: &ReplicaTable,
         index: &Index,
         metrics: &Metrics,
     ) -> bool {
-        let intact = self.retain_local(|group, damage| index.locate(group.0, damage).is_some());
+        let intact = self.retain_local(|group, damage| {
+            repairing == Some(group) || index.locate(group.0, damage).is_some()
+        });
         for group in &intact {
             info!(partition = %replicas.name(*group), "the damaged entries are no longer part of the log");
         }
-        metrics.wal.damaged_replicas.set_len(self.local.len());
+        self.update_gauges(metrics);
         !intact.is_empty()
     }
 
+    fn update_gauges(&self, metrics: &Metrics) {
+        metrics.wal.damaged_replicas.set_len(self.local.len());
+        let files = self.local.values().flat_map(BTreeMap::values);
+        let lost = files.filter(|file| file.state.is_lost());
+        metrics.repair.unrepairable.set_len(lost.count());
+    }
+
     /// Returns whether it is the first damage of this group in this file.
-    fn insert_local(&mut self, group: GroupUid, damage: &Damage) -> bool {
-        let found = self.local.entry(group).or_default();
-        let Some(known) = found.iter_mut().find(|known| known.path == damage.path) else {
-            found.push(damage.clone());
+    fn insert_local(&mut self, group: GroupUid, damage: Damage) -> bool {
+        let files = self.local.entry(group).or_default();
+        let Some(known) = files.get_mut(&damage.file) else {
+            let state = RepairState::Repairing;
+            files.insert(damage.file, DamagedFile { damage, state });
             return true;
         };
-        if damage.index > known.index {
-            known.clone_from(damage);
+        if damage.last_index > known.damage.last_index {
+            known.damage = damage;
         }
         false
     }
@@ -106,10 +162,10 @@ impl DamagedReplicas {
     /// Keeps the damage that is still part of a log, and returns the groups that have none left.
     fn retain_local(&mut self, is_in_log: impl Fn(GroupUid, &Damage) -> bool) -> Vec<GroupUid> {
         let mut intact = Vec::new();
-        self.local.retain(|group, found| {
-            found.retain(|damage| is_in_log(*group, damage));
-            intact.extend(found.is_empty().then_some(*group));
-            !found.is_empty()
+        self.local.retain(|group, files| {
+            files.retain(|_, file| is_in_log(*group, &file.damage));
+            intact.extend(files.is_empty().then_some(*group));
+            !files.is_empty()
         });
         intact
     }
@@ -121,26 +177,26 @@ mod tests {
 
     const GROUP: GroupUid = GroupUid(1024);
 
-    fn damage(file: &str, index: u64) -> Damage {
+    fn damage(segment: u32, index: u64) -> Damage {
         Damage {
             index,
             last_index: index,
             first_offset: 0,
             next_offset: u64::MAX,
-            file: chronik_wal::FileId::Segment(1),
-            path: file.into(),
+            file: FileId::Segment(segment),
+            path: Default::default(),
             position: 0,
             reason: String::new(),
         }
     }
 
     #[test]
-    fn a_file_is_reported_once_and_a_replica_is_damaged_until_its_last_damage_is_trimmed() {
+    fn a_file_is_reported_once_and_a_replica_is_damaged_until_its_last_damage_is_removed() {
         let mut damaged = DamagedReplicas::default();
-        assert!(damaged.insert_local(GROUP, &damage("1.idx", 3)));
-        assert!(damaged.insert_local(GROUP, &damage("1.seg", 5)));
-        assert!(!damaged.insert_local(GROUP, &damage("1.seg", 9)));
-        assert!(!damaged.insert_local(GROUP, &damage("1.seg", 5)));
+        assert!(damaged.insert_local(GROUP, damage(1, 3)));
+        assert!(damaged.insert_local(GROUP, damage(2, 5)));
+        assert!(!damaged.insert_local(GROUP, damage(2, 9)));
+        assert!(!damaged.insert_local(GROUP, damage(2, 5)));
         assert_eq!(damaged.last_damaged_index(GROUP), Some(9));
         assert_eq!(damaged.retain_local(|_, damage| damage.index > 5), []);
         assert_eq!(damaged.retain_local(|_, damage| damage.index > 9), [GROUP]);

@@ -20,6 +20,7 @@ use super::inspect::{Inspection, NodeLiveness, Transfer};
 use super::leader_updates::NodeUpdate;
 use super::maintenance::FinishedPass;
 use super::metadata_service::Membership;
+use super::repairs::{RepairEvent, StoredLog};
 use super::snapshot_source::Captured;
 use crate::peer::{GroupMessage, Liveness};
 use crate::rpc::Quorum;
@@ -107,7 +108,9 @@ pub(crate) enum ControlEvent {
         reply: oneshot::Sender<Result<(), ProposeError>>,
     },
     /// Requests a producer id from this node's block; `None` if the block is exhausted.
-    NextProducerId { reply: oneshot::Sender<Option<i64>> },
+    NextProducerId {
+        reply: oneshot::Sender<Option<i64>>,
+    },
     /// A new block of producer ids.
     AddProducerIds(Range<i64>),
     /// This node is about to lead a group at an operator's request.
@@ -117,9 +120,14 @@ pub(crate) enum ControlEvent {
     /// Transfers these groups to these nodes, if they are led here and can be transferred immediately.
     TransferToNodes(Vec<(GroupUid, NodeId)>),
     /// Transfers leadership away; responds once this node leads no group that another node could lead.
-    HandOffLeadership { reply: oneshot::Sender<()> },
+    HandOffLeadership {
+        reply: oneshot::Sender<()>,
+    },
+    Repair(RepairEvent),
     /// Flushes pending writes, takes a final checkpoint and stops.
-    Stop { reply: oneshot::Sender<()> },
+    Stop {
+        reply: oneshot::Sender<()>,
+    },
 }
 
 /// A request that changes nothing and is served from memory.
@@ -133,6 +141,13 @@ pub(crate) enum Query {
     Locate {
         positions: Vec<(GroupUid, u64)>,
         reply: oneshot::Sender<Vec<chronik_wal::Plan>>,
+    },
+    /// A read plan for the local log of a group; `None` if this node has no replica.
+    StoredLog {
+        group: GroupUid,
+        first_index: u64,
+        max_bytes: usize,
+        reply: oneshot::Sender<Option<StoredLog>>,
     },
     /// All state that is visible to operators.
     Inspect { reply: oneshot::Sender<Inspection> },
@@ -229,6 +244,7 @@ impl Event {
                 ControlEvent::HandOffLeadership { .. } | ControlEvent::TransferToNodes(_) => {
                     EventKind::LeaderHandoff
                 }
+                ControlEvent::Repair(_) => EventKind::Repair,
                 ControlEvent::Stop { .. } => EventKind::Stop,
             },
             Event::Query(query) => match query {
@@ -239,6 +255,7 @@ impl Event {
                 | Query::Capture { .. }
                 | Query::Liveness { .. }
                 | Query::History { .. } => EventKind::Inspect,
+                Query::StoredLog { .. } => EventKind::Repair,
                 Query::Producers { .. } => EventKind::Producers,
                 Query::KeptState { .. } => EventKind::KeptState,
             },

@@ -39,6 +39,7 @@ use super::maintenance::{
 use super::metadata_service::MetadataService;
 use super::peer_io::PeerIo;
 use super::read_index::{ReadIndexQueue, ReadRequest};
+use super::repairs::{self, RepairEvent, RepairQueue};
 use super::replica::{Replica, ReplicaTable, RestoredState};
 use super::settings::Settings;
 use super::tail_cache::TailCache;
@@ -56,6 +57,7 @@ struct Shard {
     /// On a restored node, the initial state of the replicas that have not been created yet.
     restored: RestoredState,
     damaged: DamagedReplicas,
+    repairs: RepairQueue,
     log: LogIo,
     peers: PeerIo,
     cache: TailCache,
@@ -253,7 +255,11 @@ impl Shard {
                     let (node, is_eligible) = (from, !is_ineligible);
                     self.step_elections(election::Event::NodeEligibility { node, is_eligible });
                 }
-                NodeUpdate::Damaged(groups) => self.damaged.set_remote(from, groups),
+                NodeUpdate::Damaged(groups) => {
+                    for group in self.damaged.set_remote(from, groups) {
+                        self.repairs.make_due(group);
+                    }
+                }
             },
         }
     }
@@ -319,9 +325,43 @@ impl Shard {
                 self.announce_eligibility();
                 self.complete_handoff_if_done();
             }
+            ControlEvent::Repair(event) => self.on_repair(event),
             ControlEvent::Stop { reply } => return Some(reply),
         }
         None
+    }
+
+    fn on_repair(&mut self, event: RepairEvent) {
+        match event {
+            RepairEvent::Finished(report) => {
+                self.repairs
+                    .on_finished(report, &self.replicas, &mut self.log, &mut self.damaged);
+                self.continue_repairs();
+            }
+            RepairEvent::AwaitCheckpoint(reply) => {
+                self.repairs.await_checkpoint(reply);
+                self.checkpointer.request();
+            }
+            RepairEvent::Skip {
+                group,
+                consent,
+                reply,
+            } => {
+                self.repairs.add_consent(group, consent);
+                _ = reply.send(());
+            }
+        }
+    }
+
+    /// Forgets the damage that is gone, and starts the next repair that is due.
+    fn continue_repairs(&mut self) {
+        let (running, index) = (self.repairs.running(), self.log.index());
+        if (self.damaged).clear_removed(running, &self.replicas, index, &self.metrics) {
+            self.announce_eligibility();
+        }
+        let is_alive = |node| self.elections.liveness().is_alive(node);
+        self.repairs
+            .start_next(&self.replicas, &self.log, &self.damaged, is_alive);
     }
 
     fn on_query(&mut self, query: Query) {
@@ -331,6 +371,15 @@ impl Shard {
                 _ = reply.send(reads::describe(&groups, replicas, index))
             }
             Query::Locate { positions, reply } => _ = reply.send(reads::locate(&positions, index)),
+            Query::StoredLog {
+                group,
+                first_index,
+                max_bytes,
+                reply,
+            } => {
+                let stored = |replica| repairs::stored_log(replica, first_index, max_bytes, index);
+                _ = reply.send(replicas.get(group).map(stored));
+            }
             Query::Inspect { reply } => {
                 let has_slot = membership::has_free_slot(replicas, &self.is_alive());
                 let groups =
@@ -430,7 +479,10 @@ impl Shard {
 
     fn on_liveness(&mut self, change: Liveness) {
         let (event, changes_view) = match change {
-            Liveness::Alive { node, boot } => (election::Event::NodeAlive { node, boot }, true),
+            Liveness::Alive { node, boot } => {
+                self.repairs.make_all_due();
+                (election::Event::NodeAlive { node, boot }, true)
+            }
             Liveness::Suspect { node, why } => {
                 let is_stalled = why == SuspectReason::Stalled;
                 (election::Event::NodeSuspected { node, is_stalled }, true)
@@ -489,6 +541,7 @@ impl Shard {
         if tick.reconcile {
             self.reconcile_members();
             self.metadata.drop_abandoned_callers();
+            self.continue_repairs();
             self.shed_leadership();
             self.broadcast_updates();
             gauges::publish_replicas(&self.replicas, self.log.index());
@@ -550,12 +603,6 @@ impl Shard {
     fn shed_leadership(&mut self) {
         if self.log.is_disk_full() || !self.log.sync_watch().is_ok() {
             self.step_elections(election::Event::StorageUnwritable);
-        }
-        if self
-            .damaged
-            .clear_trimmed(&self.replicas, self.log.index(), &self.metrics)
-        {
-            self.announce_eligibility();
         }
         for group in self.damaged.local_groups() {
             if let Some(index) = self.damaged.last_damaged_index(group) {

@@ -9,7 +9,7 @@ use chronik_wal::Index;
 use tokio::sync::oneshot;
 
 use super::catch_up::CatchUpThrottle;
-use super::damage::DamagedReplicas;
+use super::damage::{DamagedFile, DamagedReplicas};
 use super::history::Change;
 use super::replica::{Replica, ReplicaTable};
 
@@ -51,7 +51,8 @@ pub(crate) struct GroupView {
     /// `None` unless this replica is the leader and a reassignment is in progress.
     pub(crate) catch_up: Option<CatchUp>,
     pub(crate) last_election: Option<Change>,
-    pub(crate) damage: Option<chronik_wal::Damage>,
+    /// The partition's name and its first damaged files, if it has any.
+    pub(crate) damage: Option<(String, Vec<DamagedFile>)>,
     /// Only while the replica knows no leader.
     pub(crate) log: Option<ReplicaLog>,
 }
@@ -138,6 +139,8 @@ pub(crate) enum TransferError {
 /// A target that lags by more entries would have to receive them first, and the group accepts no writes meanwhile.
 const MAX_TRANSFER_LAG: u64 = 1000;
 
+const MAX_LISTED_FILES: usize = 64;
+
 /// Builds a point-in-time view of all groups, only on request.
 pub(crate) fn inspect(
     replicas: &ReplicaTable,
@@ -167,13 +170,21 @@ pub(crate) fn inspect(
         GroupView {
             catch_up: is_reassigning.then(|| catch_up(replica.group())),
             log_bytes: index.bytes(replica.uid().0),
-            damage: damaged.local(replica.uid()).cloned(),
+            damage: list_damage(replica, damaged),
             ..view(replica, now)
         }
     });
     let mut views: Vec<GroupView> = views.collect();
     views.sort_unstable_by_key(|view| view.group);
     views
+}
+
+fn list_damage(replica: &Replica, damaged: &DamagedReplicas) -> Option<(String, Vec<DamagedFile>)> {
+    damaged.local(replica.uid())?;
+    let mut files: Vec<&DamagedFile> = damaged.files(replica.uid()).collect();
+    files.sort_unstable_by_key(|file| file.damage.index);
+    let listed = files.into_iter().take(MAX_LISTED_FILES).cloned();
+    Some((replica.name().to_string(), listed.collect()))
 }
 
 /// Validates an operator's transfer and returns its target. `is_alive` must be true for this node.

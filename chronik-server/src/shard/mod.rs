@@ -28,6 +28,7 @@ mod read_index;
 mod readiness;
 mod reads;
 mod recovery;
+mod repairs;
 mod replica;
 mod router;
 mod settings;
@@ -37,13 +38,15 @@ mod tail_cache;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use damage::DamagedFile;
 pub(crate) use event_loop::startup::{Start, StartError, Started, start};
 pub(crate) use health::Health;
 pub(crate) use leader_updates::NodeUpdate;
-pub(crate) use log_io::SyncWatch;
+pub(crate) use log_io::{CHANGES_MEMBERS, SyncWatch};
 pub(crate) use maintenance::CompactorOptions;
 pub use maintenance::ProducerLimit;
 pub(crate) use metadata_service::{Membership, MetaBootstrap};
+pub(crate) use repairs::{RepairEvent, RepairJob, RepairReport};
 pub(crate) use router::ShardRouter;
 pub(crate) use snapshot_source::StateLog;
 pub(crate) use stopped_log::{StoppedLog, StoppedLogError};

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::mpsc::TrySendError;
 
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::repair::SkipConsent;
 use chronik_inbox::Sender;
 use tokio::sync::oneshot;
 
@@ -15,6 +16,7 @@ use super::inspect::{Inspection, NodeLiveness, Transfer, TransferError, Transfer
 use super::leader_updates::NodeUpdate;
 use super::maintenance::ProducerLimit;
 use super::metadata_service::Membership;
+use super::repairs::{RepairEvent, StoredLog};
 use super::snapshot_source::Captured;
 use crate::peer::{GroupMessage, Liveness};
 use crate::telemetry::metrics::{Metrics, Queue};
@@ -50,6 +52,12 @@ impl ShardRouter {
     /// reply means "stopping", and appends and reads get a retriable error.
     pub(crate) fn send(&self, event: impl Into<Event>) {
         self.try_send(event.into());
+    }
+
+    /// Queues an event that must not be lost, and waits for room. Only for threads that may block.
+    pub(crate) fn send_blocking(&self, event: impl Into<Event>) {
+        // Sending fails only after the shard has stopped.
+        _ = self.inbox.send(event.into());
     }
 
     /// Queues another node's messages, unless they are corrupt or the inbox is full: Raft retransmits what is needed.
@@ -100,6 +108,40 @@ impl ShardRouter {
     pub(crate) async fn capture(&self, groups: &[GroupUid]) -> Option<Captured> {
         let groups = groups.to_vec();
         self.call(|reply| Query::Capture { groups, reply }).await
+    }
+
+    /// Returns a read plan for the local log of a group, if this node has a replica.
+    pub(crate) async fn stored_log(
+        &self,
+        group: GroupUid,
+        first_index: u64,
+        max_bytes: usize,
+    ) -> Option<Option<StoredLog>> {
+        self.call(|reply| Query::StoredLog {
+            group,
+            first_index,
+            max_bytes,
+            reply,
+        })
+        .await
+    }
+
+    /// Takes a checkpoint, and returns when it is on disk. Only for the repair thread.
+    pub(crate) async fn await_checkpoint(&self) -> Option<()> {
+        self.call(|reply| ControlEvent::Repair(RepairEvent::AwaitCheckpoint(reply)))
+            .await
+    }
+
+    /// Lets the repair of the local replica give up these offsets.
+    pub(crate) async fn skip_lost(&self, group: GroupUid, consent: SkipConsent) -> Option<()> {
+        self.call(|reply| {
+            ControlEvent::Repair(RepairEvent::Skip {
+                group,
+                consent,
+                reply,
+            })
+        })
+        .await
     }
 
     /// Returns the liveness of the other nodes.

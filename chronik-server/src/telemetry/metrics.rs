@@ -436,6 +436,20 @@ metrics_table! {
         failed_rounds: Counter = "chronik_cold_failed_rounds_total";
     }
 
+    /// The repair of damaged replicas on this node.
+    repair: RepairMetrics {
+        /// Damaged files that were repaired without a loss.
+        completed: Counter = "chronik_repair_completed_total";
+        /// Bytes of entries that other nodes sent for repairs.
+        fetched: Counter = "chronik_repair_fetched_bytes_total";
+        /// Damaged replicas of compacted partitions whose replacement by a new replica was started.
+        rebuilds: Counter = "chronik_repair_rebuilds_total";
+        /// Damaged files whose lost records an operator skipped.
+        skipped: Counter = "chronik_repair_skipped_total";
+        /// Damage that no replica can repair; a replica counts once for each such file.
+        unrepairable: Gauge = "chronik_repair_unrepairable_ranges";
+    }
+
     /// The export of traces.
     trace: TraceMetrics {
         /// Spans in requests that the collector accepted.

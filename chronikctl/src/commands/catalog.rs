@@ -5,7 +5,7 @@ use schemars::{JsonSchema, Schema};
 
 use super::{
     bundle, cert, check, cluster, config, consume, context, doctor, explain, group, journal,
-    leaders, node, partition, produce, raft, rebalance, snapshot, status, topic, version,
+    leaders, node, partition, produce, raft, rebalance, snapshot, status, storage, topic, version,
 };
 use crate::exit::ErrorBody;
 use crate::mutate::Plan;
@@ -97,6 +97,7 @@ pub(crate) const COMMANDS: &[Entry] = &[
     destructive("snapshot delete", "SnapshotDeleted", Needs::Admin),
     write("snapshot restore", "Restoration", Needs::Nothing),
     read("storage status", "StorageStatus", Needs::Admin),
+    destructive("storage skip", "SkippedRecords", Needs::Admin),
     read("topic list", "TopicList", Needs::Kafka),
     read("topic describe", "Topic", Needs::Kafka),
     write("topic create", "ItemList", Needs::Kafka),
@@ -242,6 +243,7 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
         schema::<chronik_admin::v1::SecurityStatus>,
     ),
     ("Settings", schema::<config::Settings>),
+    ("SkippedRecords", schema::<storage::SkippedRecords>),
     (
         "SnapshotContent",
         schema::<chronik_admin::v1::SnapshotContent>,

@@ -379,6 +379,12 @@ pub const METHODS: &[Method] = &[
         "/v1/storage/status",
         "Each node's WAL, cold files, backlogs and scrub, and the damage that is not repaired yet.",
     ),
+    destructive::<v1::SkipRequest, v1::Skipped>(
+        "Storage",
+        "Skip",
+        "/v1/storage/skip",
+        "Gives up the records of a partition that no replica can supply, so that consumers and followers go on.",
+    ),
     Method {
         role: None,
         ..read::<v1::WhoAmIRequest, v1::Identity>(

@@ -98,7 +98,7 @@ fn the_examples_of_the_guide_work() {
 }
 
 /// Mutating requests that even a healthy cluster may legitimately reject.
-const MAY_BE_REJECTED: [&str; 9] = [
+const MAY_BE_REJECTED: [&str; 10] = [
     "/v1/placement/apply",
     "/v1/placement/cancel",
     "/v1/placement/pause",
@@ -108,6 +108,7 @@ const MAY_BE_REJECTED: [&str; 9] = [
     "/v1/raft/change-member",
     "/v1/raft/recover",
     "/v1/raft/transfer",
+    "/v1/storage/skip",
 ];
 
 /// Returns the query and body of a valid request; `SNAPSHOT` stands for the id of a snapshot on node 1.

@@ -48,6 +48,7 @@ peer_calls! {
     LeaderHold(LeaderHoldRequest) -> LeaderHold(LeaderHold);
     Producers(ProducersRequest) -> Producers(ProducerList);
     Usage(NodeUsageRequest) -> Usage(NodeUsage);
+    Skip(SkipRequest) -> Skipped(Skipped);
     Trim(TrimRequest) -> Trimmed(Trimmed);
     OffsetBounds(OffsetBoundsRequest) -> OffsetBounds(OffsetBounds);
     Groups(GroupListRequest) -> Groups(GroupList);

@@ -244,6 +244,7 @@ impl AdminServices {
             Request::LeaderHold(it) => Response::LeaderHold(raft.hold_local(&it)),
             Request::Producers(it) => Response::Producers(topics.producers_local(&it).await?),
             Request::Usage(_) => Response::Usage(topics.usage_local()),
+            Request::Skip(it) => Response::Skipped(self.storage.skip_local(&it).await?),
             Request::Trim(it) => Response::Trimmed(topics.trim_local(&it).await?),
             Request::OffsetBounds(it) => Response::OffsetBounds(groups.bounds_local(&it).await),
             Request::Groups(_) => Response::Groups(groups.list_local().await?),

@@ -1,5 +1,7 @@
 //! The `Storage` service: the size and maintenance of each node's log, and the damage in it.
 
+mod skip;
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -144,6 +144,9 @@ impl Shard {
             }
             WalEvent::CheckpointDue => self.checkpointer.request(),
             WalEvent::Checkpointed { .. } => {
+                if self.repairs.on_checkpoint() {
+                    self.checkpointer.request();
+                }
                 self.checkpointer
                     .on_complete(&self.replicas, &mut self.log, &self.metrics)
             }
@@ -155,6 +158,7 @@ impl Shard {
                     .damaged
                     .record(group, &damage, &self.replicas, index, &self.metrics)
                 {
+                    self.repairs.make_due(group);
                     self.announce_eligibility();
                 }
             }

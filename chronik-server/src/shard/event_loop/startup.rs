@@ -31,6 +31,7 @@ use crate::shard::peer_io::PeerIo;
 use crate::shard::read_index::ReadIndexQueue;
 use crate::shard::readiness::Readiness;
 use crate::shard::recovery::Replay;
+use crate::shard::repairs::{RepairJob, RepairQueue};
 use crate::shard::replica::{
     GroupName, Replica, ReplicaTable, RestoredState, RestoredStateError, State,
 };
@@ -80,6 +81,8 @@ pub(crate) struct Started {
     /// Updates for other nodes about the groups that this node leads.
     pub(crate) updates: mpsc::Receiver<NodeUpdate>,
     pub(crate) health: watch::Receiver<Health>,
+    /// For the repair thread.
+    pub(crate) repairs: (mpsc::Receiver<RepairJob>, chronik_wal::ColdStore),
     pub(crate) thread: JoinHandle<()>,
     pub(crate) state_log: Arc<StateLog>,
 }
@@ -177,6 +180,8 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let metrics = start.metrics;
     let cold_store = writer.cold_store();
     let catch_up_reader = CatchUpReader::start(reader.clone(), sender.clone(), start.planted)?;
+    let (repairs, repair_jobs) = RepairQueue::new();
+    let for_repairs = (repair_jobs, writer.cold_store());
     let state_log = Arc::new(StateLog::default());
     let (view, view_receiver) = watch::channel(Arc::new(View::default()));
     let (leader_changes, leader_receiver) = watch::channel(0);
@@ -187,6 +192,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         replicas: ReplicaTable::default(),
         restored,
         damaged: DamagedReplicas::default(),
+        repairs,
         log: LogIo::new(
             writer,
             index,
@@ -250,6 +256,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         reader,
         leader_changes: leader_receiver,
         updates: update_receiver,
+        repairs: for_repairs,
         health: health_receiver,
         state_log,
     })

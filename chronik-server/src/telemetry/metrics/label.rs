@@ -188,6 +188,8 @@ labels! {
         Clean = "compaction_progress",
         /// The result of a compaction pass.
         CompactionPass = "compaction_pass",
+        /// A step in the repair of a damaged replica, on this node or another.
+        Repair = "repair",
         /// Entries read from disk for another node.
         Fetched = "catch_up_read",
         /// A change of the catalog.

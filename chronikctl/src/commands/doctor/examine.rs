@@ -191,6 +191,7 @@ fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
             "MAJORITY_LOST" => "with too few reachable replicas to elect a leader",
             "UNDER_REPLICATED" => "under-replicated",
             "DAMAGED" => "with damaged data on a replica's disk",
+            "DATA_LOST" => "with damaged data that no replica can repair",
             "LAGGING" => "with a lagging replica",
             "TWO_LEADERS" => "with two leaders in one term, which is a bug in Chronik",
             _ => "with a problem",
@@ -205,6 +206,7 @@ fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         let next = format!("chronikctl explain partition {}", operand(first));
         match problem {
             "MAJORITY_LOST" => explain::remedy_for_lost_majority(cause, first),
+            "DATA_LOST" => explain::remedy_for_lost_data(cause, first),
             "DAMAGED" => cause.advise("see docs/runbooks/damaged-log.md").next(next),
             _ => cause.next(next),
         }

@@ -207,6 +207,7 @@ fn severity(code: &str) -> Severity {
         | "NO_CLUSTER"
         | "DISK_FULL"
         | "DAMAGED"
+        | "DATA_LOST"
         | "CERTIFICATE_EXPIRED"
         | "LOG_ERRORS"
         | "OFFSET_OUT_OF_RANGE" => Severity::Critical,

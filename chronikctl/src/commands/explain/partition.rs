@@ -52,7 +52,10 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
         let cause = Cause::new(problem, describe_problem(problem, group));
         let cause = cause.with(raft::evidence(problem, group));
         match problem.as_str() {
-            "DAMAGED" => cause.advise(remedy_for_damage(group)),
+            "DAMAGED" => cause
+                .advise("check the node's disk; see docs/runbooks/damaged-log.md")
+                .next("chronikctl storage status"),
+            "DATA_LOST" => remedy_for_lost_data(cause, &group.name),
             "MAJORITY_LOST" => remedy_for_lost_majority(cause, &group.name),
             _ => cause.next(format!("{} {}", next(problem), group.name)),
         }
@@ -115,20 +118,12 @@ fn lost_metadata_majority(view: &ClusterView) -> Option<Cause> {
     Some(remedy_for_lost_majority(cause, META))
 }
 
-/// A damaged replica is replaced only while an undamaged one leads: otherwise it may be the best copy there is.
-fn remedy_for_damage(group: &RaftGroup) -> String {
-    let is_leader_undamaged = raft::leader(group).is_some_and(|view| view.damage.is_none());
-    let damaged = group.views.iter().find(|view| view.damage.is_some());
-    match damaged.filter(|_| is_leader_undamaged) {
-        Some(view) => format!(
-            "replace the replica on node {}; see docs/runbooks/damaged-log.md",
-            view.node_id
-        ),
-        None => {
-            "no undamaged replica is leader: keep every data directory; see docs/runbooks/damaged-log.md"
-                .to_owned()
-        }
-    }
+/// Adds the way to go on without lost records to their cause.
+pub(crate) fn remedy_for_lost_data(cause: Cause, partition: &str) -> Cause {
+    let command = format!("chronikctl storage skip --dry-run {}", operand(partition));
+    cause
+        .advise("consumers stop at these offsets; unless a backup has the file, give them up:")
+        .next(command)
 }
 
 fn describe_problem(problem: &str, group: &RaftGroup) -> String {
@@ -161,6 +156,7 @@ fn describe_problem(problem: &str, group: &RaftGroup) -> String {
         ),
         "UNDER_REPLICATED" => "a replica is out of sync or unreachable".to_owned(),
         "DAMAGED" => "a replica has damaged data on disk, which it does not serve".to_owned(),
+        "DATA_LOST" => "no replica can supply the damaged data".to_owned(),
         "LAGGING" => "a replica has been behind the leader for several seconds".to_owned(),
         "TWO_LEADERS" => "two leaders in one term: this is a bug in Chronik".to_owned(),
         other => format!("{other} was reported"),

@@ -38,9 +38,24 @@ pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
             unreachable.chain(views).collect()
         }
         "DAMAGED" => {
-            let damage =
-                |view: &RaftView| Some(format!("node {}: {}", view.node_id, view.damage.as_ref()?));
+            let damage = |view: &RaftView| {
+                let state = view.damaged_ranges.first();
+                let state = state.map_or(String::new(), |range| format!("; {}", range.summary));
+                Some(format!(
+                    "node {}: {}{state}",
+                    view.node_id,
+                    view.damage.as_ref()?
+                ))
+            };
             group.views.iter().filter_map(damage).collect()
+        }
+        "DATA_LOST" => {
+            let ranges = group.views.iter().flat_map(|view| &view.damaged_ranges);
+            let lost = ranges.filter(|range| range.state == "lost");
+            let mut summaries: Vec<String> = lost.map(|range| range.summary.clone()).collect();
+            summaries.sort_unstable();
+            summaries.dedup();
+            summaries
         }
         "TWO_LEADERS" => {
             let leads = group.views.iter().filter(|view| view.role == "leader");

@@ -1,5 +1,6 @@
 //! `chronikctl storage`: the nodes' logs on disk, and the damage in them.
 
+mod skip;
 mod status;
 
 use clap::Subcommand;
@@ -7,6 +8,7 @@ use clap::Subcommand;
 use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
+pub(crate) use skip::SkippedRecords;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Storage {
@@ -15,10 +17,16 @@ pub(crate) enum Storage {
         after_help = "Examples:\n  chronikctl storage status\n  chronikctl storage status --node 2 -o wide\n  chronikctl storage status -o json | jq '.data.nodes[].damage'"
     )]
     Status(status::Args),
+    /// Gives up the damaged records of a partition that no replica can supply, so that consumers go on
+    #[command(
+        after_help = "Examples:\n  chronikctl storage skip orders/3 --dry-run\n  chronikctl storage skip orders/3"
+    )]
+    Skip(skip::Args),
 }
 
 pub(crate) async fn run(session: &Session, storage: &Storage) -> Result<Report, Failure> {
     match storage {
+        Storage::Skip(args) => skip::run(session, args).await,
         Storage::Status(args) => status::run(session, args).await,
     }
 }

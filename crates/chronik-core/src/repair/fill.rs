@@ -20,6 +20,7 @@ pub struct LocalLog {
     pub committed: u64,
     pub start_offset: i64,
     pub high_watermark: i64,
+    pub end_offset: i64,
     pub is_compacted: bool,
     pub planted: Planted,
 }
@@ -140,7 +141,7 @@ impl<'a> Fill<'a> {
             sources: peers.iter().map(source).collect(),
             next_index,
             last_index,
-            offsets: damaged.offsets,
+            offsets: damaged.offsets.start..damaged.offsets.end.min(log.end_offset),
             has_taken_batch: false,
             pending: Vec::new(),
             steps: VecDeque::new(),

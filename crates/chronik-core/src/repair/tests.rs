@@ -117,6 +117,7 @@ fn local_log(planted: Planted) -> LocalLog {
         terms: [(0, 2), (NOOP, 3)].map(start).to_vec(),
         committed: LAST,
         high_watermark: END_OFFSET,
+        end_offset: END_OFFSET,
         planted,
         ..LocalLog::default()
     }

@@ -16,8 +16,24 @@ pub(super) fn handle(cluster: &FakeCluster, name: &str, request: &AdminRequest) 
             let request: StorageStatusRequest = request.read();
             respond(status(cluster, request.node_id)?)
         }
+        "Storage.Skip" => skip(cluster, request.read()),
         other => Err(unknown(other)),
     }
+}
+
+fn skip(cluster: &FakeCluster, request: SkipRequest) -> Outcome {
+    let skipped = Skipped {
+        group: super::admin::find(cluster, &request.group)?.name,
+        offsets: vec![OffsetRange {
+            first: 50,
+            last: 59,
+        }],
+        nodes: vec![1, 2],
+        waiting_for: request.force.then_some(DEAD).into_iter().collect(),
+        dry_run: request.dry_run,
+    };
+    let guard = (request.expect, request.dry_run);
+    super::admin::mutate(cluster, "Storage.Skip", guard, || respond(skipped))
 }
 
 fn status(cluster: &FakeCluster, only: Option<u64>) -> Result<StorageStatus, AdminError> {
