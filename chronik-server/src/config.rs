@@ -316,6 +316,14 @@ config_table! {
         dedupe_buffer_bytes: Size = "64MiB", range "1MiB" to "64GiB", change Restart;
     }
 
+    /// Background reading of all stored data, which finds damage before a consumer does.
+    scrub: Scrub {
+        /// Time between the starts of two passes over all sealed segments and cold files. A pass is spread over half of it.
+        interval: Duration = "7d", range "1s" to "365d", change Restart;
+        /// Maximum bytes per second that the scrubber reads. A pass that `chronikctl storage scrub` starts runs at this rate.
+        throttle: Size = "50MiB", range "1MiB" to "64GiB", change Restart;
+    }
+
     /// The number of series on `/metrics`; `chronik_metrics_omitted` reports what these limits leave out.
     metrics: MetricLimits {
         /// Maximum number of topics with series of their own, five each. Those with the most bytes stored, produced and consumed on this node are kept.

@@ -87,7 +87,7 @@ fn noun(command: &str, arg: &str) -> Option<ArgKind> {
         (_, "context" | "confirm") | ("context", "name") => Some(ArgKind::Context),
         (_, "topic" | "topics") => Some(ArgKind::Topic),
         ("group" | "explain" | "consume" | "acl", "group" | "groups") => Some(ArgKind::Group),
-        ("raft" | "wait", "group") | ("partition" | "explain", "partition") => {
+        ("raft" | "wait", "group") | ("partition" | "explain" | "storage", "partition") => {
             Some(ArgKind::Partition)
         }
         ("node" | "explain", "node") | ("rebalance", "drain" | "fill") | ("partition", "on") => {

@@ -337,20 +337,74 @@ tests:
         exp_samples:
           - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
 
-  # Fires at once.
+  # a1 cannot repair its damage, b1 does so at once, c1 has none, and d1 finds some before its first scrape.
   - name: ChronikDamagedData
     interval: 15s
     input_series:
-      - { series: 'chronik_wal_damaged_replicas{cluster="a", instance="a1"}', values: 0+0x3 2 }
-      - { series: 'chronik_wal_damaged_replicas{cluster="b", instance="b1"}', values: 0+0x40 }
+      - { series: 'chronik_wal_damage_found_total{cluster="a", instance="a1"}', values: 0+0x3 2+0x80 }
+      - { series: 'chronik_wal_damaged_replicas{cluster="a", instance="a1"}', values: 0+0x3 2+0x80 }
+      - { series: 'chronik_wal_damage_found_total{cluster="b", instance="b1"}', values: 0+0x3 1+0x80 }
+      - { series: 'chronik_wal_damaged_replicas{cluster="b", instance="b1"}', values: 0+0x3 1 0+0x80 }
+      - { series: 'chronik_wal_damage_found_total{cluster="c", instance="c1"}', values: 0+0x84 }
+      - { series: 'chronik_wal_damaged_replicas{cluster="c", instance="c1"}', values: 0+0x84 }
+      - { series: 'chronik_wal_damage_found_total{cluster="d", instance="d1"}', values: _x4 1+0x80 }
     promql_expr_test:
       - expr: &DamagedData sum without (alertname, alertstate) (ALERTS{alertname="ChronikDamagedData", alertstate="firing"})
         eval_time: 45s
         exp_samples: []
       - expr: *DamagedData
-        eval_time: 1m
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
+          - { labels: '{cluster="b", instance="b1", severity="warning"}', value: 1 }
+          - { labels: '{cluster="d", instance="d1", severity="warning"}', value: 1 }
+      - expr: *DamagedData
+        eval_time: 17m
         exp_samples:
           - { labels: '{cluster="a", instance="a1", severity="critical"}', value: 1 }
+
+  # The interval is a day. a1 has completed its last pass three days ago, b1 one day ago; c1 is still starting.
+  - name: ChronikScrubOverdue
+    interval: 15s
+    input_series:
+      - { series: 'chronik_time_seconds{cluster="a", instance="a1"}', values: 1000000+15x250 }
+      - { series: 'chronik_scrub_completed_timestamp_seconds{cluster="a", instance="a1"}', values: 740800+0x250 }
+      - { series: 'chronik_scrub_interval_seconds{cluster="a", instance="a1"}', values: 86400+0x250 }
+      - { series: 'chronik_time_seconds{cluster="b", instance="b1"}', values: 1000000+15x250 }
+      - { series: 'chronik_scrub_completed_timestamp_seconds{cluster="b", instance="b1"}', values: 913600+0x250 }
+      - { series: 'chronik_scrub_interval_seconds{cluster="b", instance="b1"}', values: 86400+0x250 }
+      - { series: 'chronik_time_seconds{cluster="c", instance="c1"}', values: 1000000+15x250 }
+      - { series: 'chronik_scrub_completed_timestamp_seconds{cluster="c", instance="c1"}', values: 0+0x250 }
+      - { series: 'chronik_scrub_interval_seconds{cluster="c", instance="c1"}', values: 0+0x250 }
+    promql_expr_test:
+      - expr: &ScrubOverdue sum without (alertname, alertstate) (ALERTS{alertname="ChronikScrubOverdue", alertstate="firing"})
+        eval_time: 59m
+        exp_samples: []
+      - expr: *ScrubOverdue
+        eval_time: 61m
+        exp_samples:
+          - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
+
+  # a1 stays at twice its window, b1 below that, and c1 has a short peak; d1 is still starting.
+  - name: ChronikWalBacklog
+    interval: 15s
+    input_series:
+      - { series: 'chronik_wal_size_bytes{cluster="a", instance="a1"}', values: 200+0x80 }
+      - { series: 'chronik_wal_window_bytes{cluster="a", instance="a1"}', values: 100+0x80 }
+      - { series: 'chronik_wal_size_bytes{cluster="b", instance="b1"}', values: 190+0x80 }
+      - { series: 'chronik_wal_window_bytes{cluster="b", instance="b1"}', values: 100+0x80 }
+      - { series: 'chronik_wal_size_bytes{cluster="c", instance="c1"}', values: 250+0x8 100+0x72 }
+      - { series: 'chronik_wal_window_bytes{cluster="c", instance="c1"}', values: 100+0x80 }
+      - { series: 'chronik_wal_size_bytes{cluster="d", instance="d1"}', values: 0+0x80 }
+      - { series: 'chronik_wal_window_bytes{cluster="d", instance="d1"}', values: 0+0x80 }
+    promql_expr_test:
+      - expr: &WalBacklog sum without (alertname, alertstate) (ALERTS{alertname="ChronikWalBacklog", alertstate="firing"})
+        eval_time: 14m
+        exp_samples: []
+      - expr: *WalBacklog
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
 
   # a1 has an old snapshot, b1 none, and c1 a recent one. d1 has none, but has just started.
   - name: ChronikSnapshotOld

@@ -262,15 +262,61 @@ groups:
           runbook: docs/runbooks/high-latency.md
 
       - alert: ChronikDamagedData
-        expr: max by (cluster, instance) (chronik_wal_damaged_replicas) > 0
+        # Not increase(), which misses damage that a node finds before it is first scraped.
+        expr: |
+          max by (cluster, instance) (
+            chronik_wal_damage_found_total > 0
+            unless chronik_wal_damage_found_total == chronik_wal_damage_found_total offset 15m
+          )
         labels:
-          severity: critical
+          severity: warning
         annotations:
           summary: A node has found damaged data on its disk
           description: >-
-            {{ $value }} replicas on {{ $labels.instance }} are damaged. Run `chronikctl doctor`, and delete nothing
-            until you know that another replica is intact.
+            {{ $labels.instance }} repairs it from other replicas, but its disk may be failing. Run
+            `chronikctl storage status`, and check the disk.
           runbook: docs/runbooks/damaged-log.md
+
+      - alert: ChronikDamagedData
+        expr: max by (cluster, instance) (chronik_wal_damaged_replicas) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Damaged data is not repaired
+          description: >-
+            {{ $value }} replicas on {{ $labels.instance }} are damaged. Run `chronikctl storage status`, and delete
+            nothing until you know that another replica is intact.
+          runbook: docs/runbooks/damaged-log.md
+
+      - alert: ChronikScrubOverdue
+        expr: |
+          max by (cluster, instance) (chronik_time_seconds - chronik_scrub_completed_timestamp_seconds)
+          > 2 * max by (cluster, instance) (chronik_scrub_interval_seconds > 0)
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: A node has completed no scrub for twice the interval
+          description: >-
+            The data of {{ $labels.instance }} was last verified {{ $value | humanizeDuration }} ago, so damage may go
+            unnoticed. Run `chronikctl storage status`.
+          runbook: docs/monitoring.md#overdue-scrub
+
+      - alert: ChronikWalBacklog
+        # Slowed producers keep the size near the limit, on either side of it.
+        expr: |
+          max by (cluster, instance) (max_over_time(chronik_wal_size_bytes[5m]))
+          / max by (cluster, instance) (chronik_wal_window_bytes > 0) >= 2
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: A WAL holds twice its window
+          description: >-
+            The WAL of {{ $labels.instance }} holds {{ $value | humanize }} times its window: data does not move to cold
+            files fast enough, and producers may be slowed. Run `chronikctl storage status`.
+          runbook: docs/monitoring.md#wal-backlog
 
       - alert: ChronikSnapshotOld
         # Three times the default `raft.snapshot_interval`.

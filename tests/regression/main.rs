@@ -47,6 +47,7 @@ mod random_kills;
 mod reassignment;
 mod restart;
 mod runbooks;
+mod scrub;
 mod secrets;
 mod security;
 mod soak;

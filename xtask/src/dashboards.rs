@@ -81,7 +81,12 @@ const DASHBOARDS: [(&str, &str, &[Panel]); 4] = [
         Panel("WAL backlog", "bytes", "Bytes beyond the window. Once they equal it, producers are slowed.", &[("{{instance}}", "chronik_wal_backlog_bytes{}")]),
         Panel("Pinned segments", "short", "Held in the WAL by uncommitted or damaged entries.", &[("{{instance}}", "chronik_wal_pinned_segments{}")]),
         Panel("Timeouts", "ops", "Disk and network waits that timed out.", &[("{{operation}}", "sum by (operation) (rate(chronik_io_timeouts_total{}[]))")]),
-        Panel("Damaged replicas", "short", "Anything above 0 needs a repair.", &[("{{instance}}", "chronik_wal_damaged_replicas{}")]),
+        Panel("Damaged replicas", "short", "Returns to 0 when the damage is repaired, usually within seconds.", &[("{{instance}}", "chronik_wal_damaged_replicas{}")]),
+        Panel("Damage", "short", "Within the last hour, on all nodes.", &[
+            ("found", "sum(increase(chronik_wal_damage_found_total{}[1h]))"),
+            ("repaired", "sum(increase(chronik_repair_completed_total{}[1h]))")]),
+        Panel("Scrub reads", "Bps", "At most scrub.throttle.", &[("{{instance}}", "rate(chronik_scrub_bytes_total{}[])")]),
+        Panel("Time since the last scrub", "s", "Since the end of the last pass over all files.", &[("{{instance}}", "chronik_time_seconds{} - (chronik_scrub_completed_timestamp_seconds{} > 0)")]),
         Panel("Snapshot files", "bytes", "Size of the retained snapshots.", &[("{{instance}}", "chronik_snapshot_files_bytes{}")]),
         Panel("Failed snapshots", "short", "Within the last hour; the node's log has the reason.", &[("{{instance}}", "increase(chronik_snapshot_failures_total{}[1h])")]),
     ]),

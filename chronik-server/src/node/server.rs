@@ -254,6 +254,7 @@ pub async fn run(
         peers: peer_context.peers.clone(),
         coordinator: groups.clone(),
         snapshots,
+        scrubber: started.scrubber.clone(),
         metric_limits: config.metrics.clone(),
     });
     let watch = admin.clone().monitor_cluster(stopping.clone());
@@ -369,6 +370,7 @@ pub async fn run(
             while services.join_next().await.is_some() {}
         })
         .await;
+        started.scrubber.stop().await;
         shard.stop().await;
         _ = tokio::task::spawn_blocking(move || started.thread.join()).await;
         closing.send_replace(true);
@@ -883,6 +885,11 @@ async fn recover(
             check_interval: config.compaction.check_interval,
             threads: config.compaction.threads as usize,
             dedupe_buffer_bytes: config.compaction.dedupe_buffer_bytes.in_memory(),
+        },
+        scrub: shard::scrubber::Settings {
+            data_dir: config.node.data_dir.clone(),
+            interval: config.scrub.interval,
+            bytes_per_second: config.scrub.throttle.bytes(),
         },
         min_insync_replicas: config.cluster.in_sync_minimum().into(),
         snapshot_log_entries: config.raft.snapshot_log_entries,

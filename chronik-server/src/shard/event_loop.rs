@@ -41,6 +41,7 @@ use super::peer_io::PeerIo;
 use super::read_index::{ReadIndexQueue, ReadRequest};
 use super::repairs::{self, RepairEvent, RepairQueue};
 use super::replica::{Replica, ReplicaTable, RestoredState};
+use super::scrubber::Scrubber;
 use super::settings::Settings;
 use super::tail_cache::TailCache;
 use super::{reads, snapshot_source};
@@ -73,6 +74,7 @@ struct Shard {
     window: WindowMonitor,
     retention: Retention,
     compactor: Compactor,
+    scrubber: Scrubber,
     reassignment_ages: gauges::ReassignmentAges,
     /// A buffer for the actions of one group, reused to avoid allocations.
     actions: Vec<Action<Ticket>>,
@@ -385,7 +387,13 @@ impl Shard {
                 let groups =
                     inspect::inspect(replicas, index, &self.damaged, &self.catch_up, has_slot);
                 let liveness = self.elections.describe_liveness();
-                _ = reply.send(Inspection { groups, liveness });
+                _ = reply.send(Inspection {
+                    groups,
+                    liveness,
+                    wal: self.log.writer().stats(),
+                    has_cold_files_enabled: self.log.writer().has_cold_files_enabled(),
+                    compaction_backlog: self.metrics.compaction.waiting.get().unsigned_abs(),
+                });
             }
             Query::Capture { groups, reply } => {
                 _ = reply.send(snapshot_source::capture(&groups, replicas))

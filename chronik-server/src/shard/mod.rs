@@ -11,6 +11,7 @@ pub(crate) mod event;
 pub(crate) mod history;
 pub(crate) mod inspect;
 pub(crate) mod offline;
+pub(crate) mod scrubber;
 
 mod acks;
 mod catch_up;

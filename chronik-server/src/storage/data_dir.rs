@@ -383,7 +383,7 @@ fn check_cluster(path: &Path, identity: &Identity, config: &Config) -> Result<()
 }
 
 /// Replaces a file of the directory atomically, even across a power failure.
-fn replace_file(directory: &Path, name: &str, text: &str) -> Result<(), DataDirError> {
+pub(crate) fn replace_file(directory: &Path, name: &str, text: &str) -> Result<(), DataDirError> {
     let path = directory.join(name);
     let unfinished_path = directory.join(format!("{name}.tmp"));
     let write = || -> io::Result<()> {

@@ -436,6 +436,20 @@ metrics_table! {
         failed_rounds: Counter = "chronik_cold_failed_rounds_total";
     }
 
+    /// The scrubber, which reads all stored data once per `scrub.interval`.
+    scrub: ScrubMetrics {
+        /// Bytes read by the scrubber.
+        bytes: Counter = "chronik_scrub_bytes_total";
+        /// Files in which the scrubber found damage, also outside their records.
+        damaged_files: Counter = "chronik_scrub_damaged_files_total";
+        /// Bytes that the running pass has yet to verify.
+        remaining: Gauge = "chronik_scrub_remaining_bytes";
+        /// When the last pass over all files ended; before that, when the first one began.
+        completed: Gauge = "chronik_scrub_completed_timestamp_seconds";
+        /// The setting `scrub.interval`.
+        interval: Gauge = "chronik_scrub_interval_seconds";
+    }
+
     /// The repair of damaged replicas on this node.
     repair: RepairMetrics {
         /// Damaged files that were repaired without a loss.

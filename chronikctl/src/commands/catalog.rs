@@ -97,6 +97,7 @@ pub(crate) const COMMANDS: &[Entry] = &[
     destructive("snapshot delete", "SnapshotDeleted", Needs::Admin),
     write("snapshot restore", "Restoration", Needs::Nothing),
     read("storage status", "StorageStatus", Needs::Admin),
+    write("storage scrub", "StorageStatus", Needs::Admin),
     destructive("storage skip", "SkippedRecords", Needs::Admin),
     read("topic list", "TopicList", Needs::Kafka),
     read("topic describe", "Topic", Needs::Kafka),

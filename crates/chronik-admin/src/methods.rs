@@ -379,6 +379,12 @@ pub const METHODS: &[Method] = &[
         "/v1/storage/status",
         "Each node's WAL, cold files, backlogs and scrub, and the damage that is not repaired yet.",
     ),
+    write::<v1::ScrubRequest, v1::StorageStatus>(
+        "Storage",
+        "Scrub",
+        "/v1/storage/scrub",
+        "Starts or cancels a scrub, which verifies the files on disk; Status shows its progress.",
+    ),
     destructive::<v1::SkipRequest, v1::Skipped>(
         "Storage",
         "Skip",

@@ -56,6 +56,7 @@ peer_calls! {
     Seek(GroupSeekRequest) -> Group(Group);
     DeleteGroup(GroupDeleteRequest) -> GroupDeleted(GroupDeleted);
     Storage(StorageStatusRequest) -> Storage(NodeStorage);
+    Scrub(ScrubRequest) -> Storage(NodeStorage);
     ListSnapshots(SnapshotListRequest) -> Snapshots(SnapshotNode);
     InspectSnapshot(SnapshotInspectRequest) -> SnapshotContent(SnapshotContent);
     VerifySnapshot(SnapshotVerifyRequest) -> SnapshotVerification(SnapshotVerification);

@@ -42,6 +42,7 @@ use crate::config::MetricLimits;
 use crate::coordinator::CoordinatorHandle;
 use crate::peer::Peers;
 use crate::shard::ShardRouter;
+use crate::shard::scrubber::Scrubber;
 use cluster::ClusterService;
 use configs::ConfigService;
 use groups::GroupService;
@@ -106,6 +107,7 @@ pub(crate) struct Components {
     pub(crate) peers: Peers,
     pub(crate) coordinator: CoordinatorHandle,
     pub(crate) snapshots: Snapshots,
+    pub(crate) scrubber: Scrubber,
     pub(crate) metric_limits: MetricLimits,
 }
 
@@ -149,6 +151,7 @@ impl AdminServices {
             peers,
             coordinator,
             snapshots,
+            scrubber,
             metric_limits,
         } = components;
         let fanout = Fanout::new(local.clone(), shard.clone(), broker.clone(), peers.clone());
@@ -164,7 +167,7 @@ impl AdminServices {
             groups: GroupService::new(fanout.clone(), broker.clone(), coordinator),
             sampler: MetricSampler::new(metric_limits, broker.clone()),
             snapshots: SnapshotService::new(fanout.clone(), broker.clone(), snapshots),
-            storage: StorageService::new(fanout.clone(), broker.clone(), local.clone()),
+            storage: StorageService::new(fanout.clone(), broker.clone(), local.clone(), scrubber),
             local,
             security,
             broker,
@@ -252,6 +255,7 @@ impl AdminServices {
             Request::Seek(it) => Response::Group(groups.seek_local(&it).await?),
             Request::DeleteGroup(it) => Response::GroupDeleted(groups.delete_local(&it).await?),
             Request::Storage(_) => Response::Storage(self.storage.status_local().await?),
+            Request::Scrub(it) => Response::Storage(self.storage.scrub_local(&it).await?),
             Request::ListSnapshots(_) => Response::Snapshots(snapshots.list_local(None)),
             Request::CreateSnapshot(it) => Response::Snapshots(snapshots.create_local(&it)?),
             Request::InspectSnapshot(it) => {

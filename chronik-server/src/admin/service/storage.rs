@@ -5,31 +5,43 @@ mod skip;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_admin::AdminError;
 use chronik_admin::v1::*;
+use chronik_admin::{AdminError, Code};
+use chronik_core::catalog::Catalog;
 use chronik_core::ids::{GroupUid, NodeId};
+use tracing::info;
 
-use crate::admin::errors::unknown_node;
+use crate::admin::errors::{check_cluster, overloaded, unknown_node};
 use crate::admin::fanout::{Fanout, PeerCall, QUERY_TIMEOUT};
 use crate::admin::local_node::LocalNode;
 use crate::admin::names;
 use crate::broker::Broker;
+use crate::shard::scrubber::{Pass, PassState, Scope, Scrubber};
 
 /// Maximum number of damaged ranges that a node lists.
 const MAX_LISTED_RANGES: usize = 100;
+/// The scrubber takes a command between two reads, and has a low priority.
+const SCRUB_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(in crate::admin) struct StorageService {
     fanout: Arc<Fanout>,
     broker: Broker,
     local: Arc<LocalNode>,
+    scrubber: Scrubber,
 }
 
 impl StorageService {
-    pub(super) fn new(fanout: Arc<Fanout>, broker: Broker, local: Arc<LocalNode>) -> Self {
+    pub(super) fn new(
+        fanout: Arc<Fanout>,
+        broker: Broker,
+        local: Arc<LocalNode>,
+        scrubber: Scrubber,
+    ) -> Self {
         StorageService {
             fanout,
             broker,
             local,
+            scrubber,
         }
     }
 
@@ -37,11 +49,14 @@ impl StorageService {
         &self,
         request: StorageStatusRequest,
     ) -> Result<StorageStatus, AdminError> {
-        self.collect(request.node_id, request, QUERY_TIMEOUT, self.status_local())
+        let nodes = self.select_nodes(request.node_id)?;
+        self.collect(&nodes, request, QUERY_TIMEOUT, self.status_local())
             .await
     }
 
     pub(super) async fn status_local(&self) -> Result<NodeStorage, AdminError> {
+        // Before the shard is asked, so that a pass is never shown as complete without the damage that it found.
+        let scrub = self.scrub_status();
         let inspection = self.fanout.inspect().await?;
         let view = self.broker.view();
         let assignments = names::assignments(&view.catalog);
@@ -61,25 +76,108 @@ impl StorageService {
             group: name(group),
             range: Some(range),
         });
+        let wal = &inspection.wal;
         Ok(NodeStorage {
             node_id: self.fanout.local_id().0,
             reachable: true,
+            error: None,
+            wal_bytes: wal.wal_bytes,
+            wal_keep_bytes: wal.keep_bytes,
+            cold_files_enabled: inspection.has_cold_files_enabled,
+            cold_bytes: wal.cold_bytes,
+            cold_files: wal.cold_files,
+            move_backlog_bytes: wal.wal_bytes.saturating_sub(wal.keep_bytes),
+            pinned_segments: wal.pinned_segments,
+            pinned_by: wal.pinned_by.map(name),
+            produce_rate_limit: wal.rate_limit,
+            compaction_backlog: inspection.compaction_backlog,
+            scrub: Some(scrub),
             damaged_ranges,
             damage: damage.collect(),
-            ..NodeStorage::default()
         })
     }
 
-    /// Runs a request on one node or on all; `run_locally` is this node's part.
+    pub(in crate::admin) async fn scrub(
+        &self,
+        request: ScrubRequest,
+    ) -> Result<StorageStatus, AdminError> {
+        let view = self.broker.view();
+        check_cluster(&view.catalog, request.expect.as_ref())?;
+        let mut nodes = self.select_nodes(request.node_id)?;
+        if let Some(scope) = find_scope(&view.catalog, &request)?
+            && request.node_id.is_none()
+        {
+            let assignments = names::assignments(&view.catalog);
+            let assigned = (scope.groups.iter()).filter_map(|it| assignments.get(&GroupUid(*it)));
+            nodes.retain(|node| assigned.clone().any(|it| it.nodes.contains(node)));
+        }
+        let local = self.scrub_local(&request);
+        self.collect(&nodes, request.clone(), SCRUB_TIMEOUT, local)
+            .await
+    }
+
+    pub(super) async fn scrub_local(
+        &self,
+        request: &ScrubRequest,
+    ) -> Result<NodeStorage, AdminError> {
+        let scope = find_scope(&self.broker.view().catalog, request)?;
+        if !request.dry_run {
+            let command = async {
+                match request.cancel {
+                    true => self.scrubber.cancel_passes().await,
+                    false => self.scrubber.request_pass(scope).await,
+                }
+            };
+            let accepted = tokio::time::timeout(SCRUB_TIMEOUT, command).await;
+            let accepted = accepted.map_err(|_| {
+                let message =
+                    "the scrubber is waiting for the disk; it takes the request afterwards";
+                AdminError::new(Code::Deadline, message).hint("chronikctl storage status")
+            })?;
+            accepted.ok_or_else(overloaded)?;
+            let action = if request.cancel {
+                "cancelled"
+            } else {
+                "started"
+            };
+            info!(
+                request = request.request_id,
+                "scrub {action} by an operator"
+            );
+        }
+        self.status_local().await
+    }
+
+    fn scrub_status(&self) -> ScrubStatus {
+        let status = self.scrubber.status();
+        ScrubStatus {
+            completed_at_ms: status.completed_at_ms,
+            next_at_ms: status.next_at_ms,
+            scheduled: status.scheduled.map(pass_to_proto),
+            requested: status.requested.map(pass_to_proto),
+        }
+    }
+
+    /// Returns this node id, or else those of all members.
+    fn select_nodes(&self, only: Option<u64>) -> Result<Vec<NodeId>, AdminError> {
+        let mut nodes = self.fanout.members();
+        nodes.push(self.fanout.local_id());
+        match only.map(NodeId) {
+            None => Ok(nodes),
+            Some(node) if nodes.contains(&node) => Ok(vec![node]),
+            Some(node) => Err(unknown_node(node)),
+        }
+    }
+
+    /// Runs a request on these nodes; `run_locally` is this node's part.
     async fn collect(
         &self,
-        only: Option<u64>,
+        targets: &[NodeId],
         request: impl PeerCall<Response = NodeStorage>,
         timeout: Duration,
         run_locally: impl Future<Output = Result<NodeStorage, AdminError>>,
     ) -> Result<StorageStatus, AdminError> {
-        let only = only.map(NodeId);
-        let is_target = |node: NodeId| only.is_none_or(|only| only == node);
+        let is_target = |node: NodeId| targets.contains(&node);
         let mut nodes = Vec::new();
         if is_target(self.fanout.local_id()) {
             nodes.push(run_locally.await?);
@@ -93,12 +191,43 @@ impl StorageService {
             }));
         }
         nodes.sort_unstable_by_key(|node| node.node_id);
-        match only {
-            Some(node) if nodes.is_empty() => Err(unknown_node(node)),
-            _ => Ok(StorageStatus {
-                cluster_id: self.broker.view().catalog.cluster_id.to_string(),
-                nodes,
-            }),
+        Ok(StorageStatus {
+            cluster_id: self.broker.view().catalog.cluster_id.to_string(),
+            nodes,
+        })
+    }
+}
+
+fn find_scope(catalog: &Catalog, request: &ScrubRequest) -> Result<Option<Scope>, AdminError> {
+    let (name, groups) = match (&*request.topic, &*request.group, request.cancel) {
+        ("", "", _) => return Ok(None),
+        (topic, "", false) => {
+            let partitions = names::find_topic(catalog, topic)?.partitions.iter();
+            (topic, partitions.map(|it| it.group.0).collect())
         }
+        ("", group, false) => (group, [names::find_group(catalog, group)?.0].into()),
+        _ => {
+            let message = "give at most one of topic, group and cancel";
+            return Err(AdminError::new(Code::InvalidArgument, message));
+        }
+    };
+    let name = name.to_owned();
+    Ok(Some(Scope { name, groups }))
+}
+
+fn pass_to_proto(pass: Pass) -> ScrubPass {
+    let (state, ended_at_ms) = match pass.state {
+        PassState::Running => ("running", None),
+        PassState::Complete { at_ms } => ("complete", Some(at_ms)),
+        PassState::Cancelled { at_ms } => ("cancelled", Some(at_ms)),
+    };
+    ScrubPass {
+        state: state.to_owned(),
+        scope: pass.scope.map(|scope| scope.name),
+        started_at_ms: pass.started_at_ms,
+        ended_at_ms,
+        done_bytes: pass.done_bytes,
+        total_bytes: pass.total_bytes,
+        damaged_files: pass.damaged_files,
     }
 }

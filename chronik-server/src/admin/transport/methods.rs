@@ -72,6 +72,7 @@ macro_rules! for_each_method {
             }
             Storage in storage {
                 Status: status(StorageStatusRequest) -> StorageStatus;
+                Scrub: scrub(ScrubRequest) -> StorageStatus;
                 Skip: skip(SkipRequest) -> Skipped;
             }
             Security in security {

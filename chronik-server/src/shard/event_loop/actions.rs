@@ -159,6 +159,7 @@ impl Shard {
                     .record(group, &damage, &self.replicas, index, &self.metrics)
                 {
                     self.repairs.make_due(group);
+                    self.scrubber.remember_damage(damage.file);
                     self.announce_eligibility();
                 }
             }

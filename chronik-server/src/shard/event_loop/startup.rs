@@ -36,6 +36,7 @@ use crate::shard::replica::{
     GroupName, Replica, ReplicaTable, RestoredState, RestoredStateError, State,
 };
 use crate::shard::router::ShardRouter;
+use crate::shard::scrubber::{self, Scrubber};
 use crate::shard::settings::Settings;
 use crate::shard::snapshot_source::StateLog;
 use crate::shard::tail_cache::TailCache;
@@ -64,6 +65,7 @@ pub(crate) struct Start {
     pub(crate) retention_interval: Duration,
     pub(crate) producer_id_expiration: Duration,
     pub(crate) compaction: CompactorOptions,
+    pub(crate) scrub: scrubber::Settings,
     pub(crate) min_insync_replicas: u32,
     pub(crate) snapshot_log_entries: u64,
     /// The snapshot that this node was restored from, if any.
@@ -85,6 +87,7 @@ pub(crate) struct Started {
     pub(crate) repairs: (mpsc::Receiver<RepairJob>, chronik_wal::ColdStore),
     pub(crate) thread: JoinHandle<()>,
     pub(crate) state_log: Arc<StateLog>,
+    pub(crate) scrubber: Scrubber,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -180,6 +183,12 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let metrics = start.metrics;
     let cold_store = writer.cold_store();
     let catch_up_reader = CatchUpReader::start(reader.clone(), sender.clone(), start.planted)?;
+    let scrubber = Scrubber::start(
+        start.scrub,
+        cold_store.clone(),
+        sender.clone(),
+        metrics.clone(),
+    )?;
     let (repairs, repair_jobs) = RepairQueue::new();
     let for_repairs = (repair_jobs, writer.cold_store());
     let state_log = Arc::new(StateLog::default());
@@ -229,6 +238,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             sender.clone(),
             metrics.clone(),
         )?,
+        scrubber: scrubber.clone(),
         reassignment_ages: Default::default(),
         actions: Vec::new(),
         acks: Vec::new(),
@@ -259,6 +269,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         repairs: for_repairs,
         health: health_receiver,
         state_log,
+        scrubber,
     })
 }
 

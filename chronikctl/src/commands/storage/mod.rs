@@ -1,5 +1,6 @@
 //! `chronikctl storage`: the nodes' logs on disk, and the damage in them.
 
+mod scrub;
 mod skip;
 mod status;
 
@@ -17,6 +18,11 @@ pub(crate) enum Storage {
         after_help = "Examples:\n  chronikctl storage status\n  chronikctl storage status --node 2 -o wide\n  chronikctl storage status -o json | jq '.data.nodes[].damage'"
     )]
     Status(status::Args),
+    /// Verifies the files on disk now; the nodes repair the damage that they find
+    #[command(
+        after_help = "Examples:\n  chronikctl storage scrub --wait\n  chronikctl storage scrub --node 2 --yes\n  chronikctl storage scrub --partition orders/3 --wait=10m\n  chronikctl storage scrub --cancel"
+    )]
+    Scrub(scrub::Args),
     /// Gives up the damaged records of a partition that no replica can supply, so that consumers go on
     #[command(
         after_help = "Examples:\n  chronikctl storage skip orders/3 --dry-run\n  chronikctl storage skip orders/3"
@@ -28,5 +34,6 @@ pub(crate) async fn run(session: &Session, storage: &Storage) -> Result<Report, 
     match storage {
         Storage::Skip(args) => skip::run(session, args).await,
         Storage::Status(args) => status::run(session, args).await,
+        Storage::Scrub(args) => scrub::run(session, args).await,
     }
 }

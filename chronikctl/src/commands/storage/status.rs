@@ -20,7 +20,7 @@ pub(crate) struct Args {
 const NODE_COLUMNS: [Column; 10] = [
     Column::number("node"),
     Column::number("wal"),
-    Column::number("bound"),
+    Column::number("window"),
     Column::number("to-move"),
     Column::number("cold"),
     Column::number("files"),
@@ -95,7 +95,7 @@ pub(super) fn render(status: &StorageStatus) -> Report {
 }
 
 /// The pass that the node is working on.
-pub(super) fn running_pass(scrub: &ScrubStatus) -> Option<&ScrubPass> {
+fn running_pass(scrub: &ScrubStatus) -> Option<&ScrubPass> {
     let mut passes = scrub.requested.iter().chain(&scrub.scheduled);
     passes.find(|pass| pass.state == "running")
 }
@@ -165,7 +165,7 @@ fn describe_obstacles(node: &NodeStorage) -> Vec<String> {
     }
     if let Some(limit) = node.produce_rate_limit {
         notes.push(format!(
-            "the WAL holds twice its bound, so producers are slowed to {}/s",
+            "the WAL holds twice its window, so producers are slowed to {}/s",
             bytes(limit)
         ));
     }

@@ -3,7 +3,7 @@
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
 
-use super::admin::{AdminRequest, Outcome, respond, unknown};
+use super::admin::{AdminRequest, Outcome, mutate, respond, unknown};
 use super::cluster::{DEAD, FIXED_TIME_MS, FakeCluster, NODES};
 use super::environment::CLUSTER;
 
@@ -16,8 +16,43 @@ pub(super) fn handle(cluster: &FakeCluster, name: &str, request: &AdminRequest) 
             let request: StorageStatusRequest = request.read();
             respond(status(cluster, request.node_id)?)
         }
+        "Storage.Scrub" => start_scrub(cluster, request.read()),
         "Storage.Skip" => skip(cluster, request.read()),
         other => Err(unknown(other)),
+    }
+}
+
+fn start_scrub(cluster: &FakeCluster, request: ScrubRequest) -> Outcome {
+    let precondition = (request.expect, request.dry_run);
+    mutate(cluster, "Storage.Scrub", precondition, || {
+        let mut status = status(cluster, request.node_id)?;
+        let scope = Some(request.topic + &request.group).filter(|scope| !scope.is_empty());
+        let begun = ScrubPass {
+            state: "running".to_owned(),
+            scope,
+            done_bytes: 0,
+            damaged_files: 0,
+            ended_at_ms: None,
+            ..finished_pass()
+        };
+        for scrub in status.nodes.iter_mut().flat_map(|node| &mut node.scrub) {
+            scrub.requested = (!request.cancel).then(|| begun.clone());
+            scrub.scheduled.take_if(|_| request.cancel);
+        }
+        respond(status)
+    })
+}
+
+/// A requested pass has ended by the time that the status is asked for.
+fn finished_pass() -> ScrubPass {
+    ScrubPass {
+        state: "complete".to_owned(),
+        scope: None,
+        started_at_ms: FIXED_TIME_MS + 5 * DAY_MS,
+        ended_at_ms: Some(FIXED_TIME_MS + 6 * DAY_MS),
+        done_bytes: 400 * GIB,
+        total_bytes: 400 * GIB,
+        damaged_files: 1,
     }
 }
 
@@ -33,7 +68,7 @@ fn skip(cluster: &FakeCluster, request: SkipRequest) -> Outcome {
         dry_run: request.dry_run,
     };
     let guard = (request.expect, request.dry_run);
-    super::admin::mutate(cluster, "Storage.Skip", guard, || respond(skipped))
+    mutate(cluster, "Storage.Skip", guard, || respond(skipped))
 }
 
 fn status(cluster: &FakeCluster, only: Option<u64>) -> Result<StorageStatus, AdminError> {
@@ -66,7 +101,7 @@ fn node(cluster: &FakeCluster, node_id: u64) -> NodeStorage {
         cold_bytes: 337 * GIB,
         cold_files: 5400,
         compaction_backlog: node_id - 1,
-        scrub: Some(scrub(node_id)),
+        scrub: Some(scrub(cluster, node_id)),
         ..NodeStorage::default()
     };
     if !cluster.is_degraded() {
@@ -98,7 +133,8 @@ fn node(cluster: &FakeCluster, node_id: u64) -> NodeStorage {
 }
 
 /// Node 1 is a quarter into its scheduled pass.
-fn scrub(node_id: u64) -> ScrubStatus {
+fn scrub(cluster: &FakeCluster, node_id: u64) -> ScrubStatus {
+    let requested = cluster.has_changed("Storage.Scrub").then(finished_pass);
     let scheduled = ScrubPass {
         state: "running".to_owned(),
         started_at_ms: FIXED_TIME_MS + 4 * DAY_MS,
@@ -107,9 +143,9 @@ fn scrub(node_id: u64) -> ScrubStatus {
         ..ScrubPass::default()
     };
     ScrubStatus {
-        completed_at_ms: Some(FIXED_TIME_MS),
+        completed_at_ms: (requested.as_ref()).map_or(Some(FIXED_TIME_MS), |pass| pass.ended_at_ms),
         next_at_ms: FIXED_TIME_MS + 11 * DAY_MS,
-        scheduled: (node_id == 1).then_some(scheduled),
-        requested: None,
+        scheduled: (node_id == 1 && requested.is_none()).then_some(scheduled),
+        requested,
     }
 }

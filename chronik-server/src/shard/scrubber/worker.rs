@@ -1,0 +1,298 @@
+//! The scrubber's low-priority thread: reads one file at a time, a step at a time, and reports damage to the shard.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use chronik_inbox::Sender;
+use chronik_wal::{ColdStore, FileId, ReadError, ReplaceError, Scrub, WalEvent};
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use super::state::{Action, State, Status};
+use super::{Command, Settings};
+use crate::clock;
+use crate::shard::event::{Event, LogEvent};
+use crate::storage::data_dir::replace_file;
+use crate::telemetry::metrics::Metrics;
+
+const STATE_FILE: &str = "scrub.json";
+/// Enough for the scope of a topic with a million partitions.
+const MAX_STATE_BYTES: u64 = 16 << 20;
+/// The most progress that a crash loses, besides the file being read.
+const SAVE_INTERVAL: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// The schedule follows the wall clock, which may jump during a pause.
+const MAX_PAUSE: Duration = Duration::from_secs(3600);
+/// A small read costs the disk about as much as one of this size.
+const MIN_STEP_BYTES: u64 = 64 << 10;
+const NICE: i32 = 10;
+
+pub(super) struct Worker {
+    settings: Settings,
+    store: ColdStore,
+    commands: Receiver<Command>,
+    shard: Sender<Event>,
+    status: watch::Sender<Status>,
+    metrics: Arc<Metrics>,
+    state: State,
+    is_saved: bool,
+    saved_at: Instant,
+    /// Files that were damaged before the restart; they come before any pass.
+    suspects: Vec<FileId>,
+    reading: Option<Reading>,
+}
+
+struct Reading {
+    file: FileId,
+    scrub: Scrub,
+    has_damaged_entries: bool,
+    /// A header, an index directory or a footer.
+    has_damaged_structure: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ScrubError {
+    #[error(transparent)]
+    Store(#[from] ReplaceError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+}
+
+impl Worker {
+    pub(super) fn new(
+        settings: Settings,
+        store: ColdStore,
+        commands: Receiver<Command>,
+        shard: Sender<Event>,
+        metrics: Arc<Metrics>,
+    ) -> (Worker, watch::Receiver<Status>) {
+        let state = load_state(&settings.data_dir.join(STATE_FILE));
+        let (status, receiver) = watch::channel(Status::default());
+        let worker = Worker {
+            settings,
+            store,
+            commands,
+            shard,
+            status,
+            metrics,
+            suspects: state.damaged_files(),
+            state,
+            is_saved: true,
+            saved_at: Instant::now(),
+            reading: None,
+        };
+        worker.publish();
+        (worker, receiver)
+    }
+
+    pub(super) fn run(mut self) {
+        // On Linux this applies to the calling thread alone.
+        _ = rustix::process::setpriority_process(None, NICE);
+        let mut resume_at = Instant::now();
+        loop {
+            let pause = resume_at.saturating_duration_since(Instant::now());
+            if self.saved_at.elapsed() + pause >= SAVE_INTERVAL {
+                self.save();
+            }
+            let reply = match self.commands.recv_timeout(pause) {
+                Ok(Command::Request(scope, reply)) => {
+                    self.state.request_pass(scope, now_ms());
+                    reply
+                }
+                Ok(Command::Cancel(reply)) => {
+                    self.state.cancel_passes(now_ms());
+                    reply
+                }
+                Ok(Command::RememberDamage(file)) => {
+                    if self.state.remember_damage(file) {
+                        self.is_saved = false;
+                        self.save();
+                    }
+                    continue;
+                }
+                Ok(Command::Stop(reply)) => {
+                    self.save();
+                    drop(self);
+                    _ = reply.send(());
+                    return;
+                }
+                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) => {
+                    let began = Instant::now();
+                    resume_at = match self.work() {
+                        Ok(pause) => began + pause,
+                        Err(ScrubError::Store(ReplaceError::Stopped)) => return,
+                        Err(error) => {
+                            warn!(%error, "cannot scrub; trying again in {RETRY_DELAY:?}");
+                            began + RETRY_DELAY
+                        }
+                    };
+                    continue;
+                }
+            };
+            self.reading = None;
+            // So that the response has the size of the pass; after a failure the next step lists them.
+            if let Ok(files) = self.store.list_files() {
+                self.state.set_files(&files);
+            }
+            self.note_change();
+            _ = reply.send(());
+            self.save();
+            resume_at = Instant::now();
+        }
+    }
+
+    /// Does one step, and returns the time from its start to that of the next.
+    fn work(&mut self) -> Result<Duration, ScrubError> {
+        if let Some(reading) = self.reading.take() {
+            return self.read_step(reading);
+        }
+        let action = match self.suspects.last() {
+            Some(file) => Action::Verify(*file),
+            None => self.state.next_action(now_ms(), self.interval_ms()),
+        };
+        match action {
+            Action::Wait { ms } => return Ok(Duration::from_millis(ms).min(MAX_PAUSE)),
+            Action::ListFiles => {
+                self.state.set_files(&self.store.list_files()?);
+                self.note_change();
+            }
+            Action::Verify(file) => match self.store.scrub(file)? {
+                Some(scrub) => {
+                    self.reading = Some(Reading {
+                        file,
+                        scrub,
+                        has_damaged_entries: false,
+                        has_damaged_structure: false,
+                    });
+                }
+                None => self.finish_file(file, false),
+            },
+            Action::Complete => {
+                if let Some(pass) = self.state.complete_pass(now_ms()) {
+                    info!(
+                        scope = pass.scope.map(|scope| scope.name),
+                        bytes = pass.done_bytes,
+                        damaged_files = pass.damaged_files,
+                        "scrub complete"
+                    );
+                }
+                self.note_change();
+            }
+        }
+        Ok(Duration::ZERO)
+    }
+
+    /// After an error the file is read again from its start.
+    fn read_step(&mut self, mut reading: Reading) -> Result<Duration, ScrubError> {
+        let Some(step) = reading.scrub.step()? else {
+            drop(reading.scrub);
+            // The repair of entries rewrites the whole file.
+            if reading.has_damaged_structure && !reading.has_damaged_entries {
+                self.rewrite_cold_file(reading.file);
+            }
+            let is_damaged = reading.has_damaged_entries || reading.has_damaged_structure;
+            self.finish_file(reading.file, is_damaged);
+            return Ok(Duration::ZERO);
+        };
+        self.metrics.scrub.bytes.add(step.bytes);
+        for (group, damage) in step.damage {
+            reading.has_damaged_entries = true;
+            let report = LogEvent::Wal(WalEvent::Damaged { group, damage });
+            // Sending fails only after the shard has stopped.
+            _ = self.shard.send(report.into());
+        }
+        if let Some(damage) = step.file_damage {
+            reading.has_damaged_structure = true;
+            warn!(
+                file = %damage.path.display(),
+                position = damage.position,
+                reason = damage.reason,
+                "a file is damaged outside its records; nothing is lost, but check the disk"
+            );
+        }
+        self.reading = Some(reading);
+        let bytes = step.bytes.max(MIN_STEP_BYTES) as f64;
+        let seconds = bytes / self.settings.bytes_per_second as f64;
+        Ok(Duration::from_secs_f64(seconds))
+    }
+
+    /// Gives a cold file a new footer. A segment is left to the WAL, which moves its entries out.
+    fn rewrite_cold_file(&self, file: FileId) {
+        let FileId::Cold {
+            group, first_index, ..
+        } = file
+        else {
+            return;
+        };
+        let replacement = self.store.replace(group, first_index..=first_index);
+        match replacement.and_then(|replacement| replacement.commit(None)) {
+            Ok(()) | Err(ReplaceError::Gone | ReplaceError::Stopped) => {}
+            Err(error) => {
+                warn!(%error, ?file, "cannot rewrite a cold file with a damaged footer; the next scrub tries again");
+            }
+        }
+    }
+
+    fn finish_file(&mut self, file: FileId, is_damaged: bool) {
+        match is_damaged {
+            true => self.metrics.scrub.damaged_files.increment(),
+            false => self.state.forget_damage(file),
+        }
+        if self.suspects.pop().is_none() {
+            self.state.advance(is_damaged);
+        }
+        self.note_change();
+    }
+
+    fn note_change(&mut self) {
+        self.is_saved = false;
+        self.publish();
+    }
+
+    fn publish(&self) {
+        let (gauges, state) = (&self.metrics.scrub, &self.state);
+        gauges.remaining.set_unsigned(state.remaining_bytes());
+        gauges.completed.set_unsigned(state.verified_at_ms() / 1000);
+        gauges.interval.set_unsigned(self.interval_ms() / 1000);
+        self.status.send_replace(state.status(self.interval_ms()));
+    }
+
+    /// A failure, as on a full disk, costs only progress; the next change tries again.
+    fn save(&mut self) {
+        if std::mem::replace(&mut self.is_saved, true) {
+            return;
+        }
+        self.saved_at = Instant::now();
+        let text = serde_json::to_string(&self.state).expect("the state has no maps");
+        if let Err(error) = replace_file(&self.settings.data_dir, STATE_FILE, &text) {
+            warn!(%error, "cannot store the position of the scrub; after a restart it repeats some files");
+        }
+    }
+
+    fn interval_ms(&self) -> u64 {
+        self.settings.interval.as_millis() as u64
+    }
+}
+
+/// Without a usable file, a pass is due at once.
+fn load_state(path: &Path) -> State {
+    let read = || -> io::Result<State> {
+        let file = BufReader::new(File::open(path)?.take(MAX_STATE_BYTES));
+        Ok(serde_json::from_reader(file)?)
+    };
+    read().unwrap_or_else(|error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            warn!(%error, file = %path.display(), "cannot read the position of the scrub; starting a new pass");
+        }
+        State::new(now_ms())
+    })
+}
+
+fn now_ms() -> u64 {
+    clock::wall_ms().unsigned_abs()
+}
