@@ -8,7 +8,7 @@ use std::{fs, io};
 use chronik_local::{ChronikOptions, Security, SecurityLevel, wait};
 use serde_json::Value;
 
-use crate::support::{chaos, server, test_dir};
+use crate::support::{chaos, chaos_server, server, test_dir};
 
 const NETWORK: &str = r#"
 name = "network"
@@ -89,6 +89,22 @@ const SAFETY: i32 = 5;
 #[test]
 fn kills_lose_no_acknowledged_record() {
     passes(&["run", "kill-random", "--duration", "14s"]);
+}
+
+#[test]
+fn cold_files_survive_a_kill_and_are_repaired() {
+    passes(&["run", "cold-files"]);
+}
+
+#[test]
+#[ignore = "full: chaos scenario"]
+fn a_kill_at_each_stage_of_a_move_loses_no_acknowledged_record() {
+    let dir = test_dir();
+    let runs = dir.path().join("runs");
+    let mut tool = Command::new(chaos());
+    tool.args(["run", "cold-kill-one", "--server"]);
+    tool.arg(chaos_server()).arg("--out").arg(&runs);
+    assert_passed(&tool.output().unwrap(), &runs);
 }
 
 #[test]
@@ -336,6 +352,7 @@ fn a_production_build_has_no_fault_injection() {
     assert!(!has("this build has fault injection enabled"));
     assert!(!has("CHRONIK_CHAOS_MUTANT"));
     assert!(!has("CHRONIK_CLOCK_OFFSET_FILE"));
+    assert!(!has("CHRONIK_CHAOS_STAGE_FILE"));
 }
 
 fn passes(arguments: &[&str]) {

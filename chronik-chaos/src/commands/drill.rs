@@ -23,7 +23,7 @@ pub(crate) fn drill(name: Option<&str>, options: &RunOptions) -> CommandResult {
     }
     let scenario = Scenario::find(&known)?;
     let has_clock_fault = scenario.faults().any(|fault| fault == Fault::Clock);
-    if has_clock_fault && !target(options)?.supports_clock_faults() {
+    if has_clock_fault && !target(options)?.has_fault_injection() {
         return Err(CommandError::Usage(format!(
             "the drill `{name}` shifts a node's clock; build the server with `--features chronik-server/chaos` and pass it with --server"
         )));

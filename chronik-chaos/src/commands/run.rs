@@ -77,13 +77,15 @@ fn chosen(arguments: &RunArguments) -> Result<Vec<Scenario>, CommandError> {
     for name in names {
         let mut scenario = Scenario::find(&name)?;
         let has_clock_fault = scenario.faults().any(|fault| fault == Fault::Clock);
-        if arguments.suite.is_some()
-            && has_clock_fault
-            && !target(&arguments.options)?.supports_clock_faults()
+        let is_in_suite = arguments.suite.is_some();
+        if (scenario.has_stages() || is_in_suite && has_clock_fault)
+            && !target(&arguments.options)?.has_fault_injection()
         {
-            output::stderr_line(format!(
-                "skipping {name}: clock faults need a server built with the feature `chaos`"
-            ));
+            let text = format!("{name}: it needs a server built with the feature `chaos`");
+            if !is_in_suite {
+                return Err(CommandError::Usage(format!("cannot run {text}")));
+            }
+            output::stderr_line(format!("skipping {text}"));
             continue;
         }
         if let Some(nodes) = arguments.nodes {

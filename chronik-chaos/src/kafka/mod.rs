@@ -38,7 +38,6 @@ pub(crate) mod error_code {
     pub(crate) const UNKNOWN_MEMBER_ID: i16 = 25;
     pub(crate) const REBALANCE_IN_PROGRESS: i16 = 27;
     pub(crate) const TOPIC_ALREADY_EXISTS: i16 = 36;
-    pub(crate) const KAFKA_STORAGE_ERROR: i16 = 56;
     pub(crate) const MEMBER_ID_REQUIRED: i16 = 79;
     pub(crate) const RESOURCE_NOT_FOUND: i16 = 91;
     /// For a topic, a group, the cluster and a transactional id.

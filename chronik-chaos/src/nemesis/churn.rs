@@ -1,10 +1,12 @@
-//! Creates and deletes topics while other topics are being written to.
+//! Creates and deletes topics while other topics are being written to. With `delay`, each topic lives that long and
+//! gets records, which its retention soon deletes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{JoinHandle, sleep};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use super::filler::produce_record;
 use super::{Active, FaultState, NemesisError, Proof, World};
 use crate::kafka::{Endpoint, create_topic, delete_topic, error_code};
 use crate::workload::spawn;
@@ -12,6 +14,9 @@ use crate::workload::spawn;
 const PARTITIONS: i32 = 6;
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
+const RECORD_BYTES: usize = 64 << 10;
+/// The records of about two seconds.
+const RETENTION_BYTES: u64 = 2 << 20;
 
 /// The threads that create and delete topics.
 #[derive(Debug)]
@@ -28,11 +33,21 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
         threads: Vec::new(),
     };
     let replicas = i16::try_from(world.target.nodes.len().min(3)).expect("at most three");
+    let lifetime = active.with.delay.unwrap_or_default().0;
     for number in &active.victims.nodes {
         let (endpoint, number) = (world.target.node(*number).endpoint.clone(), *number);
         let (should_stop, completed) =
             (Arc::clone(&churn.should_stop), Arc::clone(&churn.completed));
-        let work = move || churn_topics(&endpoint, number, replicas, &should_stop, &completed);
+        let work = move || {
+            churn_topics(
+                &endpoint,
+                number,
+                replicas,
+                lifetime,
+                &should_stop,
+                &completed,
+            )
+        };
         let thread = spawn("churn", world.network.as_ref(), work);
         churn
             .threads
@@ -62,6 +77,7 @@ fn churn_topics(
     endpoint: &Endpoint,
     node: u32,
     replicas: i16,
+    lifetime: Duration,
     should_stop: &AtomicBool,
     completed: &AtomicU64,
 ) {
@@ -71,7 +87,7 @@ fn churn_topics(
         }
         let name = format!("churn-{node}-{index}");
         let done = endpoint.connect(CALL_TIMEOUT).and_then(|mut connection| {
-            let configs = &[];
+            let configs = &[("retention.bytes", RETENTION_BYTES.to_string())];
             create_topic(
                 &mut connection,
                 &name,
@@ -80,7 +96,12 @@ fn churn_topics(
                 configs,
                 CALL_TIMEOUT,
             )?;
+            let created = Instant::now();
             sleep(PAUSE);
+            while created.elapsed() < lifetime && !should_stop.load(Ordering::Relaxed) {
+                produce_record(std::slice::from_ref(endpoint), &name, RECORD_BYTES);
+                sleep(PAUSE);
+            }
             delete_topic(&mut connection, &name, CALL_TIMEOUT)
         });
         if matches!(done, Ok(error_code::NONE)) {

@@ -1,141 +1,155 @@
-//! Corruption at rest: flips bits in a file of a stopped node. The node may refuse to start or to read, and must never
-//! serve corrupt data.
+//! Corruption at rest: damages a file of stopped nodes. No node may serve corrupt data, and Chronik must repair it.
 
-use std::fs::{self, OpenOptions};
+use std::cmp::Reverse;
+use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chronik_local::wait;
 
-use super::operator::{TIMEOUT, await_health, join_proofs, wipe_node};
+use super::operator::{TIMEOUT, join_proofs};
 use super::{Active, FaultState, NemesisError, Proof, World};
-use crate::kafka::{error_code, metadata};
-use crate::scenario::{DataFile, Parameters};
-use crate::target::Node;
-use crate::target::admin::read_metric;
-use crate::workload::{HEALTHY_BUT_UNREADABLE, ReadOutcome, TOPIC, read_at};
+use crate::kafka::metadata;
+use crate::scenario::{Damage, DataFile, Parameters};
+use crate::seed::Rng;
+use crate::target::admin::{is_scrub_clean, read_metric, request_scrub};
+use crate::workload::{DAMAGE_SERVED, ReadOutcome, TOPIC, read_at};
 
 const BITS: u32 = 8;
+const SECTOR_BYTES: u64 = 4096;
+/// Each target is damaged in a range of this size. They are as far apart, so that no block of a cold file is in two.
+const RANGE_BYTES: u64 = 1 << 20;
 /// Maximum time for a node with a corrupted log to either refuse to start or begin serving.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Stops the node, flips bits and restarts it. If it refuses to start, the original bytes are restored. Damage
-/// without an end is read at once, because only a read makes the node report it.
+/// Stops all targets, damages each and restarts it. One that refuses to start gets its original bytes back. Damage
+/// without an end is read at once, so that the node reports it.
 pub(super) fn damage(
     world: &mut World,
     active: &mut Active,
     lasts: Option<Duration>,
 ) -> Result<(), NemesisError> {
-    let mut proofs = Vec::new();
-    let mut damaged = Vec::new();
-    for number in active.victims.nodes.clone() {
+    let (nodes, kind) = (active.victims.nodes.clone(), active.with.file);
+    let cold_bytes = range_end(nodes.len() - 1);
+    for number in &nodes {
+        if let Err(late) =
+            world.on_client_host(|world| await_file(world, *number, kind, cold_bytes))
+        {
+            active.proof = Some(Err(format!("n{number}: {late}")));
+            return Ok(());
+        }
+    }
+    for number in &nodes {
+        world.target.node(*number).stop()?;
+    }
+    let mut changes = Vec::new();
+    for (nth, number) in nodes.iter().copied().enumerate() {
         let dir = world.target.node(number).data_dir();
-        let has_candidate = || list_candidates(&dir, active.with.file).ok()?.pop();
-        if let Err(late) = wait::until("a file to damage", TIMEOUT, has_candidate) {
-            proofs.push(Err(format!("n{number}: {late}")));
+        let change = list_candidates(&dir, kind, cold_bytes).and_then(|files| {
+            let (_, path) = world.rng.pick(&files).ok_or(io::ErrorKind::NotFound)?;
+            change_file(path, range_end(nth), &active.with, &mut world.rng)
+        });
+        let change = change.map_err(Active::node_error("modify a data file", number))?;
+        changes.push((number, change));
+        world.target.node(number).start(world.network.as_ref())?;
+    }
+    let (mut proofs, mut damaged) = (Vec::new(), Vec::new());
+    for (number, change) in changes {
+        let node = world.target.node(number);
+        let text = format!("n{number}: {}, and the node", change.description);
+        if node
+            .await_serving(world.network.as_ref(), START_TIMEOUT)
+            .is_ok()
+        {
+            proofs.push(format!("{text} started"));
+            damaged.push((number, change));
             continue;
         }
-        world.target.node(number).stop()?;
-        let flipped = flip_bits(world, &dir, &active.with)
+        node.kill()?;
+        change
+            .write(&change.original)
             .map_err(Active::node_error("modify a data file", number))?;
-        let node = world.target.node(number);
         node.start(world.network.as_ref())?;
-        let served = node.await_serving(world.network.as_ref(), START_TIMEOUT);
-        proofs.push(Ok(match served {
-            Ok(()) => {
-                let proof = format!("n{number}: {}, and the node started", flipped.description);
-                damaged.push((number, flipped));
-                if lasts.is_none() && active.with.file.is_some() {
-                    // The same read is judged when the fault is healed.
-                    let _ = world.on_client_host(|world| find_damage(world, number));
-                }
-                proof
-            }
-            Err(_) => {
-                node.kill()?;
-                flipped
-                    .restore()
-                    .map_err(Active::node_error("modify a data file", number))?;
-                node.start(world.network.as_ref())?;
-                format!(
-                    "n{number}: {}, and the node refused to start",
-                    flipped.description
-                )
-            }
-        }));
+        let text = format!("{text} refused to start");
+        // Only bits at arbitrary positions may hit what a node cannot start without.
+        if kind.is_some() {
+            world.report_liveness_failure(&text);
+        }
+        proofs.push(text);
+    }
+    if lasts.is_none() && kind.is_some() {
+        for (number, _) in &damaged {
+            // The same read is judged when the fault is healed.
+            let _ = world.on_client_host(|world| read_replicas(world, *number));
+        }
     }
     active.state = FaultState::Damaged(damaged);
-    active.proof = Some(join_proofs(proofs));
+    active.proof = Some(Ok(proofs.join(", ")));
     Ok(())
 }
 
-/// Makes each damaged Chronik node read all its records, judges what it does, and wipes it: nothing else repairs it.
-pub(super) fn replace_disk(
-    world: &mut World,
-    active: &Active,
-) -> Result<Option<Proof>, NemesisError> {
+/// Each damaged Chronik node must come to serve all its records intact, and to pass a scrub.
+pub(super) fn await_repairs(world: &mut World, active: &Active) -> Option<Proof> {
     let FaultState::Damaged(damaged) = &active.state else {
-        return Ok(None);
+        return None;
     };
     if damaged.is_empty() || !world.target.kind.is_chronik() {
-        return Ok(None);
+        return None;
     }
-    let mut proofs = Vec::new();
-    for (number, flipped) in damaged {
-        if flipped.is_replaced() {
-            proofs.push(Ok(format!("n{number} no longer has the file")));
-            continue;
-        }
-        if !world.target.node(*number).is_running() {
-            proofs.push(Err(format!(
-                "n{number} is down, so its corruption was not checked"
-            )));
-            continue;
-        }
-        proofs.push(check_reads(world, *number, active.with.file));
-        if world.target.nodes.len() > 1 {
-            proofs.push(wipe_node(world, *number)?);
-        }
-    }
-    Ok(Some(join_proofs(proofs)))
+    let proofs = damaged.iter();
+    let proofs = proofs.map(|(number, change)| await_repair(world, *number, change, &active.with));
+    Some(join_proofs(proofs.collect()))
 }
 
-fn check_reads(world: &mut World, number: u32, file: Option<DataFile>) -> Proof {
-    let found = world.on_client_host(|world| find_damage(world, number));
-    match found.map_err(|late| format!("n{number}: {late}"))? {
-        // Bits flipped at arbitrary positions may hit padding.
-        None if file.is_none() => Ok("no record was corrupted".to_owned()),
-        None => Err(format!("n{number} returns all records intact")),
-        Some((position, ReadOutcome::Wrong(what))) => {
-            let text = format!("it returns damaged data at {position}: {what}");
-            world.report_violation(number, "damage-served", text.clone());
-            Ok(text)
+fn await_repair(world: &mut World, number: u32, change: &Change, with: &Parameters) -> Proof {
+    if !world.target.node(number).is_running() {
+        return Err(format!(
+            "n{number} is down, so its corruption was not checked"
+        ));
+    }
+    let admin = world.target.node(number).admin.clone();
+    let repaired = world.on_client_host(|world| {
+        if let Some(served) = read_replicas(world, number)? {
+            return Ok(Err(served));
         }
-        Some((position, _)) => {
-            let text = format!("it rejects reads of {position}");
-            match await_health(world, |reasons| !reasons.is_empty()) {
-                Ok(reasons) => Ok(format!("{text}, health reports {reasons}")),
-                Err(reasons) if reasons.is_empty() => {
-                    world.report_violation(number, HEALTHY_BUT_UNREADABLE, text.clone());
-                    Ok(text)
-                }
-                Err(error) => Err(format!("{text}, health check: {error}")),
+        let mut is_scrubbing = false;
+        wait::until("a scrub that finds no damage", TIMEOUT, || {
+            if !is_scrubbing {
+                request_scrub(&admin, number)?;
+                is_scrubbing = true;
             }
+            let is_clean = is_scrub_clean(&admin, number)?;
+            is_scrubbing = is_clean;
+            is_clean.then(|| read_metric(&admin, "chronik_wal_damage_found_total"))?
+        })
+        .map(Ok)
+    });
+    match repaired {
+        Err(late) => {
+            let text = format!("n{number} did not repair its damage: {late}");
+            Err(world.report_liveness_failure(&text))
         }
+        Ok(Err(served)) => {
+            world.report_violation(number, DAMAGE_SERVED, served.clone());
+            Ok(served)
+        }
+        Ok(Ok(0)) if change.is_gone() => Ok(format!("n{number} has replaced the file")),
+        // Bits flipped at arbitrary positions may hit padding.
+        Ok(Ok(0)) if with.file.is_none() => Ok("no record was corrupted".to_owned()),
+        Ok(Ok(0)) => Err(format!("n{number} found no damage")),
+        Ok(Ok(count)) => Ok(format!(
+            "n{number} found {count} damaged ranges and repaired them"
+        )),
     }
 }
 
-/// Reads the node's own replicas to their ends. Returns the first read that meets damage, and where.
-fn find_damage(world: &World, node: u32) -> Result<Option<(String, ReadOutcome)>, wait::TimedOut> {
-    let Node {
-        endpoint, admin, ..
-    } = &world.target.nodes[node as usize - 1];
+/// Reads the node's own replicas to their ends, and so waits for their repair. Returns what it serves damaged, if anything.
+fn read_replicas(world: &World, node: u32) -> Result<Option<String>, wait::TimedOut> {
+    let endpoint = &world.target.nodes[node as usize - 1].endpoint;
     let open = || endpoint.connect(CALL_TIMEOUT).ok();
-    let knows_damage =
-        || read_metric(admin, "chronik_wal_damaged_replicas").is_some_and(|count| count > 0);
     let view = wait::until("the topic's metadata", TIMEOUT, || {
         let view = metadata(&mut open()?, TOPIC, CALL_TIMEOUT).ok()?;
         (!view.partitions(TOPIC).is_empty()).then_some(view)
@@ -144,7 +158,7 @@ fn find_damage(world: &World, node: u32) -> Result<Option<(String, ReadOutcome)>
     for partition in partitions.filter(|partition| partition.replicas.contains(&node.cast_signed()))
     {
         let (index, mut offset) = (partition.index, 0);
-        let found = wait::until("the end of a partition", TIMEOUT, || {
+        let wrong = wait::until("the end of a partition", TIMEOUT, || {
             let mut connection = open()?;
             loop {
                 match read_at(&mut connection, index, offset) {
@@ -153,107 +167,167 @@ fn find_damage(world: &World, node: u32) -> Result<Option<(String, ReadOutcome)>
                         is_at_end: true, ..
                     } => return Some(None),
                     ReadOutcome::Records { next, .. } => offset = next,
-                    found @ (ReadOutcome::Wrong(_)
-                    | ReadOutcome::Rejected(error_code::KAFKA_STORAGE_ERROR)) => {
-                        return Some(Some(found));
-                    }
-                    // A follower that has detected its corruption redirects clients to the leader.
-                    found @ ReadOutcome::Rejected(_) if knows_damage() => return Some(Some(found)),
-                    // A replica that has just started serves nothing until its leader has contacted it.
+                    ReadOutcome::Wrong(what) => return Some(Some(what)),
+                    // A replica serves nothing until its leader has contacted it, nor while it knows of damage.
                     ReadOutcome::Empty | ReadOutcome::Rejected(_) | ReadOutcome::NoResponse => {
                         return None;
                     }
                 }
             }
         })?;
-        if let Some(found) = found {
-            return Ok(Some((
-                format!("{TOPIC}/{index} from offset {offset}"),
-                found,
+        if let Some(what) = wrong {
+            return Ok(Some(format!(
+                "n{node} returns damaged data for {TOPIC}/{index} from offset {offset}: {what}"
             )));
         }
     }
     Ok(None)
 }
 
-/// The modified file and its original bytes.
-#[derive(Debug)]
-pub(super) struct Flipped {
+/// A range of a file before and after the damage. That of a removed directory is empty.
+#[derive(Debug, Default)]
+pub(super) struct Change {
     path: PathBuf,
-    inode: u64,
-    original: Vec<(u64, u8)>,
+    position: u64,
+    original: Vec<u8>,
+    damaged: Vec<u8>,
     description: String,
 }
 
-impl Flipped {
-    /// Whether the file is gone, as after the repair by the operator of a drill.
-    fn is_replaced(&self) -> bool {
-        !fs::metadata(&self.path).is_ok_and(|found| found.ino() == self.inode)
+impl Change {
+    /// Whether the node, or the operator of a drill, has replaced the damaged bytes.
+    fn is_gone(&self) -> bool {
+        let found = read_range(&self.path, self.position, self.damaged.len() as u64);
+        self.original != self.damaged && !found.is_ok_and(|found| found == self.damaged)
     }
 
-    fn restore(&self) -> io::Result<()> {
-        let file = OpenOptions::new().write(true).open(&self.path)?;
-        for (at, byte) in self.original.iter().rev() {
-            file.write_all_at(&[*byte], *at)?;
+    fn write(&self, bytes: &[u8]) -> io::Result<()> {
+        if bytes.is_empty() {
+            return Ok(());
         }
+        let file = OpenOptions::new().write(true).open(&self.path)?;
+        file.write_all_at(bytes, self.position)?;
         file.sync_all()
     }
 }
 
-/// The files that may be damaged, with their lengths.
-fn list_candidates(dir: &Path, kind: Option<DataFile>) -> io::Result<Vec<(u64, PathBuf)>> {
+fn range_end(nth_target: usize) -> u64 {
+    (2 * nth_target as u64 + 1) * RANGE_BYTES
+}
+
+fn await_file(
+    world: &World,
+    number: u32,
+    kind: Option<DataFile>,
+    cold_bytes: u64,
+) -> Result<(), wait::TimedOut> {
+    let node = &world.target.nodes[number as usize - 1];
+    wait::until("a file to damage", TIMEOUT, || {
+        // A shutdown discards what a running round has written, so enough for four partitions must have moved before.
+        if kind == Some(DataFile::Cold) {
+            read_metric(&node.admin, "chronik_cold_size_bytes")
+                .filter(|bytes| *bytes >= 4 * cold_bytes)?;
+        }
+        let files = list_candidates(&node.data_dir(), kind, cold_bytes).ok()?;
+        (!files.is_empty()).then_some(())
+    })
+}
+
+/// The files that may be damaged, with their lengths. A cold file must have at least `cold_bytes`.
+fn list_candidates(
+    dir: &Path,
+    kind: Option<DataFile>,
+    cold_bytes: u64,
+) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut files = Vec::new();
     collect_files(dir, &mut files)?;
-    files.sort();
-    let has_extension =
-        |path: &Path, wanted: &str| path.extension().is_some_and(|found| found == wanted);
+    let is_sealed = |path: &Path, extension: &str| {
+        path.parent() == Some(&dir.join("wal"))
+            && path.extension().is_some_and(|found| found == extension)
+            && path.with_extension("idx").exists()
+    };
+    files.retain(|(len, path)| match kind {
+        Some(DataFile::Segment) => is_sealed(path, "seg"),
+        Some(DataFile::Index) => is_sealed(path, "idx"),
+        Some(DataFile::Checkpoint) => *path == dir.join("wal/checkpoint"),
+        Some(DataFile::Cold) => *len >= cold_bytes && path.starts_with(dir.join("cold")),
+        // Chronik's spare segments hold nothing.
+        None => *len >= SECTOR_BYTES && !path.parent().is_some_and(|dir| dir.ends_with("pool")),
+    });
     match kind {
-        Some(DataFile::Segment) => files
-            .retain(|(_, path)| has_extension(path, "seg") && path.with_extension("idx").exists()),
-        Some(DataFile::Index) => files.retain(|(_, path)| has_extension(path, "idx")),
-        None => {
-            // The largest ones hold the log, except for Chronik's spare segments.
-            files.retain(|(_, path)| !path.parent().is_some_and(|dir| dir.ends_with("pool")));
-            files.sort_by_key(|(len, _)| std::cmp::Reverse(*len));
-            files.truncate(2);
-        }
+        // The largest ones hold the log.
+        None => files.sort_by_key(|(len, path)| (Reverse(*len), path.clone())),
+        // The start of one partition, the same on all nodes. A file that a repair has replaced may not be deleted yet.
+        Some(DataFile::Cold) => files.sort_by_cached_key(|(_, path)| {
+            let text = path.to_string_lossy();
+            let start = text.rsplit_once('-').map(|(start, _)| start.to_owned());
+            let modified = fs::metadata(path).and_then(|found| found.modified());
+            (start, Reverse(modified.ok()))
+        }),
+        // Older segments may have moved to cold files.
+        Some(_) => files.sort_by_key(|(_, path)| Reverse(path.clone())),
     }
+    files.truncate(if kind.is_none() { 2 } else { 1 });
     Ok(files)
 }
 
-fn flip_bits(world: &mut World, dir: &Path, with: &Parameters) -> io::Result<Flipped> {
-    let files = list_candidates(dir, with.file)?;
-    let (len, path) = world
-        .rng
-        .pick(&files)
-        .cloned()
-        .ok_or(io::ErrorKind::NotFound)?;
-    let file = OpenOptions::new().read(true).write(true).open(&path)?;
-    let mut original = Vec::new();
-    // The first part of a segment is written first. A corrupt file header is already detected at startup, so explicitly
-    // requested file kinds are corrupted further into the file.
-    let reach = len.min(1 << 20);
-    let from = if with.file.is_some() { reach / 2 } else { 0 };
-    let bits = with.count.unwrap_or(BITS);
-    for _ in 0..bits {
-        let at = from + world.rng.below(reach - from);
-        let mut byte = [0];
-        file.read_exact_at(&mut byte, at)?;
-        original.push((at, byte[0]));
-        file.write_all_at(&[byte[0] ^ (1 << world.rng.below(8))], at)?;
-    }
-    file.sync_all()?;
-    let name = path
-        .file_name()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .into_owned();
-    Ok(Flipped {
-        description: format!("{bits} bits of {name} flipped"),
-        path,
-        inode: file.metadata()?.ino(),
-        original,
-    })
+/// Damages the range before `end`; the first part of a segment is written first.
+fn change_file(path: &Path, end: u64, with: &Parameters, rng: &mut Rng) -> io::Result<Change> {
+    let end = end.min(fs::metadata(path)?.len());
+    // A kind of file is damaged after its header, where the records are.
+    let from = end - end.min(RANGE_BYTES) / if with.file.is_some() { 2 } else { 1 };
+    let sector = (from + rng.below(end - from)) / SECTOR_BYTES * SECTOR_BYTES;
+    let sector_bytes = SECTOR_BYTES.min(end - sector);
+    let (position, damaged, what) = match with.damage.unwrap_or(Damage::Flip) {
+        Damage::Flip => {
+            let (mut bytes, bits) = (
+                read_range(path, from, end - from)?,
+                with.count.unwrap_or(BITS),
+            );
+            for _ in 0..bits {
+                bytes[rng.below(end - from) as usize] ^= 1 << rng.below(8);
+            }
+            (from, bytes, format!("{bits} bits flipped"))
+        }
+        Damage::Zero => (
+            sector,
+            vec![0; sector_bytes as usize],
+            "a sector zeroed".to_owned(),
+        ),
+        Damage::Misplace => {
+            let first = read_range(path, 0, sector_bytes)?;
+            (
+                sector,
+                first,
+                "a sector overwritten with the first".to_owned(),
+            )
+        }
+        Damage::Remove => {
+            let mut directories = path.ancestors().skip(1).take(2);
+            let cold = directories.find(|directory| directory.ends_with("cold"));
+            fs::remove_dir_all(cold.ok_or(io::ErrorKind::InvalidInput)?)?;
+            return Ok(Change {
+                description: "cold/ removed".to_owned(),
+                ..Change::default()
+            });
+        }
+    };
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let change = Change {
+        path: path.to_owned(),
+        position,
+        original: read_range(path, position, damaged.len() as u64)?,
+        damaged,
+        description: format!("{what} in {name}"),
+    };
+    change.write(&change.damaged)?;
+    Ok(change)
+}
+
+fn read_range(path: &Path, position: u64, len: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; len as usize];
+    File::open(path)?.read_exact_at(&mut bytes, position)?;
+    Ok(bytes)
 }
 
 fn collect_files(dir: &Path, files: &mut Vec<(u64, PathBuf)>) -> io::Result<()> {
@@ -262,7 +336,7 @@ fn collect_files(dir: &Path, files: &mut Vec<(u64, PathBuf)>) -> io::Result<()> 
         let kind = entry.metadata()?;
         if kind.is_dir() {
             collect_files(&entry.path(), files)?;
-        } else if kind.len() >= 4096 && !entry.file_name().to_string_lossy().starts_with('.') {
+        } else if !entry.file_name().to_string_lossy().starts_with('.') {
             files.push((kind.len(), entry.path()));
         }
     }

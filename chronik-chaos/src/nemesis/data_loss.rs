@@ -151,6 +151,7 @@ fn form_other_cluster(like: &Target, dir: &Path) -> Result<Target, NemesisError>
     let features = NodeFeatures {
         disk_bytes: None,
         has_clocks: false,
+        has_stages: false,
         mutant: None,
     };
     let mut other = Target::prepare(

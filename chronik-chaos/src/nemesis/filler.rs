@@ -26,12 +26,12 @@ pub(super) fn fill(world: &World, victims: &[u32]) -> Proof {
         .map_err(|late| format!("`{TOPIC}` was not created: {late}"))?;
         let mut records = 0;
         wait::until("full disks", TIMEOUT, || {
-            records += usize::from(produce_record(&bootstrap).is_some());
+            records += usize::from(produce_record(&bootstrap, TOPIC, RECORD_BYTES).is_some());
             all_report(world, victims, 1).then_some(())
         })
         .map_err(|late| late.to_string())?;
         records += (0..EXTRA_RECORDS)
-            .filter_map(|_| produce_record(&bootstrap))
+            .filter_map(|_| produce_record(&bootstrap, TOPIC, RECORD_BYTES))
             .count();
         let mib = (records * RECORD_BYTES) >> 20;
         Ok(format!("{mib} MiB of `{TOPIC}` filled the disk"))
@@ -69,14 +69,15 @@ fn all_report(world: &World, nodes: &[u32], disk_full: u64) -> bool {
     nodes.iter().all(|node| reported(node) == Some(disk_full))
 }
 
-fn produce_record(bootstrap: &[Endpoint]) -> Option<()> {
+/// Produces one record to the first partition of a topic.
+pub(super) fn produce_record(bootstrap: &[Endpoint], topic: &str, bytes: usize) -> Option<()> {
     let open = |node: &Endpoint| node.connect(CALL_TIMEOUT).ok();
-    let view = metadata(&mut bootstrap.iter().find_map(open)?, TOPIC, CALL_TIMEOUT).ok()?;
-    let mut connection = open(&bootstrap[0].user.at(view.leader(TOPIC, 0)?.endpoint()))?;
-    let (values, timeouts) = ([vec![0; RECORD_BYTES]], (CALL_TIMEOUT, CALL_TIMEOUT));
+    let view = metadata(&mut bootstrap.iter().find_map(open)?, topic, CALL_TIMEOUT).ok()?;
+    let mut connection = open(&bootstrap[0].user.at(view.leader(topic, 0)?.endpoint()))?;
+    let (values, timeouts) = ([vec![0; bytes]], (CALL_TIMEOUT, CALL_TIMEOUT));
     let response = produce(
         &mut connection,
-        (TOPIC, 0),
+        (topic, 0),
         &values,
         Sequence::NONE,
         -1,

@@ -18,6 +18,7 @@ mod power;
 mod probe;
 mod process;
 mod revoke;
+mod stage;
 mod storm;
 mod upgrade;
 
@@ -83,7 +84,7 @@ enum FaultState {
     Probes(probe::Probes),
     Threads(Vec<hang::SuspendedThread>),
     /// Nodes that run with damaged files.
-    Damaged(Vec<(u32, corrupt::Flipped)>),
+    Damaged(Vec<(u32, corrupt::Change)>),
 }
 
 /// `Ok` describes the evidence of the effect, `Err` why there seems to be none.
@@ -139,6 +140,15 @@ impl World {
             ));
             return Ok(active);
         }
+        let held = with
+            .stage
+            .map(|stage| stage::hold(self, &active.victims.nodes, stage));
+        let held = held.transpose()?;
+        if let Some(Err(_)) = held {
+            stage::release(self, &std::mem::take(&mut active.victims).nodes);
+            active.proof = held;
+            return Ok(active);
+        }
         match fault {
             Fault::Kill => process::kill(self, &mut active)?,
             Fault::Stop => process::stop(self, &mut active)?,
@@ -159,6 +169,7 @@ impl World {
             Fault::DeadDisk => disk::kill(self, &mut active)?,
             Fault::HungDisk => hang::start(self, &mut active)?,
             Fault::CorruptAtRest => corrupt::damage(self, &mut active, lasts)?,
+            Fault::StallMove => {}
             Fault::Wipe => operator::wipe(self, &mut active)?,
             Fault::LostDisk => data_loss::lose_disk(self, &mut active)?,
             Fault::WrongDisk => data_loss::swap_disk(self, &mut active)?,
@@ -175,6 +186,10 @@ impl World {
             Fault::ExpiredCert => certificates::expire(self, &mut active),
             Fault::RevokeUser => revoke::revoke_user(self, &mut active)?,
         }
+        if held.is_some() && fault != Fault::StallMove {
+            stage::release(self, &active.victims.nodes);
+        }
+        active.proof = combine_proofs(held, active.proof.take());
         Ok(active)
     }
 
@@ -198,7 +213,11 @@ impl World {
             Fault::SlowDisk | Fault::Cpu | Fault::Memory => limits::lift(self, &active)?,
             Fault::DeadDisk => disk::revive(self, &active)?,
             Fault::HungDisk => hang::end(active),
-            Fault::CorruptAtRest => corrupt::replace_disk(self, &active)?,
+            Fault::CorruptAtRest => corrupt::await_repairs(self, &active),
+            Fault::StallMove => {
+                stage::release(self, &active.victims.nodes);
+                None
+            }
             Fault::LostDisk => data_loss::start_empty(self, &active)?,
             Fault::WrongDisk => data_loss::restore_disk(self, &active)?,
             Fault::Rollback => operator::roll_back(self, &active)?,
@@ -210,12 +229,7 @@ impl World {
             Fault::RotateCerts | Fault::RevokeUser => None,
             Fault::ExpiredCert => certificates::renew(self, &active)?,
         };
-        Ok(match (early, late) {
-            (Some(Ok(first)), Some(Ok(second))) => Ok(format!("{first}; {second}")),
-            (Some(Err(no_effect)), _) | (_, Some(Err(no_effect))) => Err(no_effect),
-            (Some(Ok(proof)), None) | (None, Some(Ok(proof))) => Ok(proof),
-            (None, None) => Err("nothing was observed".into()),
-        })
+        Ok(combine_proofs(early, late).unwrap_or_else(|| Err("nothing was observed".into())))
     }
 
     /// Resolves a cut, validated when the scenario was parsed, into links.
@@ -273,5 +287,14 @@ impl World {
 impl Active {
     fn node_error(what: &'static str, node: u32) -> impl FnOnce(io::Error) -> NemesisError {
         move |source| NemesisError::Node { what, node, source }
+    }
+}
+
+fn combine_proofs(early: Option<Proof>, late: Option<Proof>) -> Option<Proof> {
+    match (early, late) {
+        (Some(early), Some(late)) => {
+            Some(early.and_then(|first| late.map(|second| format!("{first}; {second}"))))
+        }
+        (early, late) => early.or(late),
     }
 }

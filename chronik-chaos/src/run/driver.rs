@@ -36,10 +36,16 @@ pub(super) struct Driver<'a> {
 const EXIT_GRACE_NS: u64 = 5_000_000_000;
 
 impl Driver<'_> {
-    /// Runs until the time is up, standard input ends the faults, or a violation is found.
-    pub(super) fn drive(&mut self, until: &Until) -> Result<(), RunError> {
+    /// Runs until the time is up, standard input ends the faults, or a violation is found. With `all_steps`,
+    /// the time is not up before the last step has expired.
+    pub(super) fn drive(&mut self, until: &Until, all_steps: bool) -> Result<(), RunError> {
         let mut is_announced = false;
-        while !until.is_over(self.journal.clock.elapsed()) && !self.is_decided() {
+        while !self.is_decided() {
+            let expires = self.active.iter().any(|(_, _, ends_ns)| ends_ns.is_some());
+            let awaits_step = all_steps && (expires || !self.planned.is_empty());
+            if until.is_over(self.journal.clock.elapsed()) && !awaits_step {
+                break;
+            }
             self.heal_due()?;
             self.inject_due()?;
             if until.is_held() && !is_announced && self.is_situation_established() {
@@ -176,12 +182,12 @@ impl Driver<'_> {
     fn conflicts_with_active(&self, fault: Fault, node: u32) -> bool {
         use Fault::{
             CorruptAtRest, Cpu, DeadDisk, DiskFull, ExpiredCert, Files, HungDisk, Memory, Pause,
-            PowerLoss, Restart, Rollback, SlowDisk, Stop, Wipe,
+            PowerLoss, Restart, Rollback, SlowDisk, StallMove, Stop, Wipe,
         };
         self.active.iter().any(|(lasting, _, _)| {
             let conflicts = match lasting.fault {
                 // A frozen node cannot shut down gracefully.
-                Pause | HungDisk => {
+                Pause | HungDisk | StallMove => {
                     matches!(
                         fault,
                         Stop | Restart | CorruptAtRest | Rollback | Pause | HungDisk
@@ -272,11 +278,17 @@ impl Driver<'_> {
 
     pub(super) fn heal_due(&mut self) -> Result<(), RunError> {
         let now_ns = self.journal.clock.now_ns();
-        let is_due = |ends_ns: &Option<u64>| ends_ns.is_some_and(|end| end <= now_ns);
+        let is_due = |world: &World, injection: &Injection, ends_ns: Option<u64>| {
+            let is_down = |node: &u32| world.target.nodes[*node as usize - 1].is_held();
+            // A repair is awaited once the node runs again.
+            let waits =
+                injection.fault == Fault::CorruptAtRest && injection.nodes.iter().any(is_down);
+            !waits && ends_ns.is_some_and(|end| end <= now_ns)
+        };
         while let Some(index) = self
             .active
             .iter()
-            .position(|(_, _, ends_ns)| is_due(ends_ns))
+            .position(|(injection, _, ends_ns)| is_due(&self.stage.world, injection, *ends_ns))
         {
             self.heal(index)?;
         }

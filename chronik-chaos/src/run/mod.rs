@@ -119,6 +119,8 @@ const COOL_DOWN: Duration = Duration::from_secs(2);
 const REPLICAS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Producers stopped in the middle of a batch finish within their own timeout; consumers then read the rest.
 const DRAIN: Duration = Duration::from_millis(500);
+/// The errors with which a node reports that it has lost data.
+const DAMAGE_LOGGED: [&str; 2] = ["damaged data on disk", "the log is damaged"];
 
 impl Plan {
     pub(crate) fn sharing(&self) -> Sharing {
@@ -212,6 +214,7 @@ impl Stage {
                     .then_some(DISK_BYTES),
             },
             has_clocks: scenario.faults().any(|fault| fault == Fault::Clock),
+            has_stages: scenario.has_stages(),
             mutant: plan.mutant,
         };
         let target = Target::prepare(
@@ -315,7 +318,7 @@ impl Stage {
             seed: plan.seed,
             keep_going: plan.keep_going,
         };
-        if let Err(fault) = driver.drive(&until) {
+        if let Err(fault) = driver.drive(&until, scenario.expect.all_steps) {
             // The nodes may be external, so heal whatever can be healed.
             if let Err(left) = driver.heal_all() {
                 screen.log(&format!("NOT HEALED: {left}"));
@@ -457,6 +460,10 @@ impl Stage {
                 );
                 is_of_disk && injection.nodes.contains(&number)
             });
+            let may_find_damage = injections.iter().any(|injection| {
+                matches!(injection.fault, Fault::CorruptAtRest | Fault::DeadDisk)
+                    && injection.nodes.contains(&number)
+            });
             let log = node.log().unwrap_or(Path::new(""));
             let expected = injections.iter().filter_map(|one| match one.fault {
                 // Both sides of a connection between two clusters log an error.
@@ -466,10 +473,14 @@ impl Stage {
             });
             let lines = log_check::unexpected(log, &Vec::from_iter(expected)).unwrap_or_default();
             let is_panic = |text: &str| text.contains("panicked") || text.contains("panic: ");
+            // The repair would hide that a power cut or a full disk has cost the node data.
+            let is_loss = |text: &str| {
+                !may_find_damage && DAMAGE_LOGGED.iter().any(|line| text.contains(line))
+            };
             // A failing disk justifies an error, but never a panic.
             let findings = lines
                 .into_iter()
-                .filter(|text| !has_disk_fault || is_panic(text));
+                .filter(|text| !has_disk_fault || is_panic(text) || is_loss(text));
             for text in findings.take(20) {
                 let kind = if is_panic(&text) { "panic" } else { "error" };
                 journal.record(

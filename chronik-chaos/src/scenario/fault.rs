@@ -55,7 +55,8 @@ faults! {
     SlowDisk "slow_disk" "limits write IOPS",
     DeadDisk "dead_disk" "every write fails with an I/O error",
     HungDisk "hung_disk" "writes neither complete nor fail",
-    CorruptAtRest "corrupt_at_rest" "flips bits in a data file of a stopped node; wipes the node when healed",
+    CorruptAtRest "corrupt_at_rest" "damages a data file of a stopped node; waits for the repair when healed",
+    StallMove "stall_move" "holds a move to cold files at `stage`",
     Wipe "wipe" "SIGKILL and restart without data, node by node as soon as /readyz is 200",
     LostDisk "lost_disk" "SIGKILL and loss of all data; when healed, recovers a lost majority and starts the node empty",
     WrongDisk "wrong_disk" "restarts the node with a data directory of another cluster; with its own when healed",
@@ -77,7 +78,8 @@ faults! {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Parameters {
-    /// Delay of packets, between the starts of a cold start, or until a certificate runs out.
+    /// Delay of packets, between the starts of a cold start, until a certificate runs out, or until a topic of a
+    /// churn is deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) delay: Option<Span>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -106,6 +108,12 @@ pub(crate) struct Parameters {
     /// The file to corrupt; defaults to one of the largest files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) file: Option<DataFile>,
+    /// What happens to that file; defaults to flipped bits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) damage: Option<Damage>,
+    /// If set, the fault waits until its nodes are at this stage of a move to cold files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stage: Option<MoveStage>,
     /// What fills the disk; defaults to a file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) filler: Option<Filler>,
@@ -139,6 +147,49 @@ pub(crate) enum DataFile {
     Segment,
     /// The index file of a sealed segment.
     Index,
+    /// The first copy of the checkpoint.
+    Checkpoint,
+    /// The first cold file of a partition.
+    Cold,
+}
+
+/// What a corruption does to a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Damage {
+    Flip,
+    /// One sector reads as zeros.
+    Zero,
+    /// One sector holds the bytes of another.
+    Misplace,
+    /// The directory with all cold files is gone.
+    Remove,
+}
+
+/// A fail point of the server. A round of the mover passes the first five in order; a replacement of cold files, as by
+/// a repair, begins with the last two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum MoveStage {
+    Written,
+    Synced,
+    Accepted,
+    Checkpointed,
+    Recycled,
+    ReplacementWritten,
+    ReplacementSynced,
+}
+
+impl MoveStage {
+    /// The name in scenario files and in the server.
+    pub(crate) fn name(self) -> String {
+        let name = serde_json::to_value(self).expect("a stage always serializes");
+        name.as_str().unwrap_or_default().to_owned()
+    }
+
+    pub(crate) fn is_of_replacement(self) -> bool {
+        matches!(self, Self::ReplacementWritten | Self::ReplacementSynced)
+    }
 }
 
 /// What takes the space of a full disk.
@@ -198,6 +249,7 @@ impl Fault {
             Wipe | Rollback | DuplicateId | Upgrade | LostDisk | WrongDisk | ColdStart | Probe
         ) || self.needs_security()
             || with.file.is_some()
+            || with.stage.is_some()
             || with.filler == Some(Filler::Topic)
     }
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use builtin::BUILTIN;
-pub(crate) use fault::{DataFile, Fault, Filler, Parameters, ProbeRequest};
+pub(crate) use fault::{Damage, DataFile, Fault, Filler, MoveStage, Parameters, ProbeRequest};
 pub(crate) use selector::{Cluster, Cut, NodeSet};
 pub(crate) use soak::Soak;
 
@@ -200,6 +200,9 @@ pub(crate) struct Expect {
     pub(crate) progress_during: BTreeMap<String, u64>,
     /// Maximum number of batches acknowledged while a fault is active: a minority must not acknowledge anything.
     pub(crate) acked_max_during: BTreeMap<String, u64>,
+    /// The run goes on after its duration until every step has been injected and has expired.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) all_steps: bool,
 }
 
 impl Default for Expect {
@@ -213,6 +216,7 @@ impl Default for Expect {
             final_max: Span::from_ms(200_000),
             progress_during: BTreeMap::new(),
             acked_max_during: BTreeMap::new(),
+            all_steps: false,
         }
     }
 }
@@ -301,6 +305,9 @@ impl Scenario {
             if step.at.is_some() == step.after.is_some() {
                 return Err(format!("{id} needs either `at` or `after`"));
             }
+            if step.with.damage == Some(Damage::Remove) && step.with.file != Some(DataFile::Cold) {
+                return Err(format!("{id}: only cold files can be removed"));
+            }
             step.fault
                 .check_target(&step.target)
                 .map_err(|fault| format!("{id}: {fault}"))?;
@@ -312,6 +319,13 @@ impl Scenario {
                 .map_err(|wrong| format!("{fault}: {wrong}"))?;
         }
         Ok(())
+    }
+
+    /// Whether a fault waits for a stage of a move, which needs a server built with the feature `chaos`.
+    pub(crate) fn has_stages(&self) -> bool {
+        let mut choices = self.random.iter().flat_map(|random| &random.pick);
+        self.step.iter().any(|step| step.with.stage.is_some())
+            || choices.any(|choice| choice.with.stage.is_some())
     }
 
     /// Returns the faults of all steps and random choices.

@@ -43,6 +43,26 @@ pub(crate) fn under_replicated(admin: &AdminEndpoint, replicas: usize) -> Option
     Some(short_isrs(&probe::http_ok(admin, "/metrics")?, replicas))
 }
 
+/// Starts a scrub of all the node's files.
+pub(crate) fn request_scrub(admin: &AdminEndpoint, node: u32) -> Option<()> {
+    let request = json!({ "node_id": node }).to_string();
+    let (_, body) = probe::http_post(admin, "/v1/storage/scrub", &request).ok()?;
+    let status: Value = serde_json::from_str(&body).ok()?;
+    status["nodes"][0]["scrub"]["requested"]
+        .is_object()
+        .then_some(())
+}
+
+/// Whether that scrub has found no damage, and the node knows of none; `None` while it runs.
+pub(crate) fn is_scrub_clean(admin: &AdminEndpoint, node: u32) -> Option<bool> {
+    let body = probe::http_ok(admin, &format!("/v1/storage/status?node_id={node}"))?;
+    let status: Value = serde_json::from_str(&body).ok()?;
+    let storage = &status["nodes"][0];
+    let pass = &storage["scrub"]["requested"];
+    let damaged = integer(&pass["damaged_files"])? + integer(&storage["damaged_ranges"])?;
+    (pass["state"] == "complete").then_some(damaged == 0)
+}
+
 /// Makes the node read its TLS files again.
 pub(crate) fn reload_certificates(
     admin: &AdminEndpoint,

@@ -34,10 +34,14 @@ use crate::scenario::ClusterSpec;
 
 /// The file next to a node's data directory that holds its clock offset.
 pub(crate) const CLOCK_OFFSET: &str = "clock-offset";
+/// The file next to it that names the stage of a move at which the node stops.
+pub(crate) const STAGE_FILE: &str = "stage";
 /// Part of the startup message of a server built with fault injection.
 const CHAOS_BUILD_MARKER: &str = "this build has fault injection enabled";
 /// Environment variable that gives such a server the path of the clock offset file.
 const CLOCK_OFFSET_VARIABLE: &str = "CHRONIK_CLOCK_OFFSET_FILE";
+/// The same for the stage file.
+const STAGE_VARIABLE: &str = "CHRONIK_CHAOS_STAGE_FILE";
 
 /// Size of a node's dedicated disk: enough for a few small segments and their preallocated spares.
 pub(crate) const DISK_BYTES: u64 = 768 << 20;
@@ -70,8 +74,8 @@ impl TargetKind {
         matches!(self, TargetKind::Chronik { .. })
     }
 
-    /// Whether nodes can have their own clock offsets: the binary of a fault-injection build contains a marker string.
-    pub(crate) fn supports_clock_faults(&self) -> bool {
+    /// Whether nodes have clock offsets and fail points: the binary of a fault-injection build contains a marker string.
+    pub(crate) fn has_fault_injection(&self) -> bool {
         let TargetKind::Chronik { server } = self else {
             return false;
         };
@@ -130,6 +134,8 @@ pub(crate) struct NodeFeatures {
     pub(crate) disk_bytes: Option<u64>,
     /// Their own clock offsets, which only a fault-injection build of the server honours.
     pub(crate) has_clocks: bool,
+    /// Fail points in their moves to cold files, which only such a build has.
+    pub(crate) has_stages: bool,
     pub(crate) mutant: Option<Mutant>,
 }
 
@@ -248,10 +254,12 @@ impl Target {
                 Some(mutant) => mutant.plant(launch).map_err(TargetError::Mutant)?,
                 None => launch,
             };
-            if features.has_clocks {
-                let file = dir.join(CLOCK_OFFSET).display().to_string();
-                let variable = (CLOCK_OFFSET_VARIABLE.to_owned(), file);
-                launch.environment.push(variable);
+            for (is_wanted, variable, file) in [
+                (features.has_clocks, CLOCK_OFFSET_VARIABLE, CLOCK_OFFSET),
+                (features.has_stages, STAGE_VARIABLE, STAGE_FILE),
+            ] {
+                let variable = (variable.to_owned(), dir.join(file).display().to_string());
+                launch.environment.extend(is_wanted.then_some(variable));
             }
             nodes.push(Node::managed(
                 number,

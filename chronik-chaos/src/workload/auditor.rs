@@ -4,8 +4,9 @@ use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use chronik_check::Contract;
 use chronik_check::history::{
-    Action, Content, Isolation, ListOffsetsEnd, Name, Poll, PollMode, Record,
+    Action, Content, Invariant, Isolation, ListOffsetsEnd, Name, Poll, PollMode, Record,
 };
 
 use super::router::Router;
@@ -13,6 +14,8 @@ use super::{Clients, TOPIC};
 use crate::kafka::{Fetched, LATEST, error_code, fetch, list_offsets};
 use crate::seed::Rng;
 
+/// The name of the invariant in histories and reports.
+pub(crate) const DAMAGE_SERVED: &str = "damage-served";
 pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const FETCH_WAIT: Duration = Duration::from_millis(200);
 pub(super) const FETCH_BYTES: i32 = 1 << 20;
@@ -117,6 +120,18 @@ impl Auditor {
         let hash = self.clients.hash_of(self.partition);
         let Some((records, next)) = runs_of(fetched, self.position, self.clients.run, hash) else {
             self.record(Action::PollFailed { op });
+            // Apache Kafka leaves the checksums to its consumers.
+            if self.clients.contract == Contract::Chronik {
+                let (name, position) = (&self.name, self.position);
+                let served = Invariant {
+                    node: None,
+                    kind: DAMAGE_SERVED.into(),
+                    text: format!(
+                        "a fetch of {name} from offset {position} returned a damaged batch"
+                    ),
+                };
+                self.clients.journal.record(0, Action::Invariant(served));
+            }
             return false;
         };
         let count: u64 = records.iter().map(|record| u64::from(record.count)).sum();

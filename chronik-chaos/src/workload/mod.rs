@@ -21,7 +21,7 @@ use chronik_check::Contract;
 use chronik_check::header::partition_hash;
 use chronik_check::history::Name;
 
-pub(crate) use auditor::runs_of;
+pub(crate) use auditor::{DAMAGE_SERVED, runs_of};
 pub(crate) use black_box::{FIRST_BLACK_BOX_PRODUCER, Library};
 pub(crate) use finals::read_final;
 pub(crate) use health::{HEALTHY_BUT_UNREADABLE, ReadOutcome, read_at};

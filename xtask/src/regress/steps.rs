@@ -65,6 +65,8 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("chaos-failover", 30, "{bin}/chronik-chaos run --suite failover --sample {share} --server {server} --resume --out {out}"),
     Step::new("chaos-clock", 10, "{bin}/chronik-chaos run clock-jumps --server {target}/chaos/chronik-server --out {out}")
         .needing(&["build", "build-chaos"]),
+    Step::new("chaos-storage", 20, "{bin}/chronik-chaos run --suite storage --sample {share} --server {target}/chaos/chronik-server --resume --out {out}")
+        .needing(&["build", "build-chaos"]),
     Step::released("chaos-random", 15, "{bin}/chronik-chaos fuzz --duration {n}s --profile swarm --server {server} --resume --out {out}")
         .scaled(3600, 60)
         .without_rerun(),

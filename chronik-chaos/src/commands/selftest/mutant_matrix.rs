@@ -74,5 +74,9 @@ mutant_cases! {
     "M21" Inside(ListenAfterElection), by ["cold-start"] as "did not open its listeners";
     "M22" Inside(ShardWaitsForDisk), by ["hung-disk-requests"] as "answered no ListOffsets request";
     "M23" Inside(CreationNotResent), by ["topic-creation"] as "completed no topic creation";
+    "M24" Inside(ColdRecordedBeforeSync), by ["cold-power-loss-all"] as "invariant-log";
+    "M25" Inside(RecycledBeforeRecorded), by ["cold-kill-one"] as "invariant-log";
+    "M26" Inside(BlockSkippedAtFileEnd), by ["cold-files"] as "poll-skip";
+    "M27" Inside(ChecksumNotChecked), by ["cold-files"] as "invariant-log";
     "-" FlushLies, by ["single-missing-fsync"] as "final-lost";
 }
