@@ -18,7 +18,7 @@ jobs:
         # `cargo xtask verify workflows` fails if a step of the tier is neither here nor in soak.yml.
         include:
           - { name: tests, only: test-full }
-          - { name: simulator, only: "simulator,simulator-mutants,fuzz" }
+          - { name: simulator, only: "simulator,simulator-mutants,storage-mutants,fuzz" }
           - { name: chaos, only: "cold-start,slow-disk,topic-creation,chaos-pr,chaos-pr-secure,chaos-single" }
           - { name: chaos-long, only: "chaos-nightly,chaos-failover,chaos-random" }
           - { name: chaos-mutants, only: "chaos-clock,chaos-storage,chaos-mutants" }

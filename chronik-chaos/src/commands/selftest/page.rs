@@ -95,6 +95,21 @@ fn findings(verdict: &Verdict) -> String {
 
 /// The end of the page.
 const NIGHTLY_STEPS: &str = r#"
+## Mutants that other tests detect
+
+No scenario reliably brings about the state in which these bugs matter. The nightly step `storage-mutants` plants each and checks that it is detected:
+
+```sh
+cargo test --locked -p chronik-core -p chronik-wal --features chronik-core/plant,chronik-wal/plant the_planted_
+```
+
+| mutant | detected by |
+|---|---|
+| `uncommitted-moved` | chronik-wal, `cold::an_uncommitted_entry_pins_its_segment_until_it_is_committed` |
+| `cold-survives-install` | chronik-wal, `cold::a_round_leaves_nothing_to_a_log_that_begins_meanwhile` |
+| `damaged-tail-truncated` | chronik-wal, `damage::a_flipped_bit_is_truncated_or_rejected_at_every_position` |
+| `repair-takes-uncommitted`, `repair-takes-other-term` | chronik-core, `repair::tests::the_planted_repair_faults_are_detected` |
+
 ## A mutant under an ordinary run
 
 Nodes inherit the environment, and a server with the feature `chaos` reads its mutant from `CHRONIK_CHAOS_MUTANT`. Any other server ignores the variable; `chronik-chaos run --mutant NAME` also checks that the bug is there. Each of M21 to M23 fails a short step of the nightly tier:

@@ -9,6 +9,8 @@ mod density;
 mod full_disk;
 mod kill;
 mod model;
+#[cfg(feature = "plant")]
+mod mutants;
 mod repair;
 mod scale;
 mod settings;

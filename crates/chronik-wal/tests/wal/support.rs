@@ -23,6 +23,8 @@ pub(crate) fn tiny_options(dir: &Path) -> Options {
         preallocated_segments: 1,
         linger_max: Duration::ZERO,
         io: IoMode::Auto,
+        #[cfg(feature = "plant")]
+        planted: crate::mutants::planted(),
         ..Options::new(dir, NODE)
     }
 }
