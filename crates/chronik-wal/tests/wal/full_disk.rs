@@ -13,6 +13,7 @@ const DISK_BYTES: u64 = 8 << 20;
 
 /// It runs itself again in a mount namespace, in which the directory is a small file system.
 #[test]
+#[ignore = "full: it needs user namespaces"]
 #[expect(
     clippy::disallowed_methods,
     reason = "a test process has no configuration"
@@ -32,7 +33,11 @@ fn a_deletion_empties_a_full_disk() {
     let status = Command::new("unshare")
         .args(["--map-root-user", "--mount", "sh", "-c", &script, "sh"])
         .arg(std::env::current_exe().expect("a test has a program"))
-        .args(["--exact", "full_disk::a_deletion_empties_a_full_disk"])
+        .args([
+            "--ignored",
+            "--exact",
+            "full_disk::a_deletion_empties_a_full_disk",
+        ])
         .env(DIRECTORY, dir.path())
         .status();
     assert!(status.expect("unshare is installed").success());

@@ -103,6 +103,7 @@ pub(crate) struct Log {
     pub(crate) checkpoints: u64,
     pub(crate) recycled: u64,
     requested_checkpoints: u64,
+    is_checkpoint_due: bool,
     /// Passed with every checkpoint.
     pub(crate) policies: BTreeMap<GroupUid, MovePolicy>,
     pub(crate) healed: u64,
@@ -150,6 +151,7 @@ impl Log {
             checkpoints: 0,
             recycled: 0,
             requested_checkpoints: 0,
+            is_checkpoint_due: false,
             policies: BTreeMap::new(),
             healed: 0,
             replaced: 0,
@@ -176,11 +178,8 @@ impl Log {
                 self.index.apply(change);
             }
             WalEvent::Checkpointed { .. } => self.checkpoints += 1,
-            // Tests without cold files choose their checkpoints themselves.
-            WalEvent::CheckpointDue if self.writer.has_cold_files_enabled() => {
-                self.request_checkpoint(vec![])
-            }
-            WalEvent::CheckpointDue | WalEvent::MoveFailed(_) => {}
+            WalEvent::CheckpointDue => self.is_checkpoint_due = true,
+            WalEvent::MoveFailed(_) => {}
             WalEvent::Cold(changes) => changes
                 .into_iter()
                 .for_each(|change| self.index.apply_cold(change)),
@@ -191,9 +190,17 @@ impl Log {
         }
     }
 
+    /// Tests without cold files choose their checkpoints themselves.
+    fn take_due_checkpoint(&mut self) {
+        if self.is_checkpoint_due && self.writer.has_cold_files_enabled() {
+            self.request_checkpoint(vec![]);
+        }
+    }
+
     /// Handles events until `enough` returns true.
     pub(crate) fn wait(&mut self, enough: impl Fn(&Self) -> bool) {
         while !enough(self) && self.failed.is_none() {
+            self.take_due_checkpoint();
             let event = self
                 .events
                 .recv_timeout(MAX_WAIT)
@@ -208,6 +215,7 @@ impl Log {
         while !enough(self) {
             assert!(Instant::now() < deadline, "{:#?}", self.writer.stats());
             self.expect_alive();
+            self.take_due_checkpoint();
             match self.events.recv_timeout(Duration::from_millis(5)) {
                 Ok(event) => self.handle_event(event),
                 Err(_) if self.writer.wants_checkpoint() && !self.has_running_checkpoint() => {
@@ -288,6 +296,7 @@ impl Log {
 
     pub(crate) fn request_checkpoint(&mut self, states: Vec<(GroupUid, Bytes)>) {
         self.requested_checkpoints += 1;
+        self.is_checkpoint_due = false;
         let policies = self.policies.clone().into_iter().collect();
         self.writer
             .checkpoint(states, policies)
