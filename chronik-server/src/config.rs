@@ -260,6 +260,8 @@ config_table! {
     wal: Wal {
         /// Size of new segment files; existing segments keep their size and stay readable.
         segment_size: Size = "128MiB", range "8MiB" to "2GiB", change Restart;
+        /// The window: once the WAL is larger than this, or than a quarter of the disk, its oldest records move to cold files, which belong to one partition each. Records that expire inside the window are written only once.
+        keep_bytes: Size = "64GiB", range "8MiB" to "64TiB", change Restart;
         /// Number of preallocated segment files, so that rolling to a new segment does not delay writes. While fsyncs are large and gain nothing from preallocation, one is enough. The last one is the reserve for a full disk.
         preallocated_segments: u32 = "2", range "1" to "64", change Restart;
         /// How segments are written: `direct` bypasses the page cache, `buffered` uses it, `auto` is direct wherever supported.
@@ -306,10 +308,20 @@ config_table! {
 
     /// Compaction of topics that keep the newest record of each key.
     compaction: Compaction {
-        /// Time between two checks for partitions that need compaction. While some do, each pass starts when the previous one ends.
+        /// Time between two checks for partitions that need compaction. While some do, each pass starts when another one ends.
         check_interval: Duration = "15s", range "100ms" to "1h", change Restart;
-        /// Memory for the keys of one compaction pass; a partition with more keys in one full segment is not compacted.
+        /// Number of partitions that are compacted at once, at low priority.
+        threads: u32 = "2", range "1" to "64", change Restart;
+        /// Memory for keys, divided among `compaction.threads`. A pass takes one key per 32 bytes; a partition with more new keys needs several passes, each of which rewrites it.
         dedupe_buffer_bytes: Size = "64MiB", range "1MiB" to "64GiB", change Restart;
+    }
+
+    /// Background reading of all stored data, which finds damage before a consumer does.
+    scrub: Scrub {
+        /// Time between the starts of two passes over all sealed segments and cold files. A pass is spread over half of it.
+        interval: Duration = "7d", range "1s" to "365d", change Restart;
+        /// Maximum bytes per second that the scrubber reads. A pass that `chronikctl storage scrub` starts runs at this rate.
+        throttle: Size = "50MiB", range "1MiB" to "64GiB", change Restart;
     }
 
     /// The number of series on `/metrics`; `chronik_metrics_omitted` reports what these limits leave out.
@@ -404,6 +416,9 @@ impl Environment {
                 }
                 "CHRONIK_CHAOS_SKIP_VERSION_GATE" => {
                     environment.chaos.features.skips_version_gate = !text.is_empty();
+                }
+                "CHRONIK_CHAOS_STAGE_FILE" => {
+                    environment.chaos.stage_file = Some(PathBuf::from(&text));
                 }
                 "CHRONIK_CLOCK_OFFSET_FILE" => {
                     environment.chaos.clock_offset_file = Some(PathBuf::from(text));

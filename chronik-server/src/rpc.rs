@@ -11,6 +11,7 @@ use bytes::Bytes;
 use chronik_core::catalog::{Command, Proposal};
 use chronik_core::feature::{FeatureLevel, LevelRange};
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::repair::Offer;
 use chronik_core::wire::{Reader, WireError, Writer};
 
 use crate::peer::{CallError, Peers};
@@ -48,7 +49,8 @@ pub(crate) enum MemberStatus {
     Barred = 88,
 }
 
-/// The metadata leader's reply to a node that suspects its data directory of being an older copy.
+/// The metadata leader's reply to a node that suspects its data directory of being an older copy, or found it
+/// damaged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RollbackVerdict {
     Unconfirmed,
@@ -90,12 +92,22 @@ pub(crate) enum Request {
         incarnation: u64,
         lost: Option<LostEntries>,
     },
+    /// For the metadata leader: can every Raft group do without the sender's data, which is damaged?
+    ConfirmRejoin,
     /// For a replica or its leader: up to which index does the replica hold the log?
     HeldIndex {
         group: GroupUid,
         node: NodeId,
         incarnation: u64,
     },
+    /// Asks for the first entries of a range that is damaged on the sender. Needs `Feature::Repair`.
+    Entries {
+        group: GroupUid,
+        first_index: u64,
+        last_index: u64,
+    },
+    /// Asks a leader to read the next part of its log. Needs `Feature::Repair`.
+    VerifyLog { group: GroupUid, first_index: u64 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,6 +131,11 @@ pub(crate) enum Reply {
     MemberStatus(MemberStatus),
     Rollback(RollbackVerdict),
     HeldIndex(u64),
+    Offer(Offer),
+    /// The log can be read up to this index; `u64::MAX` at its end.
+    Verified {
+        next_index: u64,
+    },
 }
 
 /// Rejects a join request without levels. A program from before feature levels logs the text; a later one recognizes it
@@ -201,6 +218,7 @@ impl Request {
                 &mut out
             }
             Request::Quorum => out.u8(7),
+            Request::ConfirmRejoin => out.u8(24),
             Request::CleanOffsets(logs) => {
                 out.u8(8).count(logs.len());
                 logs.iter().for_each(|log| log.write(&mut out));
@@ -226,6 +244,12 @@ impl Request {
                 node,
                 incarnation,
             } => out.u8(13).u64(group.0).u64(node.0).u64(*incarnation),
+            Request::Entries {
+                group,
+                first_index,
+                last_index,
+            } => out.u8(112).u64(group.0).u64(*first_index).u64(*last_index),
+            Request::VerifyLog { group, first_index } => out.u8(113).u64(group.0).u64(*first_index),
         };
         out.finish()
     }
@@ -285,6 +309,7 @@ impl Request {
                 incarnation: input.u64()?,
                 boot: input.u64()?,
             },
+            24 => Request::ConfirmRejoin,
             12 => Request::ConfirmRollback {
                 incarnation: input.u64()?,
                 lost: match input.u8()? {
@@ -299,6 +324,15 @@ impl Request {
                 group: GroupUid(input.u64()?),
                 node: NodeId(input.u64()?),
                 incarnation: input.u64()?,
+            },
+            112 => Request::Entries {
+                group: GroupUid(input.u64()?),
+                first_index: input.u64()?,
+                last_index: input.u64()?,
+            },
+            113 => Request::VerifyLog {
+                group: GroupUid(input.u64()?),
+                first_index: input.u64()?,
             },
             other => return Err(input.unknown("request type", other.into())),
         };
@@ -349,6 +383,8 @@ impl Reply {
             Reply::Rollback(RollbackVerdict::NoMajority(group)) => _ = out.u8(12).text(group),
             Reply::Rollback(RollbackVerdict::Rejoin) => _ = out.u8(13),
             Reply::HeldIndex(index) => _ = out.u8(14).u64(*index),
+            Reply::Offer(offer) => offer.write(out.u8(112)),
+            Reply::Verified { next_index } => _ = out.u8(113).u64(*next_index),
         }
         out.finish()
     }
@@ -395,6 +431,10 @@ impl Reply {
             12 => Reply::Rollback(RollbackVerdict::NoMajority(input.text()?)),
             13 => Reply::Rollback(RollbackVerdict::Rejoin),
             14 => Reply::HeldIndex(input.u64()?),
+            112 => Reply::Offer(Offer::read(&mut input)?),
+            113 => Reply::Verified {
+                next_index: input.u64()?,
+            },
             other => return Err(input.unknown("reply type", other.into())),
         };
         input.end()?;

@@ -155,7 +155,7 @@ fn damage_is_named_and_the_other_records_are_exported() {
         );
         assert!(offsets.len() == 6 || exported.code == 1, "{exported:?}");
     };
-    // In a sealed segment, and in the active one, where it keeps the node from starting.
+    // In a sealed segment, and in the active one.
     for (offset, others) in [(1, [0, 2, 3, 4, 5]), (4, [0, 1, 2, 3, 5])] {
         let (file, position) = find_in_log(data, value(offset).as_bytes());
         flip(&file, position);
@@ -181,6 +181,54 @@ fn damage_is_named_and_the_other_records_are_exported() {
         );
         assert_eq!(succeed(&dir, &node, &closed), "1\n", "{verb}");
     }
+}
+
+#[test]
+fn cold_files_are_verified_exported_and_surveyed_for_a_recovery() {
+    let dir = test_dir();
+    let options = tolerant_options(&dir).with("wal.segment_size", "8MiB");
+    let mut node = options.with("wal.keep_bytes", "32MiB").start().unwrap();
+    let fill = "ctl topic create orders -p 1 -r 1 --config retention.ms=-1 --yes
+        echo the oldest record | kcat -b $BROKER -P -t orders
+        ctl topic create filler -p 1 -r 1 --yes
+        for line in $(seq 60); do printf '%0900000d\n' 0; done | kcat -b $BROKER -P -t filler
+        echo the newest record | kcat -b $BROKER -P -t orders";
+    succeed(&dir, &node, fill);
+    let data = node.data_dir().to_owned();
+    let is_moved = || (!data.join("wal/0000000001.seg").exists()).then_some(());
+    wait::until("the first segment to be recycled", BOUND, is_moved).unwrap();
+    node.stop().unwrap();
+    let export = || wal(&dir, &data, &["dump", "--partition=orders/0"]);
+    assert_eq!(wal(&dir, &data, &["verify"]).code, 0);
+    assert_eq!(
+        column(&export(), "value"),
+        ["the oldest record", "the newest record"]
+    );
+    succeed(
+        &dir,
+        &node,
+        "CHRONIK_NODE_DATA_DIR=$DATA server recover plan plan",
+    );
+
+    let text = b"the oldest record";
+    let mut files = fingerprint(&data.join("cold")).into_keys();
+    let found = files.find_map(|path| {
+        let bytes = fs::read(&path).ok()?;
+        let position = bytes
+            .windows(text.len())
+            .take(BLOCK)
+            .position(|at| at == text)?;
+        Some((path, position))
+    });
+    let (file, position) = found.expect("the record is in a cold file");
+    flip(&file, position);
+    let verified = wal(&dir, &data, &["verify"]);
+    let named = format!("DAMAGED orders/0, offset 0: {}", file.display());
+    assert!(
+        verified.code == 1 && verified.stdout.contains(&named),
+        "{verified:?}"
+    );
+    assert_eq!(column(&export(), "value"), ["the newest record"]);
 }
 
 #[test]

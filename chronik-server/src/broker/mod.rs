@@ -11,6 +11,7 @@ mod metadata_watch;
 mod offsets;
 mod proposals;
 mod reassignments;
+mod repair_source;
 mod security;
 mod topics;
 
@@ -23,6 +24,7 @@ use chronik_fault::Planted;
 use tokio::sync::watch;
 
 pub use crate::metadata::{Leader, View};
+pub use crate::shard::ProducerLimit;
 pub use crate::shard::event::{
     AppendError, Appended, Bounds, Description, GroupError, Hint, KeptState, OffsetQuery,
     ProposeError, ReadError, ReadPartition, Source, TrimError,
@@ -37,6 +39,7 @@ use metadata_watch::MetadataWatch;
 pub use offsets::{BatchFound, EpochEnd, Offsets};
 pub use proposals::Proposals;
 pub use reassignments::Reassignments;
+pub(crate) use repair_source::{RepairSource, VERIFY_BYTES};
 pub use security::{SecurityChangeError, SecurityChanges, new_salt_key};
 pub use topics::{AddPartitionsError, CreateTopicError, MIN_INSYNC_REPLICAS, TopicSpec, Topics};
 
@@ -78,6 +81,7 @@ pub struct Broker {
     reassignments: Reassignments,
     leadership: Leadership,
     incarnations: Incarnations,
+    repair_source: RepairSource,
 }
 
 impl Broker {
@@ -92,6 +96,7 @@ impl Broker {
     ) -> Broker {
         let (node, settings) = (settings.node, Arc::new(settings));
         let metadata = MetadataWatch::new(view, leader_changes);
+        let repair_source = RepairSource::new(shard.clone(), reader.clone());
         let fetcher = Fetcher::new(shard.clone(), reader, metrics.clone());
         let proposals = Proposals::new(
             settings.clone(),
@@ -123,6 +128,7 @@ impl Broker {
             fetcher,
             proposals,
             leadership,
+            repair_source,
         }
     }
 
@@ -132,6 +138,16 @@ impl Broker {
         if !batches.is_empty() {
             self.shard.send(DataEvent::Append(batches));
         }
+    }
+
+    /// The rate to which producers must be slowed while the WAL is far beyond its window.
+    pub fn producer_limit(&self) -> ProducerLimit {
+        self.shard.producer_limit()
+    }
+
+    /// See [`ShardRouter::enable_cold_files`].
+    pub(crate) async fn enable_cold_files(&self) {
+        self.shard.enable_cold_files().await;
     }
 
     pub fn fetcher(&self) -> &Fetcher {
@@ -165,6 +181,10 @@ impl Broker {
 
     pub fn incarnations(&self) -> &Incarnations {
         &self.incarnations
+    }
+
+    pub(crate) fn repair_source(&self) -> &RepairSource {
+        &self.repair_source
     }
 
     pub fn settings(&self) -> &Settings {

@@ -203,6 +203,10 @@ impl Inbox for PeerRequestHandler {
                         .await;
                     verdict.map_or(Reply::NotLeader(None), Reply::Rollback)
                 }
+                Request::ConfirmRejoin => {
+                    let verdict = broker.incarnations().confirm_rejoin(from).await;
+                    verdict.map_or(Reply::NotLeader(None), Reply::Rollback)
+                }
                 Request::HeldIndex {
                     group,
                     node,
@@ -213,6 +217,17 @@ impl Inbox for PeerRequestHandler {
                         .local_held_index(group, node, incarnation)
                         .await;
                     index.map_or(Reply::NotLeader(None), Reply::HeldIndex)
+                }
+                Request::Entries {
+                    group,
+                    first_index,
+                    last_index,
+                } => {
+                    let source = broker.repair_source();
+                    source.offer(group, first_index, last_index).await
+                }
+                Request::VerifyLog { group, first_index } => {
+                    broker.repair_source().verify(group, first_index).await
                 }
             }
         });

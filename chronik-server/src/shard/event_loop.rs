@@ -33,11 +33,15 @@ use super::health::HealthMonitor;
 use super::inspect::{self, Inspection, Transfer, TransferError, Transferring};
 use super::leader_updates::{NodeUpdate, UpdateBroadcaster};
 use super::log_io::LogIo;
-use super::maintenance::{self, Checkpointer, Compactor, Retention, Ticker, gauges, membership};
+use super::maintenance::{
+    self, Checkpointer, Compactor, Retention, Ticker, WindowMonitor, gauges, membership,
+};
 use super::metadata_service::MetadataService;
 use super::peer_io::PeerIo;
 use super::read_index::{ReadIndexQueue, ReadRequest};
+use super::repairs::{self, RepairEvent, RepairQueue};
 use super::replica::{Replica, ReplicaTable, RestoredState};
+use super::scrubber::Scrubber;
 use super::settings::Settings;
 use super::tail_cache::TailCache;
 use super::{reads, snapshot_source};
@@ -54,6 +58,7 @@ struct Shard {
     /// On a restored node, the initial state of the replicas that have not been created yet.
     restored: RestoredState,
     damaged: DamagedReplicas,
+    repairs: RepairQueue,
     log: LogIo,
     peers: PeerIo,
     cache: TailCache,
@@ -66,8 +71,10 @@ struct Shard {
     health: HealthMonitor,
     ticker: Ticker,
     checkpointer: Checkpointer,
+    window: WindowMonitor,
     retention: Retention,
     compactor: Compactor,
+    scrubber: Scrubber,
     reassignment_ages: gauges::ReassignmentAges,
     /// A buffer for the actions of one group, reused to avoid allocations.
     actions: Vec<Action<Ticket>>,
@@ -250,7 +257,11 @@ impl Shard {
                     let (node, is_eligible) = (from, !is_ineligible);
                     self.step_elections(election::Event::NodeEligibility { node, is_eligible });
                 }
-                NodeUpdate::Damaged(groups) => self.damaged.set_remote(from, groups),
+                NodeUpdate::Damaged(groups) => {
+                    for group in self.damaged.set_remote(from, groups) {
+                        self.repairs.make_due(group);
+                    }
+                }
             },
         }
     }
@@ -263,13 +274,16 @@ impl Shard {
                 fetch,
                 entries,
             } => {
+                let bytes = entries.iter().map(|entry| entry.data.len() as u64).sum();
+                self.metrics.wal.served_bytes.add(bytes);
                 if let Some(replica) = self.replicas.touch(group) {
                     replica.group_mut().fetched(fetch.id, entries);
                 }
             }
-            LogEvent::KeysScanned(scan) => {
+            LogEvent::PassFinished(pass) => {
+                let (replicas, index) = (&mut self.replicas, self.log.index());
                 self.compactor
-                    .on_keys_scanned(scan, &self.replicas, &self.log, &self.damaged)
+                    .on_pass_finished(*pass, replicas, index, &self.damaged)
             }
         }
     }
@@ -277,6 +291,7 @@ impl Shard {
     fn on_control(&mut self, event: ControlEvent) -> Option<oneshot::Sender<()>> {
         match event {
             ControlEvent::SetMembership(membership) => self.set_membership(*membership),
+            ControlEvent::EnableColdFiles => self.log.writer().enable_cold_files(),
             ControlEvent::AwaitProposal { number, reply } => {
                 self.metadata.await_proposal(number, reply)
             }
@@ -312,9 +327,43 @@ impl Shard {
                 self.announce_eligibility();
                 self.complete_handoff_if_done();
             }
+            ControlEvent::Repair(event) => self.on_repair(event),
             ControlEvent::Stop { reply } => return Some(reply),
         }
         None
+    }
+
+    fn on_repair(&mut self, event: RepairEvent) {
+        match event {
+            RepairEvent::Finished(report) => {
+                self.repairs
+                    .on_finished(report, &self.replicas, &mut self.log, &mut self.damaged);
+                self.continue_repairs();
+            }
+            RepairEvent::AwaitCheckpoint(reply) => {
+                self.repairs.await_checkpoint(reply);
+                self.checkpointer.request();
+            }
+            RepairEvent::Skip {
+                group,
+                consent,
+                reply,
+            } => {
+                self.repairs.add_consent(group, consent);
+                _ = reply.send(());
+            }
+        }
+    }
+
+    /// Forgets the damage that is gone, and starts the next repair that is due.
+    fn continue_repairs(&mut self) {
+        let (running, index) = (self.repairs.running(), self.log.index());
+        if (self.damaged).clear_removed(running, &self.replicas, index, &self.metrics) {
+            self.announce_eligibility();
+        }
+        let is_alive = |node| self.elections.liveness().is_alive(node);
+        self.repairs
+            .start_next(&self.replicas, &self.log, &self.damaged, is_alive);
     }
 
     fn on_query(&mut self, query: Query) {
@@ -324,12 +373,27 @@ impl Shard {
                 _ = reply.send(reads::describe(&groups, replicas, index))
             }
             Query::Locate { positions, reply } => _ = reply.send(reads::locate(&positions, index)),
+            Query::StoredLog {
+                group,
+                first_index,
+                max_bytes,
+                reply,
+            } => {
+                let stored = |replica| repairs::stored_log(replica, first_index, max_bytes, index);
+                _ = reply.send(replicas.get(group).map(stored));
+            }
             Query::Inspect { reply } => {
                 let has_slot = membership::has_free_slot(replicas, &self.is_alive());
                 let groups =
                     inspect::inspect(replicas, index, &self.damaged, &self.catch_up, has_slot);
                 let liveness = self.elections.describe_liveness();
-                _ = reply.send(Inspection { groups, liveness });
+                _ = reply.send(Inspection {
+                    groups,
+                    liveness,
+                    wal: self.log.writer().stats(),
+                    has_cold_files_enabled: self.log.writer().has_cold_files_enabled(),
+                    compaction_backlog: self.metrics.compaction.waiting.get().unsigned_abs(),
+                });
             }
             Query::Capture { groups, reply } => {
                 _ = reply.send(snapshot_source::capture(&groups, replicas))
@@ -423,7 +487,10 @@ impl Shard {
 
     fn on_liveness(&mut self, change: Liveness) {
         let (event, changes_view) = match change {
-            Liveness::Alive { node, boot } => (election::Event::NodeAlive { node, boot }, true),
+            Liveness::Alive { node, boot } => {
+                self.repairs.make_all_due();
+                (election::Event::NodeAlive { node, boot }, true)
+            }
             Liveness::Suspect { node, why } => {
                 let is_stalled = why == SuspectReason::Stalled;
                 (election::Event::NodeSuspected { node, is_stalled }, true)
@@ -466,10 +533,9 @@ impl Shard {
         }
         self.publish_health();
         self.poll_disk();
-        gauges::update(&self.metrics, &self.replicas, &self.log.writer().stats());
-        if self.compactor.take_checkpoint_request() {
-            self.checkpointer.request();
-        }
+        let stats = self.log.writer().stats();
+        gauges::update(&self.metrics, &self.replicas, &stats);
+        self.window.update(now, &stats, &self.replicas);
         if now >= self.checkpointer.next_deadline() {
             self.checkpointer.run(now, &mut self.replicas, &self.log);
         }
@@ -478,11 +544,12 @@ impl Shard {
         }
         if now >= self.compactor.next_deadline() {
             self.compactor
-                .run(now, &self.replicas, &self.log, &self.damaged);
+                .run(now, &mut self.replicas, &self.log, &self.damaged);
         }
         if tick.reconcile {
             self.reconcile_members();
             self.metadata.drop_abandoned_callers();
+            self.continue_repairs();
             self.shed_leadership();
             self.broadcast_updates();
             gauges::publish_replicas(&self.replicas, self.log.index());
@@ -508,7 +575,7 @@ impl Shard {
             return;
         }
         if self.log.is_disk_full() {
-            // More segments are worth defragmenting on a full disk.
+            // It releases dead segments, and tells the WAL which entries may move.
             self.checkpointer.request();
             warn!(
                 "the disk is full; rejecting writes and transferring leadership until space is freed"
@@ -544,12 +611,6 @@ impl Shard {
     fn shed_leadership(&mut self) {
         if self.log.is_disk_full() || !self.log.sync_watch().is_ok() {
             self.step_elections(election::Event::StorageUnwritable);
-        }
-        if self
-            .damaged
-            .clear_trimmed(&self.replicas, self.log.index(), &self.metrics)
-        {
-            self.announce_eligibility();
         }
         for group in self.damaged.local_groups() {
             if let Some(index) = self.damaged.last_damaged_index(group) {

@@ -56,6 +56,15 @@ pub(crate) enum State {
     Partition(Box<PartitionReplica>),
 }
 
+impl State {
+    pub(crate) fn group(&self) -> &RaftGroup {
+        match self {
+            State::Metadata(replica) => replica.group(),
+            State::Partition(replica) => replica.core().group(),
+        }
+    }
+}
+
 /// Identifies the replica that wrote records. While they are in flight, it may be destroyed and another replica of the
 /// same group created, which must not mistake them for its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,10 +91,7 @@ impl Replica {
     }
 
     pub(crate) fn group(&self) -> &RaftGroup {
-        match &self.state {
-            State::Metadata(metadata) => metadata.group(),
-            State::Partition(partition) => partition.core().group(),
-        }
+        self.state.group()
     }
 
     /// Messages, ticks, trims and output must go through this replica instead, which keeps its state in step.

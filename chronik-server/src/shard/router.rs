@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::mpsc::TrySendError;
 
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::repair::SkipConsent;
 use chronik_inbox::Sender;
 use tokio::sync::oneshot;
 
@@ -13,7 +14,9 @@ use super::event::{
 use super::history::Change;
 use super::inspect::{Inspection, NodeLiveness, Transfer, TransferError, Transferring};
 use super::leader_updates::NodeUpdate;
+use super::maintenance::ProducerLimit;
 use super::metadata_service::Membership;
+use super::repairs::{RepairEvent, StoredLog};
 use super::snapshot_source::Captured;
 use crate::peer::{GroupMessage, Liveness};
 use crate::telemetry::metrics::{Metrics, Queue};
@@ -24,18 +27,37 @@ use crate::telemetry::metrics::{Metrics, Queue};
 #[derive(Clone)]
 pub(crate) struct ShardRouter {
     inbox: Sender<Event>,
+    producer_limit: ProducerLimit,
     metrics: Arc<Metrics>,
 }
 
 impl ShardRouter {
-    pub(super) fn new(inbox: Sender<Event>, metrics: Arc<Metrics>) -> ShardRouter {
-        ShardRouter { inbox, metrics }
+    pub(super) fn new(
+        inbox: Sender<Event>,
+        producer_limit: ProducerLimit,
+        metrics: Arc<Metrics>,
+    ) -> ShardRouter {
+        ShardRouter {
+            inbox,
+            producer_limit,
+            metrics,
+        }
+    }
+
+    pub(crate) fn producer_limit(&self) -> ProducerLimit {
+        self.producer_limit.clone()
     }
 
     /// Queues an event. If the inbox is full or the shard has stopped, the caller learns it immediately: a dropped
     /// reply means "stopping", and appends and reads get a retriable error.
     pub(crate) fn send(&self, event: impl Into<Event>) {
         self.try_send(event.into());
+    }
+
+    /// Queues an event that must not be lost, and waits for room. Only for threads that may block.
+    pub(crate) fn send_blocking(&self, event: impl Into<Event>) {
+        // Sending fails only after the shard has stopped.
+        _ = self.inbox.send(event.into());
     }
 
     /// Queues another node's messages, unless they are corrupt or the inbox is full: Raft retransmits what is needed.
@@ -62,6 +84,11 @@ impl ShardRouter {
         self.send(ControlEvent::SetMembership(Box::new(membership)));
     }
 
+    /// Lets the WAL write cold files. Call it only once an older program would refuse the data directory.
+    pub(crate) async fn enable_cold_files(&self) {
+        self.send_reliably(ControlEvent::EnableColdFiles).await;
+    }
+
     /// Transfers leadership of these groups to these nodes, where that is possible immediately.
     pub(crate) fn transfer_to_nodes(&self, targets: Vec<(GroupUid, NodeId)>) {
         self.send(ControlEvent::TransferToNodes(targets));
@@ -81,6 +108,40 @@ impl ShardRouter {
     pub(crate) async fn capture(&self, groups: &[GroupUid]) -> Option<Captured> {
         let groups = groups.to_vec();
         self.call(|reply| Query::Capture { groups, reply }).await
+    }
+
+    /// Returns a read plan for the local log of a group, if this node has a replica.
+    pub(crate) async fn stored_log(
+        &self,
+        group: GroupUid,
+        first_index: u64,
+        max_bytes: usize,
+    ) -> Option<Option<StoredLog>> {
+        self.call(|reply| Query::StoredLog {
+            group,
+            first_index,
+            max_bytes,
+            reply,
+        })
+        .await
+    }
+
+    /// Takes a checkpoint, and returns when it is on disk. Only for the repair thread.
+    pub(crate) async fn await_checkpoint(&self) -> Option<()> {
+        self.call(|reply| ControlEvent::Repair(RepairEvent::AwaitCheckpoint(reply)))
+            .await
+    }
+
+    /// Lets the repair of the local replica give up these offsets.
+    pub(crate) async fn skip_lost(&self, group: GroupUid, consent: SkipConsent) -> Option<()> {
+        self.call(|reply| {
+            ControlEvent::Repair(RepairEvent::Skip {
+                group,
+                consent,
+                reply,
+            })
+        })
+        .await
     }
 
     /// Returns the liveness of the other nodes.
@@ -122,12 +183,16 @@ impl ShardRouter {
     /// Makes the shard flush its pending writes, and returns when it has stopped.
     pub(crate) async fn stop(&self) {
         let (reply, stopped) = oneshot::channel();
-        let inbox = self.inbox.clone();
-        // The inbox may be full: the shard drains it, and this event must not be lost.
-        let send = move || inbox.send(ControlEvent::Stop { reply }.into()).is_ok();
-        if matches!(tokio::task::spawn_blocking(send).await, Ok(true)) {
+        if self.send_reliably(ControlEvent::Stop { reply }).await {
             let _ = stopped.await;
         }
+    }
+
+    /// Waits for room in the inbox, for an event that must not be lost. Returns false if the shard has stopped.
+    async fn send_reliably(&self, event: ControlEvent) -> bool {
+        let inbox = self.inbox.clone();
+        let send = move || inbox.send(event.into()).is_ok();
+        matches!(tokio::task::spawn_blocking(send).await, Ok(true))
     }
 
     async fn call<T, E: Into<Event>>(

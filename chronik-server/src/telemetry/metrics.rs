@@ -308,6 +308,10 @@ metrics_table! {
     compaction: CompactionMetrics {
         /// Completed compaction passes over a partition.
         passes: Counter = "chronik_compaction_passes_total";
+        /// Compaction passes that failed, or ended at a batch that fails its checksum; the log names the partition.
+        failures: Counter = "chronik_compaction_failures_total";
+        /// Partitions that are due for compaction and wait for one of `compaction.threads`.
+        waiting: Gauge = "chronik_compaction_waiting_partitions";
     }
 
     /// Other nodes, by node id.
@@ -392,16 +396,72 @@ metrics_table! {
         recycled: Counter = "chronik_wal_segments_recycled_total";
         /// Checkpoints written.
         checkpoints: Counter = "chronik_wal_checkpoints_total";
-        /// Bytes moved so that sparse segments could be recycled.
-        defragmented: Counter = "chronik_wal_defragmented_bytes_total";
+        /// Bytes of checkpoints written.
+        checkpoint_bytes: Counter = "chronik_wal_checkpoint_bytes_total";
+        /// Size of the segments in the WAL, without spare ones.
+        size: Gauge = "chronik_wal_size_bytes";
+        /// The window: `wal.keep_bytes`, or a quarter of the disk if that is less.
+        window: Gauge = "chronik_wal_window_bytes";
+        /// By how much the WAL exceeds its window.
+        backlog: Gauge = "chronik_wal_backlog_bytes";
+        /// Segments that should have left the WAL, but hold uncommitted or damaged entries.
+        pinned_segments: Gauge = "chronik_wal_pinned_segments";
+        /// Bytes of entries that were read from segments and cold files for consumers and followers.
+        served_bytes: Counter = "chronik_wal_served_bytes_total";
         /// 1 if frames bypass the page cache, 0 if they go through it.
         direct_io: Gauge = "chronik_wal_direct_io";
         /// 1 while no further segment can be allocated.
         disk_full: Gauge = "chronik_wal_disk_full";
         /// Times that damaged data was found on disk; a replica counts once for each damaged file.
         damage_found: Counter = "chronik_wal_damage_found_total";
+        /// Damaged index files, segment headers and copies of the checkpoint that were rebuilt from other files of this node.
+        files_healed: Counter = "chronik_wal_files_healed_total";
         /// Replicas on this node that are known to have damaged data on disk.
         damaged_replicas: Gauge = "chronik_wal_damaged_replicas";
+    }
+
+    /// Cold files, which hold the records that have left the WAL.
+    cold: ColdMetrics {
+        /// Cold files.
+        files: Gauge = "chronik_cold_files";
+        /// Size of all cold files.
+        size: Gauge = "chronik_cold_size_bytes";
+        /// Bytes written to move entries from the WAL to cold files.
+        moved: Counter = "chronik_cold_moved_bytes_total";
+        /// Bytes written by compaction and repair to replace cold files.
+        replaced: Counter = "chronik_cold_replaced_bytes_total";
+        /// Rounds of moving that were completed.
+        rounds: Counter = "chronik_cold_rounds_total";
+        /// Rounds of moving that could not write their files; they are retried.
+        failed_rounds: Counter = "chronik_cold_failed_rounds_total";
+    }
+
+    /// The scrubber, which reads all stored data once per `scrub.interval`.
+    scrub: ScrubMetrics {
+        /// Bytes read by the scrubber.
+        bytes: Counter = "chronik_scrub_bytes_total";
+        /// Files in which the scrubber found damage, also outside their records.
+        damaged_files: Counter = "chronik_scrub_damaged_files_total";
+        /// Bytes that the running pass has yet to verify.
+        remaining: Gauge = "chronik_scrub_remaining_bytes";
+        /// When the last pass over all files ended; before that, when the first one began.
+        completed: Gauge = "chronik_scrub_completed_timestamp_seconds";
+        /// The setting `scrub.interval`.
+        interval: Gauge = "chronik_scrub_interval_seconds";
+    }
+
+    /// The repair of damaged replicas on this node.
+    repair: RepairMetrics {
+        /// Damaged files that were repaired without a loss.
+        completed: Counter = "chronik_repair_completed_total";
+        /// Bytes of entries that other nodes sent for repairs.
+        fetched: Counter = "chronik_repair_fetched_bytes_total";
+        /// Damaged replicas of compacted partitions whose replacement by a new replica was started.
+        rebuilds: Counter = "chronik_repair_rebuilds_total";
+        /// Damaged files whose lost records an operator skipped.
+        skipped: Counter = "chronik_repair_skipped_total";
+        /// Damage that no replica can repair; a replica counts once for each such file.
+        unrepairable: Gauge = "chronik_repair_unrepairable_ranges";
     }
 
     /// The export of traces.
@@ -422,6 +482,8 @@ metrics_table! {
         resident_memory: Gauge = "process_resident_memory_bytes";
         /// Peak resident memory.
         resident_memory_peak: Gauge = "process_resident_memory_peak_bytes";
+        /// Bytes that the disk read for this process: for consumers and followers, and to move, compact and scrub.
+        disk_read: Counter = "chronik_disk_read_bytes_total";
         /// Open file descriptors.
         open_files: Gauge = "process_open_fds";
         /// Threads.

@@ -5,7 +5,7 @@ use schemars::{JsonSchema, Schema};
 
 use super::{
     bundle, cert, check, cluster, config, consume, context, doctor, explain, group, journal,
-    leaders, node, partition, produce, raft, rebalance, snapshot, status, topic, version,
+    leaders, node, partition, produce, raft, rebalance, snapshot, status, storage, topic, version,
 };
 use crate::exit::ErrorBody;
 use crate::mutate::Plan;
@@ -96,6 +96,9 @@ pub(crate) const COMMANDS: &[Entry] = &[
     read("snapshot download", "SnapshotDownloaded", Needs::Admin),
     destructive("snapshot delete", "SnapshotDeleted", Needs::Admin),
     write("snapshot restore", "Restoration", Needs::Nothing),
+    read("storage status", "StorageStatus", Needs::Admin),
+    write("storage scrub", "StorageStatus", Needs::Admin),
+    destructive("storage skip", "SkippedRecords", Needs::Admin),
     read("topic list", "TopicList", Needs::Kafka),
     read("topic describe", "Topic", Needs::Kafka),
     write("topic create", "ItemList", Needs::Kafka),
@@ -241,6 +244,7 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
         schema::<chronik_admin::v1::SecurityStatus>,
     ),
     ("Settings", schema::<config::Settings>),
+    ("SkippedRecords", schema::<storage::SkippedRecords>),
     (
         "SnapshotContent",
         schema::<chronik_admin::v1::SnapshotContent>,
@@ -255,6 +259,7 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
         "SnapshotVerification",
         schema::<chronik_admin::v1::SnapshotVerification>,
     ),
+    ("StorageStatus", schema::<chronik_admin::v1::StorageStatus>),
     ("Throttle", schema::<chronik_admin::v1::Throttle>),
     ("TokenCreated", schema::<chronik_admin::v1::TokenCreated>),
     ("TokenDeleted", schema::<chronik_admin::v1::TokenDeleted>),

@@ -373,6 +373,24 @@ pub const METHODS: &[Method] = &[
         "/v1/snapshots/delete",
         "Permanently deletes a snapshot.",
     ),
+    read::<v1::StorageStatusRequest, v1::StorageStatus>(
+        "Storage",
+        "Status",
+        "/v1/storage/status",
+        "Each node's WAL, cold files, backlogs and scrub, and the damage that is not repaired yet.",
+    ),
+    write::<v1::ScrubRequest, v1::StorageStatus>(
+        "Storage",
+        "Scrub",
+        "/v1/storage/scrub",
+        "Starts or cancels a scrub, which verifies the files on disk; Status shows its progress.",
+    ),
+    destructive::<v1::SkipRequest, v1::Skipped>(
+        "Storage",
+        "Skip",
+        "/v1/storage/skip",
+        "Gives up the records of a partition that no replica can supply, so that consumers and followers go on.",
+    ),
     Method {
         role: None,
         ..read::<v1::WhoAmIRequest, v1::Identity>(

@@ -53,6 +53,7 @@ pub(super) const STEPS: &[Step] = &[
     Step::new("test-full", 180, "cargo xtask test --full"),
     Step::new("simulator", 20, "cargo xtask sim --seeds {n}").scaled(2000, 30),
     Step::new("simulator-mutants", 45, "cargo xtask sim --mutants"),
+    Step::new("storage-mutants", 20, "cargo test --locked -p chronik-core -p chronik-wal --features chronik-core/plant,chronik-wal/plant the_planted_"),
     Step::new("fuzz", 40, "cargo xtask fuzz --seconds {n}").scaled(60, 40).without_rerun(),
 
     Step::released("cold-start", 10, "{bin}/chronik-chaos run cold-start --server {server} --resume --out {out}"),
@@ -64,6 +65,8 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("chaos-single", 15, "{bin}/chronik-chaos run --suite single --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-failover", 30, "{bin}/chronik-chaos run --suite failover --sample {share} --server {server} --resume --out {out}"),
     Step::new("chaos-clock", 10, "{bin}/chronik-chaos run clock-jumps --server {target}/chaos/chronik-server --out {out}")
+        .needing(&["build", "build-chaos"]),
+    Step::new("chaos-storage", 20, "{bin}/chronik-chaos run --suite storage --sample {share} --server {target}/chaos/chronik-server --resume --out {out}")
         .needing(&["build", "build-chaos"]),
     Step::released("chaos-random", 15, "{bin}/chronik-chaos fuzz --duration {n}s --profile swarm --server {server} --resume --out {out}")
         .scaled(3600, 60)

@@ -48,12 +48,15 @@ peer_calls! {
     LeaderHold(LeaderHoldRequest) -> LeaderHold(LeaderHold);
     Producers(ProducersRequest) -> Producers(ProducerList);
     Usage(NodeUsageRequest) -> Usage(NodeUsage);
+    Skip(SkipRequest) -> Skipped(Skipped);
     Trim(TrimRequest) -> Trimmed(Trimmed);
     OffsetBounds(OffsetBoundsRequest) -> OffsetBounds(OffsetBounds);
     Groups(GroupListRequest) -> Groups(GroupList);
     Group(GroupDescribeRequest) -> Group(Group);
     Seek(GroupSeekRequest) -> Group(Group);
     DeleteGroup(GroupDeleteRequest) -> GroupDeleted(GroupDeleted);
+    Storage(StorageStatusRequest) -> Storage(NodeStorage);
+    Scrub(ScrubRequest) -> Storage(NodeStorage);
     ListSnapshots(SnapshotListRequest) -> Snapshots(SnapshotNode);
     InspectSnapshot(SnapshotInspectRequest) -> SnapshotContent(SnapshotContent);
     VerifySnapshot(SnapshotVerifyRequest) -> SnapshotVerification(SnapshotVerification);

@@ -14,6 +14,7 @@ mod sampler;
 mod security;
 mod snapshots;
 mod startup;
+mod storage;
 mod topics;
 mod upgrade;
 
@@ -41,6 +42,7 @@ use crate::config::MetricLimits;
 use crate::coordinator::CoordinatorHandle;
 use crate::peer::Peers;
 use crate::shard::ShardRouter;
+use crate::shard::scrubber::Scrubber;
 use cluster::ClusterService;
 use configs::ConfigService;
 use groups::GroupService;
@@ -50,6 +52,7 @@ use raft::RaftService;
 use sampler::MetricSampler;
 use security::SecurityService;
 use snapshots::SnapshotService;
+use storage::StorageService;
 use topics::TopicService;
 use upgrade::UpgradeService;
 
@@ -104,6 +107,7 @@ pub(crate) struct Components {
     pub(crate) peers: Peers,
     pub(crate) coordinator: CoordinatorHandle,
     pub(crate) snapshots: Snapshots,
+    pub(crate) scrubber: Scrubber,
     pub(crate) metric_limits: MetricLimits,
 }
 
@@ -122,6 +126,7 @@ pub(crate) struct AdminServices {
     configs: ConfigService,
     groups: GroupService,
     snapshots: SnapshotService,
+    storage: StorageService,
     sampler: MetricSampler,
 }
 
@@ -146,6 +151,7 @@ impl AdminServices {
             peers,
             coordinator,
             snapshots,
+            scrubber,
             metric_limits,
         } = components;
         let fanout = Fanout::new(local.clone(), shard.clone(), broker.clone(), peers.clone());
@@ -161,6 +167,7 @@ impl AdminServices {
             groups: GroupService::new(fanout.clone(), broker.clone(), coordinator),
             sampler: MetricSampler::new(metric_limits, broker.clone()),
             snapshots: SnapshotService::new(fanout.clone(), broker.clone(), snapshots),
+            storage: StorageService::new(fanout.clone(), broker.clone(), local.clone(), scrubber),
             local,
             security,
             broker,
@@ -178,6 +185,7 @@ impl AdminServices {
         configs: ConfigService,
         groups: GroupService,
         snapshots: SnapshotService,
+        storage: StorageService,
         sampler: MetricSampler
     );
 
@@ -239,12 +247,15 @@ impl AdminServices {
             Request::LeaderHold(it) => Response::LeaderHold(raft.hold_local(&it)),
             Request::Producers(it) => Response::Producers(topics.producers_local(&it).await?),
             Request::Usage(_) => Response::Usage(topics.usage_local()),
+            Request::Skip(it) => Response::Skipped(self.storage.skip_local(&it).await?),
             Request::Trim(it) => Response::Trimmed(topics.trim_local(&it).await?),
             Request::OffsetBounds(it) => Response::OffsetBounds(groups.bounds_local(&it).await),
             Request::Groups(_) => Response::Groups(groups.list_local().await?),
             Request::Group(it) => Response::Group(groups.describe_local(&it.group).await?),
             Request::Seek(it) => Response::Group(groups.seek_local(&it).await?),
             Request::DeleteGroup(it) => Response::GroupDeleted(groups.delete_local(&it).await?),
+            Request::Storage(_) => Response::Storage(self.storage.status_local().await?),
+            Request::Scrub(it) => Response::Storage(self.storage.scrub_local(&it).await?),
             Request::ListSnapshots(_) => Response::Snapshots(snapshots.list_local(None)),
             Request::CreateSnapshot(it) => Response::Snapshots(snapshots.create_local(&it)?),
             Request::InspectSnapshot(it) => {

@@ -70,6 +70,11 @@ macro_rules! for_each_method {
                 Create: create(SnapshotCreateRequest) -> SnapshotList;
                 Delete: delete(SnapshotDeleteRequest) -> SnapshotDeleted;
             }
+            Storage in storage {
+                Status: status(StorageStatusRequest) -> StorageStatus;
+                Scrub: scrub(ScrubRequest) -> StorageStatus;
+                Skip: skip(SkipRequest) -> Skipped;
+            }
             Security in security {
                 WhoAmI: who_am_i(WhoAmIRequest) -> Identity;
                 CanI: can_i(CanIRequest) -> AccessDecision;

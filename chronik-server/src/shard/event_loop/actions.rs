@@ -9,7 +9,7 @@ use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Action;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_core::raft::{Leadership, RaftAction};
-use chronik_wal::{SegmentChange, WalEvent};
+use chronik_wal::WalEvent;
 use tracing::{error, info, warn};
 
 use super::Shard;
@@ -123,32 +123,43 @@ impl Shard {
                     }
                 }
             }
-            WalEvent::Segment(change) => {
-                match change {
-                    SegmentChange::Opened(_) => self.checkpointer.request(),
-                    // The checkpoint frees the sources of the copy.
-                    SegmentChange::Moved { .. } if self.log.is_disk_full() => {
-                        self.checkpointer.request()
-                    }
-                    _ => {}
-                }
-                self.log.on_segment_change(change);
+            WalEvent::Segment(change) => self.log.on_segment_change(change),
+            WalEvent::Cold(changes) => {
+                let groups: Vec<GroupUid> = changes
+                    .iter()
+                    .map(|change| GroupUid(change.group))
+                    .collect();
+                self.log.on_cold_changes(changes);
+                self.compactor.on_cold_changes(
+                    &groups,
+                    &mut self.replicas,
+                    self.log.index(),
+                    &self.damaged,
+                );
             }
+            WalEvent::MoveFailed(error) => self.window.on_move_failed(&error),
+            WalEvent::Healed(file) => {
+                warn!(file = %file.display(), "healed a damaged file; check the disk");
+                self.metrics.wal.files_healed.increment();
+            }
+            WalEvent::CheckpointDue => self.checkpointer.request(),
             WalEvent::Checkpointed { .. } => {
+                if self.repairs.on_checkpoint() {
+                    self.checkpointer.request();
+                }
                 self.checkpointer
                     .on_complete(&self.replicas, &mut self.log, &self.metrics)
             }
-            WalEvent::Rewritten { group, last_index } => {
-                let (group, replicas) = (GroupUid(group), &mut self.replicas);
-                self.compactor
-                    .on_rewritten(group, last_index, replicas, &self.log, &self.damaged);
-            }
+            // The index has the clean offset that this made durable.
+            WalEvent::Replaced { .. } => {}
             WalEvent::Damaged { group, damage } => {
                 let (group, index) = (GroupUid(group), self.log.index());
                 if self
                     .damaged
                     .record(group, &damage, &self.replicas, index, &self.metrics)
                 {
+                    self.repairs.make_due(group);
+                    self.scrubber.remember_damage(damage.file);
                     self.announce_eligibility();
                 }
             }

@@ -8,9 +8,9 @@ use chronik_core::election;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::wire::WireError;
 use chronik_fault::Planted;
-use chronik_wal::{RecoveredGroup, WalEvent};
+use chronik_wal::{LostEntries, RecoveredGroup, WalEvent};
 use tokio::sync::{mpsc, watch};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::Shard;
 use crate::metadata::View;
@@ -23,23 +23,32 @@ use crate::shard::event::LogEvent;
 use crate::shard::health::{Health, HealthMonitor};
 use crate::shard::leader_updates::{self, NodeUpdate, UpdateBroadcaster};
 use crate::shard::log_io::{CatchUpReader, LogIo, SyncWatch};
-use crate::shard::maintenance::{Checkpointer, Compactor, Retention, Ticker};
+use crate::shard::maintenance::{
+    Checkpointer, Compactor, CompactorOptions, ProducerLimit, Retention, Ticker, WindowMonitor,
+};
 use crate::shard::metadata_service::MetadataService;
 use crate::shard::peer_io::PeerIo;
 use crate::shard::read_index::ReadIndexQueue;
 use crate::shard::readiness::Readiness;
 use crate::shard::recovery::Replay;
-use crate::shard::replica::{GroupName, Replica, ReplicaTable, RestoredState, RestoredStateError};
+use crate::shard::repairs::{RepairJob, RepairQueue};
+use crate::shard::replica::{
+    GroupName, Replica, ReplicaTable, RestoredState, RestoredStateError, State,
+};
 use crate::shard::router::ShardRouter;
+use crate::shard::scrubber::{self, Scrubber};
 use crate::shard::settings::Settings;
 use crate::shard::snapshot_source::StateLog;
 use crate::shard::tail_cache::TailCache;
 use crate::storage::snapshot::{Restored, RestoredError};
+use crate::telemetry::logging;
 use crate::telemetry::metrics::Metrics;
 
 /// Everything that a shard needs to start.
 pub(crate) struct Start {
     pub(crate) log: chronik_wal::Options,
+    /// The data directory names a feature level that allows cold files.
+    pub(crate) has_cold_files: bool,
     pub(crate) planted: Planted,
     pub(crate) node: NodeId,
     /// Different for every start of the process.
@@ -55,8 +64,8 @@ pub(crate) struct Start {
     pub(crate) cache_bytes: usize,
     pub(crate) retention_interval: Duration,
     pub(crate) producer_id_expiration: Duration,
-    pub(crate) compaction_interval: Duration,
-    pub(crate) key_bytes: usize,
+    pub(crate) compaction: CompactorOptions,
+    pub(crate) scrub: scrubber::Settings,
     pub(crate) min_insync_replicas: u32,
     pub(crate) snapshot_log_entries: u64,
     /// The snapshot that this node was restored from, if any.
@@ -74,8 +83,11 @@ pub(crate) struct Started {
     /// Updates for other nodes about the groups that this node leads.
     pub(crate) updates: mpsc::Receiver<NodeUpdate>,
     pub(crate) health: watch::Receiver<Health>,
+    /// For the repair thread.
+    pub(crate) repairs: (mpsc::Receiver<RepairJob>, chronik_wal::ColdStore),
     pub(crate) thread: JoinHandle<()>,
     pub(crate) state_log: Arc<StateLog>,
+    pub(crate) scrubber: Scrubber,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -90,12 +102,28 @@ pub(crate) enum StartError {
         #[source]
         source: WireError,
     },
+    #[error("entries of {group} that may not be committed are lost")]
+    UncommittedLost {
+        group: GroupName,
+        #[source]
+        source: Box<chronik_wal::Damage>,
+    },
     #[error("the snapshot that the node was restored from cannot be used: restore it again")]
     Restored(#[source] RestoredError),
     #[error("the snapshot that the node was restored from cannot be used")]
     RestoredState(#[from] RestoredStateError),
     #[error("cannot start a thread of the shard")]
     Thread(#[from] std::io::Error),
+}
+
+impl StartError {
+    /// Whether the log has lost something that the node may have promised.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            StartError::Log(error) => error.is_damage(),
+            other => matches!(other, StartError::UncommittedLost { .. }),
+        }
+    }
 }
 
 /// Capacity of the shard's inbox; a full inbox rejects requests.
@@ -108,7 +136,15 @@ const ISR_REJOIN_AFTER: Duration = Duration::from_secs(2);
 /// Recovers the log and starts the shard's thread. Returns before groups have leaders.
 pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let mut replay = Replay::default();
-    let recovered = chronik_wal::open(start.log.clone(), &mut replay)?;
+    let mut recovered = chronik_wal::open(start.log.clone(), &mut replay)?;
+    for damage in &recovered.healed {
+        warn!(
+            damage = logging::chain(damage),
+            "healed a damaged file; check the disk"
+        );
+        start.metrics.wal.files_healed.increment();
+    }
+    let lost = std::mem::take(&mut recovered.lost);
     info!(
         replicas = recovered.groups.len(),
         direct_io = recovered.direct_io,
@@ -126,6 +162,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             group: GroupName::from_uid(uid),
             source,
         })?;
+        check_committed(&state, &lost)?;
         states.push((uid, state, nodes));
     }
     let restored = restored_state(&start, &recovered.groups, settings.max_batch_bytes)?;
@@ -135,22 +172,36 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         // Sending fails only after the shard has stopped, and then no caller is waiting.
         let _ = wal_events.send(LogEvent::Wal(event).into());
     })?;
+    if start.has_cold_files {
+        writer.enable_cold_files();
+    }
     let damage_reports = sender.clone();
     let reader = reader.on_damage(move |group, damage| {
         // Queued before the client gets its error, so a `health` that follows the error shows the damage.
         let _ = damage_reports.send(LogEvent::Wal(WalEvent::Damaged { group, damage }).into());
     });
     let metrics = start.metrics;
+    let cold_store = writer.cold_store();
     let catch_up_reader = CatchUpReader::start(reader.clone(), sender.clone(), start.planted)?;
+    let scrubber = Scrubber::start(
+        start.scrub,
+        cold_store.clone(),
+        sender.clone(),
+        metrics.clone(),
+    )?;
+    let (repairs, repair_jobs) = RepairQueue::new();
+    let for_repairs = (repair_jobs, writer.cold_store());
     let state_log = Arc::new(StateLog::default());
     let (view, view_receiver) = watch::channel(Arc::new(View::default()));
     let (leader_changes, leader_receiver) = watch::channel(0);
     let (updates, update_receiver) = mpsc::channel(QUEUED_UPDATES);
+    let producer_limit = ProducerLimit::default();
     let mut shard = Shard {
         inbox,
         replicas: ReplicaTable::default(),
         restored,
         damaged: DamagedReplicas::default(),
+        repairs,
         log: LogIo::new(
             writer,
             index,
@@ -173,20 +224,21 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         broadcaster: UpdateBroadcaster::new(updates),
         health,
         ticker: Ticker::new(start.tick),
-        checkpointer: Checkpointer::new(start.snapshot_log_entries),
+        checkpointer: Checkpointer::new(start.snapshot_log_entries, start.log.segment_bytes),
+        window: WindowMonitor::new(producer_limit.clone()),
         retention: Retention::new(
             start.retention_interval,
             start.producer_id_expiration,
             start.min_insync_replicas,
         ),
         compactor: Compactor::start(
-            start.compaction_interval,
-            start.key_bytes,
-            start.min_insync_replicas,
+            start.compaction,
             reader.clone(),
+            cold_store,
             sender.clone(),
             metrics.clone(),
         )?,
+        scrubber: scrubber.clone(),
         reassignment_ages: Default::default(),
         actions: Vec::new(),
         acks: Vec::new(),
@@ -203,16 +255,38 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     shard.step_elections(election::Event::Started);
     // Before any peer can ask whether it is still a member.
     shard.publish_view();
+    let thread = spawn(shard)?;
+    for LostEntries { group, damage } in lost {
+        let _ = sender.send(LogEvent::Wal(WalEvent::Damaged { group, damage }).into());
+    }
     Ok(Started {
-        thread: spawn(shard)?,
-        shard: ShardRouter::new(sender, metrics),
+        thread,
+        shard: ShardRouter::new(sender, producer_limit, metrics),
         view: view_receiver,
         reader,
         leader_changes: leader_receiver,
         updates: update_receiver,
+        repairs: for_repairs,
         health: health_receiver,
         state_log,
+        scrubber,
     })
+}
+
+/// Only committed entries can be fetched from a peer. Others may exist nowhere else, although this replica's
+/// acknowledgement counts towards their majority.
+fn check_committed(state: &State, lost: &[LostEntries]) -> Result<(), StartError> {
+    let group = state.group();
+    let is_uncommitted = |lost: &&LostEntries| {
+        lost.group == group.uid().0 && lost.damage.last_index > group.committed()
+    };
+    match lost.iter().find(is_uncommitted) {
+        Some(lost) if !group.is_sole_member() => Err(StartError::UncommittedLost {
+            group: GroupName::from_uid(group.uid()),
+            source: Box::new(lost.damage.clone()),
+        }),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the initial state of groups that are not in the log: none, unless the node was restored and has not run

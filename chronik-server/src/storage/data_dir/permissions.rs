@@ -47,6 +47,7 @@ pub fn check_writable(directory: &Path) -> Result<(), DataDirError> {
 pub(super) fn restrict(directory: &Path) {
     let own_entries = [
         identity::FILE,
+        identity::COPY,
         lock::FILE,
         RESTORED_FILE,
         LOG_DIR,

@@ -146,6 +146,8 @@ labels! {
         ConnectionCreationRate = "connection_creation_rate",
         /// Changes of the catalog.
         MetadataChanges = "metadata_changes",
+        /// Bytes of produce requests, while the WAL holds twice `wal.keep_bytes`.
+        WalBacklog = "wal_backlog",
     }
 
     /// What the peer port refused.
@@ -184,8 +186,10 @@ labels! {
         LeaderAndIsr = "leader_update",
         /// Compaction progress reported by another node.
         Clean = "compaction_progress",
-        /// Keys that compaction found in a log.
-        CompactionScan = "compaction_scan",
+        /// The result of a compaction pass.
+        CompactionPass = "compaction_pass",
+        /// A step in the repair of a damaged replica, on this node or another.
+        Repair = "repair",
         /// Entries read from disk for another node.
         Fetched = "catch_up_read",
         /// A change of the catalog.
@@ -258,7 +262,7 @@ labels! {
         Open = "open",
         /// Full and indexed.
         Sealed = "sealed",
-        /// Written by defragmentation.
+        /// Written by an earlier version, and not yet moved to cold files.
         Sorted = "sorted",
         /// Spare and ready.
         Pool = "pool",

@@ -207,11 +207,13 @@ fn severity(code: &str) -> Severity {
         | "NO_CLUSTER"
         | "DISK_FULL"
         | "DAMAGED"
+        | "DATA_LOST"
         | "CERTIFICATE_EXPIRED"
         | "LOG_ERRORS"
         | "OFFSET_OUT_OF_RANGE" => Severity::Critical,
         "DRAINED"
         | "LOW_REPLICATION_FACTOR"
+        | "COLD_FILES_DISABLED"
         | "VERSIONS_DIFFER"
         | "REASSIGNING"
         | "PAST_EVENTS"

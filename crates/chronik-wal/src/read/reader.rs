@@ -12,7 +12,7 @@ use chronik_fault::{Fault, Planted};
 use crate::error::{Damage, ReadError};
 use crate::format::frame::RECORD_HEADER_BYTES;
 use crate::format::segment::Segment;
-use crate::io::usize_of;
+use crate::io::{read_exact, usize_of};
 use crate::limits::{READ_GAP_BYTES, READ_MAX_BYTES};
 use crate::options::Options;
 use crate::read::block_cache::{self, BlockCache, CacheCursor};
@@ -74,7 +74,8 @@ impl Reader {
     /// allowed.
     pub fn read(&self, plan: &Plan) -> Result<Vec<StoredEntry>, ReadError> {
         let choice = self.choose(plan, &mut ReadSession::default());
-        self.read_chosen(&mut self.cache.cursor(), plan, choice)
+        let mut cache_cursor = self.cache.cursor_for(choice.pieces());
+        self.read_chosen(&mut cache_cursor, plan, choice)
     }
 
     /// Reads the entries for one client request. Groups that are ahead of the client's other groups may get less than
@@ -92,12 +93,7 @@ impl Reader {
             .iter()
             .map(|plan| self.choose(plan, read_session))
             .collect();
-        let pieces = choices
-            .iter()
-            .flat_map(|choice| &choice.chosen)
-            .flat_map(|chosen| {
-                runs(&chosen.rows).map(|run| (chosen.segment.as_ref(), byte_range(run)))
-            });
+        let pieces = choices.iter().flat_map(Choice::pieces);
         let mut cache_cursor = self.cache.cursor_for(pieces);
         let stops = choices.iter().filter_map(|choice| {
             let Chosen { segment, rows } = choice.chosen.last()?;
@@ -111,7 +107,8 @@ impl Reader {
             .collect()
     }
 
-    /// Passes every entry of a plan to `visit_entry`, without a size limit. Call it where blocking is allowed.
+    /// Passes every entry of a plan to `visit_entry`, without a size limit and without the gaps of cold files. Call it
+    /// where blocking is allowed.
     pub fn each(
         &self,
         plan: &Plan,
@@ -129,7 +126,9 @@ impl Reader {
         let Pick::Bytes { from, .. } = plan.pick else {
             return Ok(());
         };
-        let mut cache_cursor = self.cache.cursor();
+        if plan.visit_cold(from, visit_entry)?.is_break() {
+            return Ok(());
+        }
         for part in &plan.parts {
             let mut cursor = RowCursor::for_all(part);
             cursor.seek(from, None)?;
@@ -137,7 +136,7 @@ impl Reader {
                 for rows in split(&chunk?, |rows| count_within(rows, EACH_BYTES)) {
                     let mut entries = Vec::with_capacity(rows.len());
                     read_entries(
-                        &mut cache_cursor,
+                        &mut self.cache.cursor_for(pieces(part.segment(), rows)),
                         plan.group,
                         part.segment(),
                         rows,
@@ -171,8 +170,9 @@ impl Reader {
 
     fn choose<'a>(&self, plan: &'a Plan, read_session: &mut ReadSession) -> Choice<'a> {
         let near = |rows: &[Row]| read_session.count_near(plan.group, rows, self.reach);
-        let mut errors = Vec::new();
-        let mut chosen = plan.choose(read_session.index_of(plan.group), &near, &mut errors);
+        let (mut cold, mut errors) = (Vec::new(), Vec::new());
+        let likely_index = read_session.index_of(plan.group);
+        let mut chosen = plan.choose(likely_index, &near, &mut cold, &mut errors);
         if self.planted.is(Fault::BatchSkippedAtRoll) {
             for later in chosen.iter_mut().skip(1) {
                 later.rows.remove(0);
@@ -181,16 +181,24 @@ impl Reader {
         if let Some(newest) = chosen.last().and_then(|chosen| chosen.rows.last()) {
             read_session.record_position(plan.group, newest, self.reach);
         }
-        Choice { chosen, errors }
+        Choice {
+            cold,
+            chosen,
+            errors,
+        }
     }
 
     fn read_chosen(
         &self,
         cache_cursor: &mut CacheCursor<'_>,
         plan: &Plan,
-        Choice { chosen, mut errors }: Choice<'_>,
+        Choice {
+            cold: mut entries,
+            chosen,
+            mut errors,
+        }: Choice<'_>,
     ) -> Result<Vec<StoredEntry>, ReadError> {
-        let mut entries = Vec::with_capacity(chosen.iter().map(|chosen| chosen.rows.len()).sum());
+        entries.reserve(chosen.iter().map(|chosen| chosen.rows.len()).sum());
         let read = chosen.iter().try_for_each(|Chosen { segment, rows }| {
             read_entries(cache_cursor, plan.group, segment, rows, &mut entries)
         });
@@ -213,8 +221,25 @@ impl Reader {
 
 /// The rows of a plan that are to be read, and the errors encountered while finding them.
 struct Choice<'a> {
+    /// The entries before those rows, which are read already.
+    cold: Vec<StoredEntry>,
     chosen: Vec<Chosen<'a>>,
     errors: Vec<ReadError>,
+}
+
+impl Choice<'_> {
+    fn pieces(&self) -> impl Iterator<Item = (&Segment, Range<u64>)> {
+        let chosen = self.chosen.iter();
+        chosen.flat_map(|chosen| pieces(chosen.segment, &chosen.rows))
+    }
+}
+
+/// Returns the byte ranges in which these rows are read.
+fn pieces<'a>(
+    segment: &'a Segment,
+    rows: &[Row],
+) -> impl Iterator<Item = (&'a Segment, Range<u64>)> {
+    runs(rows).map(move |run| (segment, byte_range(run)))
 }
 
 /// Adds entries of one segment, up to the first that cannot be read. Erased entries have no bytes.
@@ -235,7 +260,9 @@ fn read_entries(
             let Some(mut record) = records.next() else {
                 break;
             };
-            segment.verify_entry(group, &row, &record)?;
+            if let Err(error) = segment.verify_entry(group, &row, &record) {
+                return Err(ReadError::Damaged(error.into_damage()?.of_row(&row)));
+            }
             record.advance(RECORD_HEADER_BYTES);
             record
         };
@@ -315,19 +342,4 @@ fn start_of(row: &Row) -> u64 {
 
 fn end_of(row: &Row) -> u64 {
     start_of(row) + RECORD_HEADER_BYTES as u64 + u64::from(row.len)
-}
-
-fn read_exact(file: &std::fs::File, start: u64, len: usize) -> io::Result<Bytes> {
-    let mut bytes = Vec::with_capacity(len);
-    while bytes.len() < len {
-        let position = start + bytes.len() as u64;
-        match rustix::io::pread(file, rustix::buffer::spare_capacity(&mut bytes), position) {
-            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(_) | Err(rustix::io::Errno::INTR) => {}
-            Err(errno) => return Err(errno.into()),
-        }
-    }
-    // The allocator may have given more than was asked for, and the read used it.
-    bytes.truncate(len);
-    Ok(Bytes::from(bytes))
 }

@@ -13,6 +13,7 @@ use crate::format::checkpoint::Checkpoint;
 use crate::format::frame::{FRAME_HEADER_BYTES, FrameHeader, RecordHeader, write_record};
 use crate::format::segment::SegmentHeader;
 use crate::limits::BLOCK_BYTES;
+use crate::options::Options;
 use crate::record::{GroupUid, Kind, Record, Row};
 
 /// This many records of a script always fit into a block, whatever their contents.
@@ -34,7 +35,8 @@ pub fn fuzz_segment(bytes: &[u8]) -> usize {
     };
     let whole = bytes.len() / BLOCK_BYTES * BLOCK_BYTES;
     let mut visitor = Everything(0);
-    let mut replay = Replay::begin(false, 1, Checkpoint::default(), &mut visitor);
+    let options = Options::new("fuzz", [0; 16]);
+    let mut replay = Replay::begin(false, &options, Checkpoint::default(), &mut visitor);
     let mut read = |position: u64, out: &mut [u8]| {
         let start = usize::try_from(position).map_err(io::Error::other)?;
         let from = bytes
@@ -48,12 +50,13 @@ pub fn fuzz_segment(bytes: &[u8]) -> usize {
         path: PathBuf::from("fuzz.seg"),
         header,
         directory: None,
+        flaw: None,
     };
-    replay.new_segment(&found, u64::MAX, false, 0);
-    let mut events = Vec::new();
-    if let Ok(end) = replay.replay_frames(&mut scan, header.number, header.first_lsn, &mut events) {
+    replay.new_segment(&found, u64::MAX, false);
+    if let Ok(end) = replay.replay_frames(&mut scan, header.number, header.first_lsn) {
         // Only checks that it returns.
         let _ = scan.valid_header_after(end.position, end.next_lsn);
+        let _ = scan.frames_after_covered(&end, end.next_lsn, &mut |_, _| Ok(()));
     }
     visitor.0
 }
@@ -89,7 +92,7 @@ fn record_of(&[kind, group, term, index, offset, count, flags, len]: &[u8; 8]) -
 }
 
 /// Builds a valid segment with one frame in each block.
-fn segment_of(first_lsn: u64, frames: &[Vec<Record>]) -> Vec<u8> {
+pub(super) fn segment_of(first_lsn: u64, frames: &[Vec<Record>]) -> Vec<u8> {
     let header = SegmentHeader {
         node_uuid: [0; 16],
         number: 1,

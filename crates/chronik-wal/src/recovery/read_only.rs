@@ -1,16 +1,20 @@
 //! Reads the log of a stopped process without changing a file, as far as its damage allows.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::files::list_segments;
 use super::replay::{Replay, invalid_frame, scan_error};
 use super::salvage::Salvage;
 use super::scan::Scan;
-use super::{RecoveredGroup, Visitor, groups_of, io_error};
+use super::{RecoveredGroup, Visitor, corrupt, groups_of, io_error};
+use crate::cold::{ColdDirectory, ColdError, ColdFile, Verification};
 use crate::error::{OpenError, ReadError};
 use crate::format::checkpoint::Checkpoint;
+use crate::format::checkpoint_copies;
 use crate::format::segment::{Layout, SegmentHeader};
 use crate::io::open_read;
 use crate::options::Options;
@@ -34,6 +38,8 @@ pub struct ReadOnlyLog {
     pub torn_bytes: u64,
     /// The segments that were not scanned because the checkpoint covers them, each with its last lsn.
     sealed: Vec<(PathBuf, SegmentHeader, u64)>,
+    cold_directory: Arc<ColdDirectory>,
+    cold_files: Vec<(GroupUid, ColdFile)>,
     index: Index,
     reader: Reader,
 }
@@ -45,8 +51,11 @@ pub fn open_read_only(
 ) -> Result<ReadOnlyLog, OpenError> {
     let layout = Layout::of(&options.dir);
     let mut salvage = Salvage::read_only();
-    let checkpoint = match Checkpoint::load(&layout.checkpoint()) {
-        Ok(checkpoint) => checkpoint,
+    let checkpoint = match checkpoint_copies::load(&layout.checkpoint()) {
+        Ok(loaded) => {
+            salvage.healed.extend(loaded.damage);
+            loaded.checkpoint
+        }
         // A log that still has its first segment can be replayed without one.
         Err(error) => salvage.tolerate(error).map(|()| Checkpoint::default())?,
     };
@@ -57,9 +66,10 @@ pub fn open_read_only(
         (last_lsn <= checkpoint.lsn).then(|| (file.path.clone(), file.header, last_lsn))
     });
     let sealed = sealed.collect();
-    let mut replay = Replay::begin(false, options.open_files, checkpoint, visitor);
+    let mut replay = Replay::begin(false, options, checkpoint, visitor);
     replay.salvage = salvage;
     replay.replay(files)?;
+    replay.salvage.problems.append(&mut replay.salvage.healed);
     for problem in &mut replay.salvage.problems {
         if let OpenError::Corrupt { path, .. } = problem
             && path.as_os_str().is_empty()
@@ -67,7 +77,14 @@ pub fn open_read_only(
             path.clone_from(&layout.log);
         }
     }
+    let is_live = |(group, file): &(GroupUid, ColdFile)| {
+        let mut live = replay.index.cold_files(*group);
+        live.any(|piece| piece.last_index == file.last_index)
+    };
+    replay.known_cold.retain(is_live);
     Ok(ReadOnlyLog {
+        cold_directory: Arc::clone(&replay.context.directory),
+        cold_files: replay.known_cold,
         groups: groups_of(&replay.manifest),
         problems: replay.salvage.problems,
         unreplayed: replay.salvage.unreplayed,
@@ -100,7 +117,7 @@ impl ReadOnlyLog {
                 .read(&self.index.plan(group, From::Index(index), max_bytes));
             next_index = match &read {
                 Ok(entries) => entries.last().map(|entry| entry.row.index + 1),
-                Err(ReadError::Damaged(damage)) => Some(damage.index.max(index) + 1),
+                Err(ReadError::Damaged(damage)) => Some(damage.last_index.max(index) + 1),
                 Err(ReadError::Io { .. }) => None,
             };
             // Damage tends to be contiguous: do not read a whole chunk for each of its entries.
@@ -117,6 +134,26 @@ impl ReadOnlyLog {
     pub fn check_sealed(&self) -> impl ExactSizeIterator<Item = Result<(), OpenError>> + '_ {
         let sealed = self.sealed.iter();
         sealed.map(|(path, header, last_lsn)| check_frames(path, header, *last_lsn))
+    }
+
+    /// Checks what [`Self::entries`] does not notice of the cold files, a file per step: their footers.
+    pub fn check_cold(&self) -> impl ExactSizeIterator<Item = Result<(), OpenError>> + '_ {
+        self.cold_files.iter().map(|(group, file)| {
+            let reader = self.cold_directory.reader(*group, *file);
+            let damage = match reader.verify(&mut Verification::default(), &mut |_| {
+                ControlFlow::Continue(())
+            }) {
+                Ok(ranges) => ranges
+                    .into_iter()
+                    .flatten()
+                    .find(|range| range.indexes.is_empty()),
+                Err(ColdError::Damaged(range)) => Some(range),
+                Err(ColdError::Io { path, source }) => return Err(io_error("read", &path, source)),
+            };
+            damage.map_or(Ok(()), |range| {
+                Err(corrupt(&range.path, range.position, &range.reason))
+            })
+        })
     }
 }
 

@@ -1,11 +1,17 @@
 //! The log as its owner uses it: through the public interface, on real files.
 
+mod bad_sectors;
 mod basics;
 mod bit_flips;
+mod cold;
 mod damage;
+mod density;
+mod full_disk;
 mod kill;
 mod model;
-mod rewrite;
+#[cfg(feature = "plant")]
+mod mutants;
+mod repair;
 mod scale;
 mod settings;
 mod support;
