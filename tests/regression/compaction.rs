@@ -108,7 +108,8 @@ fn a_constant_live_size_stays_constant_in_memory_and_on_disk() {
     let configs = format!(r#"{PROMPT},"delete.retention.ms":"0""#);
     let mut broker = start(&[("compaction.check_interval", "1s")], &configs);
     let value = "x".repeat(4_000);
-    let cold = broker.data_dir().join("cold");
+    // The directory of the first partition; the metadata log has cold files too.
+    let cold = broker.data_dir().join("cold/0000000000000400");
     let mut samples = Vec::new();
     for rounds in [0..4, 4..24] {
         // Each round deletes the keys of the round before it, and adds as many in small batches.
