@@ -28,6 +28,8 @@ use crate::wire::Wire;
 const GIB: f64 = (1 << 30) as f64;
 /// The node may keep a quarter of these open for reads, which is far fewer than it has files.
 const DESCRIPTOR_LIMIT: u64 = 1024;
+/// This disk is in memory. On a smaller one, the reserve and the spare segment would decide the result.
+const FULL_DISK_BYTES: u64 = 512 * MIB;
 const STORAGE_ERROR: i16 = 56;
 
 #[test]
@@ -36,9 +38,8 @@ fn costs_stay_flat_while_the_stored_bytes_double() {
     let mib = choice("CHRONIK_TEST_STORED_MIB").map_or(4096, |text| text.parse().unwrap());
     let program = choice("CHRONIK_TEST_SERVER").map_or_else(server, PathBuf::from);
     let mut figures = Figures::default();
+    count_full_disk(&program, FULL_DISK_BYTES, &mut figures);
     count_growth(&program, mib * MIB, &mut figures);
-    // This disk is in memory.
-    count_full_disk(&program, (mib / 8).max(256) * MIB, &mut figures);
     assert!(figures.exceeded.is_empty(), "{:?}", figures.exceeded);
 }
 
@@ -159,7 +160,7 @@ fn count_deletion(node: &Node, live: u64, window: u64, place: &str, figures: &mu
         live / MIB
     );
     delete_topic(node, "doomed");
-    // The check below reports a timeout.
+    // The check below reports a timeout. The figure is the first one within the limit, and may fall further.
     _ = wait::until("free space", BOUND, || (used() <= most).then_some(()));
     let name = format!("MiB used after a deletion on {place}");
     figures.check(&name, (used() / MIB) as f64, (most / MIB) as f64);
