@@ -214,7 +214,8 @@ impl Repairer {
             return Ok(Some(losses));
         }
         // A peer's entries may hold records that this replica had compacted away, so the next pass starts over.
-        replacement.commit(job.log.is_compacted.then_some(0))?;
+        // That also holds for a topic that is not compacted at the moment.
+        replacement.commit(Some(0))?;
         let (file, metrics) = (damage.path.display(), &self.broker.metrics().repair);
         if losses.needs_consent {
             let offsets = describe_offsets(&losses.offsets);

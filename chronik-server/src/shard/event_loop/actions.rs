@@ -158,6 +158,7 @@ impl Shard {
                     .damaged
                     .record(group, &damage, &self.replicas, index, &self.metrics)
                 {
+                    self.compactor.on_damage(group);
                     self.repairs.make_due(group);
                     self.scrubber.remember_damage(damage.file);
                     self.announce_eligibility();

@@ -67,7 +67,7 @@ struct CompactedLog {
 struct RunningPass {
     thread: SyncSender<Job>,
     config: CompactionConfig,
-    /// Set when the replica is destroyed: a later replica of the same group must not take the pass's result.
+    /// Set when the replica is destroyed or damaged: the pass's result does not hold for a new or repaired log.
     is_cancelled: Arc<AtomicBool>,
     since: Instant,
 }
@@ -215,9 +215,21 @@ impl Compactor {
         }
     }
 
+    /// A repair resets the clean offset. Neither an earlier pass nor the running one may raise it again.
+    pub(crate) fn on_damage(&mut self, group: GroupUid) {
+        if let Some(compacted) = self.logs.get_mut(&group) {
+            compacted.schedule.on_damage();
+        }
+        self.cancel_pass(group);
+    }
+
     pub(crate) fn remove_group(&mut self, group: GroupUid) {
         self.reported.remove(&group);
         self.logs.remove(&group);
+        self.cancel_pass(group);
+    }
+
+    fn cancel_pass(&self, group: GroupUid) {
         if let Some(running) = self.running.get(&group) {
             running.is_cancelled.store(true, Ordering::SeqCst);
         }

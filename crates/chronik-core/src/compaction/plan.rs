@@ -192,6 +192,11 @@ impl Schedule {
         self.retry_at_ms = now_ms.saturating_add(RETRY_AFTER_MS);
     }
 
+    /// A repair may bring back erased records, so only the clean offset on disk counts from here on.
+    pub fn on_damage(&mut self) {
+        self.clean_offset = 0;
+    }
+
     /// One file may hold both clean and dirty entries; only the last pass knows how much of it is clean.
     fn estimate_clean_bytes(&self, files: &[ColdFile], dirty_from: i64) -> u64 {
         let (mut at_least, mut at_most) = (0, 0);

@@ -524,6 +524,22 @@ fn tombstones_cause_a_pass_once_it_can_remove_them() {
 }
 
 #[test]
+fn a_pass_after_a_repair_scans_all_keys_again() {
+    let repaired = LogState {
+        files: &[],
+        bytes: MIB,
+        start_offset: 0,
+        high_watermark: PASS.clean_offset,
+        clean_offset: 0,
+        tombstones_below: 0,
+    };
+    let mut schedule = schedule_after(PASS, &CONFIG);
+    assert_eq!(schedule.dirty_from(&repaired), PASS.clean_offset);
+    schedule.on_damage();
+    assert_eq!(schedule.dirty_from(&repaired), 0);
+}
+
+#[test]
 fn a_rewritten_batch_without_record_timestamps_keeps_its_append_time() {
     let mut bytes = Vec::new();
     record(0, Some(b"k"), Some(b"1"), &mut bytes);
