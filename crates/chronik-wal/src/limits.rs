@@ -110,6 +110,10 @@ pub(crate) const COLD_FILE_BLOCKS: u16 = 256;
 /// A group's policy cannot end a cold file that holds less than this for its size.
 pub(crate) const COLD_FILE_MIN_BYTES: u64 = 64 << 10;
 
+/// A round or replacement ends at most this many files of a group for their timestamps: twice what a retention spans.
+/// Producers choose timestamps, and could otherwise cause a file for each entry.
+pub(crate) const COLD_FILES_BY_TIME: usize = 8;
+
 /// A longer footer of a cold file is taken for damage.
 pub(crate) const COLD_FOOTER_MAX_BYTES: usize = 4 << 20;
 

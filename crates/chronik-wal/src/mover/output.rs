@@ -9,7 +9,7 @@ use chronik_fault::Fault;
 use crate::cold::{ColdFile, ColdWriter, Gap};
 use crate::error::WalError;
 use crate::io::{open_write, sync_directory};
-use crate::limits::COLD_FILE_MIN_BYTES;
+use crate::limits::{COLD_FILE_MIN_BYTES, COLD_FILES_BY_TIME};
 use crate::maintenance::failed;
 use crate::mover::held::{ColdContext, HeldFile};
 use crate::record::{GroupUid, MovePolicy, Row};
@@ -23,6 +23,8 @@ pub(crate) struct Output {
     open: Option<(ColdWriter, HeldFile)>,
     written: Written,
     is_empty: bool,
+    /// How many files it has ended for their timestamps.
+    time_cuts: usize,
 }
 
 /// Complete files, in the order of the log.
@@ -55,6 +57,7 @@ impl Output {
                 files: Vec::new(),
             },
             is_empty: true,
+            time_cuts: 0,
         }
     }
 
@@ -93,10 +96,13 @@ impl Output {
 
     fn writer_for(&mut self, index: u64, max_ts: i64) -> io::Result<&mut ColdWriter> {
         self.is_empty = false;
-        if let Some((writer, _)) = &self.open
-            && (writer.is_full() || ends_before(&writer.file(), max_ts, self.policy))
-        {
-            self.end_file(true)?;
+        if let Some((writer, _)) = &self.open {
+            let file = writer.file();
+            let is_old = self.time_cuts < COLD_FILES_BY_TIME && is_old(&file, max_ts, self.policy);
+            if is_old || writer.is_full() || is_large(&file, self.policy) {
+                self.time_cuts += usize::from(is_old);
+                self.end_file(true)?;
+            }
         }
         if self.open.is_none() {
             let generation = self.context.next_generation.fetch_add(1, Ordering::Relaxed);
@@ -123,10 +129,14 @@ impl Output {
 }
 
 /// Whether the policy puts an entry with this timestamp into the next file.
-fn ends_before(file: &ColdFile, max_ts: i64, policy: MovePolicy) -> bool {
-    let is_large = |bytes: u64| file.bytes >= bytes.max(COLD_FILE_MIN_BYTES);
-    let is_old = |span| file.first_ts >= 0 && max_ts > file.first_ts.saturating_add_unsigned(span);
-    policy.file_bytes.is_some_and(is_large) || policy.file_span_ms.is_some_and(is_old)
+fn is_old(file: &ColdFile, max_ts: i64, policy: MovePolicy) -> bool {
+    let exceeds = |span| file.first_ts >= 0 && max_ts > file.first_ts.saturating_add_unsigned(span);
+    policy.file_span_ms.is_some_and(exceeds)
+}
+
+fn is_large(file: &ColdFile, policy: MovePolicy) -> bool {
+    let reaches = |bytes: u64| file.bytes >= bytes.max(COLD_FILE_MIN_BYTES);
+    policy.file_bytes.is_some_and(reaches)
 }
 
 impl Written {

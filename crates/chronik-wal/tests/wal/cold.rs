@@ -160,6 +160,23 @@ fn retention_unlinks_whole_files_and_lookups_respect_a_trim_inside_one() {
 }
 
 #[test]
+fn timestamps_that_race_ahead_do_not_get_a_file_for_each_entry() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut log = open_cold(&tiny_options(dir.path()), &[1]);
+    let policy = MovePolicy {
+        file_span_ms: Some(0),
+        ..MovePolicy::default()
+    };
+    log.policies.insert(1, policy);
+    log.checkpoint(vec![]);
+    fill(&mut log, &[1], 50);
+    log.move_to_cold(1, 50);
+    assert_eq!(log.index.cold_files(1).count(), 9);
+    assert_filled(&log, 1, 1..=50);
+    log.close();
+}
+
+#[test]
 fn an_uncommitted_entry_pins_its_segment_until_it_is_committed() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut log = open_cold(&options(dir.path()), &[1, 2]);
