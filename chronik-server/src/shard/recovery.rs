@@ -53,7 +53,12 @@ impl Replay {
             replayed.members(1, Members::of_voters(voters));
         }
         if let Some(bytes) = &recovered.hard_state {
-            replayed.hard_state(HardState::decode(bytes)?);
+            let mut hard_state = HardState::decode(bytes)?;
+            // No record is written for a commit index alone, so a checkpoint of the same log may have a later one.
+            if recovered.snapshot.is_none() {
+                hard_state.commit = hard_state.commit.max(replayed.stored().hard_state.commit);
+            }
+            replayed.hard_state(hard_state);
         }
         if let Some((as_of, bytes)) = &recovered.conf_state
             && *as_of > replayed.stored().members_as_of

@@ -7,7 +7,7 @@ use chronik_core::catalog::{Catalog, Command, NewTopic, NodeVersion, Origin, Pro
 use chronik_core::feature::{FeatureLevel, LevelRange};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use chronik_core::partition::{Acks, Action, Control, Restore};
-use chronik_core::raft::{Lag, RaftAction, RaftGroup, Settings, Stored};
+use chronik_core::raft::{HardState, Lag, RaftAction, RaftGroup, Settings, Stored};
 use chronik_fault::Planted;
 use chronik_records::{BatchHeader, batch};
 use chronik_wal::{RecoveredGroup, Trim, Visitor};
@@ -163,6 +163,25 @@ fn a_partition_is_recovered_from_its_checkpoint() {
     assert_eq!(before, after);
     assert_eq!((after.start_offset(), after.end_offset()), (3, 9));
     assert_eq!(after.kept(), Some(&(3, Bytes::from_static(b"kept"))));
+}
+
+#[test]
+fn the_record_of_a_vote_does_not_lower_the_commit_index_of_a_later_checkpoint() {
+    let mut before = partition();
+    append(&mut before, 40, 0, 1);
+    run_to_idle(&mut before);
+    let voted = HardState {
+        commit: 1,
+        ..before.group().hard_state()
+    };
+    let group = RecoveredGroup {
+        hard_state: Some(voted.encode()),
+        ..recovered(&before)
+    };
+    let mut replay = Replay::default();
+    replay.checkpointed(&group);
+    let after = rebuild(&mut replay, &group);
+    assert_eq!(after.group().committed(), before.group().last_index());
 }
 
 #[test]
