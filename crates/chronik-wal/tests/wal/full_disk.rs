@@ -25,7 +25,7 @@ fn a_deletion_empties_a_full_disk() {
             fill_and_delete(&dir, enables_late);
             std::fs::remove_dir_all(dir).expect("the log is closed");
         }
-        return;
+        return start_among_spares(Path::new(&dir));
     }
     let dir = tempfile::tempdir().expect("a temporary directory");
     let script =
@@ -68,5 +68,22 @@ fn fill_and_delete(dir: &Path, enables_late: bool) {
     let bound = entries * 2 * 3840 * 13 / 10 + DISK_BYTES / 4;
     log.tick_until(|log| log.writer.writable_bytes() > 1 << 20 && bytes_below(dir) <= bound);
     assert_filled(&log, 2, 1..=entries);
+    log.close();
+}
+
+/// An earlier process kept the segments of its rounds as spares, and has spent its ballast.
+fn start_among_spares(dir: &Path) {
+    let options = tiny_options(dir);
+    Log::open(&options).expect("an empty directory").close();
+    let pool = dir.join("wal/pool");
+    let _ = std::fs::remove_file(pool.join("ballast"));
+    let zeros = vec![0; 64 << 10];
+    for name in 100.. {
+        if std::fs::write(pool.join(format!("{name:010}.spare")), &zeros).is_err() {
+            break;
+        }
+    }
+    let mut log = Log::open(&options).expect("nothing is damaged");
+    log.tick_until(|log| !log.writer.is_disk_full() && bytes_below(dir) < DISK_BYTES / 2);
     log.close();
 }

@@ -299,11 +299,12 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
     /// first; but not beyond the bound of an idle log, or if the next round needs their space.
     pub(super) fn limit_spares(&mut self, wal_bytes: u64) {
         let mut limit = self.options.preallocated_segments + SURPLUS;
-        if !self.moves.has_filled_window {
-            return;
-        }
         let round_bytes = rounds::round_bytes(self.moves.keep_bytes);
         if free_bytes(&self.layout.log) / 3 >= round_bytes {
+            if !self.moves.has_filled_window {
+                // Those of an earlier process stay until they are used.
+                return;
+            }
             let growth = self.moves.idle_at.map_or(0, |_| 2 * round_bytes);
             let bytes = (self.moves.keep_bytes + growth).saturating_sub(wal_bytes);
             limit = limit.max(usize_of(
