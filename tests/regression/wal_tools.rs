@@ -204,10 +204,11 @@ fn cold_files_are_verified_exported_and_surveyed_for_a_recovery() {
         column(&export(), "value"),
         ["the oldest record", "the newest record"]
     );
+    // It says so only after it has read every entry.
     succeed(
         &dir,
         &node,
-        "CHRONIK_NODE_DATA_DIR=$DATA server recover plan plan",
+        "CHRONIK_NODE_DATA_DIR=$DATA server recover plan plan 2>&1 | grep 'needs no offline recovery'",
     );
 
     let text = b"the oldest record";
