@@ -17,7 +17,15 @@ use crate::record::GroupUid;
 #[derive(Debug)]
 pub(crate) enum Scrubbed {
     Segment(Source),
-    Cold(GroupUid, HeldFile),
+    Cold(LiveFile),
+}
+
+/// A cold file, whose first entries may be trimmed.
+#[derive(Debug)]
+pub(crate) struct LiveFile {
+    pub(crate) group: GroupUid,
+    pub(crate) held: HeldFile,
+    pub(crate) first_live_index: u64,
 }
 
 /// A verification in progress. It keeps its file from being recycled or unlinked.
@@ -31,7 +39,7 @@ pub struct Scrub {
 enum State {
     Headers(Arc<Segment>, LiveEntries),
     Entries(LiveEntries),
-    Blocks(GroupUid, HeldFile, Verification),
+    Blocks(LiveFile, Verification),
     Done,
 }
 
@@ -54,7 +62,7 @@ impl Scrub {
                 Arc::clone(&source.segment),
                 LiveEntries::new(source, store.context.direct),
             ),
-            Scrubbed::Cold(group, held) => State::Blocks(group, held, Verification::default()),
+            Scrubbed::Cold(file) => State::Blocks(file, Verification::default()),
         };
         let reporter = store.reporter.clone();
         Self { reporter, state }
@@ -73,9 +81,7 @@ impl Scrub {
                 State::Entries(entries)
             }
             State::Entries(entries) => verify_entries(entries, &mut step)?,
-            State::Blocks(group, held, progress) => {
-                verify_blocks(group, held, progress, &mut step)?
-            }
+            State::Blocks(file, progress) => verify_blocks(file, progress, &mut step)?,
             State::Done => return Ok(None),
         };
         Ok(Some(step))
@@ -95,11 +101,11 @@ fn verify_entries(mut entries: LiveEntries, step: &mut ScrubStep) -> Result<Stat
 }
 
 fn verify_blocks(
-    group: GroupUid,
-    held: HeldFile,
+    file: LiveFile,
     mut progress: Verification,
     step: &mut ScrubStep,
 ) -> Result<State, ReadError> {
+    let held = &file.held;
     let verified = held.reader().verify(&mut progress, &mut |bytes| {
         step.bytes += bytes;
         match step.bytes < LIVE_READ_BYTES as u64 {
@@ -108,12 +114,13 @@ fn verify_blocks(
         }
     });
     let Some(ranges) = verified.map_err(|error| held.read_error(error))? else {
-        return Ok(State::Blocks(group, held, progress));
+        return Ok(State::Blocks(file, progress));
     };
     for range in ranges {
-        match range.indexes.is_empty() {
-            true => step.file_damage = Some(held.damage(range)),
-            false => step.damage.push((group, held.damage(range))),
+        if range.indexes.is_empty() {
+            step.file_damage = Some(held.damage(range));
+        } else if range.indexes.end > file.first_live_index {
+            step.damage.push((file.group, held.damage(range)));
         }
     }
     Ok(State::Done)

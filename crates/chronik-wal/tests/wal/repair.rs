@@ -5,10 +5,12 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use chronik_wal::{
-    Damage, FileId, From, GroupUid, Options, ReplaceError, Replacement, Rewritten, Row,
+    Damage, FileId, From, GroupUid, Options, ReplaceError, Replacement, Rewritten, Row, Trim,
 };
 
-use crate::support::{Log, assert_filled, files_below, fill, filled_body, open_cold, tiny_options};
+use crate::support::{
+    Log, assert_filled, files_below, fill, filled_body, open_cold, tiny_options, trim,
+};
 
 fn options(dir: &Path) -> Options {
     Options {
@@ -173,5 +175,29 @@ fn a_segment_with_a_damaged_header_is_drained_and_uncommitted_entries_are_not_re
     assert_eq!(scrub(&log), (vec![], vec![FileId::Segment(1)]));
     log.tick_until(|_| !path.exists());
     assert_filled(&log, 1, 1..=20);
+    log.close();
+}
+
+#[test]
+fn a_scrub_ignores_damage_in_the_trimmed_part_of_a_cold_file() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut log = open_cold(&options(dir.path()), &[1]);
+    fill(&mut log, &[1], 200);
+    log.move_to_cold(1, 200);
+    log.checkpoint(vec![]);
+    overwrite(&files_below(&dir.path().join("cold"))[0], 10_000);
+    let (_, damage) = scrub(&log).0.remove(0);
+    let index = damage.last_index;
+    let (term, offset) = (1, index);
+    log.append(vec![trim(
+        1,
+        Trim {
+            index,
+            term,
+            offset,
+        },
+    )]);
+    assert_eq!(scrub(&log), (vec![], vec![]));
+    assert_filled(&log, 1, index + 1..=200);
     log.close();
 }

@@ -10,7 +10,7 @@ use crate::mover::held::{ColdContext, HeldFile};
 use crate::mover::live::Source;
 use crate::mover::output::Written;
 use crate::mover::replacement::Lease;
-use crate::mover::scrub::Scrubbed;
+use crate::mover::scrub::{LiveFile, Scrubbed};
 use crate::mover::store::Wanted;
 use crate::record::{GroupUid, MovePolicy};
 
@@ -330,9 +330,13 @@ impl Manifest {
                 }))
             }
             FileId::Cold { group, .. } => {
-                let mut files = self.groups.get(&group)?.cold.files.iter();
-                let held = files.find(|held| held.id() == file)?;
-                Some(Scrubbed::Cold(group, held.clone()))
+                let log = self.groups.get(&group)?;
+                let held = log.cold.files.iter().find(|held| held.id() == file)?;
+                Some(Scrubbed::Cold(LiveFile {
+                    group,
+                    held: held.clone(),
+                    first_live_index: log.state.trim.index + 1,
+                }))
             }
         }
     }
