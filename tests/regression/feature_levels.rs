@@ -26,7 +26,7 @@ fn kafka_features_describes_the_levels() {
     tool.args(["--bootstrap-server", &broker.bootstrap(), "describe"]);
     let described = ctl::run(&mut tool, &dir);
     let words: Vec<&str> = described.stdout.split_whitespace().collect();
-    let expected = "Feature: chronik.version SupportedMinVersion: 1 SupportedMaxVersion: 4 FinalizedVersionLevel: 4";
+    let expected = "Feature: chronik.version SupportedMinVersion: 1 SupportedMaxVersion: 5 FinalizedVersionLevel: 5";
     assert!(words.join(" ").contains(expected), "{described:?}");
     broker.finish();
 }
@@ -38,10 +38,10 @@ fn assert_newest_level(broker: &Broker) {
     let response = Wire::connect_to(broker.kafka_address()).call(3, &request);
     let supported = &response.supported_features[0];
     assert_eq!(supported.name.as_str(), "chronik.version");
-    assert_eq!((supported.min_version, supported.max_version), (1, 4));
-    assert_eq!(response.finalized_features[0].max_version_level, 4);
+    assert_eq!((supported.min_version, supported.max_version), (1, 5));
+    assert_eq!(response.finalized_features[0].max_version_level, 5);
     wait::until("the metric", Duration::from_secs(60), || {
-        (counter(broker, "chronik_feature_level") == 4).then_some(())
+        (counter(broker, "chronik_feature_level") == 5).then_some(())
     })
     .unwrap();
 }

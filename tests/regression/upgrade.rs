@@ -16,7 +16,7 @@ use crate::support::{TestDir, chaos_server, server, test_dir};
 const ALL: [usize; 3] = [1, 2, 3];
 const BOUND: Duration = Duration::from_secs(120);
 const TOPIC_ALREADY_EXISTS: i16 = 36;
-const REFUSAL: &str = "the cluster is at feature level 4, and this program supports only level";
+const REFUSAL: &str = "the cluster is at feature level 5, and this program supports only level";
 
 #[derive(Clone, Copy, Debug)]
 enum Program {
@@ -140,7 +140,7 @@ fn replace(node: &mut Node, program: Program, shutdown: Shutdown) {
         Program::Older(level) => (chaos_server(), level, ""),
         // The ordinary build ignores the cap.
         Program::Newer => (server(), "1", ""),
-        Program::Ungated => (chaos_server(), "4", "1"),
+        Program::Ungated => (chaos_server(), "5", "1"),
     };
     let variables = [
         ("CHRONIK_CHAOS_MAX_FEATURE_LEVEL", max_level),
@@ -175,7 +175,7 @@ fn create_topic(node: &Node, name: &str) {
 /// On a busy machine the first reason may be that another node was too slow to report.
 fn assert_finalize_is_blocked(cluster: &Cluster, reason: &str) {
     wait::until("the reason why finalizing is blocked", BOUND, || {
-        let arguments = ["finalize", "--level", "4", "--yes", "--checks", "warn"];
+        let arguments = ["finalize", "--level", "5", "--yes", "--checks", "warn"];
         let blocked = run_upgrade(cluster.node(1), &arguments);
         assert!(matches!(blocked.code, 3 | 11), "{blocked:?}");
         blocked.stdout.contains(reason).then_some(())
@@ -189,10 +189,10 @@ fn finalize(cluster: &Cluster) {
         (finalized.code == 0).then_some(())
     })
     .unwrap();
-    wait::until("level 4 in every data directory", BOUND, || {
+    wait::until("level 5 in every data directory", BOUND, || {
         let has_level = |id: usize| {
             let identity = fs::read_to_string(cluster.node(id).data_dir().join("meta.toml"));
-            identity.unwrap().contains("feature_level = 4")
+            identity.unwrap().contains("feature_level = 5")
         };
         ALL.into_iter().all(has_level).then_some(())
     })
@@ -204,7 +204,7 @@ fn assert_older_program_is_refused(cluster: &mut Cluster, level: &'static str) {
     cluster.node_mut(3).stop().unwrap();
     let absent = &upgrade_status(cluster.node(1))["nodes"][2];
     assert_eq!(absent["reachable"], false, "{absent}");
-    assert_eq!(absent["levels"]["max"], 4, "{absent}");
+    assert_eq!(absent["levels"]["max"], 5, "{absent}");
 
     let node = cluster.node_mut(3);
     let assert_refused = |node: &mut Node, shutdown: Shutdown, action: &str| {
