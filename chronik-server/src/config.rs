@@ -3,6 +3,7 @@
 //! A flag overrides the environment, the environment the file, and the file the default. This is the only module that
 //! reads the environment.
 
+mod bucket_url;
 mod check;
 pub(crate) mod definition;
 pub mod docs;
@@ -24,6 +25,8 @@ use chronik_security::tls::ClientAuth;
 use crate::chaos;
 use definition::{config_section, config_table};
 
+pub(crate) use bucket_url::Provider;
+pub use bucket_url::{BucketUrl, ServerUrl};
 pub use definition::{Definition, Mutability, Section};
 pub use layers::{ConfigError, Loaded, Origin, Problem, Setting, Sources};
 pub use security::{
@@ -270,6 +273,26 @@ config_table! {
         frame_max: Size = "4MiB", range "2MiB" to "64MiB", change Restart;
         /// Maximum time to wait for more records before a small WAL frame is written, so that they share an fsync.
         linger_max: Duration = "100us", range "0s" to "10ms", change Restart;
+    }
+
+    /// The bucket for snapshots, tiered topics and backups, which all nodes share; see docs/object-storage.md.
+    object_store: ObjectStore {
+        /// The bucket, with an optional prefix: `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX`, `az://CONTAINER/PREFIX` or `file:///DIRECTORY`. Empty means `bucket` in the data directory, which is only for trying tiered storage on a single node and gets no snapshots.
+        url: Option<BucketUrl> = "", change Restart;
+        /// URL of a server other than the provider's own, like `https://minio.example:9000`. With `http://`, records travel unencrypted.
+        endpoint: Option<ServerUrl> = "", change Restart;
+        /// Region of an S3 bucket; empty means `AWS_REGION`, or else `us-east-1`.
+        region: Option<String> = "", change Restart;
+        /// Certificate authorities of the server; empty means those of the operating system.
+        ca: Option<PathBuf> = "", change Restart;
+        /// File with the credentials: lines like `aws_access_key_id = ID` for S3 and Azure, a JSON key for GCS. It is read again after a denied request. Empty means the provider's environment variables, or else the identity of the pod or machine.
+        credentials_file: Option<PathBuf> = "", change Restart;
+        /// Maximum time of a request, including its wait for a turn and its retries. It must suffice to upload 64MiB.
+        request_timeout: Duration = "1m", range "100ms" to "1h", change Restart;
+        /// How often a request is repeated at once after a network or server error. Uploads that still fail are tried again later.
+        retries: u32 = "2", range "0" to "10", change Restart;
+        /// Maximum number of concurrent uploads, and also of other requests.
+        max_requests: u32 = "32", range "1" to "1024", change Restart;
     }
 
     /// Records kept in memory.

@@ -8,6 +8,7 @@ pub mod audit;
 pub mod auth;
 pub mod backup;
 pub mod broker;
+pub mod bucket;
 pub mod chaos;
 pub mod clock;
 mod cluster;

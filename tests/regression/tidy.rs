@@ -45,7 +45,7 @@ const UNBOUNDED_CHANNELS: [&str; 6] = [
 /// The top-level modules of `chronik-server`, from the lowest layer up.
 const SERVER_LAYERS: [&[&str]; 8] = [
     &["chaos", "clock", "config", "limits", "telemetry"],
-    &["accept", "audit", "storage", "tls"],
+    &["accept", "audit", "bucket", "storage", "tls"],
     &["metadata", "peer", "rpc"],
     &["shard"],
     &["broker"],

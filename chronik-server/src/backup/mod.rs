@@ -18,6 +18,7 @@ use chronik_core::ids::{GroupUid, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::broker::Broker;
+use crate::bucket::Bucket;
 use crate::clock;
 use crate::config::{Config, SnapshotCompression};
 use crate::shard::{ShardRouter, StateLog};
@@ -42,6 +43,7 @@ pub(crate) struct Sources {
     pub(crate) broker: Broker,
     pub(crate) shard: ShardRouter,
     pub(crate) state_log: Arc<StateLog>,
+    pub(crate) bucket: Bucket,
     pub(crate) metrics: Arc<Metrics>,
 }
 

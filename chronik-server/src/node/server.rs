@@ -24,6 +24,7 @@ use crate::audit::Audit;
 use crate::auth::{self, Auth};
 use crate::backup::{self, Sources};
 use crate::broker::{self, Broker, View};
+use crate::bucket::Bucket;
 use crate::cluster::bootstrap::{self, Bootstrapper, JoinError};
 use crate::cluster::discovery::Discovery;
 use crate::cluster::fencing::{FenceMonitor, Fenced};
@@ -157,6 +158,7 @@ pub async fn run(
 
     let (data_dir, identity) = DataDir::open(&config)?;
     let data_dir = Arc::new(data_dir);
+    let bucket = Bucket::new(&config, metrics.clone());
     let (peer_context, transport) = PeerContext::new(
         &config,
         &identity,
@@ -245,6 +247,7 @@ pub async fn run(
         broker: broker.clone(),
         shard: shard.clone(),
         state_log: started.state_log,
+        bucket: bucket.clone(),
         metrics: metrics.clone(),
     };
     let (snapshots, snapshot_task) = backup::new(&config, sources);

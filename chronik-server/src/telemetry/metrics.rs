@@ -19,8 +19,9 @@ use std::time::Duration;
 use kafka_protocol::messages::ApiKey;
 
 pub use label::{
-    Closing, Direction, ErrorNumber, EventKind, FetchPhase, Label, Listener, Operation, PeerNode,
-    PeerRefusal, ProducePhase, Queue, QuotaKind, SegmentState, SeriesKind, TopicPhase, Version,
+    BucketOperation, Closing, Direction, ErrorNumber, EventKind, FetchPhase, Label, Listener,
+    Operation, PeerNode, PeerRefusal, ProducePhase, Queue, QuotaKind, SegmentState, SeriesKind,
+    TopicPhase, Version,
 };
 pub use sampled::{
     FollowerLabels, GroupLabels, LabelSet, ListenerLabels, PartitionLabels, Sampled,
@@ -434,6 +435,20 @@ metrics_table! {
         rounds: Counter = "chronik_cold_rounds_total";
         /// Rounds of moving that could not write their files; they are retried.
         failed_rounds: Counter = "chronik_cold_failed_rounds_total";
+    }
+
+    /// Requests to the bucket of `[object_store]`.
+    bucket: BucketMetrics {
+        /// Requests that ended, by operation; retries within a request do not count.
+        requests: Family<BucketOperation, Counter> = "chronik_bucket_requests_total";
+        /// Requests that failed or timed out, by operation.
+        errors: Family<BucketOperation, Counter> = "chronik_bucket_errors_total";
+        /// Time of a request, including its wait for a turn and its retries.
+        latency: Family<BucketOperation, Seconds> = "chronik_bucket_request_latency_seconds";
+        /// Bytes downloaded (`in`) and uploaded (`out`) by requests that succeeded.
+        bytes: Family<Direction, Counter> = "chronik_bucket_bytes_total";
+        /// Requests that run or wait for a turn.
+        in_flight: Gauge = "chronik_bucket_requests_in_flight";
     }
 
     /// The scrubber, which reads all stored data once per `scrub.interval`.

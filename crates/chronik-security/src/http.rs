@@ -12,11 +12,21 @@ use crate::tls::{TlsError, TlsFiles, provider};
 /// Starts a blocking client that ignores proxy settings. With `tls` it requests only `https` URLs, also after a redirect,
 /// and `TlsFiles::default()` trusts the system's CAs. Without, it reads no file and trusts no `https` server.
 pub fn client_builder(tls: Option<&TlsFiles>) -> Result<ClientBuilder, TlsError> {
-    let config = match tls {
+    Ok(builder_with(trusting(tls)?).https_only(tls.is_some()))
+}
+
+/// The same for an asynchronous client, which also requests `http` URLs: cloud metadata services have no TLS.
+#[expect(clippy::disallowed_methods, reason = "this is the replacement")]
+pub fn async_client_builder(tls: Option<&TlsFiles>) -> Result<reqwest::ClientBuilder, TlsError> {
+    let builder = reqwest::Client::builder().no_proxy();
+    Ok(builder.tls_backend_preconfigured(trusting(tls)?))
+}
+
+fn trusting(tls: Option<&TlsFiles>) -> Result<ClientConfig, TlsError> {
+    Ok(match tls {
         Some(files) => Arc::unwrap_or_clone(files.load()?.client_config(&["http/1.1"])?),
         None => without_trust(),
-    };
-    Ok(builder_with(config).https_only(tls.is_some()))
+    })
 }
 
 /// Starts a client that accepts any certificate. Only for health probes, which send no secret.

@@ -162,10 +162,22 @@ labels! {
 
     /// Which way bytes go.
     Direction = "direction" {
-        /// From clients.
+        /// To this node.
         In = "in",
-        /// To clients.
+        /// From this node.
         Out = "out",
+    }
+
+    /// The kind of a request to the bucket.
+    BucketOperation = "operation" {
+        /// An upload.
+        Put = "put",
+        /// A download of a range.
+        Get = "get",
+        /// A listing, with all its pages.
+        List = "list",
+        /// A deletion.
+        Delete = "delete",
     }
 
     /// The kind of event that a shard handles.
