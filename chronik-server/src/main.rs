@@ -3,14 +3,15 @@
 use std::ffi::OsStr;
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_server::admin;
 use chronik_server::backup::restore::{self, RestoreRequest};
-use chronik_server::config::{self, ConfigError, Environment, Loaded, Sources};
+use chronik_server::backup::stored::{self, LocalFiles, Newest};
+use chronik_server::config::{self, Config, ConfigError, Environment, Loaded, Sources};
 use chronik_server::node::cli::{self, Document, Invocation, SnapshotAction};
 use chronik_server::node::recover::{self, RecoverRequest};
 use chronik_server::node::server::{self, Exit, ServerError};
@@ -52,7 +53,7 @@ pub(crate) fn main() -> ExitCode {
             Ok(loaded) => recover(&loaded, &request),
             Err(error) => report_config_error(&error),
         },
-        Ok(Invocation::Snapshot(file, action)) => examine_snapshot(&file, action),
+        Ok(Invocation::Snapshot(sources, file, action)) => examine_snapshot(sources, file, action),
         Ok(Invocation::Wal(sources, request)) => read_wal(sources, &request),
         Ok(Invocation::Print(document)) => print(&text_of(document)),
         Ok(Invocation::Describe(help)) => match cli::describe(&help) {
@@ -190,12 +191,38 @@ fn check(sources: Sources) -> ExitCode {
 
 /// Prints the result or the error as one JSON object, for both programs and people.
 fn restore(loaded: &Loaded, request: &RestoreRequest) -> ExitCode {
-    match restore::run(&loaded.config, request) {
-        Ok(restoration) => print(&format!("{}\n", json!(restoration))),
-        Err(error) => {
-            print(&format!("{}\n", error.to_admin().to_json()));
-            ExitCode::from(FAILED)
+    let newest = match request.new_cluster {
+        true => Newest::OfEachNode,
+        false => Newest::Overall,
+    };
+    with_files(&loaded.config, &request.files, newest, |files| {
+        let mut request = request.clone();
+        request.files = files.to_vec();
+        match restore::run(&loaded.config, &request) {
+            Ok(restoration) => (json!(restoration).to_string(), true),
+            Err(error) => (error.to_admin().to_json(), false),
         }
+    })
+}
+
+/// Runs a command on snapshot files, downloading those in a bucket. The command returns JSON and whether it succeeded.
+fn with_files(
+    config: &Config,
+    names: &[PathBuf],
+    newest: Newest,
+    command: impl FnOnce(&[PathBuf]) -> (String, bool),
+) -> ExitCode {
+    let (json, succeeded) = match LocalFiles::fetch(config, names, newest) {
+        Ok(files) => {
+            let (json, succeeded) = command(files.paths());
+            (files.with_addresses(json), succeeded)
+        }
+        Err(error) => (error.to_admin().to_json(), false),
+    };
+    let printed = print(&format!("{json}\n"));
+    match succeeded {
+        true => printed,
+        false => ExitCode::from(FAILED),
     }
 }
 
@@ -209,16 +236,20 @@ fn recover(loaded: &Loaded, request: &RecoverRequest) -> ExitCode {
     }
 }
 
-fn examine_snapshot(file: &Path, action: SnapshotAction) -> ExitCode {
-    let (found, is_valid) = match action {
-        SnapshotAction::Inspect => admin::inspect_file(file),
-        SnapshotAction::Verify => admin::verify_file(file),
+fn examine_snapshot(sources: Sources, name: PathBuf, action: SnapshotAction) -> ExitCode {
+    // A file can be examined whatever is wrong with the configuration.
+    let config = match stored::is_address(&name).then(|| sources.load()) {
+        Some(Ok(loaded)) => loaded.config,
+        Some(Err(error)) => return report_config_error(&error),
+        None => Config::default(),
     };
-    let printed = print(&format!("{found}\n"));
-    match is_valid {
-        true => printed,
-        false => ExitCode::from(FAILED),
-    }
+    with_files(&config, &[name], Newest::Overall, |files| {
+        let (found, is_valid) = match action {
+            SnapshotAction::Inspect => admin::inspect_file(&files[0]),
+            SnapshotAction::Verify => admin::verify_file(&files[0]),
+        };
+        (found.to_string(), is_valid)
+    })
 }
 
 fn read_wal(sources: Sources, request: &WalRequest) -> ExitCode {

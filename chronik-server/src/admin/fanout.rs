@@ -9,17 +9,19 @@ use std::time::{Duration, Instant};
 
 use chronik_admin::v1::peer_response::Response;
 use chronik_admin::v1::{
-    AdminEndpointRequest, NodeReport, NodeReportRequest, PeerRequest, PeerResponse,
+    AdminEndpointRequest, NodeBucket, NodeReport, NodeReportRequest, PeerRequest, PeerResponse,
 };
 use chronik_admin::{AdminError, Code};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::repair::SkipConsent;
 use prost::Message;
+use tokio::sync::watch;
 
 use super::errors::{overloaded, unknown_node};
 use super::health::Reports;
 use super::local_node::LocalNode;
 use super::names;
+use crate::backup::UploadStatus;
 use crate::broker::{Broker, GroupError};
 use crate::clock;
 use crate::peer::{CallError, Peers};
@@ -44,6 +46,7 @@ pub(super) struct Fanout {
     shard: ShardRouter,
     broker: Broker,
     peers: Peers,
+    uploads: watch::Receiver<UploadStatus>,
     endpoints: AdminEndpoints,
 }
 
@@ -64,12 +67,14 @@ impl Fanout {
         shard: ShardRouter,
         broker: Broker,
         peers: Peers,
+        uploads: watch::Receiver<UploadStatus>,
     ) -> Fanout {
         Fanout {
             local,
             shard,
             broker,
             peers,
+            uploads,
             endpoints: AdminEndpoints::default(),
         }
     }
@@ -207,7 +212,9 @@ impl Fanout {
     pub(super) async fn local_report(&self) -> Result<NodeReport, AdminError> {
         let inspection = self.inspect().await?;
         let view = self.broker.view();
-        Ok(self.local.report(&inspection, &view.catalog).await)
+        let mut report = self.local.report(&inspection, &view.catalog).await;
+        report.bucket = Some(bucket_to_proto(&self.uploads.borrow()));
+        Ok(report)
     }
 
     /// Returns the reports of all members, including this node.
@@ -315,6 +322,20 @@ impl Fanout {
             GroupError::Unknown => self.not_leader(partition, None, message),
             GroupError::Stopping => AdminError::new(Code::NotReady, message),
         }
+    }
+}
+
+fn bucket_to_proto(status: &UploadStatus) -> NodeBucket {
+    let now_ms = clock::wall_ms().unsigned_abs();
+    NodeBucket {
+        url: status.url.as_ref().map(ToString::to_string),
+        snapshot_age_ms: status.newest.map(|id| now_ms.saturating_sub(id)),
+        upload_error: status.error.clone(),
+        visible_nodes: status
+            .visible_nodes
+            .iter()
+            .map(|node| u64::from(*node))
+            .collect(),
     }
 }
 

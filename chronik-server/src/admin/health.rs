@@ -1,5 +1,6 @@
 //! Diagnoses a cluster from its nodes' reports alone. Nothing here sends requests or waits.
 
+mod bucket;
 mod cold_files;
 mod lost_majority;
 mod only_copy;
@@ -15,6 +16,7 @@ use chronik_core::ids::{GroupUid, NodeId};
 
 use super::history;
 use super::names::{Assignment, node_list, plural};
+pub(super) use bucket::check_bucket;
 pub(super) use cold_files::check_cold_files;
 pub(super) use lost_majority::{LeaderlessLogs, find_node_that_reaches, log_end_to_proto};
 pub(super) use only_copy::{find_only_copy, find_other_cluster};
@@ -140,6 +142,7 @@ pub(super) fn assess_cluster(
         groups: groups.len() as u64,
         reasons,
         warnings: Vec::new(),
+        bucket_snapshot_age_ms: None,
         cluster_id: cluster_id.to_owned(),
     }
 }

@@ -90,6 +90,7 @@ impl LocalNode {
         NodeReport {
             status: Some(self.status(inspection, Some(catalog)).await),
             replicas: inspection.groups.iter().map(replica).collect(),
+            bucket: None,
             feature_levels: Some(levels_to_proto(LevelRange::supported())),
         }
     }

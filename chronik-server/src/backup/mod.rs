@@ -4,12 +4,14 @@
 //! Only the [`SnapshotTask`] writes and removes files, one at a time. It asks the shard for a few groups at a time and
 //! passes the result to a blocking thread, so that neither the shard's latency nor memory use depends on the total
 //! size. [`Snapshots`] is the handle through which other components request and list snapshots; [`restore`] builds a
-//! data directory from snapshot files.
+//! data directory from snapshot files. `upload` copies them to the bucket, and [`stored`] fetches them from there.
 
 mod registry;
 pub mod restore;
 mod schedule;
+pub mod stored;
 mod task;
+mod upload;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,6 +30,7 @@ use crate::telemetry::metrics::Metrics;
 
 pub(crate) use registry::{Row, SnapshotRegistry, State};
 pub(crate) use task::SnapshotTask;
+pub(crate) use upload::UploadStatus;
 
 /// The snapshot settings of a node.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +55,7 @@ pub(crate) struct Sources {
 pub(crate) struct Snapshots {
     dir: SnapshotDir,
     registry: watch::Sender<SnapshotRegistry>,
+    uploads: watch::Sender<UploadStatus>,
     commands: mpsc::Sender<Command>,
 }
 
@@ -89,6 +93,10 @@ pub(crate) fn new(config: &Config, sources: Sources) -> (Snapshots, SnapshotTask
     let snapshots = Snapshots {
         dir: SnapshotDir::of(&config.node.data_dir),
         registry: watch::Sender::new(SnapshotRegistry::default()),
+        uploads: watch::Sender::new(UploadStatus {
+            url: config.object_store.url.clone(),
+            ..UploadStatus::default()
+        }),
         commands,
     };
     let task = SnapshotTask::new(settings, sources, snapshots.clone(), inbox);
@@ -99,6 +107,11 @@ impl Snapshots {
     /// Returns the existing snapshots and those being created.
     pub(crate) fn registry(&self) -> SnapshotRegistry {
         self.registry.borrow().clone()
+    }
+
+    /// Follows what is stored in the bucket. Each complete snapshot of the whole node gets there, or a newer one.
+    pub(crate) fn uploads(&self) -> watch::Receiver<UploadStatus> {
+        self.uploads.subscribe()
     }
 
     /// Starts a snapshot of the node, or of one of its groups, and returns its id.

@@ -12,6 +12,7 @@ use tracing::{info, warn};
 
 use super::registry::{Row, State};
 use super::schedule::SinceLastSnapshot;
+use super::upload::Uploader;
 use super::{Command, Settings, Snapshots, Sources, blocking};
 use crate::clock;
 use crate::coordinator::{self, LoadError, OFFSETS_TOPIC};
@@ -92,8 +93,10 @@ impl SnapshotTask {
 
     /// Runs until the node stops. A snapshot that is unfinished then leaves no file.
     pub(crate) async fn run(mut self, mut stopping: watch::Receiver<bool>) {
+        let uploader = Uploader::new(self.settings, &self.sources, self.snapshots.clone());
         tokio::select! {
             () = self.work() => {}
+            () = uploader.run() => {}
             _ = stopping.wait_for(|stopping| *stopping) => {}
         }
     }

@@ -32,7 +32,7 @@ pub enum Invocation {
     /// Plan or apply the recovery from a lost majority.
     Recover(Sources, RecoverRequest),
     /// Inspect or verify a snapshot.
-    Snapshot(PathBuf, SnapshotAction),
+    Snapshot(Sources, PathBuf, SnapshotAction),
     /// Verify or dump the data directory of a stopped node.
     Wal(Sources, WalRequest),
     /// Print a document and exit.
@@ -109,7 +109,7 @@ pub fn parse(
             };
             let file = chosen.get_one::<PathBuf>("file");
             let file = file.expect("clap requires the file").clone();
-            Ok(Invocation::Snapshot(file, action))
+            Ok(Invocation::Snapshot(sources, file, action))
         }
         Some(("wal", verb)) => Ok(Invocation::Wal(sources, wal::request(verb))),
         Some(("config", config)) => match config.subcommand() {
@@ -339,7 +339,7 @@ fn snapshot_command() -> Command {
 fn file_argument() -> Arg {
     Arg::new("file")
         .value_name("FILE")
-        .help("A snapshot file")
+        .help("A snapshot file, or a bucket address: URL/CLUSTERID/snapshots/NODE/ID.snap, or without the last one or two parts for the newest")
         .required(true)
         .value_parser(clap::value_parser!(PathBuf))
 }

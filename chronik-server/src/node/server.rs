@@ -258,6 +258,7 @@ pub async fn run(
         coordinator: groups.clone(),
         snapshots,
         scrubber: started.scrubber.clone(),
+        bucket: bucket.clone(),
         metric_limits: config.metrics.clone(),
     });
     let watch = admin.clone().monitor_cluster(stopping.clone());

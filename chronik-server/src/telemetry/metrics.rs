@@ -303,6 +303,10 @@ metrics_table! {
         create_time: Seconds = "chronik_snapshot_create_seconds";
         /// Failed attempts to create a snapshot.
         failures: Counter = "chronik_snapshot_failures_total";
+        /// Creation time of the newest snapshot that this process stored in the bucket and read back, in seconds since the Unix epoch.
+        stored: Gauge = "chronik_snapshot_stored_timestamp_seconds";
+        /// Failed attempts to store a snapshot in the bucket, or to delete the older ones there.
+        upload_failures: Counter = "chronik_snapshot_upload_failures_total";
     }
 
     /// Log compaction.

@@ -8,7 +8,7 @@ use chronik_admin::v1::{Health, HealthRequest};
 use super::wait;
 use crate::args::duration;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Cell, Column, Report, Table, Tone, plural};
+use crate::output::{Cell, Column, Report, Table, Tone, duration_ms, plural};
 use crate::session::Session;
 
 #[derive(Debug, Default, clap::Args)]
@@ -74,6 +74,12 @@ async fn check_health(session: &Session, args: &Args) -> Result<Report, Failure>
         report.tables.push(reasons(&health));
         report.verdict = Verdict::No;
     }
+    report
+        .footers
+        .extend(health.bucket_snapshot_age_ms.map(|age| {
+            let line = format!("newest snapshot in the bucket: {} old", duration_ms(age));
+            (Tone::Plain, line)
+        }));
     report.footers.extend(warning_lines(&health));
     Ok(report)
 }

@@ -385,6 +385,17 @@ pub const METHODS: &[Method] = &[
         "/v1/storage/scrub",
         "Starts or cancels a scrub, which verifies the files on disk; Status shows its progress.",
     ),
+    // It changes nothing that lasts, but it causes requests that a provider bills.
+    Method {
+        verb: Verb::Post,
+        role: Some(Role::Operator),
+        ..read::<v1::StorageCheckRequest, v1::StorageCheck>(
+            "Storage",
+            "Check",
+            "/v1/storage/check",
+            "Every node stores, reads, lists and deletes a small object in the bucket, and reads those of the others.",
+        )
+    },
     destructive::<v1::SkipRequest, v1::Skipped>(
         "Storage",
         "Skip",

@@ -165,7 +165,7 @@ fn valid_request(path: &str) -> (&'static str, &'static str) {
             r#"{"entity":[{"entity_type":"user"}],"set":{"producer_byte_rate":1000000}}"#,
         ),
         "/v1/security/mode" => ("", r#"{"mode":"audit","dry_run":true}"#),
-        "/v1/security/reload-certificates" => ("", "{}"),
+        "/v1/security/reload-certificates" | "/v1/storage/check" => ("", "{}"),
         _ => ("", r#"{"group":"orders/0","dry_run":true}"#),
     }
 }

@@ -37,7 +37,7 @@ impl Three {
             .into()
     }
 
-    fn peers(&self) -> String {
+    pub(super) fn peers(&self) -> String {
         let view = self.data(&["status", "-o", "json"]);
         let nodes = view["nodes"].as_array().expect("nodes").iter();
         let peers = nodes.map(|node| {
@@ -47,7 +47,7 @@ impl Three {
         peers.collect::<Vec<_>>().join(",")
     }
 
-    fn restore(&self, id: usize, file: &str, peers: &str, more: &[&str]) -> Ended {
+    pub(super) fn restore(&self, id: usize, file: &str, peers: &str, more: &[&str]) -> Ended {
         let data_dir = self.cluster.node(id).data_dir().display().to_string();
         let node = id.to_string();
         let line = ["snapshot", "restore", file, "--data-dir", &data_dir];
@@ -55,7 +55,7 @@ impl Three {
         run(self.command().args(line), &self.dir)
     }
 
-    fn wipe(&mut self, id: usize) {
+    pub(super) fn wipe(&mut self, id: usize) {
         self.cluster.node_mut(id).kill().expect("it ends");
         self.cluster.node_mut(id).wipe().expect("it is empty");
     }

@@ -57,6 +57,7 @@ peer_calls! {
     DeleteGroup(GroupDeleteRequest) -> GroupDeleted(GroupDeleted);
     Storage(StorageStatusRequest) -> Storage(NodeStorage);
     Scrub(ScrubRequest) -> Storage(NodeStorage);
+    BucketProbe(BucketProbeRequest) -> BucketCheck(NodeBucketCheck);
     ListSnapshots(SnapshotListRequest) -> Snapshots(SnapshotNode);
     InspectSnapshot(SnapshotInspectRequest) -> SnapshotContent(SnapshotContent);
     VerifySnapshot(SnapshotVerifyRequest) -> SnapshotVerification(SnapshotVerification);

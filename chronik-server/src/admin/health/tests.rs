@@ -37,6 +37,7 @@ fn report(node: u64, role: &str, term: u64, leader: Option<u64>) -> NodeReport {
         ..RaftView::default()
     };
     NodeReport {
+        bucket: None,
         feature_levels: None,
         status: Some(NodeStatus {
             node_id: node,

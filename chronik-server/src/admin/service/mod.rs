@@ -38,6 +38,7 @@ use super::local_node::LocalNode;
 use super::local_security::LocalSecurity;
 use crate::backup::Snapshots;
 use crate::broker::Broker;
+use crate::bucket::Bucket;
 use crate::config::MetricLimits;
 use crate::coordinator::CoordinatorHandle;
 use crate::peer::Peers;
@@ -108,6 +109,7 @@ pub(crate) struct Components {
     pub(crate) coordinator: CoordinatorHandle,
     pub(crate) snapshots: Snapshots,
     pub(crate) scrubber: Scrubber,
+    pub(crate) bucket: Bucket,
     pub(crate) metric_limits: MetricLimits,
 }
 
@@ -152,9 +154,16 @@ impl AdminServices {
             coordinator,
             snapshots,
             scrubber,
+            bucket,
             metric_limits,
         } = components;
-        let fanout = Fanout::new(local.clone(), shard.clone(), broker.clone(), peers.clone());
+        let fanout = Fanout::new(
+            local.clone(),
+            shard.clone(),
+            broker.clone(),
+            peers.clone(),
+            snapshots.uploads(),
+        );
         let fanout = Arc::new(fanout);
         AdminServices {
             node: NodeService::new(fanout.clone(), broker.clone(), local.clone()),
@@ -167,7 +176,13 @@ impl AdminServices {
             groups: GroupService::new(fanout.clone(), broker.clone(), coordinator),
             sampler: MetricSampler::new(metric_limits, broker.clone()),
             snapshots: SnapshotService::new(fanout.clone(), broker.clone(), snapshots),
-            storage: StorageService::new(fanout.clone(), broker.clone(), local.clone(), scrubber),
+            storage: StorageService::new(
+                fanout.clone(),
+                broker.clone(),
+                local.clone(),
+                scrubber,
+                bucket,
+            ),
             local,
             security,
             broker,
@@ -256,6 +271,7 @@ impl AdminServices {
             Request::DeleteGroup(it) => Response::GroupDeleted(groups.delete_local(&it).await?),
             Request::Storage(_) => Response::Storage(self.storage.status_local().await?),
             Request::Scrub(it) => Response::Storage(self.storage.scrub_local(&it).await?),
+            Request::BucketProbe(it) => Response::BucketCheck(self.storage.probe_local(&it).await?),
             Request::ListSnapshots(_) => Response::Snapshots(snapshots.list_local(None)),
             Request::CreateSnapshot(it) => Response::Snapshots(snapshots.create_local(&it)?),
             Request::InspectSnapshot(it) => {

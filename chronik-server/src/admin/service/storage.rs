@@ -1,5 +1,6 @@
 //! The `Storage` service: the size and maintenance of each node's log, and the damage in it.
 
+mod check;
 mod skip;
 
 use std::sync::Arc;
@@ -16,7 +17,9 @@ use crate::admin::fanout::{Fanout, PeerCall, QUERY_TIMEOUT};
 use crate::admin::local_node::LocalNode;
 use crate::admin::names;
 use crate::broker::Broker;
+use crate::bucket::Bucket;
 use crate::shard::scrubber::{Pass, PassState, Scope, Scrubber};
+use check::BucketChecker;
 
 /// Maximum number of damaged ranges that a node lists.
 const MAX_LISTED_RANGES: usize = 100;
@@ -28,6 +31,7 @@ pub(in crate::admin) struct StorageService {
     broker: Broker,
     local: Arc<LocalNode>,
     scrubber: Scrubber,
+    checker: BucketChecker,
 }
 
 impl StorageService {
@@ -36,8 +40,10 @@ impl StorageService {
         broker: Broker,
         local: Arc<LocalNode>,
         scrubber: Scrubber,
+        bucket: Bucket,
     ) -> Self {
         StorageService {
+            checker: BucketChecker::new(fanout.clone(), broker.clone(), bucket),
             fanout,
             broker,
             local,
@@ -146,6 +152,20 @@ impl StorageService {
             );
         }
         self.status_local().await
+    }
+
+    pub(in crate::admin) async fn check(
+        &self,
+        _: StorageCheckRequest,
+    ) -> Result<StorageCheck, AdminError> {
+        self.checker.check().await
+    }
+
+    pub(super) async fn probe_local(
+        &self,
+        request: &BucketProbeRequest,
+    ) -> Result<NodeBucketCheck, AdminError> {
+        self.checker.probe_local(request).await
     }
 
     fn scrub_status(&self) -> ScrubStatus {

@@ -74,6 +74,7 @@ macro_rules! for_each_method {
                 Status: status(StorageStatusRequest) -> StorageStatus;
                 Scrub: scrub(ScrubRequest) -> StorageStatus;
                 Skip: skip(SkipRequest) -> Skipped;
+                Check: check(StorageCheckRequest) -> StorageCheck;
             }
             Security in security {
                 WhoAmI: who_am_i(WhoAmIRequest) -> Identity;

@@ -36,7 +36,7 @@ const WRITES_TOTAL_MIN_S: f64 = 15.0;
 
 /// Parts of log messages about conditions that other checks examine directly. If such a condition lasts, it is a
 /// finding already; otherwise it is over.
-const TRANSIENT_MESSAGES: [&str; 11] = [
+const TRANSIENT_MESSAGES: [&str; 12] = [
     "is suspected of failure",
     "electing new leaders",
     "stepping down as leader",
@@ -47,6 +47,7 @@ const TRANSIENT_MESSAGES: [&str; 11] = [
     "the disk is full; rejecting writes",
     "the disk has space again",
     "TLS files are refused",
+    "cannot store a snapshot in the bucket",
     // Any stranger can cause this one.
     "TLS handshake failed",
 ];
@@ -96,6 +97,8 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         "LOW_REPLICATION_FACTOR",
         "COLD_FILES_DISABLED",
         "COMPACTION_DISABLED",
+        "SNAPSHOT_UPLOAD_FAILED",
+        "BUCKET_NOT_SHARED",
     ];
     for reason in all.filter(|reason| of_the_catalog.contains(&&*reason.code)) {
         causes.push(Cause::from(reason).with(reason.items.clone()));

@@ -23,7 +23,10 @@ const COLUMNS: [Column; 9] = [
 
 pub(super) async fn run(session: &Session, args: &SnapshotArgs) -> Result<Report, Failure> {
     let content = match &args.snapshot {
-        Name::File(file) => args.program.inspect(session, file).await?,
+        Name::File(file) => {
+            args.examine::<SnapshotContent>(session, "inspect", file)
+                .await?
+        }
         Name::Stored { node, id } => {
             let stored = name::find(session, *node, *id).await?;
             let request = SnapshotInspectRequest {

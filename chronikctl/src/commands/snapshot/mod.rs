@@ -59,6 +59,7 @@ pub(crate) enum Snapshot {
 const RESTORE: &str = "Examples:
   chronikctl snapshot restore backup.snap --data-dir /var/lib/chronik --config chronik.toml
   chronikctl snapshot restore backup.snap --data-dir ./data --node 2 --peers 1@a:9192,2@b:9192,3@c:9192 --dry-run
+  chronikctl snapshot restore s3://logs/CLUSTERID/snapshots --data-dir /var/lib/chronik --config chronik.toml
   chronikctl snapshot restore one.snap two.snap --data-dir ./data --node 1 --new-cluster";
 
 pub(crate) async fn run(session: &Session, snapshot: &Snapshot) -> Result<Report, Failure> {

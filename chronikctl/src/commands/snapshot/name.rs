@@ -1,4 +1,4 @@
-//! Snapshot names: `NODE/ID`, a number that only one node has, or a file on this machine.
+//! Snapshot names: `NODE/ID`, a number that only one node has, or a file on this machine or its address in a bucket.
 
 use std::path::PathBuf;
 
@@ -96,7 +96,7 @@ mod tests {
         let stored = |node, id| Ok(Name::Stored { node, id });
         assert_eq!(parse("2/1795287340123"), stored(Some(2), 1_795_287_340_123));
         assert_eq!(parse("1795287340123"), stored(None, 1_795_287_340_123));
-        for file in ["backup.snap", "./2/17", "2/x", "a/7", "/7"] {
+        for file in ["backup.snap", "./2/17", "2/x", "a/7", "/7", "s3://2/17"] {
             assert_eq!(parse(file), Ok(Name::File(file.into())));
         }
         assert!(parse_stored("backup.snap").unwrap_err().contains("NODE/ID"));

@@ -14,7 +14,7 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// A node's snapshot; with --new-cluster, optionally one from each node
+    /// A node's snapshot, as a file or a bucket address; with --new-cluster, optionally one from each node
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// The directory that the node will use; it must be empty

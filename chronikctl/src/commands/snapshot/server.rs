@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use chronik_admin::v1::{Restoration, SnapshotContent, SnapshotVerification};
+use chronik_admin::v1::Restoration;
 use chronik_admin::{AdminError, Code};
 use serde::de::DeserializeOwned;
 
@@ -21,35 +21,36 @@ pub(crate) struct Program {
     program: Option<PathBuf>,
 }
 
-/// A snapshot on a node, or in a file on this machine.
+/// A snapshot on a node, in a file on this machine, or in a bucket.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SnapshotArgs {
-    /// NODE/ID as in `snapshot list`, or a file
+    /// NODE/ID as in `snapshot list`, a file, or a bucket address like s3://BUCKET/CLUSTERID/snapshots/NODE/ID.snap
     #[arg(value_parser = name::parse)]
     pub(super) snapshot: Name,
+    /// A node's configuration, whose `[object_store]` has the endpoint and the credentials for a bucket address
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
     #[command(flatten)]
-    pub(super) program: Program,
+    program: Program,
+}
+
+impl SnapshotArgs {
+    /// Runs `chronik-server snapshot VERB` on a file or a bucket address.
+    pub(super) async fn examine<T: DeserializeOwned>(
+        &self,
+        session: &Session,
+        verb: &str,
+        file: &Path,
+    ) -> Result<T, Failure> {
+        let mut line: Vec<OsString> = vec!["snapshot".into(), verb.into(), file.into()];
+        if let Some(config) = &self.config {
+            line.extend([OsString::from("--config"), config.into()]);
+        }
+        self.program.run(session, line).await
+    }
 }
 
 impl Program {
-    pub(super) async fn inspect(
-        &self,
-        session: &Session,
-        file: &Path,
-    ) -> Result<SnapshotContent, Failure> {
-        self.run(session, ["snapshot".into(), "inspect".into(), file.into()])
-            .await
-    }
-
-    pub(super) async fn verify(
-        &self,
-        session: &Session,
-        file: &Path,
-    ) -> Result<SnapshotVerification, Failure> {
-        self.run(session, ["snapshot".into(), "verify".into(), file.into()])
-            .await
-    }
-
     pub(super) async fn restore(
         &self,
         session: &Session,

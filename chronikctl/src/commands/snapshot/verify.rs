@@ -17,7 +17,7 @@ const COLUMNS: [Column; 3] = [
 pub(super) async fn run(session: &Session, args: &SnapshotArgs) -> Result<Report, Failure> {
     match &args.snapshot {
         Name::File(file) => {
-            let verification = args.program.verify(session, file).await?;
+            let verification: SnapshotVerification = args.examine(session, "verify", file).await?;
             Ok(render("", &file.display().to_string(), &verification))
         }
         Name::Stored { node, id } => {

@@ -1,5 +1,6 @@
-//! `chronikctl storage`: the nodes' logs on disk, and the damage in them.
+//! `chronikctl storage`: the nodes' logs on disk, the damage in them, and the bucket.
 
+mod check;
 mod scrub;
 mod skip;
 mod status;
@@ -28,10 +29,16 @@ pub(crate) enum Storage {
         after_help = "Examples:\n  chronikctl storage skip orders/3 --dry-run\n  chronikctl storage skip orders/3"
     )]
     Skip(skip::Args),
+    /// Has every node store, read, list and delete an object in the bucket, and read the others'; exits 10 if one cannot
+    #[command(
+        after_help = "Examples:\n  chronikctl storage check\n  chronikctl storage check -o json | jq '.data.nodes[].steps'"
+    )]
+    Check,
 }
 
 pub(crate) async fn run(session: &Session, storage: &Storage) -> Result<Report, Failure> {
     match storage {
+        Storage::Check => check::run(session).await,
         Storage::Skip(args) => skip::run(session, args).await,
         Storage::Status(args) => status::run(session, args).await,
         Storage::Scrub(args) => scrub::run(session, args).await,

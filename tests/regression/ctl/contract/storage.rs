@@ -18,7 +18,37 @@ pub(super) fn handle(cluster: &FakeCluster, name: &str, request: &AdminRequest) 
         }
         "Storage.Scrub" => start_scrub(cluster, request.read()),
         "Storage.Skip" => skip(cluster, request.read()),
+        "Storage.Check" => respond(check(cluster)),
         other => Err(unknown(other)),
+    }
+}
+
+/// In the degraded cluster, node 2 has wrong credentials.
+fn check(cluster: &FakeCluster) -> StorageCheck {
+    let step = |name: &str, error: Option<&str>| BucketStep {
+        name: name.to_owned(),
+        passed: error.is_none(),
+        error: error.map(str::to_owned),
+        elapsed_ms: 20,
+    };
+    let node = |node_id: u64| {
+        let is_down = cluster.is_degraded() && node_id == DEAD;
+        let steps = ["put", "get", "list", "shared", "delete"].map(|name| step(name, None));
+        NodeBucketCheck {
+            node_id,
+            url: (!is_down).then(|| "s3://logs/prod".to_owned()),
+            error: is_down.then(|| "not connected".to_owned()),
+            steps: match (is_down, cluster.is_degraded() && node_id == 2) {
+                (true, _) => Vec::new(),
+                (_, true) => vec![step("put", Some("access is denied (403 Forbidden)"))],
+                _ => steps.to_vec(),
+            },
+        }
+    };
+    StorageCheck {
+        cluster_id: CLUSTER.to_owned(),
+        passed: !cluster.is_degraded(),
+        nodes: NODES.into_iter().map(node).collect(),
     }
 }
 

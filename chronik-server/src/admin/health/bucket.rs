@@ -1,0 +1,95 @@
+//! Reports the age of the newest snapshot in the bucket, failed uploads, and nodes that do not share their bucket.
+
+use chronik_admin::v1::{Health, NodeBucket, Reason};
+
+use super::{EXAMPLES, Reports};
+use crate::admin::names::node_list;
+
+type Buckets<'a> = [(u64, &'a NodeBucket)];
+
+pub(in crate::admin) fn check_bucket(
+    reports: &Reports<'_>,
+    has_tiered_topics: bool,
+    health: &mut Health,
+) {
+    let buckets = reports.iter().filter_map(|(node, report)| {
+        let bucket = report.ok()?.bucket.as_ref()?;
+        Some((node.0, bucket))
+    });
+    let buckets: Vec<(u64, &NodeBucket)> = buckets.collect();
+    let ages = buckets.iter().filter_map(|(_, it)| it.snapshot_age_ms);
+    health.bucket_snapshot_age_ms = ages.min();
+    health.warnings.extend(find_failed_uploads(&buckets));
+    health
+        .warnings
+        .extend(find_unshared(&buckets, has_tiered_topics));
+}
+
+fn find_failed_uploads(buckets: &Buckets<'_>) -> Option<Reason> {
+    let failed = buckets
+        .iter()
+        .filter_map(|(node, bucket)| Some((*node, bucket.upload_error.as_ref()?)));
+    let (_, error) = failed.clone().next()?;
+    let nodes: Vec<u64> = failed.map(|(node, _)| node).collect();
+    let subject = node_list(nodes.iter().copied());
+    let message = format!("{subject} cannot store snapshots in the bucket: {error}");
+    Some(warning("SNAPSHOT_UPLOAD_FAILED", message, &nodes))
+}
+
+fn find_unshared(buckets: &Buckets<'_>, has_tiered_topics: bool) -> Option<Reason> {
+    // A node lists after its own upload, so of two that share a bucket the later one sees the other.
+    let lacks = |bucket: &NodeBucket, node: &u64| {
+        !bucket.visible_nodes.is_empty() && !bucket.visible_nodes.contains(node)
+    };
+    for (index, (one, first)) in buckets.iter().enumerate() {
+        for (other, second) in &buckets[index + 1..] {
+            let cause = match (&first.url, &second.url) {
+                (None, None) if has_tiered_topics => {
+                    "`object_store.url` is empty, so each has a directory of its own"
+                }
+                (first, second) if first != second => "their `object_store.url` differs",
+                _ if lacks(first, other) && lacks(second, one) => {
+                    "neither finds the other's snapshots at `object_store.url`"
+                }
+                _ => continue,
+            };
+            let message = format!("nodes {one} and {other} do not share a bucket: {cause}");
+            return Some(warning("BUCKET_NOT_SHARED", message, &[*one, *other]));
+        }
+    }
+    None
+}
+
+fn warning(code: &str, message: String, nodes: &[u64]) -> Reason {
+    Reason {
+        code: code.to_owned(),
+        count: nodes.len() as u64,
+        message,
+        hint: "chronikctl storage check".to_owned(),
+        items: nodes.iter().take(EXAMPLES).map(u64::to_string).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_evidence_makes_a_bucket_unshared() {
+        let bucket = |url: Option<&str>, visible: &[u64]| NodeBucket {
+            url: url.map(str::to_owned),
+            visible_nodes: visible.to_vec(),
+            ..NodeBucket::default()
+        };
+        let is_unshared = |one: NodeBucket, two: NodeBucket, has_tiered_topics| {
+            find_unshared(&[(1, &one), (2, &two)], has_tiered_topics).is_some()
+        };
+        let url = Some("file:///mnt");
+        assert!(!is_unshared(bucket(None, &[]), bucket(None, &[]), false));
+        assert!(is_unshared(bucket(None, &[]), bucket(None, &[]), true));
+        assert!(is_unshared(bucket(url, &[]), bucket(None, &[]), false));
+        assert!(!is_unshared(bucket(url, &[1]), bucket(url, &[]), true));
+        assert!(!is_unshared(bucket(url, &[1]), bucket(url, &[1, 2]), true));
+        assert!(is_unshared(bucket(url, &[1]), bucket(url, &[2]), false));
+    }
+}

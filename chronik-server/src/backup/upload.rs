@@ -1,0 +1,175 @@
+//! The task that copies the node's newest snapshot to the bucket, reads it back, and then deletes older copies.
+//!
+//! It runs beside the snapshot task, so that a slow bucket never delays or fails a local snapshot.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+use tracing::{info, warn};
+
+use super::registry::State;
+use super::stored::{self, StoredSnapshot};
+use super::{Settings, Snapshots, Sources, blocking};
+use crate::broker::Broker;
+use crate::bucket::{Bucket, BucketError, MAX_OBJECT_BYTES};
+use crate::config::BucketUrl;
+use crate::storage::snapshot::{FileInfo, hex};
+use crate::telemetry::metrics::Metrics;
+
+/// What this process has stored in the bucket.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct UploadStatus {
+    /// `None` without `object_store.url`; nothing is uploaded then.
+    pub(crate) url: Option<BucketUrl>,
+    /// The id of the newest snapshot that was uploaded and read back.
+    pub(crate) newest: Option<u64>,
+    /// Why the last attempt failed.
+    pub(crate) error: Option<String>,
+    /// The nodes that had a snapshot in the bucket after the last upload, this one included.
+    pub(crate) visible_nodes: BTreeSet<u32>,
+}
+
+pub(super) struct Uploader {
+    node: u32,
+    keep: usize,
+    snapshots: Snapshots,
+    bucket: Bucket,
+    broker: Broker,
+    metrics: Arc<Metrics>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum UploadError {
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    #[error("cannot read the snapshot: {0}")]
+    Read(#[from] std::io::Error),
+    #[error("the snapshot has {0} bytes, and an object at most {MAX_OBJECT_BYTES}")]
+    TooLarge(u64),
+    #[error("the snapshot's file has changed since it was written")]
+    Damaged,
+    #[error("the bucket returned other bytes than it was given")]
+    ReadBack,
+}
+
+/// The delay before a failed upload is repeated doubles between these. A newer snapshot ends it.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+
+impl Uploader {
+    pub(super) fn new(settings: Settings, sources: &Sources, snapshots: Snapshots) -> Self {
+        Uploader {
+            node: u32::try_from(settings.node.0).expect("`node.id` has 32 bits"),
+            keep: settings.keep,
+            snapshots,
+            bucket: sources.bucket.clone(),
+            broker: sources.broker.clone(),
+            metrics: sources.metrics.clone(),
+        }
+    }
+
+    /// Never returns. After a start it stores the newest snapshot again, which also proves that the bucket works.
+    pub(super) async fn run(self) {
+        if self.bucket.is_default() {
+            return std::future::pending().await;
+        }
+        let (mut attempted, mut backoff) = (0, MIN_BACKOFF);
+        loop {
+            let (id, info) = self.wait_for_newer(attempted).await;
+            let Err(error) = self.store(id, &info).await else {
+                self.snapshots.uploads.send_modify(|it| it.error = None);
+                (attempted, backoff) = (id, MIN_BACKOFF);
+                continue;
+            };
+            self.metrics.snapshot.upload_failures.increment();
+            if backoff == MIN_BACKOFF {
+                warn!(snapshot = id, %error, "cannot store a snapshot in the bucket; retrying");
+            }
+            let uploads = &self.snapshots.uploads;
+            uploads.send_modify(|it| it.error = Some(error.to_string()));
+            _ = tokio::time::timeout(backoff, self.wait_for_newer(id)).await;
+            backoff = MAX_BACKOFF.min(2 * backoff);
+        }
+    }
+
+    /// Returns the newest complete snapshot of the whole node, once its id exceeds `than`.
+    async fn wait_for_newer(&self, than: u64) -> (u64, FileInfo) {
+        let mut registry = self.snapshots.registry.subscribe();
+        loop {
+            let newest = {
+                let registry = registry.borrow_and_update();
+                let id = registry.newest_ms().filter(|id| *id > than);
+                id.map(|id| (id, registry.rows[&id].state.clone()))
+            };
+            if let Some((id, State::Complete(info))) = newest {
+                return (id, info);
+            }
+            registry.changed().await.expect("this task has a sender");
+        }
+    }
+
+    async fn store(&self, id: u64, info: &FileInfo) -> Result<(), UploadError> {
+        let bytes = self.read_verified(id, info).await?;
+        let cluster_id = self.wait_for_cluster_id().await;
+        let key = stored::key(&cluster_id, self.node, id);
+        self.bucket.put(&key, bytes.clone()).await?;
+        let copy = self.bucket.get(&key, 0..info.bytes).await?;
+        if !blocking(move || copy == bytes).await {
+            return Err(UploadError::ReadBack);
+        }
+        let listed = self.bucket.list(&stored::prefix(&cluster_id)).await?;
+        let listed = stored::select(listed);
+        self.metrics.snapshot.stored.set_unsigned(id / 1000);
+        self.snapshots.uploads.send_modify(|status| {
+            status.newest = Some(id);
+            status.visible_nodes = listed.iter().map(|snapshot| snapshot.node).collect();
+        });
+        info!(snapshot = id, address = %self.bucket.url().join(&key), "snapshot stored in the bucket");
+        for snapshot in surplus(&listed, self.node, id, self.keep) {
+            self.bucket.delete(&snapshot.object.key).await?;
+        }
+        Ok(())
+    }
+
+    /// A damaged file must not take the place of good copies.
+    async fn read_verified(&self, id: u64, info: &FileInfo) -> Result<Bytes, UploadError> {
+        if info.bytes > MAX_OBJECT_BYTES {
+            return Err(UploadError::TooLarge(info.bytes));
+        }
+        let bytes = self.snapshots.chunk(id, 0, info.bytes as usize).await?;
+        let (sha256, bytes) = blocking(move || (hex(&Sha256::digest(&bytes)), bytes)).await;
+        if sha256 != info.sha256 {
+            let damaged = State::Damaged(UploadError::Damaged.to_string());
+            self.snapshots.set_state(id, damaged);
+            return Err(UploadError::Damaged);
+        }
+        Ok(bytes.into())
+    }
+
+    async fn wait_for_cluster_id(&self) -> String {
+        let mut views = self.broker.view_changes();
+        let known = views.wait_for(|view| !view.catalog.cluster_id.is_empty());
+        let cluster_id = known.await.map(|view| view.catalog.cluster_id.to_string());
+        match cluster_id {
+            Ok(cluster_id) => cluster_id,
+            // The node is stopping.
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
+/// Returns the snapshots of `node` that `keep` newer ones replace. Only those older than the verified one count, so
+/// that it stays whatever a clock did.
+fn surplus(
+    oldest_first: &[StoredSnapshot],
+    node: u32,
+    verified: u64,
+    keep: usize,
+) -> Vec<&StoredSnapshot> {
+    let newest_first = oldest_first.iter().rev();
+    let older = newest_first.filter(|snapshot| snapshot.node == node && snapshot.id < verified);
+    older.skip(keep.saturating_sub(1)).collect()
+}
