@@ -118,6 +118,9 @@ def main():
     save("consumer_offsets_record", "group_with_many_members", bytes([len(group_key)]) + group_key + group_value)
     save("wal_segment", "zeros", bytes(8192))
     save("cold_file", "entry-and-gap", bytes([3, 5, 0, 2, 0, 1, 120, 1, 3, 3]))
+    # The same body as a zstd frame of one raw block.
+    frame = [0x28, 0xB5, 0x2F, 0xFD, 0x20, 8, 0x41, 0, 0, 0, 2, 0, 1, 120, 1, 3, 3]
+    save("cold_file", "compressed", bytes([3, 5, 8, 0, 0, 0] + frame))
     security()
 
 

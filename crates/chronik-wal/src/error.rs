@@ -174,6 +174,31 @@ pub enum ReplaceError {
     Stopped,
 }
 
+/// Why an object could not be built or read.
+#[derive(Debug, thiserror::Error)]
+pub enum ObjectError {
+    /// The given bytes are not those of an intact object. Another download may be.
+    #[error("the object is damaged: {0}")]
+    Damaged(&'static str),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error("the entries continue at index {found} instead of {expected}")]
+    NotConsecutive { expected: u64, found: u64 },
+}
+
+/// Why objects could not be imported into a log.
+#[derive(Debug, thiserror::Error)]
+pub enum ImportError {
+    #[error(transparent)]
+    Object(#[from] ObjectError),
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Io(#[from] WalError),
+    #[error("{0}")]
+    Invalid(&'static str),
+}
+
 /// Why tasks were rejected; they are returned unchanged.
 #[derive(thiserror::Error)]
 #[error("the WAL rejected the tasks: {reason}")]

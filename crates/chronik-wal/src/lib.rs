@@ -19,6 +19,9 @@
 //! files and directories, change the manifest, checkpoint, and only then recycle or unlink. A [`Replacement`] rewrites
 //! cold files for compaction and repair, and a [`Scrub`] verifies a file; both run on the caller's thread.
 //!
+//! An [`ObjectBuilder`] makes a self-describing cold file in memory, for a bucket; a [`Footer`] decodes what is downloaded
+//! of it, and an [`Import`] begins a log with the entries of such objects.
+//!
 //! On restart, [`open`] loads the groups from the checkpoint and entry locations from the index files, scans newer
 //! segments frame by frame, and passes every entry after the checkpoint to the owner's [`Visitor`].
 //! [`Recovered::start`] then starts the threads. [`open_read_only`] replays the same way, but writes nothing and goes on
@@ -37,8 +40,8 @@
 //! | `read` | the owner's index, read plans, blocking reads, the block cache with prefetching, read sessions |
 //! | `maintenance` | the low-priority thread: preallocation, sealing, checkpoints, recycling, unlinking |
 //! | `mover` | the thread that moves entries to cold files; replacements and scrubbing |
-//! | `cold` | files that hold the old entries of one group each: their format, writer, reader and caches |
-//! | `recovery` | rebuilding the manifest and the index from files; torn writes and damage |
+//! | `cold` | files that hold the old entries of one group each: their format, writer, reader and caches; objects |
+//! | `recovery` | rebuilding the manifest and the index from files; torn writes and damage; imports |
 //!
 //! # What the owner must guarantee
 //!
@@ -80,13 +83,18 @@ mod write;
 
 #[doc(hidden)]
 pub use cold::fuzz_cold_file;
+pub use cold::{
+    Footer, ObjectBlock, ObjectBuilder, ObjectSummary, Search, SearchTarget, TermStart,
+};
 pub use error::{
-    Damage, FileId, OpenError, ReadError, RejectReason, Rejected, ReplaceError, WalError,
+    Damage, FileId, ImportError, ObjectError, OpenError, ReadError, RejectReason, Rejected,
+    ReplaceError, WalError,
 };
 pub use event::{ColdChange, SegmentChange, WalEvent};
 pub use format::index_file::RowRange;
 pub use format::segment::Segment;
 pub use io::is_unreadable;
+pub use limits::{OBJECT_MAX_BYTES, OBJECT_TAIL_BYTES};
 pub use mover::replacement::{Replacement, Rewritten};
 pub use mover::scrub::{Scrub, ScrubStep};
 pub use mover::store::ColdStore;
@@ -98,7 +106,8 @@ pub use read::reader::{Reader, StoredEntry};
 pub use read::session::ReadSession;
 pub use record::{Durable, GroupUid, Kind, MovePolicy, Record, Row, Task, Trim, flags};
 pub use recovery::{
-    LostEntries, ReadOnlyLog, Recovered, RecoveredGroup, Visitor, open, open_read_only,
+    GroupImport, Import, LostEntries, ReadOnlyLog, Recovered, RecoveredGroup, Visitor, open,
+    open_read_only,
 };
 #[doc(hidden)]
 pub use recovery::{fuzz_script, fuzz_segment};

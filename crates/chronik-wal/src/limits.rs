@@ -117,6 +117,21 @@ pub(crate) const COLD_FILES_BY_TIME: usize = 8;
 /// A longer footer of a cold file is taken for damage.
 pub(crate) const COLD_FOOTER_MAX_BYTES: usize = 4 << 20;
 
+/// Maximum length of an object, unless it has a single entry. One request stores it, so none is ever half uploaded.
+pub const OBJECT_MAX_BYTES: u64 = 64 << 20;
+
+/// This much of the end of an object holds the footer of 500 blocks.
+pub const OBJECT_TAIL_BYTES: u64 = 32 << 10;
+
+/// A longer body of a block is not compressed, so no block decompresses to more.
+pub(crate) const ZSTD_BODY_MAX_BYTES: usize = 16 << 20;
+
+/// After a block that did not shrink, this many are stored without trying.
+pub(crate) const ZSTD_PAUSE_BLOCKS: u32 = 15;
+
+/// How long an import waits for its checkpoint, which waits for as long as the disk is full.
+pub(crate) const IMPORT_CHECKPOINT_WAIT: Duration = Duration::from_secs(60);
+
 /// Memory for the block indexes of cold files: those of a thousand full ones.
 pub(crate) const COLD_INDEX_CACHE_BYTES: usize = 16 << 20;
 

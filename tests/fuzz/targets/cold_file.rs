@@ -1,4 +1,4 @@
-//! A cold file, its descriptor, its footer and its blocks, as a read finds them after a disk error.
+//! A cold file or an object, with descriptor, footer and blocks, as a read finds them after an error of a disk or a bucket.
 
 #![no_main]
 

@@ -7,7 +7,8 @@
 //! The body is a sequence of entries and gaps. Each begins with a tag byte, which says what differs from the previous
 //! one: term, flags and version, or a base offset other than the previous next offset. Those follow, then the record
 //! count. An entry continues with the change of its timestamp, its length and its bytes; a gap with its number of
-//! entries. Numbers are LEB128 varints, and changes are zigzag-encoded.
+//! entries. Numbers are LEB128 varints, and changes are zigzag-encoded. In an object the body may be compressed; its
+//! checksum covers the bytes as they are stored.
 
 use std::io;
 use std::ops::Range;
@@ -17,9 +18,12 @@ use chronik_fault::{Fault, Planted};
 
 use crate::cold::descriptor::ColdFile;
 use crate::cold::source::ByteSource;
+use crate::cold::zstd;
+use crate::error::ObjectError;
 use crate::format::frame::{u32_at, u64_at};
+use crate::read::index::From;
 use crate::read::reader::StoredEntry;
-use crate::record::{GroupUid, Row, flags};
+use crate::record::{GroupUid, Row, Trim, flags};
 
 /// The [`Row::segment`] of entries from cold files. No segment of the WAL has this number.
 pub(crate) const COLD_SEGMENT: u64 = u32::MAX as u64;
@@ -29,8 +33,10 @@ const INFO_FROM: usize = 28;
 const CHECKED_FROM: usize = 12;
 const MAGIC: [u8; 4] = *b"CBLK";
 const VERSION: u8 = 1;
+pub(super) const CODEC_AT: usize = 25;
 /// The body is stored as it is.
-const CODEC_NONE: u8 = 0;
+pub(super) const CODEC_NONE: u8 = 0;
+pub(super) const CODEC_ZSTD: u8 = 1;
 
 /// Upper bound of what an entry or a gap takes in a body, besides the entry's bytes.
 const FRAMING_MAX_BYTES: usize = 48;
@@ -57,7 +63,80 @@ pub(crate) enum Item {
     Gap(Gap),
 }
 
+impl Item {
+    /// Returns the part that continues a log which ends at `end`, if any. An erased entry becomes a gap.
+    ///
+    /// Replicas compact at different times, so their gaps differ: what has no records is moved up to `end.offset`.
+    pub(crate) fn following(self, end: Trim) -> Result<Option<Self>, ObjectError> {
+        let expected = end.index + 1;
+        let found = match &self {
+            Self::Entry(entry) => entry.row.index,
+            Self::Gap(gap) => gap.first_index,
+        };
+        if found > expected {
+            return Err(ObjectError::NotConsecutive { expected, found });
+        }
+        let last = self.last_row();
+        if last.index < expected {
+            return Ok(None);
+        }
+        let base_offset = last.base_offset.max(end.offset);
+        Ok(Some(match self {
+            Self::Entry(mut entry) if !last.is_erased() => {
+                if last.record_count == 0 {
+                    entry.row.base_offset = base_offset;
+                }
+                Self::Entry(entry)
+            }
+            _ => Self::Gap(Gap {
+                first_index: expected,
+                entries: last.index - end.index,
+                term: last.term,
+                base_offset,
+                record_count: u32::try_from(last.next_offset().saturating_sub(base_offset))
+                    .expect("it only became shorter"),
+            }),
+        }))
+    }
+
+    /// Where a log ends with this item.
+    pub(crate) fn end(&self) -> Trim {
+        let last = self.last_row();
+        Trim {
+            index: last.index,
+            term: last.term,
+            offset: last.next_offset(),
+        }
+    }
+
+    pub(crate) fn into_entry(self) -> Option<StoredEntry> {
+        match self {
+            Self::Entry(entry) => Some(entry),
+            Self::Gap(_) => None,
+        }
+    }
+
+    fn last_row(&self) -> Row {
+        match self {
+            Self::Entry(entry) => entry.row,
+            Self::Gap(gap) => gap.last_row(),
+        }
+    }
+}
+
 impl Gap {
+    /// Returns its entries through `index`, which is not before the first. Only the last entry of a gap spans offsets.
+    pub(crate) fn through(self, index: u64) -> Self {
+        match index < self.last_row().index {
+            true => Self {
+                entries: index + 1 - self.first_index,
+                record_count: 0,
+                ..self
+            },
+            false => self,
+        }
+    }
+
     pub(super) fn of(row: &Row) -> Self {
         Self {
             first_index: row.index,
@@ -177,19 +256,37 @@ impl BlockInfo {
             && u32_at(header, 4) == file.salt
             && u32_at(header, 8) == checksum(&header[CHECKED_FROM..])
             && u64_at(header, 16) == group
-            && header[24..26] == [VERSION, CODEC_NONE];
+            && matches!(header[24..=CODEC_AT], [VERSION, CODEC_NONE | CODEC_ZSTD]);
         let info = is_intact.then(|| Self::decode(&header[INFO_FROM..], file))??;
         (info.position == position).then_some(info)
     }
 
-    pub(super) fn header(&self, group: GroupUid, salt: u32, body: &[u8]) -> Vec<u8> {
+    /// Checks that `bytes` are this block of this file, as it was stored.
+    pub(super) fn verify(
+        &self,
+        bytes: &[u8],
+        group: GroupUid,
+        file: &ColdFile,
+        planted: Planted,
+    ) -> Result<(), &'static str> {
+        if Self::from_header(bytes, group, file, self.position) != Some(*self) {
+            return Err("a block header is damaged");
+        }
+        let is_intact = u32_at(bytes, CHECKED_FROM) == checksum(&bytes[HEADER_BYTES..]);
+        match is_intact || planted.is(Fault::ChecksumNotChecked) {
+            true => Ok(()),
+            false => Err("a block does not match its checksum"),
+        }
+    }
+
+    pub(super) fn header(&self, group: GroupUid, salt: u32, codec: u8, body: &[u8]) -> Vec<u8> {
         let mut header = Vec::with_capacity(HEADER_BYTES);
         header.extend_from_slice(&MAGIC);
         header.extend_from_slice(&salt.to_le_bytes());
         header.extend_from_slice(&[0; 4]);
         header.extend_from_slice(&checksum(body).to_le_bytes());
         header.extend_from_slice(&group.to_le_bytes());
-        header.extend_from_slice(&[VERSION, CODEC_NONE, 0, 0]);
+        header.extend_from_slice(&[VERSION, codec, 0, 0]);
         self.encode(&mut header);
         let own = checksum(&header[CHECKED_FROM..]);
         header[8..CHECKED_FROM].copy_from_slice(&own.to_le_bytes());
@@ -264,13 +361,29 @@ impl BlockBuilder {
         self.gap = joined.or(Some(gap));
     }
 
-    /// Appends the block to `out`.
-    pub(super) fn finish(mut self, group: GroupUid, salt: u32, out: &mut Vec<u8>) -> BlockInfo {
+    /// Completes the body and returns it.
+    pub(super) fn end_body(&mut self) -> &[u8] {
         self.end_gap();
-        let len = HEADER_BYTES + self.body.len();
+        &self.body
+    }
+
+    /// Appends the block to `out`, with `compressed` in place of its body if there is one.
+    pub(super) fn finish(
+        mut self,
+        group: GroupUid,
+        salt: u32,
+        compressed: Option<&[u8]>,
+        out: &mut Vec<u8>,
+    ) -> BlockInfo {
+        self.end_gap();
+        let (codec, stored) = match compressed {
+            Some(stored) => (CODEC_ZSTD, stored),
+            None => (CODEC_NONE, &self.body[..]),
+        };
+        let len = HEADER_BYTES + stored.len();
         self.info.len = len.try_into().expect("an entry fits into a segment");
-        out.extend_from_slice(&self.info.header(group, salt, &self.body));
-        out.extend_from_slice(&self.body);
+        out.extend_from_slice(&self.info.header(group, salt, codec, stored));
+        out.extend_from_slice(stored);
         self.info
     }
 
@@ -323,7 +436,7 @@ impl BlockBuilder {
 
 /// A block that was read and verified.
 #[derive(Debug, Clone)]
-pub(super) struct Block {
+pub struct Block {
     info: BlockInfo,
     body: Bytes,
 }
@@ -341,23 +454,42 @@ impl Block {
             return damaged("a block header is damaged or unreadable");
         }
         let bytes = source.read_range(info.position, info.len as usize)?;
-        if BlockInfo::from_header(&bytes, group, file, info.position) != Some(info) {
-            return damaged("a block header is damaged");
-        }
-        let body = bytes.slice(HEADER_BYTES..);
-        if u32_at(&bytes, CHECKED_FROM) != checksum(&body) && !planted.is(Fault::ChecksumNotChecked)
-        {
-            return damaged("a block does not match its checksum");
-        }
+        Self::decode(&bytes, group, file, info, planted).or_else(damaged)
+    }
+
+    pub(super) fn decode(
+        bytes: &Bytes,
+        group: GroupUid,
+        file: &ColdFile,
+        info: BlockInfo,
+        planted: Planted,
+    ) -> Result<Self, &'static str> {
+        info.verify(bytes, group, file, planted)?;
+        let body = match bytes[CODEC_AT] {
+            CODEC_ZSTD => zstd::decompress(&bytes[HEADER_BYTES..])
+                .ok_or("a block cannot be decompressed")?
+                .into(),
+            _ => bytes.slice(HEADER_BYTES..),
+        };
         let block = Self { info, body };
         match block.decoder().matches_header(&info) {
             true => Ok(block),
-            false => damaged("the entries of a block do not match its header"),
+            false => Err("the entries of a block do not match its header"),
         }
     }
 
+    pub(super) fn body_len(&self) -> usize {
+        self.body.len()
+    }
+
+    /// Returns the entries from `from` on, without gaps. They share the block's memory.
+    pub fn entries(&self, from: From) -> impl Iterator<Item = StoredEntry> {
+        let items = self.items(move |row| from.is_after(row.index, row.next_offset()));
+        items.filter_map(Item::into_entry)
+    }
+
     /// Returns the entries and gaps, without those at the start whose last row `is_before` accepts.
-    pub(super) fn items(&self, is_before: impl Fn(&Row) -> bool) -> impl Iterator<Item = Item> {
+    pub(crate) fn items(&self, is_before: impl Fn(&Row) -> bool) -> impl Iterator<Item = Item> {
         let wanted = self.decoder().skip_while(move |decoded| match decoded {
             Decoded::Entry(row, _) => is_before(row),
             Decoded::Gap(gap) => is_before(&gap.last_row()),

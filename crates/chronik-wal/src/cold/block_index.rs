@@ -17,10 +17,14 @@ use crate::record::GroupUid;
 const SECTOR: u64 = BLOCK_BYTES as u64;
 const MAGIC: [u8; 4] = *b"CEND";
 const VERSION: u32 = 1;
-const TRAILER_BYTES: usize = 20;
+pub(super) const TRAILER_BYTES: usize = 20;
 
 /// The section that has a [`BlockInfo`] for each block.
 const SECTION_BLOCKS: u32 = 1;
+/// The sections that only an object has.
+pub(super) const SECTION_OBJECT: u32 = 2;
+pub(super) const SECTION_TERMS: u32 = 3;
+pub(super) const SECTION_BODY_LENS: u32 = 4;
 
 /// The blocks in the first `len` bytes of a file. They cover its entries without a gap: a missing block stands for
 /// those whose headers were not found.
@@ -69,7 +73,7 @@ impl BlockIndex {
         Ok(sections.and_then(|sections| Self::decode(&sections, file)))
     }
 
-    fn decode(sections: &[u8], file: &ColdFile) -> Option<Self> {
+    pub(super) fn decode(sections: &[u8], file: &ColdFile) -> Option<Self> {
         let rows = find_section(sections, SECTION_BLOCKS)?;
         let mut blocks = Vec::with_capacity(rows.len() / BlockInfo::ENCODED_BYTES);
         let (mut next_index, mut end) = (file.first_index, 0);
@@ -153,13 +157,14 @@ fn find_block(
     Ok(None)
 }
 
-/// Returns the footer of a file with these blocks.
-pub(super) fn encode_footer(blocks: &[BlockInfo], salt: u32) -> Vec<u8> {
-    let len =
-        u32::try_from(blocks.len() * BlockInfo::ENCODED_BYTES).expect("a file has few blocks");
-    let mut footer = [SECTION_BLOCKS, len].map(u32::to_le_bytes).concat();
-    for block in blocks {
-        block.encode(&mut footer);
+/// Returns the footer of a file with these blocks and further sections.
+pub(super) fn encode_footer(blocks: &[BlockInfo], more: &[(u32, &[u8])], salt: u32) -> Vec<u8> {
+    let (mut rows, mut footer) = (Vec::new(), Vec::new());
+    blocks.iter().for_each(|block| block.encode(&mut rows));
+    for (kind, section) in [(SECTION_BLOCKS, &rows[..])].iter().chain(more) {
+        let len = u32::try_from(section.len()).expect("a file has few blocks");
+        footer.extend([*kind, len].map(u32::to_le_bytes).concat());
+        footer.extend_from_slice(section);
     }
     footer.extend(trailer_of(&footer, salt));
     footer
@@ -173,7 +178,7 @@ pub(super) fn trailer_of(sections: &[u8], salt: u32) -> Vec<u8> {
     trailer
 }
 
-fn find_section(mut sections: &[u8], kind: u32) -> Option<&[u8]> {
+pub(super) fn find_section(mut sections: &[u8], kind: u32) -> Option<&[u8]> {
     loop {
         let (header, rest) = sections.split_at_checked(8)?;
         let (section, rest) = rest.split_at_checked(u32_at(header, 4) as usize)?;

@@ -5,7 +5,7 @@ use crate::limits::BLOCK_BYTES;
 use crate::record::GroupUid;
 
 /// Far beyond any index or file length, and far from an overflow.
-const NUMBER_MAX: u64 = 1 << 62;
+pub(super) const NUMBER_MAX: u64 = 1 << 62;
 
 /// A cold file as of the end of one round. It has at least one entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

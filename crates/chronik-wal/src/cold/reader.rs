@@ -2,7 +2,6 @@
 //!
 //! Whole blocks are read through the page cache with the kernel's read-ahead off, so a replay reads each sector once.
 
-use std::cmp::Reverse;
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -14,6 +13,7 @@ use crate::cold::block::{Block, BlockInfo, Gap, Item};
 use crate::cold::block_index::BlockIndex;
 use crate::cold::descriptor::ColdFile;
 use crate::cold::error::{ColdError, DamagedRange};
+use crate::cold::search::{Search, SearchTarget};
 use crate::cold::source::{ByteSource, is_lack_of_resources};
 use crate::cold::store::ColdDirectory;
 use crate::io::{drop_cache, open_cached, start_reading};
@@ -21,7 +21,7 @@ use crate::limits::COLD_BLOCK_BYTES;
 use crate::read::index::From;
 use crate::read::plan::cost_of;
 use crate::read::reader::StoredEntry;
-use crate::record::{GroupUid, Row};
+use crate::record::GroupUid;
 
 /// Reads one file as of one descriptor. It does not know where the log was trimmed.
 #[derive(Debug, Clone, Copy)]
@@ -97,10 +97,7 @@ impl<'a> ColdReader<'a> {
         wanted_bytes: u64,
         visit_item: &mut dyn FnMut(Item) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, ColdError> {
-        let ends_before = |last_index: u64, next_offset: u64| match from {
-            From::Index(index) => last_index < index,
-            From::Offset(offset) => next_offset <= offset,
-        };
+        let ends_before = |last_index, next_offset| from.is_after(last_index, next_offset);
         if ends_before(self.file.last_index, self.file.next_offset) {
             return Ok(ControlFlow::Continue(()));
         }
@@ -153,41 +150,23 @@ impl<'a> ColdReader<'a> {
         offset: u64,
         ts: i64,
     ) -> Result<Option<StoredEntry>, ColdError> {
-        let index = self.index()?;
-        for info in index.blocks(&self.file) {
-            if info.next_offset > offset && info.max_ts >= ts {
-                let block = self.read_block(info)?;
-                let found = entries_after(&block, offset).find(|entry| entry.row.max_ts >= ts);
-                if found.is_some() {
-                    return Ok(found);
-                }
-            }
-        }
-        Ok(None)
+        self.search(offset, SearchTarget::AtOrAfter(ts))
     }
 
     /// Returns the entry with the newest record of those that end after `offset`, the earliest of them if there are
     /// several.
     pub(crate) fn newest(&self, offset: u64) -> Result<Option<StoredEntry>, ColdError> {
+        self.search(offset, SearchTarget::Newest)
+    }
+
+    fn search(&self, offset: u64, target: SearchTarget) -> Result<Option<StoredEntry>, ColdError> {
         let index = self.index()?;
-        let blocks = index.blocks(&self.file).iter();
-        let mut blocks: Vec<_> = blocks.filter(|info| info.next_offset > offset).collect();
-        // The first is usually enough, but its newest record may lie before the offset.
-        let best_rank = |info: &BlockInfo| (Reverse(info.max_ts), info.first_index);
-        blocks.sort_unstable_by_key(|info| best_rank(info));
-        let rank = |entry: &StoredEntry| (Reverse(entry.row.max_ts), entry.row.index);
-        let mut newest = None;
-        for info in blocks {
-            if newest
-                .as_ref()
-                .is_some_and(|entry| rank(entry) < best_rank(info))
-            {
-                break;
-            }
-            let block = self.read_block(info)?;
-            newest = entries_after(&block, offset).chain(newest).min_by_key(rank);
+        let blocks = index.blocks(&self.file);
+        let mut search = Search::new(blocks, offset, target);
+        while let Some(number) = search.next_block() {
+            search.add_block(&self.read_block(&blocks[number])?);
         }
-        Ok(newest)
+        Ok(search.finish())
     }
 
     /// Reads the whole file from the disk, not from any cache, and lists its damage in order. `pace` is called with the
@@ -326,13 +305,4 @@ impl<'a> ColdReader<'a> {
             reason: source.to_string(),
         })
     }
-}
-
-/// Returns the entries of a block that are not erased and end after `offset`.
-fn entries_after(block: &Block, offset: u64) -> impl Iterator<Item = StoredEntry> {
-    let items = block.items(move |row: &Row| row.next_offset() <= offset);
-    items.filter_map(|item| match item {
-        Item::Entry(entry) => Some(entry),
-        Item::Gap(_) => None,
-    })
 }

@@ -319,6 +319,11 @@ proptest! {
 #[test]
 fn the_fuzzer_reaches_entries_and_gaps() {
     assert_eq!(fuzz_cold_file(&[3, 5, 0, 2, 0, 1, b'x', 1, 3, 3]), 2);
+    let zstd_header = [
+        3, 5, 8, 0, 0, 0, 0x28, 0xb5, 0x2f, 0xfd, 0x20, 8, 0x41, 0, 0,
+    ];
+    let compressed = [&zstd_header[..], &[0, 2, 0, 1, b'x', 1, 3, 3]].concat();
+    assert_eq!(fuzz_cold_file(&compressed), 2);
 }
 
 #[test]

@@ -164,13 +164,13 @@ impl ColdWriter {
         blocks.extend_from_slice(&self.blocks);
         Ok(match blocks.iter().any(BlockInfo::is_missing) {
             true => Vec::new(),
-            false => encode_footer(&blocks, self.file.salt),
+            false => encode_footer(&blocks, &[], self.file.salt),
         })
     }
 
     fn end_block(&mut self) {
         if let Some(block) = self.current.take() {
-            let info = block.finish(self.group, self.file.salt, &mut self.unwritten);
+            let info = block.finish(self.group, self.file.salt, None, &mut self.unwritten);
             self.blocks.push(info);
         }
     }

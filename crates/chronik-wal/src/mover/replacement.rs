@@ -137,15 +137,7 @@ impl Replacement {
                 Rewritten::Erased => self.put(&row.erased(), &[]),
                 Rewritten::Replaced { bytes, max_ts } => self.put(&Row { max_ts, ..row }, &bytes),
             },
-            // The last entry of a gap spans all its offsets.
-            Item::Gap(gap) if gap.first_index + gap.entries - 1 > through_index => {
-                self.put_gap(Gap {
-                    entries: through_index + 1 - gap.first_index,
-                    record_count: 0,
-                    ..gap
-                })
-            }
-            Item::Gap(gap) => self.put_gap(gap),
+            Item::Gap(gap) => self.put_gap(gap.through(through_index)),
         }
     }
 

@@ -31,6 +31,16 @@ pub enum From {
     Index(u64),
 }
 
+impl From {
+    /// Whether it skips entries that end with this index and before this offset.
+    pub(crate) fn is_after(self, last_index: u64, next_offset: u64) -> bool {
+        match self {
+            Self::Offset(offset) => next_offset <= offset,
+            Self::Index(index) => last_index < index,
+        }
+    }
+}
+
 /// What a group's log holds: entries `first_index..=last_index`, offsets
 /// `first_offset..next_offset`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -173,10 +183,7 @@ impl Index {
             return Plan::default();
         };
         let mut plan = entries.empty_plan(group, Pick::Bytes { from, max_bytes });
-        let is_before = |last_index, next_offset| match from {
-            From::Offset(offset) => next_offset <= offset,
-            From::Index(index) => last_index < index,
-        };
+        let is_before = |last_index, next_offset| from.is_after(last_index, next_offset);
         let passed = (entries.cold)
             .partition_point(|held| is_before(held.file.last_index, held.file.next_offset));
         let cold = &entries.cold[passed..];

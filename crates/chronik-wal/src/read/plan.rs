@@ -167,19 +167,14 @@ impl Plan {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Passes the entries of the cold files, without their gaps, to `visit_entry`.
+    /// Passes the entries and gaps of the cold files to `visit_item`.
     pub(crate) fn visit_cold(
         &self,
         from: From,
-        visit_entry: &mut dyn FnMut(StoredEntry) -> ControlFlow<()>,
+        visit_item: &mut dyn FnMut(Item) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, ReadError> {
         for held in &self.cold {
-            let visited = held
-                .reader()
-                .visit(self.untrimmed(from), &mut |item| match item {
-                    Item::Entry(entry) => visit_entry(entry),
-                    Item::Gap(_) => ControlFlow::Continue(()),
-                });
+            let visited = held.reader().visit(self.untrimmed(from), visit_item);
             if visited.map_err(|error| held.read_error(error))?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use chronik_fault::{Fault, Planted};
 
+use crate::cold::Item;
 use crate::error::{Damage, ReadError};
 use crate::format::frame::RECORD_HEADER_BYTES;
 use crate::format::segment::Segment;
@@ -114,19 +115,31 @@ impl Reader {
         plan: &Plan,
         visit_entry: &mut dyn FnMut(StoredEntry) -> ControlFlow<()>,
     ) -> Result<(), ReadError> {
-        self.visit_entries(plan, visit_entry)
+        self.each_item(plan, &mut |item| match item {
+            Item::Entry(entry) => visit_entry(entry),
+            Item::Gap(_) => ControlFlow::Continue(()),
+        })
+    }
+
+    /// The same with the gaps.
+    pub(crate) fn each_item(
+        &self,
+        plan: &Plan,
+        visit_item: &mut dyn FnMut(Item) -> ControlFlow<()>,
+    ) -> Result<(), ReadError> {
+        self.visit_items(plan, visit_item)
             .inspect_err(|error| self.report_damage(plan.group, error))
     }
 
-    fn visit_entries(
+    fn visit_items(
         &self,
         plan: &Plan,
-        visit_entry: &mut dyn FnMut(StoredEntry) -> ControlFlow<()>,
+        visit_item: &mut dyn FnMut(Item) -> ControlFlow<()>,
     ) -> Result<(), ReadError> {
         let Pick::Bytes { from, .. } = plan.pick else {
             return Ok(());
         };
-        if plan.visit_cold(from, visit_entry)?.is_break() {
+        if plan.visit_cold(from, visit_item)?.is_break() {
             return Ok(());
         }
         for part in &plan.parts {
@@ -144,7 +157,8 @@ impl Reader {
                     )?;
                     if entries
                         .into_iter()
-                        .try_for_each(&mut *visit_entry)
+                        .map(Item::Entry)
+                        .try_for_each(&mut *visit_item)
                         .is_break()
                     {
                         return Ok(());

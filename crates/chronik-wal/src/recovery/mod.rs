@@ -7,6 +7,7 @@
 mod files;
 mod fuzz;
 mod header;
+mod import;
 mod lost;
 mod read_only;
 mod rebuild;
@@ -36,6 +37,7 @@ use self::replay::Replay;
 use self::start::Parts;
 
 pub use self::fuzz::{fuzz_script, fuzz_segment};
+pub use self::import::{GroupImport, Import};
 pub use self::lost::LostEntries;
 pub use self::read_only::{ReadOnlyLog, open_read_only};
 pub(crate) use self::rebuild::index_file_of;

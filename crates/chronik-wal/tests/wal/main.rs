@@ -11,6 +11,7 @@ mod kill;
 mod model;
 #[cfg(feature = "plant")]
 mod mutants;
+mod objects;
 mod repair;
 mod scale;
 mod settings;

@@ -105,7 +105,7 @@ impl Manifest {
     }
 
     /// Replaces a group's list by those of `files` that are not trimmed.
-    pub(super) fn set_files(&mut self, uid: GroupUid, mut files: Vec<HeldFile>) {
+    pub(crate) fn set_files(&mut self, uid: GroupUid, mut files: Vec<HeldFile>) {
         let Some(group) = self.groups.get_mut(&uid) else {
             return;
         };
