@@ -293,6 +293,8 @@ config_table! {
         retries: u32 = "2", range "0" to "10", change Restart;
         /// Maximum number of concurrent uploads, and also of other requests.
         max_requests: u32 = "32", range "1" to "1024", change Restart;
+        /// Memory for records that were downloaded for consumers, taken only once they read from the bucket. Each consumer and partition takes 1MiB to 32MiB; when it is short, partitions take turns.
+        cache_size: Size = "256MiB", range "16MiB" to "1TiB", change Restart;
     }
 
     /// Records kept in memory.

@@ -19,6 +19,7 @@ pub mod limits;
 pub mod metadata;
 pub mod node;
 pub mod peer;
+pub mod remote;
 mod repair;
 pub mod rpc;
 mod shard;

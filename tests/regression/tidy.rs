@@ -46,7 +46,7 @@ const UNBOUNDED_CHANNELS: [&str; 6] = [
 const SERVER_LAYERS: [&[&str]; 8] = [
     &["chaos", "clock", "config", "limits", "telemetry"],
     &["accept", "audit", "bucket", "storage", "tls"],
-    &["metadata", "peer", "rpc"],
+    &["metadata", "peer", "remote", "rpc"],
     &["shard"],
     &["broker"],
     &["auth", "backup", "cluster", "coordinator", "repair"],

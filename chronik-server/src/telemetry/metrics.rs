@@ -455,6 +455,26 @@ metrics_table! {
         in_flight: Gauge = "chronik_bucket_requests_in_flight";
     }
 
+    /// Reads of records that are only in the bucket.
+    remote: RemoteMetrics {
+        /// Bytes of batches that were given to fetches, as they were produced.
+        served_bytes: Counter = "chronik_remote_served_bytes_total";
+        /// Bytes downloaded for fetches and for lookups by timestamp, as they are stored.
+        downloaded_bytes: Counter = "chronik_remote_downloaded_bytes_total";
+        /// Reads of a partition that were answered from memory.
+        hits: Counter = "chronik_remote_cache_hits_total";
+        /// Reads of a partition whose next records were not downloaded yet.
+        misses: Counter = "chronik_remote_cache_misses_total";
+        /// Memory of downloaded blocks and of running downloads; see `object_store.cache_size`.
+        cache_bytes: Gauge = "chronik_remote_cache_bytes";
+        /// Times that a reader had to wait for a turn, because the cache was full of unread records or too many downloads were running.
+        queued: Counter = "chronik_remote_queued_readers_total";
+        /// Footers and blocks that arrived damaged. Each is downloaded again.
+        damaged_downloads: Counter = "chronik_remote_damaged_downloads_total";
+        /// Downloads for fetches that were given up, so that consumers got a retriable error.
+        failed_downloads: Counter = "chronik_remote_failed_downloads_total";
+    }
+
     /// The scrubber, which reads all stored data once per `scrub.interval`.
     scrub: ScrubMetrics {
         /// Bytes read by the scrubber.
