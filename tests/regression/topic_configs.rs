@@ -92,9 +92,18 @@ fn all_topic_configs_of_kafka_can_be_set_and_deleted() {
         );
     }
     if !is_kafka_the_target() {
-        // Rejecting it would make MirrorMaker create a tiered topic with the default retention.
-        let tiered = [("remote.storage.enable", Some("true"))];
+        let tiered = [
+            ("remote.log.copy.disable", Some("false")),
+            ("remote.storage.enable", Some("true")),
+        ];
         assert_eq!(alter(&mut wire, "real", &tiered), 0);
+        let unconfirmed = [
+            ("remote.log.delete.on.disable", None),
+            ("remote.storage.enable", None),
+        ];
+        const INVALID_CONFIG: i16 = 40;
+        assert_eq!(alter(&mut wire, "real", &unconfirmed), INVALID_CONFIG);
+        assert_eq!(alter(&mut wire, "real", &unconfirmed[1..]), 0);
     }
     let mut deletions = CONFIGS.map(|(key, _)| (key, None)).to_vec();
     // MirrorMaker sends this one for a source of Kafka 3.

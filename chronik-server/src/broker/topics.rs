@@ -123,6 +123,9 @@ impl Topics {
         for (key, value) in &spec.configs {
             topic_config::check(key, value)?;
         }
+        let configs = spec.configs.iter();
+        let configs = configs.map(|(key, value)| (key.as_str(), Some(value.as_str())));
+        view.catalog.changed_configs(None, configs)?;
         let partitions = match spec.assignments.is_empty() {
             true => self.place(view, placer, spec)?,
             false => {

@@ -206,6 +206,7 @@ impl From<&CatalogError> for ErrorCode {
                 ErrorCode::UnsupportedVersion
             }
             CatalogError::Security(error) => error.into(),
+            CatalogError::Tiering(_) => ErrorCode::InvalidConfig,
             CatalogError::TopicExists(_) => ErrorCode::TopicAlreadyExists,
             CatalogError::NameCollides(_) => ErrorCode::InvalidTopic,
             CatalogError::UnknownTopic => ErrorCode::UnknownTopicOrPartition,

@@ -17,6 +17,7 @@
 //! - [`repair`]: how a damaged replica is repaired, and which entries of its peers it may take.
 //! - [`security`]: users, ACLs, roles and quotas, and the decisions that follow from them.
 //! - [`throttle`]: token buckets, for reassignments and for the rate limits of clients.
+//! - [`tier`]: the manifest of a partition's objects in the bucket, and what its leader uploads and deletes.
 //! - [`wire`]: the small bounded reader and writer that the disk formats above share.
 
 pub mod catalog;
@@ -33,4 +34,5 @@ pub mod raft;
 pub mod repair;
 pub mod security;
 pub mod throttle;
+pub mod tier;
 pub mod wire;

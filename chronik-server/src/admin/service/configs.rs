@@ -100,16 +100,9 @@ impl ConfigService {
         let topic = find_topic(&view.catalog, &request.topic)?;
         let mut changed = Topic::clone(topic);
         let changes = parse_changes(&request)?;
-        for (name, value) in &changes {
-            match value {
-                Some(value) => {
-                    _ = changed
-                        .configs
-                        .insert(name.as_str().into(), value.as_str().into())
-                }
-                None => _ = changed.configs.remove(name.as_str()),
-            }
-        }
+        let wanted = (changes.iter()).map(|(name, value)| (name.as_str(), value.as_deref()));
+        let configs = view.catalog.changed_configs(Some(&changed), wanted);
+        changed.configs = configs.map_err(catalog_error)?;
         if !request.dry_run && changed.configs != topic.configs {
             let altered = self
                 .broker

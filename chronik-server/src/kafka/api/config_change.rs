@@ -61,8 +61,14 @@ pub(super) async fn apply(
 ) -> Result<(), Rejection> {
     changes
         .retain(|key, value| topic.configs.get(key.as_str()).map(|set| &**set) != value.as_deref());
-    if validate_only || changes.is_empty() {
+    if changes.is_empty() {
         return Ok(());
+    }
+    if validate_only {
+        let wanted = (changes.iter()).map(|(key, value)| (key.as_str(), value.as_deref()));
+        let view = context.broker().view();
+        let configs = view.catalog.changed_configs(Some(topic), wanted);
+        return configs.map(drop).map_err(rejection);
     }
     // These are valid topic configs, none of which is a secret.
     let described = changes

@@ -378,7 +378,9 @@ impl Compactor {
             })
         };
         let all = members.voters.iter().chain(&members.learners).copied();
-        tombstones_below(all, own.members_as_of, report_of)
+        let partition = replica.partition();
+        let bucket = partition.map_or(0, |partition| partition.log().manifest().clean_offset());
+        tombstones_below(all, own.members_as_of, report_of).min(bucket)
     }
 }
 

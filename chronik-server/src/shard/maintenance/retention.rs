@@ -133,7 +133,9 @@ fn trim_partition(
     if trims_locally {
         log.trim_below(replica, offset);
     }
-    if is_leader && offset > partition.log().start_offset() {
+    // Records that are only in the bucket expire first, by the decision of the partition's uploader.
+    let start_offset = partition.log().start_offset();
+    if is_leader && offset > start_offset && partition.log().first_entry_offset() <= start_offset {
         replicas.propose_control(group, Ticket::Unawaited, Control::Trim { offset }, None);
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Listeners, Node, NodeVersion, PartitionRecovery};
+use super::{BucketChange, Listeners, Node, NodeVersion, PartitionRecovery};
 use crate::feature::{Feature, FeatureLevel};
 use crate::ids::{NodeId, ReplicaId, TopicId};
 use crate::security::{Founding, SecurityChange};
@@ -99,6 +99,7 @@ pub enum Command {
         id: u64,
         change: SecurityChange,
     },
+    ChangeBucket(BucketChange),
 }
 
 /// Reassignments that start together. Those planned for a specific assignment start only if all their preconditions
@@ -207,6 +208,7 @@ impl Command {
             Command::RecoverPartitions { .. } => Some(Feature::Recovery),
             Command::RebuildReplica { .. } => Some(Feature::Repair),
             Command::ChangeSecurity { .. } => Some(Feature::Security),
+            Command::ChangeBucket(_) => Some(Feature::ObjectStore),
             Command::RegisterNode(node) if node.listeners != Listeners::default() => {
                 Some(Feature::NamedListeners)
             }
@@ -338,6 +340,7 @@ impl Command {
                 write_replicas(&mut out, wanted);
             }
             Command::ChangeSecurity { id, change } => change.write(out.u8(97).u64(*id)),
+            Command::ChangeBucket(change) => change.encode(out.u8(128)),
         }
         out.finish()
     }
@@ -418,6 +421,7 @@ impl Command {
                 partition: input.u32()?,
                 replica: ReplicaId(input.u64()?),
             },
+            128 => Command::ChangeBucket(BucketChange::decode(&mut input)?),
             11 => Command::RemoveNode(NodeId(input.u64()?)),
             // Legacy format from before stable replicas were recorded.
             12 => Command::Reassign(ReassignmentPlan {

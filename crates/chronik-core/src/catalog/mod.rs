@@ -2,6 +2,7 @@
 //!
 //! Cloning a [`Catalog`] is cheap (the maps share their parts), so that every change can be published whole.
 
+mod bucket;
 pub mod command;
 mod listener;
 pub mod name;
@@ -23,7 +24,9 @@ use imbl::{OrdMap, OrdSet};
 use crate::feature::{Feature, FeatureDisabled, FeatureLevel};
 use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use crate::security::{Founding, Security, SecurityError, SecurityOutcome};
+use crate::tier::InvalidTiering;
 use crate::wire::{Reader, WireError, Writer};
+pub use bucket::{BucketChange, BucketState, Hold, Inherited};
 pub use command::{
     Command, Destination, DrainMark, NewTopic, Origin, Precondition, Proposal, Reassignment,
     ReassignmentPlan,
@@ -60,6 +63,8 @@ pub struct Catalog {
     pub recoveries: Recoveries,
     /// Empty below feature level 3.
     pub security: Security,
+    /// Empty below feature level 5.
+    pub bucket: BucketState,
     /// The latest incarnation of each node that was ever a member.
     incarnations: OrdMap<NodeId, Incarnation>,
     next_uid: u64,
@@ -169,6 +174,8 @@ pub enum CatalogError {
     Upgrade(#[from] UpgradeError),
     #[error(transparent)]
     Security(#[from] SecurityError),
+    #[error(transparent)]
+    Tiering(#[from] InvalidTiering),
     #[error("topic {0} already exists")]
     TopicExists(Arc<str>),
     #[error(
@@ -248,6 +255,7 @@ impl Default for Catalog {
             rebuilds: OrdSet::new(),
             recoveries: Recoveries::default(),
             security: Security::default(),
+            bucket: BucketState::default(),
             incarnations: OrdMap::new(),
             next_uid: GroupUid::FIRST_PARTITION.0,
             next_producer_id: 1,
@@ -394,7 +402,13 @@ impl Catalog {
             Command::Admit { node, directory } => self.admit(node, directory),
             Command::RegisterNode(node) => self.register(node),
             Command::RegisterVersion(version) => self.register_version(version),
-            Command::FinalizeUpgrade { level, nodes } => self.finalize_upgrade(level, nodes),
+            Command::FinalizeUpgrade { level, nodes } => {
+                let outcome = self.finalize_upgrade(level, nodes);
+                for topic in self.topics.clone().values() {
+                    self.note_tiering(&topic.configs);
+                }
+                outcome
+            }
             Command::CreateTopics {
                 topics,
                 max_partitions,
@@ -446,6 +460,10 @@ impl Catalog {
                 Ok(outcome) => Outcome::Security(outcome),
                 Err(error) => Outcome::Rejected(error.into()),
             },
+            Command::ChangeBucket(change) => {
+                self.bucket.apply(change);
+                Outcome::Done
+            }
             Command::TakeProducerIds { count } => {
                 let first = self.next_producer_id;
                 self.next_producer_id += i64::from(count);
@@ -500,6 +518,9 @@ impl Catalog {
         if self.feature_level >= FeatureLevel::V4 {
             out.count(self.rebuilds.len());
             self.rebuilds.iter().for_each(|id| _ = out.u64(*id));
+        }
+        if self.feature_level >= FeatureLevel::V5 {
+            self.bucket.encode(&mut out);
         }
         out.finish()
     }
@@ -562,6 +583,9 @@ impl Catalog {
         if catalog.feature_level >= FeatureLevel::V4 {
             let rebuilds = command::read_all(&mut input, 8, |input| input.u64())?;
             catalog.rebuilds = rebuilds.into_iter().collect();
+        }
+        if catalog.feature_level >= FeatureLevel::V5 {
+            catalog.bucket = BucketState::decode(&mut input)?;
         }
         for node in nodes {
             catalog.nodes.insert(node.id, Arc::new(node));
@@ -653,15 +677,17 @@ impl Catalog {
         {
             return TopicOutcome::Rejected(error);
         }
+        let configs = new.configs.iter();
+        let configs = configs.map(|(key, value)| (key.as_str(), Some(value.as_str())));
+        let configs = match self.changed_configs(None, configs) {
+            Ok(configs) => configs,
+            Err(error) => return TopicOutcome::Rejected(error),
+        };
+        self.note_tiering(&configs);
         let partitions = new
             .partitions
             .into_iter()
             .map(|replicas| self.place(replicas))
-            .collect();
-        let configs = new
-            .configs
-            .into_iter()
-            .map(|(key, value)| (Arc::from(key), Arc::from(value)))
             .collect();
         let topic = Arc::new(Topic {
             id: new.id,
@@ -685,6 +711,7 @@ impl Catalog {
             Some(topic) => {
                 self.user_partitions -= topic.user_partitions();
                 self.clear_finished_pauses();
+                self.bucket.on_topic_deleted(id);
                 for partition in &topic.partitions {
                     self.recoveries.forget_group(partition.group);
                 }
@@ -735,12 +762,12 @@ impl Catalog {
             return Outcome::Rejected(CatalogError::UnknownTopic);
         };
         let mut topic = (**topic).clone();
-        for (key, value) in changes {
-            match value {
-                Some(value) => topic.configs.insert(key.into(), value.into()),
-                None => topic.configs.remove(key.as_str()),
-            };
-        }
+        let changes = (changes.iter()).map(|(key, value)| (key.as_str(), value.as_deref()));
+        topic.configs = match self.changed_configs(Some(&topic), changes) {
+            Ok(configs) => configs,
+            Err(error) => return Outcome::Rejected(error),
+        };
+        self.note_tiering(&topic.configs);
         self.topics.insert(topic.name.clone(), Arc::new(topic));
         Outcome::Done
     }

@@ -10,7 +10,9 @@ use std::sync::Arc;
 use imbl::{OrdMap, Vector};
 
 use super::command::read_all;
-use super::{Catalog, CatalogError, Incarnation, Outcome, Partition, TopicOutcome};
+use super::{
+    BucketChange, Catalog, CatalogError, Hold, Incarnation, Outcome, Partition, TopicOutcome,
+};
 use crate::feature::Feature;
 use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use crate::raft::MAX_TERM;
@@ -243,6 +245,7 @@ impl Catalog {
         partitions: &[PartitionRecovery],
     ) -> Result<(), CatalogError> {
         self.recoveries.events.push_back(event);
+        self.bucket.apply(BucketChange::Hold(Hold::Recovered));
         partitions
             .iter()
             .try_for_each(|one| self.force_leader(one))?;

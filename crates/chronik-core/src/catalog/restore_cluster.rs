@@ -8,8 +8,10 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use super::{Catalog, Incarnation, Partition, Topic};
+use super::{BucketState, Catalog, Incarnation, Partition, Topic};
+use crate::feature::Feature;
 use crate::ids::{NodeId, ReplicaId};
+use crate::tier::{DELETE_ON_DISABLE, is_enabled};
 
 /// Number of producer ids to skip, because they may have been allocated after this catalog was saved and must not be
 /// reused.
@@ -43,10 +45,14 @@ impl Catalog {
             }
         };
         let topics = self.topics.iter().map(|(name, topic)| {
-            let topic = Topic {
+            let mut topic = Topic {
                 partitions: topic.partitions.iter().map(&mut place).collect(),
                 ..(**topic).clone()
             };
+            // It would delete the restored records, which are only in the bucket.
+            if self.bucket.is_used() && !is_enabled(&topic.configs) {
+                topic.configs.remove(DELETE_ON_DISABLE);
+            }
             (name.clone(), Arc::new(topic))
         });
         let topics = topics.collect();
@@ -71,6 +77,10 @@ impl Catalog {
             rebuilds: OrdSet::new(),
             recoveries: super::Recoveries::default(),
             security: self.security.clone(),
+            bucket: match self.require(Feature::ObjectStore) {
+                Ok(()) => self.bucket.inherit(&self.cluster_id),
+                Err(_) => BucketState::default(),
+            },
             incarnations: OrdMap::unit(first, latest),
             next_uid: self.next_uid,
             next_producer_id: self.next_producer_id + SKIPPED_PRODUCER_IDS,

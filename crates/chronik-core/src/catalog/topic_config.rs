@@ -196,7 +196,7 @@ pub const KEYS: &[ConfigKey] = &[
             min: -2,
             max: i64::MAX,
         },
-        description: "No effect: there is no tiered storage; retention.ms and retention.bytes alone decide what is kept.",
+        description: "How many bytes of a tiered partition stay on the local disks once they are in the bucket; -2 means retention.bytes, and -1 keeps all.",
     },
     ConfigKey {
         name: "local.retention.ms",
@@ -206,7 +206,7 @@ pub const KEYS: &[ConfigKey] = &[
             min: -2,
             max: i64::MAX,
         },
-        description: "No effect: there is no tiered storage; retention.ms and retention.bytes alone decide what is kept.",
+        description: "How long records of a tiered topic stay on the local disks once they are in the bucket; -2 means retention.ms, and -1 keeps them.",
     },
     ConfigKey {
         name: "max.compaction.lag.ms",
@@ -294,21 +294,21 @@ pub const KEYS: &[ConfigKey] = &[
         kind: Kind::Boolean,
         default: "false",
         allowed: Allowed::Any,
-        description: "No effect: there is no tiered storage.",
+        description: "Stops the uploads and the local retention of a tiered topic; the records in the bucket stay readable.",
     },
     ConfigKey {
         name: "remote.log.delete.on.disable",
         kind: Kind::Boolean,
         default: "false",
         allowed: Allowed::Any,
-        description: "No effect: there is no tiered storage.",
+        description: "Must be true to switch remote.storage.enable off, which deletes the records that are only in the bucket.",
     },
     ConfigKey {
         name: "remote.storage.enable",
         kind: Kind::Boolean,
         default: "false",
         allowed: Allowed::Any,
-        description: "No effect: there is no tiered storage, so the topic's whole retention must fit on the local disks.",
+        description: "Uploads committed records to the object store, from feature level 5 on. A compacted topic also stays whole on the local disks.",
     },
     ConfigKey {
         name: "retention.bytes",

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 
+use crate::tier::Change;
 use crate::wire::{Reader, WireError, Writer};
 
 /// A command for all replicas of a partition.
@@ -15,6 +16,11 @@ pub enum Control {
     Keep { offset: i64, state: Bytes },
     /// Forgets idle producers. Unlike the others it takes effect when it is appended, like the batches around it.
     ExpireProducers(Expiry),
+    /// Changes the manifest, and deletes the records below `start_offset`, the leader's log start offset.
+    Manifest {
+        start_offset: i64,
+        change: Box<Change>,
+    },
 }
 
 /// The leader's clock as an entry of the log, so that all replicas forget the same producers.
@@ -32,6 +38,8 @@ const MARK: i64 = -1;
 const TRIM: u8 = 1;
 const KEEP: u8 = 2;
 const EXPIRE_PRODUCERS: u8 = 3;
+/// From the level of `Feature::ObjectStore` on.
+const MANIFEST: u8 = 4;
 
 impl Control {
     /// Returns whether an entry's bytes are a control entry rather than batches.
@@ -44,6 +52,7 @@ impl Control {
         match self {
             Control::Trim { offset } | Control::Keep { offset, .. } => *offset,
             Control::ExpireProducers(_) => 0,
+            Control::Manifest { start_offset, .. } => *start_offset,
         }
     }
 
@@ -58,6 +67,10 @@ impl Control {
                 .i64(expiry.high_watermark)
                 .i64(expiry.now_ms)
                 .i64(expiry.cutoff_ms),
+            Control::Manifest {
+                start_offset,
+                change,
+            } => change.encode(out.u8(MANIFEST).i64(*start_offset)),
         };
         out.finish()
     }
@@ -81,6 +94,10 @@ impl Control {
                 now_ms: input.i64()?,
                 cutoff_ms: input.i64()?,
             }),
+            MANIFEST => Control::Manifest {
+                start_offset: input.i64()?,
+                change: Box::new(Change::decode(&mut input)?),
+            },
             other => return Err(input.unknown("control entry type", other.into())),
         };
         input.end()?;

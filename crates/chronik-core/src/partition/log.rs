@@ -1,12 +1,15 @@
 //! A partition's log as a function of what was appended: offsets, epochs, high watermark and producers.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
+use chronik_fault::Planted;
 use chronik_records::batch::{self, BatchHeader};
 
 use super::control::Control;
 use super::producers::{BatchMetadata, Producers, SequenceError, Undo, Verdict};
+use crate::tier::{Change, Manifest, Object};
 use crate::wire::{Reader, WireError, Writer};
 
 /// The state that a leader needs for the next append, and every replica for its own reads.
@@ -15,7 +18,8 @@ use crate::wire::{Reader, WireError, Writer};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Log {
     start_offset: i64,
-    /// Where the first kept entry begins: its first records may be trimmed.
+    /// The local start, where the first entry on this replica's disk begins. Its first records may be deleted; or
+    /// earlier ones may be in the bucket.
     first_entry_offset: i64,
     end_offset: i64,
     high_watermark: i64,
@@ -25,6 +29,9 @@ pub struct Log {
     producers_as_of: u64,
     /// The state that replaces all records below an offset.
     kept: Option<(i64, Bytes)>,
+    manifest: Manifest,
+    /// Entries up to this index do not change the manifest: a snapshot already included them.
+    manifest_as_of: u64,
     /// Entries that are appended and not yet committed.
     uncommitted: VecDeque<Appending>,
     /// Batches that are recorded and whose entry has no index yet.
@@ -75,8 +82,12 @@ pub enum Rejected {
 
 const STATE_VERSION: u8 = 4;
 const SNAPSHOT_VERSION: u8 = 3;
+/// The same formats followed by a manifest. Only a log that has one is written so, which needs `Feature::ObjectStore`.
+const STATE_WITH_MANIFEST: u8 = 5;
+const SNAPSHOT_WITH_MANIFEST: u8 = 4;
 
 impl Log {
+    /// The log start offset, over the local disk and the bucket.
     pub fn start_offset(&self) -> i64 {
         self.start_offset
     }
@@ -103,6 +114,27 @@ impl Log {
     /// Returns the state that replaces all records below its offset, if there is one.
     pub fn kept(&self) -> Option<&(i64, Bytes)> {
         self.kept.as_ref()
+    }
+
+    pub fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// Returns the lines of the manifest that serve a read from `offset` up to the local start; none if the local log
+    /// serves it.
+    pub fn remote_lines(&self, offset: i64) -> &[Object] {
+        if offset >= self.first_entry_offset {
+            return &[];
+        }
+        let lines = self.manifest.lines_from(offset);
+        &lines[..lines.partition_point(|line| line.first_offset() < self.first_entry_offset)]
+    }
+
+    /// The committed offsets that are not in the bucket.
+    pub fn backlog(&self) -> Range<i64> {
+        let start = self.start_offset.max(self.first_entry_offset);
+        let start = start.max(self.manifest.end().offset);
+        start.min(self.high_watermark)..self.high_watermark
     }
 
     /// Decides where a batch goes. Nothing changes until it is [recorded](Log::record).
@@ -266,6 +298,14 @@ impl Log {
             self.producers_as_of = last_index;
             self.forget_producers();
         }
+        self.manifest_as_of = self.manifest_as_of.min(last_index);
+        let uploaded = self.manifest.end();
+        if uploaded.index > last_index {
+            // The local log has a gap before the manifest's end, so the bucket serves everything below it.
+            self.manifest.end_at_index(last_index);
+            self.first_entry_offset = self.first_entry_offset.max(uploaded.offset);
+            self.end_offset = self.end_offset.max(uploaded.offset);
+        }
         let kept_offset = self.kept.as_ref().map_or(0, |(offset, _)| *offset);
         self.end_offset = self.end_offset.max(self.start_offset).max(kept_offset);
     }
@@ -291,11 +331,15 @@ impl Log {
 
     /// Moves the high watermark to the end of the last entry at or below `index`; returns whether it moved.
     pub fn committed(&mut self, index: u64) -> bool {
+        self.committed_with(index, Planted::NOTHING)
+    }
+
+    pub(super) fn committed_with(&mut self, index: u64, planted: Planted) -> bool {
         let before = self.high_watermark;
         while let Some(entry) = self.uncommitted.pop_front_if(|entry| entry.index <= index) {
             self.high_watermark = entry.end_offset;
             if let Some(control) = entry.control {
-                self.apply_control(control);
+                self.apply_control(entry.index, control, planted);
             }
         }
         assert!(
@@ -322,13 +366,18 @@ impl Log {
         }
     }
 
-    /// Drops the entries that end before `offset`, and their records with them.
+    /// Drops the local entries that end before `offset`. Their records are deleted unless the bucket has them.
     pub fn trim_entries(&mut self, offset: i64) {
         self.first_entry_offset = self.first_entry_offset.max(offset);
-        self.trim(offset);
+        // A replay meets the trim before it knows that the upload which allowed it is committed.
+        let pending = self.uncommitted.iter().filter_map(Appending::uploaded_end);
+        let uploaded_end = pending.fold(self.manifest.end().offset, i64::max);
+        if uploaded_end == 0 || offset > uploaded_end {
+            self.trim(offset);
+        }
     }
 
-    /// Where the first kept entry begins.
+    /// The local start: where the first entry on this replica's disk begins.
     pub fn first_entry_offset(&self) -> i64 {
         self.first_entry_offset
     }
@@ -357,6 +406,11 @@ impl Log {
 
     /// Encodes the state as of commit index `as_of`, for a replica that cannot get the entries before the trim point.
     pub fn snapshot(&self, as_of: u64) -> Bytes {
+        self.snapshot_from(self.first_entry_offset, as_of)
+    }
+
+    /// The same for a replica whose first entry will begin at `first_entry_offset`.
+    pub(super) fn snapshot_from(&self, first_entry_offset: i64, as_of: u64) -> Bytes {
         let mut producers = self.producers.clone();
         let uncommitted = self.uncommitted.iter().rev();
         for entry in uncommitted.filter(|entry| entry.index > as_of) {
@@ -364,25 +418,31 @@ impl Log {
             undo.for_each(|undo| producers.undo(undo));
         }
         let mut out = Writer::new();
-        out.u8(SNAPSHOT_VERSION)
-            .i64(self.start_offset)
-            .i64(self.first_entry_offset)
+        out.u8(match self.manifest.is_unused() {
+            true => SNAPSHOT_VERSION,
+            false => SNAPSHOT_WITH_MANIFEST,
+        });
+        out.i64(self.start_offset)
+            .i64(first_entry_offset)
             .u64(as_of);
-        encode_epochs(&self.epochs_before_first_entry(), &mut out);
+        // The entries bring the later epochs.
+        let earlier = (self.epochs).partition_point(|start| start.offset < first_entry_offset);
+        encode_epochs(&self.epochs[..earlier], &mut out);
         encode_kept(self.kept.as_ref(), &mut out);
         producers.encode(&mut out);
+        self.encode_manifest(as_of.max(self.manifest_as_of), &mut out);
         out.finish()
     }
 
     /// The log of a replica that just installed what [`Log::snapshot`] wrote.
     pub fn installed(snapshot: &[u8]) -> Result<Log, WireError> {
         let mut input = Reader::new(snapshot);
-        match input.u8()? {
-            SNAPSHOT_VERSION => {}
-            other => return Err(input.unknown("log snapshot version", other.into())),
+        let version = input.u8()?;
+        if !matches!(version, SNAPSHOT_VERSION | SNAPSHOT_WITH_MANIFEST) {
+            return Err(input.unknown("log snapshot version", version.into()));
         }
         let (start_offset, first_entry_offset) = (input.i64()?, input.i64()?);
-        let log = Log {
+        let mut log = Log {
             start_offset,
             first_entry_offset,
             end_offset: first_entry_offset,
@@ -393,6 +453,9 @@ impl Log {
             producers: Producers::decode(&mut input)?,
             ..Log::default()
         };
+        if version == SNAPSHOT_WITH_MANIFEST {
+            (log.manifest_as_of, log.manifest) = (input.u64()?, Manifest::decode(&mut input)?);
+        }
         input.end()?;
         Ok(log)
     }
@@ -412,8 +475,32 @@ impl Log {
         }
     }
 
+    /// Returns the log of a restored partition, which continues at the manifest's end without producer state.
+    pub(crate) fn from_manifest(
+        manifest: Manifest,
+        start_offset: i64,
+        first_entry_offset: i64,
+        epochs: Vec<EpochStart>,
+        kept: Option<Bytes>,
+    ) -> Log {
+        let end = manifest.end();
+        let mut log = Log {
+            start_offset: 0,
+            first_entry_offset,
+            epochs,
+            manifest,
+            manifest_as_of: end.index,
+            ..Log::without_records(end.offset, None, kept)
+        };
+        log.trim(start_offset);
+        log
+    }
+
     pub fn encode(&self, out: &mut Writer) {
-        out.u8(STATE_VERSION);
+        out.u8(match self.manifest.is_unused() {
+            true => STATE_VERSION,
+            false => STATE_WITH_MANIFEST,
+        });
         out.i64(self.start_offset)
             .i64(self.first_entry_offset)
             .i64(self.end_offset)
@@ -424,14 +511,15 @@ impl Log {
         out.u64(self.producers_as_of);
         encode_kept(self.kept.as_ref(), out);
         self.producers.encode(out);
+        self.encode_manifest(self.manifest_as_of, out);
     }
 
     pub fn decode(input: &mut Reader<'_>) -> Result<Log, WireError> {
-        match input.u8()? {
-            STATE_VERSION => {}
-            other => return Err(input.unknown("log state version", other.into())),
+        let version = input.u8()?;
+        if !matches!(version, STATE_VERSION | STATE_WITH_MANIFEST) {
+            return Err(input.unknown("log state version", version.into()));
         }
-        Ok(Log {
+        let mut log = Log {
             start_offset: input.i64()?,
             first_entry_offset: input.i64()?,
             end_offset: input.i64()?,
@@ -443,13 +531,31 @@ impl Log {
             producers_as_of: input.u64()?,
             kept: decode_kept(input)?,
             producers: Producers::decode(input)?,
-            recorded: VecDeque::new(),
-        })
+            ..Log::default()
+        };
+        if version == STATE_WITH_MANIFEST {
+            (log.manifest_as_of, log.manifest) = (input.u64()?, Manifest::decode(input)?);
+        }
+        Ok(log)
+    }
+
+    fn encode_manifest(&self, as_of: u64, out: &mut Writer) {
+        if !self.manifest.is_unused() {
+            self.manifest.encode(out.u64(as_of));
+        }
     }
 
     /// Applies a committed control entry. After a snapshot some are replayed that are older than the snapshot's state.
-    fn apply_control(&mut self, control: Control) {
+    fn apply_control(&mut self, index: u64, control: Control, planted: Planted) {
         let offset = control.offset();
+        if index > self.manifest_as_of {
+            match &control {
+                Control::Manifest { change, .. } => {
+                    _ = self.manifest.apply(offset, change, planted)
+                }
+                _ => self.manifest.trim(offset),
+            }
+        }
         if let Control::Keep { offset, state } = control
             && self.kept.as_ref().is_none_or(|(kept, _)| *kept <= offset)
         {
@@ -479,21 +585,20 @@ impl Log {
         }
         epoch > newest
     }
-
-    /// The epoch that the first kept entry may continue.
-    fn epochs_before_first_entry(&self) -> Vec<EpochStart> {
-        let before = |start: &&EpochStart| start.offset < self.first_entry_offset;
-        self.epochs
-            .iter()
-            .rev()
-            .find(before)
-            .copied()
-            .into_iter()
-            .collect()
-    }
 }
 
 impl Appending {
+    /// Where the manifest will end once this entry is committed, if it is an upload.
+    fn uploaded_end(&self) -> Option<i64> {
+        match &self.control {
+            Some(Control::Manifest { change, .. }) => match &**change {
+                Change::Uploaded(object) => Some(object.next_offset),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
     fn encode(&self, out: &mut Writer) {
         out.u64(self.index)
             .i32(self.epoch)

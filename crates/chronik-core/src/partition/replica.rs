@@ -74,6 +74,7 @@ pub struct Replica<T> {
     /// Duplicate batches whose original is not committed yet.
     duplicates: Vec<Duplicate<T>>,
     actions: Vec<RaftAction>,
+    is_tiered: bool,
     planted: Planted,
 }
 
@@ -116,6 +117,7 @@ impl<T> Replica<T> {
             written: VecDeque::new(),
             duplicates: Vec::new(),
             actions: Vec::new(),
+            is_tiered: false,
             planted: settings.planted,
         }
     }
@@ -131,6 +133,11 @@ impl<T> Replica<T> {
 
     pub fn log(&self) -> &Log {
         &self.log
+    }
+
+    /// While this is set, a peer that needs a snapshot copies only the entries after the manifest's end.
+    pub fn set_tiered(&mut self, is_tiered: bool) {
+        self.is_tiered = is_tiered;
     }
 
     /// Returns the number of batches that wait for leadership to be transferred, lost or confirmed.
@@ -256,8 +263,8 @@ impl<T> Replica<T> {
 
     /// Returns a snapshot from which another replica can start; none while this replica has no state of the group.
     pub fn snapshot(&self) -> Option<Install> {
-        let state = self.log.snapshot(self.group.committed());
-        self.group.snapshot(self.group.trim().index, state)
+        let (index, state) = self.snapshot_state();
+        self.group.snapshot(index, state)
     }
 
     fn propose_queued(&mut self, out: &mut Vec<Action<T>>) {
@@ -431,7 +438,7 @@ impl<T> Replica<T> {
 
     fn committed(&mut self, index: u64, out: &mut Vec<Action<T>>) {
         let start_offset = self.log.start_offset();
-        if self.log.committed(index) {
+        if self.log.committed_with(index, self.planted) {
             out.push(Action::HighWatermark(self.log.high_watermark()));
         }
         if self.log.start_offset() > start_offset {
@@ -485,8 +492,20 @@ impl<T> Replica<T> {
     }
 
     fn offer_snapshot(&mut self) {
-        let state = self.log.snapshot(self.group.committed());
-        self.group.offer_snapshot(self.group.trim().index, state);
+        let (index, state) = self.snapshot_state();
+        self.group.offer_snapshot(index, state);
+    }
+
+    /// Returns the index after which a new replica's log begins, and its state.
+    fn snapshot_state(&self) -> (u64, Bytes) {
+        let (trimmed, as_of) = (self.group.trim().index, self.group.committed());
+        let end = self.log.manifest().end();
+        // After a forced recovery, the local start may have moved to the manifest's end before any entry is trimmed.
+        let skips_uploaded = self.is_tiered || end.offset == self.log.first_entry_offset();
+        match skips_uploaded && trimmed < end.index && end.index <= self.group.trimmable() {
+            true => (end.index, self.log.snapshot_from(end.offset, as_of)),
+            false => (trimmed, self.log.snapshot(as_of)),
+        }
     }
 }
 

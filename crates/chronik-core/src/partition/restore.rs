@@ -100,7 +100,8 @@ impl Restore {
         Replica::new(settings, self.stored, self.log)
     }
 
-    fn from_parts(stored: Stored, log: Log) -> Restore {
+    /// A replica whose stored state and log were made elsewhere.
+    pub fn from_parts(stored: Stored, log: Log) -> Restore {
         Restore {
             stored,
             log,

@@ -6,6 +6,7 @@ use raft::eraftpb::{Entry, Message};
 use super::control::Control;
 use super::log::Log;
 use crate::raft::{Install, InvalidMessage, MAX_POSITION, RaftGroup, changes_members};
+use crate::tier::Change;
 
 pub(super) fn validate(
     group: &RaftGroup,
@@ -62,7 +63,14 @@ fn end_after(end_offset: i64, entry: &Entry) -> Option<i64> {
     if entry.data.is_empty() || changes_members(entry) {
         return Some(end_offset);
     }
-    let offset = Control::decode(&entry.data).ok()?.offset();
+    let control = Control::decode(&entry.data).ok()?;
+    if let Control::Manifest { change, .. } = &control
+        && let Change::Uploaded(object) = &**change
+        && (object.last_index >= entry.index || object.last_term > entry.term)
+    {
+        return None;
+    }
+    let offset = control.offset();
     is_offset(offset).then_some(end_offset.max(offset))
 }
 

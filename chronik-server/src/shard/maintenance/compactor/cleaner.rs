@@ -74,7 +74,7 @@ impl Cleaner {
         let rewritten = match Content::of(row, stored) {
             Content::Batch(header) => self.rewrite_batch(header, stored),
             Content::Empty => Rewritten::Erased,
-            Content::Control if self.is_spent_expiry(row, stored) => Rewritten::Erased,
+            Content::Control if self.is_spent_control(row, stored) => Rewritten::Erased,
             // A corrupt batch must not get a new checksum: readers must be able to detect the corruption.
             Content::Control | Content::Members | Content::CorruptBatch => Rewritten::Unchanged,
         };
@@ -86,11 +86,14 @@ impl Cleaner {
         rewritten
     }
 
-    /// An expiry of producers is no longer needed once every member has compacted beyond it: a later member gets the
-    /// producers with its snapshot.
-    fn is_spent_expiry(&self, row: &Row, stored: &[u8]) -> bool {
+    /// An expiry of producers or a change of the manifest is no longer needed once every member has compacted beyond it:
+    /// a later member gets its effect with a snapshot.
+    fn is_spent_control(&self, row: &Row, stored: &[u8]) -> bool {
         (row.base_offset as i64) < self.pass.tombstones_below
-            && matches!(Control::decode(stored), Ok(Control::ExpireProducers(_)))
+            && matches!(
+                Control::decode(stored),
+                Ok(Control::ExpireProducers(_) | Control::Manifest { .. })
+            )
     }
 
     fn rewrite_batch(&mut self, header: BatchHeader, stored: &[u8]) -> Rewritten {

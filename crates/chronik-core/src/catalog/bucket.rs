@@ -1,0 +1,243 @@
+//! What the catalog knows about the bucket: under which prefixes the cluster has objects, and which it may delete.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+use super::command::read_all;
+use super::{Catalog, CatalogError, Topic};
+use crate::feature::Feature;
+use crate::ids::TopicId;
+use crate::tier::{Configs, check_configs, is_enabled};
+use crate::wire::{Reader, WireError, Writer};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BucketState {
+    is_used: bool,
+    hold: Option<Hold>,
+    /// The clusters that this one was restored from, oldest first. The position of one is the origin of its objects.
+    inherited: Vec<Inherited>,
+    /// Deleted topics whose prefixes are not empty yet, each with its number among the deletions.
+    deleted: OrdMap<TopicId, u64>,
+    deletions: u64,
+}
+
+/// Why nothing is deleted in the bucket until an operator confirms: another copy of this cluster may be alive, or the
+/// objects may be the only copy of records that a recovery gave up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hold {
+    Relocated,
+    Recovered,
+}
+
+/// A cluster whose objects this one reads. It may be alive, so they are deleted only after an adoption.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Inherited {
+    pub cluster_id: Arc<str>,
+    pub is_adopted: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BucketChange {
+    /// Precedes the first backup. A tiered topic has the same effect.
+    Use,
+    /// Has no effect while the bucket is unused.
+    Hold(Hold),
+    Release,
+    /// Allows deletions under all inherited prefixes.
+    Adopt,
+    /// The prefixes of these deleted topics are empty.
+    Emptied(Vec<TopicId>),
+}
+
+impl BucketState {
+    /// The origin of the objects that this cluster writes.
+    pub fn origin(&self) -> u32 {
+        self.inherited.len() as u32
+    }
+
+    /// Whether any partition may have objects.
+    pub fn is_used(&self) -> bool {
+        self.is_used
+    }
+
+    pub fn hold(&self) -> Option<Hold> {
+        self.hold
+    }
+
+    pub fn inherited(&self) -> &[Inherited] {
+        &self.inherited
+    }
+
+    /// Whether objects of this origin may be deleted, if there is no hold.
+    pub fn owns(&self, origin: u32) -> bool {
+        match self.inherited.get(origin as usize) {
+            Some(inherited) => inherited.is_adopted,
+            None => origin == self.origin(),
+        }
+    }
+
+    /// The number of topics that were deleted since the bucket is used.
+    pub fn deletions(&self) -> u64 {
+        self.deletions
+    }
+
+    /// Returns the topics among the first `below` deletions whose prefixes are to be emptied; none during a hold.
+    pub fn deleted_topics(&self, below: u64) -> Vec<TopicId> {
+        let deleted = self.deleted.iter();
+        let due = deleted.filter(|(_, number)| **number < below && self.hold.is_none());
+        due.map(|(topic, _)| *topic).collect()
+    }
+
+    pub(super) fn apply(&mut self, change: BucketChange) {
+        match change {
+            BucketChange::Use => self.is_used = true,
+            BucketChange::Hold(hold) => self.hold = self.is_used.then_some(hold),
+            BucketChange::Release => self.hold = None,
+            BucketChange::Adopt => {
+                let inherited = self.inherited.iter_mut();
+                inherited.for_each(|inherited| inherited.is_adopted = true);
+            }
+            BucketChange::Emptied(topics) => {
+                for topic in topics {
+                    self.deleted.remove(&topic);
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_topic_deleted(&mut self, topic: TopicId) {
+        if self.is_used {
+            self.deleted.insert(topic, self.deletions);
+            self.deletions += 1;
+        }
+    }
+
+    /// Returns the state of a cluster that is restored from this one. What this one has adopted, it may still use.
+    pub(super) fn inherit(&self, cluster_id: &Arc<str>) -> BucketState {
+        let ids = self.inherited.iter().map(|older| &older.cluster_id);
+        let inherit = |cluster_id: &Arc<str>| Inherited {
+            cluster_id: cluster_id.clone(),
+            is_adopted: false,
+        };
+        BucketState {
+            is_used: self.is_used,
+            inherited: ids.chain([cluster_id]).map(inherit).collect(),
+            ..BucketState::default()
+        }
+    }
+
+    pub(super) fn encode(&self, out: &mut Writer) {
+        out.u8(self.is_used.into());
+        out.option(self.hold, |out, hold| out.u8(hold as u8));
+        out.count(self.inherited.len());
+        for inherited in &self.inherited {
+            out.text(&inherited.cluster_id);
+            out.u8(inherited.is_adopted.into());
+        }
+        out.u64(self.deletions).count(self.deleted.len());
+        for (topic, number) in &self.deleted {
+            out.raw(&topic.0).u64(*number);
+        }
+    }
+
+    pub(super) fn decode(input: &mut Reader<'_>) -> Result<BucketState, WireError> {
+        Ok(BucketState {
+            is_used: input.u8()? != 0,
+            hold: input.option(read_hold)?,
+            inherited: read_all(input, 5, |input| {
+                Ok(Inherited {
+                    cluster_id: input.text()?.into(),
+                    is_adopted: input.u8()? != 0,
+                })
+            })?,
+            deletions: input.u64()?,
+            deleted: (read_all(input, 24, |input| {
+                Ok((TopicId(input.array()?), input.u64()?))
+            })?)
+            .into_iter()
+            .collect(),
+        })
+    }
+}
+
+impl BucketChange {
+    pub(super) fn encode(&self, out: &mut Writer) {
+        match self {
+            BucketChange::Use => _ = out.u8(1),
+            BucketChange::Hold(hold) => _ = out.u8(2).u8(*hold as u8),
+            BucketChange::Release => _ = out.u8(3),
+            BucketChange::Adopt => _ = out.u8(4),
+            BucketChange::Emptied(topics) => {
+                out.u8(5).count(topics.len());
+                topics.iter().for_each(|topic| _ = out.raw(&topic.0));
+            }
+        }
+    }
+
+    pub(super) fn decode(input: &mut Reader<'_>) -> Result<BucketChange, WireError> {
+        Ok(match input.u8()? {
+            1 => BucketChange::Use,
+            2 => BucketChange::Hold(read_hold(input)?),
+            3 => BucketChange::Release,
+            4 => BucketChange::Adopt,
+            5 => BucketChange::Emptied(read_all(input, 16, |input| Ok(TopicId(input.array()?)))?),
+            other => return Err(input.unknown("bucket change", other.into())),
+        })
+    }
+}
+
+impl Catalog {
+    /// The id of the cluster under whose prefix the objects of an origin are.
+    pub fn cluster_of(&self, origin: u32) -> Option<&str> {
+        match self.bucket.inherited.get(origin as usize) {
+            Some(inherited) => Some(&*inherited.cluster_id),
+            None => (origin == self.bucket.origin()).then_some(&*self.cluster_id),
+        }
+    }
+
+    /// An object's key is this prefix, a slash, and its name.
+    pub fn partition_prefix(&self, origin: u32, topic: TopicId, partition: u32) -> Option<String> {
+        Some(format!("{}/{topic}/{partition}", self.cluster_of(origin)?))
+    }
+
+    /// Returns the prefixes of a topic under which this cluster may delete.
+    pub fn topic_prefixes(&self, topic: TopicId) -> Vec<String> {
+        let owned = (0..=self.bucket.origin()).filter(|origin| self.bucket.owns(*origin));
+        let clusters = owned.filter_map(|origin| self.cluster_of(origin));
+        clusters.map(|id| format!("{id}/{topic}")).collect()
+    }
+
+    /// Checks the rules between keys, and returns the configs of a topic, or of a new one, after these changes.
+    pub fn changed_configs<'a>(
+        &self,
+        topic: Option<&Topic>,
+        changes: impl Iterator<Item = (&'a str, Option<&'a str>)>,
+    ) -> Result<OrdMap<Arc<str>, Arc<str>>, CatalogError> {
+        let before: Configs = topic.map(|topic| topic.configs.clone()).unwrap_or_default();
+        let mut after = before.clone();
+        for (key, value) in changes {
+            match value {
+                Some(value) => after.insert(key.into(), value.into()),
+                None => after.remove(key),
+            };
+        }
+        if self.require(Feature::ObjectStore).is_ok() {
+            check_configs(&before, &after)?;
+        }
+        Ok(after)
+    }
+
+    /// A topic has these configs now.
+    pub(super) fn note_tiering(&mut self, configs: &Configs) {
+        self.bucket.is_used |= is_enabled(configs) && self.require(Feature::ObjectStore).is_ok();
+    }
+}
+
+fn read_hold(input: &mut Reader<'_>) -> Result<Hold, WireError> {
+    match input.u8()? {
+        0 => Ok(Hold::Relocated),
+        1 => Ok(Hold::Recovered),
+        other => Err(input.unknown("hold", other.into())),
+    }
+}

@@ -1,0 +1,1 @@
+//! Manifests, their formats, and the rules of the topic keys.
