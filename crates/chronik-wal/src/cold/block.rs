@@ -16,7 +16,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use chronik_fault::{Fault, Planted};
 
-use crate::cold::descriptor::ColdFile;
+use crate::cold::descriptor::{ColdFile, NUMBER_MAX};
 use crate::cold::source::ByteSource;
 use crate::cold::zstd;
 use crate::error::ObjectError;
@@ -79,6 +79,9 @@ impl Item {
         let last = self.last_row();
         if last.index < expected {
             return Ok(None);
+        }
+        if last.next_offset() > NUMBER_MAX {
+            return Err(ObjectError::Damaged("an offset is beyond 2^62"));
         }
         let base_offset = last.base_offset.max(end.offset);
         Ok(Some(match self {
