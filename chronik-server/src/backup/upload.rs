@@ -128,6 +128,10 @@ impl Uploader {
             status.visible_nodes = listed.iter().map(|snapshot| snapshot.node).collect();
         });
         info!(snapshot = id, address = %self.bucket.url().join(&key), "snapshot stored in the bucket");
+        // Another copy of this cluster may be alive, or the older snapshots may have what a recovery gave up.
+        if self.broker.view().catalog.bucket.hold().is_some() {
+            return Ok(());
+        }
         for snapshot in surplus(&listed, self.node, id, self.keep) {
             self.bucket.delete(&snapshot.object.key).await?;
         }

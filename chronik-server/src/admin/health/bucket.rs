@@ -9,7 +9,7 @@ type Buckets<'a> = [(u64, &'a NodeBucket)];
 
 pub(in crate::admin) fn check_bucket(
     reports: &Reports<'_>,
-    has_tiered_topics: bool,
+    has_records: bool,
     health: &mut Health,
 ) {
     let buckets = reports.iter().filter_map(|(node, report)| {
@@ -20,9 +20,7 @@ pub(in crate::admin) fn check_bucket(
     let ages = buckets.iter().filter_map(|(_, it)| it.snapshot_age_ms);
     health.bucket_snapshot_age_ms = ages.min();
     health.warnings.extend(find_failed_uploads(&buckets));
-    health
-        .warnings
-        .extend(find_unshared(&buckets, has_tiered_topics));
+    health.warnings.extend(find_unshared(&buckets, has_records));
 }
 
 fn find_failed_uploads(buckets: &Buckets<'_>) -> Option<Reason> {
@@ -36,7 +34,7 @@ fn find_failed_uploads(buckets: &Buckets<'_>) -> Option<Reason> {
     Some(warning("SNAPSHOT_UPLOAD_FAILED", message, &nodes))
 }
 
-fn find_unshared(buckets: &Buckets<'_>, has_tiered_topics: bool) -> Option<Reason> {
+fn find_unshared(buckets: &Buckets<'_>, has_records: bool) -> Option<Reason> {
     // A node lists after its own upload, so of two that share a bucket the later one sees the other.
     let lacks = |bucket: &NodeBucket, node: &u64| {
         !bucket.visible_nodes.is_empty() && !bucket.visible_nodes.contains(node)
@@ -44,7 +42,7 @@ fn find_unshared(buckets: &Buckets<'_>, has_tiered_topics: bool) -> Option<Reaso
     for (index, (one, first)) in buckets.iter().enumerate() {
         for (other, second) in &buckets[index + 1..] {
             let cause = match (&first.url, &second.url) {
-                (None, None) if has_tiered_topics => {
+                (None, None) if has_records => {
                     "`object_store.url` is empty, so each has a directory of its own"
                 }
                 (first, second) if first != second => "their `object_store.url` differs",
@@ -81,8 +79,8 @@ mod tests {
             visible_nodes: visible.to_vec(),
             ..NodeBucket::default()
         };
-        let is_unshared = |one: NodeBucket, two: NodeBucket, has_tiered_topics| {
-            find_unshared(&[(1, &one), (2, &two)], has_tiered_topics).is_some()
+        let is_unshared = |one: NodeBucket, two: NodeBucket, has_records| {
+            find_unshared(&[(1, &one), (2, &two)], has_records).is_some()
         };
         let url = Some("file:///mnt");
         assert!(!is_unshared(bucket(None, &[]), bucket(None, &[]), false));

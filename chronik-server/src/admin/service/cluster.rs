@@ -122,13 +122,7 @@ impl ClusterService {
         let mut health = health::assess_cluster(request, &cluster_id, &nodes, &groups);
         health::check_replication(catalog, &mut health);
         health.warnings.extend(health::check_cold_files(catalog));
-        let has_tiered_topics = (catalog.topics.values()).any(|topic| {
-            topic
-                .configs
-                .get("remote.storage.enable")
-                .is_some_and(|it| &**it == "true")
-        });
-        health::check_bucket(&reports, has_tiered_topics, &mut health);
+        health::check_bucket(&reports, catalog.bucket.is_used(), &mut health);
         let foreign = self.peers.foreign_clusters();
         let only_copy = health::find_only_copy(&cluster_id, &nodes, &foreign);
         if let Some(reason) = only_copy.or_else(|| health::find_other_cluster(&nodes, &foreign)) {
