@@ -341,6 +341,22 @@ config_table! {
         dedupe_buffer_bytes: Size = "64MiB", range "1MiB" to "64GiB", change Restart;
     }
 
+    /// Tiered storage: how the leaders of partitions fill and clean the bucket of `[object_store]`.
+    tier: Tier {
+        /// Longest time that a record of a topic with `remote.storage.enable` waits for its upload. A cluster that loses all its disks loses the records of this time.
+        upload_after: Duration = "1h", range "100ms" to "7d", change Restart;
+        /// Maximum size of an object. An upload starts as soon as a partition has this much waiting, and neighboring objects below an eighth of it are merged.
+        object_size: Size = "64MiB", range "64KiB" to "64MiB", change Restart;
+        /// Time for which an object stays in the bucket after retention or a merge has made it obsolete.
+        delete_after: Duration = "1h", range "100ms" to "365d", change Restart;
+        /// Time between two listings of a partition's objects, which find those that a failed upload left behind and those that are missing.
+        sweep_interval: Duration = "1d", range "1s" to "365d", change Restart;
+        /// Time between two checks for partitions that have something to upload, trim or delete.
+        check_interval: Duration = "5s", range "100ms" to "1h", change Restart;
+        /// Number of partitions that upload, merge or delete at once. Each needs up to twice `tier.object_size` of memory.
+        threads: u32 = "4", range "1" to "64", change Restart;
+    }
+
     /// Background reading of all stored data, which finds damage before a consumer does.
     scrub: Scrub {
         /// Time between the starts of two passes over all sealed segments and cold files. A pass is spread over half of it.

@@ -39,6 +39,8 @@ pub struct GroupStatus {
     follower_lags: Mutex<Vec<FollowerLag>>,
     /// The size of this node's replica.
     size_bytes: AtomicU64,
+    /// The size of the partition's objects in the bucket; 0 unless this node is the leader.
+    remote_bytes: AtomicU64,
     /// Client traffic on this node. It outlives the local replica, so the totals of a topic never decrease.
     produced: Traffic,
     fetched: Traffic,
@@ -193,6 +195,14 @@ impl GroupStatus {
 
     pub(crate) fn set_size_bytes(&self, bytes: u64) {
         self.size_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn remote_bytes(&self) -> u64 {
+        self.remote_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_remote_bytes(&self, bytes: u64) {
+        self.remote_bytes.store(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn produced(&self) -> &Traffic {

@@ -75,7 +75,10 @@ const DASHBOARDS: [(&str, &str, &[Panel]); 4] = [
             ("served", "sum(rate(chronik_wal_served_bytes_total{}[]))")]),
         Panel("Stored bytes", "bytes", "Of all nodes.", &[
             ("WAL", "sum(chronik_wal_size_bytes{})"),
-            ("cold files", "sum(chronik_cold_size_bytes{})")]),
+            ("cold files", "sum(chronik_cold_size_bytes{})"),
+            ("bucket", "sum(chronik_tier_remote_size_bytes{})")]),
+        Panel("Largest topics in the bucket", "bytes", "The objects that their manifests name.", &[("{{topic}}", "topk(10, sum by (topic) (chronik_topic_remote_size_bytes{}))")]),
+        Panel("Upload backlog", "bytes", "Records of tiered topics that the bucket does not hold yet.", &[("{{instance}}", "chronik_tier_backlog_bytes{}")]),
         Panel("Cold files", "short", "Each belongs to one partition.", &[("{{instance}}", "chronik_cold_files{}")]),
         Panel("Moved to cold files", "Bps", "Records that outlive the WAL's window.", &[("{{instance}}", "rate(chronik_cold_moved_bytes_total{}[])")]),
         Panel("WAL backlog", "bytes", "Bytes beyond the window. Once they equal it, producers are slowed.", &[("{{instance}}", "chronik_wal_backlog_bytes{}")]),

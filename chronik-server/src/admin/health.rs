@@ -5,6 +5,7 @@ mod cold_files;
 mod lost_majority;
 mod only_copy;
 mod replication;
+mod tiering;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +22,7 @@ pub(super) use cold_files::check_cold_files;
 pub(super) use lost_majority::{LeaderlessLogs, find_node_that_reaches, log_end_to_proto};
 pub(super) use only_copy::{find_only_copy, find_other_cluster};
 pub(super) use replication::check_replication;
+pub(super) use tiering::check_tiering;
 
 /// The report of every member, or an error message where there is none.
 pub(super) type Reports<'a> = BTreeMap<NodeId, Result<&'a NodeReport, &'a str>>;

@@ -140,6 +140,7 @@ impl LocalNode {
             cpus: self.cpus,
             produce_latency: buckets_to_proto(self.metrics.produce.latency.at(ProducePhase::Total)),
             fetch_latency: buckets_to_proto(self.metrics.fetch.latency.at(FetchPhase::Serve)),
+            tiering: tiering_to_proto(&inspection.tier),
         }
     }
 
@@ -276,6 +277,19 @@ pub(super) fn levels_to_proto(levels: LevelRange) -> FeatureLevels {
         min: levels.min.0.into(),
         max: levels.max.0.into(),
     }
+}
+
+pub(super) fn tiering_to_proto(status: &inspect::TierStatus) -> Option<Tiering> {
+    let (error, failing_for) = status.failure.clone().unzip();
+    (*status != inspect::TierStatus::default()).then(|| Tiering {
+        remote_bytes: status.remote_bytes,
+        objects: status.objects,
+        backlog_bytes: status.backlog_bytes,
+        error,
+        failing_ms: failing_for.unwrap_or_default().as_millis() as u64,
+        growth_bytes_per_second: status.growth_bytes_per_second,
+        lost_objects: status.lost_objects.clone(),
+    })
 }
 
 fn buckets_to_proto(histogram: &Seconds) -> Vec<LatencyBucket> {

@@ -81,6 +81,7 @@ pub(super) fn local_usage(view: &View, topic: &Topic) -> TopicUsage {
     let partitions = topic.partitions.iter();
     for status in partitions.filter_map(|partition| view.groups.get(&partition.group)) {
         usage.size_bytes += status.size_bytes();
+        usage.remote_bytes += status.remote_bytes();
         usage.bytes_in += status.produced().bytes.get();
         usage.records_in += status.produced().records.get();
         usage.bytes_out += status.fetched().bytes.get();

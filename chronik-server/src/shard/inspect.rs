@@ -22,6 +22,20 @@ pub(crate) struct Inspection {
     pub(crate) has_cold_files_enabled: bool,
     /// Partitions that are due for compaction and wait for a thread.
     pub(crate) compaction_backlog: u64,
+    pub(crate) tier: TierStatus,
+}
+
+/// What the partitions that this node leads have in the bucket, and what they have yet to upload.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TierStatus {
+    pub(crate) remote_bytes: u64,
+    pub(crate) objects: u64,
+    pub(crate) backlog_bytes: u64,
+    /// Why work on the bucket fails, and for how long it has.
+    pub(crate) failure: Option<(String, Duration)>,
+    /// The growth of the backlog of all local replicas since then.
+    pub(crate) growth_bytes_per_second: u64,
+    pub(crate) lost_objects: Vec<String>,
 }
 
 /// The liveness of another node, as this node sees it.

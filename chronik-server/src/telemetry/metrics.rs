@@ -201,6 +201,8 @@ metrics_table! {
         records_out: SampledCounter<TopicLabels> = "chronik_topic_records_out_total";
         /// Size of the topic's replicas on this node.
         size: SampledGauge<TopicLabels> = "chronik_topic_size_bytes";
+        /// Size of the objects of the topic's partitions that this node leads; only for topics that have any.
+        remote_size: SampledGauge<TopicLabels> = "chronik_topic_remote_size_bytes";
     }
 
     /// Lag of the consumer groups that this node coordinates.
@@ -473,6 +475,40 @@ metrics_table! {
         damaged_downloads: Counter = "chronik_remote_damaged_downloads_total";
         /// Downloads for fetches that were given up, so that consumers got a retriable error.
         failed_downloads: Counter = "chronik_remote_failed_downloads_total";
+    }
+
+    /// Tiered storage, for the partitions that this node leads.
+    tier: TierMetrics {
+        /// Objects that were uploaded from the local log.
+        uploads: Counter = "chronik_tier_uploads_total";
+        /// Size of those objects.
+        uploaded: Counter = "chronik_tier_uploaded_bytes_total";
+        /// Objects that were written to replace several small ones.
+        merges: Counter = "chronik_tier_merges_total";
+        /// Size of those objects.
+        merged: Counter = "chronik_tier_merged_bytes_total";
+        /// Obsolete objects that were deleted.
+        deleted: Counter = "chronik_tier_deleted_objects_total";
+        /// Listings of a partition's objects.
+        sweeps: Counter = "chronik_tier_sweeps_total";
+        /// Uploads, merges, deletions and listings that failed; they are retried.
+        failures: Counter = "chronik_tier_failures_total";
+        /// 1 while they fail.
+        failing: Gauge = "chronik_tier_failing";
+        /// Missing or damaged objects that were uploaded again.
+        reuploads: Counter = "chronik_tier_reuploads_total";
+        /// Missing or damaged objects whose entries this node no longer has.
+        lost_objects: Gauge = "chronik_tier_lost_objects";
+        /// Objects that the manifests name.
+        objects: Gauge = "chronik_tier_objects";
+        /// Size of those objects.
+        remote_size: Gauge = "chronik_tier_remote_size_bytes";
+        /// Obsolete objects that wait for their deletion.
+        obsolete_objects: Gauge = "chronik_tier_obsolete_objects";
+        /// Local bytes of tiered topics that the bucket does not hold yet.
+        backlog: Gauge = "chronik_tier_backlog_bytes";
+        /// How long the oldest of those bytes have waited. It exceeds `tier.upload_after` only if uploads fail or fall behind.
+        backlog_age: Gauge = "chronik_tier_backlog_age_seconds";
     }
 
     /// The scrubber, which reads all stored data once per `scrub.interval`.

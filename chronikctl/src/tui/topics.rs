@@ -28,6 +28,7 @@ pub(super) fn topic_grid(observed: &Observed, topics: Vec<&TopicSummary>) -> Gri
     let mut grid = Grid::new(&[
         "topic",
         "size#",
+        "remote#",
         "in#",
         "out#",
         "records#",
@@ -46,6 +47,8 @@ fn topic_row(topic: &TopicSummary, trend: Option<&TopicTrend>) -> Row {
     let history = trend
         .into_iter()
         .flat_map(|trend| trend.bytes_in.iter().copied());
+    let remote = topic.usage.map(|usage| usage.remote_bytes);
+    let remote = remote.filter(|bytes| *bytes > 0);
     let cells = vec![
         Cell::text(&topic.name).toned(if topic.internal {
             Tone::Dim
@@ -56,6 +59,7 @@ fn topic_row(topic: &TopicSummary, trend: Option<&TopicTrend>) -> Row {
             Unit::Bytes,
             topic.usage.map(|usage| usage.size_bytes as f64),
         ),
+        Cell::quantity(Unit::Bytes, remote.map(|bytes| bytes as f64)),
         Cell::quantity(Unit::BytesPerSecond, rates.map(|rates| rates.bytes_in)),
         Cell::quantity(Unit::BytesPerSecond, rates.map(|rates| rates.bytes_out)),
         Cell::quantity(Unit::PerSecond, rates.map(|rates| rates.records_in)),

@@ -123,6 +123,7 @@ impl ClusterService {
         health::check_replication(catalog, &mut health);
         health.warnings.extend(health::check_cold_files(catalog));
         health::check_bucket(&reports, catalog.bucket.is_used(), &mut health);
+        health::check_tiering(&nodes, &mut health);
         let foreign = self.peers.foreign_clusters();
         let only_copy = health::find_only_copy(&cluster_id, &nodes, &foreign);
         if let Some(reason) = only_copy.or_else(|| health::find_other_cluster(&nodes, &foreign)) {

@@ -170,6 +170,8 @@ impl MetricSampler {
         metrics.bytes_out.replace(series(|it| it.bytes_out));
         metrics.records_out.replace(series(|it| it.records_out));
         metrics.size.replace(series(|it| it.size_bytes));
+        let remote = series(|it| it.remote_bytes).filter(|(_, bytes)| *bytes > 0.0);
+        metrics.remote_size.replace(remote);
     }
 
     fn sample_partitions(&self, view: &View) {

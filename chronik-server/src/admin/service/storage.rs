@@ -14,7 +14,7 @@ use tracing::info;
 
 use crate::admin::errors::{check_cluster, overloaded, unknown_node};
 use crate::admin::fanout::{Fanout, PeerCall, QUERY_TIMEOUT};
-use crate::admin::local_node::LocalNode;
+use crate::admin::local_node::{LocalNode, tiering_to_proto};
 use crate::admin::names;
 use crate::broker::Broker;
 use crate::bucket::Bucket;
@@ -100,6 +100,7 @@ impl StorageService {
             scrub: Some(scrub),
             damaged_ranges,
             damage: damage.collect(),
+            tiering: tiering_to_proto(&inspection.tier),
         })
     }
 

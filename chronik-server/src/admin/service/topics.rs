@@ -255,6 +255,7 @@ fn add_usage(topics: &mut [TopicSummary], node: &NodeUsage) {
         let sum = topic.usage.get_or_insert_default();
         if let Some(usage) = node.topics.get(&topic.topic_id) {
             sum.size_bytes = sum.size_bytes.saturating_add(usage.size_bytes);
+            sum.remote_bytes = sum.remote_bytes.saturating_add(usage.remote_bytes);
             sum.bytes_in = sum.bytes_in.saturating_add(usage.bytes_in);
             sum.records_in = sum.records_in.saturating_add(usage.records_in);
             sum.bytes_out = sum.bytes_out.saturating_add(usage.bytes_out);

@@ -456,6 +456,7 @@ impl Shard {
             partition.wake_all_fetches();
         }
         replica.status().set_size_bytes(0);
+        replica.status().set_remote_bytes(0);
         self.health.readiness().remove_replica(group);
         self.read_index.remove_group(group);
         self.commit_notifier.remove_group(group);

@@ -202,6 +202,8 @@ labels! {
         CompactionPass = "compaction_pass",
         /// A step in the repair of a damaged replica, on this node or another.
         Repair = "repair",
+        /// A step of tiered storage or of a backup.
+        Tier = "tier",
         /// Entries read from disk for another node.
         Fetched = "catch_up_read",
         /// A change of the catalog.

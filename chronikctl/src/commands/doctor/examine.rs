@@ -92,15 +92,17 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         .health
         .iter()
         .flat_map(|health| health.reasons.iter().chain(&health.warnings));
-    let of_the_catalog = [
+    let from_health = [
         "SINGLE_REPLICA",
         "LOW_REPLICATION_FACTOR",
         "COLD_FILES_DISABLED",
         "COMPACTION_DISABLED",
         "SNAPSHOT_UPLOAD_FAILED",
         "BUCKET_NOT_SHARED",
+        "UPLOADS_FAILING",
+        "OBJECTS_LOST",
     ];
-    for reason in all.filter(|reason| of_the_catalog.contains(&&*reason.code)) {
+    for reason in all.filter(|reason| from_health.contains(&&*reason.code)) {
         causes.push(Cause::from(reason).with(reason.items.clone()));
     }
     if view.cluster_id.is_empty() {

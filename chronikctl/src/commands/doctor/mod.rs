@@ -208,6 +208,7 @@ fn severity(code: &str) -> Severity {
         | "DISK_FULL"
         | "DAMAGED"
         | "DATA_LOST"
+        | "OBJECTS_LOST"
         | "CERTIFICATE_EXPIRED"
         | "LOG_ERRORS"
         | "OFFSET_OUT_OF_RANGE" => Severity::Critical,

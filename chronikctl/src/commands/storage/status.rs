@@ -7,7 +7,7 @@ use chronik_admin::v1::{
 
 use crate::clock;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, bytes, operand, plural};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, bytes, duration_ms, operand, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -17,7 +17,7 @@ pub(crate) struct Args {
     node: Option<u64>,
 }
 
-const NODE_COLUMNS: [Column; 10] = [
+const NODE_COLUMNS: [Column; 12] = [
     Column::number("node"),
     Column::number("wal"),
     Column::number("window"),
@@ -25,6 +25,8 @@ const NODE_COLUMNS: [Column; 10] = [
     Column::number("cold"),
     Column::number("files"),
     Column::number("to-compact"),
+    Column::number("remote"),
+    Column::number("to-upload"),
     Column::text("scrub"),
     Column::text("last-scrub"),
     Column::text("next-scrub").wide(),
@@ -79,7 +81,7 @@ pub(super) fn render(status: &StorageStatus) -> Report {
         let notes = notes.map(|note| (Tone::Warn, format!("node {}: {note}", node.node_id)));
         report.footers.extend(notes);
     }
-    let ranges = status.nodes.iter().map(|node| node.damaged_ranges).sum();
+    let ranges = status.nodes.iter().map(count_damage).sum();
     let headline = match ranges {
         0 => (Tone::Good, "no known damage".to_owned()),
         _ => {
@@ -92,6 +94,11 @@ pub(super) fn render(status: &StorageStatus) -> Report {
     report.rows = Rows::Field("nodes");
     report.tables = vec![nodes, damage];
     report
+}
+
+fn count_damage(node: &NodeStorage) -> u64 {
+    let lost = node.tiering.as_ref().map_or(0, |it| it.lost_objects.len());
+    node.damaged_ranges + lost as u64
 }
 
 /// The pass that the node is working on.
@@ -120,6 +127,8 @@ fn node_row(node: &NodeStorage) -> Vec<Cell> {
         bytes(node.cold_bytes).into(),
         node.cold_files.into(),
         node.compaction_backlog.into(),
+        Cell::maybe(node.tiering.as_ref().map(|it| bytes(it.remote_bytes))),
+        Cell::maybe(node.tiering.as_ref().map(|it| bytes(it.backlog_bytes))),
         progress.as_deref().unwrap_or("idle").into(),
         Cell::maybe(scrub.completed_at_ms.map(clock::rfc3339)),
         clock::rfc3339(scrub.next_at_ms).into(),
@@ -150,7 +159,7 @@ fn damage_row(node: u64, group: &str, range: DamagedRange) -> Vec<Cell> {
     ]
 }
 
-/// Says what keeps the WAL of a node from shrinking, and what follows from that.
+/// Says what keeps a node from moving data to cold files and to the bucket, and what follows from that.
 fn describe_obstacles(node: &NodeStorage) -> Vec<String> {
     let mut notes = Vec::new();
     if node.reachable && !node.cold_files_enabled {
@@ -168,6 +177,14 @@ fn describe_obstacles(node: &NodeStorage) -> Vec<String> {
             "the WAL holds twice its window, so producers are slowed to {}/s",
             bytes(limit)
         ));
+    }
+    if let Some(tiering) = &node.tiering {
+        notes.extend(tiering.error.iter().map(|error| {
+            let time = duration_ms(tiering.failing_ms);
+            format!("uploads have failed for {time}: {error}; see chronikctl storage check")
+        }));
+        let lost = tiering.lost_objects.iter();
+        notes.extend(lost.map(|object| format!("missing or damaged in the bucket: {object}")));
     }
     notes
 }

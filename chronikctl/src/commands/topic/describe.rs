@@ -293,6 +293,8 @@ fn headlines(topic: &TopicDescription, sample: Duration) -> Vec<(Tone, String)> 
     let usage = topic.usage;
     let figures = [
         (usage.size_bytes).map(|size| format!("{} in all replicas", bytes(size))),
+        (usage.remote_bytes.filter(|size| *size > 0))
+            .map(|size| format!("{} in the bucket", bytes(size))),
         (usage.records_in_per_second).map(|rate| format!("{rate} records/s")),
         (usage.bytes_in_per_second).map(|rate| format!("{}/s in", bytes(rate))),
         (usage.bytes_out_per_second).map(|rate| format!("{}/s out", bytes(rate))),

@@ -26,6 +26,8 @@ pub(super) struct Sampling {
 pub(super) struct Usage {
     /// The size of all replicas on the reachable nodes.
     pub(super) size_bytes: Option<u64>,
+    /// The size of the topic's objects in the bucket.
+    pub(super) remote_bytes: Option<u64>,
     /// Records produced. Rates are also absent if a node stopped or started while they were measured.
     pub(super) records_in_per_second: Option<u64>,
     /// Bytes produced.
@@ -100,6 +102,7 @@ fn compare_samples(
         };
         let usage = Usage {
             size_bytes: Some(now.size_bytes),
+            remote_bytes: Some(now.remote_bytes),
             records_in_per_second: rate(|usage| usage.records_in),
             bytes_in_per_second: rate(|usage| usage.bytes_in),
             bytes_out_per_second: rate(|usage| usage.bytes_out),

@@ -1,0 +1,56 @@
+//! Reports failing uploads, which leave the cluster healthy until a disk fills, and objects that are lost.
+
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use chronik_admin::v1::{Health, NodeRow, NodeStatus, Reason, Tiering};
+
+use super::EXAMPLES;
+use crate::admin::names::{node_list, plural};
+
+pub(in crate::admin) fn check_tiering(nodes: &[NodeRow], health: &mut Health) {
+    let statuses = nodes.iter().filter_map(|node| node.status.as_ref());
+    let tiered = statuses.filter_map(|status| Some((status, status.tiering.as_ref()?)));
+    let lost = tiered.clone().flat_map(|(_, it)| &it.lost_objects);
+    let count = lost.clone().count();
+    if count > 0 {
+        health.healthy = false;
+        health.reasons.push(Reason {
+            code: "OBJECTS_LOST".to_owned(),
+            count: count as u64,
+            message: format!(
+                "consumers cannot read {}: missing or damaged in the bucket, and no longer on the leader's disk",
+                plural(count, "object")
+            ),
+            hint: "chronikctl storage status".to_owned(),
+            items: lost.take(EXAMPLES).cloned().collect(),
+        });
+    }
+    let failing: Vec<_> = tiered.filter(|(_, it)| it.error.is_some()).collect();
+    health.warnings.extend(describe_failures(&failing));
+}
+
+fn describe_failures(failing: &[(&NodeStatus, &Tiering)]) -> Option<Reason> {
+    let error = failing.first()?.1.error.as_ref()?;
+    let nodes = node_list(failing.iter().map(|(status, _)| status.node_id));
+    let backlog = ByteSize(failing.iter().map(|(_, it)| it.backlog_bytes).sum());
+    let seconds_left = failing.iter().filter_map(|(status, tiering)| {
+        let available = status.disk.as_ref()?.available_bytes;
+        available.checked_div(tiering.growth_bytes_per_second)
+    });
+    let outlook = seconds_left.min().map(|seconds| {
+        let left = humantime::format_duration(Duration::from_secs(seconds - seconds % 60));
+        format!(", and at this rate a disk is full in {left}")
+    });
+    let outlook = outlook.unwrap_or_default();
+    let examples = failing.iter().take(EXAMPLES);
+    Some(Reason {
+        code: "UPLOADS_FAILING".to_owned(),
+        count: failing.len() as u64,
+        message: format!(
+            "{nodes} cannot write to the bucket ({error}); {backlog} wait for their upload{outlook}"
+        ),
+        hint: "chronikctl storage check".to_owned(),
+        items: examples.map(|(it, _)| it.node_id.to_string()).collect(),
+    })
+}
