@@ -25,4 +25,5 @@ pub mod rpc;
 mod shard;
 pub mod storage;
 pub mod telemetry;
+mod tier;
 pub mod tls;

@@ -49,7 +49,7 @@ const SERVER_LAYERS: [&[&str]; 8] = [
     &["metadata", "peer", "remote", "rpc"],
     &["shard"],
     &["broker"],
-    &["auth", "backup", "cluster", "coordinator", "repair"],
+    &["auth", "backup", "cluster", "coordinator", "repair", "tier"],
     &["admin", "kafka"],
     &["node"],
 ];

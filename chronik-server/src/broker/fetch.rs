@@ -1,19 +1,26 @@
-//! Fetch: committed batches from memory or disk, and the wait for enough of them.
+//! Fetch: committed batches from memory, disk or the bucket, and the wait for enough of them.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_fault::{Fault, Planted};
 use chronik_records::batch;
 use chronik_wal::{Plan, StoredEntry};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::remote_reads::{Downloads, RemoteReads};
 use super::{Bounds, ReadError, ReadPartition, ReadSession, Source};
-use crate::shard::ShardRouter;
+use crate::remote::Progress;
 use crate::shard::event::{Data, DataEvent, Found, Read, Waiter};
+use crate::shard::{RemoteLog, ShardRouter};
 use crate::telemetry::metrics::{FetchPhase, Metrics, Operation};
 use crate::telemetry::traces::Span;
+
+/// How long a response is delayed that has only errors of the bucket: clients retry those at once.
+const REMOTE_ERROR_DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug)]
 pub struct FetchLimits {
@@ -42,6 +49,8 @@ impl Fetched {
 pub struct Fetcher {
     shard: ShardRouter,
     reader: chronik_wal::Reader,
+    remote: RemoteReads,
+    planted: Planted,
     metrics: Arc<Metrics>,
 }
 
@@ -49,11 +58,15 @@ impl Fetcher {
     pub(super) fn new(
         shard: ShardRouter,
         reader: chronik_wal::Reader,
+        remote: RemoteReads,
+        planted: Planted,
         metrics: Arc<Metrics>,
     ) -> Self {
         Fetcher {
             shard,
             reader,
+            remote,
+            planted,
             metrics,
         }
     }
@@ -61,7 +74,7 @@ impl Fetcher {
     /// Reads partitions in order; waits until `min_bytes` are available, an error occurs or the timeout expires.
     pub async fn fetch(
         &self,
-        partitions: Vec<ReadPartition>,
+        mut partitions: Vec<ReadPartition>,
         limits: FetchLimits,
         read_session: &mut ReadSession,
         span: &Span,
@@ -73,10 +86,23 @@ impl Fetcher {
                 !limits.max_wait.is_zero() && limits.min_bytes > 0 && started_at < deadline;
             let waiter = may_wait.then(|| Waiter::new(limits.min_bytes as u64));
             span.start_phase("fetch.plan");
-            let found = self
+            let mut found = self
                 .plan_reads(&partitions, limits.source, limits.max_bytes, waiter.clone())
                 .await;
 
+            let remote = take_remote(&mut found);
+            if !remote.is_empty() {
+                span.start_phase("fetch.read");
+                let mut fetched = self.load(found, &partitions, read_session).await;
+                let attempt = self.add_remote(&mut fetched, &remote, &mut partitions, limits);
+                self.observe_phase(FetchPhase::Serve, started_at);
+                span.start_phase("fetch.wait");
+                let _waiting = self.metrics.fetch.waiting.raise();
+                if attempt.await_retry(waiter, deadline).await {
+                    continue;
+                }
+                return fetched;
+            }
             let Some(waiter) = waiter.filter(|waiter| !waiter.is_satisfied()) else {
                 span.start_phase("fetch.read");
                 let fetched = self.load(found, &partitions, read_session).await;
@@ -92,6 +118,59 @@ impl Fetcher {
             drop(waiting);
             self.observe_phase(FetchPhase::Wait, waiting_since);
         }
+    }
+
+    /// Adds what is downloaded to the results of the local log, and applies the response's limit to both, in the order of
+    /// the request. Moves the offset of a partition that is read at a gap.
+    fn add_remote(
+        &self,
+        fetched: &mut [Result<Fetched, ReadError>],
+        remote: &HashMap<usize, Box<RemoteLog>>,
+        partitions: &mut [ReadPartition],
+        limits: FetchLimits,
+    ) -> RemoteAttempt {
+        let (mut attempt, mut bytes) = (RemoteAttempt::default(), 0);
+        for (number, (result, request)) in fetched.iter_mut().zip(partitions).enumerate() {
+            let Ok(found) = result else {
+                attempt.has_news = true;
+                continue;
+            };
+            let left = limits.max_bytes.saturating_sub(bytes);
+            if let Some(log) = remote.get(&number) {
+                let max_bytes = request.max_bytes.min(left).max(usize::from(bytes == 0));
+                let downloads = &mut attempt.downloads;
+                match self.remote.read(log, request.offset, max_bytes, downloads) {
+                    Ok(Progress::Pending) => {}
+                    Ok(Progress::Ready {
+                        entries,
+                        next_offset,
+                    }) => {
+                        if entries.is_empty() && next_offset as i64 > request.offset {
+                            request.offset = next_offset as i64;
+                            attempt.has_skipped_gap = true;
+                        }
+                        *found = visible_batches(found.bounds, entries, request.offset);
+                    }
+                    Err(error) => {
+                        attempt.has_failed = true;
+                        *result = Err(match self.planted.is(Fault::OutageIsOutOfRange) {
+                            true => ReadError::OutOfRange(found.bounds),
+                            false => error,
+                        });
+                        continue;
+                    }
+                }
+            } else if bytes > 0 {
+                let mut total = 0;
+                found.batches.retain(|batches| {
+                    total += batches.len();
+                    total <= left
+                });
+            }
+            bytes += found.len_bytes();
+        }
+        attempt.has_news |= bytes > 0;
+        attempt
     }
 
     async fn plan_reads(
@@ -149,6 +228,7 @@ impl Fetcher {
             let Found { bounds, data } = found?;
             match data {
                 Data::Cached(batches) => Ok(Fetched { bounds, batches }),
+                Data::Remote(_) => unreachable!("objects are taken out before"),
                 Data::Stored(_) => {
                     let entries = stored.next().expect("one result for one plan")?;
                     Ok(visible_batches(bounds, entries, partition.offset))
@@ -158,12 +238,12 @@ impl Fetcher {
         results.map(response).collect()
     }
 
-    pub(super) async fn read_one(&self, plan: Plan) -> Result<Vec<Bytes>, ReadError> {
+    pub(super) async fn read_one(&self, plan: Plan) -> Result<Option<StoredEntry>, ReadError> {
         let mut results = self
             .read_stored(vec![plan], &mut ReadSession::default())
             .await;
         let entries = results.pop().expect("one result for one plan")?;
-        Ok(entries.into_iter().map(|entry| entry.bytes).collect())
+        Ok(entries.into_iter().next())
     }
 
     /// Reads from disk on a blocking thread, all plans of a request in one task, since a thread switch costs more than
@@ -197,6 +277,55 @@ impl Fetcher {
             .map(|result| result.map_err(to_read_error))
             .collect()
     }
+}
+
+/// The result of one attempt to serve a fetch that needs the bucket.
+#[derive(Default)]
+struct RemoteAttempt {
+    /// There are records, or an error that is not the bucket's.
+    has_news: bool,
+    has_failed: bool,
+    has_skipped_gap: bool,
+    downloads: Downloads,
+}
+
+impl RemoteAttempt {
+    /// Waits until another attempt may do better, and returns whether to make one. Records are returned regardless of
+    /// `min_bytes`, because the cache counts them as read.
+    async fn await_retry(self, waiter: Option<Arc<Waiter>>, mut deadline: Instant) -> bool {
+        if self.has_news || self.has_skipped_gap {
+            return !self.has_news;
+        }
+        if self.has_failed {
+            deadline = deadline.min(Instant::now() + REMOTE_ERROR_DELAY);
+        }
+        let local_records = async {
+            match &waiter {
+                Some(waiter) => waiter.woken().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            () = tokio::time::sleep_until(deadline) => false,
+            () = self.downloads.progress() => true,
+            () = local_records => true,
+        }
+    }
+}
+
+/// Takes out the partitions that are read from the bucket, by their position, and leaves them without records.
+fn take_remote(found: &mut [Result<Found, ReadError>]) -> HashMap<usize, Box<RemoteLog>> {
+    let mut remote = HashMap::new();
+    for (number, found) in found.iter_mut().enumerate() {
+        if let Ok(Found { data, .. }) = found
+            && matches!(data, Data::Remote(_))
+            && let Data::Remote(log) = std::mem::replace(data, Data::Cached(Vec::new()))
+        {
+            remote.insert(number, log);
+        }
+    }
+    remote
 }
 
 /// Drops whole batches before the requested offset, and uncommitted batches.
@@ -274,6 +403,8 @@ mod tests {
         let entries = vec![entry(0), members(4), entry(4), entry(8), members(10)];
         let bounds = Bounds {
             start_offset: 0,
+            local_start_offset: 0,
+            last_remote_offset: None,
             high_watermark: 10,
             end_offset: 12,
             epoch: 1,

@@ -11,8 +11,10 @@ mod metadata_watch;
 mod offsets;
 mod proposals;
 mod reassignments;
+mod remote_reads;
 mod repair_source;
 mod security;
+mod tier;
 mod topics;
 
 use std::sync::Arc;
@@ -24,11 +26,11 @@ use chronik_fault::Planted;
 use tokio::sync::watch;
 
 pub use crate::metadata::{Leader, View};
-pub use crate::shard::ProducerLimit;
 pub use crate::shard::event::{
     AppendError, Appended, Bounds, Description, GroupError, Hint, KeptState, OffsetQuery,
     ProposeError, ReadError, ReadPartition, Source, TrimError,
 };
+pub use crate::shard::{Backup, ProducerLimit, UploadState};
 pub use append::{Appends, PendingAppend, all_replicas, check_batch_size};
 pub use chronik_core::partition::Acks;
 pub use chronik_wal::ReadSession;
@@ -39,8 +41,10 @@ use metadata_watch::MetadataWatch;
 pub use offsets::{BatchFound, EpochEnd, Offsets};
 pub use proposals::Proposals;
 pub use reassignments::Reassignments;
+pub(crate) use remote_reads::RemoteReads;
 pub(crate) use repair_source::{RepairSource, VERIFY_BYTES};
 pub use security::{SecurityChangeError, SecurityChanges, new_salt_key};
+pub use tier::Tier;
 pub use topics::{AddPartitionsError, CreateTopicError, MIN_INSYNC_REPLICAS, TopicSpec, Topics};
 
 use crate::peer::Peers;
@@ -82,6 +86,7 @@ pub struct Broker {
     leadership: Leadership,
     incarnations: Incarnations,
     repair_source: RepairSource,
+    tier: Tier,
 }
 
 impl Broker {
@@ -91,13 +96,19 @@ impl Broker {
         peers: Peers,
         view: watch::Receiver<Arc<View>>,
         leader_changes: watch::Receiver<u64>,
-        reader: chronik_wal::Reader,
+        (reader, remote): (chronik_wal::Reader, RemoteReads),
         metrics: Arc<Metrics>,
     ) -> Broker {
         let (node, settings) = (settings.node, Arc::new(settings));
         let metadata = MetadataWatch::new(view, leader_changes);
         let repair_source = RepairSource::new(shard.clone(), reader.clone());
-        let fetcher = Fetcher::new(shard.clone(), reader, metrics.clone());
+        let fetcher = Fetcher::new(
+            shard.clone(),
+            reader,
+            remote.clone(),
+            settings.planted,
+            metrics.clone(),
+        );
         let proposals = Proposals::new(
             settings.clone(),
             shard.clone(),
@@ -106,7 +117,8 @@ impl Broker {
         );
         let leadership = Leadership::new(node, shard.clone(), peers.clone(), metadata.clone());
         Broker {
-            offsets: Offsets::new(shard.clone(), fetcher.clone()),
+            offsets: Offsets::new(shard.clone(), fetcher.clone(), remote),
+            tier: Tier::new(shard.clone()),
             topics: Topics::new(
                 settings.clone(),
                 metadata.clone(),
@@ -185,6 +197,10 @@ impl Broker {
 
     pub(crate) fn repair_source(&self) -> &RepairSource {
         &self.repair_source
+    }
+
+    pub fn tier(&self) -> &Tier {
+        &self.tier
     }
 
     pub fn settings(&self) -> &Settings {

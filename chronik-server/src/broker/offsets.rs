@@ -5,8 +5,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::producers::Producer;
+use chronik_wal::SearchTarget;
 use tokio::sync::oneshot;
 
+use super::remote_reads::RemoteReads;
 use super::{
     Bounds, Description, Fetcher, GroupError, KeptState, OffsetQuery, ReadError, Source, TrimError,
 };
@@ -15,6 +17,8 @@ use crate::shard::event::{DataEvent, Find, Position, Query};
 
 /// No further index file is searched for timestamps after this time; a search that hangs is abandoned after twice as long.
 const TIMESTAMP_SEARCH_TIME: Duration = Duration::from_millis(500);
+/// Clients give up a request after 30 seconds.
+const REMOTE_SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The result of a timestamp lookup: the batch with the matching record.
 #[derive(Debug)]
@@ -36,11 +40,16 @@ pub struct EpochEnd {
 pub struct Offsets {
     shard: ShardRouter,
     fetcher: Fetcher,
+    remote: RemoteReads,
 }
 
 impl Offsets {
-    pub(super) fn new(shard: ShardRouter, fetcher: Fetcher) -> Self {
-        Offsets { shard, fetcher }
+    pub(super) fn new(shard: ShardRouter, fetcher: Fetcher, remote: RemoteReads) -> Self {
+        Offsets {
+            shard,
+            fetcher,
+            remote,
+        }
     }
 
     pub async fn bounds(
@@ -75,14 +84,29 @@ impl Offsets {
             Some(timestamp) => OffsetQuery::Timestamp { from, timestamp },
             None => OffsetQuery::MaxTimestamp { from },
         };
-        let (bounds, plan) = match self.find(group, expected_epoch, query).await? {
-            Position::Batch(bounds, plan) => (bounds, plan),
+        let (bounds, plan, remote) = match self.find(group, expected_epoch, query).await? {
+            Position::Batch(bounds, plan, remote) => (bounds, plan, remote),
             other => unreachable!("unexpected result for batch: {other:?}"),
         };
-        let batch = match plan {
-            Some(plan) => self.fetcher.read_one(plan).await?.into_iter().next(),
+        let mut entry = match plan {
+            Some(plan) => self.fetcher.read_one(plan).await?,
             None => None,
         };
+        if let Some(log) = remote {
+            let (target, min_ts) = match timestamp {
+                Some(timestamp) => (SearchTarget::AtOrAfter(timestamp), timestamp),
+                None => {
+                    let local_ts = entry.as_ref().map_or(0, |entry| entry.row.max_ts);
+                    (SearchTarget::Newest, local_ts.max(0))
+                }
+            };
+            let from = from.max(bounds.start_offset);
+            let search = self.remote.search(&log, from, target, min_ts);
+            let found = tokio::time::timeout(REMOTE_SEARCH_TIMEOUT, search).await;
+            let timed_out = |_| ReadError::Storage("the bucket did not respond".to_owned());
+            entry = found.map_err(timed_out)??.or(entry);
+        }
+        let batch = entry.map(|entry| entry.bytes);
         Ok(BatchFound { bounds, batch })
     }
 

@@ -23,7 +23,7 @@ use crate::admin::{self, Admin, AdminServices, LocalSecurity, NodeInfo, Readines
 use crate::audit::Audit;
 use crate::auth::{self, Auth};
 use crate::backup::{self, Sources};
-use crate::broker::{self, Broker, View};
+use crate::broker::{self, Broker, RemoteReads, View};
 use crate::bucket::Bucket;
 use crate::cluster::bootstrap::{self, Bootstrapper, JoinError};
 use crate::cluster::discovery::Discovery;
@@ -42,14 +42,17 @@ use crate::node::resources::{self, ConnectionCaps};
 use crate::node::systemd;
 use crate::node::watchdog::Watchdog;
 use crate::peer::{self, ClusterIdentity, Peers, Transport};
+use crate::remote::RemoteReader;
 use crate::rpc::{BootstrapState, NodeDescription};
 use crate::shard::{self, Health, Membership, MetaBootstrap, NodeUpdate, SyncWatch};
 use crate::storage::DirectoryId;
 use crate::storage::data_dir::{DataDir, DataDirError, Identity};
 use crate::storage::snapshot::Restored;
+use crate::storage::snapshot::format::Cause;
 use crate::telemetry::logging::{self, LogControl};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::traces::Exporter;
+use crate::tier::{StoredSnapshots, TierService};
 use crate::tls::{self, Port, Tls};
 
 #[derive(Debug, thiserror::Error)]
@@ -223,13 +226,15 @@ pub async fn run(
     };
     let shard = started.shard.clone();
     let addresses = listeners.addresses;
+    let remote = RemoteReader::new(bucket.clone(), &config, metrics.clone());
+    let remote = RemoteReads::new(bucket.clone(), remote, shard.clone());
     let broker = Broker::new(
         broker_settings(&config, peer_context.boot, planted),
         started.shard,
         peer_context.peers.clone(),
         started.view,
         started.leader_changes,
-        started.reader,
+        (started.reader.clone(), remote),
         metrics.clone(),
     );
     let ((jobs, store), peers) = (started.repairs, peer_context.peers.clone());
@@ -251,6 +256,18 @@ pub async fn run(
         metrics: metrics.clone(),
     };
     let (snapshots, snapshot_task) = backup::new(&config, sources);
+    let tier = TierService {
+        options: tier_options(&config),
+        bucket: bucket.clone(),
+        reader: started.reader,
+        shard: shard.clone(),
+        broker: broker.clone(),
+    };
+    let tier = tier.run(
+        started.tier_jobs,
+        stored_snapshots(&snapshots),
+        stopping.clone(),
+    );
     let admin = admin.start_services(admin::Components {
         shard: shard.clone(),
         broker: broker.clone(),
@@ -318,6 +335,7 @@ pub async fn run(
     services.spawn(named("consumer-lag", consumer_lag));
     services.spawn(named("rebalancer", rebalancer.run(stopping.clone())));
     services.spawn(named("snapshots", snapshot_task.run(stopping.clone())));
+    services.spawn(named("tier", tier));
     services.spawn(named("kafka-listener", async move {
         let mut stopping = stopping;
         let mut sockets = listeners.kafka;
@@ -890,6 +908,7 @@ async fn recover(
             threads: config.compaction.threads as usize,
             dedupe_buffer_bytes: config.compaction.dedupe_buffer_bytes.in_memory(),
         },
+        tier: tier_options(config),
         scrub: shard::scrubber::Settings {
             data_dir: config.node.data_dir.clone(),
             interval: config.scrub.interval,
@@ -902,6 +921,30 @@ async fn recover(
     };
     let started = tokio::task::spawn_blocking(move || shard::start(start)).await;
     started.expect("recovery does not panic")
+}
+
+fn tier_options(config: &Config) -> shard::TierOptions {
+    let (tier, in_ms) = (&config.tier, |time: Duration| time.as_millis() as i64);
+    shard::TierOptions {
+        settings: chronik_core::tier::Settings {
+            object_bytes: tier.object_size.bytes(),
+            upload_after_ms: in_ms(tier.upload_after),
+            delete_after_ms: in_ms(tier.delete_after),
+            sweep_every_ms: in_ms(tier.sweep_interval),
+            merge_below_bytes: tier.object_size.bytes() / 8,
+        },
+        check_interval: tier.check_interval,
+        threads: tier.threads as usize,
+        is_private: config.object_store.url.is_none(),
+    }
+}
+
+fn stored_snapshots(snapshots: &backup::Snapshots) -> StoredSnapshots {
+    let (uploads, snapshots) = (snapshots.uploads(), snapshots.clone());
+    StoredSnapshots {
+        newest_ms: Box::new(move || uploads.borrow().newest.map_or(0, |id| id as i64)),
+        request: Box::new(move || _ = snapshots.create(None, Cause::Time)),
+    }
 }
 
 /// Marks a log that cannot be replayed to be set aside by the next start, if the cluster can do without it.

@@ -11,6 +11,8 @@ use super::replica::Replica;
 pub(crate) enum Ticket {
     Append(oneshot::Sender<Result<Appended, AppendError>>),
     Trim(oneshot::Sender<Result<i64, TrimError>>),
+    /// A change of the manifest, whose outcome the shard itself takes.
+    Manifest,
     Unawaited,
 }
 
@@ -60,7 +62,7 @@ impl PendingAck {
                 };
                 let _ = reply.send(result);
             }
-            Ticket::Unawaited => {}
+            Ticket::Manifest | Ticket::Unawaited => {}
         }
     }
 }

@@ -22,6 +22,7 @@ use super::maintenance::FinishedPass;
 use super::metadata_service::Membership;
 use super::repairs::{RepairEvent, StoredLog};
 use super::snapshot_source::Captured;
+use super::tiering::{RemoteLog, TierEvent};
 use crate::peer::{GroupMessage, Liveness};
 use crate::rpc::Quorum;
 use crate::telemetry::metrics::EventKind;
@@ -124,6 +125,7 @@ pub(crate) enum ControlEvent {
         reply: oneshot::Sender<()>,
     },
     Repair(RepairEvent),
+    Tier(TierEvent),
     /// Flushes pending writes, takes a final checkpoint and stops.
     Stop {
         reply: oneshot::Sender<()>,
@@ -245,6 +247,7 @@ impl Event {
                     EventKind::LeaderHandoff
                 }
                 ControlEvent::Repair(_) => EventKind::Repair,
+                ControlEvent::Tier(_) => EventKind::Tier,
                 ControlEvent::Stop { .. } => EventKind::Stop,
             },
             Event::Query(query) => match query {
@@ -328,6 +331,9 @@ pub(crate) struct Found {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
     pub start_offset: i64,
+    /// The records before it are only in the bucket.
+    pub local_start_offset: i64,
+    pub last_remote_offset: Option<i64>,
     pub high_watermark: i64,
     pub end_offset: i64,
     pub epoch: i32,
@@ -339,6 +345,8 @@ pub(crate) enum Data {
     Cached(Vec<Bytes>),
     /// Whole batches on disk, to be read by the caller.
     Stored(chronik_wal::Plan),
+    /// Objects in the bucket, to be downloaded by the caller.
+    Remote(Box<RemoteLog>),
 }
 
 /// An offset query for one partition.
@@ -369,8 +377,8 @@ pub enum OffsetQuery {
 #[derive(Debug)]
 pub(crate) enum Position {
     Bounds(Bounds),
-    /// The batch to search; `None` if there is no such record.
-    Batch(Bounds, Option<chronik_wal::Plan>),
+    /// The local batch to search, `None` if there is no such record; and the objects before the local log, if any.
+    Batch(Bounds, Option<chronik_wal::Plan>, Option<Box<RemoteLog>>),
     EpochEnd(Option<(i32, i64)>),
     Epoch(Option<i32>),
 }

@@ -44,6 +44,7 @@ use super::replica::{Replica, ReplicaTable, RestoredState};
 use super::scrubber::Scrubber;
 use super::settings::Settings;
 use super::tail_cache::TailCache;
+use super::tiering::Tiering;
 use super::{reads, snapshot_source};
 use crate::clock;
 use crate::peer::{Liveness, SuspectReason};
@@ -74,6 +75,7 @@ struct Shard {
     window: WindowMonitor,
     retention: Retention,
     compactor: Compactor,
+    tiering: Tiering,
     scrubber: Scrubber,
     reassignment_ages: gauges::ReassignmentAges,
     /// A buffer for the actions of one group, reused to avoid allocations.
@@ -328,6 +330,10 @@ impl Shard {
                 self.complete_handoff_if_done();
             }
             ControlEvent::Repair(event) => self.on_repair(event),
+            ControlEvent::Tier(event) => {
+                self.tiering
+                    .on_event(event, &mut self.replicas, self.log.index())
+            }
             ControlEvent::Stop { reply } => return Some(reply),
         }
         None
@@ -393,6 +399,7 @@ impl Shard {
                     wal: self.log.writer().stats(),
                     has_cold_files_enabled: self.log.writer().has_cold_files_enabled(),
                     compaction_backlog: self.metrics.compaction.waiting.get().unsigned_abs(),
+                    tier: self.tiering.status(),
                 });
             }
             Query::Capture { groups, reply } => {
@@ -546,6 +553,8 @@ impl Shard {
             self.compactor
                 .run(now, &mut self.replicas, &self.log, &self.damaged);
         }
+        self.tiering
+            .tick(now, &mut self.replicas, &mut self.log, &self.damaged);
         if tick.reconcile {
             self.reconcile_members();
             self.metadata.drop_abandoned_callers();

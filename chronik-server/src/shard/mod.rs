@@ -38,6 +38,7 @@ mod stopped_log;
 mod tail_cache;
 #[cfg(test)]
 mod tests;
+mod tiering;
 
 pub(crate) use damage::DamagedFile;
 pub(crate) use event_loop::startup::{Start, StartError, Started, start};
@@ -51,3 +52,5 @@ pub(crate) use repairs::{RepairEvent, RepairJob, RepairReport};
 pub(crate) use router::ShardRouter;
 pub(crate) use snapshot_source::StateLog;
 pub(crate) use stopped_log::{StoppedLog, StoppedLogError};
+pub use tiering::{Backup, UploadState};
+pub(crate) use tiering::{Location, RemoteLog, TierEvent, TierJob, TierOptions};

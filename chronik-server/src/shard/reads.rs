@@ -13,6 +13,7 @@ use super::event::{
     ReadPartition, Source,
 };
 use super::replica::{PartitionReplica, Replica, ReplicaTable};
+use super::tiering::{Location, RemoteLog};
 use crate::rpc::{Quorum, QuorumMember};
 use crate::telemetry::metrics::Metrics;
 
@@ -49,7 +50,7 @@ pub(crate) fn read_records(
             read.source,
             is_damaged,
         )?;
-        read_partition(request, partition, &mut budget, index, metrics)
+        read_partition(request, partition, &mut budget, replicas, index, metrics)
     };
     let results: Vec<_> = read.partitions.iter().map(read_one).collect();
     if let Some(waiter) = read.waiter {
@@ -75,22 +76,24 @@ pub(crate) fn find_offset(find: Find, replicas: &ReplicaTable, index: &Index) {
         Source::Leader,
         false,
     );
-    let position = partition.map(|partition| {
+    let position = partition.and_then(|partition| {
         let (bounds, log) = (partition.bounds(), partition.log());
         // Entries below the log start offset may still be on this disk, but must not be read.
         let start = |from: i64| from.max(log.start_offset()) as u64;
-        match find.query {
+        let remote = |from: i64| find_remote(partition, start(from) as i64, replicas);
+        Ok(match find.query {
             OffsetQuery::Bounds | OffsetQuery::End => Position::Bounds(bounds),
             OffsetQuery::Timestamp { from, timestamp } => {
                 let plan = index.first_at_or_after_timestamp(group.0, start(from), timestamp);
-                Position::Batch(bounds, plan)
+                Position::Batch(bounds, plan, remote(from)?)
             }
             OffsetQuery::MaxTimestamp { from } => {
-                Position::Batch(bounds, index.max_timestamp(group.0, start(from)))
+                let plan = index.max_timestamp(group.0, start(from));
+                Position::Batch(bounds, plan, remote(from)?)
             }
             OffsetQuery::EpochEnd(epoch) => Position::EpochEnd(log.epoch_end(epoch)),
             OffsetQuery::EpochAt(offset) => Position::Epoch(log.epoch_at(offset)),
-        }
+        })
     });
     let _ = find.reply.send(position);
 }
@@ -188,12 +191,18 @@ fn read_partition(
     request: &ReadPartition,
     partition: &PartitionReplica,
     budget: &mut ResponseBudget,
+    replicas: &ReplicaTable,
     index: &Index,
     metrics: &Metrics,
 ) -> Result<Found, ReadError> {
     let (bounds, offset) = (partition.bounds(), request.offset);
     if offset < bounds.start_offset || offset > bounds.end_offset {
         return Err(ReadError::OutOfRange(bounds));
+    }
+    // Not charged to the budget, or a download that stalls would keep local partitions from being read.
+    if let Some(remote) = find_remote(partition, offset, replicas)? {
+        let data = Data::Remote(remote);
+        return Ok(Found { bounds, data });
     }
     let max_bytes = request.max_bytes.min(budget.bytes);
     let data = if offset >= bounds.high_watermark || (max_bytes == 0 && !budget.is_empty) {
@@ -213,6 +222,27 @@ fn read_partition(
         Data::Stored(index.plan(request.group.0, From::Offset(offset as u64), max_bytes))
     };
     Ok(Found { bounds, data })
+}
+
+/// Returns the lines of the manifest from `offset` up to the local log, if the offset is before that.
+fn find_remote(
+    partition: &PartitionReplica,
+    offset: i64,
+    replicas: &ReplicaTable,
+) -> Result<Option<Box<RemoteLog>>, ReadError> {
+    let lines = partition.log().remote_lines(offset);
+    if lines.is_empty() {
+        return Ok(None);
+    }
+    let group = partition.core().group().uid();
+    let location = replicas
+        .get(group)
+        .and_then(|it| Location::of(it, replicas));
+    Ok(Some(Box::new(RemoteLog {
+        group,
+        location: location.ok_or(ReadError::UnknownGroup)?,
+        lines: lines.to_vec(),
+    })))
 }
 
 /// Returns a partition if it may be read now: this node leads it and has committed in its term, or the source allows

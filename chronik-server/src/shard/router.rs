@@ -18,6 +18,7 @@ use super::maintenance::ProducerLimit;
 use super::metadata_service::Membership;
 use super::repairs::{RepairEvent, StoredLog};
 use super::snapshot_source::Captured;
+use super::tiering::TierEvent;
 use crate::peer::{GroupMessage, Liveness};
 use crate::telemetry::metrics::{Metrics, Queue};
 
@@ -144,6 +145,14 @@ impl ShardRouter {
         .await
     }
 
+    /// Sends a request to the part that schedules uploads.
+    pub(crate) async fn call_tiering<T>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<T>) -> TierEvent,
+    ) -> Option<T> {
+        self.call(|reply| ControlEvent::Tier(request(reply))).await
+    }
+
     /// Returns the liveness of the other nodes.
     pub(crate) async fn node_liveness(&self) -> Option<Vec<NodeLiveness>> {
         self.call(|reply| Query::Liveness { reply }).await
@@ -189,7 +198,7 @@ impl ShardRouter {
     }
 
     /// Waits for room in the inbox, for an event that must not be lost. Returns false if the shard has stopped.
-    async fn send_reliably(&self, event: ControlEvent) -> bool {
+    pub(crate) async fn send_reliably(&self, event: ControlEvent) -> bool {
         let inbox = self.inbox.clone();
         let send = move || inbox.send(event.into()).is_ok();
         matches!(tokio::task::spawn_blocking(send).await, Ok(true))

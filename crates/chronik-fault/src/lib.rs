@@ -48,6 +48,8 @@ faults! {
     RecycledBeforeRecorded "recycled-before-recorded" "segments are recycled before a checkpoint lists the cold files that replace them",
     UncommittedMoved "uncommitted-moved" "uncommitted entries are moved to cold files",
     ColdSurvivesInstall "cold-survives-install" "a replica keeps its cold files when it installs a snapshot",
+    ManifestBeforePut "manifest-before-put" "an object enters the manifest although its upload failed",
+    OutageIsOutOfRange "outage-is-out-of-range" "a fetch that cannot read the bucket gets OFFSET_OUT_OF_RANGE",
     FullDiskAcked "full-disk-acked" "writes are acknowledged although the disk is full",
     SyncErrorIgnored "sync-error-ignored" "disk errors are ignored",
     NotLeaderAfterPropose "not-leader-after-propose" "a leader that steps down rejects batches that the next leader may still commit",

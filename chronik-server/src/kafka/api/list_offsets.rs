@@ -114,31 +114,24 @@ async fn locate(
                 epoch: bounds.epoch,
             })
         }
-        EARLIEST | EARLIEST_LOCAL => {
-            let bounds = broker
-                .offsets()
-                .bounds(group, expected_epoch)
-                .await
-                .map_err(error)?;
-            let epoch = broker
-                .offsets()
-                .epoch_at(group, bounds.start_offset)
-                .await
-                .map_err(error)?;
+        EARLIEST | EARLIEST_LOCAL | LATEST_TIERED => {
+            let offsets = broker.offsets();
+            let bounds = offsets.bounds(group, expected_epoch).await.map_err(error)?;
+            let offset = match (requested.timestamp, bounds.last_remote_offset) {
+                (EARLIEST, _) => bounds.start_offset,
+                (EARLIEST_LOCAL, _) => bounds.local_start_offset,
+                (_, Some(last)) => last,
+                (_, None) => return Ok(NOT_FOUND),
+            };
+            let epoch = offsets.epoch_at(group, offset).await.map_err(error)?;
             Ok(Position {
-                offset: bounds.start_offset,
+                offset,
                 timestamp_ms: -1,
                 epoch: epoch.unwrap_or(bounds.epoch),
             })
         }
         MAX_TIMESTAMP => at_time(context, group, expected_epoch, None)
             .await
-            .map_err(error),
-        LATEST_TIERED => broker
-            .offsets()
-            .bounds(group, expected_epoch)
-            .await
-            .map(|_| NOT_FOUND)
             .map_err(error),
         timestamp @ 0.. => at_time(context, group, expected_epoch, Some(timestamp))
             .await

@@ -13,7 +13,7 @@ use chronik_wal::WalEvent;
 use tracing::{error, info, warn};
 
 use super::Shard;
-use crate::shard::acks::PendingAck;
+use crate::shard::acks::{PendingAck, Ticket};
 use crate::shard::log_io::Token;
 use crate::shard::metadata_service::{Membership, MetaBootstrap};
 use crate::shard::replica::{Replica, ReplicaCreation, RestoredState};
@@ -66,6 +66,10 @@ impl Shard {
                 }
                 Action::Raft(RaftAction::Committed { .. } | RaftAction::SnapshotWanted) => {
                     unreachable!("replicas handle these themselves")
+                }
+                Action::Respond(Ticket::Manifest, _) => {
+                    self.tiering
+                        .on_proposal_ended(group, &mut self.replicas, self.log.index())
                 }
                 Action::Respond(ticket, outcome) => {
                     self.acks.push(PendingAck::new(replica, ticket, outcome))
@@ -233,6 +237,7 @@ impl Shard {
         let unknown = GroupEvent::LeaderUnknown { is_new_term };
         self.step_group_election(group, leader.map_or(unknown, GroupEvent::LeaderElected));
         self.metadata.notify_leader_change();
+        self.tiering.on_leader_change(group);
         match leader {
             Some(node) if node == self.settings.node => {
                 self.metrics.raft.election_count.increment();
@@ -462,6 +467,7 @@ impl Shard {
         self.commit_notifier.remove_group(group);
         self.catch_up.remove_group(group);
         self.compactor.remove_group(group);
+        self.tiering.remove_group(group);
         self.log.write_destruction(group, &self.replicas);
         self.metadata.stop_waiting_for_leader(group);
     }

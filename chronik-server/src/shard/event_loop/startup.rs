@@ -40,6 +40,7 @@ use crate::shard::scrubber::{self, Scrubber};
 use crate::shard::settings::Settings;
 use crate::shard::snapshot_source::StateLog;
 use crate::shard::tail_cache::TailCache;
+use crate::shard::tiering::{TierJob, TierOptions, Tiering};
 use crate::storage::snapshot::{Restored, RestoredError};
 use crate::telemetry::logging;
 use crate::telemetry::metrics::Metrics;
@@ -65,6 +66,7 @@ pub(crate) struct Start {
     pub(crate) retention_interval: Duration,
     pub(crate) producer_id_expiration: Duration,
     pub(crate) compaction: CompactorOptions,
+    pub(crate) tier: TierOptions,
     pub(crate) scrub: scrubber::Settings,
     pub(crate) min_insync_replicas: u32,
     pub(crate) snapshot_log_entries: u64,
@@ -85,6 +87,7 @@ pub(crate) struct Started {
     pub(crate) health: watch::Receiver<Health>,
     /// For the repair thread.
     pub(crate) repairs: (mpsc::Receiver<RepairJob>, chronik_wal::ColdStore),
+    pub(crate) tier_jobs: mpsc::Receiver<TierJob>,
     pub(crate) thread: JoinHandle<()>,
     pub(crate) state_log: Arc<StateLog>,
     pub(crate) scrubber: Scrubber,
@@ -191,6 +194,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     )?;
     let (repairs, repair_jobs) = RepairQueue::new();
     let for_repairs = (repair_jobs, writer.cold_store());
+    let (tiering, tier_jobs) = Tiering::new(start.tier, metrics.clone());
     let state_log = Arc::new(StateLog::default());
     let (view, view_receiver) = watch::channel(Arc::new(View::default()));
     let (leader_changes, leader_receiver) = watch::channel(0);
@@ -238,6 +242,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             sender.clone(),
             metrics.clone(),
         )?,
+        tiering,
         scrubber: scrubber.clone(),
         reassignment_ages: Default::default(),
         actions: Vec::new(),
@@ -267,6 +272,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         leader_changes: leader_receiver,
         updates: update_receiver,
         repairs: for_repairs,
+        tier_jobs,
         health: health_receiver,
         state_log,
         scrubber,

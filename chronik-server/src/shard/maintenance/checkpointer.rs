@@ -9,6 +9,7 @@ use bytes::Bytes;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::ids::GroupUid;
 use chronik_core::raft::Trim;
+use chronik_core::tier::{Limits, TierConfig};
 use chronik_wal::MovePolicy;
 use tracing::warn;
 
@@ -146,23 +147,32 @@ fn take_dirty_states(replicas: &mut ReplicaTable) -> Vec<(u64, Bytes)> {
 /// Tells the WAL which entries may move to cold files, and where to cut the files. A file is never longer than a
 /// segment, so that a retention that is shortened later still frees a small disk.
 fn move_policies(replicas: &ReplicaTable, segment_bytes: u64) -> Vec<(u64, MovePolicy)> {
-    let policy = |group: GroupUid, config: Option<&LogConfig>| {
-        let config = config.filter(|config| config.deletes);
+    let policy = |group: GroupUid, limits: Limits| {
         let part = |retention: Option<u64>| Some(retention? / FILES_PER_RETENTION);
-        let bytes = part(config.and_then(|config| config.retention_bytes));
+        let bytes = part(limits.bytes);
         let policy = MovePolicy {
             committed: replicas.get(group)?.group().trimmable(),
-            file_span_ms: part(config.and_then(|config| config.retention_ms)),
+            file_span_ms: part(limits.ms),
             file_bytes: Some(bytes.unwrap_or(u64::MAX).min(segment_bytes)),
         };
         Some((group.0, policy))
     };
-    let mut policies = Vec::from_iter(policy(GroupUid::META, None));
-    let catalog = replicas.catalog().into_iter();
-    for topic in catalog.flat_map(|catalog| catalog.topics.values()) {
+    let mut policies = Vec::from_iter(policy(GroupUid::META, Limits::default()));
+    let Some(catalog) = replicas.catalog() else {
+        return policies;
+    };
+    for topic in catalog.topics.values() {
         let config = LogConfig::of(topic, 1);
+        let tier = TierConfig::of(topic, catalog.feature_level);
+        let limits = match tier.trims_locally() {
+            true => tier.local_retention,
+            false => Limits {
+                ms: config.retention_ms.filter(|_| config.deletes),
+                bytes: config.retention_bytes.filter(|_| config.deletes),
+            },
+        };
         let partitions = topic.partitions.iter();
-        policies.extend(partitions.filter_map(|partition| policy(partition.group, Some(&config))));
+        policies.extend(partitions.filter_map(|partition| policy(partition.group, limits)));
     }
     policies
 }

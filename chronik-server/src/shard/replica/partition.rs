@@ -57,6 +57,8 @@ impl PartitionReplica {
         let (log, group) = (self.log(), self.core.group());
         Bounds {
             start_offset: log.start_offset(),
+            local_start_offset: log.first_entry_offset().max(log.start_offset()),
+            last_remote_offset: (log.manifest().lines().last()).map(|line| line.next_offset - 1),
             high_watermark: match group.planted().is(Fault::ServeAboveCommit) {
                 true => log.end_offset(),
                 false => log.high_watermark(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::catalog::Catalog;
+use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::{GroupUid, ReplicaId};
 use chronik_core::partition::Control;
 use chronik_core::raft::RaftGroup;
@@ -70,6 +70,14 @@ impl ReplicaTable {
 
     pub(crate) fn catalog(&self) -> Option<&Catalog> {
         self.metadata().map(MetadataReplica::catalog)
+    }
+
+    /// Returns the topic of a partition's replica, and the partition's number.
+    pub(crate) fn topic_of(&self, replica: &Replica) -> Option<(&Topic, usize)> {
+        let name = replica.name();
+        let (topic, number) = name.topic_partition()?;
+        let topic: &Topic = self.catalog()?.topic(topic)?;
+        (topic.partitions.get(number)?.group == replica.uid()).then_some((topic, number))
     }
 
     pub(crate) fn name(&self, group: GroupUid) -> GroupName {

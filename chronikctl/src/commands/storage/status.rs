@@ -7,7 +7,9 @@ use chronik_admin::v1::{
 
 use crate::clock;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, bytes, duration_ms, operand, plural};
+use crate::output::{
+    Cell, Column, Report, Rows, Table, Tone, Warning, bytes, duration_ms, operand, plural,
+};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]

@@ -352,6 +352,24 @@ impl Index {
         self.groups.get(&group).map_or(0, GroupIndex::total_bytes)
     }
 
+    /// Stored bytes of the group's entries above `index`; an estimate if that is inside a sealed segment or a cold file.
+    pub fn bytes_after(&self, group: GroupUid, index: u64) -> u64 {
+        let Some(entries) = self.groups.get(&group) else {
+            return 0;
+        };
+        let rows = usize::try_from((index + 1).saturating_sub(entries.rows_first));
+        let rows = entries.rows.iter().skip(rows.unwrap_or(usize::MAX));
+        let spans = entries.spans.iter().rev();
+        let spans = spans.map(|span| (span.first_index, span.last_index, span.bytes));
+        let files = entries.cold.iter().rev().map(|held| entries.piece(held));
+        let files = files.map(|file| (file.first_index, file.last_index, file.bytes));
+        let parts = spans.chain(files).take_while(|(_, last, _)| *last > index);
+        let parts = parts.map(|(first, last, bytes)| {
+            share(bytes, last + 1 - first.max(index + 1), last + 1 - first)
+        });
+        parts.chain(rows.map(|row| u64::from(row.len))).sum()
+    }
+
     /// Returns the trim point that satisfies `retention`, if it is above the current one. Unsealed segments are cut at
     /// any entry, sealed ones and cold files only at their end.
     pub fn offset_to_keep(&self, group: GroupUid, retention: Retention) -> Option<Trim> {

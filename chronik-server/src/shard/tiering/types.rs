@@ -1,0 +1,118 @@
+//! What the shard exchanges with the tier threads and with readers of the bucket.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use chronik_core::ids::{GroupUid, TopicId};
+use chronik_core::tier::{self, Done, Job, Object, ObjectName};
+use tokio::sync::oneshot;
+
+use crate::shard::replica::{GroupName, Replica, ReplicaKey, ReplicaTable};
+
+/// The node's `tier.*` settings.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TierOptions {
+    pub(crate) settings: tier::Settings,
+    pub(crate) check_interval: Duration,
+    pub(crate) threads: usize,
+    /// The bucket is a directory of this node, which holds no snapshots and which other nodes cannot read.
+    pub(crate) is_private: bool,
+}
+
+/// Work on the bucket for one partition. Each is answered with [`TierEvent::Finished`].
+#[derive(Debug)]
+pub(crate) struct TierJob {
+    pub(crate) replica: ReplicaKey,
+    pub(crate) name: GroupName,
+    pub(crate) location: Location,
+    pub(crate) job: Job,
+}
+
+#[derive(Debug)]
+pub(crate) enum TierEvent {
+    Finished {
+        replica: ReplicaKey,
+        result: Box<Result<Done, String>>,
+    },
+    /// A download found that an object or a manifest page is missing or damaged.
+    DamagedObject {
+        group: GroupUid,
+        object: Box<Object>,
+    },
+    /// When the node's newest stored snapshot was taken. The response is whether deletions wait for a newer one.
+    SnapshotStored {
+        taken_at_ms: i64,
+        reply: oneshot::Sender<bool>,
+    },
+    /// Uploads everything committed of these partitions, or of all. The response lists those that are led here.
+    RequestBackup {
+        groups: Option<Vec<GroupUid>>,
+        reply: oneshot::Sender<Vec<GroupUid>>,
+    },
+    /// Responds once no backup is pending.
+    AwaitBackups(oneshot::Sender<()>),
+    Uploads(oneshot::Sender<Vec<UploadState>>),
+}
+
+/// How far a partition is uploaded, as its leader sees it.
+#[derive(Clone, Debug)]
+pub struct UploadState {
+    pub group: GroupUid,
+    /// The committed offsets that are not in the bucket.
+    pub backlog: Range<i64>,
+    pub backlog_bytes: u64,
+    pub waiting_since_ms: Option<i64>,
+    pub remote_bytes: u64,
+    pub objects: u64,
+    pub backup: Backup,
+    /// Why its last job failed.
+    pub error: Option<String>,
+}
+
+/// The state of the newest backup request that a partition took in its current leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Backup {
+    NotRequested,
+    Pending,
+    Done,
+}
+
+/// Where the objects of a partition are in the bucket.
+#[derive(Clone, Debug)]
+pub(crate) struct Location {
+    pub(crate) topic: TopicId,
+    /// By origin: a restored cluster also has objects below the prefixes of its predecessors.
+    prefixes: Vec<String>,
+}
+
+/// Lines of a manifest whose records are no longer on this node.
+#[derive(Debug)]
+pub(crate) struct RemoteLog {
+    pub(crate) group: GroupUid,
+    pub(crate) location: Location,
+    pub(crate) lines: Vec<Object>,
+}
+
+impl Location {
+    /// Returns `None` while the partition is not in this node's catalog.
+    pub(crate) fn of(replica: &Replica, replicas: &ReplicaTable) -> Option<Location> {
+        let catalog = replicas.catalog()?;
+        let (topic, number) = replicas.topic_of(replica)?;
+        let prefix = |origin| catalog.partition_prefix(origin, topic.id, number as u32);
+        let prefixes = (0..=catalog.bucket.origin()).map(prefix);
+        Some(Location {
+            topic: topic.id,
+            prefixes: prefixes.collect::<Option<_>>()?,
+        })
+    }
+
+    /// An origin that the catalog does not know has a prefix without objects.
+    pub(crate) fn prefix(&self, origin: u32) -> &str {
+        let prefix = self.prefixes.get(origin as usize);
+        prefix.map_or("unknown-cluster", String::as_str)
+    }
+
+    pub(crate) fn key(&self, name: ObjectName) -> String {
+        format!("{}/{name}", self.prefix(name.origin))
+    }
+}

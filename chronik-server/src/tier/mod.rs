@@ -1,0 +1,167 @@
+//! The I/O of tiered storage. The shard schedules the jobs of partitions, and `chronik_core::tier` decides them.
+//!
+//! One task gives each job a thread, of which the shard allows `tier.threads` at once. It also has the snapshots taken
+//! that deletions wait for, and on the metadata leader it empties the prefixes of deleted topics.
+
+mod worker;
+
+use std::time::{Duration, Instant};
+
+use chronik_core::catalog::{BucketChange, Command};
+use chronik_core::ids::{GroupUid, TopicId};
+use chronik_core::tier::DeletionDelay;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, watch};
+use tracing::{debug, info};
+
+use crate::broker::Broker;
+use crate::bucket::{Bucket, BucketError, ObjectInfo};
+use crate::clock;
+use crate::shard::event::ControlEvent;
+use crate::shard::{ShardRouter, TierEvent, TierJob, TierOptions};
+use worker::Worker;
+
+/// What the work on the bucket needs of the node.
+#[derive(Clone)]
+pub(crate) struct TierService {
+    pub(crate) options: TierOptions,
+    pub(crate) bucket: Bucket,
+    pub(crate) reader: chronik_wal::Reader,
+    pub(crate) shard: ShardRouter,
+    pub(crate) broker: Broker,
+}
+
+/// The node's snapshots, as far as deletions depend on them.
+pub(crate) struct StoredSnapshots {
+    /// When the newest one in the bucket was taken; 0 if there is none.
+    pub(crate) newest_ms: Box<dyn Fn() -> i64 + Send + Sync>,
+    pub(crate) request: Box<dyn Fn() + Send + Sync>,
+}
+
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+const CONCURRENT_DELETIONS: usize = 8;
+
+impl TierService {
+    /// Runs until the node stops. A job that is unfinished then leaves at most an object that a later sweep finds.
+    pub(crate) async fn run(
+        self,
+        jobs: mpsc::Receiver<TierJob>,
+        snapshots: StoredSnapshots,
+        mut stopping: watch::Receiver<bool>,
+    ) {
+        let (topics_want_snapshot, wanted) = mpsc::channel(1);
+        tokio::select! {
+            () = self.run_jobs(jobs) => {}
+            () = self.follow_snapshots(&snapshots, wanted) => {}
+            () = self.empty_deleted_topics(&snapshots, topics_want_snapshot) => {}
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+        }
+    }
+
+    async fn run_jobs(&self, mut jobs: mpsc::Receiver<TierJob>) {
+        while let Some(job) = jobs.recv().await {
+            let (service, runtime, replica) = (self.clone(), Handle::current(), job.replica);
+            let finished = move |result| {
+                let result = Box::new(result);
+                ControlEvent::Tier(TierEvent::Finished { replica, result })
+            };
+            let run = move || {
+                let result = Worker::run(&service, &runtime, job);
+                let result = result.map_err(|error| error.to_string());
+                service.shard.send_blocking(finished(result));
+            };
+            let thread = std::thread::Builder::new().name("tier".to_owned());
+            if let Err(error) = thread.spawn(run) {
+                let failed = finished(Err(format!("cannot start a thread: {error}")));
+                self.shard.send_reliably(failed).await;
+            }
+        }
+    }
+
+    /// Tells the shard of stored snapshots, and requests one when deletions wait for it.
+    async fn follow_snapshots(&self, snapshots: &StoredSnapshots, mut wanted: mpsc::Receiver<()>) {
+        let pause = Duration::from_millis(self.options.settings.delete_after_ms.unsigned_abs());
+        let mut requested_at: Option<Instant> = None;
+        loop {
+            tokio::time::sleep(self.options.check_interval).await;
+            if !self.broker.view().catalog.bucket.is_used() {
+                continue;
+            }
+            let taken_at_ms = self.snapshot_ms(snapshots);
+            let stored = |reply| TierEvent::SnapshotStored { taken_at_ms, reply };
+            let for_partitions = self.shard.call_tiering(stored).await == Some(true);
+            let is_wanted = wanted.try_recv().is_ok() || for_partitions;
+            // During an outage, one snapshot after another would only push out the older ones.
+            let is_due = requested_at.is_none_or(|at| at.elapsed() >= pause);
+            if is_wanted && is_due && !self.options.is_private {
+                requested_at = Some(Instant::now());
+                (snapshots.request)();
+            }
+        }
+    }
+
+    /// A private directory has no snapshots, so nothing that a restore would read names its objects.
+    fn snapshot_ms(&self, snapshots: &StoredSnapshots) -> i64 {
+        match self.options.is_private {
+            true => clock::wall_ms(),
+            false => (snapshots.newest_ms)(),
+        }
+    }
+
+    async fn empty_deleted_topics(&self, snapshots: &StoredSnapshots, wanted: mpsc::Sender<()>) {
+        let (mut delay, after_ms) = (
+            DeletionDelay::default(),
+            self.options.settings.delete_after_ms,
+        );
+        loop {
+            tokio::time::sleep(self.options.check_interval).await;
+            let view = self.broker.view();
+            let (bucket, snapshot_ms) = (&view.catalog.bucket, self.snapshot_ms(snapshots));
+            let now_ms = clock::wall_ms();
+            let ripe_below = delay.ripe_below(bucket.deletions(), after_ms, snapshot_ms, now_ms);
+            let is_leader = view.leader(GroupUid::META).node == Some(self.broker.settings().node);
+            if !is_leader || !view.is_caught_up || bucket.deleted_topics(u64::MAX).is_empty() {
+                continue;
+            }
+            if delay.wants_snapshot(after_ms, snapshot_ms, now_ms) {
+                _ = wanted.try_send(());
+            }
+            for topic in bucket.deleted_topics(ripe_below) {
+                if let Err(error) = self.empty_topic(topic).await {
+                    debug!(%topic, %error, "cannot delete the objects of a deleted topic");
+                    self.broker.metrics().tier.failures.increment();
+                    break;
+                }
+            }
+        }
+    }
+
+    async fn empty_topic(&self, topic: TopicId) -> Result<(), BucketError> {
+        let (bucket, metrics) = (&self.bucket, &self.broker.metrics().tier);
+        let (view, mut objects) = (self.broker.view(), 0);
+        for prefix in view.catalog.topic_prefixes(topic) {
+            for partition in bucket.list_dirs(&prefix).await? {
+                if self.broker.view().catalog.bucket.hold().is_some() {
+                    return Ok(());
+                }
+                let listed = bucket.list(&format!("{prefix}/{partition}")).await?;
+                let count = listed.len() as u64;
+                let delete = |object: ObjectInfo| bucket.delete(&object.key);
+                let deletions = stream::iter(listed).map(delete);
+                let deletions = deletions.buffer_unordered(CONCURRENT_DELETIONS);
+                deletions.try_collect::<Vec<()>>().await?;
+                metrics.deleted.add(count);
+                objects += count;
+            }
+        }
+        if objects > 0 {
+            info!(%topic, objects, "deleted the objects of a deleted topic");
+        }
+        // If this fails, the next check finds the prefix empty and proposes it again.
+        let emptied = Command::ChangeBucket(BucketChange::Emptied(vec![topic]));
+        let proposals = self.broker.proposals();
+        _ = proposals.propose(emptied, PROPOSE_TIMEOUT).await;
+        Ok(())
+    }
+}
