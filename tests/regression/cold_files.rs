@@ -32,7 +32,7 @@ const SEGMENT_BYTES: u64 = 8 * MIB;
 const WINDOW_BYTES: u64 = 2 * SEGMENT_BYTES;
 const RECORD_BYTES: u64 = 128 << 10;
 /// Of each topic: 20 MiB, so that some are in cold files and some in the WAL.
-const RECORDS: u64 = 160;
+pub(crate) const RECORDS: u64 = 160;
 
 #[test]
 fn records_in_cold_files_are_read_searched_and_deleted() {
@@ -158,7 +158,7 @@ fn a_directory_of_level_3_keeps_working_and_is_drained_after_finalizing() {
     broker.finish();
 }
 
-fn small_window(dir: &TestDir) -> ChronikOptions {
+pub(crate) fn small_window(dir: &TestDir) -> ChronikOptions {
     with_window(tolerant_options(dir), WINDOW_BYTES)
 }
 
@@ -170,7 +170,7 @@ fn with_window(options: ChronikOptions, bytes: u64) -> ChronikOptions {
 }
 
 /// Creates a topic with one replica, and waits for its leaders.
-fn create_topic(node: &Node, topic: &str, partitions: i32) {
+pub(crate) fn create_topic(node: &Node, topic: &str, partitions: i32) {
     let created = probe::create_topic(node.kafka_address(), topic, partitions, 1);
     assert_eq!(created.unwrap(), 0);
     await_leaders(node);
@@ -184,7 +184,7 @@ fn await_leaders(node: &Node) {
     .unwrap();
 }
 
-fn delete_topic(node: &Node, topic: &str) {
+pub(crate) fn delete_topic(node: &Node, topic: &str) {
     let request = DeleteTopicsRequest::default()
         .with_topic_names(vec![topic_name(topic)])
         .with_timeout_ms(30_000);
@@ -192,7 +192,7 @@ fn delete_topic(node: &Node, topic: &str) {
     assert_eq!(response.responses[0].error_code, 0);
 }
 
-fn delete_records(node: &Node, topic: &str, offset: i64) {
+pub(crate) fn delete_records(node: &Node, topic: &str, offset: i64) {
     let topic = DeleteRecordsTopic::default()
         .with_name(topic_name(topic))
         .with_partitions(vec![DeleteRecordsPartition::default().with_offset(offset)]);
@@ -205,7 +205,7 @@ fn delete_records(node: &Node, topic: &str, offset: i64) {
 }
 
 /// Writes to the topics in turn. A record's value is its offset, and its timestamp that much after `first_ms`.
-fn write_numbered(node: &Node, topics: &[&str], first_ms: u64) {
+pub(crate) fn write_numbered(node: &Node, topics: &[&str], first_ms: u64) {
     const NOT_LEADER: i16 = 6;
     let mut wire = Wire::connect_to(node.kafka_address());
     for number in 0..RECORDS {
@@ -228,7 +228,7 @@ fn batch_at(value: &[u8], timestamp_ms: u64) -> Bytes {
     batch.into()
 }
 
-fn now_ms() -> u64 {
+pub(crate) fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64
 }
 
@@ -242,7 +242,7 @@ fn await_window(node: &Node, written_bytes: u64) {
     .unwrap();
 }
 
-fn assert_has_numbers(node: &Node, topic: &str, numbers: Range<u64>) {
+pub(crate) fn assert_has_numbers(node: &Node, topic: &str, numbers: Range<u64>) {
     assert_eq!(
         read_numbers(node, topic),
         Vec::from_iter(numbers),
@@ -260,12 +260,12 @@ fn read_numbers(node: &Node, topic: &str) -> Vec<u64> {
     numbers.collect()
 }
 
-fn kcat(node: &Node, arguments: &[&str]) -> String {
+pub(crate) fn kcat(node: &Node, arguments: &[&str]) -> String {
     let mut kcat = Command::new("kcat");
     run("kcat", kcat.args(["-b", &node.bootstrap()]).args(arguments)).unwrap()
 }
 
-fn run_ctl(node: &Node, arguments: &[&str]) {
+pub(crate) fn run_ctl(node: &Node, arguments: &[&str]) {
     let (home, admin) = (test_dir(), node.admin_address().unwrap().to_string());
     let mut command = ctl::command(&home);
     command.args(["--admin", &admin, "--server", &node.bootstrap()]);

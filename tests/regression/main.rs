@@ -55,6 +55,7 @@ mod state_limits;
 mod steady_state;
 mod storage;
 mod supervision;
+mod tiered_storage;
 mod topic_configs;
 mod traces;
 mod upgrade;

@@ -64,11 +64,7 @@ impl RemoteReads {
         max_bytes: usize,
         downloads: &mut Downloads,
     ) -> Result<Progress, ReadError> {
-        let mut objects = self.find_objects(log, offset, downloads)?;
-        // The offsets of a restored partition may have gaps.
-        let runs = objects.chunk_by(|left, right| left.next_offset == right.first_offset());
-        let consecutive = runs.take(1).flatten().count();
-        objects.truncate(consecutive);
+        let objects = self.find_objects(log, offset, downloads)?;
         let Some(first) = objects.first() else {
             return Ok(Progress::Pending);
         };

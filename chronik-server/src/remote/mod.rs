@@ -53,6 +53,17 @@ pub enum RemoteError {
     Damaged { key: Arc<str>, reason: &'static str },
 }
 
+impl RemoteError {
+    /// Whether the object is missing or damaged, as opposed to unreachable.
+    pub fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            RemoteError::Damaged { .. }
+                | RemoteError::Bucket(BucketError::NotFound(_) | BucketError::OutOfRange(_))
+        )
+    }
+}
+
 /// What a read gets at once.
 #[derive(Debug)]
 pub enum Progress {
@@ -170,9 +181,7 @@ impl RemoteReader {
     fn report_failure(&self, error: &RemoteError) {
         self.0.metrics.remote.failed_downloads.increment();
         // The bucket logs its own outages.
-        if let RemoteError::Damaged { .. }
-        | RemoteError::Bucket(BucketError::NotFound(_) | BucketError::OutOfRange(_)) = error
-        {
+        if error.is_damage() {
             warn!(%error, "cannot read an object; consumers that need it get a retriable error");
         }
     }

@@ -60,6 +60,8 @@ struct TieredLog {
     /// The term in which a backup was last requested.
     backup_term: Option<u64>,
     failure: Option<(String, Instant)>,
+    /// Missing or damaged objects that can be uploaded again.
+    damaged: Vec<ObjectName>,
 }
 
 struct LostObject {
@@ -69,7 +71,7 @@ struct LostObject {
 }
 
 /// A failure or a lost object that is not seen again within this time is forgotten.
-const REPORT_LIFETIME: Duration = Duration::from_mins(10);
+const REPORT_LIFETIME: Duration = Duration::from_mins(3);
 const MAX_LOST_OBJECTS: usize = 64;
 
 impl Tiering {
@@ -256,7 +258,7 @@ impl Tiering {
         let location = Location::of(replica, replicas)?;
         let inputs = Inputs::of(replica, replicas, self.options, self.snapshot_ms)?;
         let view = inputs.view(index);
-        let step = tiered.uploader.next_step(&view);
+        let step = tiered.next_step(&view);
         self.wants_snapshot |= tiered.uploader.wants_snapshot(&view);
         if tiered.uploader.is_backed_up(view.log) {
             self.pending_backups.remove(&group);
@@ -271,6 +273,7 @@ impl Tiering {
                     replica: replica.key(),
                     name: replica.name(),
                     location,
+                    lines: view.log.manifest().lines().to_vec(),
                     job,
                 });
                 None
@@ -326,14 +329,18 @@ impl Tiering {
         if !is_named || object.next_offset <= log.start_offset() {
             return;
         }
-        if let Some(tiered) = self.partitions.get_mut(&group) {
-            tiered.uploader.on_damaged_object(object.name);
-        }
-        self.enqueue(group);
-        let key = (group, object.name);
-        let has_room = self.lost.len() < MAX_LOST_OBJECTS || self.lost.contains_key(&key);
         let first_offset = object.first_offset().max(log.start_offset());
-        if first_offset >= log.first_entry_offset() || !has_room {
+        if first_offset >= log.first_entry_offset() {
+            if let Some(tiered) = self.partitions.get_mut(&group)
+                && !tiered.damaged.contains(&object.name)
+            {
+                warn!(partition = %replica.name(), object = %object.name, "an object is missing or damaged; this node still has its records");
+                tiered.damaged.push(object.name);
+            }
+            return self.enqueue(group);
+        }
+        let key = (group, object.name);
+        if self.lost.len() >= MAX_LOST_OBJECTS && !self.lost.contains_key(&key) {
             return;
         }
         let (partition, name, last_offset) = (replica.name(), object.name, object.next_offset - 1);
@@ -437,6 +444,16 @@ impl Tiering {
 }
 
 impl TieredLog {
+    /// The uploader takes one damaged object at a time, the newest first: the others may be trimmed meanwhile.
+    fn next_step(&mut self, view: &View<'_>) -> Option<Step> {
+        let lines = view.log.manifest().lines();
+        (self.damaged).retain(|name| lines.iter().any(|line| line.name == *name));
+        if let Some(name) = self.damaged.iter().max_by_key(|name| name.first_offset) {
+            self.uploader.on_damaged_object(*name);
+        }
+        self.uploader.next_step(view)
+    }
+
     fn error(&self) -> Option<&String> {
         let (reason, at) = self.failure.as_ref()?;
         (at.elapsed() < REPORT_LIFETIME).then_some(reason)

@@ -495,7 +495,7 @@ metrics_table! {
         failures: Counter = "chronik_tier_failures_total";
         /// 1 while they fail.
         failing: Gauge = "chronik_tier_failing";
-        /// Missing or damaged objects that were uploaded again.
+        /// Times that objects were replaced from the local log, after a compaction pass or because one was missing or damaged.
         reuploads: Counter = "chronik_tier_reuploads_total";
         /// Missing or damaged objects whose entries this node no longer has.
         lost_objects: Gauge = "chronik_tier_lost_objects";

@@ -1,5 +1,7 @@
 //! Runs one job of a partition with blocking calls: an upload, a merge, a manifest page, deletions or a sweep.
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
 use chronik_core::ids::GroupUid;
 use chronik_core::tier::{
@@ -10,7 +12,7 @@ use chronik_records::BatchHeader;
 use chronik_records::batch::Compression;
 use chronik_wal::{ObjectBuilder, ObjectError, Row};
 use tokio::runtime::Handle;
-use tracing::info;
+use tracing::debug;
 
 use super::{CONCURRENT_DELETIONS, TierService};
 use crate::bucket::BucketError;
@@ -21,6 +23,8 @@ use crate::telemetry::metrics::Counter;
 
 /// A plan keeps the files that it covers from being deleted, so an object is read in several.
 const PLAN_BYTES: usize = 16 << 20;
+/// Missing objects that one sweep reports.
+const MAX_MISSING: usize = 64;
 
 pub(super) struct Worker<'a> {
     service: &'a TierService,
@@ -40,8 +44,8 @@ pub(super) enum JobError {
     Object(#[from] ObjectError),
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    #[error("a manifest page is damaged")]
-    Page(DamagedPage),
+    #[error(transparent)]
+    Page(#[from] DamagedPage),
     #[error("the leadership or the log of the partition changed during the upload")]
     Interrupted,
     #[error("a cluster of several nodes needs a bucket that all can read; set `object_store.url`")]
@@ -75,7 +79,7 @@ impl Worker<'_> {
             Work::Upload(span) => uploaded(vec![worker.upload(*span)?]),
             Work::Rewrite(span) => {
                 let objects = worker.rewrite(*span)?;
-                info!(partition = %job.name, first_offset = span.first_offset, objects = objects.len(), "uploaded a part of the log again");
+                debug!(partition = %job.name, first_offset = span.first_offset, objects = objects.len(), "uploaded a part of the log again");
                 metrics.reuploads.increment();
                 uploaded(objects)
             }
@@ -86,7 +90,7 @@ impl Worker<'_> {
                 Done::Deleted
             }
             Work::Sweep(sweep) => {
-                let sweep = worker.sweep(sweep.clone())?;
+                let sweep = worker.sweep(sweep.clone(), job.lines.clone())?;
                 metrics.sweeps.increment();
                 Done::Swept(sweep)
             }
@@ -151,8 +155,7 @@ impl Worker<'_> {
 
     fn edit_page(&self, edit: &PageEdit) -> Result<Vec<Object>, JobError> {
         let source = edit.source().map(|page| self.get_page(page)).transpose()?;
-        let paged = edit.apply(self.job, &source.unwrap_or_default(), random());
-        let paged = paged.map_err(JobError::Page)?;
+        let paged = edit.apply(self.job, &source.unwrap_or_default(), random())?;
         if let Some((name, bytes)) = paged.put {
             self.put(name, bytes)?;
         }
@@ -186,18 +189,32 @@ impl Worker<'_> {
         Ok(())
     }
 
-    fn sweep(&self, mut sweep: Sweep) -> Result<Sweep, JobError> {
+    /// Also reports the objects among `named`, and in its pages, that the bucket lacks.
+    fn sweep(&self, mut sweep: Sweep, mut named: Vec<Object>) -> Result<Sweep, JobError> {
+        let (bucket, origins) = (&self.service.bucket, sweep.origins());
         for page in sweep.pages() {
             let bytes = self.get_page(&page)?;
-            sweep.add_page(&page, &bytes).map_err(JobError::Page)?;
+            sweep.add_page(&page, &bytes)?;
+            named.extend(page.read_page(&bytes)?);
         }
-        for origin in sweep.origins() {
-            let prefix = self.location.prefix(origin);
-            for object in self.service.bucket.list(prefix).wait()? {
+        let mut listed = HashSet::new();
+        for origin in &origins {
+            let prefix = self.location.prefix(*origin);
+            for object in bucket.list(prefix).wait()? {
                 let name = object.key.strip_prefix(prefix).unwrap_or_default();
-                if let Some(name) = ObjectName::parse(origin, name.trim_start_matches('/')) {
+                if let Some(name) = ObjectName::parse(*origin, name.trim_start_matches('/')) {
                     sweep.add_listed(name);
+                    listed.insert((name, object.size));
                 }
+            }
+        }
+        named
+            .retain(|it| origins.contains(&it.name.origin) && !listed.contains(&(it.name, it.len)));
+        for object in named.iter().take(MAX_MISSING) {
+            // A listing may be stale.
+            let (key, len) = (self.location.key(object.name), object.len);
+            if let Err(error) = bucket.get(&key, len.saturating_sub(1)..len).wait() {
+                self.report(object, &error.into());
             }
         }
         Ok(sweep)

@@ -25,6 +25,8 @@ pub(crate) struct TierJob {
     pub(crate) replica: ReplicaKey,
     pub(crate) name: GroupName,
     pub(crate) location: Location,
+    /// The manifest at the start of the job.
+    pub(crate) lines: Vec<Object>,
     pub(crate) job: Job,
 }
 

@@ -1,0 +1,158 @@
+//! Records that only the bucket holds are read, searched and deleted, and a new replica does not copy them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use chronik_client::topic_name;
+use chronik_local::{ChronikOptions, Node, wait};
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::{BrokerId, ListOffsetsRequest};
+
+use crate::cold_files::{
+    RECORDS, assert_has_numbers, create_topic, delete_records, delete_topic, kcat, now_ms, run_ctl,
+    small_window, write_numbered,
+};
+use crate::reassignment::{await_settled, finish, reassign_of};
+use crate::support::{Broker, TestDir, counter, test_dir};
+use crate::wire::Wire;
+
+const BOUND: Duration = Duration::from_secs(120);
+const TOPIC: &str = "orders";
+const EARLIEST: i64 = -2;
+const MAX_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
+const LAST_OFFSET: i64 = RECORDS as i64 - 1;
+
+#[test]
+fn records_in_the_bucket_are_read_searched_and_deleted() {
+    let dir = test_dir();
+    // Too small for merging, so the manifest gets pages if there are many uploads.
+    let options = tiering(&dir).with("tier.object_size", "64KiB");
+    let mut broker = Broker::of(options.start().unwrap(), dir);
+    let bucket = broker.data_dir().join("bucket");
+    create_topic(&broker, TOPIC, 1);
+    let first_ms = fill_bucket(&broker);
+
+    // An object that is lost while its records are still local is uploaded again.
+    let newest = list_objects(&bucket).into_iter().max_by_key(|path| {
+        let name = path.file_name()?.to_str()?;
+        name.split('-').next()?.parse::<u64>().ok()
+    });
+    fs::remove_file(newest.unwrap()).unwrap();
+    wait::until("a new upload", BOUND, || {
+        (counter(&broker, "chronik_tier_reuploads_total") > 0).then_some(())
+    })
+    .unwrap();
+    trim_locally(&broker);
+    broker.kill_and_restart();
+    assert_has_numbers(&broker, TOPIC, 0..RECORDS);
+    assert_eq!(list_offset(&broker, EARLIEST), 0);
+    assert_eq!(list_offset(&broker, MAX_TIMESTAMP), LAST_OFFSET);
+    let query = format!("{TOPIC}:0:{}", first_ms + 17);
+    let found = kcat(&broker, &["-Q", "-t", &query]);
+    assert_eq!(found.trim(), "orders [0] offset 17");
+    delete_records(&broker, TOPIC, 21);
+    assert_has_numbers(&broker, TOPIC, 21..RECORDS);
+
+    run_ctl(&broker, &set_config("retention.ms=1"));
+    wait::until("retention to empty the bucket", BOUND, || {
+        list_objects(&bucket).is_empty().then_some(())
+    })
+    .unwrap();
+    assert_has_numbers(&broker, TOPIC, 0..0);
+    broker.finish();
+}
+
+#[test]
+fn a_new_replica_copies_only_the_tail_and_a_deleted_topic_leaves_no_object() {
+    let dir = test_dir();
+    let bucket = dir.path().join("bucket");
+    let url = format!("file://{}", bucket.display());
+    let options = tiering(&dir).with("object_store.url", &url);
+    let mut cluster = options.cluster(3).unwrap();
+    cluster.start().unwrap();
+    create_topic(cluster.node(1), TOPIC, 1);
+    let old = cluster.await_leader(1, TOPIC, 0, &[1, 2, 3]).unwrap();
+    cluster.await_leader(old, TOPIC, 0, &[old]).unwrap();
+    fill_bucket(cluster.node(old));
+    trim_locally(cluster.node(old));
+
+    let new = old % 3 + 1;
+    reassign_of(&cluster, TOPIC, old, &[0], &[new]);
+    await_settled(&cluster, old);
+    cluster.await_leader(new, TOPIC, 0, &[new]).unwrap();
+    assert_has_numbers(cluster.node(new), TOPIC, 0..RECORDS);
+    // The records have 20 MiB.
+    assert!(counter(cluster.node(new), "chronik_wal_bytes_total") < 4 << 20);
+
+    delete_topic(cluster.node(new), TOPIC);
+    wait::until("the topic's prefix to be emptied", BOUND, || {
+        list_objects(&bucket).is_empty().then_some(())
+    })
+    .unwrap();
+    finish(cluster, &[]);
+}
+
+fn tiering(dir: &TestDir) -> ChronikOptions {
+    small_window(dir)
+        .with("retention.check_interval", "200ms")
+        .with("tier.check_interval", "100ms")
+        .with("tier.upload_after", "100ms")
+        .with("tier.delete_after", "200ms")
+        .with("tier.sweep_interval", "1s")
+}
+
+/// Writes the records, waits for their upload, and returns the timestamp of the first.
+fn fill_bucket(node: &Node) -> u64 {
+    run_ctl(node, &set_config("remote.storage.enable=true"));
+    let first_ms = now_ms() - 60_000;
+    write_numbered(node, &[TOPIC], first_ms);
+    wait::until("the upload", BOUND, || {
+        (list_offset(node, LATEST_TIERED) == LAST_OFFSET).then_some(())
+    })
+    .unwrap();
+    assert_eq!(list_offset(node, EARLIEST_LOCAL), 0);
+    first_ms
+}
+
+fn trim_locally(node: &Node) {
+    run_ctl(node, &set_config("local.retention.ms=1"));
+    wait::until("the local trim", BOUND, || {
+        (list_offset(node, EARLIEST_LOCAL) > LAST_OFFSET / 2).then_some(())
+    })
+    .unwrap();
+}
+
+fn set_config(setting: &str) -> [&str; 5] {
+    ["config", "set", "--topic=orders", setting, "--yes"]
+}
+
+fn list_offset(node: &Node, timestamp: i64) -> i64 {
+    let partition = ListOffsetsPartition::default()
+        .with_current_leader_epoch(-1)
+        .with_timestamp(timestamp);
+    let topic = ListOffsetsTopic::default()
+        .with_name(topic_name(TOPIC))
+        .with_partitions(vec![partition]);
+    let request = ListOffsetsRequest::default()
+        .with_replica_id(BrokerId(-1))
+        .with_topics(vec![topic]);
+    let response = Wire::connect_to(node.kafka_address()).call(9, &request);
+    let found = &response.topics[0].partitions[0];
+    assert_eq!(found.error_code, 0);
+    found.offset
+}
+
+/// The files below a directory, except snapshots.
+fn list_objects(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let paths = entries.map(|entry| entry.path());
+    let list = |path: PathBuf| match path.is_dir() {
+        true => list_objects(&path),
+        false => vec![path],
+    };
+    let paths = paths.filter(|path| !path.ends_with("snapshots"));
+    paths.flat_map(list).collect()
+}
