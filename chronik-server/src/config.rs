@@ -367,7 +367,7 @@ config_table! {
 
     /// The number of series on `/metrics`; `chronik_metrics_omitted` reports what these limits leave out.
     metrics: MetricLimits {
-        /// Maximum number of topics with series of their own, five each. Those with the most bytes stored, produced and consumed on this node are kept.
+        /// Maximum number of topics with series of their own, five each, and one more for a topic with objects in the bucket. Those with the most bytes stored, produced and consumed on this node are kept.
         max_topics: u32 = "2000", range "0" to "100000", change Restart;
         /// Which of the partitions that this node leads have series for their ISR size and follower lag: `problems` (the under-replicated ones), `all` or `none`. The metadata log always has them.
         partitions: PartitionSeries = "problems", change Restart;

@@ -77,7 +77,6 @@ const DASHBOARDS: [(&str, &str, &[Panel]); 4] = [
             ("WAL", "sum(chronik_wal_size_bytes{})"),
             ("cold files", "sum(chronik_cold_size_bytes{})"),
             ("bucket", "sum(chronik_tier_remote_size_bytes{})")]),
-        Panel("Largest topics in the bucket", "bytes", "The objects that their manifests name.", &[("{{topic}}", "topk(10, sum by (topic) (chronik_topic_remote_size_bytes{}))")]),
         Panel("Upload backlog", "bytes", "Records of tiered topics that the bucket does not hold yet.", &[("{{instance}}", "chronik_tier_backlog_bytes{}")]),
         Panel("Cold files", "short", "Each belongs to one partition.", &[("{{instance}}", "chronik_cold_files{}")]),
         Panel("Moved to cold files", "Bps", "Records that outlive the WAL's window.", &[("{{instance}}", "rate(chronik_cold_moved_bytes_total{}[])")]),
