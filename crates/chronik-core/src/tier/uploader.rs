@@ -65,6 +65,8 @@ pub struct Uploader {
     sweep_at_ms: Option<i64>,
     /// One for each [`Kind`], so that work which cannot succeed does not stop the rest.
     backoffs: [Backoff; KINDS.len()],
+    /// The kinds take turns, because on a busy partition an upload is always due.
+    next_turn: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +80,6 @@ enum Kind {
     Merge,
 }
 
-/// By priority. The short jobs that bound the manifest come first, because uploads may never pause.
 const KINDS: [Kind; 7] = [
     Kind::FillPage,
     Kind::OpenPage,
@@ -138,7 +139,8 @@ impl Uploader {
             return Some(Step::Propose(proposal));
         }
         self.schedule_refresh(view);
-        KINDS.into_iter().find_map(|kind| self.start(kind, view))
+        let turns = KINDS.into_iter().cycle().skip(self.next_turn);
+        (turns.take(KINDS.len())).find_map(|kind| self.start(kind, view))
     }
 
     /// Takes the result of the job; returns the entry that records it.
@@ -277,6 +279,7 @@ impl Uploader {
             Kind::Rewrite => self.plan_rewrite(view)?,
             Kind::Merge => self.plan_merge(view)?,
         };
+        self.next_turn = kind as usize + 1;
         let (origin, term) = (view.bucket.origin(), view.group.term());
         let merged = old.iter().map(|object| object.clean_offset).min();
         self.running = Some(Box::new(Running {

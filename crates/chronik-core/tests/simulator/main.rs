@@ -17,6 +17,7 @@ mod pinned_seeds;
 mod rng;
 mod run;
 mod script;
+mod tiering;
 mod trace;
 mod world;
 

@@ -1,0 +1,665 @@
+//! Three replicas of a tiered partition and a faulty bucket. Every record must stay readable and restorable through
+//! changes of leader, and in the end the bucket must hold exactly what the manifest names.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::{Bytes, BytesMut};
+use chronik_core::catalog::{BucketState, Catalog};
+use chronik_core::feature::FeatureLevel;
+use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::partition::{Acks, Action, Control, Log, Replica, Restore};
+use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
+use chronik_core::raft::{self, Lag, Persist, RaftAction, Trim};
+use chronik_core::tier::{
+    Change, Done, Job, Limits, Object, ObjectName, Proposal, RestorePlanner, Settings, Span, Step,
+    TierConfig, Uploader, View, Work, local_retention,
+};
+use chronik_fault::{Fault, Planted};
+use chronik_records::batch::{self, BatchHeader};
+
+use crate::rng::Rng;
+
+const SEEDS: u64 = 8;
+const FAULTY_ROUNDS: u64 = 2000;
+const QUIET_ROUNDS: u64 = 1000;
+const ROUND_MS: i64 = 500;
+const RECORD_BYTES: u64 = 100;
+/// On the seeds that have a retention.
+const RETAINED_RECORDS: u64 = 700;
+/// The cluster was restored from another one, whose origin is 0.
+const ORIGIN: u32 = 1;
+
+/// A record's offset and its value, which is its timestamp.
+type Record = (i64, i64);
+type Verdict<T = ()> = Result<T, String>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ticket {
+    Uploader,
+    Client,
+}
+
+struct Row {
+    entry: Entry,
+    next_offset: i64,
+    record: Option<Record>,
+}
+
+struct Node {
+    settings: raft::Settings,
+    replica: Replica<Ticket>,
+    /// The log from the trim point on, which has a row too.
+    disk: BTreeMap<u64, Row>,
+    uploader: Uploader,
+    job: Option<Job>,
+    done: Option<Done>,
+    snapshot_ms: i64,
+}
+
+enum Content {
+    Records(Object, Vec<Record>),
+    Page(Bytes),
+}
+
+#[derive(Default)]
+struct Bucket {
+    objects: BTreeMap<ObjectName, Content>,
+    puts: u64,
+}
+
+/// What all nodes share, and only read.
+struct Shared {
+    config: TierConfig,
+    settings: Settings,
+    state: BucketState,
+    now_ms: i64,
+}
+
+struct World {
+    rng: Rng,
+    shared: Shared,
+    planted: Planted,
+    nodes: Vec<Node>,
+    network: Vec<Message>,
+    isolated: Option<u64>,
+    bucket: Bucket,
+    /// The values of the committed records, by offset.
+    committed: Vec<i64>,
+    deleted_below: i64,
+    /// The commit index and the state of the newest stored snapshot.
+    snapshot: Option<(u64, Bytes)>,
+    seen: BTreeSet<&'static str>,
+}
+
+#[test]
+fn a_tiered_partition_keeps_every_record_and_leaves_no_garbage() {
+    let mut seen = BTreeSet::new();
+    for seed in 0..crate::setting("CHRONIK_SIM_SEEDS", SEEDS) {
+        match World::new(seed, Planted::NOTHING).run() {
+            Ok(situations) => seen.extend(situations),
+            Err(reason) => panic!("seed {seed}: {reason}"),
+        }
+    }
+    let expected = ["delete", "install", "merge", "page", "sweep", "upload"];
+    assert_eq!(Vec::from_iter(seen), expected);
+}
+
+#[test]
+fn the_planted_tiering_faults_are_detected() {
+    for (fault, symptom) in [
+        (Fault::TrimBeforeManifest, "were deleted early"),
+        (Fault::UploadAboveCommit, "is not committed"),
+        (Fault::ManifestGapAccepted, "ends beyond the log"),
+        (Fault::SweepBeforeOwnCommit, "is doomed"),
+        (Fault::DeletedBeforeSnapshot, "the stored snapshot"),
+        (Fault::RestoreSkipsGap, "a restore"),
+        (Fault::RestoreDeletesInOldPrefix, "the old cluster"),
+    ] {
+        let run = |seed| World::new(seed, Planted::new(fault)).run().err();
+        let mut reasons = (0..SEEDS).filter_map(run);
+        let is_detected = reasons.any(|reason| reason.contains(symptom));
+        assert!(is_detected, "{} is not detected", fault.name());
+    }
+}
+
+impl World {
+    fn new(seed: u64, planted: Planted) -> World {
+        let mut catalog = Catalog::default();
+        catalog.feature_level = FeatureLevel::V5;
+        let restored = catalog.restore_cluster("new", NodeId(1), &[NodeId(1)]);
+        let retained = (seed & 2 != 0).then_some(RETAINED_RECORDS * RECORD_BYTES);
+        let shared = Shared {
+            config: TierConfig {
+                uploads: true,
+                retention: Limits {
+                    ms: None,
+                    bytes: retained,
+                },
+                ..TierConfig::default()
+            },
+            settings: Settings {
+                object_bytes: 1 << 20,
+                upload_after_ms: ROUND_MS,
+                delete_after_ms: 20 * ROUND_MS,
+                sweep_every_ms: 40 * ROUND_MS,
+                // Without merging, there are enough objects for pages.
+                merge_below_bytes: (seed & 1) * 50 * RECORD_BYTES,
+            },
+            state: restored.bucket,
+            now_ms: 0,
+        };
+        let mut bucket = Bucket::default();
+        let inherited = Content::Page(Bytes::new());
+        bucket.objects.insert(ObjectName::default(), inherited);
+        World {
+            rng: Rng::new(seed),
+            shared,
+            planted,
+            nodes: (1..=3).map(|id| Node::new(id, planted)).collect(),
+            network: Vec::new(),
+            isolated: None,
+            bucket,
+            committed: Vec::new(),
+            deleted_below: 0,
+            snapshot: None,
+            seen: BTreeSet::new(),
+        }
+    }
+
+    fn run(mut self) -> Verdict<BTreeSet<&'static str>> {
+        (0..FAULTY_ROUNDS).try_for_each(|round| self.run_round(round, true))?;
+        self.isolated = None;
+        (0..QUIET_ROUNDS).try_for_each(|round| self.run_round(round, false))?;
+        let puts = self.bucket.puts;
+        (0..100).try_for_each(|round| self.run_round(round, false))?;
+        ensure(self.bucket.puts == puts, "an idle partition uploads")?;
+
+        let log = self.leader().ok_or("there is no leader")?.replica.log();
+        let lines = log.manifest().lines();
+        let objects = self.bucket.expand(lines)?;
+        let named = lines.iter().chain(&objects).map(|object| object.name);
+        let named: BTreeSet<ObjectName> = named.collect();
+        let stored = self.bucket.list(ORIGIN);
+        ensure(named.iter().eq(&stored), "the bucket has garbage")?;
+        ensure(log.backlog().is_empty(), "records were not uploaded")?;
+        let inline = lines.iter().filter(|line| !line.is_page());
+        ensure(inline.count() <= 32, "the manifest is not paged")?;
+        let agrees = |node: &Node| node.replica.log().manifest() == log.manifest();
+        ensure(self.nodes.iter().all(agrees), "the manifests differ")?;
+        Ok(self.seen)
+    }
+
+    fn run_round(&mut self, round: u64, has_faults: bool) -> Verdict {
+        self.shared.now_ms += ROUND_MS;
+        for message in std::mem::take(&mut self.network) {
+            let is_cut = self.isolated == Some(message.from) || self.isolated == Some(message.to);
+            if !is_cut {
+                let at = message.to as usize - 1;
+                let stepped = self.nodes[at].replica.step(message);
+                stepped.map_err(|error| format!("a message is refused: {error:?}"))?;
+                self.drain(at);
+            }
+        }
+        if has_faults && self.rng.per_mille(15) {
+            self.isolated = self.isolated.xor(Some(self.rng.within(1, 3)));
+        }
+        for at in 0..self.nodes.len() {
+            self.nodes[at].replica.group_mut().tick();
+            if has_faults {
+                self.disturb(at);
+            }
+            self.drain(at);
+            self.run_uploader(at, has_faults)?;
+            self.drain(at);
+            self.nodes[at].trim_locally(&self.shared);
+            self.check_replica(at)?;
+        }
+        if round.is_multiple_of(25) {
+            self.check_reads()?;
+            self.check_restore()?;
+        }
+        Ok(())
+    }
+
+    /// Restarts a node, or gives it the requests of clients and operators.
+    fn disturb(&mut self, at: usize) {
+        let (node, rng) = (&mut self.nodes[at], &mut self.rng);
+        if rng.per_mille(1) {
+            node.restart();
+        }
+        if !node.replica.group().is_serving() {
+            return;
+        }
+        node.produce(self.shared.now_ms + at as i64);
+        let log = node.replica.log();
+        let (start_offset, high_watermark) = (log.start_offset(), log.high_watermark());
+        let control = if rng.per_mille(1) {
+            let offset = rng.below(high_watermark as u64 / 2 + 1) as i64;
+            self.deleted_below = self.deleted_below.max(offset);
+            Some(Control::Trim { offset })
+        } else if rng.per_mille(10) {
+            // An upload that does not continue the manifest.
+            let index = node.replica.group().last_index();
+            let mut object = Object {
+                first_index: index,
+                last_index: index,
+                next_offset: high_watermark + 1001,
+                ..Object::default()
+            };
+            object.name.first_offset = high_watermark + 1000;
+            let change = Box::new(Change::Uploaded(object));
+            Some(Control::Manifest {
+                start_offset,
+                change,
+            })
+        } else {
+            None
+        };
+        if let Some(control) = control {
+            node.replica.propose_control(Ticket::Client, control, None);
+        }
+        if rng.per_mille(20) {
+            let _ = (node.replica.group_mut()).transfer_leadership(rng.within(1, 3));
+        }
+    }
+
+    /// A job, the report of its result and the next decision are in different rounds, so anything can come between.
+    fn run_uploader(&mut self, at: usize, has_faults: bool) -> Verdict {
+        let node = &mut self.nodes[at];
+        if has_faults && self.rng.per_mille(200) {
+            return Ok(());
+        }
+        if let Some(job) = node.job.take() {
+            let fails = has_faults && self.rng.per_mille(100);
+            // A request that fails may have had its effect.
+            let done = match fails && self.rng.per_mille(500) {
+                true => Done::Failed,
+                false => self.execute(at, &job)?,
+            };
+            self.nodes[at].done = Some(if fails { Done::Failed } else { done });
+            return Ok(());
+        }
+        let view = self.shared.view(&node.replica, node.snapshot_ms);
+        let step = match node.done.take() {
+            Some(done) => node.uploader.on_job_done(&view, done).map(Step::Propose),
+            None => node.uploader.next_step(&view),
+        };
+        let is_due = node.uploader.wants_snapshot(&view) || self.rng.per_mille(50);
+        if is_due && view.group.is_serving() && self.rng.per_mille(100) {
+            let index = view.group.committed();
+            node.snapshot_ms = self.shared.now_ms;
+            if self.snapshot.as_ref().is_none_or(|newest| newest.0 < index) {
+                self.snapshot = Some((index, view.log.snapshot(index)));
+            }
+        }
+        match step {
+            Some(Step::Run(job)) => node.job = Some(job),
+            Some(Step::Propose(Proposal { control, epoch })) => {
+                (node.replica).propose_control(Ticket::Uploader, control, Some(epoch));
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn execute(&mut self, at: usize, job: &Job) -> Verdict<Done> {
+        let random = self.rng.next();
+        let (situation, done) = match &job.work {
+            Work::Upload(span) | Work::Rewrite(span) => {
+                let Some((mut object, records)) = self.nodes[at].read(*span) else {
+                    return Ok(Done::Failed);
+                };
+                let is_committed =
+                    |(offset, value): &Record| self.committed.get(*offset as usize) == Some(value);
+                let is_committed = records.iter().all(is_committed);
+                ensure(is_committed, "an uploaded record is not committed")?;
+                object.name = job.name(span.first_offset, random);
+                ("upload", Some(self.bucket.put_records(object, records)))
+            }
+            Work::Merge(old) => {
+                let object = Object {
+                    name: job.name(old[0].first_offset(), random),
+                    first_index: old[0].first_index,
+                    bytes: old.iter().map(|object| object.bytes).sum(),
+                    ..old[old.len() - 1]
+                };
+                let records = self.bucket.read(old).ok();
+                let done = records.map(|records| self.bucket.put_records(object, records));
+                ("merge", done)
+            }
+            Work::Page(edit) => {
+                let source = edit.source().and_then(|page| self.bucket.get_page(page));
+                let paged = edit.apply(job, &source.unwrap_or_default(), random).ok();
+                let done = paged.map(|paged| {
+                    if let Some((name, bytes)) = paged.put {
+                        self.bucket.put(name, Content::Page(bytes));
+                    }
+                    Done::Written(paged.lines)
+                });
+                ("page", done)
+            }
+            Work::Delete(doomed) => {
+                for doomed in doomed {
+                    let contents = self.bucket.expand(&[doomed.object]).ok();
+                    let contents = contents.filter(|_| doomed.with_contents);
+                    for object in contents.iter().flatten().chain([&doomed.object]) {
+                        self.bucket.objects.remove(&object.name);
+                    }
+                }
+                ("delete", Some(Done::Deleted))
+            }
+            Work::Sweep(sweep) => {
+                let mut sweep = sweep.clone();
+                let is_read = sweep.pages().iter().all(|page| {
+                    let bytes = self.bucket.get_page(page).unwrap_or_default();
+                    sweep.add_page(page, &bytes).is_ok()
+                });
+                for origin in sweep.origins() {
+                    let listed = self.bucket.list(origin).into_iter();
+                    listed.for_each(|name| sweep.add_listed(name));
+                }
+                ("sweep", is_read.then_some(Done::Swept(sweep)))
+            }
+        };
+        self.seen.insert(situation);
+        Ok(done.unwrap_or(Done::Failed))
+    }
+
+    /// Executes a replica's actions. Writes are durable at once.
+    fn drain(&mut self, at: usize) {
+        let node = &mut self.nodes[at];
+        let (mut pending, mut out) = (VecDeque::new(), Vec::new());
+        loop {
+            if pending.is_empty() && out.is_empty() {
+                node.replica.drain(&mut out);
+            }
+            pending.extend(out.drain(..));
+            match pending.pop_front() {
+                None => break,
+                Some(Action::Respond(Ticket::Uploader, _)) => node.uploader.on_proposal_ended(),
+                Some(Action::Raft(RaftAction::Persist(persist))) => {
+                    self.seen
+                        .extend(persist.install.as_ref().map(|_| "install"));
+                    let number = persist.number;
+                    node.write(persist);
+                    node.replica.persisted(number, &mut out);
+                }
+                Some(Action::Raft(RaftAction::Send(messages))) => {
+                    for message in &messages {
+                        if message.get_msg_type() == MessageType::MsgSnapshot {
+                            node.replica.group_mut().snapshot_sent(message.to, true);
+                        }
+                    }
+                    self.network.extend(messages);
+                }
+                Some(Action::Raft(RaftAction::Fetch(fetch))) => {
+                    let rows = node.disk.range(fetch.low..fetch.high);
+                    let entries = rows.map(|(_, row)| row.entry.clone()).collect();
+                    node.replica.group_mut().fetched(fetch.id, entries);
+                }
+                Some(_) => {}
+            }
+        }
+        let rows = node.disk.range(..=node.replica.group().committed()).rev();
+        let records = rows.filter_map(|(_, row)| row.record);
+        let known = self.committed.len() as i64;
+        let new: Vec<Record> = records.take_while(|record| record.0 >= known).collect();
+        self.committed.extend(new.iter().rev().map(|new| new.1));
+    }
+
+    /// The leader of the newest term, if it serves. Older ones may name objects that are deleted.
+    fn leader(&self) -> Option<&Node> {
+        let terms = self.nodes.iter().map(|node| node.replica.group().term());
+        let newest = terms.max()?;
+        self.nodes.iter().find(|node| {
+            let group = node.replica.group();
+            group.is_serving() && group.term() == newest
+        })
+    }
+
+    fn check_replica(&self, at: usize) -> Verdict {
+        let (log, end) = (self.nodes[at].replica.log(), self.committed.len() as i64);
+        let manifest = log.manifest();
+        let is_within = manifest.end().offset <= end;
+        ensure(is_within, "the manifest ends beyond the log")?;
+        let retention = self.shared.config.retention.bytes;
+        let expired_below = retention.map_or(0, |_| end - RETAINED_RECORDS as i64);
+        let is_kept = log.start_offset() <= self.deleted_below.max(expired_below);
+        ensure(is_kept, "records were deleted early")?;
+        let mut doomed = manifest.doomed().iter().map(|doomed| doomed.object.name);
+        let is_named = doomed.any(|name| manifest.lines().iter().any(|line| line.name == name));
+        ensure(!is_named, "an object of the manifest is doomed")?;
+        let is_intact = self.bucket.objects.contains_key(&ObjectName::default());
+        ensure(is_intact, "an object of the old cluster was deleted")
+    }
+
+    fn check_reads(&self) -> Verdict {
+        let Some(node) = self.leader() else {
+            return Ok(());
+        };
+        let log = node.replica.log();
+        let (start, local_start) = (log.start_offset(), log.first_entry_offset());
+        let mut records = self.bucket.read(log.remote_lines(start))?;
+        records.retain(|(offset, _)| *offset < local_start);
+        records.extend(node.disk.values().filter_map(|row| row.record));
+        let is_complete = self.has_all(&records, start, log.high_watermark());
+        ensure(is_complete, "a consumer misses records")?;
+        let has_epoch = start == log.high_watermark() || log.epoch_at(start).is_some();
+        ensure(has_epoch, "the epochs do not reach back to the start")
+    }
+
+    /// Plans two restores: from the bucket as it is, and with the first object after the snapshot unreadable.
+    fn check_restore(&self) -> Verdict {
+        let Some((_, state)) = &self.snapshot else {
+            return Ok(());
+        };
+        let log = Log::installed(state).map_err(|error| error.to_string())?;
+        let named = self.bucket.read(log.manifest().lines());
+        named.map_err(|reason| format!("the stored snapshot is useless: {reason}"))?;
+        for unreadable in [0, 1] {
+            let planner = RestorePlanner::new(&log, ORIGIN, self.bucket.list(ORIGIN), self.planted);
+            let needed = planner.footers_needed().into_iter().skip(unreadable);
+            let found = needed.filter_map(|name| match &self.bucket.objects[&name] {
+                Content::Records(object, _) => Some((*object, Vec::new())),
+                Content::Page(_) => None,
+            });
+            let plan = planner.finish(found.collect());
+            let records = self.bucket.read(&plan.lines)?;
+            let is_complete = self.has_all(&records, plan.start_offset, plan.end.offset);
+            ensure(is_complete, "a restore misses records")?;
+            let leader = self.leader().map(|node| node.replica.log().manifest());
+            let uploaded = leader.map_or(0, |manifest| manifest.end().offset);
+            // Retention may have overtaken the uploads, which leaves a gap.
+            let has_gap = unreadable > 0 || plan.beyond_gap.is_some() || plan.lines.is_empty();
+            let is_current = plan.end.offset >= uploaded || has_gap;
+            ensure(is_current, "a restore ends before the manifest")?;
+        }
+        Ok(())
+    }
+
+    fn has_all(&self, records: &[Record], start: i64, end: i64) -> bool {
+        let wanted = |record: &Record| (start..end).contains(&record.0);
+        let expected = (start..end).map(|offset| (offset, self.committed[offset as usize]));
+        records.iter().copied().filter(wanted).eq(expected)
+    }
+}
+
+impl Shared {
+    fn view<'a>(&'a self, replica: &'a Replica<Ticket>, snapshot_ms: i64) -> View<'a> {
+        let backlog = replica.log().backlog();
+        View {
+            group: replica.group(),
+            log: replica.log(),
+            config: &self.config,
+            bucket: &self.state,
+            settings: &self.settings,
+            backlog_bytes: backlog.end.abs_diff(backlog.start) * RECORD_BYTES,
+            clean_offset: 0,
+            cold_end: 0,
+            snapshot_ms,
+            now_ms: self.now_ms,
+        }
+    }
+}
+
+impl Node {
+    fn new(id: u64, planted: Planted) -> Node {
+        let settings = raft::Settings {
+            uid: GroupUid::FIRST_PARTITION,
+            replica: id,
+            boot: 1,
+            election_ticks: 5 + 5 * id as usize,
+            heartbeat_ticks: 1,
+            applies_entries: false,
+            lag: Lag {
+                max_ticks: 40,
+                rejoin_ticks: 8,
+            },
+            planted,
+        };
+        let mut replica = Restore::new_group(vec![1, 2, 3]).into_replica(&settings);
+        replica.set_tiered(true);
+        Node {
+            settings,
+            replica,
+            disk: BTreeMap::from([(1, Row::trim_point(0))]),
+            uploader: Uploader::default(),
+            job: None,
+            done: None,
+            snapshot_ms: 0,
+        }
+    }
+
+    fn restart(&mut self) {
+        let restore = Restore::decode(&self.replica.encode()).expect("a checkpoint decodes");
+        self.settings.boot += 1;
+        self.replica = restore.into_replica(&self.settings);
+        self.replica.set_tiered(true);
+        (self.uploader, self.job, self.done) = (Uploader::default(), None, None);
+    }
+
+    fn produce(&mut self, value: i64) {
+        let mut bytes = BytesMut::zeroed(batch::HEADER_LEN);
+        bytes[8..12].copy_from_slice(&(batch::HEADER_LEN as i32 - 12).to_be_bytes());
+        bytes[16] = 2;
+        bytes[43..51].copy_from_slice(&(-1i64).to_be_bytes());
+        bytes[57..61].copy_from_slice(&1i32.to_be_bytes());
+        batch::set_log_append_time(&mut bytes, value);
+        let header = BatchHeader::check(&bytes).expect("a whole batch");
+        (self.replica).produce(Ticket::Client, header, bytes, Acks::Leader, None);
+    }
+
+    fn write(&mut self, persist: Persist) {
+        if let Some(install) = persist.install {
+            let start = Row::trim_point(self.replica.log().first_entry_offset());
+            self.disk = BTreeMap::from([(install.trim.index, start)]);
+        }
+        for entry in persist.entries {
+            drop(self.disk.split_off(&entry.index));
+            let has_batch = !entry.data.is_empty() && !Control::is(&entry.data);
+            let header = has_batch.then(|| BatchHeader::read(&entry.data).expect("a batch"));
+            let record = header.map(|header| (header.base_offset, header.max_timestamp));
+            let row = Row {
+                next_offset: self.disk[&(entry.index - 1)].next_offset + i64::from(has_batch),
+                record,
+                entry,
+            };
+            self.disk.insert(row.entry.index, row);
+        }
+    }
+
+    /// The local retention is zero.
+    fn trim_locally(&mut self, shared: &Shared) {
+        let (group, log) = (self.replica.group(), self.replica.log());
+        let Some(limits) = local_retention(group, log, &shared.config, shared.now_ms) else {
+            return;
+        };
+        let index = limits.limit_index;
+        self.disk = self.disk.split_off(&index);
+        let (term, offset) = (self.disk[&index].entry.term, self.disk[&index].next_offset);
+        self.disk.insert(index, Row::trim_point(offset));
+        self.replica.trimmed(Trim { index, term }, offset);
+    }
+
+    /// Returns an object without a name; none if the entries are no longer here.
+    fn read(&self, span: Span) -> Option<(Object, Vec<Record>)> {
+        self.disk.get(&(span.first_index - 1))?;
+        let last = self.disk.get(&span.last_index)?;
+        let rows = self.disk.range(span.first_index..=span.last_index);
+        let records: Vec<Record> = rows.filter_map(|(_, row)| row.record).collect();
+        let object = Object {
+            first_index: span.first_index,
+            last_index: span.last_index,
+            last_term: last.entry.term,
+            next_offset: last.next_offset,
+            bytes: records.len() as u64 * RECORD_BYTES,
+            objects: 1,
+            ..Object::default()
+        };
+        Some((object, records))
+    }
+}
+
+impl Row {
+    fn trim_point(next_offset: i64) -> Row {
+        Row {
+            entry: Entry::default(),
+            next_offset,
+            record: None,
+        }
+    }
+}
+
+impl Bucket {
+    fn put(&mut self, name: ObjectName, content: Content) {
+        self.puts += 1;
+        let is_new = self.objects.insert(name, content).is_none();
+        assert!(is_new, "{name} is written twice");
+    }
+
+    fn put_records(&mut self, object: Object, records: Vec<Record>) -> Done {
+        self.put(object.name, Content::Records(object, records));
+        Done::Written(vec![object])
+    }
+
+    fn list(&self, origin: u32) -> Vec<ObjectName> {
+        let names = self.objects.keys().copied();
+        names.filter(|name| name.origin == origin).collect()
+    }
+
+    fn get_page(&self, page: &Object) -> Option<Bytes> {
+        match self.objects.get(&page.name)? {
+            Content::Page(bytes) => Some(bytes.clone()),
+            Content::Records(..) => None,
+        }
+    }
+
+    /// Replaces pages with the objects that they list.
+    fn expand(&self, lines: &[Object]) -> Verdict<Vec<Object>> {
+        let mut objects = Vec::new();
+        for line in lines {
+            if line.is_page() {
+                let listed = line.read_page(&self.get_page(line).unwrap_or_default());
+                objects.extend(listed.map_err(|error| error.to_string())?);
+            } else {
+                objects.push(*line);
+            }
+        }
+        Ok(objects)
+    }
+
+    fn read(&self, lines: &[Object]) -> Verdict<Vec<Record>> {
+        let mut all = Vec::new();
+        for object in self.expand(lines)? {
+            match self.objects.get(&object.name) {
+                Some(Content::Records(_, records)) => all.extend_from_slice(records),
+                _ => return Err(format!("{} is missing", object.name)),
+            }
+        }
+        Ok(all)
+    }
+}
+
+fn ensure(holds: bool, violation: &str) -> Verdict {
+    holds.then_some(()).ok_or_else(|| violation.to_owned())
+}
