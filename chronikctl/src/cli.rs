@@ -6,9 +6,10 @@ use clap::{CommandFactory, Parser, Subcommand};
 use crate::args::Global;
 use crate::commands::security::{self, acl, can_i, quota, role, token, user, whoami};
 use crate::commands::{
-    CommandOutput, api, bundle, cert, check, cluster, completions, config, consume, context,
-    doctor, events, explain, group, health, help_json, journal, leaders, man, node, partition,
-    produce, raft, rebalance, schema, snapshot, status, storage, topic, upgrade, version, wait,
+    CommandOutput, api, backup, bundle, cert, check, cluster, completions, config, consume,
+    context, doctor, events, explain, group, health, help_json, journal, leaders, man, node,
+    partition, produce, raft, rebalance, schema, snapshot, status, storage, topic, upgrade,
+    version, wait,
 };
 use crate::exit::{Failure, Verdict};
 use crate::output::print;
@@ -92,6 +93,9 @@ pub(crate) enum Command {
     /// Shows the nodes' logs on disk, and finds and handles damage in them
     #[command(subcommand)]
     Storage(storage::Storage),
+    /// Backs up the cluster to its bucket, and shows what is not there yet
+    #[command(subcommand)]
+    Backup(backup::Backup),
     /// Manages topics, and shows their size and traffic
     #[command(subcommand, alias = "topics")]
     Topic(topic::Topic),
@@ -245,6 +249,7 @@ async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput,
         Command::Snapshot(snapshot) => snapshot::run(session, snapshot)
             .await
             .map(CommandOutput::from),
+        Command::Backup(backup) => backup::run(session, backup).await.map(CommandOutput::from),
         Command::Storage(storage) => storage::run(session, storage)
             .await
             .map(CommandOutput::from),
@@ -301,6 +306,7 @@ pub(crate) fn is_read(command: &Command) -> bool {
             node::Node::List(_) | node::Node::Describe(_) | node::Node::RestartCheck(_)
         ),
         Command::Snapshot(snapshot) => snapshot::is_read(snapshot),
+        Command::Backup(backup) => matches!(backup, backup::Backup::Status(_)),
         Command::Storage(storage) => matches!(storage, storage::Storage::Status(_)),
         Command::Topic(topic) => matches!(topic, topic::Topic::List(_) | topic::Topic::Describe(_)),
         Command::Group(group) => matches!(

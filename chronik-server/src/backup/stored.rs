@@ -89,6 +89,18 @@ pub fn is_address(argument: &Path) -> bool {
     argument.to_string_lossy().contains("://")
 }
 
+/// Returns the address if these arguments name a cluster's whole backup rather than snapshots.
+pub fn backup_address(names: &[PathBuf]) -> Option<BucketUrl> {
+    let [name] = names else {
+        return None;
+    };
+    let url: BucketUrl = name.to_str()?.parse().ok()?;
+    let (parent, last) = url.split_last();
+    let is_snapshot =
+        last.ends_with(EXTENSION) || [last, parent.split_last().1].contains(&DIRECTORY);
+    (!is_snapshot).then_some(url)
+}
+
 impl LocalFiles {
     /// Downloads each address: one object, or the newest below `.../snapshots` or `.../snapshots/NODE`. It blocks.
     pub fn fetch(config: &Config, names: &[PathBuf], newest: Newest) -> Result<Self, StoredError> {

@@ -155,6 +155,11 @@ impl Discovery {
         Ok(())
     }
 
+    /// Whether the whole cluster was moved, and not all nodes have registered their new addresses yet.
+    pub(crate) fn is_moving(&self) -> bool {
+        self.book.is_moving()
+    }
+
     /// Asks the nodes that the configuration and DNS name.
     pub(crate) async fn probe_seeds(&self) -> Vec<Probed> {
         probe(self.port.clone(), self.seeds()).await

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::catalog::{Command, Node, Outcome};
+use chronik_core::catalog::{BucketChange, Command, Hold, Node, Outcome};
 use chronik_core::feature::Feature;
 use chronik_core::ids::NodeId;
 use tokio::sync::{mpsc, watch};
@@ -23,6 +23,8 @@ pub(crate) struct Registration {
     /// The identity has changed since it was last written.
     is_identity_dirty: bool,
     has_write_failed: bool,
+    /// The whole cluster was moved, so it may be a copy whose original uses the same objects.
+    is_relocated: bool,
     data_dir: Arc<DataDir>,
     broker: Broker,
     peers: Peers,
@@ -50,12 +52,19 @@ impl Registration {
             identity,
             is_identity_dirty: false,
             has_write_failed: false,
+            is_relocated: false,
             data_dir,
             broker,
             peers,
             cluster_identity,
             bootstrap_state,
         }
+    }
+
+    /// Has deletions in the bucket held before the node registers a new address.
+    pub(crate) fn relocated(mut self, is_relocated: bool) -> Self {
+        self.is_relocated = is_relocated;
+        self
     }
 
     /// Follows the catalog and broadcasts the shard's `updates` until the node stops.
@@ -75,6 +84,11 @@ impl Registration {
             };
             let known = view.catalog.nodes.get(&node.id);
             let must_register = ending.is_none() && known.is_none_or(|known| **known != node);
+            // Once all nodes have registered, nothing shows that the cluster was moved.
+            let must_hold = self.is_relocated
+                && known.is_some_and(|known| known.peer_address != node.peer_address)
+                && view.catalog.bucket.is_used()
+                && view.catalog.bucket.hold().is_none();
             let update = tokio::select! {
                 biased;
                 () = stopped(&mut stopping) => return,
@@ -83,7 +97,8 @@ impl Registration {
                     Err(_) => return,
                 },
                 update = updates.recv() => update,
-                () = register(&self.broker, &self.peers, &node), if must_register => None,
+                () = hold_deletions(&self.broker), if must_hold => None,
+                () = register(&self.broker, &self.peers, &node), if must_register && !must_hold => None,
             };
             if let Some(update) = update {
                 self.broadcast(&view, update).await;
@@ -153,6 +168,13 @@ impl Registration {
         if self.identity.feature_level >= Feature::ColdFiles.level() {
             self.broker.enable_cold_files().await;
         }
+    }
+}
+
+async fn hold_deletions(broker: &Broker) {
+    let hold = Command::ChangeBucket(BucketChange::Hold(Hold::Relocated));
+    if broker.proposals().propose(hold, REGISTER_TIMEOUT).await != Ok(Outcome::Done) {
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 

@@ -309,11 +309,11 @@ fn restore_command() -> Command {
             .action(ArgAction::SetTrue)
     };
     Command::new("restore")
-        .about("Restore a data directory from snapshots, to rejoin a cluster or to bootstrap a new one; prints JSON")
+        .about("Restore a data directory from a backup or from snapshots, to rejoin a cluster or to bootstrap a new one; prints JSON")
         .arg(file_argument().num_args(1..).action(ArgAction::Append))
         .arg(flag(
             "new-cluster",
-            "After losing all nodes: bootstrap a new cluster, without records, from one snapshot or one per node",
+            "After losing all nodes: bootstrap a new cluster, with records from the backup at URL/CLUSTERID, or without them from snapshots",
         ))
         .arg(flag("dry-run", "Show what would be done without doing it"))
 }

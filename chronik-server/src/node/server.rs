@@ -32,7 +32,7 @@ use crate::cluster::registration::Registration;
 use crate::cluster::rejoin::{self, NoRejoin};
 use crate::cluster::request_handler::{AdminHandler, PeerRequestHandler};
 use crate::cluster::version;
-use crate::config::{Config, Endpoint, IoMode, Loaded, PEER_PORT, Setting, TlsMode};
+use crate::config::{Config, Endpoint, Loaded, PEER_PORT, Setting, TlsMode};
 use crate::coordinator;
 use crate::kafka::watchdog_link::WatchdogLink;
 use crate::kafka::{self, KafkaContext};
@@ -581,6 +581,7 @@ impl NodeLifecycle {
                 return;
             }
         };
+        let is_relocated = discovery.is_moving();
         let discovery = discovery.run(self.broker.view_changes(), self.health.clone());
         let monitor = FenceMonitor::new(
             identity.incarnation,
@@ -622,7 +623,7 @@ impl NodeLifecycle {
             self.peer_context.bootstrap_state,
         );
         tokio::select! {
-            () = registration.run(self.updates, stopping) => {}
+            () = registration.relocated(is_relocated).run(self.updates, stopping) => {}
             () = fence => {}
             () = version => {}
             Err(error) = discovery => error!(%error, "cannot record that the cluster was moved"),
@@ -989,21 +990,10 @@ pub(super) fn log_options(
     planted: Planted,
     identity: &Identity,
 ) -> chronik_wal::Options {
-    let mut options = chronik_wal::Options::new(&config.node.data_dir, identity.node_uuid);
-    options.segment_bytes = config.wal.segment_size.bytes();
-    options.keep_bytes = config.wal.keep_bytes.bytes();
-    options.preallocated_segments = config.wal.preallocated_segments as usize;
-    options.frame_max = config.wal.frame_max.bytes() as usize;
-    options.linger_max = config.wal.linger_max;
-    options.read_bytes = config.cache.read_bytes.bytes() as usize;
+    let mut options = identity.log_options(config);
     options.open_files = resources::open_log_files();
     options.planted = planted;
     options.on_stage = crate::chaos::stage_hook();
-    options.io = match config.wal.io {
-        IoMode::Auto => chronik_wal::IoMode::Auto,
-        IoMode::Direct => chronik_wal::IoMode::Direct,
-        IoMode::Buffered => chronik_wal::IoMode::Buffered,
-    };
     options
 }
 

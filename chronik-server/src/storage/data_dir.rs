@@ -350,15 +350,15 @@ fn has_identity(path: &Path) -> bool {
 }
 
 fn create_identity(path: &Path, config: &Config) -> Result<Identity, DataDirError> {
-    if has_log(path) {
-        return Err(DataDirError::IdentityMissing {
-            path: path.join(identity::FILE),
-        });
-    }
     // A restore writes the identity last.
     if path.join(RESTORED_FILE).exists() {
         return Err(DataDirError::HalfRestored {
             path: path.to_owned(),
+        });
+    }
+    if has_log(path) {
+        return Err(DataDirError::IdentityMissing {
+            path: path.join(identity::FILE),
         });
     }
     let identity = Identity::new(config);

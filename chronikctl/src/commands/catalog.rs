@@ -4,8 +4,9 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema};
 
 use super::{
-    bundle, cert, check, cluster, config, consume, context, doctor, explain, group, journal,
-    leaders, node, partition, produce, raft, rebalance, snapshot, status, storage, topic, version,
+    backup, bundle, cert, check, cluster, config, consume, context, doctor, explain, group,
+    journal, leaders, node, partition, produce, raft, rebalance, snapshot, status, storage, topic,
+    version,
 };
 use crate::exit::ErrorBody;
 use crate::mutate::Plan;
@@ -100,6 +101,9 @@ pub(crate) const COMMANDS: &[Entry] = &[
     write("storage scrub", "StorageStatus", Needs::Admin),
     destructive("storage skip", "SkippedRecords", Needs::Admin),
     read("storage check", "StorageCheck", Needs::Admin),
+    write("backup now", "BackupResult", Needs::Admin),
+    read("backup status", "BackupStatus", Needs::Admin),
+    destructive("backup allow-deletions", "DeletionsAllowed", Needs::Admin),
     read("topic list", "TopicList", Needs::Kafka),
     read("topic describe", "Topic", Needs::Kafka),
     write("topic create", "ItemList", Needs::Kafka),
@@ -189,6 +193,8 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ),
     ("AclList", schema::<chronik_admin::v1::AclList>),
     ("AclsChanged", schema::<chronik_admin::v1::AclsChanged>),
+    ("BackupResult", schema::<backup::BackupResult>),
+    ("BackupStatus", schema::<chronik_admin::v1::BackupStatus>),
     ("Bundle", schema::<bundle::BundleSummary>),
     ("CertificateCreated", schema::<cert::CertificateCreated>),
     ("CertificateList", schema::<cert::CertificateList>),
@@ -202,6 +208,10 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("Context", schema::<context::NamedContext>),
     ("ContextCheck", schema::<context::ContextCheck>),
     ("ContextList", schema::<context::ContextList>),
+    (
+        "DeletionsAllowed",
+        schema::<chronik_admin::v1::DeletionsAllowed>,
+    ),
     ("Diagnosis", schema::<doctor::Diagnosis>),
     ("Error", schema::<ErrorBody<'static>>),
     ("Explanation", schema::<explain::Explanation>),

@@ -1,6 +1,7 @@
 //! The commands, one file per verb, and a machine-readable list of them.
 
 pub(crate) mod api;
+pub(crate) mod backup;
 pub(crate) mod bundle;
 pub(crate) mod catalog;
 pub(crate) mod cert;

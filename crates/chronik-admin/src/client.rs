@@ -25,6 +25,7 @@ use tower_service::Service;
 
 use self::watched::Watched;
 use crate::error::{AdminError, Code};
+use crate::v1::backup_client::BackupClient;
 use crate::v1::cluster_client::ClusterClient;
 use crate::v1::configs_client::ConfigsClient;
 use crate::v1::groups_client::GroupsClient;
@@ -98,6 +99,7 @@ services! {
     groups: GroupsClient,
     snapshots: SnapshotsClient,
     storage: StorageClient,
+    backup: BackupClient,
     upgrade: UpgradeClient,
     security: SecurityClient,
 }

@@ -37,6 +37,38 @@ macro_rules! hide_fields {
 
 hide_fields!(SetUserRequest, SaltedPassword, TokenCreated);
 
+impl std::fmt::Display for v1::RestoredPartition {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (group, start, end) = (&self.group, self.start_offset, self.end_offset);
+        if start >= end {
+            return write!(
+                formatter,
+                "{group}: no records; continues at offset {}",
+                self.next_offset
+            );
+        }
+        let place = if self.tiered {
+            "in the bucket"
+        } else {
+            "to download"
+        };
+        write!(
+            formatter,
+            "{group}: offsets {start} to {}, {} bytes {place}",
+            end - 1,
+            self.bytes
+        )?;
+        match self.next_offset > end {
+            true => write!(
+                formatter,
+                "; offsets {end} to {} are LOST",
+                self.next_offset - 1
+            ),
+            false => Ok(()),
+        }
+    }
+}
+
 /// Every `kind` of a [`v1::ClusterEvent`].
 pub const EVENT_KINDS: [&str; 20] = [
     "LEADER_CHANGED",

@@ -402,6 +402,24 @@ pub const METHODS: &[Method] = &[
         "/v1/storage/skip",
         "Gives up the records of a partition that no replica can supply, so that consumers and followers go on.",
     ),
+    read::<v1::BackupStatusRequest, v1::BackupStatus>(
+        "Backup",
+        "Status",
+        "/v1/backup/status",
+        "The records of each partition that are not in the bucket, and each node's newest snapshot there.",
+    ),
+    write::<v1::BackupUploadRequest, v1::BackupStatus>(
+        "Backup",
+        "Upload",
+        "/v1/backup/upload",
+        "Has the current leaders upload all records that are committed now; Status shows the progress.",
+    ),
+    destructive::<v1::AllowDeletionsRequest, v1::DeletionsAllowed>(
+        "Backup",
+        "AllowDeletions",
+        "/v1/backup/allow-deletions",
+        "Lets a restored, relocated or recovered cluster delete objects in the bucket again.",
+    ),
     Method {
         role: None,
         ..read::<v1::WhoAmIRequest, v1::Identity>(

@@ -61,6 +61,24 @@ const CONTROL: i16 = 1 << 5;
 const DELETE_HORIZON: i16 = 1 << 6;
 
 impl BatchHeader {
+    /// The header of a batch that takes one offset and has no record, to be [assembled](assemble).
+    pub fn without_records(offset: i64, leader_epoch: i32) -> BatchHeader {
+        BatchHeader {
+            base_offset: offset,
+            batch_length: 0,
+            leader_epoch,
+            crc: 0,
+            attributes: 0,
+            last_offset_delta: 0,
+            base_timestamp: NO_TIMESTAMP,
+            max_timestamp: NO_TIMESTAMP,
+            producer_id: -1,
+            producer_epoch: -1,
+            base_sequence: -1,
+            record_count: 0,
+        }
+    }
+
     /// Reads the header at the start of `bytes`, and checks only that they hold a batch of the declared length.
     #[inline]
     pub fn read(bytes: &[u8]) -> Result<BatchHeader, BatchError> {

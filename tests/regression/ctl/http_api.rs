@@ -98,7 +98,8 @@ fn the_examples_of_the_guide_work() {
 }
 
 /// Mutating requests that even a healthy cluster may legitimately reject.
-const MAY_BE_REJECTED: [&str; 10] = [
+const MAY_BE_REJECTED: [&str; 11] = [
+    "/v1/backup/upload",
     "/v1/placement/apply",
     "/v1/placement/cancel",
     "/v1/placement/pause",
@@ -136,6 +137,7 @@ fn valid_request(path: &str) -> (&'static str, &'static str) {
             "",
             r#"{"reassignments":[{"group":"orders/0","from":[1,2,3],"to":[2,3,1]}]}"#,
         ),
+        "/v1/backup/upload" | "/v1/backup/allow-deletions" => ("", r#"{"dry_run":true}"#),
         "/v1/placement/balance-leaders" => ("", r#"{"dry_run":true}"#),
         "/v1/upgrade/finalize" => ("", r#"{"level":5,"dry_run":true}"#),
         "/v1/topics/create" => ("", r#"{"name":"fresh","configs":{"retention.ms":"1"}}"#),

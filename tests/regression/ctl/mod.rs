@@ -1,5 +1,6 @@
 //! The operator CLI against real clusters: its output, its effects, and its exit codes.
 
+mod backup;
 mod bucket;
 mod contract;
 mod dashboard;

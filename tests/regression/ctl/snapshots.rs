@@ -66,7 +66,7 @@ impl Three {
         consumed.stdout
     }
 
-    fn await_caught_up(&self) {
+    pub(super) fn await_caught_up(&self) {
         let caught_up = self.run(&["wait", "caught-up", "--within", "60s"]);
         assert_eq!(caught_up.code, 0, "{caught_up:?}");
         let healthy = self.run(&["wait", "healthy", "--within", "60s"]);

@@ -49,6 +49,7 @@ peer_calls! {
     Producers(ProducersRequest) -> Producers(ProducerList);
     Usage(NodeUsageRequest) -> Usage(NodeUsage);
     Skip(SkipRequest) -> Skipped(Skipped);
+    Backup(NodeBackupRequest) -> Backup(NodeBackupReport);
     Trim(TrimRequest) -> Trimmed(Trimmed);
     OffsetBounds(OffsetBoundsRequest) -> OffsetBounds(OffsetBounds);
     Groups(GroupListRequest) -> Groups(GroupList);

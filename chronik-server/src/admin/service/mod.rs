@@ -3,6 +3,7 @@
 //! A method named after an RPC accepts the request on any node and forwards it if necessary. A method ending in
 //! `_local` does this node's part and never forwards the request, so requests do not cascade.
 
+mod backup;
 mod cluster;
 mod configs;
 mod groups;
@@ -44,6 +45,7 @@ use crate::coordinator::CoordinatorHandle;
 use crate::peer::Peers;
 use crate::shard::ShardRouter;
 use crate::shard::scrubber::Scrubber;
+use backup::BackupService;
 use cluster::ClusterService;
 use configs::ConfigService;
 use groups::GroupService;
@@ -130,6 +132,7 @@ pub(crate) struct AdminServices {
     snapshots: SnapshotService,
     storage: StorageService,
     sampler: MetricSampler,
+    backup: BackupService,
 }
 
 macro_rules! accessors {
@@ -175,6 +178,12 @@ impl AdminServices {
             configs: ConfigService::new(fanout.clone(), broker.clone(), local.clone()),
             groups: GroupService::new(fanout.clone(), broker.clone(), coordinator),
             sampler: MetricSampler::new(metric_limits, broker.clone()),
+            backup: BackupService::new(
+                fanout.clone(),
+                broker.clone(),
+                snapshots.clone(),
+                bucket.clone(),
+            ),
             snapshots: SnapshotService::new(fanout.clone(), broker.clone(), snapshots),
             storage: StorageService::new(
                 fanout.clone(),
@@ -201,6 +210,7 @@ impl AdminServices {
         groups: GroupService,
         snapshots: SnapshotService,
         storage: StorageService,
+        backup: BackupService,
         sampler: MetricSampler
     );
 
@@ -263,6 +273,7 @@ impl AdminServices {
             Request::Producers(it) => Response::Producers(topics.producers_local(&it).await?),
             Request::Usage(_) => Response::Usage(topics.usage_local()),
             Request::Skip(it) => Response::Skipped(self.storage.skip_local(&it).await?),
+            Request::Backup(it) => Response::Backup(self.backup.report_local(it).await?),
             Request::Trim(it) => Response::Trimmed(topics.trim_local(&it).await?),
             Request::OffsetBounds(it) => Response::OffsetBounds(groups.bounds_local(&it).await),
             Request::Groups(_) => Response::Groups(groups.list_local().await?),

@@ -1,5 +1,6 @@
 //! The admin API over gRPC: each method unwraps the request, calls the admin service, and wraps the response.
 
+use chronik_admin::v1::backup_server::{Backup, BackupServer};
 use chronik_admin::v1::cluster_server::{Cluster, ClusterServer};
 use chronik_admin::v1::configs_server::{Configs, ConfigsServer};
 use chronik_admin::v1::groups_server::{Groups, GroupsServer};
@@ -49,6 +50,7 @@ pub(super) async fn serve(api: Api, call: Call, request: Request<Incoming>) -> R
         "chronik.admin.v1.Groups" => serve!(GroupsServer, max_bytes),
         "chronik.admin.v1.Snapshots" => serve!(SnapshotsServer, max_bytes),
         "chronik.admin.v1.Storage" => serve!(StorageServer, max_bytes),
+        "chronik.admin.v1.Backup" => serve!(BackupServer, max_bytes),
         "chronik.admin.v1.Security" => serve!(SecurityServer, max_bytes),
         _ => Ok(Status::unimplemented("unknown service").into_http()),
     };

@@ -76,6 +76,11 @@ macro_rules! for_each_method {
                 Skip: skip(SkipRequest) -> Skipped;
                 Check: check(StorageCheckRequest) -> StorageCheck;
             }
+            Backup in backup {
+                Status: status(BackupStatusRequest) -> BackupStatus;
+                Upload: upload(BackupUploadRequest) -> BackupStatus;
+                AllowDeletions: allow_deletions(AllowDeletionsRequest) -> DeletionsAllowed;
+            }
             Security in security {
                 WhoAmI: who_am_i(WhoAmIRequest) -> Identity;
                 CanI: can_i(CanIRequest) -> AccessDecision;

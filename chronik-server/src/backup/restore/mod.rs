@@ -1,18 +1,25 @@
-//! Builds a node's data directory from snapshots. This runs while no node uses the directory, and never revives an old
-//! identity: a restored node either rejoins its cluster as a new incarnation or bootstraps a new cluster.
+//! Builds a node's data directory from snapshots, or from a whole backup with its records. This runs while no node uses
+//! the directory, and never revives an old identity: a restored node either rejoins its cluster as a new incarnation or
+//! bootstraps a new cluster.
 
+mod from_bucket;
+mod import;
 mod restore_cluster;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use chronik_admin::v1::{Restoration, RestoredFile};
+use chronik_admin::v1::{Restoration, RestoredFile, RestoredPartition};
 use chronik_admin::{AdminError, Code};
-use chronik_core::catalog::Catalog;
+use chronik_core::catalog::{BucketChange, Catalog, Command};
 use chronik_core::consumer_group::Image;
+use chronik_core::feature::Feature;
 use chronik_core::ids::{GroupUid, NodeId};
 
+use self::from_bucket::{Backup, Records};
 use self::restore_cluster::{NewCluster, NewClusterError};
+use super::stored::StoredError;
+use crate::bucket::BucketError;
 use crate::clock;
 use crate::config::{Config, SnapshotCompression};
 use crate::storage::data_dir::{DataDir, DataDirError, Identity, RESTORED_FILE};
@@ -54,6 +61,14 @@ pub enum RestoreRejected {
     NewCluster(#[from] Box<dyn std::error::Error + Send + Sync>),
     #[error("the snapshot cannot be written to {}: {source}", path.display())]
     Write { path: PathBuf, source: FormatError },
+    #[error("{0}")]
+    NoBackup(String),
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    #[error("the object {0} is damaged")]
+    DamagedObject(String),
+    #[error("cannot write the records: {0}")]
+    Import(#[from] chronik_wal::ImportError),
 }
 
 /// The contents to write to the data directory.
@@ -61,15 +76,22 @@ struct RestorePlan {
     identity: Identity,
     header: Header,
     parts: Vec<Part>,
+    /// The partitions that get records from the bucket.
+    records: BTreeMap<GroupUid, Records>,
 }
 
 /// Size limit for a section of the file.
 const SECTION_BYTES: usize = 1 << 20;
 
-/// Performs the restore, or only reports what it would do in a dry run.
-pub fn run(config: &Config, request: &RestoreRequest) -> Result<Restoration, RestoreRejected> {
-    let directory = &config.node.data_dir;
-    DataDir::check_vacant(directory)?;
+/// Performs the restore, or only reports what it would do in a dry run. For a backup, `print` gets where each partition
+/// will end before anything is written, and then the progress.
+pub fn run(
+    config: &Config,
+    request: &RestoreRequest,
+    print: &mut dyn FnMut(&str),
+) -> Result<Restoration, RestoreRejected> {
+    DataDir::check_vacant(&config.node.data_dir)?;
+    let mut backup = Backup::find(config, request)?;
     if !request.new_cluster {
         match (request.files.len(), config.cluster.is_single_node()) {
             (1, true) => return Err(RestoreRejected::Alone),
@@ -77,23 +99,43 @@ pub fn run(config: &Config, request: &RestoreRequest) -> Result<Restoration, Res
             _ => return Err(RestoreRejected::TooMany),
         }
     }
-    let (files, parts) = read_all(&request.files)?;
+    let (files, parts) = match &mut backup {
+        Some(backup) => backup.read_snapshots()?,
+        None => read_all(&request.files)?,
+    };
     let header = files[0].1.header.clone();
-    let parts = restore_cluster::newest(parts);
+    let mut parts = restore_cluster::newest(parts);
     let catalog = files
         .iter()
         .filter_map(|(_, content)| content.catalog.as_ref());
     let catalog = catalog.max_by_key(|catalog| catalog.version);
-    let catalog = catalog
+    let mut catalog = catalog
         .expect("a snapshot of a node has the catalog")
         .clone();
-    let plan = match request.new_cluster {
+    let records = match &mut backup {
+        Some(backup) => backup.plan_records(&catalog, &mut parts)?,
+        None => BTreeMap::new(),
+    };
+    if !records.is_empty() && !catalog.bucket.is_used() {
+        // The snapshots are older than the first upload.
+        catalog.feature_level = catalog.feature_level.max(Feature::ObjectStore.level());
+        _ = catalog.apply(Command::ChangeBucket(BucketChange::Use));
+    }
+    let mut plan = match request.new_cluster {
         true => plan_new_cluster(config, header, &parts, &catalog)?,
         false => plan_rejoin(config, header, parts.values().cloned().collect())?,
     };
-    let restoration = report(config, request, &plan, &catalog, files);
+    plan.records = records;
+    let restoration = report(config, request, &plan, &catalog, files, backup.as_ref());
+    if backup.is_some() {
+        restoration
+            .offsets
+            .iter()
+            .for_each(|it| print(&it.to_string()));
+        restoration.changes.iter().for_each(|line| print(line));
+    }
     if !request.dry_run {
-        write(directory, plan)?;
+        write(config, plan, backup.as_ref(), print)?;
     }
     Ok(restoration)
 }
@@ -115,6 +157,7 @@ fn plan_rejoin(
         },
         header: local_header(header, config),
         parts,
+        records: BTreeMap::new(),
     })
 }
 
@@ -160,6 +203,7 @@ fn plan_new_cluster(
             ..local_header(header, config)
         },
         parts,
+        records: BTreeMap::new(),
     })
 }
 
@@ -175,16 +219,40 @@ fn local_header(header: Header, config: &Config) -> Header {
 }
 
 /// Writes the identity last: without it, no node starts from the other files.
-fn write(directory: &Path, plan: RestorePlan) -> Result<(), RestoreRejected> {
+fn write(
+    config: &Config,
+    plan: RestorePlan,
+    backup: Option<&Backup>,
+    print: &mut dyn FnMut(&str),
+) -> Result<(), RestoreRejected> {
     let RestorePlan {
         mut identity,
         header,
         parts,
+        mut records,
     } = plan;
-    let data_dir = DataDir::take_vacant(directory)?;
-    let path = directory.join(RESTORED_FILE);
+    let (imported, parts): (Vec<Part>, Vec<Part>) = parts
+        .into_iter()
+        .partition(|part| records.contains_key(&part.group));
+    let data_dir = DataDir::take_vacant(&config.node.data_dir)?;
+    let path = data_dir.path().join(RESTORED_FILE);
     let sha256 = write_parts(&path, &header, &parts);
     let sha256 = sha256.map_err(|source| RestoreRejected::Write { path, source })?;
+    if let Some(backup) = backup.filter(|_| !imported.is_empty()) {
+        let meta = parts.iter().find(|part| part.group == GroupUid::META);
+        let catalog = meta.and_then(|meta| Catalog::decode(&meta.install.state).ok());
+        let catalog = catalog.expect("it was encoded just now");
+        let mut imported = restore_cluster::newest(imported);
+        let take = |group: GroupUid| records.remove(&group).zip(imported.remove(&group));
+        import::write_log(
+            identity.log_options(config),
+            backup.bucket(),
+            &catalog,
+            take,
+            print,
+        )?;
+        identity.feature_level = catalog.feature_level;
+    }
     identity.restored = Some(hex(&sha256));
     data_dir.write_identity(&identity)?;
     Ok(())
@@ -243,6 +311,7 @@ fn report(
     plan: &RestorePlan,
     catalog: &Catalog,
     files: Files,
+    backup: Option<&Backup>,
 ) -> Restoration {
     let images = plan.parts.iter().filter_map(|part| {
         let image = part.consumer_groups.as_deref()?;
@@ -253,20 +322,39 @@ fn report(
     let node = config.node.id;
     let from = files[0].1.header.cluster_id.clone();
     let mut changes = vec![format!(
-        "{} gets the state of {topics} topics with {partitions} partitions and {consumer_groups} consumer groups; no records are in it",
-        config.node.data_dir.display()
+        "{} gets the state of {topics} topics with {partitions} partitions and {consumer_groups} consumer groups{}",
+        config.node.data_dir.display(),
+        if backup.is_some() {
+            ""
+        } else {
+            "; no records are in it"
+        }
     )];
+    let start_first =
+        "start this node first; the other nodes join it once it runs, with empty data directories";
     match request.new_cluster {
+        true if backup.is_some() => changes.extend([
+            format!("node {node} bootstraps a NEW cluster with an id of its own, which reads the objects of cluster {from} and deletes none of them until `chronikctl backup allow-deletions`"),
+            "partitions may end at different times, records deleted after the snapshots come back, and offsets that the backup does not know will be reused".to_owned(),
+            start_first.to_owned(),
+        ]),
         true => changes.extend([
             format!("node {node} bootstraps a NEW cluster with an id of its own; cluster {from} must not run any more"),
             "all records are lost: partitions are empty and continue at their old end offsets, so that committed offsets keep their meaning".to_owned(),
             "offsets written after the snapshot was created will be reused".to_owned(),
-            "start this node first; the other nodes join it once it runs, with empty data directories".to_owned(),
+            start_first.to_owned(),
         ]),
         false => changes.extend([
             format!("node {node} rejoins cluster {from} as a new incarnation, once a majority admits it"),
             "records and changes since the snapshot are replicated from the other nodes".to_owned(),
         ]),
+    }
+    match backup {
+        Some(backup) => changes.extend(backup.warnings().iter().map(|it| format!("WARNING: {it}"))),
+        None if request.new_cluster && catalog.bucket.is_used() => changes.push(format!(
+            "WARNING: the bucket has records of this cluster; to get them back, restore URL/{from} instead"
+        )),
+        None => {}
     }
     let file = |(path, content): (PathBuf, Content)| RestoredFile {
         path: path.display().to_string(),
@@ -292,7 +380,31 @@ fn report(
         consumer_groups: consumer_groups as u64,
         files: files.into_iter().map(file).collect(),
         changes,
+        offsets: backup.map_or_else(Vec::new, |_| report_offsets(plan, catalog)),
     }
+}
+
+/// Says where each partition of a user's topic begins and ends.
+fn report_offsets(plan: &RestorePlan, catalog: &Catalog) -> Vec<RestoredPartition> {
+    let parts = plan.parts.iter();
+    let next_offsets: BTreeMap<_, _> = parts.map(|it| (it.group, it.high_watermark)).collect();
+    let mut offsets = Vec::new();
+    for topic in catalog.topics.values().filter(|topic| !topic.internal) {
+        for (number, partition) in topic.partitions.iter().enumerate() {
+            let next_offset = next_offsets[&partition.group];
+            let records = plan.records.get(&partition.group);
+            let objects = records.iter().flat_map(|it| &it.objects);
+            offsets.push(RestoredPartition {
+                group: format!("{}/{number}", topic.name),
+                start_offset: records.map_or(next_offset, |it| it.plan.start_offset),
+                end_offset: records.map_or(next_offset, |it| it.plan.end.offset),
+                next_offset,
+                tiered: records.is_some_and(|it| it.stays_in_bucket),
+                bytes: objects.map(|(object, _)| object.bytes).sum(),
+            });
+        }
+    }
+    offsets
 }
 
 impl RestoreRejected {
@@ -340,6 +452,16 @@ impl RestoreRejected {
             RestoreRejected::OtherCluster { .. } => (Code::WrongCluster, "", ""),
             RestoreRejected::FixedCluster(_) => {
                 (Code::Blocked, "FIXED_CLUSTER: ", "remove `cluster.id`")
+            }
+            RestoreRejected::NoBackup(_) => (Code::NotFound, "", "see docs/backup.md"),
+            RestoreRejected::Bucket(error) => return StoredError::from(error.clone()).to_admin(),
+            RestoreRejected::DamagedObject(_) => (
+                Code::Blocked,
+                "DAMAGED: ",
+                "put back a good copy, or move it away to give up its records; then empty the data directory and repeat",
+            ),
+            RestoreRejected::Import(_) => {
+                (Code::Internal, "", "empty the data directory and repeat")
             }
             RestoreRejected::NewCluster(_) => (
                 Code::Blocked,

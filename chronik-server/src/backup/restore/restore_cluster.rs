@@ -1,5 +1,5 @@
 //! Builds the initial state of a new cluster after all nodes of the old one are lost: its topics, their offset bounds,
-//! and the offsets of consumer groups, but no records.
+//! and the offsets of consumer groups. Records are added by `import`.
 
 use std::collections::BTreeMap;
 
@@ -46,12 +46,13 @@ const CONSUMED_AHEAD: i64 = 1 << 32;
 /// Maximum number of partitions named in an error.
 const NAMED: usize = 5;
 
-/// Returns the newest part of each group. All parts belong to the same history.
+/// Returns the newest part of each group. After a forced recovery, that may have a lower index, but has a higher term.
 pub(super) fn newest(parts: impl IntoIterator<Item = Part>) -> BTreeMap<GroupUid, Part> {
     let mut newest: BTreeMap<GroupUid, Part> = BTreeMap::new();
+    let position = |part: &Part| (part.committed_term, part.committed);
     for part in parts {
         let known = newest.get(&part.group);
-        if known.is_none_or(|known| known.committed < part.committed) {
+        if known.is_none_or(|known| position(known) < position(&part)) {
             newest.insert(part.group, part);
         }
     }

@@ -13,7 +13,7 @@ use tracing::warn;
 use uuid::Uuid;
 
 use super::{DataDirError, has_log, replace_copy, replace_file};
-use crate::config::Config;
+use crate::config::{Config, IoMode};
 
 /// The file in the data directory.
 pub(super) const FILE: &str = "meta.toml";
@@ -68,6 +68,23 @@ impl Identity {
             restored: None,
             seen: Vec::new(),
         }
+    }
+
+    /// Returns the settings of the log in this directory.
+    pub(crate) fn log_options(&self, config: &Config) -> chronik_wal::Options {
+        let mut options = chronik_wal::Options::new(&config.node.data_dir, self.node_uuid);
+        options.segment_bytes = config.wal.segment_size.bytes();
+        options.keep_bytes = config.wal.keep_bytes.bytes();
+        options.preallocated_segments = config.wal.preallocated_segments as usize;
+        options.frame_max = config.wal.frame_max.bytes() as usize;
+        options.linger_max = config.wal.linger_max;
+        options.read_bytes = config.cache.read_bytes.bytes() as usize;
+        options.io = match config.wal.io {
+            IoMode::Auto => chronik_wal::IoMode::Auto,
+            IoMode::Direct => chronik_wal::IoMode::Direct,
+            IoMode::Buffered => chronik_wal::IoMode::Buffered,
+        };
+        options
     }
 
     /// Whether it was restored for a cluster that has not admitted it yet.

@@ -93,12 +93,21 @@ pub fn is_valid(bytes: &[u8]) -> bool {
 /// Returns the parts of a snapshot, if it is valid.
 pub(crate) fn read_parts(path: &Path) -> Result<(Content, Vec<Part>), FormatError> {
     let content = inspect(path)?;
-    let mut reader = files::open(path)?;
+    Ok((content, collect_parts(files::open(path)?)?))
+}
+
+/// The same for a snapshot in memory.
+pub(crate) fn decode_parts(bytes: &[u8]) -> Result<(Content, Vec<Part>), FormatError> {
+    let content = Verified::of(SnapshotReader::open(bytes)).outcome?;
+    Ok((content, collect_parts(SnapshotReader::open(bytes)?)?))
+}
+
+fn collect_parts<R: Read>(mut reader: SnapshotReader<R>) -> Result<Vec<Part>, FormatError> {
     let mut parts = Vec::new();
     while let Some(section) = reader.section()? {
         parts.extend(section);
     }
-    Ok((content, parts))
+    Ok(parts)
 }
 
 impl Verified {

@@ -331,20 +331,8 @@ impl<'a> Fill<'a> {
         self.offsets.start = next_offset - 1;
         self.erase(hole.first_index, index - 1);
         let term = self.term_of(index);
-        let header = BatchHeader {
-            base_offset: next_offset - 1,
-            batch_length: 0,
-            leader_epoch: i32::try_from(term).unwrap_or(i32::MAX),
-            crc: 0,
-            attributes: 0,
-            last_offset_delta: 0,
-            base_timestamp: NO_TIMESTAMP,
-            max_timestamp: NO_TIMESTAMP,
-            producer_id: -1,
-            producer_epoch: -1,
-            base_sequence: -1,
-            record_count: 0,
-        };
+        let epoch = i32::try_from(term).unwrap_or(i32::MAX);
+        let header = BatchHeader::without_records(next_offset - 1, epoch);
         let entry = OfferedEntry {
             index,
             term,

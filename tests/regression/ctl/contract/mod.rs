@@ -5,6 +5,7 @@
 //! own description: see [`rules`]. A command fails if it has no golden file or violates its contract.
 
 mod admin;
+mod backup;
 mod cluster;
 mod environment;
 mod kafka;
