@@ -34,7 +34,7 @@ fn status(cluster: &FakeCluster) -> BackupStatus {
         group: "orders/0".to_owned(),
         group_id: 1024,
         leader: Some(1),
-        uploading: false,
+        uploading: !is_uploaded,
         uploaded_offset: if is_uploaded { 100 } else { 60 },
         end_offset: 100,
         missing_bytes: if is_uploaded { 0 } else { 40 << 10 },
