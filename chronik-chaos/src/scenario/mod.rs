@@ -360,7 +360,7 @@ mod tests {
     #[test]
     fn the_documented_example_is_valid() {
         let page = include_str!("../../../docs/chaos.md");
-        let (_, example) = page.split_once("```toml\n").expect("an example");
+        let (_, example) = page.split_once("```toml,ignore\n").expect("an example");
         let (example, _) = example.split_once("```").expect("its end");
         let scenario = Scenario::parse("docs/chaos.md", example).unwrap();
         assert_eq!(scenario.step.len(), 2);
