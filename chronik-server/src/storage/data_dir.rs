@@ -320,6 +320,8 @@ const COLD_DIR: &str = "cold";
 pub(crate) const SNAPSHOTS_DIR: &str = "snapshots";
 /// The initial state of a restored node, kept until its log contains it.
 pub(crate) const RESTORED_FILE: &str = "restored.snap";
+/// The scrubber's progress.
+pub(crate) const SCRUB_FILE: &str = "scrub.json";
 
 fn create_directory(path: &Path) -> Result<(), DataDirError> {
     fs::create_dir_all(path).map_err(|source| DataDirError::Io {

@@ -16,10 +16,9 @@ use super::state::{Action, State, Status};
 use super::{Command, Settings};
 use crate::clock;
 use crate::shard::event::{Event, LogEvent};
-use crate::storage::data_dir::replace_file;
+use crate::storage::data_dir::{SCRUB_FILE, replace_file};
 use crate::telemetry::metrics::Metrics;
 
-const STATE_FILE: &str = "scrub.json";
 /// Enough for the scope of a topic with a million partitions.
 const MAX_STATE_BYTES: u64 = 16 << 20;
 /// The most progress that a crash loses, besides the file being read.
@@ -70,7 +69,7 @@ impl Worker {
         shard: Sender<Event>,
         metrics: Arc<Metrics>,
     ) -> (Worker, watch::Receiver<Status>) {
-        let state = load_state(&settings.data_dir.join(STATE_FILE));
+        let state = load_state(&settings.data_dir.join(SCRUB_FILE));
         let (status, receiver) = watch::channel(Status::default());
         let worker = Worker {
             settings,
@@ -269,7 +268,7 @@ impl Worker {
         }
         self.saved_at = Instant::now();
         let text = serde_json::to_string(&self.state).expect("the state has no maps");
-        if let Err(error) = replace_file(&self.settings.data_dir, STATE_FILE, &text) {
+        if let Err(error) = replace_file(&self.settings.data_dir, SCRUB_FILE, &text) {
             warn!(%error, "cannot store the position of the scrub; after a restart it repeats some files");
         }
     }

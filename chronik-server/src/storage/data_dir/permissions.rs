@@ -9,7 +9,9 @@ use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use tracing::warn;
 
-use super::{DataDirError, LOG_DIR, RESTORED_FILE, SNAPSHOTS_DIR, identity, lock};
+use super::{
+    COLD_DIR, DataDirError, LOG_DIR, RESTORED_FILE, SCRUB_FILE, SNAPSHOTS_DIR, identity, lock,
+};
 
 const GROUP_AND_OTHERS: u32 = 0o077;
 /// Marks a directory that is shared on purpose, like `/tmp`.
@@ -50,10 +52,16 @@ pub(super) fn restrict(directory: &Path) {
         identity::COPY,
         lock::FILE,
         RESTORED_FILE,
+        SCRUB_FILE,
         LOG_DIR,
         SNAPSHOTS_DIR,
     ];
-    let entries = own_entries.map(|name| directory.join(name));
+    let mut entries = Vec::from(own_entries.map(|name| directory.join(name)));
+    // A start must not visit every cold file, and a private directory hides them all.
+    let cold = directory.join(COLD_DIR);
+    if fs::metadata(&cold).is_ok_and(|cold| cold.mode() & GROUP_AND_OTHERS != 0) {
+        entries.push(cold);
+    }
     let mut existing = entries.iter().filter(|path| path.exists());
     let restricted =
         restrict_one(directory).and_then(|()| existing.try_for_each(|path| restrict_tree(path)));
