@@ -288,11 +288,8 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             _ => moving_bytes + rounds::window_bytes(&self.manifest),
         };
         self.counters.set_behind(backlog > keep_bytes / 2 * 3);
-        let limit = match backlog > 2 * keep_bytes {
-            true => (self.moves.bytes_per_s / 5 * 4).max(RATE_LIMIT_MIN_BYTES_PER_S),
-            false => 0,
-        };
-        Counters::set(&self.counters.rate_limit, limit);
+        let limit = rate_limit(backlog, keep_bytes, self.moves.bytes_per_s);
+        Counters::set(&self.counters.rate_limit, limit.unwrap_or(0));
     }
 
     /// A round frees many segments at once. They stay as spares, or their successors would have to be written with zeros
@@ -328,4 +325,26 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
 /// The space for writing a checkpoint, which may have grown by the files of a round.
 fn checkpoint_space(file_bytes: u64) -> u64 {
     2 * (file_bytes + BLOCK_BYTES as u64)
+}
+
+/// The rate for producers once the backlog is twice the bound. It halves with every further half of the bound, because
+/// the mover's rate is that of its last round, or a guess after a start, and the disk may be much slower now.
+fn rate_limit(backlog: u64, keep_bytes: u64, moved_bytes_per_s: u64) -> Option<u64> {
+    let excess = backlog.checked_sub(2 * keep_bytes + 1)?;
+    let halvings = (excess / (keep_bytes / 2).max(1)).min(63);
+    Some(((moved_bytes_per_s / 5 * 4) >> halvings).max(RATE_LIMIT_MIN_BYTES_PER_S))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rate_limit_tightens_while_the_backlog_grows() {
+        let limit = |backlog| rate_limit(backlog, 100, 100 << 20);
+        assert_eq!(limit(200), None);
+        assert_eq!(limit(201), Some(80 << 20));
+        assert_eq!(limit(301), Some(20 << 20));
+        assert_eq!(limit(u64::MAX), Some(RATE_LIMIT_MIN_BYTES_PER_S));
+    }
 }
