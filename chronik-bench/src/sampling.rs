@@ -255,11 +255,23 @@ fn listeners(brokers: &[BrokerAddress]) -> BTreeMap<u32, String> {
         .filter_map(|(port, inode)| Some((format!("socket:[{inode}]"), *ports.get(&port)?)))
         .collect();
     let processes = fs::read_dir("/proc").into_iter().flatten();
-    processes
+    let holders = processes
         .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
         .filter(|pid| *pid != std::process::id())
-        .filter_map(|pid| Some((pid, format!("broker {}", broker_of(pid, &sockets)?))))
-        .collect()
+        .filter_map(|pid| Some((pid, format!("broker {}", broker_of(pid, &sockets)?))));
+    without_children(holders.collect())
+}
+
+/// A Chronik node's watchdog holds its sockets too.
+fn without_children(holders: BTreeMap<u32, String>) -> BTreeMap<u32, String> {
+    let parent_of = |pid: u32| -> Option<u32> {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
+        parent?.trim().parse().ok()
+    };
+    let mut brokers = holders.clone();
+    brokers.retain(|pid, name| parent_of(*pid).and_then(|it| holders.get(&it)) != Some(name));
+    brokers
 }
 
 fn is_local(host: &str, port: u16) -> bool {
@@ -298,6 +310,16 @@ fn broker_of(pid: u32, sockets: &BTreeMap<String, i32>) -> Option<i32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_child_that_holds_the_same_socket_is_not_the_broker() {
+        let holder = |pid| (pid, "broker 1".to_owned());
+        let (parent, child) = (std::os::unix::process::parent_id(), std::process::id());
+        assert_eq!(
+            without_children([holder(parent), holder(child)].into()),
+            [holder(parent)].into()
+        );
+    }
 
     #[test]
     fn listeners_are_found_by_port() {
