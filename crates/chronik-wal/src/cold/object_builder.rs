@@ -40,7 +40,7 @@ pub struct ObjectBuilder {
 }
 
 impl ObjectBuilder {
-    /// Begins an object of at most `max_bytes`, or of one entry. It continues one that ends before `first_index`, which is
+    /// Begins an object of at most `max_bytes`, or of one batch. It continues one that ends before `first_index`, which is
     /// not 0, and `first_offset`. A block is compressed if `is_compressible` accepts most of its bytes.
     pub fn new(
         group: GroupUid,
@@ -161,7 +161,9 @@ impl ObjectBuilder {
             None => begin_block().len_with(stored_len),
         };
         let footer_len = Footer::len_for(self.blocks.len() + 1, self.terms.len() + 1);
-        let fits = self.object.len() + block_len + footer_len <= self.max_bytes
+        // An object without records is of no use, so the first batch may follow control entries whatever its size.
+        let has_records = (self.terms.first()).is_some_and(|first| first.offset < offset);
+        let fits = (!has_records || self.object.len() + block_len + footer_len <= self.max_bytes)
             && footer_len <= COLD_FOOTER_MAX_BYTES;
         if !fits && !self.terms.is_empty() {
             self.is_full = true;
