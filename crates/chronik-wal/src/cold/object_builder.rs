@@ -40,8 +40,8 @@ pub struct ObjectBuilder {
 }
 
 impl ObjectBuilder {
-    /// Begins an object of at most `max_bytes`, or of one entry. It continues one that ends before `first_index`, which is
-    /// not 0, and `first_offset`. A block is compressed if `is_compressible` accepts most of its bytes.
+    /// Begins an object of at most `max_bytes`, or of the entries through the first with an offset. It continues one that
+    /// ends before `first_index`, which is not 0, and `first_offset`. A block is compressed if `is_compressible` accepts most of its bytes.
     pub fn new(
         group: GroupUid,
         first_index: u64,
@@ -161,9 +161,13 @@ impl ObjectBuilder {
             None => begin_block().len_with(stored_len),
         };
         let footer_len = Footer::len_for(self.blocks.len() + 1, self.terms.len() + 1);
-        let fits = self.object.len() + block_len + footer_len <= self.max_bytes
-            && footer_len <= COLD_FOOTER_MAX_BYTES;
-        if !fits && !self.terms.is_empty() {
+        let fits = match self.terms.first() {
+            None => true,
+            // A manifest cannot name an object without offsets, so the first batch goes in whatever its size.
+            Some(first) if first.offset == offset => (self.object.len() as u64) < OBJECT_MAX_BYTES,
+            Some(_) => self.object.len() + block_len + footer_len <= self.max_bytes,
+        };
+        if !fits || footer_len > COLD_FOOTER_MAX_BYTES {
             self.is_full = true;
             return Ok(());
         }

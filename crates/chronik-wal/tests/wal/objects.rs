@@ -118,6 +118,20 @@ fn objects_end_at_their_limit_and_merge_into_one() {
 }
 
 #[test]
+fn a_batch_beyond_the_limit_joins_the_control_entries_before_it() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut log = open_cold(&tiny_options(dir.path()), &[GROUP]);
+    let control = Record {
+        record_count: 0,
+        ..entry(GROUP, 1, 1, 0, "control")
+    };
+    let batch = |index| entry(GROUP, index, 1, index - 2, filled_body(GROUP, index));
+    log.append(vec![control, batch(2), batch(3)]);
+    let (_, summary) = build(&log, builder(1, 1000, false), 3);
+    assert_eq!((summary.last_index, summary.next_offset), (2, 1));
+}
+
+#[test]
 fn entries_that_were_trimmed_meanwhile_are_not_left_out() {
     let (_dir, mut log) = filled_log(10);
     let through = Trim {
