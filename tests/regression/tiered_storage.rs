@@ -145,7 +145,7 @@ fn list_offset(node: &Node, timestamp: i64) -> i64 {
     found.offset
 }
 
-/// The files below a directory, except snapshots.
+/// The files below a directory, except snapshots and markers.
 fn list_objects(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let paths = entries.map(|entry| entry.path());
@@ -153,6 +153,6 @@ fn list_objects(directory: &Path) -> Vec<PathBuf> {
         true => list_objects(&path),
         false => vec![path],
     };
-    let paths = paths.filter(|path| !path.ends_with("snapshots"));
+    let paths = paths.filter(|path| !path.ends_with("snapshots") && !path.ends_with("markers"));
     paths.flat_map(list).collect()
 }

@@ -115,6 +115,8 @@ impl Uploader {
         let bytes = self.read_verified(id, info).await?;
         let cluster_id = self.wait_for_cluster_id().await;
         let key = stored::key(&cluster_id, self.node, id);
+        let marker = self.broker.view().catalog.bucket.marker();
+        self.bucket.check_marker(&cluster_id, marker).await?;
         self.bucket.put(&key, bytes.clone()).await?;
         let copy = self.bucket.get(&key, 0..info.bytes).await?;
         if !blocking(move || copy == bytes).await {

@@ -69,6 +69,8 @@ pub struct Settings {
     pub min_insync_replicas: Option<u32>,
     pub offsets_partitions: u32,
     pub max_partitions: u32,
+    /// The bucket is in this node's data directory.
+    pub has_private_bucket: bool,
     pub planted: Planted,
 }
 

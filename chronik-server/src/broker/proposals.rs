@@ -149,6 +149,14 @@ impl Proposals {
         if let Some(refusal) = check_level() {
             return refusal;
         }
+        // A replica on the new node would lack the records that are only in this node's directory.
+        let view = self.metadata.view();
+        let is_alone = view.catalog.nodes.len() == 1;
+        if is_alone && self.settings.has_private_bucket && view.catalog.bucket.marker().is_some() {
+            let reason = "the only node has tiered records in its data directory; copy `bucket` from there to a \
+                shared bucket, and set `object_store.url` on both nodes";
+            return Reply::Rejected(reason.to_owned());
+        }
         let admit = Command::Admit { node, directory };
         match self.propose(admit, ADMIT_TIMEOUT).await {
             // An upgrade may have been finalized meanwhile.

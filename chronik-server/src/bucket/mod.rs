@@ -5,6 +5,7 @@
 
 mod client;
 mod error;
+mod marker;
 
 use std::ops::Range;
 use std::path::Path;
@@ -73,6 +74,8 @@ struct Shared {
     other_turns: Semaphore,
     /// By operation, whether the last request failed.
     is_failing: [AtomicBool; BucketOperation::COUNT],
+    /// The marker was found, and is not looked for again.
+    has_marker: AtomicBool,
 }
 
 impl Bucket {
@@ -112,6 +115,7 @@ impl Bucket {
             put_turns: Semaphore::new(turns),
             other_turns: Semaphore::new(turns),
             is_failing: Default::default(),
+            has_marker: AtomicBool::new(false),
         }))
     }
 

@@ -56,6 +56,21 @@ fn refusal(status: &str, code: &str) -> String {
     format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{body}")
 }
 
+#[tokio::test]
+async fn a_directory_that_has_gone_is_not_taken_for_the_bucket() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (mounted, away) = (dir.path().join("bucket"), dir.path().join("away"));
+    let bucket = Bucket::directory(&mounted);
+    assert_eq!(bucket.check_marker("c", None).await, Ok(()));
+    bucket.put_marker("c", 7).await.expect("stored");
+    assert_eq!(bucket.check_marker("c", Some(7)).await, Ok(()));
+    std::fs::rename(&mounted, &away).expect("renamed");
+    let gone = bucket.check_marker("c", Some(7)).await;
+    assert!(matches!(gone, Err(BucketError::NoBucket(_))), "{gone:?}");
+    std::fs::rename(&away, &mounted).expect("renamed");
+    assert_eq!(bucket.check_marker("c", Some(7)).await, Ok(()));
+}
+
 #[test]
 fn a_directory_stores_lists_and_deletes_objects() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -1086,6 +1086,7 @@ fn broker_settings(config: &Config, boot: u64, planted: Planted) -> broker::Sett
         min_insync_replicas: config.cluster.min_insync_replicas.map(u32::from),
         offsets_partitions: config.group.offsets_partitions,
         max_partitions: config.cluster.max_partitions,
+        has_private_bucket: config.object_store.url.is_none(),
         planted,
     }
 }

@@ -207,6 +207,7 @@ impl Tiering {
                 }
                 self.enqueue(group);
                 if let Some(replica) = replicas.get(group).filter(|_| trims_locally)
+                    && !self.must_upload_again(replica)
                     && let Some((trim, offset)) =
                         plan_trim(replica, &config, log.index(), damaged, now_ms)
                 {
@@ -214,6 +215,12 @@ impl Tiering {
                 }
             }
         }
+    }
+
+    /// Whether this leader's disk may have the last copy of the records of a missing or damaged object.
+    fn must_upload_again(&self, replica: &Replica) -> bool {
+        let tiered = self.partitions.get(&replica.uid());
+        replica.group().is_leader() && tiered.is_some_and(|it| !it.damaged.is_empty())
     }
 
     fn is_readable_by_all(&self, catalog: &Catalog) -> bool {
@@ -444,10 +451,13 @@ impl Tiering {
 }
 
 impl TieredLog {
-    /// The uploader takes one damaged object at a time, the newest first: the others may be trimmed meanwhile.
+    /// The uploader takes one damaged object at a time. One that it cannot upload again must not stop local trimming.
     fn next_step(&mut self, view: &View<'_>) -> Option<Step> {
-        let lines = view.log.manifest().lines();
-        (self.damaged).retain(|name| lines.iter().any(|line| line.name == *name));
+        let (lines, log) = (view.log.manifest().lines(), view.log);
+        self.damaged.retain(|name| {
+            let is_local = log.first_entry_offset() <= name.first_offset.max(log.start_offset());
+            is_local && !name.is_page && lines.iter().any(|line| line.name == *name)
+        });
         if let Some(name) = self.damaged.iter().max_by_key(|name| name.first_offset) {
             self.uploader.on_damaged_object(*name);
         }

@@ -5,6 +5,7 @@
 
 mod worker;
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use chronik_core::catalog::{BucketChange, Command};
@@ -67,8 +68,12 @@ impl TierService {
                 ControlEvent::Tier(TierEvent::Finished { replica, result })
             };
             let run = move || {
-                let result = Worker::run(&service, &runtime, job);
-                let result = result.map_err(|error| error.to_string());
+                // Without a result the job would keep its place among `tier.threads` for good.
+                let work = AssertUnwindSafe(|| Worker::run(&service, &runtime, job));
+                let result = match catch_unwind(work) {
+                    Ok(result) => result.map_err(|error| error.to_string()),
+                    Err(_) => Err("a job ended unexpectedly; see the log".to_owned()),
+                };
                 service.shard.send_blocking(finished(result));
             };
             let thread = std::thread::Builder::new().name("tier".to_owned());
@@ -77,6 +82,40 @@ impl TierService {
                 self.shard.send_reliably(failed).await;
             }
         }
+    }
+
+    /// Fails unless this node's bucket is the one with the cluster's objects. The cluster's first job marks it.
+    async fn check_bucket(&self) -> Result<(), BucketError> {
+        let cluster_id = self.broker.view().catalog.cluster_id.clone();
+        let marker = self.broker.view().catalog.bucket.marker();
+        let marker = match marker {
+            Some(marker) => marker,
+            None => self.mark_bucket(&cluster_id).await?,
+        };
+        self.bucket.check_marker(&cluster_id, Some(marker)).await
+    }
+
+    /// Returns the marker that the catalog has accepted, which may be that of another job.
+    async fn mark_bucket(&self, cluster_id: &str) -> Result<u64, BucketError> {
+        let own = random();
+        self.bucket.put_marker(cluster_id, own).await?;
+        let mark = Command::ChangeBucket(BucketChange::Mark(own));
+        let mut views = self.broker.view_changes();
+        let accept = async {
+            let proposals = self.broker.proposals();
+            proposals.propose(mark, PROPOSE_TIMEOUT).await.ok()?;
+            let marked = views.wait_for(|view| view.catalog.bucket.marker().is_some());
+            let view = marked.await.ok()?;
+            view.catalog.bucket.marker()
+        };
+        let Ok(Some(marker)) = tokio::time::timeout(PROPOSE_TIMEOUT, accept).await else {
+            let problem = "the first upload waits for a leader of the metadata log";
+            return Err(BucketError::Unavailable(problem.to_owned()));
+        };
+        if marker != own {
+            _ = self.bucket.delete_marker(cluster_id, own).await;
+        }
+        Ok(marker)
     }
 
     /// Tells the shard of stored snapshots, and requests one when deletions wait for it.
@@ -140,6 +179,8 @@ impl TierService {
     async fn empty_topic(&self, topic: TopicId) -> Result<(), BucketError> {
         let (bucket, metrics) = (&self.bucket, &self.broker.metrics().tier);
         let (view, mut objects) = (self.broker.view(), 0);
+        let (cluster_id, marker) = (&view.catalog.cluster_id, view.catalog.bucket.marker());
+        bucket.check_marker(cluster_id, marker).await?;
         for prefix in view.catalog.topic_prefixes(topic) {
             for partition in bucket.list_dirs(&prefix).await? {
                 if self.broker.view().catalog.bucket.hold().is_some() {
@@ -164,4 +205,9 @@ impl TierService {
         _ = proposals.propose(emptied, PROPOSE_TIMEOUT).await;
         Ok(())
     }
+}
+
+fn random() -> u64 {
+    let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
+    high ^ low
 }

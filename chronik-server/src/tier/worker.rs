@@ -14,7 +14,7 @@ use chronik_wal::{ObjectBuilder, ObjectError, Row};
 use tokio::runtime::Handle;
 use tracing::debug;
 
-use super::{CONCURRENT_DELETIONS, TierService};
+use super::{CONCURRENT_DELETIONS, TierService, random};
 use crate::bucket::BucketError;
 use crate::remote::{RemoteError, download_object};
 use crate::shard::event::ControlEvent;
@@ -61,6 +61,7 @@ impl Worker<'_> {
         if service.options.is_private && service.broker.view().catalog.nodes.len() > 1 {
             return Err(JobError::PrivateBucket);
         }
+        runtime.block_on(service.check_bucket())?;
         let worker = Worker {
             service,
             runtime,
@@ -75,7 +76,7 @@ impl Worker<'_> {
             Done::Written(objects)
         };
         let uploaded = |objects| written(objects, &metrics.uploads, &metrics.uploaded);
-        Ok(match &job.job.work {
+        let done = match &job.job.work {
             Work::Upload(span) => uploaded(vec![worker.upload(*span)?]),
             Work::Rewrite(span) => {
                 let objects = worker.rewrite(*span)?;
@@ -94,7 +95,10 @@ impl Worker<'_> {
                 metrics.sweeps.increment();
                 Done::Swept(sweep)
             }
-        })
+        };
+        // A directory may have been unmounted during the job.
+        runtime.block_on(service.check_bucket())?;
+        Ok(done)
     }
 
     /// Uploads the start of a span as one object.
@@ -278,9 +282,4 @@ impl Worker<'_> {
 fn is_uncompressed(row: &Row, stored: &[u8]) -> bool {
     let codec = BatchHeader::read(stored).map(|header| header.compression());
     row.record_count > 0 && matches!(codec, Ok(Ok(Compression::None)))
-}
-
-fn random() -> u64 {
-    let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
-    high ^ low
 }

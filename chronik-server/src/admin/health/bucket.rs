@@ -1,6 +1,8 @@
-//! Reports the age of the newest snapshot in the bucket, failed uploads, and nodes that do not share their bucket.
+//! Reports the age of the newest snapshot in the bucket, failed uploads, nodes that do not share their bucket, and a
+//! hold on deletions.
 
 use chronik_admin::v1::{Health, NodeBucket, Reason};
+use chronik_core::catalog::{Catalog, Hold};
 
 use super::{EXAMPLES, Reports};
 use crate::admin::names::node_list;
@@ -9,9 +11,10 @@ type Buckets<'a> = [(u64, &'a NodeBucket)];
 
 pub(in crate::admin) fn check_bucket(
     reports: &Reports<'_>,
-    has_records: bool,
+    catalog: &Catalog,
     health: &mut Health,
 ) {
+    let has_records = catalog.bucket.is_used();
     let buckets = reports.iter().filter_map(|(node, report)| {
         let bucket = report.ok()?.bucket.as_ref()?;
         Some((node.0, bucket))
@@ -21,6 +24,30 @@ pub(in crate::admin) fn check_bucket(
     health.bucket_snapshot_age_ms = ages.min();
     health.warnings.extend(find_failed_uploads(&buckets));
     health.warnings.extend(find_unshared(&buckets, has_records));
+    let hold = deletion_hold(catalog).filter(|_| has_records);
+    health.warnings.extend(hold.map(describe_hold));
+}
+
+/// Names the reason for a hold. That of a restore comes first, because its objects may be a living cluster's.
+pub(in crate::admin) fn deletion_hold(catalog: &Catalog) -> Option<&'static str> {
+    if catalog.bucket.inherited().iter().any(|it| !it.is_adopted) {
+        return Some("restored");
+    }
+    catalog.bucket.hold().map(|hold| match hold {
+        Hold::Relocated => "relocated",
+        Hold::Recovered => "recovered",
+    })
+}
+
+/// The hint is not the command that ends the hold, which on a drill would delete the living cluster's objects.
+fn describe_hold(reason: &str) -> Reason {
+    Reason {
+        code: "DELETIONS_ON_HOLD".to_owned(),
+        count: 1,
+        message: "obsolete objects stay in the bucket until an operator confirms that no other cluster needs them; see docs/backup.md".to_owned(),
+        hint: "chronikctl backup status".to_owned(),
+        items: vec![reason.to_owned()],
+    }
 }
 
 fn find_failed_uploads(buckets: &Buckets<'_>) -> Option<Reason> {

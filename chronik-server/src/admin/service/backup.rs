@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
-use chronik_core::catalog::{BucketChange, Catalog, Command, Hold, Outcome};
+use chronik_core::catalog::{BucketChange, Catalog, Command, Outcome};
 use chronik_core::feature::Feature;
 use chronik_core::ids::GroupUid;
 use tracing::info;
@@ -15,6 +15,7 @@ use crate::admin::errors::{
     PROPOSE_TIMEOUT, catalog_error, check_cluster, overloaded, propose_error,
 };
 use crate::admin::fanout::Fanout;
+use crate::admin::health::deletion_hold;
 use crate::backup::{Snapshots, State};
 use crate::broker::{self, Broker, UploadState};
 use crate::bucket::Bucket;
@@ -214,16 +215,5 @@ fn user_partitions(catalog: &Catalog) -> impl Iterator<Item = (GroupUid, String)
     topics.flat_map(|topic| {
         let partitions = topic.partitions.iter().enumerate();
         partitions.map(|(number, it)| (it.group, format!("{}/{number}", topic.name)))
-    })
-}
-
-/// Names the reason for a hold. That of a restore comes first, because its objects may be a living cluster's.
-fn deletion_hold(catalog: &Catalog) -> Option<&'static str> {
-    if catalog.bucket.inherited().iter().any(|it| !it.is_adopted) {
-        return Some("restored");
-    }
-    catalog.bucket.hold().map(|hold| match hold {
-        Hold::Relocated => "relocated",
-        Hold::Recovered => "recovered",
     })
 }

@@ -122,7 +122,7 @@ impl ClusterService {
         let mut health = health::assess_cluster(request, &cluster_id, &nodes, &groups);
         health::check_replication(catalog, &mut health);
         health.warnings.extend(health::check_cold_files(catalog));
-        health::check_bucket(&reports, catalog.bucket.is_used(), &mut health);
+        health::check_bucket(&reports, catalog, &mut health);
         health::check_tiering(&nodes, &mut health);
         let foreign = self.peers.foreign_clusters();
         let only_copy = health::find_only_copy(&cluster_id, &nodes, &foreign);

@@ -100,6 +100,7 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         "SNAPSHOT_UPLOAD_FAILED",
         "BUCKET_NOT_SHARED",
         "UPLOADS_FAILING",
+        "DELETIONS_ON_HOLD",
         "OBJECTS_LOST",
     ];
     for reason in all.filter(|reason| from_health.contains(&&*reason.code)) {

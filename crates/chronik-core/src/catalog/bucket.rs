@@ -14,6 +14,7 @@ use crate::wire::{Reader, WireError, Writer};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BucketState {
     is_used: bool,
+    marker: Option<u64>,
     hold: Option<Hold>,
     /// The clusters that this one was restored from, oldest first. The position of one is the origin of its objects.
     inherited: Vec<Inherited>,
@@ -48,6 +49,8 @@ pub enum BucketChange {
     Adopt,
     /// The prefixes of these deleted topics are empty.
     Emptied(Vec<TopicId>),
+    /// The bucket has a marker with this number. Only the first has an effect.
+    Mark(u64),
 }
 
 impl BucketState {
@@ -59,6 +62,11 @@ impl BucketState {
     /// Whether any partition may have objects.
     pub fn is_used(&self) -> bool {
         self.is_used
+    }
+
+    /// The number of the object by which nodes recognize the bucket. It precedes the cluster's first upload.
+    pub fn marker(&self) -> Option<u64> {
+        self.marker
     }
 
     pub fn hold(&self) -> Option<Hold> {
@@ -94,6 +102,7 @@ impl BucketState {
             BucketChange::Use => self.is_used = true,
             BucketChange::Hold(hold) => self.hold = self.is_used.then_some(hold),
             BucketChange::Release => self.hold = None,
+            BucketChange::Mark(marker) => self.marker = self.marker.or(Some(marker)),
             BucketChange::Adopt => {
                 let inherited = self.inherited.iter_mut();
                 inherited.for_each(|inherited| inherited.is_adopted = true);
@@ -129,6 +138,7 @@ impl BucketState {
 
     pub(super) fn encode(&self, out: &mut Writer) {
         out.u8(self.is_used.into());
+        out.option(self.marker, |out, marker| out.u64(marker));
         out.option(self.hold, |out, hold| out.u8(hold as u8));
         out.count(self.inherited.len());
         for inherited in &self.inherited {
@@ -144,6 +154,7 @@ impl BucketState {
     pub(super) fn decode(input: &mut Reader<'_>) -> Result<BucketState, WireError> {
         Ok(BucketState {
             is_used: input.u8()? != 0,
+            marker: input.option(|input| input.u64())?,
             hold: input.option(read_hold)?,
             inherited: read_all(input, 5, |input| {
                 Ok(Inherited {
@@ -172,6 +183,7 @@ impl BucketChange {
                 out.u8(5).count(topics.len());
                 topics.iter().for_each(|topic| _ = out.raw(&topic.0));
             }
+            BucketChange::Mark(marker) => _ = out.u8(6).u64(*marker),
         }
     }
 
@@ -182,6 +194,7 @@ impl BucketChange {
             3 => BucketChange::Release,
             4 => BucketChange::Adopt,
             5 => BucketChange::Emptied(read_all(input, 16, |input| Ok(TopicId(input.array()?)))?),
+            6 => BucketChange::Mark(input.u64()?),
             other => return Err(input.unknown("bucket change", other.into())),
         })
     }

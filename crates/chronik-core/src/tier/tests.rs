@@ -373,12 +373,16 @@ fn the_catalog_remembers_prefixes_until_they_may_be_emptied() {
         (BucketChange::Hold(Hold::Relocated), 0),
         (BucketChange::Release, 1),
         (BucketChange::Emptied(vec![id]), 0),
+        (BucketChange::Mark(7), 0),
+        (BucketChange::Mark(8), 0),
     ] {
         apply(&mut catalog, Command::ChangeBucket(change));
         assert_eq!(catalog.bucket.deleted_topics(1).len(), expected);
     }
 
     let mut restored = catalog.restore_cluster("new", NodeId(1), &[NodeId(1)]);
+    let markers = [&catalog, &restored].map(|it| it.bucket.marker());
+    assert_eq!(markers, [Some(7), None]);
     let clusters = [0, 1, 2].map(|origin| restored.cluster_of(origin));
     assert_eq!(clusters, [Some("old"), Some("new"), None]);
     assert_eq!(restored.topic_prefixes(id), [format!("new/{id}")]);

@@ -129,7 +129,15 @@ impl BucketChecker {
         let deadline = Instant::now() + PHASE_TIMEOUT;
         let mut steps = Vec::new();
         match request.phase.as_str() {
-            WRITE => steps.push(step("put", deadline, probe.put()).await),
+            WRITE => {
+                let view = self.broker.view();
+                let (cluster_id, marker) = (&view.catalog.cluster_id, view.catalog.bucket.marker());
+                let put = async {
+                    self.bucket.check_marker(cluster_id, marker).await?;
+                    probe.put().await
+                };
+                steps.push(step("put", deadline, put).await);
+            }
             READ => {
                 let (get, list, shared) = tokio::join!(
                     step("get", deadline, probe.get(probe.node)),
