@@ -432,6 +432,85 @@ tests:
           - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
           - { labels: '{cluster="b", instance="b1", severity="warning"}', value: 1 }
 
+  # The outage of b1 ends in time.
+  - name: ChronikUploadsFailing
+    interval: 15s
+    input_series:
+      - { series: 'chronik_tier_failing{cluster="a", instance="a1"}', values: 1+0x60 }
+      - { series: 'chronik_tier_failing{cluster="b", instance="b1"}', values: 1+0x30 0+0x30 }
+    promql_expr_test:
+      - expr: &UploadsFailing sum without (alertname, alertstate) (ALERTS{alertname="ChronikUploadsFailing", alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: *UploadsFailing
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
+
+  # b1 only waits for `tier.upload_after`.
+  - name: ChronikUploadBacklog
+    interval: 15s
+    input_series:
+      - { series: 'chronik_tier_backlog_age_seconds{cluster="a", instance="a1"}', values: 11000+15x40 }
+      - { series: 'chronik_tier_backlog_age_seconds{cluster="b", instance="b1"}', values: 3000+15x40 }
+    promql_expr_test:
+      - expr: &UploadBacklog sum without (alertname, alertstate) (ALERTS{alertname="ChronikUploadBacklog", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: *UploadBacklog
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
+
+  # A sweep of a1 finds a loss, which the node forgets after three minutes.
+  - name: ChronikObjectsLost
+    interval: 15s
+    input_series:
+      - { series: 'chronik_tier_lost_objects{cluster="a", instance="a1"}', values: 0+0x8 1+0x11 0+0x120 }
+      - { series: 'chronik_tier_lost_objects{cluster="b", instance="b1"}', values: 0+0x140 }
+    promql_expr_test:
+      - expr: &ObjectsLost sum without (alertname, alertstate) (ALERTS{alertname="ChronikObjectsLost", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: *ObjectsLost
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{cluster="a", instance="a1", severity="critical"}', value: 1 }
+
+  # b1 has never stored one. c1 has no bucket, d1 has just started, and e1 has recovered.
+  - name: ChronikStoredSnapshotOld
+    interval: 15s
+    input_series:
+      - { series: 'chronik_time_seconds{cluster="a", instance="a1"}', values: 100000+15x40 }
+      - { series: 'process_start_time_seconds{cluster="a", instance="a1"}', values: 0+0x40 }
+      - { series: 'chronik_snapshot_stored_timestamp_seconds{cluster="a", instance="a1"}', values: 80000+0x40 }
+      - { series: 'chronik_snapshot_upload_failures_total{cluster="a", instance="a1"}', values: 0+0x40 }
+      - { series: 'chronik_time_seconds{cluster="b", instance="b1"}', values: 100000+15x40 }
+      - { series: 'process_start_time_seconds{cluster="b", instance="b1"}', values: 0+0x40 }
+      - { series: 'chronik_snapshot_stored_timestamp_seconds{cluster="b", instance="b1"}', values: 0+0x40 }
+      - { series: 'chronik_snapshot_upload_failures_total{cluster="b", instance="b1"}', values: 9+0x40 }
+      - { series: 'chronik_time_seconds{cluster="c", instance="c1"}', values: 100000+15x40 }
+      - { series: 'process_start_time_seconds{cluster="c", instance="c1"}', values: 0+0x40 }
+      - { series: 'chronik_snapshot_stored_timestamp_seconds{cluster="c", instance="c1"}', values: 0+0x40 }
+      - { series: 'chronik_snapshot_upload_failures_total{cluster="c", instance="c1"}', values: 0+0x40 }
+      - { series: 'chronik_time_seconds{cluster="d", instance="d1"}', values: 100000+15x40 }
+      - { series: 'process_start_time_seconds{cluster="d", instance="d1"}', values: 99000+0x40 }
+      - { series: 'chronik_snapshot_stored_timestamp_seconds{cluster="d", instance="d1"}', values: 0+0x40 }
+      - { series: 'chronik_snapshot_upload_failures_total{cluster="d", instance="d1"}', values: 9+0x40 }
+      - { series: 'chronik_time_seconds{cluster="e", instance="e1"}', values: 100000+15x40 }
+      - { series: 'process_start_time_seconds{cluster="e", instance="e1"}', values: 0+0x40 }
+      - { series: 'chronik_snapshot_stored_timestamp_seconds{cluster="e", instance="e1"}', values: 96000+0x40 }
+      - { series: 'chronik_snapshot_upload_failures_total{cluster="e", instance="e1"}', values: 9+0x40 }
+    promql_expr_test:
+      - expr: &StoredSnapshotOld sum without (alertname, alertstate) (ALERTS{alertname="ChronikStoredSnapshotOld", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: *StoredSnapshotOld
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
+          - { labels: '{cluster="b", instance="b1", severity="warning"}', value: 1 }
+
   # One port of a1 has 29 days left, b1 has 6 days, and c1 31. d1 is renewed in time.
   - name: ChronikCertificateExpiring
     interval: 15s

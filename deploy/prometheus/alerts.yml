@@ -333,6 +333,61 @@ groups:
             `chronikctl snapshot create` to see the error.
           runbook: docs/monitoring.md#old-snapshot
 
+      # --- Bucket ---
+
+      - alert: ChronikUploadsFailing
+        expr: max by (cluster, instance) (chronik_tier_failing) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node cannot write to the bucket
+          description: >-
+            Records stay on the disks until {{ $labels.instance }} can upload them. Run `chronikctl health` for the time
+            until a disk is full, and `chronikctl storage check` for the cause.
+          runbook: docs/runbooks/bucket-outage.md
+
+      - alert: ChronikUploadBacklog
+        # Three times the default `tier.upload_after`.
+        expr: max by (cluster, instance) (chronik_tier_backlog_age_seconds) > 3 * 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Uploads have not caught up for three hours
+          description: >-
+            The uploads of {{ $labels.instance }} have been behind for {{ $value | humanizeDuration }}. Run
+            `chronikctl storage status`.
+          runbook: docs/runbooks/bucket-outage.md#slow-uploads
+
+      - alert: ChronikObjectsLost
+        # A node reports a loss only for three minutes after a read or the daily sweep has met it.
+        expr: max by (cluster, instance) (max_over_time(chronik_tier_lost_objects[1h])) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: Objects in the bucket are missing or damaged
+          description: >-
+            {{ $labels.instance }} cannot read {{ $value }} objects whose records are no longer on its disk. Run
+            `chronikctl storage check`; the node's log names the objects.
+          runbook: docs/runbooks/bucket-outage.md#lost-objects
+
+      - alert: ChronikStoredSnapshotOld
+        # A node without a bucket has neither a stored snapshot nor a failure.
+        expr: |
+          max by (cluster, instance) (chronik_time_seconds - chronik_snapshot_stored_timestamp_seconds) > 3 * 3600
+          and on (cluster, instance) chronik_time_seconds - process_start_time_seconds > 3 * 3600
+          and on (cluster, instance) chronik_snapshot_stored_timestamp_seconds + chronik_snapshot_upload_failures_total > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node has stored no snapshot in the bucket for three hours
+          description: >-
+            Without a recent snapshot of {{ $labels.instance }}, a restore may get old topics, users and consumer
+            offsets. Run `chronikctl health` for the error.
+          runbook: docs/runbooks/bucket-outage.md
+
       # --- Security ---
 
       - alert: ChronikCertificateExpiring

@@ -153,6 +153,12 @@ fn an_expiring_and_a_refused_certificate() {
     follow("certificates");
 }
 
+#[test]
+#[ignore = "full: runbook drill"]
+fn a_bucket_outage() {
+    follow("bucket-outage");
+}
+
 /// No runbook is missing from these tests or from the runbook index.
 #[test]
 fn every_runbook_is_listed_and_followed() {

@@ -78,6 +78,19 @@ const DASHBOARDS: [(&str, &str, &[Panel]); 4] = [
             ("cold files", "sum(chronik_cold_size_bytes{})"),
             ("bucket", "sum(chronik_tier_remote_size_bytes{})")]),
         Panel("Upload backlog", "bytes", "Records of tiered topics that the bucket does not hold yet.", &[("{{instance}}", "chronik_tier_backlog_bytes{}")]),
+        Panel("Age of the upload backlog", "s", "Above tier.upload_after only if uploads fail or fall behind.", &[("{{instance}}", "chronik_tier_backlog_age_seconds{}")]),
+        Panel("Bucket traffic", "Bps", "Out is uploaded, in is downloaded; merges and snapshots included.", &[("{{direction}}", "sum by (direction) (rate(chronik_bucket_bytes_total{}[]))")]),
+        Panel("Bucket requests", "reqps", "What a provider bills.", &[("{{operation}}", "sum by (operation) (rate(chronik_bucket_requests_total{}[]))")]),
+        Panel("Bucket errors", "reqps", "See chronikctl storage check.", &[
+            ("{{operation}}", "sum by (operation) (rate(chronik_bucket_errors_total{}[]))"),
+            ("snapshots not stored", "sum(rate(chronik_snapshot_upload_failures_total{}[]))")]),
+        Panel("Objects", "short", "Obsolete ones wait for tier.delete_after, or for the end of a hold.", &[
+            ("in use", "sum(chronik_tier_objects{})"),
+            ("obsolete", "sum(chronik_tier_obsolete_objects{})"),
+            ("lost", "sum(chronik_tier_lost_objects{})")]),
+        Panel("Reads from the bucket", "ops", "A consumer waits when its records are not downloaded yet.", &[
+            ("read ahead", "sum(rate(chronik_remote_cache_hits_total{}[]))"),
+            ("waited", "sum(rate(chronik_remote_cache_misses_total{}[]))")]),
         Panel("Cold files", "short", "Each belongs to one partition.", &[("{{instance}}", "chronik_cold_files{}")]),
         Panel("Moved to cold files", "Bps", "Records that outlive the WAL's window.", &[("{{instance}}", "rate(chronik_cold_moved_bytes_total{}[])")]),
         Panel("WAL backlog", "bytes", "Bytes beyond the window. Once they equal it, producers are slowed.", &[("{{instance}}", "chronik_wal_backlog_bytes{}")]),

@@ -1,5 +1,6 @@
 //! Injects and heals faults, and verifies that each one had an effect.
 
+mod bucket;
 mod certificates;
 mod churn;
 mod clock;
@@ -29,6 +30,7 @@ use std::time::Duration;
 use chronik_check::history::Invariant;
 use chronik_local::{LocalError, process_exists};
 
+pub(crate) use bucket::bucket_settings;
 pub(crate) use certificates::EXPIRED_CERTIFICATE_LOADED;
 pub(crate) use revoke::REVOKED_USER_SERVED;
 
@@ -170,6 +172,7 @@ impl World {
             Fault::HungDisk => hang::start(self, &mut active)?,
             Fault::CorruptAtRest => corrupt::damage(self, &mut active, lasts)?,
             Fault::StallMove => {}
+            Fault::BucketOutage => bucket::unmount(self, &mut active)?,
             Fault::Wipe => operator::wipe(self, &mut active)?,
             Fault::LostDisk => data_loss::lose_disk(self, &mut active)?,
             Fault::WrongDisk => data_loss::swap_disk(self, &mut active)?,
@@ -218,6 +221,7 @@ impl World {
                 stage::release(self, &active.victims.nodes);
                 None
             }
+            Fault::BucketOutage => bucket::mount(self, &active)?,
             Fault::LostDisk => data_loss::start_empty(self, &active)?,
             Fault::WrongDisk => data_loss::restore_disk(self, &active)?,
             Fault::Rollback => operator::roll_back(self, &active)?,

@@ -217,13 +217,11 @@ impl Stage {
             has_stages: scenario.has_stages(),
             mutant: plan.mutant,
         };
-        let target = Target::prepare(
-            plan.target.clone(),
-            &scenario.cluster,
-            run_dir,
-            placement,
-            features,
-        )?;
+        let mut cluster = scenario.cluster.clone();
+        if scenario.faults().any(|fault| fault == Fault::BucketOutage) {
+            (cluster.settings).extend(crate::nemesis::bucket_settings(run_dir));
+        }
+        let target = Target::prepare(plan.target.clone(), &cluster, run_dir, placement, features)?;
         let run_name = format!(
             "{:x}",
             plan.seed ^ u64::from(std::process::id()) << 40 ^ run_number(plan.seed) >> 24

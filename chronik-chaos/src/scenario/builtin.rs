@@ -88,6 +88,7 @@ builtin! {
     "failover-isolate",
     "failover-cut",
     "failover-restart",
+    "drill-bucket-outage",
     "drill-certificates",
     "drill-clock-skew",
     "drill-cold-start",

@@ -57,6 +57,7 @@ faults! {
     HungDisk "hung_disk" "writes neither complete nor fail",
     CorruptAtRest "corrupt_at_rest" "damages a data file of a stopped node; waits for the repair when healed",
     StallMove "stall_move" "holds a move to cold files at `stage`",
+    BucketOutage "bucket_outage" "takes away the directory that all nodes have as their bucket, while a tiered topic uploads",
     Wipe "wipe" "SIGKILL and restart without data, node by node as soon as /readyz is 200",
     LostDisk "lost_disk" "SIGKILL and loss of all data; when healed, recovers a lost majority and starts the node empty",
     WrongDisk "wrong_disk" "restarts the node with a data directory of another cluster; with its own when healed",
@@ -248,6 +249,7 @@ impl Fault {
             self,
             Wipe | Rollback | DuplicateId | Upgrade | LostDisk | WrongDisk | ColdStart | Probe
         ) || self.needs_security()
+            || self == Fault::BucketOutage
             || with.file.is_some()
             || with.stage.is_some()
             || with.filler == Some(Filler::Topic)

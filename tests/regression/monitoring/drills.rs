@@ -33,6 +33,7 @@ macro_rules! drills {
 }
 
 drills! {
+    bucket_outage: Nothing, [ChronikUploadsFailing], [];
     certificates: Nothing, [ChronikCertificateExpiring, ChronikTlsReloadRefused], [];
     clock_skew: FailPoints, [ChronikClockSkew], [];
     cluster_down: Nothing, [ChronikNodeDown, ChronikNoMetadataLeader], [ChronikOfflinePartitions];
