@@ -47,6 +47,7 @@ mod random_kills;
 mod reassignment;
 mod restart;
 mod runbooks;
+mod s3;
 mod scrub;
 mod secrets;
 mod security;

@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 use std::thread;
 use std::time::Duration;
 
-use chronik_local::foreign::{maven, run, run_within, venv};
+use chronik_local::foreign::{install_once, maven, require, run, run_within, venv};
 use chronik_local::{ChronikOptions, KafkaOptions, Node, probe, target_dir, workspace_dir};
 use tempfile::TempDir;
 
@@ -257,6 +257,28 @@ pub(crate) fn python(script: &str) -> Command {
         .unwrap_or_else(|failed| panic!("{}", chain(&failed)));
     let mut command = Command::new(python);
     command.arg("-B").arg(dir.join(script));
+    command
+}
+
+/// A program from the search path, or else from a package of conda-forge.
+pub(crate) fn toolchain(program: &'static str, package: &str) -> Command {
+    const NEXT_STEP: &str = "install it, or micromamba, which fetches it from conda-forge";
+    let mut command = Command::new(program);
+    if let Err(missing) = require(program, NEXT_STEP) {
+        let can_fetch = require("micromamba", NEXT_STEP).is_ok();
+        assert!(can_fetch, "{missing} ({package})");
+        let name = package.split('=').next().unwrap();
+        let dir = target_dir().join("foreign").join(name);
+        let installed = install_once(&dir, package, || {
+            let mut create = Command::new("micromamba");
+            create.args(["create", "--yes", "--channel", "conda-forge", package]);
+            create.arg("--prefix").arg(dir.join("env"));
+            run("micromamba create", &mut create).map(drop)
+        });
+        installed.unwrap_or_else(|failed| panic!("{failed}"));
+        let path = choice("PATH").unwrap_or_default();
+        command.env("PATH", format!("{}/env/bin:{path}", dir.display()));
+    }
     command
 }
 

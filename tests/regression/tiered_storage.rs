@@ -18,11 +18,11 @@ use crate::support::{Broker, TestDir, counter, test_dir};
 use crate::wire::Wire;
 
 const BOUND: Duration = Duration::from_secs(120);
-const TOPIC: &str = "orders";
+pub(crate) const TOPIC: &str = "orders";
 const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
-const EARLIEST_LOCAL: i64 = -4;
-const LATEST_TIERED: i64 = -5;
+pub(crate) const EARLIEST_LOCAL: i64 = -4;
+pub(crate) const LATEST_TIERED: i64 = -5;
 const LAST_OFFSET: i64 = RECORDS as i64 - 1;
 
 #[test]
@@ -130,6 +130,11 @@ fn set_config(setting: &str) -> [&str; 5] {
 }
 
 fn list_offset(node: &Node, timestamp: i64) -> i64 {
+    try_list_offset(node, timestamp).unwrap()
+}
+
+/// Returns the offset, or the Kafka error code.
+pub(crate) fn try_list_offset(node: &Node, timestamp: i64) -> Result<i64, i16> {
     let partition = ListOffsetsPartition::default()
         .with_current_leader_epoch(-1)
         .with_timestamp(timestamp);
@@ -141,8 +146,10 @@ fn list_offset(node: &Node, timestamp: i64) -> i64 {
         .with_topics(vec![topic]);
     let response = Wire::connect_to(node.kafka_address()).call(9, &request);
     let found = &response.topics[0].partitions[0];
-    assert_eq!(found.error_code, 0);
-    found.offset
+    match found.error_code {
+        0 => Ok(found.offset),
+        error => Err(error),
+    }
 }
 
 /// The files below a directory, except snapshots and markers.

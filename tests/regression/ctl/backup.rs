@@ -1,4 +1,4 @@
-//! Backups to a local directory: a lost cluster is restored from one, and so is a drill beside the living cluster.
+//! Backups to a local directory or an S3 server: a lost cluster is restored from one, and so is a drill beside the living cluster.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,11 +9,24 @@ use chronik_local::wait;
 use serde_json::{Value, json};
 
 use super::{ALL, CHANGE_BOUND, Three, run};
+use crate::s3::Minio;
 use crate::support::{drive, python, server, test_dir, tolerant_options};
 
 #[test]
 fn a_lost_cluster_is_restored_from_its_bucket() {
-    let mut three = start_with_records();
+    lose_and_restore(start_with_records(), &[]);
+}
+
+#[test]
+#[ignore = "full: needs MinIO"]
+fn a_lost_cluster_is_restored_from_s3() {
+    let minio = Minio::start();
+    let settings = minio.settings();
+    lose_and_restore(start_with_settings(&settings), &settings);
+}
+
+/// `bucket` has the settings that a restore needs beside the backup's address.
+fn lose_and_restore(mut three: Three, bucket: &[(&str, String)]) {
     let password = three.dir.path().join("password");
     fs::write(&password, "correct horse battery").unwrap();
     let password = password.display().to_string();
@@ -49,12 +62,17 @@ fn a_lost_cluster_is_restored_from_its_bucket() {
     ALL.into_iter().for_each(|id| three.wipe(id));
     let data_dir = three.cluster.node(1).data_dir().to_owned();
     let own_peer = peers.split(',').find_map(|peer| peer.strip_prefix("1@"));
-    let flags = [
+    let mut flags = vec![
         "--cluster-peers",
         &peers,
         "--peer-advertised",
         own_peer.unwrap(),
     ];
+    let bucket = bucket.iter().filter(|(key, _)| *key != "object_store.url");
+    let as_flag =
+        |(key, value): &(&str, String)| format!("--{}={value}", key.replace(['.', '_'], "-"));
+    let bucket: Vec<String> = bucket.map(as_flag).collect();
+    flags.extend(bucket.iter().map(String::as_str));
     let planned = restore(&three, &address, &data_dir, &flags, &["--dry-run"]);
     assert_eq!(planned["offsets"].as_array().map(Vec::len), Some(5));
     assert_eq!(end_of(&planned, "tiered/1"), 500);
@@ -197,12 +215,19 @@ fn a_relocated_cluster_holds_deletions_until_an_operator_confirms() {
 
 /// Starts a cluster with 500 records in each partition of `plain` and `tiered`, and with the topic `compacted`.
 fn start_with_records() -> Three {
+    start_with_settings(&[])
+}
+
+fn start_with_settings(settings: &[(&str, String)]) -> Three {
     let dir = test_dir();
     let bucket = format!("file://{}/bucket", dir.path().display());
-    let cluster = tolerant_options(&dir)
+    let mut options = tolerant_options(&dir)
         .with("object_store.url", &bucket)
-        .with("compaction.check_interval", "100ms")
-        .cluster(ALL.len());
+        .with("compaction.check_interval", "100ms");
+    for (key, value) in settings {
+        options = options.with(key, value);
+    }
+    let cluster = options.cluster(ALL.len());
     let three = Three::of(cluster.expect("three nodes"), dir);
     let bootstrap = three.cluster.bootstrap();
     let create = ["create", &bootstrap, "compacted"];
@@ -248,7 +273,8 @@ fn missing_offsets(three: &Three) -> i64 {
 /// Restores node 1 of a new cluster.
 fn restore(three: &Three, address: &str, to: &Path, settings: &[&str], flags: &[&str]) -> Value {
     let mut command = Command::new(server());
-    command.args(["--object-store-url", &bucket_of(three), "--node-id", "1"]);
+    let (url, _cluster_id) = address.rsplit_once('/').expect("an address");
+    command.args(["--object-store-url", url, "--node-id", "1"]);
     command.arg("--node-data-dir").arg(to).args(settings);
     command
         .args(["restore", "--new-cluster", address])

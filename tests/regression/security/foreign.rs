@@ -9,7 +9,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use chronik_local::foreign::{install_once, require, run, venv};
+use chronik_local::foreign::{install_once, run, venv};
 use chronik_local::{
     ChronikOptions, Launch, LocalError, Security, probe, target_dir, wait, workspace_dir,
 };
@@ -21,7 +21,7 @@ use kafka_protocol::protocol::StrBytes;
 use regression::acls::{self, DESCRIBE, GROUP, READ, TOPIC, WRITE};
 
 use super::{TIMEOUT, secured_broker};
-use crate::support::{Broker, JAVA_CLIENTS, choice, drive, java, python, test_dir};
+use crate::support::{Broker, JAVA_CLIENTS, drive, java, python, test_dir, toolchain};
 use crate::wire::Wire;
 
 const PASSWORD: &str = "alice-secret";
@@ -353,33 +353,6 @@ fn build(language: &str, files: &[&str], command: impl FnOnce() -> Command) -> P
         run("the build of the driver", command().current_dir(&dir)).map(drop)
     }));
     dir
-}
-
-/// A program from the search path, or else from a package of conda-forge.
-fn toolchain(program: &'static str, package: &str) -> Command {
-    const NEXT_STEP: &str =
-        "install Go 1.26 and Node.js with npm, or micromamba, which fetches them";
-    let mut command = Command::new(program);
-    if let Err(missing) = require(program, NEXT_STEP) {
-        assert!(require("micromamba", NEXT_STEP).is_ok(), "{missing}");
-        let name = package.split('=').next().unwrap();
-        let dir = target_dir().join("foreign").join(name);
-        expect_installed(install_once(&dir, package, || {
-            let mut create = Command::new("micromamba");
-            create.args([
-                "create",
-                "--yes",
-                "--channel",
-                "conda-forge",
-                package,
-                "--prefix",
-            ]);
-            run("micromamba create", create.arg(dir.join("env"))).map(drop)
-        }));
-        let path = choice("PATH").unwrap_or_default();
-        command.env("PATH", format!("{}/env/bin:{path}", dir.display()));
-    }
-    command
 }
 
 fn expect_installed(outcome: Result<(), LocalError>) {

@@ -111,6 +111,13 @@ cargo test --locked -p chronik-core -p chronik-wal --features chronik-core/plant
 | `repair-takes-uncommitted`, `repair-takes-other-term` | chronik-core, `repair::tests::the_planted_repair_faults_are_detected` |
 | `trim-before-manifest`, `upload-above-commit`, `manifest-gap-accepted`, `sweep-before-own-commit`, `deleted-before-snapshot`, `restore-skips-gap`, `restore-deletes-in-old-prefix` | chronik-core, the simulator's `tiering::the_planted_tiering_faults_are_detected` |
 
+The nightly step `test-full` plants these in a server whose bucket has an outage (`s3::faults::the_mutants_of_an_outage_are_caught`):
+
+| mutant | detected by |
+|---|---|
+| `manifest-before-put` | the last tiered offset grows although no upload has succeeded |
+| `outage-is-out-of-range` | a fetch gets an error other than `KAFKA_STORAGE_ERROR` |
+
 ## A mutant under an ordinary run
 
 Nodes inherit the environment, and a server with the feature `chaos` reads its mutant from `CHRONIK_CHAOS_MUTANT`. Any other server ignores the variable; `chronik-chaos run --mutant NAME` also checks that the bug is there. Each of M21 to M23 fails a short step of the nightly tier:
