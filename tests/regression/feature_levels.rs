@@ -26,7 +26,7 @@ fn kafka_features_describes_the_levels() {
     tool.args(["--bootstrap-server", &broker.bootstrap(), "describe"]);
     let described = ctl::run(&mut tool, &dir);
     let words: Vec<&str> = described.stdout.split_whitespace().collect();
-    let expected = "Feature: chronik.version SupportedMinVersion: 1 SupportedMaxVersion: 5 FinalizedVersionLevel: 5";
+    let expected = "Feature: chronik.version SupportedMinVersion: 1 SupportedMaxVersion: 6 FinalizedVersionLevel: 6";
     assert!(words.join(" ").contains(expected), "{described:?}");
     broker.finish();
 }

@@ -16,7 +16,7 @@ use crate::support::{TestDir, chaos_server, server, test_dir};
 const ALL: [usize; 3] = [1, 2, 3];
 const BOUND: Duration = Duration::from_secs(120);
 const TOPIC_ALREADY_EXISTS: i16 = 36;
-const REFUSAL: &str = "the cluster is at feature level 5, and this program supports only level";
+const REFUSAL: &str = "the cluster is at feature level 6, and this program supports only level";
 
 #[derive(Clone, Copy, Debug)]
 enum Program {
@@ -189,7 +189,7 @@ fn finalize(cluster: &Cluster) {
         (finalized.code == 0).then_some(())
     })
     .unwrap();
-    wait::until("level 5 in every data directory", BOUND, || {
+    wait::until("level 6 in every data directory", BOUND, || {
         let has_level = |id: usize| {
             let identity = fs::read_to_string(cluster.node(id).data_dir().join("meta.toml"));
             identity.unwrap().contains("feature_level = 5")

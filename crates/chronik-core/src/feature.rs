@@ -25,11 +25,12 @@ impl FeatureLevel {
     pub const V3: FeatureLevel = FeatureLevel(3);
     pub const V4: FeatureLevel = FeatureLevel(4);
     pub const V5: FeatureLevel = FeatureLevel(5);
+    pub const V6: FeatureLevel = FeatureLevel(6);
 
     /// The highest level that this program supports, at which new clusters begin.
     pub fn newest() -> FeatureLevel {
         let cap = FeatureFaults::installed().max_level;
-        cap.map_or(FeatureLevel::V5, FeatureLevel)
+        cap.map_or(FeatureLevel::V6, FeatureLevel)
     }
 
     /// Reads a level, and rejects one that this program does not support.
@@ -157,6 +158,7 @@ features! {
     ColdFiles V4 "moving old records from the WAL to cold files, and compacting them",
     Repair V4 "repairing damaged data from other replicas",
     ObjectStore V5 "tiered storage and backups in an object store",
+    Transactions V6 "using transactions",
 }
 
 /// A feature was used before the cluster reached its level.
@@ -215,6 +217,7 @@ mod tests {
             (FeatureLevel::V3, "02 40 0300", "00 00 00000000"),
             (FeatureLevel::V4, "02 40 0400", "00 00 00000000"),
             (FeatureLevel::V5, "02 40 0500", "00 00 00000000"),
+            (FeatureLevel::V6, "02 40 0600", "00 00 00000000"),
         ] {
             let bytes = bootstrap(level).encode();
             assert_eq!(
