@@ -34,7 +34,7 @@ fn a_data_directory_of_format_2_serves_its_records_before_and_after_finalizing()
     let finalized = run_upgrade(&broker, &["finalize", "--yes"]);
     assert_eq!(finalized.code, 0, "{finalized:?}");
     wait::until("the level in meta.toml", Duration::from_secs(60), || {
-        identity().contains("feature_level = 5").then_some(())
+        identity().contains("feature_level = 6").then_some(())
     })
     .unwrap();
     broker.kill_and_restart();

@@ -140,7 +140,7 @@ fn replace(node: &mut Node, program: Program, shutdown: Shutdown) {
         Program::Older(level) => (chaos_server(), level, ""),
         // The ordinary build ignores the cap.
         Program::Newer => (server(), "1", ""),
-        Program::Ungated => (chaos_server(), "5", "1"),
+        Program::Ungated => (chaos_server(), "6", "1"),
     };
     let variables = [
         ("CHRONIK_CHAOS_MAX_FEATURE_LEVEL", max_level),
@@ -175,7 +175,7 @@ fn create_topic(node: &Node, name: &str) {
 /// On a busy machine the first reason may be that another node was too slow to report.
 fn assert_finalize_is_blocked(cluster: &Cluster, reason: &str) {
     wait::until("the reason why finalizing is blocked", BOUND, || {
-        let arguments = ["finalize", "--level", "5", "--yes", "--checks", "warn"];
+        let arguments = ["finalize", "--level", "6", "--yes", "--checks", "warn"];
         let blocked = run_upgrade(cluster.node(1), &arguments);
         assert!(matches!(blocked.code, 3 | 11), "{blocked:?}");
         blocked.stdout.contains(reason).then_some(())
@@ -192,7 +192,7 @@ fn finalize(cluster: &Cluster) {
     wait::until("level 6 in every data directory", BOUND, || {
         let has_level = |id: usize| {
             let identity = fs::read_to_string(cluster.node(id).data_dir().join("meta.toml"));
-            identity.unwrap().contains("feature_level = 5")
+            identity.unwrap().contains("feature_level = 6")
         };
         ALL.into_iter().all(has_level).then_some(())
     })
@@ -204,7 +204,7 @@ fn assert_older_program_is_refused(cluster: &mut Cluster, level: &'static str) {
     cluster.node_mut(3).stop().unwrap();
     let absent = &upgrade_status(cluster.node(1))["nodes"][2];
     assert_eq!(absent["reachable"], false, "{absent}");
-    assert_eq!(absent["levels"]["max"], 5, "{absent}");
+    assert_eq!(absent["levels"]["max"], 6, "{absent}");
 
     let node = cluster.node_mut(3);
     let assert_refused = |node: &mut Node, shutdown: Shutdown, action: &str| {

@@ -18,6 +18,7 @@
 //! - [`security`]: users, ACLs, roles and quotas, and the decisions that follow from them.
 //! - [`throttle`]: token buckets, for reassignments and for the rate limits of clients.
 //! - [`tier`]: the manifest of a partition's objects in the bucket, and what its leader uploads and deletes.
+//! - [`transaction`]: the transaction coordinator, and what it exchanges with partitions.
 //! - [`wire`]: the small bounded reader and writer that the disk formats above share.
 
 pub mod catalog;
@@ -35,4 +36,5 @@ pub mod repair;
 pub mod security;
 pub mod throttle;
 pub mod tier;
+pub mod transaction;
 pub mod wire;
