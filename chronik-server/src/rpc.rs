@@ -2,6 +2,7 @@
 
 mod description;
 mod traced;
+mod transactions;
 mod types;
 
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use crate::telemetry::traces::{ErrorName, Span, TraceContext, VariantName};
 
 pub(crate) use description::NodeDescription;
 pub(crate) use traced::split_context;
+pub(crate) use transactions::{MAX_TRANSACTION_REQUESTS, TransactionReply, TransactionRequest};
 pub(crate) use types::{CleanLog, LeaderAndIsr, LostEntries};
 pub use types::{Quorum, QuorumMember};
 
@@ -108,6 +110,8 @@ pub(crate) enum Request {
     },
     /// Asks a leader to read the next part of its log. Needs `Feature::Repair`.
     VerifyLog { group: GroupUid, first_index: u64 },
+    /// For transaction coordinators or partition leaders on the receiver. Needs `Feature::Transactions`.
+    Transactions(Vec<TransactionRequest>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,6 +140,8 @@ pub(crate) enum Reply {
     Verified {
         next_index: u64,
     },
+    /// One for each request, in order.
+    Transactions(Vec<TransactionReply>),
 }
 
 /// Rejects a join request without levels. A program from before feature levels logs the text; a later one recognizes it
@@ -250,6 +256,11 @@ impl Request {
                 last_index,
             } => out.u8(112).u64(group.0).u64(*first_index).u64(*last_index),
             Request::VerifyLog { group, first_index } => out.u8(113).u64(group.0).u64(*first_index),
+            Request::Transactions(requests) => {
+                out.u8(160).count(requests.len());
+                requests.iter().for_each(|request| request.write(&mut out));
+                &mut out
+            }
         };
         out.finish()
     }
@@ -334,6 +345,10 @@ impl Request {
                 group: GroupUid(input.u64()?),
                 first_index: input.u64()?,
             },
+            160 => Request::Transactions(transactions::read_all(
+                &mut input,
+                TransactionRequest::read,
+            )?),
             other => return Err(input.unknown("request type", other.into())),
         };
         input.end()?;
@@ -385,6 +400,10 @@ impl Reply {
             Reply::HeldIndex(index) => _ = out.u8(14).u64(*index),
             Reply::Offer(offer) => offer.write(out.u8(112)),
             Reply::Verified { next_index } => _ = out.u8(113).u64(*next_index),
+            Reply::Transactions(replies) => {
+                out.u8(160).count(replies.len());
+                replies.iter().for_each(|reply| reply.write(&mut out));
+            }
         }
         out.finish()
     }
@@ -435,6 +454,7 @@ impl Reply {
             113 => Reply::Verified {
                 next_index: input.u64()?,
             },
+            160 => Reply::Transactions(transactions::read_all(&mut input, TransactionReply::read)?),
             other => return Err(input.unknown("reply type", other.into())),
         };
         input.end()?;

@@ -16,6 +16,7 @@ mod repair_source;
 mod security;
 mod tier;
 mod topics;
+mod transactions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +47,8 @@ pub(crate) use repair_source::{RepairSource, VERIFY_BYTES};
 pub use security::{SecurityChangeError, SecurityChanges, new_salt_key};
 pub use tier::Tier;
 pub use topics::{AddPartitionsError, CreateTopicError, MIN_INSYNC_REPLICAS, TopicSpec, Topics};
+pub use transactions::TransactionCalls;
+pub(crate) use transactions::{TransactionCall, TransactionQueue};
 
 use crate::peer::Peers;
 use crate::shard::ShardRouter;
@@ -87,9 +90,11 @@ pub struct Broker {
     incarnations: Incarnations,
     repair_source: RepairSource,
     tier: Tier,
+    transactions: TransactionCalls,
 }
 
 impl Broker {
+    /// Also returns the queue of [`Broker::transactions`].
     pub(crate) fn new(
         settings: Settings,
         shard: ShardRouter,
@@ -98,7 +103,7 @@ impl Broker {
         leader_changes: watch::Receiver<u64>,
         (reader, remote): (chronik_wal::Reader, RemoteReads),
         metrics: Arc<Metrics>,
-    ) -> Broker {
+    ) -> (Broker, TransactionQueue) {
         let (node, settings) = (settings.node, Arc::new(settings));
         let metadata = MetadataWatch::new(view, leader_changes);
         let repair_source = RepairSource::new(shard.clone(), reader.clone());
@@ -116,7 +121,8 @@ impl Broker {
             metadata.clone(),
         );
         let leadership = Leadership::new(node, shard.clone(), peers.clone(), metadata.clone());
-        Broker {
+        let (transactions, transaction_queue) = TransactionCalls::new();
+        let broker = Broker {
             offsets: Offsets::new(shard.clone(), fetcher.clone(), remote),
             tier: Tier::new(shard.clone()),
             topics: Topics::new(
@@ -141,7 +147,9 @@ impl Broker {
             proposals,
             leadership,
             repair_source,
-        }
+            transactions,
+        };
+        (broker, transaction_queue)
     }
 
     /// Submits a request's batches immediately and in order: the order of calls is the order in the log.
@@ -201,6 +209,10 @@ impl Broker {
 
     pub fn tier(&self) -> &Tier {
         &self.tier
+    }
+
+    pub fn transactions(&self) -> &TransactionCalls {
+        &self.transactions
     }
 
     pub fn settings(&self) -> &Settings {

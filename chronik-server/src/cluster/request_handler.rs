@@ -229,6 +229,7 @@ impl Inbox for PeerRequestHandler {
                 Request::VerifyLog { group, first_index } => {
                     broker.repair_source().verify(group, first_index).await
                 }
+                Request::Transactions(_) => Reply::NotLeader(None),
             }
         });
         async move {

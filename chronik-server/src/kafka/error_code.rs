@@ -4,6 +4,7 @@ use chronik_core::catalog::CatalogError;
 use chronik_core::consumer_group;
 use chronik_core::partition::producers::SequenceError;
 use chronik_core::security::SecurityError;
+use chronik_core::transaction::EnlistError;
 use chronik_records::BatchError;
 use chronik_records::{InvalidBatch, RecordsError};
 
@@ -56,6 +57,8 @@ pub(crate) enum ErrorCode {
     PolicyViolation = 44,
     OutOfOrderSequenceNumber = 45,
     InvalidProducerEpoch = 47,
+    InvalidTxnState = 48,
+    InvalidProducerIdMapping = 49,
     TransactionalIdAuthorizationFailed = 53,
     KafkaStorageError = 56,
     SaslAuthenticationFailed = 58,
@@ -85,6 +88,7 @@ pub(crate) enum ErrorCode {
     BrokerIdNotRegistered = 102,
     MismatchedEndpointType = 114,
     UnsupportedEndpointType = 115,
+    TransactionAbortable = 120,
 }
 
 impl ErrorCode {
@@ -150,6 +154,18 @@ impl From<&SequenceError> for ErrorCode {
             }
             SequenceError::OldEpoch { .. } => ErrorCode::InvalidProducerEpoch,
             SequenceError::Incomplete => ErrorCode::InvalidRecord,
+        }
+    }
+}
+
+impl From<&EnlistError> for ErrorCode {
+    fn from(error: &EnlistError) -> Self {
+        match error {
+            EnlistError::Fenced => ErrorCode::InvalidProducerEpoch,
+            EnlistError::WrongProducerId => ErrorCode::InvalidProducerIdMapping,
+            EnlistError::NotEnlisted => ErrorCode::TransactionAbortable,
+            // Producers retry this one; not all of them expect a coordinator's error from a partition.
+            EnlistError::Unavailable => ErrorCode::NotEnoughReplicas,
         }
     }
 }

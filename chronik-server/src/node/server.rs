@@ -228,7 +228,7 @@ pub async fn run(
     let addresses = listeners.addresses;
     let remote = RemoteReader::new(bucket.clone(), &config, metrics.clone());
     let remote = RemoteReads::new(bucket.clone(), remote, shard.clone());
-    let broker = Broker::new(
+    let (broker, _transaction_queue) = Broker::new(
         broker_settings(&config, peer_context.boot, planted),
         started.shard,
         peer_context.peers.clone(),

@@ -174,6 +174,24 @@ fn a_node_registers_only_itself_and_a_stranger_may_only_join() {
 
 proptest! {
     #[test]
+    fn a_call_about_transactions_that_decodes_is_encoded_the_same(
+        kind in 0..4u8,
+        body in prop::collection::vec(prop_oneof![8 => Just(0), 1 => any::<u8>()], 48),
+    ) {
+        let mut out = Writer::new();
+        out.u8(VERSION).u8(160).count(1).u8(kind).raw(&body);
+        let bytes = out.finish();
+        for end in 0..bytes.len() {
+            if let Ok(request) = Request::decode(&bytes[..end]) {
+                prop_assert_eq!(Request::decode(&request.encode()), Ok(request));
+            }
+            if let Ok(reply) = Reply::decode(&bytes[..end]) {
+                prop_assert_eq!(Reply::decode(&reply.encode()), Ok(reply));
+            }
+        }
+    }
+
+    #[test]
     fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
         let _ = Request::decode(&bytes);
         let _ = Reply::decode(&bytes);
