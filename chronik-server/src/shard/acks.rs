@@ -51,7 +51,9 @@ impl PendingAck {
                     Outcome::Rejected(partition::Rejected::Sequence(error)) => Err(error.into()),
                     Outcome::NotLeader(_) => Err(AppendError::NotLeader(self.hint)),
                     Outcome::NotEnoughReplicas => Err(AppendError::NotEnoughReplicas),
-                    Outcome::Unknown | Outcome::Done => Err(AppendError::Unknown),
+                    Outcome::Unknown | Outcome::Done | Outcome::Rejected(_) => {
+                        Err(AppendError::Unknown)
+                    }
                 };
                 let _ = reply.send(result);
             }

@@ -6,7 +6,7 @@
 //! - [`ids`]: identifiers of nodes, Raft groups, topics and partitions.
 //! - [`raft`]: one Raft group: `step(event) -> actions`.
 //! - [`election`]: when a node campaigns, steps down and transfers leadership.
-//! - [`partition`]: what a Kafka partition adds to a Raft group: offsets, epochs, idempotent producers.
+//! - [`partition`]: what a Kafka partition adds to a Raft group: offsets, epochs, producers, transactions.
 //! - [`catalog`]: the replicated state of the metadata group: topics, placement, configs, producer ids.
 //! - [`feature`]: feature levels, and what each one adds.
 //! - [`compaction`]: which records a log keeps of each key.

@@ -56,8 +56,8 @@ pub const NO_TIMESTAMP: i64 = -1;
 /// Where the part begins that the CRC covers.
 const CHECKED_FROM: usize = 21;
 const LOG_APPEND_TIME: i16 = 1 << 3;
-const TRANSACTIONAL: i16 = 1 << 4;
-const CONTROL: i16 = 1 << 5;
+pub(crate) const TRANSACTIONAL: i16 = 1 << 4;
+pub(crate) const CONTROL: i16 = 1 << 5;
 const DELETE_HORIZON: i16 = 1 << 6;
 
 impl BatchHeader {

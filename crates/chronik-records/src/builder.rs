@@ -1,6 +1,6 @@
 //! Builds a record batch as a producer sends it.
 
-use crate::batch::{self, BatchHeader, NO_TIMESTAMP};
+use crate::batch::{self, BatchHeader, CONTROL, NO_TIMESTAMP, TRANSACTIONAL};
 use crate::record::{Header, Record, put_nullable};
 
 /// Collects records into one batch with CreateTime timestamps and base offset 0.
@@ -37,6 +37,18 @@ impl BatchBuilder {
             header,
             records: Vec::new(),
         }
+    }
+
+    pub fn transactional(producer_id: i64, producer_epoch: i16, base_sequence: i32) -> Self {
+        let mut builder = BatchBuilder::idempotent(producer_id, producer_epoch, base_sequence);
+        builder.header.attributes = TRANSACTIONAL;
+        builder
+    }
+
+    pub(crate) fn control(producer_id: i64, producer_epoch: i16) -> Self {
+        let mut builder = BatchBuilder::transactional(producer_id, producer_epoch, -1);
+        builder.header.attributes |= CONTROL;
+        builder
     }
 
     pub fn push(
@@ -78,7 +90,7 @@ impl BatchBuilder {
     #[cfg(feature = "codecs")]
     pub fn build_compressed(&self, compression: crate::Compression) -> Vec<u8> {
         let header = BatchHeader {
-            attributes: compression as i16,
+            attributes: self.header.attributes | compression as i16,
             ..self.header
         };
         batch::assemble(&header, &crate::compress(compression, &self.records))

@@ -7,6 +7,7 @@ pub mod batch;
 mod builder;
 #[cfg(feature = "codecs")]
 mod compression;
+mod marker;
 mod record;
 #[cfg(feature = "codecs")]
 mod search;
@@ -21,6 +22,7 @@ pub use batch::{BatchError, BatchHeader, Compression};
 pub use builder::BatchBuilder;
 #[cfg(feature = "codecs")]
 pub use compression::{compress, decompress, decompress_records};
+pub use marker::Marker;
 pub use record::{Header, Record, RecordsError, records};
 #[cfg(feature = "codecs")]
 pub use search::{OffsetAndTimestamp, first_at_or_after};

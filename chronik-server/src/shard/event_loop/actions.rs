@@ -80,6 +80,7 @@ impl Shard {
                     }
                 }
                 Action::LogStart(offset) => self.log.trim_below(replica, offset),
+                Action::Enlist(..) => {}
             }
         }
         self.actions = actions;

@@ -340,7 +340,7 @@ impl Compactor {
                 warn!(%partition, offset = clean_offset, "a batch fails its checksum; the replica is not compacted beyond it");
                 metrics.failures.increment();
             }
-            PassEnd::ColdFilesEnd | PassEnd::TooYoung => {}
+            PassEnd::ColdFilesEnd | PassEnd::TooYoung | PassEnd::Unstable => {}
         }
     }
 

@@ -4,6 +4,8 @@ use chronik_records::batch::NO_TIMESTAMP;
 use chronik_records::{BatchHeader, Record, records};
 
 use super::offset_map::{OffsetMap, OffsetMapFull};
+use super::transactions::TransactionView;
+use crate::partition::Control;
 
 /// The inputs of one compaction pass over the log.
 #[derive(Clone, Debug)]
@@ -12,8 +14,9 @@ pub struct Pass {
     pub now_ms: i64,
     /// How long tombstones are retained after a pass first processes them.
     pub delete_retention_ms: i64,
-    /// No replica holds a record that is superseded by a tombstone below this offset.
+    /// No replica holds a record that is superseded by a tombstone, or aborted by a marker, below this offset.
     pub tombstones_below: i64,
+    pub transactions: TransactionView,
 }
 
 /// The result of compacting a batch.
@@ -59,8 +62,12 @@ impl Pass {
     /// Decides which records of a batch to keep; `bytes` is the uncompressed data after its header.
     pub fn clean(&self, header: &BatchHeader, bytes: &[u8]) -> Outcome {
         let all: Result<Vec<Record<&[u8]>>, _> = records(header, bytes).collect();
+        let all = match self.transactions.is_aborted(header) {
+            true => Ok(Vec::new()),
+            false => all,
+        };
         // Unparsable batches are kept.
-        let Some(all) = all.ok().filter(|_| !header.is_control()) else {
+        let Ok(all) = all else {
             return Outcome {
                 retained: Retained::Unchanged,
                 tombstones_until_ms: None,
@@ -68,7 +75,7 @@ impl Pass {
         };
         let is_kept = |record: &&Record<&[u8]>| self.should_retain(header, record);
         let kept: Vec<Record<&[u8]>> = all.iter().filter(is_kept).copied().collect();
-        let has_tombstones = kept.iter().any(|record| record.value.is_none());
+        let has_tombstones = kept.iter().any(|record| expires(header, record));
         let horizon_ms = has_tombstones.then(|| {
             let fresh = self.now_ms.saturating_add(self.delete_retention_ms);
             header.delete_horizon_ms().unwrap_or(fresh)
@@ -85,22 +92,44 @@ impl Pass {
         }
     }
 
+    /// Whether a control entry at `base_offset` may be erased. Every member has compacted beyond it, and a later member
+    /// gets its effect with a snapshot.
+    pub fn is_spent(&self, control: &Control, base_offset: i64) -> bool {
+        base_offset < self.tombstones_below
+            && match control {
+                Control::Trim { .. } | Control::Keep { .. } => false,
+                Control::Open(open) => !self.transactions.needs_open_entry(open.first_offset),
+                Control::ExpireProducers(_)
+                | Control::Manifest { .. }
+                | Control::Settled { .. } => true,
+            }
+    }
+
     fn should_retain(&self, header: &BatchHeader, record: &Record<&[u8]>) -> bool {
         let Some(key) = record.key else {
             // Without a key, no later record could ever replace it.
             return false;
         };
         let offset = record.offset(header);
-        if self.keys.newest(key).is_some_and(|newest| newest > offset) {
+        if !header.is_control() && self.keys.newest(key).is_some_and(|newest| newest > offset) {
             return false;
         }
         let is_due = |horizon: i64| horizon <= self.now_ms && offset < self.tombstones_below;
-        !(record.value.is_none() && header.delete_horizon_ms().is_some_and(is_due))
+        !(expires(header, record) && header.delete_horizon_ms().is_some_and(is_due))
     }
+}
+
+/// Tombstones and markers are removed at their batch's delete horizon.
+fn expires(header: &BatchHeader, record: &Record<&[u8]>) -> bool {
+    record.value.is_none() || header.is_control()
 }
 
 /// Returns the header of an empty batch that preserves the offsets and the producer's sequences.
 pub fn without_records(header: &BatchHeader) -> BatchHeader {
+    // Some clients fail on a control batch without a record.
+    if header.is_control() {
+        return BatchHeader::without_records(header.base_offset, header.leader_epoch);
+    }
     BatchHeader {
         record_count: 0,
         max_timestamp: NO_TIMESTAMP,

@@ -8,11 +8,13 @@
 //! A record without a value, a tombstone, supersedes older ones and must eventually be removed too. When a pass first
 //! processes its batch, the batch gets a *delete horizon* `delete.retention.ms` later; the tombstone is removed after
 //! that time, once no replica holds a record that it supersedes ([`Pass::tombstones_below`]). A replica that received
-//! an old record from one member must find the tombstone on every other member.
+//! an old record from one member must find the tombstone on every other member. The markers of transactions are
+//! removed in the same way; see [`TransactionView`].
 
 mod clean;
 mod offset_map;
 mod plan;
+mod transactions;
 
 #[cfg(test)]
 mod tests;
@@ -23,3 +25,4 @@ pub use plan::{
     CleanProgress, ColdFile, CompactionConfig, LogState, PassEnd, PassReport, Schedule, Step,
     tombstones_below,
 };
+pub use transactions::TransactionView;

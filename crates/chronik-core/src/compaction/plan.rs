@@ -21,6 +21,7 @@ pub struct LogState<'a> {
     /// Bytes in the files and in the WAL.
     pub bytes: u64,
     pub start_offset: i64,
+    /// With open transactions, the last stable offset.
     pub high_watermark: i64,
     /// The clean offset that is on disk.
     pub clean_offset: i64,
@@ -57,6 +58,8 @@ pub enum PassEnd {
     MapFull,
     /// The next batch is younger than the minimum lag.
     TooYoung,
+    /// The next batch is not below the last stable offset.
+    Unstable,
     /// The next batch fails its checksum, so its keys are unknown.
     CorruptBatch,
 }

@@ -279,6 +279,7 @@ impl World {
             now_ms: self.now_ms,
             delete_retention_ms: 0,
             tombstones_below: tombstones_below(ids.into_iter(), as_of, reported),
+            transactions: TransactionView::default(),
         };
         let node = &mut self.nodes[at];
         for slot in node.log.iter_mut().take(dirty) {
@@ -345,7 +346,7 @@ proptest! {
         }
         let mut keys = OffsetMap::new((0, 0), 100, 1 << 20);
         let _ = index_keys(&header, &bytes, 0, &mut keys);
-        let pass = Pass { keys, now_ms: 0, delete_retention_ms: 0, tombstones_below: 0 };
+        let pass = Pass { keys, now_ms: 0, delete_retention_ms: 0, tombstones_below: 0, transactions: TransactionView::default() };
         pass.clean(&header, &bytes);
     }
 
@@ -375,6 +376,7 @@ fn a_tombstone_is_removed_after_its_horizon_once_all_replicas_are_clean() {
         now_ms: 5_000,
         delete_retention_ms: 100,
         tombstones_below: 100,
+        transactions: TransactionView::default(),
     };
     let outcome = pass.clean(&first, &bytes);
     assert_eq!(outcome.tombstones_until_ms, Some(5_100));
@@ -555,6 +557,7 @@ fn a_rewritten_batch_without_record_timestamps_keeps_its_append_time() {
         now_ms: 5_000,
         delete_retention_ms: 100,
         tombstones_below: 0,
+        transactions: TransactionView::default(),
     };
     index_keys(&untimed, &bytes, 0, &mut pass.keys).unwrap();
     let Retained::Records(rewritten, _) = pass.clean(&untimed, &bytes).retained else {

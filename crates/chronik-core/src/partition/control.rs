@@ -5,6 +5,7 @@
 use bytes::Bytes;
 
 use crate::tier::Change;
+use crate::transaction::{ProducerEpoch, Serial};
 use crate::wire::{Reader, WireError, Writer};
 
 /// A command for all replicas of a partition.
@@ -14,13 +15,47 @@ pub enum Control {
     Trim { offset: i64 },
     /// Deletes the records below `offset` and replaces them with `state`.
     Keep { offset: i64, state: Bytes },
-    /// Forgets idle producers. Unlike the others it takes effect when it is appended, like the batches around it.
+    /// Forgets idle producers. It takes effect when it is appended, like the batches around it.
     ExpireProducers(Expiry),
     /// Changes the manifest, and deletes the records below `start_offset`, the leader's log start offset.
     Manifest {
         start_offset: i64,
         change: Box<Change>,
     },
+    /// Begins a transaction. It too takes effect when it is appended.
+    Open(Open),
+    /// No replica holds an aborted record below this offset, so the aborted list and the markers there may go.
+    Settled { below: i64 },
+}
+
+/// The beginning of a transaction in a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Open {
+    pub producer: ProducerEpoch,
+    pub serial: Serial,
+    /// The partition of `__transaction_state`.
+    pub coordinator: u32,
+    /// The leader's end offset. A follower's may be lower, if compaction has erased the preceding batches.
+    pub first_offset: i64,
+}
+
+impl Open {
+    /// The epoch of a transaction that is opened only to be ended, and takes no batch.
+    pub const NO_EPOCH: i16 = -1;
+
+    pub(super) fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        self.producer.write(out).i64(self.serial.0);
+        out.u32(self.coordinator).i64(self.first_offset)
+    }
+
+    pub(super) fn decode(input: &mut Reader<'_>) -> Result<Open, WireError> {
+        Ok(Open {
+            producer: ProducerEpoch::read(input)?,
+            serial: Serial(input.i64()?),
+            coordinator: input.u32()?,
+            first_offset: input.i64()?,
+        })
+    }
 }
 
 /// The leader's clock as an entry of the log, so that all replicas forget the same producers.
@@ -40,6 +75,9 @@ const KEEP: u8 = 2;
 const EXPIRE_PRODUCERS: u8 = 3;
 /// From the level of `Feature::ObjectStore` on.
 const MANIFEST: u8 = 4;
+/// From the level of `Feature::Transactions` on.
+const OPEN: u8 = 5;
+const SETTLED: u8 = 6;
 
 impl Control {
     /// Returns whether an entry's bytes are a control entry rather than batches.
@@ -51,7 +89,7 @@ impl Control {
     pub fn offset(&self) -> i64 {
         match self {
             Control::Trim { offset } | Control::Keep { offset, .. } => *offset,
-            Control::ExpireProducers(_) => 0,
+            Control::ExpireProducers(_) | Control::Open(_) | Control::Settled { .. } => 0,
             Control::Manifest { start_offset, .. } => *start_offset,
         }
     }
@@ -71,6 +109,8 @@ impl Control {
                 start_offset,
                 change,
             } => change.encode(out.u8(MANIFEST).i64(*start_offset)),
+            Control::Open(open) => open.encode(out.u8(OPEN)),
+            Control::Settled { below } => out.u8(SETTLED).i64(*below),
         };
         out.finish()
     }
@@ -97,6 +137,10 @@ impl Control {
             MANIFEST => Control::Manifest {
                 start_offset: input.i64()?,
                 change: Box::new(Change::decode(&mut input)?),
+            },
+            OPEN => Control::Open(Open::decode(&mut input)?),
+            SETTLED => Control::Settled {
+                below: input.i64()?,
             },
             other => return Err(input.unknown("control entry type", other.into())),
         };

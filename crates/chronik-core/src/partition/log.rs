@@ -1,14 +1,17 @@
-//! A partition's log as a function of what was appended: offsets, epochs, high watermark and producers.
+//! A partition's log as a function of what was appended: offsets, epochs, high watermark, producers, transactions.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
 use chronik_fault::Planted;
+use chronik_records::Marker;
 use chronik_records::batch::{self, BatchHeader};
 
 use super::control::Control;
-use super::producers::{BatchMetadata, Producers, SequenceError, Undo, Verdict};
+use super::producers::{BatchMetadata, LastMarker, Producers, SequenceError, Undo, Verdict};
+use super::replica::TransactionError;
+use super::transactions::{TransactionScan, Transactions};
 use crate::tier::{Change, Manifest, Object};
 use crate::wire::{Reader, WireError, Writer};
 
@@ -25,7 +28,8 @@ pub struct Log {
     high_watermark: i64,
     epochs: Vec<EpochStart>,
     producers: Producers,
-    /// Entries up to this index do not update producer state: a snapshot already included them.
+    transactions: Transactions,
+    /// Entries up to this index do not update producers and transactions: a snapshot already included them.
     producers_as_of: u64,
     /// The state that replaces all records below an offset.
     kept: Option<(i64, Bytes)>,
@@ -78,6 +82,8 @@ pub enum Appended {
 pub enum Rejected {
     #[error(transparent)]
     Sequence(#[from] SequenceError),
+    #[error(transparent)]
+    Transaction(#[from] TransactionError),
 }
 
 const STATE_VERSION: u8 = 4;
@@ -85,6 +91,9 @@ const SNAPSHOT_VERSION: u8 = 3;
 /// The same formats followed by a manifest. Only a log that has one is written so, which needs `Feature::ObjectStore`.
 const STATE_WITH_MANIFEST: u8 = 5;
 const SNAPSHOT_WITH_MANIFEST: u8 = 4;
+/// Those followed by transactions, for a log that has had one, which needs `Feature::Transactions`.
+const STATE_WITH_TRANSACTIONS: u8 = 6;
+const SNAPSHOT_WITH_TRANSACTIONS: u8 = 5;
 
 impl Log {
     /// The log start offset, over the local disk and the bucket.
@@ -100,6 +109,54 @@ impl Log {
     /// Consumers see the records below this offset.
     pub fn high_watermark(&self) -> i64 {
         self.high_watermark
+    }
+
+    /// The high watermark or, if that is lower, the first offset of the oldest transaction whose marker is not committed.
+    pub fn last_stable_offset(&self) -> i64 {
+        let oldest = self.transactions.oldest_unstable();
+        let first_offset = oldest.map_or(i64::MAX, |(offset, _)| offset);
+        first_offset.max(self.start_offset).min(self.high_watermark)
+    }
+
+    /// The last entry before that transaction.
+    pub(crate) fn last_stable_index(&self) -> u64 {
+        let oldest = self.transactions.oldest_unstable();
+        oldest.map_or(u64::MAX, |(_, index)| index.saturating_sub(1))
+    }
+
+    pub fn transactions(&self) -> &Transactions {
+        &self.transactions
+    }
+
+    /// Returns the entry that the leader should propose once all members are clean below `tombstones_below`, if any.
+    pub fn plan_settled(&self, tombstones_below: i64) -> Option<Control> {
+        let below = tombstones_below.min(self.last_stable_offset());
+        let is_due =
+            self.transactions.has_unsettled_markers() && below > self.transactions.settled_below();
+        is_due.then_some(Control::Settled { below })
+    }
+
+    /// The offset below which compaction may erase tombstones and markers. One limit serves both, so that a pass becomes
+    /// due when it moves.
+    pub fn erasable_below(&self, tombstones_below: i64) -> i64 {
+        match self.transactions.has_unsettled_markers() {
+            true => tombstones_below.min(self.transactions.settled_below()),
+            false => tombstones_below,
+        }
+    }
+
+    /// Gives a restored log its aborted list, and abandons the transactions that are open at its end.
+    pub fn restore_transactions(&mut self, scan: TransactionScan) {
+        self.transactions = scan.finish(self.start_offset, self.end_offset);
+    }
+
+    pub(super) fn producers_as_of(&self) -> u64 {
+        self.producers_as_of
+    }
+
+    /// For injected faults.
+    pub(super) fn transactions_mut(&mut self) -> &mut Transactions {
+        &mut self.transactions
     }
 
     /// Where leader epochs began, oldest first.
@@ -130,11 +187,12 @@ impl Log {
         &lines[..lines.partition_point(|line| line.first_offset() < self.first_entry_offset)]
     }
 
-    /// The committed offsets that are not in the bucket.
+    /// The stable offsets that are not in the bucket.
     pub fn backlog(&self) -> Range<i64> {
         let start = self.start_offset.max(self.first_entry_offset);
         let start = start.max(self.manifest.end().offset);
-        start.min(self.high_watermark)..self.high_watermark
+        let end = self.last_stable_offset();
+        start.min(end)..end
     }
 
     /// Decides where a batch goes. Nothing changes until it is [recorded](Log::record).
@@ -159,7 +217,7 @@ impl Log {
             "a log has no gap and no overlap"
         );
         let began_epoch = self.begin_epoch(batch.leader_epoch);
-        let undo = self.producers.record(batch, batch.base_offset);
+        let undo = self.producers.record(batch, &self.transactions);
         self.end_offset = batch.next_offset();
         self.recorded.push_back(Recorded {
             end_offset: self.end_offset,
@@ -205,10 +263,13 @@ impl Log {
         let control = Control::is(data)
             .then(|| Control::decode(data).expect("control entries are validated on receipt"));
         // Not at commit: replicas learn of commits at different points among the batches that follow.
-        if let Some(Control::ExpireProducers(expiry)) = control
-            && index > self.producers_as_of
-        {
-            undo.push(self.producers.expire(expiry));
+        match control {
+            _ if index <= self.producers_as_of => {}
+            Some(Control::ExpireProducers(expiry)) => {
+                undo.push(self.producers.expire(expiry, &self.transactions))
+            }
+            Some(Control::Open(open)) => self.transactions.begin(index, open),
+            _ => {}
         }
         if let Some(control) = &control {
             // Compaction may have erased the batches that led up to its offset.
@@ -216,14 +277,14 @@ impl Log {
         }
         let batches = if control.is_some() { &[] } else { data };
         for batch in batch::each(batches) {
-            let (header, _) = batch.expect("the leader checked what it proposed");
+            let (header, bytes) = batch.expect("the leader checked what it proposed");
             // Compaction leaves gaps: the records that were in them are no longer replicated.
             assert!(
                 header.base_offset >= self.end_offset,
                 "a log has no overlap"
             );
             if index > self.producers_as_of {
-                undo.extend(self.producers.record(&header, header.base_offset));
+                undo.extend(self.record_producer(index, &header, bytes));
             }
             self.end_offset = header.next_offset();
         }
@@ -253,6 +314,7 @@ impl Log {
                 self.epochs.pop();
             }
         }
+        self.transactions.truncate(index);
         let last = self.uncommitted.back();
         self.end_offset = last.map_or(self.high_watermark, |entry| entry.end_offset);
     }
@@ -308,6 +370,7 @@ impl Log {
         }
         let kept_offset = self.kept.as_ref().map_or(0, |(offset, _)| *offset);
         self.end_offset = self.end_offset.max(self.start_offset).max(kept_offset);
+        self.transactions.abandon(self.end_offset);
     }
 
     pub(super) fn forget_producers(&mut self) {
@@ -338,6 +401,7 @@ impl Log {
         let before = self.high_watermark;
         while let Some(entry) = self.uncommitted.pop_front_if(|entry| entry.index <= index) {
             self.high_watermark = entry.end_offset;
+            self.transactions.commit(entry.index);
             if let Some(control) = entry.control {
                 self.apply_control(entry.index, control, planted);
             }
@@ -355,7 +419,10 @@ impl Log {
             offset <= self.high_watermark,
             "only committed records are trimmed"
         );
-        self.start_offset = self.start_offset.max(offset);
+        if offset > self.start_offset {
+            self.start_offset = offset;
+            self.transactions.trim(offset);
+        }
         let kept_from = self
             .epochs
             .partition_point(|start| start.offset <= self.start_offset);
@@ -411,26 +478,32 @@ impl Log {
 
     /// The same for a replica whose first entry will begin at `first_entry_offset`.
     pub(super) fn snapshot_from(&self, first_entry_offset: i64, as_of: u64) -> Bytes {
+        // A replica that is catching up already has the producers and transactions of a later entry.
+        let producers_as_of = as_of.max(self.producers_as_of);
+        let mut transactions = self.transactions.clone();
+        transactions.truncate(producers_as_of.saturating_add(1));
+        transactions.commit(producers_as_of);
         let mut producers = self.producers.clone();
         let uncommitted = self.uncommitted.iter().rev();
-        for entry in uncommitted.filter(|entry| entry.index > as_of) {
+        for entry in uncommitted.filter(|entry| entry.index > producers_as_of) {
             let undo = entry.undo.iter().rev().cloned();
             undo.for_each(|undo| producers.undo(undo));
         }
         let mut out = Writer::new();
         out.u8(match self.manifest.is_unused() {
+            _ if !transactions.is_unused() => SNAPSHOT_WITH_TRANSACTIONS,
             true => SNAPSHOT_VERSION,
             false => SNAPSHOT_WITH_MANIFEST,
         });
         out.i64(self.start_offset)
             .i64(first_entry_offset)
-            .u64(as_of);
+            .u64(producers_as_of);
         // The entries bring the later epochs.
         let earlier = (self.epochs).partition_point(|start| start.offset < first_entry_offset);
         encode_epochs(&self.epochs[..earlier], &mut out);
         encode_kept(self.kept.as_ref(), &mut out);
         producers.encode(&mut out);
-        self.encode_manifest(as_of.max(self.manifest_as_of), &mut out);
+        self.encode_additions(as_of.max(self.manifest_as_of), &transactions, &mut out);
         out.finish()
     }
 
@@ -438,7 +511,7 @@ impl Log {
     pub fn installed(snapshot: &[u8]) -> Result<Log, WireError> {
         let mut input = Reader::new(snapshot);
         let version = input.u8()?;
-        if !matches!(version, SNAPSHOT_VERSION | SNAPSHOT_WITH_MANIFEST) {
+        if !matches!(version, SNAPSHOT_VERSION..=SNAPSHOT_WITH_TRANSACTIONS) {
             return Err(input.unknown("log snapshot version", version.into()));
         }
         let (start_offset, first_entry_offset) = (input.i64()?, input.i64()?);
@@ -453,8 +526,11 @@ impl Log {
             producers: Producers::decode(&mut input)?,
             ..Log::default()
         };
-        if version == SNAPSHOT_WITH_MANIFEST {
+        if version >= SNAPSHOT_WITH_MANIFEST {
             (log.manifest_as_of, log.manifest) = (input.u64()?, Manifest::decode(&mut input)?);
+        }
+        if version >= SNAPSHOT_WITH_TRANSACTIONS {
+            log.transactions = Transactions::decode(&mut input)?;
         }
         input.end()?;
         Ok(log)
@@ -498,6 +574,7 @@ impl Log {
 
     pub fn encode(&self, out: &mut Writer) {
         out.u8(match self.manifest.is_unused() {
+            _ if !self.transactions.is_unused() => STATE_WITH_TRANSACTIONS,
             true => STATE_VERSION,
             false => STATE_WITH_MANIFEST,
         });
@@ -511,12 +588,12 @@ impl Log {
         out.u64(self.producers_as_of);
         encode_kept(self.kept.as_ref(), out);
         self.producers.encode(out);
-        self.encode_manifest(self.manifest_as_of, out);
+        self.encode_additions(self.manifest_as_of, &self.transactions, out);
     }
 
     pub fn decode(input: &mut Reader<'_>) -> Result<Log, WireError> {
         let version = input.u8()?;
-        if !matches!(version, STATE_VERSION | STATE_WITH_MANIFEST) {
+        if !matches!(version, STATE_VERSION..=STATE_WITH_TRANSACTIONS) {
             return Err(input.unknown("log state version", version.into()));
         }
         let mut log = Log {
@@ -533,16 +610,37 @@ impl Log {
             producers: Producers::decode(input)?,
             ..Log::default()
         };
-        if version == STATE_WITH_MANIFEST {
+        if version >= STATE_WITH_MANIFEST {
             (log.manifest_as_of, log.manifest) = (input.u64()?, Manifest::decode(input)?);
+        }
+        if version >= STATE_WITH_TRANSACTIONS {
+            log.transactions = Transactions::decode(input)?;
         }
         Ok(log)
     }
 
-    fn encode_manifest(&self, as_of: u64, out: &mut Writer) {
-        if !self.manifest.is_unused() {
-            self.manifest.encode(out.u64(as_of));
+    /// Encodes what the later versions add.
+    fn encode_additions(&self, manifest_as_of: u64, transactions: &Transactions, out: &mut Writer) {
+        if !self.manifest.is_unused() || !transactions.is_unused() {
+            self.manifest.encode(out.u64(manifest_as_of));
         }
+        if !transactions.is_unused() {
+            transactions.encode(out);
+        }
+    }
+
+    /// Applies a batch or a marker to the state of its producer.
+    fn record_producer(&mut self, index: u64, header: &BatchHeader, bytes: &[u8]) -> Option<Undo> {
+        let Some(marker) = Marker::read(header, bytes) else {
+            return self.producers.record(header, &self.transactions);
+        };
+        let marker = LastMarker {
+            serial: self.transactions.end(index, header, marker)?,
+            offset: header.base_offset,
+            timestamp_ms: header.max_timestamp,
+            coordinator_epoch: marker.coordinator_epoch,
+        };
+        Some((self.producers).record_marker(header, marker, &self.transactions))
     }
 
     /// Applies a committed control entry. After a snapshot some are replayed that are older than the snapshot's state.
@@ -555,6 +653,9 @@ impl Log {
                 }
                 _ => self.manifest.trim(offset),
             }
+        }
+        if let Control::Settled { below } = control {
+            self.transactions.settle(below);
         }
         if let Control::Keep { offset, state } = control
             && self.kept.as_ref().is_none_or(|(kept, _)| *kept <= offset)

@@ -1,17 +1,23 @@
-//! What a Kafka partition adds to a Raft group: batches with offsets, leader epochs and idempotent producers.
+//! What a Kafka partition adds to a Raft group: batches with offsets, leader epochs, producers and transactions.
 
+mod aborted;
 pub mod control;
+mod enlistments;
 pub mod fuzz;
 pub mod log;
 pub mod producers;
 pub mod replica;
 pub mod restore;
+mod transactions;
 mod validate;
 
 #[cfg(test)]
 mod tests;
 
-pub use control::Control;
+pub use aborted::{Aborted, AbortedList};
+pub use control::{Control, Open};
+pub use enlistments::{Overdue, Question};
 pub use log::{Appended, EpochStart, Log, Rejected};
-pub use replica::{Acks, Action, Outcome, Replica};
+pub use replica::{Acks, Action, Admission, Outcome, Replica, TransactionError};
 pub use restore::Restore;
+pub use transactions::{OpenTransaction, TransactionScan, Transactions};

@@ -7,14 +7,18 @@ use std::collections::{BTreeMap, VecDeque};
 use chronik_records::batch::BatchHeader;
 
 use super::control::Expiry;
+use super::transactions::Transactions;
+use crate::transaction::Serial;
 use crate::wire::{Reader, WireError, Writer};
 
 /// Number of recent batches remembered per producer: as many as a client may have in flight.
 const REMEMBERED_BATCHES: usize = 5;
-/// Beyond this many producers the quarter that wrote longest ago is forgotten.
+/// Beyond this many producers the quarter that wrote longest ago is forgotten, except those with an open transaction.
 const MAX_PRODUCERS: usize = 16_384;
 /// Time marks per expiration period: a producer is forgotten at most one such step late.
 const MARKS_PER_EXPIRATION: i64 = 10;
+/// In the place of the epoch, it announces an encoding with a marker, which needs `Feature::Transactions`.
+const WITH_MARKER: i16 = i16::MIN;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producers {
@@ -34,7 +38,18 @@ struct TimeMark {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Producer {
     pub epoch: i16,
+    /// Empty if the epoch is known from a marker alone.
     pub batches: VecDeque<BatchMetadata>,
+    pub marker: Option<LastMarker>,
+}
+
+/// The marker that ended a producer's latest transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LastMarker {
+    pub serial: Serial,
+    pub offset: i64,
+    pub timestamp_ms: i64,
+    pub coordinator_epoch: i32,
 }
 
 /// A batch that was appended.
@@ -60,7 +75,7 @@ pub(super) struct Undo {
 /// The producer's previous state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Before {
-    /// Nothing, or an older epoch.
+    /// Nothing, an older epoch, or the state before a marker.
     Other(Option<Producer>),
     /// The same state without the newest batch, plus the batch that it evicted.
     Same { oldest: Option<BatchMetadata> },
@@ -95,7 +110,7 @@ impl Producers {
         if !batch.is_idempotent() {
             return Ok(Verdict::New);
         }
-        if batch.base_sequence < 0 || batch.producer_epoch < 0 {
+        if (batch.base_sequence < 0 && !is_written_by_broker(batch)) || batch.producer_epoch < 0 {
             return Err(SequenceError::Incomplete);
         }
         let Some(producer) = self.by_id.get(&batch.producer_id) else {
@@ -107,6 +122,9 @@ impl Producers {
                 current: producer.epoch,
             });
         }
+        if is_written_by_broker(batch) {
+            return Ok(Verdict::New);
+        }
         if batch.producer_epoch > producer.epoch {
             return match batch.base_sequence {
                 0 => Ok(Verdict::New),
@@ -116,11 +134,16 @@ impl Producers {
         producer.check_sequence(batch.base_sequence, last_sequence(batch))
     }
 
-    /// Records a batch that is in the log at `base_offset`. Returns none if it changes no producer state.
-    pub(super) fn record(&mut self, batch: &BatchHeader, base_offset: i64) -> Option<Undo> {
-        if !batch.is_idempotent() {
+    /// Records a batch that is in the log. Returns none if it changes no producer state.
+    pub(super) fn record(
+        &mut self,
+        batch: &BatchHeader,
+        transactions: &Transactions,
+    ) -> Option<Undo> {
+        if !batch.is_idempotent() || is_written_by_broker(batch) {
             return None;
         }
+        let base_offset = batch.base_offset;
         let seen = BatchMetadata {
             first_sequence: batch.base_sequence,
             last_sequence: last_sequence(batch),
@@ -140,6 +163,7 @@ impl Producers {
                 let producer = Producer {
                     epoch: batch.producer_epoch,
                     batches: VecDeque::from([seen]),
+                    marker: self.get(batch.producer_id).and_then(|older| older.marker),
                 };
                 Before::Other(self.by_id.insert(batch.producer_id, producer))
             }
@@ -147,8 +171,35 @@ impl Producers {
         Some(Undo {
             producer: batch.producer_id,
             before,
-            evicted: self.evict_oldest(),
+            evicted: self.evict_oldest(transactions),
         })
+    }
+
+    /// Records a marker. Sequences continue across it, unless it raises the epoch.
+    pub(super) fn record_marker(
+        &mut self,
+        batch: &BatchHeader,
+        marker: LastMarker,
+        transactions: &Transactions,
+    ) -> Undo {
+        let before = self.get(batch.producer_id).cloned();
+        let (epoch, batches) = match &before {
+            Some(known) if known.epoch >= batch.producer_epoch => {
+                (known.epoch, known.batches.clone())
+            }
+            _ => (batch.producer_epoch, VecDeque::new()),
+        };
+        let producer = Producer {
+            epoch,
+            batches,
+            marker: Some(marker),
+        };
+        self.by_id.insert(batch.producer_id, producer);
+        Undo {
+            producer: batch.producer_id,
+            before: Before::Other(before),
+            evicted: self.evict_oldest(transactions),
+        }
     }
 
     /// The entry that the leader should propose now, if any: a producer may have expired, or new batches need a time mark.
@@ -180,7 +231,7 @@ impl Producers {
     }
 
     /// Applies an expiry entry. As in Kafka, a forgotten producer may continue with any sequence and epoch.
-    pub(super) fn expire(&mut self, expiry: Expiry) -> Undo {
+    pub(super) fn expire(&mut self, expiry: Expiry, transactions: &Transactions) -> Undo {
         let before = Before::Marks(self.marks.clone());
         for mark in &mut self.marks {
             mark.at_ms = mark.at_ms.min(expiry.now_ms);
@@ -199,13 +250,10 @@ impl Producers {
             .marks
             .extract_if(.., |mark| mark.at_ms <= expiry.cutoff_ms);
         let below = expired_marks.map(|mark| mark.offset).max().unwrap_or(0);
-        let expired = self
-            .by_id
-            .extract_if(.., |_, producer| producer.last_offset() < below);
         Undo {
             producer: -1,
             before,
-            evicted: expired.collect(),
+            evicted: self.remove_below(below, transactions),
         }
     }
 
@@ -227,6 +275,10 @@ impl Producers {
                 }
             }
         }
+    }
+
+    pub fn get(&self, producer_id: i64) -> Option<&Producer> {
+        self.by_id.get(&producer_id)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (i64, &Producer)> {
@@ -259,16 +311,25 @@ impl Producers {
     }
 
     /// Depends on the log's order only, so that all replicas forget the same ones.
-    fn evict_oldest(&mut self) -> Vec<(i64, Producer)> {
+    fn evict_oldest(&mut self, transactions: &Transactions) -> Vec<(i64, Producer)> {
         if self.by_id.len() <= MAX_PRODUCERS {
             return Vec::new();
         }
-        let mut last_offsets: Vec<i64> = self.by_id.values().map(Producer::last_offset).collect();
+        let last_offset = |(id, producer): (i64, &Producer)| match transactions.open_of(id) {
+            Some(_) => i64::MAX,
+            None => producer.last_offset(),
+        };
+        let mut last_offsets: Vec<i64> = self.iter().map(last_offset).collect();
         let (_, oldest_kept, _) = last_offsets.select_nth_unstable(MAX_PRODUCERS / 4);
-        let oldest_kept = *oldest_kept;
-        self.by_id
-            .extract_if(.., |_, producer| producer.last_offset() < oldest_kept)
-            .collect()
+        self.remove_below(*oldest_kept, transactions)
+    }
+
+    /// Removes the producers that last wrote below `offset` and have no open transaction.
+    fn remove_below(&mut self, offset: i64, transactions: &Transactions) -> Vec<(i64, Producer)> {
+        let is_idle = |id: &i64, producer: &mut Producer| {
+            producer.last_offset() < offset && transactions.open_of(*id).is_none()
+        };
+        self.by_id.extract_if(.., is_idle).collect()
     }
 }
 
@@ -341,19 +402,40 @@ impl BatchMetadata {
 
 impl Producer {
     fn encode(&self, out: &mut Writer) {
+        if self.marker.is_some() || self.epoch == WITH_MARKER {
+            out.i16(WITH_MARKER).option(self.marker, |out, marker| {
+                out.i64(marker.serial.0).i64(marker.offset);
+                out.i64(marker.timestamp_ms).i32(marker.coordinator_epoch)
+            });
+        }
         out.i16(self.epoch).count(self.batches.len());
         self.batches.iter().for_each(|seen| seen.encode(out));
     }
 
     fn decode(input: &mut Reader<'_>) -> Result<Producer, WireError> {
-        let epoch = input.i16()?;
+        let (mut epoch, mut marker) = (input.i16()?, None);
+        if epoch == WITH_MARKER {
+            marker = input.option(|input| {
+                Ok(LastMarker {
+                    serial: Serial(input.i64()?),
+                    offset: input.i64()?,
+                    timestamp_ms: input.i64()?,
+                    coordinator_epoch: input.i32()?,
+                })
+            })?;
+            epoch = input.i16()?;
+        }
         let batches = (0..input.count(32)?)
             .map(|_| BatchMetadata::decode(input))
             .collect::<Result<VecDeque<_>, _>>()?;
-        if batches.is_empty() {
+        if batches.is_empty() && marker.is_none() {
             return Err(input.unknown("batches of a producer", 0));
         }
-        Ok(Producer { epoch, batches })
+        Ok(Producer {
+            epoch,
+            batches,
+            marker,
+        })
     }
 
     fn check_sequence(&self, first: i32, last: i32) -> Result<Verdict, SequenceError> {
@@ -362,11 +444,7 @@ impl Producer {
         if let Some(seen) = self.batches.iter().find(duplicate) {
             return Ok(Verdict::Duplicate(*seen));
         }
-        let newest = self
-            .batches
-            .back()
-            .expect("a known producer has appended")
-            .last_sequence;
+        let newest = self.batches.back().map_or(-1, |seen| seen.last_sequence);
         if first == next_sequence(newest) {
             Ok(Verdict::New)
         } else {
@@ -378,10 +456,8 @@ impl Producer {
     }
 
     fn last_offset(&self) -> i64 {
-        self.batches
-            .back()
-            .expect("a known producer has appended")
-            .last_offset
+        let batch = self.batches.back().map_or(-1, |seen| seen.last_offset);
+        batch.max(self.marker.map_or(-1, |marker| marker.offset))
     }
 }
 
@@ -401,6 +477,11 @@ fn decode_marks(input: &mut Reader<'_>) -> Result<Vec<TimeMark>, WireError> {
             })
         })
         .collect()
+}
+
+/// Markers and the offsets of a transaction have a producer id, but no sequence.
+fn is_written_by_broker(batch: &BatchHeader) -> bool {
+    batch.is_transactional() && batch.base_sequence == -1
 }
 
 /// Sequences count from 0 to `i32::MAX` and then wrap around.

@@ -4,6 +4,8 @@
 //! offsets and epochs before it proposes, so that all replicas are byte-identical; every replica derives the rest,
 //! producer state included, from the entries that its Raft group accepts, and rolls it back when entries are replaced.
 
+mod transactions;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
@@ -12,13 +14,16 @@ use chronik_records::batch::{self, BatchHeader};
 use raft::eraftpb::{Entry, Message};
 
 use super::control::Control;
+use super::enlistments::{Enlistments, Question};
 use super::log::{Appended, Log, Rejected};
 use super::validate::validate;
 use crate::raft::{
     HardState, Install, InvalidMessage, Leadership, Members, Persist, ProposeRejected, RaftAction,
     RaftGroup, Settings, Trim,
 };
+use crate::transaction::{End, Enlist};
 use crate::wire::Writer;
+pub use transactions::{Admission, TransactionError};
 
 /// When the producer of a batch is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +63,8 @@ pub enum Action<T> {
     HighWatermark(i64),
     /// Records below this offset are deleted on all replicas: storage that holds only such records may be trimmed.
     LogStart(i64),
+    /// Ask the producer's coordinator, and call [`Replica::enlisted`] within a bounded time, whatever happens.
+    Enlist(Question, Enlist),
 }
 
 /// A data group and its partition's log.
@@ -73,6 +80,7 @@ pub struct Replica<T> {
     written: VecDeque<Proposed<T>>,
     /// Duplicate batches whose original is not committed yet.
     duplicates: Vec<Duplicate<T>>,
+    enlistments: Enlistments<Queued<T>>,
     actions: Vec<RaftAction>,
     is_tiered: bool,
     planted: Planted,
@@ -85,8 +93,16 @@ struct Queued<T> {
 }
 
 enum Payload {
-    Batch(BatchHeader, BytesMut, Acks),
+    Batch(BatchHeader, BytesMut, Acks, Option<Box<Admission>>),
     Control(Control),
+    /// With the timestamp for its marker.
+    End(End, i64),
+}
+
+/// The entries that one drain proposes together.
+struct Cycle {
+    first_index: u64,
+    entries: Vec<Bytes>,
 }
 
 struct Proposed<T> {
@@ -116,6 +132,7 @@ impl<T> Replica<T> {
             proposed: BTreeMap::new(),
             written: VecDeque::new(),
             duplicates: Vec::new(),
+            enlistments: Enlistments::new(),
             actions: Vec::new(),
             is_tiered: false,
             planted: settings.planted,
@@ -155,7 +172,7 @@ impl<T> Replica<T> {
         acks: Acks,
         expected_epoch: Option<i32>,
     ) {
-        let payload = Payload::Batch(header, bytes, acks);
+        let payload = Payload::Batch(header, bytes, acks, None);
         self.queued.push_back(Queued {
             ticket,
             payload,
@@ -284,55 +301,72 @@ impl<T> Replica<T> {
             }
         }
         let in_sync = self.group.in_sync_count();
-        let first = self.group.last_index() + 1;
-        let mut entries = Vec::with_capacity(self.queued.len());
-        while let Some(Queued {
-            ticket,
-            payload,
-            expected_epoch,
-        }) = self.queued.pop_front()
-        {
+        let mut cycle = Cycle {
+            first_index: self.group.last_index() + 1,
+            entries: Vec::with_capacity(self.queued.len()),
+        };
+        while let Some(queued) = self.queued.pop_front() {
             // Checked here and not on arrival, because the term can change while an entry is parked.
-            if expected_epoch.is_some_and(|expected| expected != epoch(self.group.term())) {
-                out.push(Action::Respond(
-                    ticket,
-                    Outcome::NotLeader(self.group.leadership()),
-                ));
-                continue;
-            }
-            let index = first + entries.len() as u64;
-            match payload {
-                Payload::Batch(_, _, Acks::All { min_replicas }) if in_sync < min_replicas => {
-                    out.push(Action::Respond(ticket, Outcome::NotEnoughReplicas));
-                }
-                Payload::Batch(header, bytes, acks) => {
-                    if let Some(bytes) = self.place(index, ticket, (header, bytes), acks, out) {
-                        self.log.entry_appended(index, self.log.end_offset());
-                        entries.push(bytes);
-                    }
-                }
-                Payload::Control(control) => {
-                    assert!(
-                        control.offset() <= self.log.high_watermark(),
-                        "only committed records are trimmed"
-                    );
-                    let proposed = Proposed {
-                        ticket,
-                        index,
-                        outcome: Outcome::Done,
-                    };
-                    self.proposed.entry(1).or_default().push_back(proposed);
-                    let bytes = control.encode();
-                    self.log.entry(index, epoch(self.group.term()), &bytes);
-                    entries.push(bytes);
-                }
+            if (queued.expected_epoch).is_some_and(|expected| expected != epoch(self.group.term()))
+            {
+                self.reject(queued, Outcome::NotLeader(self.group.leadership()), out);
+            } else if let Payload::Batch(_, _, Acks::All { min_replicas }, _) = queued.payload
+                && in_sync < min_replicas
+            {
+                self.reject(queued, Outcome::NotEnoughReplicas, out);
+            } else if let Some(queued) = self.admit(queued, &mut cycle, out) {
+                self.append(queued, &mut cycle, out);
             }
         }
-        if entries.is_empty() {
+        if cycle.entries.is_empty() {
             return;
         }
-        let proposed = self.group.propose(entries);
-        assert_eq!(proposed, Ok(first), "a group that is ready proposes");
+        let proposed = self.group.propose(cycle.entries);
+        assert_eq!(
+            proposed,
+            Ok(cycle.first_index),
+            "a group that is ready proposes"
+        );
+    }
+
+    fn append(&mut self, queued: Queued<T>, cycle: &mut Cycle, out: &mut Vec<Action<T>>) {
+        let Queued {
+            ticket, payload, ..
+        } = queued;
+        let outcome = match payload {
+            Payload::Batch(header, bytes, acks, _) => {
+                let index = cycle.next_index();
+                if let Some(bytes) = self.place(index, ticket, (header, bytes), acks, out) {
+                    self.log.entry_appended(index, self.log.end_offset());
+                    cycle.entries.push(bytes);
+                }
+                return;
+            }
+            Payload::Control(control) => {
+                assert!(
+                    control.offset() <= self.log.high_watermark(),
+                    "only committed records are trimmed"
+                );
+                self.append_entry(control.encode(), cycle);
+                Outcome::Done
+            }
+            Payload::End(end, now_ms) => self.mark(end, now_ms, cycle),
+        };
+        // A repeated marker request adds no entry, and waits for the newest one.
+        let index = cycle.next_index() - 1;
+        let proposed = Proposed {
+            ticket,
+            index,
+            outcome,
+        };
+        self.proposed.entry(1).or_default().push_back(proposed);
+    }
+
+    /// Appends an entry that the leader itself has made.
+    fn append_entry(&mut self, bytes: Bytes, cycle: &mut Cycle) {
+        let epoch = epoch(self.group.term());
+        self.log.entry(cycle.next_index(), epoch, &bytes);
+        cycle.entries.push(bytes);
     }
 
     /// Duplicate detection and offset assignment are one step, so that a duplicate cannot slip in between.
@@ -419,11 +453,27 @@ impl<T> Replica<T> {
             if self.planted.is(Fault::DedupWindowLost) {
                 self.log.forget_producers();
             }
+            if self.planted.is(Fault::AbortedLostInSnapshot) {
+                self.log.transactions_mut().forget_aborted();
+            }
         }
         for entry in &persist.entries {
             let epoch = epoch(entry.term);
             if self.planted.is(Fault::TruncationSkipped) && self.log.replaces(entry.index, epoch) {
                 self.log.keep_producers(entry.index);
+            }
+            if self.planted.is(Fault::OpenKeptAfterTruncation)
+                && self.log.replaces(entry.index, epoch)
+            {
+                self.log.transactions_mut().pin_open();
+            }
+            if self.planted.is(Fault::OpenEvicted)
+                && matches!(
+                    Control::decode(&entry.data),
+                    Ok(Control::ExpireProducers(_))
+                )
+            {
+                self.log.transactions_mut().retain_open(|_| false);
             }
             let batches: &[u8] = match crate::raft::changes_members(entry) {
                 true => &[],
@@ -486,6 +536,9 @@ impl<T> Replica<T> {
             false => Outcome::Unknown,
         };
         out.extend(tickets.map(|ticket| Action::Respond(ticket, outcome)));
+        let not_leader = Outcome::NotLeader(self.group.leadership());
+        let waiting = self.enlistments.clear();
+        out.extend(waiting.map(|queued| Action::Respond(queued.ticket, not_leader)));
         if self.planted.is(Fault::DedupLostOnFailover) && self.group.is_leader() {
             self.log.forget_producers();
         }
@@ -506,6 +559,21 @@ impl<T> Replica<T> {
             true => (end.index, self.log.snapshot_from(end.offset, as_of)),
             false => (trimmed, self.log.snapshot(as_of)),
         }
+    }
+}
+
+impl<T> Queued<T> {
+    fn header(&self) -> Option<&BatchHeader> {
+        match &self.payload {
+            Payload::Batch(header, ..) => Some(header),
+            Payload::Control(_) | Payload::End(..) => None,
+        }
+    }
+}
+
+impl Cycle {
+    fn next_index(&self) -> u64 {
+        self.first_index + self.entries.len() as u64
     }
 }
 

@@ -175,9 +175,9 @@ impl Uploader {
         self.is_proposing = false;
     }
 
-    /// Has everything that is committed now uploaded, whatever the topic's config.
+    /// Has everything below the last stable offset uploaded, whatever the topic's config.
     pub fn request_backup(&mut self, log: &Log) {
-        self.backup_to = self.backup_to.max(log.high_watermark());
+        self.backup_to = self.backup_to.max(log.last_stable_offset());
     }
 
     pub fn is_backed_up(&self, log: &Log) -> bool {
@@ -254,7 +254,7 @@ impl Uploader {
     /// The bucket must have every record that has superseded one of those that it lacks.
     fn back_up_cold_files(&mut self, view: &View<'_>) {
         let end = view.cold_end.max(view.clean_offset);
-        self.backup_to = self.backup_to.max(end.min(view.log.high_watermark()));
+        self.backup_to = self.backup_to.max(end.min(view.log.last_stable_offset()));
     }
 
     fn start(&mut self, kind: Kind, view: &View<'_>) -> Option<Step> {
@@ -338,7 +338,7 @@ impl Uploader {
             first_index: end.index.max(group.trim().index) + 1,
             last_index: match group.planted().is(Fault::UploadAboveCommit) {
                 true => group.last_index(),
-                false => group.trimmable(),
+                false => group.trimmable().min(view.log.last_stable_index()),
             },
             first_offset: end.offset.max(view.log.first_entry_offset()),
         };

@@ -147,6 +147,7 @@ impl Worker {
             now_ms: job.now_ms,
             delete_retention_ms: job.config.delete_retention_ms,
             tombstones_below: job.tombstones_below,
+            transactions: Default::default(),
         };
         let mut cleaner = Cleaner::new(pass, scan.end_offset, std::mem::take(&mut job.producers));
         // Oldest first: a crash in between leaves a log in which every erased record is still superseded.

@@ -1,0 +1,258 @@
+//! The aborted transactions of a partition, from the log start offset on, whether their records are local or in the bucket.
+//!
+//! All but the newest are kept in immutable chunks of about six bytes per transaction. Copies of the list share them,
+//! and a checkpoint copies their bytes without encoding them again.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::wire::{Reader, WireError, Writer};
+
+const CHUNK_LEN: usize = 512;
+
+/// Consumers drop the producer's transactional batches from `first_offset` to the marker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Aborted {
+    pub producer_id: i64,
+    pub first_offset: i64,
+    pub marker_offset: i64,
+}
+
+/// In the order of the markers.
+#[derive(Clone, Debug, Default)]
+pub struct AbortedList {
+    chunks: Arc<Vec<Chunk>>,
+    /// Shorter than a chunk.
+    newest: Vec<Aborted>,
+}
+
+#[derive(Clone, Debug)]
+struct Chunk {
+    bytes: Bytes,
+    len: usize,
+    lowest_first_offset: i64,
+    first_marker_offset: i64,
+    last_marker_offset: i64,
+}
+
+impl AbortedList {
+    pub fn len(&self) -> usize {
+        self.chunks.iter().map(|chunk| chunk.len).sum::<usize>() + self.newest.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.chunks.is_empty() && self.newest.is_empty()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Aborted> {
+        let older = self.chunks.iter().flat_map(Chunk::unpack);
+        older.chain(self.newest.iter().copied())
+    }
+
+    /// Returns the list for a fetch response that has the records from `fetch_offset` up to `end_offset`.
+    pub fn overlapping(&self, fetch_offset: i64, end_offset: i64) -> Vec<Aborted> {
+        let chunks = self.chunks[self.count_chunks_below(fetch_offset)..].iter();
+        let chunks = chunks.filter(|chunk| chunk.lowest_first_offset < end_offset);
+        let candidates = chunks
+            .flat_map(Chunk::unpack)
+            .chain(self.newest.iter().copied());
+        candidates
+            .filter(|it| it.marker_offset >= fetch_offset && it.first_offset < end_offset)
+            .collect()
+    }
+
+    pub(super) fn lowest_first_offset(&self) -> Option<i64> {
+        let older = self.chunks.iter().map(|chunk| chunk.lowest_first_offset);
+        let newest = self.newest.iter().map(|aborted| aborted.first_offset);
+        older.chain(newest).min()
+    }
+
+    pub(super) fn push(&mut self, aborted: Aborted) {
+        self.newest.push(aborted);
+        if self.newest.len() >= CHUNK_LEN {
+            Arc::make_mut(&mut self.chunks).extend(Chunk::pack(&self.newest));
+            self.newest.clear();
+        }
+    }
+
+    /// Removes and returns the newest one if its marker is at or after `offset`.
+    pub(super) fn pop_from(&mut self, offset: i64) -> Option<Aborted> {
+        if self.newest.is_empty() && self.chunks.last()?.last_marker_offset >= offset {
+            self.newest = Arc::make_mut(&mut self.chunks).pop()?.unpack();
+        }
+        self.newest.pop_if(|it| it.marker_offset >= offset)
+    }
+
+    /// Removes those whose marker is below `offset`.
+    pub(super) fn remove_below(&mut self, offset: i64) {
+        let is_kept = |aborted: &Aborted| aborted.marker_offset >= offset;
+        self.newest.retain(is_kept);
+        if (self.chunks.first()).is_none_or(|first| first.first_marker_offset >= offset) {
+            return;
+        }
+        let below = self.count_chunks_below(offset);
+        let chunks = Arc::make_mut(&mut self.chunks);
+        let mut kept = chunks.get(below).map_or(Vec::new(), Chunk::unpack);
+        kept.retain(is_kept);
+        chunks.drain(..chunks.len().min(below + 1));
+        if let Some(first) = Chunk::pack(&kept) {
+            chunks.insert(0, first);
+        }
+    }
+
+    pub(super) fn encode(&self, out: &mut Writer) {
+        out.count(self.chunks.len());
+        (self.chunks.iter()).for_each(|chunk| _ = out.blob(&chunk.bytes));
+        out.blob(&pack(&self.newest));
+    }
+
+    pub(super) fn decode(input: &mut Reader<'_>) -> Result<AbortedList, WireError> {
+        let mut chunks = Vec::new();
+        for _ in 0..input.count(7)? {
+            chunks.extend(Chunk::pack(&unpack(input.blob()?)?));
+        }
+        Ok(AbortedList {
+            chunks: Arc::new(chunks),
+            newest: unpack(input.blob()?)?,
+        })
+    }
+
+    fn count_chunks_below(&self, offset: i64) -> usize {
+        (self.chunks).partition_point(|chunk| chunk.last_marker_offset < offset)
+    }
+}
+
+/// Where the chunks end depends on when a replica trimmed.
+impl PartialEq for AbortedList {
+    fn eq(&self, other: &AbortedList) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl Eq for AbortedList {}
+
+impl Chunk {
+    fn pack(list: &[Aborted]) -> Option<Chunk> {
+        Some(Chunk {
+            first_marker_offset: list.first()?.marker_offset,
+            last_marker_offset: list.last()?.marker_offset,
+            lowest_first_offset: list.iter().map(|aborted| aborted.first_offset).min()?,
+            len: list.len(),
+            bytes: pack(list),
+        })
+    }
+
+    fn unpack(&self) -> Vec<Aborted> {
+        unpack(&self.bytes).expect("a chunk is packed by this process")
+    }
+}
+
+/// Three varints each: the distance from the previous marker, the length of the transaction, and the producer id.
+fn pack(list: &[Aborted]) -> Bytes {
+    let mut out = Writer::new();
+    let mut previous = 0;
+    for aborted in list {
+        let distance = aborted.marker_offset.wrapping_sub(previous);
+        let length = aborted.marker_offset.wrapping_sub(aborted.first_offset);
+        for mut rest in [distance, length, aborted.producer_id].map(i64::cast_unsigned) {
+            while rest >= 0x80 {
+                out.u8(rest as u8 | 0x80);
+                rest >>= 7;
+            }
+            out.u8(rest as u8);
+        }
+        previous = aborted.marker_offset;
+    }
+    out.finish()
+}
+
+fn unpack(bytes: &[u8]) -> Result<Vec<Aborted>, WireError> {
+    let mut input = Reader::new(bytes);
+    let mut list = Vec::new();
+    let mut marker_offset = 0i64;
+    while input.remaining() > 0 && list.len() < CHUNK_LEN {
+        marker_offset = marker_offset.wrapping_add(read_varint(&mut input)?);
+        list.push(Aborted {
+            marker_offset,
+            first_offset: marker_offset.wrapping_sub(read_varint(&mut input)?),
+            producer_id: read_varint(&mut input)?,
+        });
+    }
+    input.end().map(|()| list)
+}
+
+fn read_varint(input: &mut Reader<'_>) -> Result<i64, WireError> {
+    let mut value = 0;
+    for shift in (0..64).step_by(7) {
+        let byte = input.u8()?;
+        value |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Ok(value.cast_signed());
+        }
+    }
+    Err(input.unknown("varint", value))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn encoded(list: &AbortedList) -> Bytes {
+        let mut out = Writer::new();
+        list.encode(&mut out);
+        out.finish()
+    }
+
+    #[test]
+    fn an_aborted_transaction_takes_a_few_bytes_in_a_checkpoint() {
+        let mut list = AbortedList::default();
+        for marker_offset in (1..=20_000).map(|number| number * 1000) {
+            list.push(Aborted {
+                producer_id: 4000,
+                first_offset: marker_offset - 200,
+                marker_offset,
+            });
+        }
+        assert!(encoded(&list).len() < 20_000 * 7);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
+        #[test]
+        fn the_list_behaves_like_a_vector(steps in prop::collection::vec((0..4u8, 0..1500i64), 0..12)) {
+            let (mut list, mut model) = (AbortedList::default(), Vec::<Aborted>::new());
+            let mut end = 0;
+            for (kind, number) in steps {
+                match kind {
+                    0 => {
+                        list.remove_below(end - 2 * number);
+                        model.retain(|it| it.marker_offset >= end - 2 * number);
+                    }
+                    1 => {
+                        end -= number;
+                        while list.pop_from(end).is_some() {}
+                        model.retain(|it| it.marker_offset < end);
+                    }
+                    _ => for step in 0..number {
+                        let length = if step % 400 == 0 { number } else { 1 };
+                        let aborted = Aborted { producer_id: step, first_offset: end - length, marker_offset: end };
+                        list.push(aborted);
+                        model.push(aborted);
+                        end += 1 + step % 3;
+                    },
+                }
+                prop_assert_eq!(&list.iter().collect::<Vec<_>>(), &model);
+                prop_assert_eq!((list.len(), list.is_empty()), (model.len(), model.is_empty()));
+                prop_assert_eq!(list.lowest_first_offset(), model.iter().map(|it| it.first_offset).min());
+                let mut expected = model.clone();
+                expected.retain(|it| it.marker_offset >= number && it.first_offset < number + 50);
+                prop_assert_eq!(list.overlapping(number, number + 50), expected);
+                prop_assert_eq!(AbortedList::decode(&mut Reader::new(&encoded(&list))), Ok(list.clone()));
+            }
+        }
+    }
+}

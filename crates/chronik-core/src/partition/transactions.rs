@@ -1,0 +1,319 @@
+//! The open and the aborted transactions of a partition, which every replica derives from its entries.
+//!
+//! A transaction begins with a [`Control::Open`] entry and ends with a marker. Both take effect when they are appended,
+//! and are rolled back if they are replaced. The last stable offset moves only once the marker is committed.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use chronik_records::{BatchHeader, Marker};
+
+use super::aborted::{Aborted, AbortedList};
+use super::control::{Control, Open};
+use super::log::Log;
+use crate::catalog::command::read_all;
+use crate::transaction::{Inquiry, ProducerEpoch, Serial};
+use crate::wire::{Reader, WireError, Writer};
+
+/// At either limit a leader opens no further transaction. They bound the size of a checkpoint and of a snapshot.
+pub(super) const MAX_OPEN: usize = 4096;
+const MAX_ABORTED: usize = 1 << 20;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Transactions {
+    /// By producer id.
+    open: BTreeMap<i64, OpenTransaction>,
+    /// The same as first offsets with producer ids.
+    by_first_offset: BTreeSet<(i64, i64)>,
+    /// Transactions whose marker is not committed, in log order.
+    ending: VecDeque<Ending>,
+    aborted: AbortedList,
+    /// The offset after the newest committed marker.
+    markers_end: i64,
+    settled_below: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OpenTransaction {
+    pub open: Open,
+    /// The entry that opened it.
+    index: u64,
+    /// A restore or a forced recovery may have lost some of its records, so it can only be aborted.
+    pub(super) is_abandoned: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Ending {
+    transaction: OpenTransaction,
+    marker_index: u64,
+    marker_offset: i64,
+}
+
+/// Follows the transactions of a lost cluster's partition from its snapshot through the later entries in the bucket.
+#[derive(Debug)]
+pub struct TransactionScan {
+    transactions: Transactions,
+    as_of: u64,
+}
+
+impl Transactions {
+    pub fn has_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// The transactions without a marker, by producer id.
+    pub fn open(&self) -> impl Iterator<Item = &OpenTransaction> {
+        self.open.values()
+    }
+
+    pub fn open_of(&self, producer_id: i64) -> Option<&OpenTransaction> {
+        self.open.get(&producer_id)
+    }
+
+    pub fn aborted(&self) -> &AbortedList {
+        &self.aborted
+    }
+
+    /// No replica holds an aborted record below this offset.
+    pub fn settled_below(&self) -> i64 {
+        self.settled_below
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
+        self.oldest_unstable().is_none()
+            && self.aborted.is_empty()
+            && (self.markers_end, self.settled_below) == (0, 0)
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.open.len() >= MAX_OPEN || self.aborted.len() >= MAX_ABORTED
+    }
+
+    pub(super) fn has_unsettled_markers(&self) -> bool {
+        self.markers_end > self.settled_below
+    }
+
+    /// The first offset and the opening entry of the oldest transaction whose marker is not committed.
+    pub(super) fn oldest_unstable(&self) -> Option<(i64, u64)> {
+        let open = (self.by_first_offset.first()).and_then(|(_, id)| self.open.get(id));
+        let ending = self.ending.iter().map(|ending| &ending.transaction);
+        let positions = ending
+            .chain(open)
+            .map(|it| (it.open.first_offset, it.index));
+        positions.min()
+    }
+
+    /// A leader never opens a second transaction of a producer; if one appears, the first one's marker ends both.
+    pub(super) fn begin(&mut self, index: u64, open: Open) {
+        if !self.open.contains_key(&open.producer.id) {
+            self.insert(OpenTransaction {
+                open,
+                index,
+                is_abandoned: false,
+            });
+        }
+    }
+
+    /// Applies the marker in entry `index`; returns the serial that it ends.
+    pub(super) fn end(
+        &mut self,
+        index: u64,
+        batch: &BatchHeader,
+        marker: Marker,
+    ) -> Option<Serial> {
+        let transaction = self.remove(batch.producer_id)?;
+        let (first_offset, marker_offset) = (transaction.open.first_offset, batch.base_offset);
+        if !marker.is_commit && first_offset < marker_offset {
+            self.aborted.push(Aborted {
+                producer_id: batch.producer_id,
+                first_offset,
+                marker_offset,
+            });
+        }
+        self.ending.push_back(Ending {
+            transaction,
+            marker_index: index,
+            marker_offset,
+        });
+        Some(transaction.open.serial)
+    }
+
+    pub(super) fn commit(&mut self, index: u64) {
+        while let Some(ended) = self.ending.pop_front_if(|it| it.marker_index <= index) {
+            self.markers_end = ended.marker_offset.saturating_add(1);
+        }
+    }
+
+    /// Rolls back the entries from `index` on.
+    pub(super) fn truncate(&mut self, index: u64) {
+        while let Some(ended) = self.ending.pop_back_if(|it| it.marker_index >= index) {
+            self.aborted.pop_from(ended.marker_offset);
+            self.insert(ended.transaction);
+        }
+        self.retain_open(|transaction| transaction.index < index);
+    }
+
+    /// Open transactions stay, also if their first records are deleted.
+    pub(super) fn trim(&mut self, start_offset: i64) {
+        self.aborted.remove_below(start_offset);
+    }
+
+    pub(super) fn settle(&mut self, below: i64) {
+        self.settled_below = self.settled_below.max(below);
+        self.aborted.remove_below(below);
+    }
+
+    /// The log continues at `end_offset`, and what followed there is lost.
+    pub(super) fn abandon(&mut self, end_offset: i64) {
+        self.retain_open(|transaction| transaction.open.first_offset < end_offset);
+        // Without its marker, an aborted transaction would hide the producer's later records too.
+        while let Some(aborted) = self.aborted.pop_from(end_offset) {
+            if aborted.first_offset < end_offset {
+                let open = Open {
+                    producer: ProducerEpoch {
+                        id: aborted.producer_id,
+                        epoch: Open::NO_EPOCH,
+                    },
+                    serial: Serial(-1),
+                    coordinator: 0,
+                    first_offset: aborted.first_offset,
+                };
+                self.begin(0, open);
+            }
+        }
+        for transaction in self.open.values_mut() {
+            (transaction.index, transaction.is_abandoned) = (0, true);
+        }
+        self.markers_end = self.markers_end.min(end_offset);
+        self.settled_below = self.settled_below.min(end_offset);
+    }
+
+    pub(super) fn retain_open(&mut self, keeps: impl Fn(&OpenTransaction) -> bool) {
+        for (id, removed) in self.open.extract_if(.., |_, it| !keeps(it)) {
+            self.by_first_offset
+                .remove(&(removed.open.first_offset, id));
+        }
+    }
+
+    /// An injected fault: no truncation rolls back the transactions that are open now.
+    pub(super) fn pin_open(&mut self) {
+        self.open.values_mut().for_each(|it| it.index = 0);
+    }
+
+    /// An injected fault.
+    pub(super) fn forget_aborted(&mut self) {
+        self.aborted = AbortedList::default();
+    }
+
+    pub(super) fn encode(&self, out: &mut Writer) {
+        out.count(self.open.len());
+        self.open.values().for_each(|it| it.encode(out));
+        out.count(self.ending.len());
+        for ending in &self.ending {
+            ending.transaction.encode(out);
+            out.u64(ending.marker_index).i64(ending.marker_offset);
+        }
+        self.aborted.encode(out);
+        out.i64(self.markers_end).i64(self.settled_below);
+    }
+
+    pub(super) fn decode(input: &mut Reader<'_>) -> Result<Transactions, WireError> {
+        let open = read_all(input, OpenTransaction::BYTES, OpenTransaction::decode)?;
+        let ending = read_all(input, OpenTransaction::BYTES + 16, |input| {
+            Ok(Ending {
+                transaction: OpenTransaction::decode(input)?,
+                marker_index: input.u64()?,
+                marker_offset: input.i64()?,
+            })
+        })?;
+        let mut transactions = Transactions {
+            ending: ending.into(),
+            aborted: AbortedList::decode(input)?,
+            markers_end: input.i64()?,
+            settled_below: input.i64()?,
+            ..Transactions::default()
+        };
+        open.into_iter().for_each(|it| transactions.insert(it));
+        Ok(transactions)
+    }
+
+    fn insert(&mut self, transaction: OpenTransaction) {
+        let id = transaction.open.producer.id;
+        self.remove(id);
+        self.open.insert(id, transaction);
+        (self.by_first_offset).insert((transaction.open.first_offset, id));
+    }
+
+    fn remove(&mut self, producer_id: i64) -> Option<OpenTransaction> {
+        let removed = self.open.remove(&producer_id)?;
+        (self.by_first_offset).remove(&(removed.open.first_offset, producer_id));
+        Some(removed)
+    }
+}
+
+impl OpenTransaction {
+    const BYTES: usize = 39;
+
+    pub fn inquiry(&self) -> Inquiry {
+        Inquiry {
+            producer: ProducerEpoch {
+                epoch: self.open.producer.epoch.max(0),
+                ..self.open.producer
+            },
+            serial: self.open.serial,
+            coordinator: self.open.coordinator,
+        }
+    }
+
+    fn encode(&self, out: &mut Writer) {
+        self.open.encode(out);
+        out.u64(self.index).u8(self.is_abandoned.into());
+    }
+
+    fn decode(input: &mut Reader<'_>) -> Result<OpenTransaction, WireError> {
+        Ok(OpenTransaction {
+            open: Open::decode(input)?,
+            index: input.u64()?,
+            is_abandoned: input.u8()? != 0,
+        })
+    }
+}
+
+impl TransactionScan {
+    /// `snapshot` is the result of [`Log::installed`].
+    pub fn new(snapshot: &Log) -> TransactionScan {
+        TransactionScan {
+            transactions: snapshot.transactions().clone(),
+            as_of: snapshot.producers_as_of(),
+        }
+    }
+
+    /// Whether an object that ends with this entry has some that the snapshot does not include.
+    pub fn needs(&self, last_index: u64) -> bool {
+        last_index > self.as_of
+    }
+
+    /// Takes the next entry that is not a membership change.
+    pub fn entry(&mut self, index: u64, data: &[u8]) {
+        if index <= self.as_of {
+            return;
+        }
+        if Control::is(data) {
+            match Control::decode(data) {
+                Ok(Control::Open(open)) => self.transactions.begin(index, open),
+                Ok(Control::Settled { below }) => self.transactions.settle(below),
+                _ => {}
+            }
+        } else if let Ok(header) = BatchHeader::read(data)
+            && let Some(marker) = Marker::read(&header, data)
+        {
+            self.transactions.end(index, &header, marker);
+            self.transactions.commit(index);
+        }
+    }
+
+    pub(super) fn finish(mut self, start_offset: i64, end_offset: i64) -> Transactions {
+        self.transactions.trim(start_offset);
+        self.transactions.abandon(end_offset);
+        self.transactions
+    }
+}
