@@ -4,6 +4,8 @@ use std::error::Error;
 
 use bytes::Bytes;
 
+use crate::transaction::{End, Grant, Outcome, ProducerEpoch};
+
 /// The coordinator of the keys (such as group ids) that hash to one partition of an internal topic.
 ///
 /// `now_ms` is in milliseconds since 1970 and never runs backwards.
@@ -19,6 +21,19 @@ pub trait StateMachine: Send + Sized + 'static {
 
     /// Applies the next record of the log; one without a value is a tombstone.
     fn replay(image: &mut Self::Image, key: &[u8], value: Option<&[u8]>) -> Result<(), impl Error>;
+
+    /// Like [`Self::replay`] for a record of [`Action::AppendTransactional`].
+    fn replay_transactional(
+        image: &mut Self::Image,
+        _producer_id: i64,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), impl Error> {
+        Self::replay(image, key, value)
+    }
+
+    /// Applies the marker that ends a producer's transaction.
+    fn replay_marker(_image: &mut Self::Image, _producer_id: i64, _outcome: Outcome) {}
 
     /// Starts serving, once the whole log is replayed.
     fn load(config: Self::Config, image: Self::Image, now_ms: u64) -> Self;
@@ -75,6 +90,18 @@ pub enum Action<Reply> {
         token: Token,
         records: Vec<RawRecord>,
     },
+    /// Append these in a batch of their own, as part of a producer's transaction, and report the outcome.
+    AppendTransactional {
+        token: Token,
+        producer: ProducerEpoch,
+        grant: Grant,
+        records: Vec<RawRecord>,
+    },
+    /// Append the marker of a transaction and report the outcome, which is [`AppendError::AlreadyMarked`] for a repeat.
+    AppendMarker {
+        token: Token,
+        end: End,
+    },
 }
 
 /// Identifies one request until it is answered, exactly once.
@@ -94,6 +121,8 @@ pub enum AppendError {
     TooLarge,
     #[error("the log cannot accept the records now")]
     Unavailable,
+    #[error("the transaction has its marker already")]
+    AlreadyMarked,
 }
 
 /// A record as the log keeps it; without a value it is a tombstone.

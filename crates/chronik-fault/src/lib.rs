@@ -41,6 +41,8 @@ faults! {
     NoopTakesOffset "noop-takes-offset" "the entry that begins a term takes an offset",
     CommitAckedEarly "commit-acked-early" "a group's offsets are acknowledged before they are in the log",
     NoGenerationFencing "no-generation-fencing" "a member that was removed from its consumer group may still commit offsets",
+    PendingOffsetsVisible "pending-offsets-visible" "the offsets of a transaction count before it has committed",
+    PendingOffsetsNotKept "pending-offsets-not-kept" "a group coordinator's snapshot omits the offsets of open transactions",
     BatchSkippedAtRoll "batch-skipped-at-roll" "a read that continues in the next segment skips a batch",
     BlockSkippedAtFileEnd "block-skipped-at-file-end" "a fetch skips the last block of a cold file",
     ChecksumNotChecked "checksum-not-checked" "a block of a cold file is served without checking its checksum",

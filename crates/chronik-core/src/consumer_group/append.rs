@@ -24,6 +24,8 @@ pub(super) struct Appends {
 pub(super) struct Pending {
     pub(super) records: Vec<Record>,
     pub(super) purpose: Purpose,
+    /// Set if the records are part of this producer's transaction.
+    pub(super) producer_id: Option<i64>,
 }
 
 /// The reason for an append.
@@ -63,11 +65,19 @@ pub(super) enum Purpose {
 }
 
 impl Appends {
-    pub(super) fn register(&mut self, records: Vec<Record>, purpose: Purpose) -> Token {
-        self.last += 1;
-        let token = Token(self.last);
-        self.pending.insert(token, Pending { records, purpose });
+    pub(super) fn register(&mut self, pending: Pending) -> Token {
+        let token = self.next_token();
+        self.pending.insert(token, pending);
         token
+    }
+
+    pub(super) fn next_token(&mut self) -> Token {
+        self.last += 1;
+        self.last_token()
+    }
+
+    pub(super) fn last_token(&self) -> Token {
+        Token(self.last)
     }
 
     pub(super) fn take(&mut self, token: Token) -> Pending {
@@ -85,7 +95,9 @@ impl From<AppendError> for GroupError {
     fn from(error: AppendError) -> GroupError {
         match error {
             AppendError::NotLeader => GroupError::NotCoordinator,
-            AppendError::Unavailable => GroupError::CoordinatorNotAvailable,
+            AppendError::Unavailable | AppendError::AlreadyMarked => {
+                GroupError::CoordinatorNotAvailable
+            }
             AppendError::TooLarge => GroupError::InvalidCommitOffsetSize,
         }
     }

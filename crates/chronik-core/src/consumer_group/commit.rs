@@ -1,4 +1,7 @@
 //! Offset commits: by members of the current generation, or by any client while the group has no members.
+//!
+//! A transactional commit is checked and appended in one step, so a member that has lost its partitions cannot commit
+//! (KIP-447).
 
 use chronik_fault::Fault;
 
@@ -7,27 +10,37 @@ use super::coordinator::Context;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
-use super::message::{CommitRequest, CommittedPartition, Reply, TopicOutcome};
+use super::message::{
+    CommitRequest, CommittedPartition, Enlistment, MemberRef, Reply, TopicOutcome,
+};
 use super::records::{OffsetKey, OffsetValue, Record, TEXT_BYTES_MAX};
 use crate::coordinator::Ticket;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CommitKind {
+    Plain,
+    Transactional,
+}
 
 pub(super) fn commit(
     groups: &mut Groups,
     context: &mut Context<'_>,
     ticket: Ticket,
     request: CommitRequest,
+    transaction: Option<Enlistment>,
 ) {
     if let Err(error) = check(groups, &request) {
         return context.reply(ticket, Reply::CommitOffsets(Err(error)));
     }
     let group = groups.get_or_new(&request.group, context.now_ms);
+    let kind = transaction.map_or(CommitKind::Plain, |_| CommitKind::Transactional);
     let checked = match context.config.planted.is(Fault::NoGenerationFencing) {
         true => Ok(()),
-        false => group.check_commit(context.now_ms, &request),
+        false => group.check_commit(context.now_ms, &request, kind),
     };
     match checked {
         Err(error) => context.reply(ticket, Reply::CommitOffsets(Err(error))),
-        Ok(()) => group.commit(context, ticket, &request),
+        Ok(()) => group.commit(context, ticket, &request, transaction),
     }
     groups.advance(context, &request.group);
 }
@@ -44,11 +57,19 @@ fn check(groups: &Groups, request: &CommitRequest) -> Result<(), GroupError> {
 }
 
 impl ConsumerGroup {
-    fn check_commit(&mut self, now_ms: u64, request: &CommitRequest) -> Result<(), GroupError> {
+    fn check_commit(
+        &mut self,
+        now_ms: u64,
+        request: &CommitRequest,
+        kind: CommitKind,
+    ) -> Result<(), GroupError> {
         if matches!(self.phase, Phase::Deleting) {
             return Err(GroupError::CoordinatorNotAvailable);
         }
-        if request.generation < 0 && matches!(self.phase, Phase::Empty) {
+        // Before KIP-447, a producer knew nothing about the group's members.
+        let is_anonymous =
+            kind == CommitKind::Transactional && request.member == MemberRef::default();
+        if request.generation < 0 && (is_anonymous || matches!(self.phase, Phase::Empty)) {
             return Ok(());
         }
         self.check_member(&request.member)?;
@@ -58,14 +79,20 @@ impl ConsumerGroup {
         let is_completing = matches!(self.phase, Phase::Completing { .. });
         self.member_mut(&request.member.member_id).renew(now_ms);
         // The member knows the new generation but not yet its assignment.
-        if is_completing {
+        if is_completing && kind == CommitKind::Plain {
             Err(GroupError::RebalanceInProgress)
         } else {
             Ok(())
         }
     }
 
-    fn commit(&mut self, context: &mut Context<'_>, ticket: Ticket, request: &CommitRequest) {
+    fn commit(
+        &mut self,
+        context: &mut Context<'_>,
+        ticket: Ticket,
+        request: &CommitRequest,
+        transaction: Option<Enlistment>,
+    ) {
         let (mut records, mut offsets, mut outcome) = (Vec::new(), Vec::new(), Vec::new());
         for topic in &request.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
@@ -90,7 +117,7 @@ impl ConsumerGroup {
         if records.is_empty() {
             return context.reply(ticket, Reply::CommitOffsets(Ok(outcome)));
         }
-        if context.config.planted.is(Fault::CommitAckedEarly) {
+        if context.config.planted.is(Fault::CommitAckedEarly) && transaction.is_none() {
             context.reply(ticket, Reply::CommitOffsets(Ok(outcome)));
             let group = self.id.clone();
             return self.store(context, records, Purpose::Tombstones { group });
@@ -104,7 +131,8 @@ impl ConsumerGroup {
             outcome,
             offsets,
         };
-        self.store(context, records, purpose);
+        self.appends_in_flight += 1;
+        context.append_in(transaction, records, purpose);
     }
 
     fn offset_record(

@@ -6,14 +6,16 @@ use std::error::Error;
 use bytes::Bytes;
 use chronik_fault::{Fault, Planted};
 
-use super::append::{Appends, Purpose};
+use super::append::{Appends, Pending, Purpose};
 use super::error::GroupError;
 use super::groups::Groups;
 use super::image::Image;
-use super::message::{Reply, Request};
-use super::records::Record;
+use super::message::{Enlistment, Reply, Request};
+use super::records::{Record, RecordError};
+use super::transaction::Waiting;
 use super::{commit, delete, describe, expire, fetch, heartbeat, join, leave, sync};
 use crate::coordinator::{self, AppendError, RawRecord, StateMachine, Ticket, Token};
+use crate::transaction::Outcome;
 
 /// The settings of a coordinator; Kafka's defaults unless a comment says why not.
 #[derive(Clone, Debug)]
@@ -48,6 +50,7 @@ pub struct Coordinator {
     image: Image,
     pub(super) groups: Groups,
     appends: Appends,
+    waiting: Waiting,
     next_check_ms: u64,
 }
 
@@ -92,6 +95,20 @@ impl StateMachine for Coordinator {
         image.replay(key, value)
     }
 
+    fn replay_transactional(
+        image: &mut Image,
+        producer_id: i64,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), impl Error> {
+        image.apply_transactional(producer_id, Record::decode(key, value)?);
+        Ok::<(), RecordError>(())
+    }
+
+    fn replay_marker(image: &mut Image, producer_id: i64, outcome: Outcome) {
+        image.apply_marker(producer_id, outcome);
+    }
+
     /// Resumes from the log: stored generations continue, and their members have one session timeout to reconnect.
     fn load(config: Config, image: Image, now_ms: u64) -> Coordinator {
         let image = match config.planted.is(Fault::CoordinatorForgets) {
@@ -105,6 +122,7 @@ impl StateMachine for Coordinator {
             image,
             groups,
             appends: Appends::default(),
+            waiting: Waiting::default(),
             next_check_ms,
         }
     }
@@ -112,7 +130,12 @@ impl StateMachine for Coordinator {
     fn step(&mut self, now_ms: u64, event: Event, out: &mut Vec<Action>) {
         match event {
             Event::Request { ticket, request } => self.serve(now_ms, ticket, request, out),
-            Event::Appended { token, result } => self.appended(now_ms, token, result, out),
+            Event::Appended { token, result } => {
+                self.appended(now_ms, token, result, out);
+                while let Some((ticket, request)) = self.waiting.pop_fetch(token) {
+                    fetch::fetch(&mut self.context(now_ms, out).0, ticket, request);
+                }
+            }
             Event::TopicDeleted { topic } => {
                 let (mut context, groups) = self.context(now_ms, out);
                 delete::delete_topic_offsets(groups, &mut context, &topic);
@@ -128,11 +151,19 @@ impl StateMachine for Coordinator {
     }
 
     fn snapshot(&self) -> Bytes {
+        if self.config.planted.is(Fault::PendingOffsetsNotKept) {
+            let mut image = self.image.clone();
+            image.drop_pending();
+            return image.snapshot();
+        }
         self.image.snapshot()
     }
 
     fn live_records(&self) -> impl Iterator<Item = (i64, RawRecord)> {
-        let records = self.image.records();
+        // Appended again, a committed offset would supersede the pending one of its key.
+        let records = self.image.records().filter(|record| {
+            !matches!(record, Record::Offset { key, .. } if self.image.pending.contains(&key.group, &key.topic, key.partition))
+        });
         records.map(|record| (record.timestamp_ms().unwrap_or(0), record.encode()))
     }
 
@@ -147,6 +178,7 @@ impl StateMachine for Coordinator {
                 out.push(Action::Reply { ticket, reply });
             }
         }
+        self.waiting.reject_all(GroupError::NotCoordinator, out);
         self.groups.reject_all(GroupError::NotCoordinator, out);
     }
 }
@@ -165,8 +197,20 @@ impl Coordinator {
             Request::Sync(request) => sync::sync(groups, context, ticket, request),
             Request::Heartbeat(request) => heartbeat::heartbeat(groups, context, ticket, request),
             Request::Leave(request) => leave::leave(groups, context, ticket, request),
-            Request::CommitOffsets(request) => commit::commit(groups, context, ticket, request),
-            Request::FetchOffsets(request) => fetch::fetch(groups, context, ticket, request),
+            Request::CommitOffsets(request) => {
+                commit::commit(groups, context, ticket, request, None)
+            }
+            Request::CommitTransactionalOffsets(request, enlistment) => {
+                commit::commit(groups, context, ticket, request, Some(enlistment))
+            }
+            Request::EndTransaction(end) => {
+                self.waiting
+                    .append_marker(self.appends.next_token(), ticket, end, out)
+            }
+            Request::FetchOffsets(request) if fetch::must_wait(groups, &request) => self
+                .waiting
+                .delay_fetch(self.appends.last_token(), ticket, request),
+            Request::FetchOffsets(request) => fetch::fetch(context, ticket, request),
             Request::DeleteOffsets(request) => {
                 delete::delete_offsets(groups, context, ticket, request)
             }
@@ -183,12 +227,24 @@ impl Coordinator {
         result: Result<(), AppendError>,
         out: &mut Vec<Action>,
     ) {
+        if let Some(changed) = self
+            .waiting
+            .finish_marker(token, result, &mut self.image, out)
+        {
+            let (mut context, groups) = self.context(now_ms, out);
+            return changed
+                .iter()
+                .for_each(|group| groups.advance(&mut context, group));
+        }
         let pending = self.appends.take(token);
         if result.is_ok() {
-            pending
-                .records
-                .into_iter()
-                .for_each(|record| self.image.apply(record));
+            let is_visible = self.config.planted.is(Fault::PendingOffsetsVisible);
+            for record in pending.records {
+                match pending.producer_id.filter(|_| !is_visible) {
+                    Some(producer_id) => self.image.apply_transactional(producer_id, record),
+                    None => self.image.apply(record),
+                }
+            }
         }
         let (mut context, groups) = self.context(now_ms, out);
         pending.purpose.finish(groups, &mut context, result);
@@ -240,11 +296,34 @@ impl Context<'_> {
 
     /// Requests an append; `purpose` determines how its outcome is handled.
     pub(super) fn append(&mut self, records: Vec<Record>, purpose: Purpose) {
+        self.append_in(None, records, purpose);
+    }
+
+    /// Like [`Self::append`], as part of a transaction if there is one.
+    pub(super) fn append_in(
+        &mut self,
+        transaction: Option<Enlistment>,
+        records: Vec<Record>,
+        purpose: Purpose,
+    ) {
         let raw = records.iter().map(Record::encode).collect();
-        let token = self.appends.register(records, purpose);
-        self.out.push(Action::Append {
-            token,
-            records: raw,
+        let producer_id = transaction.map(|enlistment| enlistment.producer.id);
+        let token = self.appends.register(Pending {
+            records,
+            purpose,
+            producer_id,
+        });
+        self.out.push(match transaction {
+            None => Action::Append {
+                token,
+                records: raw,
+            },
+            Some(Enlistment { producer, grant }) => Action::AppendTransactional {
+                token,
+                producer,
+                grant,
+                records: raw,
+            },
         });
     }
 }

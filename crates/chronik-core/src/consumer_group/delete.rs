@@ -132,7 +132,7 @@ impl ConsumerGroup {
         Ok(move |topic: &str| topics.as_ref().is_none_or(|topics| topics.contains(topic)))
     }
 
-    /// Returns the offsets that are in the log or in flight.
+    /// Returns the offsets that are committed, pending or in flight.
     pub(super) fn known_offsets(&self, context: &Context<'_>) -> BTreeSet<(String, i32)> {
         let logged = context
             .image
@@ -140,7 +140,9 @@ impl ConsumerGroup {
             .into_iter()
             .flat_map(|image| image.offsets());
         let logged = logged.map(|(topic, partition, _)| (topic.to_owned(), partition));
+        let pending = context.image.pending.keys_of(&self.id);
         logged
+            .chain(pending.map(|key| (key.topic.clone(), key.partition)))
             .chain(self.offsets_in_flight.keys().cloned())
             .collect()
     }

@@ -37,7 +37,7 @@ pub enum GroupError {
     FencedInstanceId,
     #[error("the group is subscribed to this topic")]
     GroupSubscribedToTopic,
-    #[error("a commit of this offset is still being written")]
+    #[error("a transaction that has written this offset is still open")]
     UnstableOffsetCommit,
     #[error("there is no such topic or partition")]
     UnknownTopicOrPartition,

@@ -29,9 +29,13 @@ impl ConsumerGroup {
         }
         let may_expire = self.expirable_topics();
         let mut records = Vec::new();
-        let mut is_left = false;
+        let pending = &context.image.pending;
+        let mut is_left = pending.keys_of(&self.id).next().is_some();
         for (topic, partition, value) in image.offsets() {
-            if may_expire(topic) && self.is_offset_expired(context, value) {
+            if may_expire(topic)
+                && self.is_offset_expired(context, value)
+                && !pending.contains(&self.id, topic, partition)
+            {
                 records.push(self.offset_tombstone(topic, partition));
             } else {
                 is_left = true;

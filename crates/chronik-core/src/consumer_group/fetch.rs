@@ -2,22 +2,27 @@
 
 use super::coordinator::Context;
 use super::error::GroupError;
-use super::group::ConsumerGroup;
 use super::groups::Groups;
 use super::image::GroupImage;
 use super::message::{FetchRequest, FetchedPartition, FetchedTopic, Reply, Stability};
 use crate::coordinator::Ticket;
 
-pub(super) fn fetch(
-    groups: &Groups,
-    context: &mut Context<'_>,
-    ticket: Ticket,
-    request: FetchRequest,
-) {
+/// Whether the fetch requires stable offsets, and commits of its group are in flight.
+pub(super) fn must_wait(groups: &Groups, request: &FetchRequest) -> bool {
+    let group = groups.get(&request.group);
+    request.stability == Stability::Required
+        && group.is_some_and(|group| !group.offsets_in_flight.is_empty())
+}
+
+pub(super) fn fetch(context: &mut Context<'_>, ticket: Ticket, request: FetchRequest) {
     let image = context.image.group(&request.group);
-    let group = groups
-        .get(&request.group)
-        .filter(|_| request.stability == Stability::Required);
+    let is_unstable = |topic: &str, partition| {
+        request.stability == Stability::Required
+            && context
+                .image
+                .pending
+                .contains(&request.group, topic, partition)
+    };
     let topics = match &request.topics {
         None => all_topics(image),
         Some(topics) => topics.clone(),
@@ -25,7 +30,7 @@ pub(super) fn fetch(
     let fetched = topics.into_iter().map(|(topic, partitions)| {
         let partitions = partitions
             .into_iter()
-            .map(|partition| fetched(image, group, &topic, partition))
+            .map(|partition| fetched(image, is_unstable(&topic, partition), &topic, partition))
             .collect();
         FetchedTopic { topic, partitions }
     });
@@ -42,7 +47,7 @@ fn all_topics(image: Option<&GroupImage>) -> Vec<(String, Vec<i32>)> {
 
 fn fetched(
     image: Option<&GroupImage>,
-    group: Option<&ConsumerGroup>,
+    is_unstable: bool,
     topic: &str,
     partition: i32,
 ) -> FetchedPartition {
@@ -53,7 +58,7 @@ fn fetched(
         metadata: String::new(),
         error: None,
     };
-    if group.is_some_and(|group| group.is_in_flight(topic, partition)) {
+    if is_unstable {
         return FetchedPartition {
             error: Some(GroupError::UnstableOffsetCommit),
             ..nothing

@@ -324,11 +324,6 @@ impl ConsumerGroup {
             .or_default() += 1;
     }
 
-    pub(super) fn is_in_flight(&self, topic: &str, partition: i32) -> bool {
-        self.offsets_in_flight
-            .contains_key(&(topic.to_owned(), partition))
-    }
-
     pub(super) fn finish_in_flight(&mut self, topic: &str, partition: i32) {
         let key = (topic.to_owned(), partition);
         let left = self.offsets_in_flight.get_mut(&key).map(|count| {

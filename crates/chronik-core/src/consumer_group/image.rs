@@ -1,16 +1,20 @@
 //! The durable half of a coordinator: the state of every group, rebuilt from log records alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::pending::PendingOffsets;
 use super::records::{GroupMetadata, OffsetKey, OffsetValue, Record, RecordError};
+use crate::transaction::Outcome;
 use crate::wire::{Reader, WireError, Writer};
 
 /// All groups of one partition of `__consumer_offsets`, as of the records applied so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Image {
     groups: BTreeMap<String, GroupImage>,
+    /// Each of their groups has an entry in `groups`.
+    pub(super) pending: PendingOffsets,
 }
 
 /// One group as stored in the log. A group that only commits offsets has no metadata.
@@ -33,6 +37,8 @@ pub enum RestoreError {
 }
 
 const SNAPSHOT_VERSION: u8 = 1;
+/// Pending offsets follow the records. Written only if there are any, so never below the feature level of transactions.
+const SNAPSHOT_VERSION_WITH_PENDING: u8 = 2;
 /// Minimum size of a key plus the presence flag of its value.
 const SNAPSHOT_RECORD_BYTES_MIN: usize = 5;
 
@@ -44,6 +50,9 @@ impl Image {
     }
 
     pub fn apply(&mut self, record: Record) {
+        if let Record::Offset { key, .. } = &record {
+            self.pending.supersede(key);
+        }
         match record {
             Record::Offset {
                 key,
@@ -63,6 +72,39 @@ impl Image {
         }
     }
 
+    /// Applies a record of a producer's transaction, which can only be an offset.
+    pub fn apply_transactional(&mut self, producer_id: i64, record: Record) {
+        if let Record::Offset {
+            key,
+            value: Some(value),
+        } = record
+        {
+            self.groups.entry(key.group.clone()).or_default();
+            self.pending.insert(producer_id, key, value);
+        }
+    }
+
+    /// Applies a transaction's marker, and returns the groups for which it had offsets.
+    pub fn apply_marker(&mut self, producer_id: i64, outcome: Outcome) -> BTreeSet<String> {
+        let mut groups = BTreeSet::new();
+        for (key, committed) in self.pending.end(producer_id, outcome) {
+            groups.insert(key.group.clone());
+            if let Some(value) = committed {
+                self.set_offset(key, value);
+            }
+        }
+        groups.iter().for_each(|group| self.drop_if_blank(group));
+        groups
+    }
+
+    /// Drops the offsets of all open transactions.
+    pub fn drop_pending(&mut self) {
+        let pending = std::mem::take(&mut self.pending);
+        pending
+            .iter()
+            .for_each(|(_, key, _)| self.drop_if_blank(&key.group));
+    }
+
     pub fn group(&self, group: &str) -> Option<&GroupImage> {
         self.groups.get(group)
     }
@@ -71,11 +113,17 @@ impl Image {
         self.groups.iter().map(|(id, image)| (id.as_str(), image))
     }
 
-    /// The whole image as bytes: a version, then records in the format of the log.
+    /// The whole image as bytes: a version, records in the format of the log, and the pending offsets.
     pub fn snapshot(&self) -> Bytes {
         let records: Vec<Record> = self.records().collect();
         let mut out = Writer::new();
-        out.u8(SNAPSHOT_VERSION).count(records.len());
+        let pending = self.pending.iter().count();
+        let version = if pending == 0 {
+            SNAPSHOT_VERSION
+        } else {
+            SNAPSHOT_VERSION_WITH_PENDING
+        };
+        out.u8(version).count(records.len());
         for raw in records.iter().map(Record::encode) {
             out.blob(&raw.key);
             match raw.value {
@@ -83,15 +131,26 @@ impl Image {
                 None => out.u8(0),
             };
         }
+        if pending > 0 {
+            out.count(pending);
+        }
+        for (producer_id, key, value) in self.pending.iter() {
+            let (key, value) = (key.clone(), Some(value.clone()));
+            let raw = Record::Offset { key, value }.encode();
+            out.i64(producer_id)
+                .blob(&raw.key)
+                .blob(&raw.value.unwrap_or_default());
+        }
         out.finish()
     }
 
     pub fn restore(bytes: &[u8]) -> Result<Image, RestoreError> {
         let mut input = Reader::new(bytes);
-        match input.u8()? {
-            SNAPSHOT_VERSION => {}
+        let has_pending = match input.u8()? {
+            SNAPSHOT_VERSION => false,
+            SNAPSHOT_VERSION_WITH_PENDING => true,
             other => return Err(input.unknown("snapshot version", other.into()).into()),
-        }
+        };
         let mut image = Image::default();
         for _ in 0..input.count(SNAPSHOT_RECORD_BYTES_MIN)? {
             let key = input.blob()?;
@@ -101,6 +160,12 @@ impl Image {
                 Some(input.blob()?)
             };
             image.replay(key, value)?;
+        }
+        if has_pending {
+            for _ in 0..input.count(SNAPSHOT_RECORD_BYTES_MIN)? {
+                let (producer_id, key, value) = (input.i64()?, input.blob()?, input.blob()?);
+                image.apply_transactional(producer_id, Record::decode(key, Some(value))?);
+            }
         }
         input.end()?;
         Ok(image)
@@ -142,6 +207,7 @@ impl Image {
             .groups
             .get(group)
             .is_some_and(|image| image.metadata.is_none() && image.offsets.is_empty())
+            && self.pending.keys_of(group).next().is_none()
         {
             self.groups.remove(group);
         }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::error::GroupError;
+use crate::transaction::{End, Grant, ProducerEpoch};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
@@ -11,10 +12,17 @@ pub enum Request {
     Heartbeat(HeartbeatRequest),
     Leave(LeaveRequest),
     CommitOffsets(CommitRequest),
+    /// The offsets stay pending until the transaction ends. The reply is that of `CommitOffsets`.
+    CommitTransactionalOffsets(CommitRequest, Enlistment),
+    EndTransaction(End),
     FetchOffsets(FetchRequest),
     DeleteOffsets(DeleteOffsetsRequest),
-    DeleteGroup { group: String },
-    Describe { group: String },
+    DeleteGroup {
+        group: String,
+    },
+    Describe {
+        group: String,
+    },
     List,
 }
 
@@ -25,6 +33,7 @@ pub enum Reply {
     Heartbeat(Result<(), GroupError>),
     Leave(Result<Vec<LeftMember>, GroupError>),
     CommitOffsets(Result<Vec<TopicOutcome>, GroupError>),
+    EndTransaction(Result<(), GroupError>),
     FetchOffsets(Result<Vec<FetchedTopic>, GroupError>),
     DeleteOffsets(Result<Vec<TopicOutcome>, GroupError>),
     DeleteGroup(Result<(), GroupError>),
@@ -159,6 +168,13 @@ pub struct CommitRequest {
     pub topics: Vec<CommittedTopic>,
 }
 
+/// A transaction in which the group's partition of `__consumer_offsets` takes part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Enlistment {
+    pub producer: ProducerEpoch,
+    pub grant: Grant,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedTopic {
     pub topic: String,
@@ -188,7 +204,7 @@ pub struct FetchRequest {
     pub stability: Stability,
 }
 
-/// Whether an offset may be returned while a newer one is being written (KIP-447).
+/// Whether an offset may be returned while a newer one is being written, or pending in a transaction (KIP-447).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stability {
     Any,

@@ -8,6 +8,7 @@
 //! - [`message`]: requests and responses.
 //! - [`records`]: the log format, which is Kafka's; [`image`]: the state that the records add up to.
 //! - `group`, `member`: the in-memory state; `rebalance`: how one generation follows another.
+//! - `pending`: the offsets of open transactions; `transaction`: their markers.
 //! - one file per request: `join`, `sync`, `heartbeat`, `leave`, `commit`, `fetch`, `delete`, `describe`, `expire`.
 
 mod append;
@@ -26,6 +27,7 @@ mod join;
 mod leave;
 mod member;
 pub mod message;
+mod pending;
 mod rebalance;
 pub mod records;
 mod static_member;
@@ -33,6 +35,7 @@ mod subscription;
 mod sync;
 #[cfg(test)]
 mod tests;
+mod transaction;
 
 pub use coordinator::{Config, Coordinator};
 pub use error::GroupError;

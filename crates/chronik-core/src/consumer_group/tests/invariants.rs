@@ -196,6 +196,7 @@ impl World {
                 assert!(self.open.remove(&ticket), "{ticket:?} was answered twice");
                 self.learn(&reply);
             }
+            other => unreachable!("no transaction causes {other:?}"),
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod invariants;
 mod script;
+mod transactions;
 
 use script::check;
 
@@ -28,6 +29,7 @@ scripts![
     members_that_never_sync_are_removed,
     invalid_requests_are_rejected,
     offsets_are_committed_and_fetched,
+    a_transaction_commits_offsets,
     a_group_and_its_offsets_are_deleted,
     unused_offsets_expire,
     a_restart_keeps_the_generation,

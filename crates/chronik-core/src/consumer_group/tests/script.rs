@@ -8,12 +8,14 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 
+use super::transactions::{end, enlistment};
 use crate::consumer_group::coordinator::{Action, Event};
 use crate::consumer_group::image::Image;
 use crate::consumer_group::message::*;
 use crate::consumer_group::records::Record;
 use crate::consumer_group::{Config, Coordinator, GroupError};
 use crate::coordinator::{AppendError, StateMachine, Ticket, Token};
+use crate::transaction::Outcome;
 
 const ZEROS: &str = "-00000000-0000-0000-0000-00000000000";
 
@@ -100,7 +102,12 @@ impl Player {
                 self.tickets
                     .push(format!("{verb} {}", command.arguments[1]));
                 let ticket = Ticket(self.tickets.len() as u64 - 1);
-                let request = self.request(&command);
+                let request = match (self.request(&command), command.number("producer", -1)) {
+                    (Request::CommitOffsets(commit), producer @ 0..) => {
+                        Request::CommitTransactionalOffsets(commit, enlistment(producer, 0))
+                    }
+                    (request, _) => request,
+                };
                 self.step(Event::Request { ticket, request });
             }
         }
@@ -127,6 +134,7 @@ impl Player {
         let result = match outcome {
             "ok" => Ok(()),
             "not-leader" => Err(AppendError::NotLeader),
+            "already-marked" => Err(AppendError::AlreadyMarked),
             "too-large" => Err(AppendError::TooLarge),
             other => panic!("unknown outcome {other}"),
         };
@@ -149,20 +157,29 @@ impl Player {
                 );
                 self.output.push_str(&line.replace(ZEROS, "-"));
             }
-            Action::Append { token, records } => {
+            Action::AppendMarker { token, end } => {
+                writeln!(self.output, "  writes marker {:?}", end.outcome).unwrap();
+                self.complete_or_hold(token);
+            }
+            Action::Append { token, records }
+            | Action::AppendTransactional { token, records, .. } => {
                 for raw in &records {
                     let record = Record::decode(&raw.key, raw.value.as_deref()).unwrap();
                     let line = format!("  writes {}\n", render_record(&record));
                     self.output.push_str(&line.replace(ZEROS, "-"));
                 }
-                match &mut self.held {
-                    Some(held) => held.push_back(token),
-                    None => self.step(Event::Appended {
-                        token,
-                        result: Ok(()),
-                    }),
-                }
+                self.complete_or_hold(token);
             }
+        }
+    }
+
+    fn complete_or_hold(&mut self, token: Token) {
+        match &mut self.held {
+            Some(held) => held.push_back(token),
+            None => self.step(Event::Appended {
+                token,
+                result: Ok(()),
+            }),
         }
     }
 
@@ -227,6 +244,14 @@ impl Player {
                 group,
                 topics: command.partitions("offsets"),
             }),
+            "end" => {
+                let outcome = if command.has("abort") {
+                    Outcome::Abort
+                } else {
+                    Outcome::Commit
+                };
+                Request::EndTransaction(end(command.number("producer", -1), 0, outcome))
+            }
             "delete" => Request::DeleteGroup { group },
             "describe" => Request::Describe { group },
             "list" => Request::List,
@@ -413,10 +438,13 @@ fn render(reply: &Reply) -> String {
             };
             groups.iter().map(entry).collect::<Vec<_>>().join(", ")
         }
-        Reply::Heartbeat(Ok(())) | Reply::DeleteGroup(Ok(())) => "ok".to_owned(),
+        Reply::Heartbeat(Ok(())) | Reply::DeleteGroup(Ok(())) | Reply::EndTransaction(Ok(())) => {
+            "ok".to_owned()
+        }
         Reply::Sync(Err(error))
         | Reply::Heartbeat(Err(error))
         | Reply::DeleteGroup(Err(error))
+        | Reply::EndTransaction(Err(error))
         | Reply::Leave(Err(error))
         | Reply::CommitOffsets(Err(error))
         | Reply::FetchOffsets(Err(error))

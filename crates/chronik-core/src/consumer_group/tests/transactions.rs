@@ -1,0 +1,387 @@
+//! Transactional offsets under random events: replay equals the live state, and both agree with a model that keeps the
+//! log offset of every record, as Kafka does.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use chronik_fault::Planted;
+use proptest::prelude::*;
+use proptest::test_runner::{TestCaseResult, TestRunner};
+
+use crate::consumer_group::coordinator::{Action, Event};
+use crate::consumer_group::message::*;
+use crate::consumer_group::{Config, Coordinator, GroupError, Image, Record};
+use crate::coordinator::{AppendError, RawRecord, StateMachine, Ticket};
+use crate::transaction::{End, Grant, Outcome, ProducerEpoch, Serial};
+
+const GROUPS: [&str; 2] = ["a", "b"];
+const PARTITIONS: i32 = 2;
+
+pub(super) fn enlistment(id: i64, serial: i64) -> Enlistment {
+    Enlistment {
+        producer: ProducerEpoch { id, epoch: 0 },
+        grant: Grant {
+            serial: Serial(serial),
+            coordinator: 0,
+        },
+    }
+}
+
+pub(super) fn end(id: i64, serial: i64, outcome: Outcome) -> End {
+    let producer = ProducerEpoch { id, epoch: 0 };
+    End {
+        producer,
+        serial: Serial(serial),
+        outcome,
+        coordinator: 0,
+        coordinator_epoch: 0,
+    }
+}
+
+/// A group and a partition of the only topic.
+type Key = (String, i32);
+
+#[derive(Clone, Debug)]
+enum Step {
+    Commit(Option<i64>, &'static str, i32),
+    End(i64, Outcome),
+    Fetch(&'static str),
+    DeleteGroup(&'static str),
+    DeleteTopic,
+    Complete(Result<(), AppendError>),
+    Snapshot,
+    Restart,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let group = || prop::sample::select(&GROUPS[..]);
+    let outcome = prop::sample::select(vec![Outcome::Commit, Outcome::Commit, Outcome::Abort]);
+    prop_oneof![
+        8 => (prop::option::weighted(0.7, 0..3_i64), group(), 0..PARTITIONS).prop_map(|(producer, group, partition)| Step::Commit(producer, group, partition)),
+        4 => (0..3_i64, outcome).prop_map(|(producer, outcome)| Step::End(producer, outcome)),
+        2 => group().prop_map(Step::Fetch),
+        1 => prop_oneof![group().prop_map(Step::DeleteGroup), Just(Step::DeleteTopic)],
+        16 => Just(Step::Complete(Ok(()))),
+        2 => prop::sample::select(vec![AppendError::Unavailable, AppendError::AlreadyMarked]).prop_map(|error| Step::Complete(Err(error))),
+        2 => Just(Step::Snapshot),
+        1 => Just(Step::Restart),
+    ]
+}
+
+fn passes(planted: Planted) -> bool {
+    let mut runner = TestRunner::new(ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(400)
+    });
+    let result = runner.run(&prop::collection::vec(step(), 1..100), |steps| {
+        let mut world = World::new(planted);
+        steps.into_iter().try_for_each(|step| {
+            world.play(step);
+            world.check()
+        })
+    });
+    assert!(result.is_ok() || planted != Planted::NOTHING, "{result:?}");
+    result.is_ok()
+}
+
+#[test]
+fn replay_the_live_state_and_the_model_agree() {
+    assert!(passes(Planted::NOTHING));
+}
+
+#[test]
+#[cfg(feature = "plant")]
+fn the_mutants_of_pending_offsets_are_caught() {
+    use chronik_fault::Fault;
+    for fault in [Fault::PendingOffsetsVisible, Fault::PendingOffsetsNotKept] {
+        assert!(!passes(Planted::new(fault)), "{fault:?}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_damaged_snapshot_does_not_panic(steps in prop::collection::vec(step(), 1..40), at in any::<prop::sample::Index>(), with in any::<u8>()) {
+        let mut world = World::new(Planted::NOTHING);
+        steps.into_iter().for_each(|step| world.play(step));
+        let mut bytes = world.coordinator.snapshot().to_vec();
+        *at.get_mut(&mut bytes) = with;
+        if let Ok(mut image) = Image::restore(&bytes) {
+            (0..3).for_each(|producer| _ = image.apply_marker(producer, Outcome::Commit));
+        }
+    }
+}
+
+/// What the runtime writes.
+enum Write {
+    Machine(Action),
+    /// The records that a snapshot appends again.
+    Live(Vec<RawRecord>),
+}
+
+/// The value of each key with the position of its record; `None` is a tombstone.
+type Positioned = BTreeMap<Key, (usize, Option<i64>)>;
+
+struct World {
+    config: Config,
+    coordinator: Coordinator,
+    requests: u64,
+    open: BTreeSet<Ticket>,
+    in_flight: VecDeque<Write>,
+    snapshot: Bytes,
+    /// The writes after the snapshot.
+    log: Vec<Write>,
+    position: usize,
+    committed: Positioned,
+    pending: BTreeMap<i64, Positioned>,
+}
+
+impl World {
+    fn new(planted: Planted) -> World {
+        let config = Config {
+            planted,
+            ..Config::default()
+        };
+        World {
+            coordinator: Coordinator::load(config.clone(), Image::default(), 0),
+            config,
+            requests: 0,
+            open: BTreeSet::new(),
+            in_flight: VecDeque::new(),
+            snapshot: Image::default().snapshot(),
+            log: Vec::new(),
+            position: 0,
+            committed: Positioned::new(),
+            pending: BTreeMap::new(),
+        }
+    }
+
+    fn play(&mut self, step: Step) {
+        let request = match step {
+            Step::Commit(producer, group, partition) => {
+                let commit = commit_request(group, partition, self.requests.cast_signed());
+                match producer {
+                    Some(id) => Request::CommitTransactionalOffsets(commit, enlistment(id, 0)),
+                    None => Request::CommitOffsets(commit),
+                }
+            }
+            Step::End(producer, outcome) => Request::EndTransaction(end(producer, 0, outcome)),
+            Step::Fetch(group) => fetch_request(group, Stability::Required),
+            Step::DeleteGroup(group) => Request::DeleteGroup {
+                group: group.to_owned(),
+            },
+            Step::DeleteTopic => {
+                return self.step(Event::TopicDeleted {
+                    topic: "t".to_owned(),
+                });
+            }
+            Step::Complete(result) => return self.complete(result),
+            Step::Snapshot => return self.take_snapshot(),
+            Step::Restart => return self.restart(),
+        };
+        self.requests += 1;
+        let ticket = Ticket(self.requests);
+        self.open.insert(ticket);
+        self.step(Event::Request { ticket, request });
+    }
+
+    fn step(&mut self, event: Event) {
+        let mut actions = Vec::new();
+        self.coordinator.step(0, event, &mut actions);
+        self.execute(actions);
+    }
+
+    fn execute(&mut self, actions: Vec<Action>) {
+        for action in actions {
+            match action {
+                Action::Reply { ticket, .. } => assert!(self.open.remove(&ticket)),
+                append => self.in_flight.push_back(Write::Machine(append)),
+            }
+        }
+    }
+
+    fn complete(&mut self, result: Result<(), AppendError>) {
+        let Some(write) = self.in_flight.pop_front() else {
+            return;
+        };
+        if let Write::Machine(
+            action @ (Action::Append { token, .. }
+            | Action::AppendTransactional { token, .. }
+            | Action::AppendMarker { token, .. }),
+        ) = &write
+        {
+            if result.is_ok() {
+                self.apply_to_model(action);
+            }
+            self.step(Event::Appended {
+                token: *token,
+                result,
+            });
+        }
+        self.log.extend(result.is_ok().then_some(write));
+    }
+
+    fn apply_to_model(&mut self, action: &Action) {
+        self.position += 1;
+        let position = self.position;
+        let positioned = |raw: &RawRecord| match Record::decode(&raw.key, raw.value.as_deref()) {
+            Ok(Record::Offset { key, value }) => Some((
+                (key.group, key.partition),
+                (position, value.map(|value| value.offset)),
+            )),
+            _ => None,
+        };
+        match action {
+            Action::Append { records, .. } => {
+                self.committed.extend(records.iter().filter_map(positioned))
+            }
+            Action::AppendTransactional {
+                producer, records, ..
+            } => {
+                self.pending
+                    .entry(producer.id)
+                    .or_default()
+                    .extend(records.iter().filter_map(positioned));
+            }
+            Action::AppendMarker { end, .. } => {
+                let ended = self.pending.remove(&end.producer.id);
+                for (key, value) in ended
+                    .filter(|_| end.outcome == Outcome::Commit)
+                    .unwrap_or_default()
+                {
+                    let known = self.committed.entry(key).or_default();
+                    *known = value.max(*known);
+                }
+            }
+            Action::Reply { .. } => {}
+        }
+    }
+
+    /// As the runtime does: the live records are appended again, except those whose key has a record in flight.
+    fn take_snapshot(&mut self) {
+        let changing: BTreeSet<&Bytes> = self
+            .in_flight
+            .iter()
+            .flat_map(records_of)
+            .map(|record| &record.key)
+            .collect();
+        let live = self.coordinator.live_records().map(|(_, record)| record);
+        let live = live
+            .filter(|record| !changing.contains(&record.key))
+            .collect();
+        self.in_flight.push_back(Write::Live(live));
+        self.snapshot = self.coordinator.snapshot();
+        self.log.clear();
+    }
+
+    fn replay(&self) -> Image {
+        let mut image = Image::restore(&self.snapshot).unwrap();
+        for write in &self.log {
+            if let Write::Machine(Action::AppendMarker { end, .. }) = write {
+                Coordinator::replay_marker(&mut image, end.producer.id, end.outcome);
+            }
+            for RawRecord { key, value } in records_of(write) {
+                match write {
+                    Write::Machine(Action::AppendTransactional { producer, .. }) => {
+                        Coordinator::replay_transactional(
+                            &mut image,
+                            producer.id,
+                            key,
+                            value.as_deref(),
+                        )
+                        .unwrap();
+                    }
+                    _ => Coordinator::replay(&mut image, key, value.as_deref()).unwrap(),
+                }
+            }
+        }
+        image
+    }
+
+    fn restart(&mut self) {
+        let next = Coordinator::load(self.config.clone(), self.replay(), 0);
+        let mut actions = Vec::new();
+        std::mem::replace(&mut self.coordinator, next).stop(&mut actions);
+        self.execute(actions);
+        self.in_flight.clear();
+    }
+
+    fn check(&mut self) -> TestCaseResult {
+        prop_assert_eq!(&self.replay(), self.coordinator.image());
+        if !self.in_flight.is_empty() {
+            return Ok(());
+        }
+        prop_assert!(self.open.is_empty());
+        prop_assert_eq!(
+            self.coordinator.groups.iter().count(),
+            self.coordinator.key_count()
+        );
+        for (group, stability) in GROUPS
+            .into_iter()
+            .flat_map(|group| [(group, Stability::Any), (group, Stability::Required)])
+        {
+            let (ticket, request, mut actions) =
+                (Ticket(0), fetch_request(group, stability), Vec::new());
+            self.coordinator
+                .step(0, Event::Request { ticket, request }, &mut actions);
+            let Some(Action::Reply {
+                reply: Reply::FetchOffsets(Ok(topics)),
+                ..
+            }) = actions.pop()
+            else {
+                return Err(TestCaseError::fail("the fetch has no reply"));
+            };
+            for fetched in &topics[0].partitions {
+                let key = (group.to_owned(), fetched.partition);
+                let committed = self.committed.get(&key).copied().unwrap_or_default();
+                let may_change = self
+                    .pending
+                    .values()
+                    .any(|pending| pending.get(&key) > Some(&committed));
+                let expected = match may_change && stability == Stability::Required {
+                    true => (-1, Some(GroupError::UnstableOffsetCommit)),
+                    false => (committed.1.unwrap_or(-1), None),
+                };
+                prop_assert_eq!((fetched.offset, fetched.error), expected);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn records_of(write: &Write) -> &[RawRecord] {
+    match write {
+        Write::Machine(
+            Action::Append { records, .. } | Action::AppendTransactional { records, .. },
+        )
+        | Write::Live(records) => records,
+        Write::Machine(_) => &[],
+    }
+}
+
+fn commit_request(group: &str, partition: i32, offset: i64) -> CommitRequest {
+    let committed = CommittedPartition {
+        partition,
+        offset,
+        leader_epoch: -1,
+        metadata: String::new(),
+    };
+    CommitRequest {
+        group: group.to_owned(),
+        member: MemberRef::default(),
+        generation: -1,
+        retention_ms: None,
+        topics: vec![CommittedTopic {
+            topic: "t".to_owned(),
+            partitions: vec![committed],
+        }],
+    }
+}
+
+fn fetch_request(group: &str, stability: Stability) -> Request {
+    let topics = Some(vec![("t".to_owned(), (0..PARTITIONS).collect())]);
+    Request::FetchOffsets(FetchRequest {
+        group: group.to_owned(),
+        topics,
+        stability,
+    })
+}
