@@ -329,7 +329,9 @@ impl SnapshotBuilder<'_> {
 
     async fn consumer_groups(&self, group: GroupUid) -> Result<bytes::Bytes, CreateError> {
         let image = coordinator::image(&self.task.sources.broker, group).await;
-        let image = image.map_err(|source| CreateError::Offsets { group, source })?;
+        let mut image = image.map_err(|source| CreateError::Offsets { group, source })?;
+        // A restored cluster aborts every open transaction.
+        image.drop_pending();
         Ok(image.snapshot())
     }
 

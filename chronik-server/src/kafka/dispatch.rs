@@ -113,7 +113,7 @@ macro_rules! apis {
             if let Err(denied) = authorization::check_cluster_rule(&context) {
                 return Box::pin(std::future::ready(refuse(&context, &body, denied)));
             }
-            let commit = matches!(body, Body::OffsetCommit(_)).then(|| order.commit());
+            let commit = matches!(body, Body::OffsetCommit(_) | Body::TxnOffsetCommit(_)).then(|| order.commit());
             let committed = matches!(body, Body::OffsetFetch(_)).then(|| order.committed());
             match body {
                 Body::Metadata(_) if api::metadata::is_refresh_on_isolated_node(&context) => {
@@ -163,6 +163,7 @@ apis! {
     Metadata(MetadataRequest) => metadata::handle,
     OffsetCommit(OffsetCommitRequest) => offset_commit::handle,
     OffsetFetch(OffsetFetchRequest) => offset_fetch::handle,
+    TxnOffsetCommit(TxnOffsetCommitRequest) => txn_offset_commit::handle,
     FindCoordinator(FindCoordinatorRequest) => find_coordinator::handle,
     JoinGroup(JoinGroupRequest) => join_group::handle,
     Heartbeat(HeartbeatRequest) => heartbeat::handle,

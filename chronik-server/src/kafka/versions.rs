@@ -71,6 +71,7 @@ pub(super) static APIS: &[SupportedApi] = &[
     row(ApiKey::InitProducerId, 0..=5, Rule::each(&[(Write, TransactionalId), (IdempotentWrite, Cluster), (Write, Topic)])
         .note("the first with a transactional id, otherwise the second, or the third on any topic")),
     row(ApiKey::OffsetForLeaderEpoch, 2..=4, Rule::each(&[(Describe, Topic)]).or_cluster(ClusterAction)),
+    row(ApiKey::TxnOffsetCommit, 0..=5, Rule::each(&[(Write, TransactionalId), (Read, Group), (Read, Topic)])),
     row(ApiKey::DescribeAcls, 1..=3, Rule::cluster(Describe)),
     row(ApiKey::CreateAcls, 1..=3, Rule::cluster(Alter)),
     row(ApiKey::DeleteAcls, 1..=3, Rule::cluster(Alter)),

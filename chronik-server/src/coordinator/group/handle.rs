@@ -5,8 +5,10 @@ use std::sync::Arc;
 use chronik_core::catalog::Node;
 use chronik_core::consumer_group::message::*;
 use chronik_core::consumer_group::{Coordinator, GroupError};
+use chronik_core::ids::GroupUid;
+use chronik_core::transaction::End;
 
-use crate::coordinator::runtime::{RuntimeError, RuntimeHandle};
+use crate::coordinator::runtime::{Leadership, RuntimeError, RuntimeHandle};
 
 /// Sends requests to this node's group coordinator. Cheap to clone.
 #[derive(Clone)]
@@ -36,7 +38,7 @@ impl CoordinatorHandle {
     }
 
     /// The Raft group that stores a consumer group; `None` until the offsets topic exists.
-    pub fn place(&self, group: &str) -> Option<chronik_core::ids::GroupUid> {
+    pub fn place(&self, group: &str) -> Option<GroupUid> {
         self.runtime.raft_group(group)
     }
 
@@ -68,11 +70,67 @@ impl CoordinatorHandle {
         send!(self, request.group.clone(), CommitOffsets(request))
     }
 
+    /// This node's leadership of the group's partition, which a transaction enlists before it commits offsets.
+    pub(crate) fn leadership(&self, group: &str) -> Result<Leadership, GroupError> {
+        self.runtime.leadership(group).map_err(group_error)
+    }
+
+    /// `leadership` is from before the enlistment, whose grant is void in another leader epoch.
+    pub(crate) async fn commit_transactional_offsets(
+        &self,
+        leadership: Leadership,
+        request: CommitRequest,
+        enlistment: Enlistment,
+    ) -> Result<Vec<TopicOutcome>, GroupError> {
+        let request = Request::CommitTransactionalOffsets(request, enlistment);
+        match self
+            .runtime
+            .send_during(leadership, request)
+            .await
+            .map_err(group_error)?
+        {
+            Reply::CommitOffsets(response) => response,
+            other => unreachable!("unexpected reply to CommitTransactionalOffsets: {other:?}"),
+        }
+    }
+
+    /// Returns once the marker is committed in this partition of the offsets topic. After an error, send it again.
+    pub async fn end_transaction(&self, partition: GroupUid, end: End) -> Result<(), GroupError> {
+        let request = Request::EndTransaction(end);
+        match self
+            .runtime
+            .send_to_group(partition, request)
+            .await
+            .map_err(group_error)?
+        {
+            Reply::EndTransaction(response) => response,
+            other => unreachable!("unexpected reply to EndTransaction: {other:?}"),
+        }
+    }
+
+    /// A deposed coordinator returns no stable offsets: the next one may have newer or pending ones.
     pub async fn fetch_offsets(
         &self,
         request: FetchRequest,
     ) -> Result<Vec<FetchedTopic>, GroupError> {
-        send!(self, request.group.clone(), FetchOffsets(request))
+        if request.stability == Stability::Any {
+            return send!(self, request.group.clone(), FetchOffsets(request));
+        }
+        let leadership = self
+            .runtime
+            .confirm_leadership(&request.group)
+            .await
+            .map_err(group_error)?;
+        let request = Request::FetchOffsets(request);
+        match self
+            .runtime
+            .send_during(leadership, request)
+            .await
+            .map_err(group_error)?
+        {
+            Reply::FetchOffsets(response) => response,
+            other => unreachable!("unexpected reply to FetchOffsets: {other:?}"),
+        }
     }
 
     pub async fn delete_offsets(

@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use chronik_core::coordinator::RawRecord;
+use chronik_core::transaction::ProducerEpoch;
 use chronik_records::batch::HEADER_LEN;
 use chronik_records::{BatchBuilder, BatchHeader, Compression, RecordsError};
 
@@ -14,11 +15,16 @@ pub(super) enum DecodeError {
     Records(#[from] RecordsError),
 }
 
+const NO_SEQUENCE: i32 = -1;
+
 type KeyAndValue<'a> = (&'a [u8], Option<&'a [u8]>);
 
-/// Encodes records with their timestamps.
-pub(super) fn encode(records: &[(i64, RawRecord)]) -> BytesMut {
-    let mut builder = BatchBuilder::default();
+/// Encodes records with their timestamps, as part of the transaction of `producer` if there is one.
+pub(super) fn encode(records: &[(i64, RawRecord)], producer: Option<ProducerEpoch>) -> BytesMut {
+    let mut builder = match producer {
+        Some(producer) => BatchBuilder::idempotent(producer.id, producer.epoch, NO_SEQUENCE),
+        None => BatchBuilder::default(),
+    };
     for (at_ms, record) in records {
         builder.push(*at_ms, Some(&record.key), record.value.as_deref(), &[]);
     }

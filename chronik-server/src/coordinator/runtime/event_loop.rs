@@ -138,7 +138,9 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
 
     fn route_request(&mut self, (route, request): Message<M>) {
         let topic = self.broker.topic(self.topic.name);
+        let mut required = None;
         let partition = match route {
+            Route::Leadership(leadership) => required.insert(leadership).partition,
             Route::Key(key) => {
                 let count = topic.as_ref().map_or(0, |topic| topic.partitions.len());
                 topic::partition_index(&key, count)
@@ -152,9 +154,17 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         else {
             return request.reject(RuntimeError::NotCoordinator);
         };
+        if let Some((required, partition)) = required.zip(self.partitions.get(&group))
+            && partition.is_behind(required.high_watermark)
+        {
+            self.unload(group);
+        }
         self.reconcile_partition(group);
         let now_ms = self.clock.now_ms();
-        match self.partitions.get_mut(&group) {
+        let partition = self.partitions.get_mut(&group);
+        match partition
+            .filter(|partition| required.is_none_or(|required| required.epoch == partition.epoch()))
+        {
             Some(partition) => partition.submit(now_ms, request),
             None => request.reject(RuntimeError::NotCoordinator),
         }

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use chronik_core::catalog::Node;
 use chronik_core::coordinator::StateMachine;
+use chronik_core::ids::GroupUid;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
 use super::partition::PendingRequest;
 use super::topic::{self, InternalTopic};
-use crate::broker::Broker;
+use crate::broker::{Broker, ReadError};
 use crate::telemetry::metrics::Queue;
 
 /// Why a request did not reach a state machine. Clients retry in each case.
@@ -25,6 +26,18 @@ pub(crate) enum RuntimeError {
 pub(super) enum Route {
     Key(String),
     Partition(usize),
+    /// Only while this leadership lasts.
+    Leadership(Leadership),
+}
+
+/// This node's leadership of a partition, in one leader epoch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Leadership {
+    pub(crate) group: GroupUid,
+    pub(crate) partition: usize,
+    pub(super) epoch: i32,
+    /// The image must cover the log below this offset.
+    pub(super) high_watermark: i64,
 }
 
 pub(super) type Message<M> = (Route, PendingRequest<M>);
@@ -72,7 +85,7 @@ impl<M: StateMachine> RuntimeHandle<M> {
     }
 
     /// The Raft group that stores a key; `None` until the topic exists.
-    pub(crate) fn raft_group(&self, key: &str) -> Option<chronik_core::ids::GroupUid> {
+    pub(crate) fn raft_group(&self, key: &str) -> Option<GroupUid> {
         let topic = self.broker.topic(self.topic.name)?;
         Some(topic::partition_for(&topic, key)?.group)
     }
@@ -83,6 +96,73 @@ impl<M: StateMachine> RuntimeHandle<M> {
         request: M::Request,
     ) -> Result<M::Reply, RuntimeError> {
         self.send_to(Route::Key(key), request).await
+    }
+
+    /// Sends a request to the partition that is stored in this Raft group.
+    pub(crate) async fn send_to_group(
+        &self,
+        group: GroupUid,
+        request: M::Request,
+    ) -> Result<M::Reply, RuntimeError> {
+        let topic = self.broker.topic(self.topic.name);
+        let partition = topic.and_then(|topic| {
+            topic
+                .partitions
+                .iter()
+                .position(|partition| partition.group == group)
+        });
+        let partition = partition.ok_or(RuntimeError::NotCoordinator)?;
+        self.send_to(Route::Partition(partition), request).await
+    }
+
+    /// Returns this node's leadership of a key's partition, as far as it knows.
+    pub(crate) fn leadership(&self, key: &str) -> Result<Leadership, RuntimeError> {
+        let topic = self
+            .broker
+            .topic(self.topic.name)
+            .ok_or(RuntimeError::NotCoordinator)?;
+        let partition = topic::partition_index(key, topic.partitions.len());
+        let group = topic
+            .partitions
+            .get(partition)
+            .ok_or(RuntimeError::NotCoordinator)?
+            .group;
+        let leader = self.broker.view().leader(group);
+        match leader.node == Some(self.broker.settings().node) {
+            true => Ok(Leadership {
+                group,
+                partition,
+                epoch: leader.epoch,
+                high_watermark: 0,
+            }),
+            false => Err(RuntimeError::NotCoordinator),
+        }
+    }
+
+    /// Like [`Self::leadership`], once a majority has confirmed it: no other node has acknowledged a newer write.
+    pub(crate) async fn confirm_leadership(&self, key: &str) -> Result<Leadership, RuntimeError> {
+        let leadership = self.leadership(key)?;
+        let offsets = self.broker.offsets();
+        match offsets
+            .log_end(leadership.group, Some(leadership.epoch))
+            .await
+        {
+            Ok(bounds) => Ok(Leadership {
+                high_watermark: bounds.high_watermark,
+                ..leadership
+            }),
+            Err(ReadError::NotLeader(_) | ReadError::Stopping) => Err(RuntimeError::NotCoordinator),
+            Err(_) => Err(RuntimeError::Loading),
+        }
+    }
+
+    /// Sends a request that is rejected if this leadership has ended.
+    pub(crate) async fn send_during(
+        &self,
+        leadership: Leadership,
+        request: M::Request,
+    ) -> Result<M::Reply, RuntimeError> {
+        self.send_to(Route::Leadership(leadership), request).await
     }
 
     /// Sends a request to each partition that this node leads, one after the other.

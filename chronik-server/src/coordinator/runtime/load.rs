@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use chronik_core::coordinator::StateMachine;
 use chronik_core::ids::GroupUid;
+use chronik_records::BatchHeader;
 use tracing::warn;
 
 use super::{batch, topic};
@@ -201,11 +202,24 @@ impl Loader<'_> {
                 warn!(partition = name(), offset, %error, "cannot decode a batch of coordinator state; skipping it");
             });
             for (key, value) in records.unwrap_or_default() {
-                _ = M::replay(from_records, key, value);
-                if let Err(error) = M::replay(&mut loaded.image, key, value) {
+                _ = replay_record::<M>(from_records, &header, key, value);
+                if let Err(error) = replay_record::<M>(&mut loaded.image, &header, key, value) {
                     warn!(partition = name(), offset, %error, "cannot decode a record of coordinator state; skipping it");
                 }
             }
         }
+    }
+}
+
+fn replay_record<M: StateMachine>(
+    image: &mut M::Image,
+    batch: &BatchHeader,
+    key: &[u8],
+    value: Option<&[u8]>,
+) -> Result<(), String> {
+    match batch.is_transactional() {
+        true => M::replay_transactional(image, batch.producer_id, key, value)
+            .map_err(|error| error.to_string()),
+        false => M::replay(image, key, value).map_err(|error| error.to_string()),
     }
 }

@@ -20,7 +20,7 @@ mod topic;
 use std::time::Duration;
 
 pub use event_loop::CoordinatorRuntime;
-pub(super) use handle::{RuntimeError, RuntimeHandle};
+pub(super) use handle::{Leadership, RuntimeError, RuntimeHandle};
 pub(crate) use load::LoadError;
 pub(super) use load::read_local_image;
 pub(super) use topic::InternalTopic;

@@ -8,7 +8,9 @@ use chronik_core::coordinator::{
     Action, AppendError, Event, RawRecord, StateMachine, Ticket, Token,
 };
 use chronik_core::ids::GroupUid;
+use chronik_core::transaction::{End, Grant, ProducerEpoch};
 use chronik_records::BatchHeader;
+use chronik_records::batch::HEADER_LEN;
 use tokio::sync::oneshot;
 
 use super::load::Loaded;
@@ -51,7 +53,7 @@ pub(super) struct Serving<M: StateMachine> {
     open: BTreeMap<Ticket, ReplySender<M>>,
     tickets: u64,
     /// Writes requested by the state machine and not yet submitted to the log.
-    to_write: Vec<(Token, Vec<RawRecord>)>,
+    to_write: Vec<(Token, Write)>,
     /// In-flight batches; their outcomes are reported in this order.
     submitted: VecDeque<SubmittedBatch>,
     batches: u64,
@@ -62,6 +64,14 @@ pub(super) struct Serving<M: StateMachine> {
     snapshot_bytes: u64,
     lacks_records: bool,
     snapshot: Option<PendingSnapshot>,
+}
+
+type Transaction = (ProducerEpoch, Grant);
+
+enum Write {
+    /// With the transaction that they are part of, if any.
+    Records(Vec<RawRecord>, Option<Transaction>),
+    Marker(End),
 }
 
 /// A snapshot that is saved once the log has a record of every key at or after `offset`.
@@ -77,7 +87,7 @@ struct PendingSnapshot {
 struct SubmittedBatch {
     batch: u64,
     tokens: Vec<Token>,
-    /// The key of each record.
+    /// The key of each record; none for a marker.
     keys: Vec<Bytes>,
     bytes: usize,
     outcome: Option<Result<Appended, AppendError>>,
@@ -91,7 +101,8 @@ pub(super) struct InFlightBatch {
     pub(super) pending: PendingAppend,
 }
 
-/// The log may hold records that the image does not: an append has an unknown outcome, or the leader epoch has ended.
+/// The log may hold records that the image does not: an append has an unknown outcome, the leader epoch has ended, or
+/// the partition has aborted a transaction by itself.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct StaleImage;
 
@@ -174,8 +185,17 @@ impl<M: StateMachine> Partition<M> {
         if matches!(outcome, Err(Unknown | NotLeader(_))) {
             return Err(StaleImage);
         }
-        serving.on_append_result(now_ms, batch, outcome.map_err(|error| append_error(&error)));
-        Ok(())
+        let outcome = match outcome {
+            Ok(appended) if appended.base_offset < 0 => Err(AppendError::AlreadyMarked),
+            outcome => outcome.map_err(|error| append_error(&error)),
+        };
+        serving.on_append_result(now_ms, batch, outcome)
+    }
+
+    /// Whether the log has records below `high_watermark` that this node did not write. With appends in flight, their
+    /// offsets will show that.
+    pub(super) fn is_behind(&self, high_watermark: i64) -> bool {
+        matches!(&self.stage, Stage::Serving(serving) if serving.submitted.is_empty() && serving.next_offset < high_watermark)
     }
 
     pub(super) fn serving(&mut self) -> Option<&mut Serving<M>> {
@@ -230,7 +250,7 @@ impl<M: StateMachine> Serving<M> {
         now_ms: u64,
         batch: u64,
         outcome: Result<Appended, AppendError>,
-    ) {
+    ) -> Result<(), StaleImage> {
         if let Some(submitted) = self
             .submitted
             .iter_mut()
@@ -245,11 +265,14 @@ impl<M: StateMachine> Serving<M> {
         {
             let submitted = self.submitted.pop_front().expect("the queue is not empty");
             if let Ok(appended) = outcome {
-                self.next_offset = appended.base_offset + submitted.keys.len() as i64;
+                if appended.base_offset > self.next_offset {
+                    return Err(StaleImage);
+                }
+                self.next_offset = appended.base_offset + submitted.keys.len().max(1) as i64;
                 if !submitted.tokens.is_empty() {
                     self.bytes_since_snapshot += submitted.bytes as u64;
                 }
-            } else {
+            } else if !submitted.keys.is_empty() {
                 // The trim would remove the only records of the keys in this batch.
                 self.snapshot
                     .take_if(|snapshot| submitted.batch <= snapshot.last_batch);
@@ -264,6 +287,7 @@ impl<M: StateMachine> Serving<M> {
                 );
             }
         }
+        Ok(())
     }
 
     /// Packs all pending writes into as few batches as possible, to be submitted to the log together.
@@ -275,18 +299,35 @@ impl<M: StateMachine> Serving<M> {
     ) {
         let timestamp = i64::try_from(now_ms).unwrap_or(i64::MAX);
         let mut writes = std::mem::take(&mut self.to_write).into_iter().peekable();
-        while let Some((token, mut records)) = writes.next() {
+        while let Some((token, write)) = writes.next() {
             let mut tokens = vec![token];
+            let (mut records, transaction) = match write {
+                Write::Records(records, transaction) => (records, transaction),
+                Write::Marker(end) => {
+                    appends.expect_epoch(self.epoch);
+                    let pending = Err((broker::AppendError::Overloaded, end).0);
+                    self.track(now_ms, (tokens, Vec::new(), HEADER_LEN), pending, in_flight);
+                    continue;
+                }
+            };
             let mut bytes = payload_bytes(&records);
-            while let Some((token, more)) =
-                writes.next_if(|(_, more)| bytes + payload_bytes(more) <= BATCH_BYTES_MAX)
+            while transaction.is_none()
+                && let Some((token, Write::Records(more, _))) = writes.next_if(|(_, next)| {
+                    matches!(next, Write::Records(more, None) if bytes + payload_bytes(more) <= BATCH_BYTES_MAX)
+                })
             {
                 bytes += payload_bytes(&more);
                 tokens.push(token);
                 records.extend(more);
             }
             let records = records.into_iter().map(|record| (timestamp, record));
-            self.submit_batch(now_ms, tokens, records.collect(), appends, in_flight);
+            self.submit_batch(
+                now_ms,
+                tokens,
+                (records.collect(), transaction),
+                appends,
+                in_flight,
+            );
         }
     }
 
@@ -334,7 +375,7 @@ impl<M: StateMachine> Serving<M> {
             save_at_ms: now_ms.saturating_add(TRIM_DELAY_MS),
         });
         for records in batches {
-            self.submit_batch(now_ms, Vec::new(), records, appends, in_flight);
+            self.submit_batch(now_ms, Vec::new(), (records, None), appends, in_flight);
         }
     }
 
@@ -357,34 +398,52 @@ impl<M: StateMachine> Serving<M> {
         &mut self,
         now_ms: u64,
         tokens: Vec<Token>,
-        records: Vec<(i64, RawRecord)>,
+        (records, transaction): (Vec<(i64, RawRecord)>, Option<Transaction>),
         appends: &mut Appends,
         in_flight: &mut Vec<InFlightBatch>,
     ) {
-        let (group, epoch) = (self.group, self.epoch);
-        let encoded = batch::encode(&records);
+        let encoded = batch::encode(&records, transaction.map(|(producer, _)| producer));
         let header = BatchHeader::read(&encoded).expect("the batch was just encoded");
-        self.batches += 1;
-        let batch = self.batches;
-        self.submitted.push_back(SubmittedBatch {
-            batch,
-            tokens,
-            keys: records.into_iter().map(|(_, record)| record.key).collect(),
-            bytes: encoded.len(),
-            outcome: None,
-        });
+        let keys = records.into_iter().map(|(_, record)| record.key).collect();
+        let contents = (tokens, keys, encoded.len());
         // This still means a majority has it. Requiring more would block the coordinator as soon as one replica is down.
         let acks = Acks::All { min_replicas: 1 };
         let timestamp = i64::try_from(now_ms).unwrap_or(i64::MAX);
-        appends.expect_epoch(epoch);
-        match appends.push(group, &self.config, header, encoded, acks, timestamp) {
+        let (group, config) = (self.group, &self.config);
+        appends.expect_epoch(self.epoch);
+        let pending = match transaction {
+            None => appends.push(group, config, header, encoded, acks, timestamp),
+            Some(_) => Err(broker::AppendError::Overloaded),
+        };
+        self.track(now_ms, contents, pending, in_flight);
+    }
+
+    /// Numbers a batch that was just pushed, so that its outcome is reported in order.
+    fn track(
+        &mut self,
+        now_ms: u64,
+        (tokens, keys, bytes): (Vec<Token>, Vec<Bytes>, usize),
+        pending: Result<PendingAppend, broker::AppendError>,
+        in_flight: &mut Vec<InFlightBatch>,
+    ) {
+        self.batches += 1;
+        let (group, epoch, batch) = (self.group, self.epoch, self.batches);
+        self.submitted.push_back(SubmittedBatch {
+            batch,
+            tokens,
+            keys,
+            bytes,
+            outcome: None,
+        });
+        match pending {
             Ok(pending) => in_flight.push(InFlightBatch {
                 group,
                 epoch,
                 batch,
                 pending,
             }),
-            Err(error) => self.on_append_result(now_ms, batch, Err(append_error(&error))),
+            // Only a batch that was appended can show a stale image.
+            Err(error) => _ = self.on_append_result(now_ms, batch, Err(append_error(&error))),
         }
     }
 
@@ -408,7 +467,21 @@ impl<M: StateMachine> Serving<M> {
         for action in actions {
             match action {
                 Action::Reply { ticket, reply } => send_reply(&mut self.open, ticket, reply),
-                Action::Append { token, records } => self.to_write.push((token, records)),
+                Action::Append { token, records } => {
+                    self.to_write.push((token, Write::Records(records, None)))
+                }
+                Action::AppendTransactional {
+                    token,
+                    producer,
+                    grant,
+                    records,
+                } => {
+                    let write = Write::Records(records, Some((producer, grant)));
+                    self.to_write.push((token, write));
+                }
+                Action::AppendMarker { token, end } => {
+                    self.to_write.push((token, Write::Marker(end)))
+                }
             }
         }
     }

@@ -28,7 +28,7 @@ fn record() -> impl Strategy<Value = RawRecord> {
 
 fn encode(records: &[RawRecord], now_ms: i64) -> BytesMut {
     let timed = records.iter().map(|record| (now_ms, record.clone()));
-    batch::encode(&timed.collect::<Vec<_>>())
+    batch::encode(&timed.collect::<Vec<_>>(), None)
 }
 
 proptest! {
@@ -181,11 +181,29 @@ fn snapshotting() -> (Partition<Coordinator>, Appends) {
 
 /// Each batch of these tests has one record.
 fn complete(partition: &mut Partition<Coordinator>, batch: u64) {
+    assert_eq!(complete_at(partition, batch, batch as i64 - 1), Ok(()));
+}
+
+fn complete_at(
+    partition: &mut Partition<Coordinator>,
+    batch: u64,
+    base_offset: i64,
+) -> Result<(), StaleImage> {
     let appended = Appended {
-        base_offset: batch as i64 - 1,
+        base_offset,
         log_start_offset: 0,
     };
-    assert_eq!(partition.on_append_result(0, batch, Ok(appended)), Ok(()));
+    partition.on_append_result(0, batch, Ok(appended))
+}
+
+#[test]
+fn a_record_that_the_coordinator_did_not_write_forces_a_reload() {
+    let (mut partition, _, _) = committing();
+    assert!(!partition.is_behind(1), "its own batch may be committed");
+    complete(&mut partition, 1);
+    assert!(!partition.is_behind(1) && partition.is_behind(2));
+    _ = commit(&mut partition, "audit");
+    assert_eq!(complete_at(&mut partition, 2, 2), Err(StaleImage));
 }
 
 fn trimmed_below(partition: &mut Partition<Coordinator>) -> Option<i64> {
@@ -212,7 +230,7 @@ fn nothing_is_trimmed_if_a_record_that_the_snapshot_relies_on_is_rejected() {
         let (mut partition, _) = snapshotting();
         let overloaded = Err(AppendError::Overloaded);
         assert_eq!(partition.on_append_result(0, rejected, overloaded), Ok(()));
-        complete(&mut partition, appended);
+        assert_eq!(complete_at(&mut partition, appended, 2), Ok(()));
         assert_eq!(trimmed_below(&mut partition), None);
     }
 }

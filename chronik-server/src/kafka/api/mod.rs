@@ -35,6 +35,7 @@ pub(super) mod produce;
 pub(super) mod sasl;
 pub(super) mod scram_credentials;
 pub(super) mod sync_group;
+pub(super) mod txn_offset_commit;
 pub(super) mod unregister_broker;
 
 mod changes;

@@ -243,6 +243,39 @@ static JOIN_GROUP: Struct = Struct {
     ],
 };
 
+static TXN_OFFSET_COMMIT_REQUEST_PARTITION: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::Fixed(4)),
+        field(between(0, NEWEST), Kind::Fixed(8)),
+        field(between(2, NEWEST), Kind::Fixed(4)),
+        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+    ],
+};
+static TXN_OFFSET_COMMIT_REQUEST_TOPIC: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(
+            between(0, NEWEST),
+            Kind::Array(&Kind::Struct(&TXN_OFFSET_COMMIT_REQUEST_PARTITION), 72),
+        ),
+    ],
+};
+static TXN_OFFSET_COMMIT: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Fixed(8)),
+        field(between(0, NEWEST), Kind::Fixed(2)),
+        field(between(3, NEWEST), Kind::Fixed(4)),
+        field(between(3, NEWEST), Kind::String),
+        field(between(3, NEWEST), Kind::String).nullable(between(3, NEWEST)),
+        field(
+            between(0, NEWEST),
+            Kind::Array(&Kind::Struct(&TXN_OFFSET_COMMIT_REQUEST_TOPIC), 80),
+        ),
+    ],
+};
+
 static HEARTBEAT: Struct = Struct {
     fields: &[
         field(between(0, NEWEST), Kind::String),
@@ -938,6 +971,11 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         key: 23,
         flexible_from: 4,
         body: &OFFSET_FOR_LEADER_EPOCH,
+    },
+    RequestSchema {
+        key: 28,
+        flexible_from: 3,
+        body: &TXN_OFFSET_COMMIT,
     },
     RequestSchema {
         key: 29,

@@ -28,5 +28,5 @@ with_throttle_time! {
     DescribeUserScramCredentialsResponse ElectLeadersResponse FindCoordinatorResponse HeartbeatResponse
     IncrementalAlterConfigsResponse InitProducerIdResponse JoinGroupResponse LeaveGroupResponse ListGroupsResponse
     ListOffsetsResponse ListPartitionReassignmentsResponse MetadataResponse OffsetCommitResponse OffsetDeleteResponse
-    OffsetFetchResponse OffsetForLeaderEpochResponse SyncGroupResponse UnregisterBrokerResponse
+    OffsetFetchResponse OffsetForLeaderEpochResponse SyncGroupResponse TxnOffsetCommitResponse UnregisterBrokerResponse
 }

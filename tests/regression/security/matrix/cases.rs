@@ -201,6 +201,16 @@ fn groups() -> Vec<Case> {
     vec![
         case(&[(GROUP, READ), (TOPIC, READ)], |target| commit(target, 1)),
         case(&[(GROUP, DESCRIBE), (TOPIC, DESCRIBE)], fetch_offsets),
+        case(
+            &[(TRANSACTIONAL_ID, WRITE), (GROUP, READ), (TOPIC, READ)],
+            |target| {
+                use txn_offset_commit_request::*;
+                let partitions = vec![TxnOffsetCommitRequestPartition::default()];
+                let topic = message!(TxnOffsetCommitRequestTopic, name: target.topic(), partitions: partitions);
+                message!(TxnOffsetCommitRequest, transactional_id: TransactionalId(target.text()),
+                group_id: target.group(), topics: vec![topic])
+            },
+        ),
         case(&[(GROUP, DESCRIBE)], find_coordinator),
         case(&[(TRANSACTIONAL_ID, DESCRIBE)], |target| {
             find_coordinator(target).with_key_type(1)

@@ -37,6 +37,11 @@ const DIFFERENT_IF_ALLOWED: &[(ApiKey, &str, &str)] = &[
         NEW_TOPIC,
         "the response waits for the new topic",
     ),
+    (
+        ApiKey::TxnOffsetCommit,
+        "",
+        "the error depends on whether a transaction coordinator exists yet",
+    ),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
