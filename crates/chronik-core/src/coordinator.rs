@@ -51,6 +51,12 @@ pub trait StateMachine: Send + Sized + 'static {
     /// Encodes the state whose appends have completed.
     fn snapshot(&self) -> Bytes;
 
+    /// The size of the state that [`Self::snapshot`] leaves out, because [`Self::live_records`] are appended again
+    /// before the log is trimmed.
+    fn omitted_bytes(&self) -> u64 {
+        0
+    }
+
     /// Returns the same state as the newest record of each key, with the time at which it was first written.
     fn live_records(&self) -> impl Iterator<Item = (i64, RawRecord)>;
 

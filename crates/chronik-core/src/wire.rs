@@ -137,7 +137,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn take(&mut self, needed: usize) -> Result<&'a [u8], WireError> {
+    pub fn take(&mut self, needed: usize) -> Result<&'a [u8], WireError> {
         let left = self.remaining();
         if needed > left {
             return Err(WireError::Short {

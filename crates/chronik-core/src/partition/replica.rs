@@ -308,6 +308,7 @@ impl<T> Replica<T> {
         while let Some(queued) = self.queued.pop_front() {
             // Checked here and not on arrival, because the term can change while an entry is parked.
             if (queued.expected_epoch).is_some_and(|expected| expected != epoch(self.group.term()))
+                && !self.planted.is(Fault::StaleCoordinatorAppends)
             {
                 self.reject(queued, Outcome::NotLeader(self.group.leadership()), out);
             } else if let Payload::Batch(_, _, Acks::All { min_replicas }, _) = queued.payload

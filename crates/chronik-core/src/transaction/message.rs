@@ -10,8 +10,8 @@ pub struct ProducerEpoch {
     pub epoch: i16,
 }
 
-/// The offset of the coordinator record that began a transaction. It rises with each transaction of a producer id, also
-/// where the epoch does not.
+/// The number that the coordinator gives a transaction when it begins. It rises with each transaction of a producer id,
+/// also where the epoch does not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Serial(pub i64);
 
@@ -77,9 +77,9 @@ pub struct Inquiry {
 pub enum Standing {
     /// It is undecided, or some of its markers are not confirmed.
     Ongoing,
-    /// The committed log reaches past the serial, and no marker will be sent: the leader aborts it.
+    /// The coordinator has confirmed its leadership, and no marker will be sent: the leader aborts it.
     Finished,
-    /// The committed log does not reach the serial, or the coordinator is unavailable: the leader asks again.
+    /// The coordinator is unavailable: the leader asks again.
     Unknown,
 }
 

@@ -4,6 +4,7 @@
 //! enlisted partition gets a marker ([`End`]), so no transaction can hang. As a second defence, a leader asks about
 //! transactions that stay open ([`Inquiry`]). The partition's side is in [`crate::partition`].
 
+pub mod coordinator;
 mod message;
 
 pub use message::{
