@@ -18,12 +18,13 @@ jobs:
         # `cargo xtask verify workflows` fails if a step of the tier is neither here nor in soak.yml.
         include:
           - { name: tests, only: test-full }
+          - { name: applications, only: applications }
           - { name: simulator, only: "simulator,simulator-mutants,storage-mutants,fuzz" }
           - { name: chaos, only: "cold-start,slow-disk,topic-creation,chaos-pr,chaos-pr-secure,chaos-single" }
           - { name: chaos-long, only: "chaos-nightly,chaos-failover,chaos-random" }
           - { name: chaos-mutants, only: "chaos-clock,chaos-storage,chaos-mutants" }
           - { name: clients, only: "java-1,java-3,kafka-python-1,kafka-python-3" }
-          - { name: librdkafka, only: "librdkafka-1,librdkafka-3,schemathesis" }
+          - { name: librdkafka, only: "librdkafka-1,librdkafka-3,librdkafka-consumer,schemathesis" }
           - { name: packages, only: "dist,verify-image,verify-package,verify-systemd,cargo-install" }
           - { name: deployment, only: "verify-compose,verify-helm,verify-workflows,verify-site" }
           - { name: coverage, only: coverage }

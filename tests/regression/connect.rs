@@ -36,11 +36,7 @@ fn connect_copies_a_file_through_a_topic_and_resumes_after_a_restart() {
     fs::write(&source, lines(0..LINES)).unwrap();
 
     let worker = Worker::start(&properties, &dir);
-    wait::until("a worker that answers", BOUND, || {
-        let (status, _) = call_rest(rest, Method::GET, "/connectors", "")?;
-        (status == 200).then_some(())
-    })
-    .unwrap_or_else(|late| panic!("{late}\n{}", worker.log()));
+    await_rest(rest).unwrap_or_else(|late| panic!("{late}\n{}", worker.log()));
     create(rest, &connector("source", "FileStreamSource", &source));
     create(rest, &connector("sink", "FileStreamSink", &sink));
     await_lines(&sink, &lines(0..LINES), &worker);
@@ -74,24 +70,13 @@ impl Worker {
     }
 
     fn run(connectors: &str, main_class: &str, properties: &Path, dir: &Path) -> Worker {
-        let version = kafka::VERSION;
-        let artifacts = [
-            ("org.apache.kafka", "connect-runtime", version),
-            ("org.apache.kafka", connectors, version),
-            ("org.slf4j", "slf4j-simple", "1.7.36"),
-        ];
-        let jars = maven::class_path(&format!("{connectors}-{version}"), &artifacts);
-        let jars = jars.unwrap_or_else(|failed| panic!("{failed}"));
         let log = dir.join("connect.log");
         let output = fs::OpenOptions::new()
             .create(true)
             .append(true)
             .open(&log)
             .unwrap();
-        let child = Command::new("java")
-            .args(["-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", &jars])
-            .arg(format!("org.apache.kafka.connect.{main_class}"))
-            .arg(properties)
+        let child = worker_command(connectors, main_class, properties)
             .stdin(Stdio::null())
             .stdout(output.try_clone().unwrap())
             .stderr(output)
@@ -115,21 +100,46 @@ impl Drop for Worker {
     }
 }
 
-fn worker(bootstrap: &str, rest: SocketAddr) -> String {
+/// The command line of a worker with the connectors of one Maven artifact.
+pub(crate) fn worker_command(connectors: &str, main_class: &str, properties: &Path) -> Command {
+    let version = kafka::VERSION;
+    let artifacts = [
+        ("org.apache.kafka", "connect-runtime", version),
+        ("org.apache.kafka", connectors, version),
+        ("org.slf4j", "slf4j-simple", "1.7.36"),
+    ];
+    let jars = maven::class_path(&format!("{connectors}-{version}"), &artifacts);
+    let jars = jars.unwrap_or_else(|failed| panic!("{failed}"));
+    let mut command = Command::new("java");
+    command
+        .args(["-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", &jars])
+        .arg(format!("org.apache.kafka.connect.{main_class}"))
+        .arg(properties);
+    command
+}
+
+pub(crate) fn await_rest(rest: SocketAddr) -> Result<(), wait::TimedOut> {
+    wait::until("a worker that answers", BOUND, || {
+        let (status, _) = call_rest(rest, Method::GET, "/connectors", "")?;
+        (status == 200).then_some(())
+    })
+}
+
+pub(crate) fn worker(bootstrap: &str, rest: SocketAddr) -> String {
     let converter = "org.apache.kafka.connect.storage.StringConverter";
     format!(
         "bootstrap.servers={bootstrap}\ngroup.id=connect\nlisteners=http://{rest}\n\
          key.converter={converter}\nvalue.converter={converter}\n\
-         config.storage.topic=connect-configs\nconfig.storage.replication.factor=1\n\
-         offset.storage.topic=connect-offsets\noffset.storage.replication.factor=1\n\
+         config.storage.topic=connect-configs\nconfig.storage.replication.factor=-1\n\
+         offset.storage.topic=connect-offsets\noffset.storage.replication.factor=-1\n\
          offset.storage.partitions=2\n\
-         status.storage.topic=connect-status\nstatus.storage.replication.factor=1\n\
+         status.storage.topic=connect-status\nstatus.storage.replication.factor=-1\n\
          status.storage.partitions=2\noffset.flush.interval.ms=500\n\
          scheduled.rebalance.max.delay.ms=0\n"
     )
 }
 
-fn connector(name: &str, class: &str, file: &Path) -> serde_json::Value {
+pub(crate) fn connector(name: &str, class: &str, file: &Path) -> serde_json::Value {
     serde_json::json!({
         "name": name,
         "config": {
@@ -143,7 +153,7 @@ fn connector(name: &str, class: &str, file: &Path) -> serde_json::Value {
     })
 }
 
-fn create(rest: SocketAddr, connector: &serde_json::Value) {
+pub(crate) fn create(rest: SocketAddr, connector: &serde_json::Value) {
     let mut connector = connector.clone();
     let is_source = connector["name"] == "source";
     let unused = if is_source { "topics" } else { "topic" };

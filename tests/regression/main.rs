@@ -15,6 +15,7 @@ mod wire;
 
 mod tidy;
 
+mod applications;
 mod bench;
 mod chaos;
 mod clients;

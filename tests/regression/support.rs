@@ -9,8 +9,10 @@ use std::sync::OnceLock;
 use std::thread;
 use std::time::Duration;
 
-use chronik_local::foreign::{maven, run, run_within, venv};
-use chronik_local::{ChronikOptions, KafkaOptions, Node, probe, target_dir, workspace_dir};
+use chronik_local::foreign::{install_once, maven, require, run, run_within, venv};
+use chronik_local::{
+    ChronikOptions, KafkaOptions, LocalError, Node, probe, target_dir, workspace_dir,
+};
 use tempfile::TempDir;
 
 /// Versions of `kafka-clients`: the last of the old line, and the current one.
@@ -250,7 +252,7 @@ pub(crate) fn java(version: &str, class: &str) -> Command {
 
 /// A script of `clients/python`, in an environment with the pinned packages.
 pub(crate) fn python(script: &str) -> Command {
-    let dir = workspace_dir().join("tests/regression/clients/python");
+    let dir = clients_dir().join("python");
     let requirements =
         fs::read_to_string(dir.join("requirements.txt")).expect("the pinned packages");
     let python = venv::python("python-clients", &requirements)
@@ -258,6 +260,78 @@ pub(crate) fn python(script: &str) -> Command {
     let mut command = Command::new(python);
     command.arg("-B").arg(dir.join(script));
     command
+}
+
+/// The Go program in a folder of `clients`.
+pub(crate) fn go(folder: &str) -> Command {
+    let dir = build(folder, &["go.mod", "main.go"], || {
+        let mut go = toolchain("go", "go-nocgo=1.26");
+        go.env("CGO_ENABLED", "0")
+            .args(["build", "-mod=mod", "-buildvcs=false", "-o", "driver"]);
+        go
+    });
+    Command::new(dir.join("driver"))
+}
+
+/// A script of `clients/node`, beside the pinned packages.
+pub(crate) fn node(script: &str) -> Command {
+    let dir = build("node", &["package.json", "copy.mjs", "secured.mjs"], || {
+        let mut npm = toolchain("npm", "nodejs");
+        npm.args(["install", "--no-audit", "--no-fund", "--ignore-scripts"]);
+        npm
+    });
+    let mut command = toolchain("node", "nodejs");
+    command.arg(dir.join(script));
+    command
+}
+
+pub(crate) fn clients_dir() -> PathBuf {
+    workspace_dir().join("tests/regression/clients")
+}
+
+/// Copies a driver's files out of the checkout and runs its build there, once per content. Returns that directory.
+fn build(folder: &str, files: &[&str], command: impl FnOnce() -> Command) -> PathBuf {
+    let dir = target_dir().join(format!("foreign/{folder}-driver"));
+    let read = |file: &&str| fs::read_to_string(clients_dir().join(folder).join(file)).unwrap();
+    let texts: Vec<String> = files.iter().map(read).collect();
+    expect_installed(install_once(&dir, &texts.concat(), || {
+        for (file, text) in files.iter().zip(&texts) {
+            fs::write(dir.join(file), text).unwrap();
+        }
+        run("the build of the driver", command().current_dir(&dir)).map(drop)
+    }));
+    dir
+}
+
+/// A program from the search path, or else from a package of conda-forge.
+fn toolchain(program: &'static str, package: &str) -> Command {
+    const NEXT_STEP: &str =
+        "install Go 1.26 and Node.js with npm, or micromamba, which fetches them";
+    let mut command = Command::new(program);
+    if let Err(missing) = require(program, NEXT_STEP) {
+        assert!(require("micromamba", NEXT_STEP).is_ok(), "{missing}");
+        let name = package.split('=').next().unwrap();
+        let dir = target_dir().join("foreign").join(name);
+        expect_installed(install_once(&dir, package, || {
+            let mut create = Command::new("micromamba");
+            create.args([
+                "create",
+                "--yes",
+                "--channel",
+                "conda-forge",
+                package,
+                "--prefix",
+            ]);
+            run("micromamba create", create.arg(dir.join("env"))).map(drop)
+        }));
+        let path = choice("PATH").unwrap_or_default();
+        command.env("PATH", format!("{}/env/bin:{path}", dir.display()));
+    }
+    command
+}
+
+fn expect_installed(outcome: Result<(), LocalError>) {
+    outcome.unwrap_or_else(|failed| panic!("{failed}"));
 }
 
 /// Runs a driver to its end; a failure or a hang shows what it printed.
@@ -269,9 +343,7 @@ pub(crate) fn drive(what: &str, command: &mut Command) -> String {
 }
 
 fn files_of(folder: &str, extension: &str) -> Vec<PathBuf> {
-    let dir = workspace_dir()
-        .join("tests/regression/clients")
-        .join(folder);
+    let dir = clients_dir().join(folder);
     let mut files: Vec<PathBuf> = fs::read_dir(&dir)
         .expect("the driver directory")
         .map(|entry| entry.expect("a readable entry").path())

@@ -82,6 +82,10 @@ fn run_tests(options: &Options) -> Result<Tally, XtaskError> {
     if options.full || options.pattern.is_some() {
         tests.args(["--", "--include-ignored"]);
     }
+    if options.full {
+        // They are a step of their own in the nightly tier.
+        tests.args(["--skip", "applications::"]);
+    }
     let title = "unit, property and integration tests";
     let mut panics = Vec::new();
     let mut wanted = 0;

@@ -6,13 +6,10 @@
 //! two outcomes: `ok`, or the library's name of the error.
 
 use std::fs;
-use std::path::PathBuf;
 use std::process::Command;
 
-use chronik_local::foreign::{install_once, require, run, venv};
-use chronik_local::{
-    ChronikOptions, Launch, LocalError, Security, probe, target_dir, wait, workspace_dir,
-};
+use chronik_local::foreign::venv;
+use chronik_local::{ChronikOptions, Launch, Security, probe, wait};
 use chronik_security::certificate::Validity;
 use chronik_security::scram::{DEFAULT_ITERATIONS, Hash, SaltedPassword};
 use kafka_protocol::messages::AlterUserScramCredentialsRequest;
@@ -21,7 +18,7 @@ use kafka_protocol::protocol::StrBytes;
 use regression::acls::{self, DESCRIBE, GROUP, READ, TOPIC, WRITE};
 
 use super::{TIMEOUT, secured_broker};
-use crate::support::{Broker, JAVA_CLIENTS, choice, drive, java, python, test_dir};
+use crate::support::{Broker, JAVA_CLIENTS, clients_dir, drive, go, java, node, python, test_dir};
 use crate::wire::Wire;
 
 const PASSWORD: &str = "alice-secret";
@@ -172,15 +169,9 @@ fn kafka_python_logs_in_with_scram() {
 #[test]
 #[ignore = "full: needs Go"]
 fn franz_go_logs_in_with_scram() {
-    let dir = build("go", &["go.mod", "main.go"], || {
-        let mut go = toolchain("go", "go-nocgo=1.26");
-        go.env("CGO_ENABLED", "0")
-            .args(["build", "-mod=mod", "-buildvcs=false", "-o", "secured"]);
-        go
-    });
     let driver = Driver {
         name: "franz-go",
-        command: Command::new(dir.join("secured")),
+        command: go("go"),
         refused: "SASL_AUTHENTICATION_FAILED",
         denied: "TOPIC_AUTHORIZATION_FAILED",
     };
@@ -192,16 +183,9 @@ fn franz_go_logs_in_with_scram() {
 #[test]
 #[ignore = "full: needs Node.js"]
 fn kafkajs_logs_in_with_scram() {
-    let dir = build("node", &["package.json", "secured.mjs"], || {
-        let mut npm = toolchain("npm", "nodejs");
-        npm.args(["install", "--no-audit", "--no-fund", "--ignore-scripts"]);
-        npm
-    });
-    let mut command = toolchain("node", "nodejs");
-    command.arg(dir.join("secured.mjs"));
     let driver = Driver {
         name: "kafkajs",
-        command,
+        command: node("secured.mjs"),
         refused: "KafkaJSSASLAuthenticationError",
         denied: "TOPIC_AUTHORIZATION_FAILED",
     };
@@ -335,53 +319,4 @@ impl Setup {
             assert_eq!(line, format!("{outcome} {outcome}"), "{case}");
         }
     }
-}
-
-fn clients_dir() -> PathBuf {
-    workspace_dir().join("tests/regression/clients")
-}
-
-/// Copies a driver's files out of the checkout and runs its build there, once per content. Returns that directory.
-fn build(language: &str, files: &[&str], command: impl FnOnce() -> Command) -> PathBuf {
-    let dir = target_dir().join(format!("foreign/{language}-driver"));
-    let read = |file: &&str| fs::read_to_string(clients_dir().join(language).join(file)).unwrap();
-    let texts: Vec<String> = files.iter().map(read).collect();
-    expect_installed(install_once(&dir, &texts.concat(), || {
-        for (file, text) in files.iter().zip(&texts) {
-            fs::write(dir.join(file), text).unwrap();
-        }
-        run("the build of the driver", command().current_dir(&dir)).map(drop)
-    }));
-    dir
-}
-
-/// A program from the search path, or else from a package of conda-forge.
-fn toolchain(program: &'static str, package: &str) -> Command {
-    const NEXT_STEP: &str =
-        "install Go 1.26 and Node.js with npm, or micromamba, which fetches them";
-    let mut command = Command::new(program);
-    if let Err(missing) = require(program, NEXT_STEP) {
-        assert!(require("micromamba", NEXT_STEP).is_ok(), "{missing}");
-        let name = package.split('=').next().unwrap();
-        let dir = target_dir().join("foreign").join(name);
-        expect_installed(install_once(&dir, package, || {
-            let mut create = Command::new("micromamba");
-            create.args([
-                "create",
-                "--yes",
-                "--channel",
-                "conda-forge",
-                package,
-                "--prefix",
-            ]);
-            run("micromamba create", create.arg(dir.join("env"))).map(drop)
-        }));
-        let path = choice("PATH").unwrap_or_default();
-        command.env("PATH", format!("{}/env/bin:{path}", dir.display()));
-    }
-    command
-}
-
-fn expect_installed(outcome: Result<(), LocalError>) {
-    outcome.unwrap_or_else(|failed| panic!("{failed}"));
 }

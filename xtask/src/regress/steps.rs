@@ -51,6 +51,7 @@ pub(super) const STEPS: &[Step] = &[
         .building(&["chaos/chronik-server"]),
 
     Step::new("test-full", 180, "cargo xtask test --full"),
+    Step::new("applications", 90, "cargo xtask test applications::"),
     Step::new("simulator", 20, "cargo xtask sim --seeds {n}").scaled(2000, 30),
     Step::new("simulator-mutants", 45, "cargo xtask sim --mutants"),
     Step::new("storage-mutants", 20, "cargo test --locked -p chronik-core -p chronik-wal --features chronik-core/plant,chronik-wal/plant the_planted_"),
@@ -80,6 +81,7 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("kafka-python-3", 45, "cargo xtask compat kafka-python --nodes 3 --server {server}"),
     Step::released("librdkafka-1", 90, "cargo xtask compat librdkafka --server {server}"),
     Step::released("librdkafka-3", 90, "cargo xtask compat librdkafka --nodes 3 --server {server}"),
+    Step::released("librdkafka-consumer", 90, "cargo xtask compat librdkafka --nodes 3 --consumer-protocol --server {server}"),
     Step::released("schemathesis", 30, "cargo xtask schemathesis --requests {n} --server {server}").scaled(300, 30),
 
     Step::released("dist", 20, "cargo xtask dist --bin {bin}"),

@@ -7,7 +7,7 @@ use super::tool::{install_once, require, run};
 use crate::error::LocalError;
 use crate::paths::target_dir;
 
-/// `group:artifact:version`; no transitive dependency is excluded.
+/// `group:artifact:version`; no transitive dependency is excluded. The artifact may end in `:classifier`.
 pub type Coordinate<'a> = (&'a str, &'a str, &'a str);
 
 /// Copies the artifacts and everything they need at run time; returns the class path `dir/*`.
@@ -41,8 +41,12 @@ fn copy_dependencies(dir: &Path, pom: &str) -> Result<(), LocalError> {
 fn pom(artifacts: &[Coordinate<'_>]) -> String {
     let mut dependencies = String::new();
     for (group, artifact, version) in artifacts {
+        let (artifact, classifier) = match artifact.split_once(':') {
+            Some((name, classifier)) => (name, format!("<classifier>{classifier}</classifier>")),
+            None => (*artifact, String::new()),
+        };
         dependencies.push_str(&format!(
-            "    <dependency><groupId>{group}</groupId><artifactId>{artifact}</artifactId><version>{version}</version></dependency>\n"
+            "    <dependency><groupId>{group}</groupId><artifactId>{artifact}</artifactId><version>{version}</version>{classifier}</dependency>\n"
         ));
     }
     format!(
@@ -58,8 +62,10 @@ mod tests {
 
     #[test]
     fn every_artifact_is_in_the_pom() {
-        let pom = pom(&[("g", "one", "1.0"), ("g", "two", "2.0")]);
+        let pom = pom(&[("g", "one", "1.0"), ("g", "two:test", "2.0")]);
         assert!(pom.contains("<artifactId>one</artifactId><version>1.0</version>"));
-        assert!(pom.contains("<artifactId>two</artifactId><version>2.0</version>"));
+        assert!(
+            pom.contains("<artifactId>two</artifactId><version>2.0</version><classifier>test<")
+        );
     }
 }

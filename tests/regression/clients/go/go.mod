@@ -1,4 +1,4 @@
-module secured
+module driver
 
 go 1.26.0
 

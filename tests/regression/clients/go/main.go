@@ -1,4 +1,4 @@
-// secured CA CASE..., as security/foreign.rs describes.
+// driver CA CASE..., as security/foreign.rs describes.
 package main
 
 import (

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use chronik_local::foreign::maven;
-use chronik_local::{Launch, kafka, wait, workspace_dir};
+use chronik_local::{Launch, LocalError, kafka, wait, workspace_dir};
 
 use super::report::{self, CaseResult, Verdict};
 use super::target::{Nodes, Scenario};
@@ -77,15 +77,19 @@ fn drive(version: &str, nodes: &Nodes) -> Result<Vec<(String, Verdict)>, Failure
         .collect())
 }
 
-/// Folder of the compiled drivers, and the class path of the client of this version.
-fn build(version: &str) -> Result<(String, String), Failure> {
-    let jars = maven::class_path(
+pub(super) fn client_class_path(version: &str) -> Result<String, LocalError> {
+    maven::class_path(
         &format!("java-client-{version}"),
         &[
             ("org.apache.kafka", "kafka-clients", version),
             ("org.slf4j", "slf4j-nop", "1.7.36"),
         ],
-    )?;
+    )
+}
+
+/// Folder of the compiled drivers, and the class path of the client of this version.
+fn build(version: &str) -> Result<(String, String), Failure> {
+    let jars = client_class_path(version)?;
     let dir = workspace_dir().join("tests/regression/clients/java");
     let mut sources = Vec::new();
     for entry in std::fs::read_dir(&dir).map_err(XtaskError::file("list", &dir))? {

@@ -144,7 +144,7 @@ impl Suite {
             ]),
         }
         let begin = Instant::now();
-        let mut pytest = Launch {
+        let launch = Launch {
             name: name.to_owned(),
             program: self.python.clone(),
             args: ["-m", "pytest", "-p", "no:cacheprovider", "-q", "-rs"]
@@ -158,8 +158,8 @@ impl Suite {
                 .collect(),
             working_dir: self.dir.clone(),
             log: log.clone(),
-        }
-        .spawn()?;
+        };
+        let mut pytest = launch.spawn()?;
         let ended = wait::until("the end of the test", BOUND, || pytest.exit_status());
         drop(pytest);
         let took = begin.elapsed();
@@ -168,6 +168,9 @@ impl Suite {
             Err(_) => Verdict::TimedOut,
             Ok(status) => verdict(status.code(), &log)?,
         };
+        if verdict != Verdict::Passed {
+            output::line(&format!("{}:\n{}", log.display(), launch.log_tail()));
+        }
         Ok(CaseResult {
             name: name.to_owned(),
             verdict,

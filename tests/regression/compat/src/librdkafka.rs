@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitStatus};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -28,10 +28,17 @@ const CRATE_VERSION: &str = "4.10.0";
 const INSTALL: &str = "apt-get install -y g++ make rapidjson-dev libzstd-dev libssl-dev";
 /// The broker version given to the tests: the last before KIP-848 became the default in some of them.
 const BROKER_VERSION: &str = "3.9.0";
-/// The longest tests take two minutes on an idle machine.
-const BOUND: Duration = Duration::from_secs(300);
+/// The longest tests take a few minutes on an idle machine.
+const BOUND: Duration = Duration::from_secs(600);
 /// In place of a scenario: the test does nothing in the runner's quick mode.
 const NOT_QUICK: &str = "not-quick";
+/// In place of a scenario: the test starts a Java producer, and leaves out most of itself in quick mode.
+const JAVA: &str = "java";
+/// In place of a scenario: the test skips itself with the other group protocol.
+const CLASSIC_ONLY: &str = "classic";
+const CONSUMER_ONLY: &str = "consumer";
+/// What the runner prints before the place and the reason of a failure.
+const FAILURE_MARK: &str = "### Test ";
 
 /// The password of the PKCS#12 file; the test also sets it for the unencrypted key.
 const KEY_PASSWORD: &str = "secret";
@@ -48,7 +55,15 @@ struct CaseGroup {
 }
 
 pub(super) fn run(options: &Options) -> Outcome {
-    let lists = lists::read(SUITE, options.nodes)?;
+    let mut lists = lists::read(SUITE, options.nodes)?;
+    let other_protocol = if options.consumer_protocol {
+        CLASSIC_ONLY
+    } else {
+        CONSUMER_ONLY
+    };
+    lists
+        .denominator
+        .retain(|(_, word)| word.as_deref() != Some(other_protocol));
     let runner_dir = build()?;
     let nodes = Nodes::new(options)?;
     let groups = groups(&lists.denominator, options.only.as_deref());
@@ -56,7 +71,7 @@ pub(super) fn run(options: &Options) -> Outcome {
     let results = Mutex::new(Vec::new());
     let work = || -> Outcome {
         while let Some(group) = groups.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let found = run_group(&runner_dir, group, &nodes)?;
+            let found = run_group(&runner_dir, group, &nodes, options)?;
             for result in &found {
                 output::line(&result.line());
             }
@@ -179,6 +194,7 @@ fn run_group(
     runner_dir: &Path,
     group: &CaseGroup,
     nodes: &Nodes,
+    options: &Options,
 ) -> Result<Vec<CaseResult>, Failure> {
     let logs = step::work_dir("compat/librdkafka")?;
     let dir =
@@ -209,6 +225,7 @@ fn run_group(
     let mut args = vec!["-p1".into()];
     match group.scenario.as_deref() {
         Some(NOT_QUICK) => {}
+        Some(JAVA) => variables.extend(prepare_java(runner_dir, &test_dir)?),
         Some(word) if scenario == Scenario::NoAutoCreate => {
             args.extend(["-Q".into(), "-s".into(), word.into()])
         }
@@ -224,8 +241,11 @@ fn run_group(
         ("RDKAFKA_TEST_CONF", settings.display().to_string()),
     ]);
     variables.extend((!group.subtests.is_empty()).then(|| ("SUBTESTS", group.subtests.clone())));
+    if options.consumer_protocol {
+        variables.push(("TEST_CONSUMER_GROUP_PROTOCOL", "consumer".into()));
+    }
     let begin = Instant::now();
-    let mut runner = Launch {
+    let launch = Launch {
         name: format!("librdkafka {}", group.number),
         program: runner_dir.join("test-runner"),
         args,
@@ -235,14 +255,18 @@ fn run_group(
             .collect(),
         working_dir: test_dir,
         log: log.clone(),
-    }
-    .spawn()?;
+    };
+    let mut runner = launch.spawn()?;
     let ended = wait::until("the end of the test", BOUND, || runner.exit_status());
     drop(runner);
     let took = begin.elapsed();
     drop(started);
     let bytes = fs::read(&log).map_err(XtaskError::file("read", &log))?;
     let text = String::from_utf8_lossy(&bytes);
+    if !ended.as_ref().is_ok_and(ExitStatus::success) {
+        let reason = failure_reason(&text).unwrap_or_else(|| launch.log_tail());
+        output::line(&format!("{}:\n{reason}", log.display()));
+    }
     let result = |name: &String| CaseResult {
         name: name.clone(),
         verdict: match &ended {
@@ -308,15 +332,39 @@ fn prepare_secured(
 fn write_acls_script(bin: &Path) -> Outcome {
     fs::create_dir(bin).map_err(XtaskError::file("create", bin))?;
     let tool = kafka::tool(bin, "org.apache.kafka.tools.AclCommand")?;
+    write_java_script(&bin.join("kafka-acls.sh"), &tool)
+}
+
+/// Supplies what the runner needs to start its Java producer. It calls `make java` first, which the folder satisfies.
+fn prepare_java(runner_dir: &Path, test_dir: &Path) -> Result<Variables, Failure> {
+    let jars = super::java::client_class_path(kafka::VERSION)?;
+    let source = runner_dir.join("java/TransactionProducerCli.java");
+    let classes = regression::javac::compile("librdkafka-java", &[source], &jars)?;
+    let mut java = Command::new("java");
+    java.args(["-XX:TieredStopAtLevel=1", "-cp"])
+        .arg(format!("{}:{jars}", classes.display()));
+    let dir = test_dir.join("java");
+    fs::create_dir(&dir).map_err(XtaskError::file("create", &dir))?;
+    write_java_script(&dir.join("run-class.sh"), &java)?;
+    Ok(vec![("KAFKA_PATH", test_dir.display().to_string())])
+}
+
+/// Writes a script that runs this Java command with the script's own arguments added.
+fn write_java_script(script: &Path, java: &Command) -> Outcome {
     let quote =
         |argument: &OsStr| format!("'{}'", argument.to_string_lossy().replace('\'', "'\\''"));
-    let arguments: Vec<String> = tool.get_args().map(quote).collect();
+    let arguments: Vec<String> = java.get_args().map(quote).collect();
     let text = format!("#!/bin/sh\nexec java {} \"$@\"\n", arguments.join(" "));
-    let script = bin.join("kafka-acls.sh");
-    fs::write(&script, text)
-        .and_then(|()| fs::set_permissions(&script, fs::Permissions::from_mode(0o755)))
-        .map_err(XtaskError::file("write", &script))?;
+    fs::write(script, text)
+        .and_then(|()| fs::set_permissions(script, fs::Permissions::from_mode(0o755)))
+        .map_err(XtaskError::file("write", script))?;
     Ok(())
+}
+
+/// Returns the place and the reason of the first failure.
+fn failure_reason(log: &str) -> Option<String> {
+    let lines = log[log.find(FAILURE_MARK)?..].lines();
+    Some(lines.take(4).collect::<Vec<_>>().join("\n"))
 }
 
 /// The runner prints the verdict on its own line: `==== Test 0073_headers PASSED ====`.

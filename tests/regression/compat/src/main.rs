@@ -45,6 +45,9 @@ pub(crate) struct Options {
     /// Number of nodes per cluster; multi-node clusters have their own results and lists of required cases
     #[arg(long, default_value_t = 1)]
     nodes: usize,
+    /// librdkafka only: its consumers use the group protocol of KIP-848; the same cases must pass
+    #[arg(long)]
+    consumer_protocol: bool,
     /// A server to test instead of this checkout's
     #[arg(long)]
     server: Option<PathBuf>,
@@ -72,6 +75,9 @@ fn main() -> ExitCode {
 }
 
 fn run(options: &Options) -> Outcome {
+    if options.consumer_protocol && options.suite != Suite::Librdkafka {
+        return Err("only the librdkafka suite has --consumer-protocol".into());
+    }
     match options.suite {
         Suite::Librdkafka => librdkafka::run(options),
         Suite::KafkaPython => kafka_python::run(options),

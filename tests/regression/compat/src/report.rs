@@ -114,7 +114,10 @@ fn save(suite: &str, options: &Options, results: &[CaseResult]) -> Outcome {
             result.verdict.word()
         ));
     }
-    let mark = lists::mark(options.nodes);
+    let mut mark = lists::mark(options.nodes);
+    if options.consumer_protocol {
+        mark.push_str("-consumer");
+    }
     let path = match (options.target, &options.server) {
         (Target::Chronik, None) => lists::dir(suite).join(format!("results{mark}.csv")),
         (Target::Chronik, Some(_)) => step::work_dir("compat")?.join(format!("{suite}{mark}.csv")),

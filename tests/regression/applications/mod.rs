@@ -1,0 +1,10 @@
+//! Third-party applications and client libraries that rely on transactions copy records exactly once, on three nodes,
+//! while their transaction coordinator, a partition leader and they themselves are killed.
+//!
+//! With `CHRONIK_TEST_TARGET=kafka` the same tests run against three Apache Kafka brokers.
+
+mod drivers;
+mod harness;
+mod input;
+mod java;
+mod program;
