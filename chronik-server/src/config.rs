@@ -233,6 +233,20 @@ config_table! {
         offsets_partitions: u32 = "8", range "1" to "1000", change Immutable;
     }
 
+    /// Transactions.
+    transaction: Transaction {
+        /// The longest `transaction.timeout.ms` that a producer may set. An abandoned transaction stops `read_committed` consumers until its timeout.
+        max_timeout: Duration = "1h", range "1s" to "7d", change Restart;
+        /// A transactional id without a transaction for this long is forgotten.
+        id_expiration: Duration = "7d", range "1s" to "365d", change Restart;
+        /// Number of partitions of the internal topic that stores transactional ids; fixed when that topic is created.
+        state_partitions: u32 = "8", range "1" to "1000", change Immutable;
+        /// Memory for the transactional ids of one such partition, at about 300 bytes each. Beyond it new ids get a retriable error.
+        max_state_bytes: Size = "64MiB", range "64KiB" to "1GiB", change Restart;
+        /// The last epoch that a producer id gets before it is replaced; tests lower it.
+        last_epoch: u16 = "32766", range "1" to "32766", change Restart;
+    }
+
     /// Consensus.
     raft: Raft {
         /// Tick interval, the unit of all Raft timers; idle partitions tick four times more slowly.

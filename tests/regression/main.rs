@@ -59,6 +59,7 @@ mod supervision;
 mod tiered_storage;
 mod topic_configs;
 mod traces;
+mod transactions;
 mod upgrade;
 mod validation;
 mod wal_tools;

@@ -117,6 +117,10 @@ impl Topics {
         if let Some(topic) = view.catalog.topic(&spec.name) {
             return Err(CatalogError::TopicExists(topic.name.clone()).into());
         }
+        // A name that differs only in '.' and '_' would block the internal topic too.
+        if !spec.internal && spec.name.replace('.', "_") == name::TRANSACTION_STATE {
+            return Err(InvalidTopicName::Reserved.into());
+        }
         if let Some(other) = view.catalog.collision(&spec.name) {
             return Err(CatalogError::NameCollides(other.clone()).into());
         }

@@ -1,12 +1,14 @@
 //! Coordinators: state machines of `chronik-core` whose state is kept in an internal topic.
 //!
 //! `runtime` loads, feeds, persists and unloads any state machine, and knows none of them. `group` runs the classic
-//! consumer group coordinator on it.
+//! consumer group coordinator on it, and `transaction` the transaction coordinator.
 
 mod group;
 mod runtime;
+mod transaction;
 
 pub(crate) use group::image;
 pub use group::{CoordinatorHandle, OFFSETS_TOPIC, Options, new};
-pub(crate) use runtime::LoadError;
 pub use runtime::{CoordinatorRuntime, RuntimeOptions};
+pub(crate) use runtime::{LoadError, partition_index};
+pub use transaction::{TRANSACTIONS_TOPIC, TransactionHandle, new_transactions};

@@ -91,6 +91,7 @@ impl ConnectionError {
                 Closing::Malformed
             }
             ConnectionError::Reply(CloseReason::FailedWithoutAck) => Closing::Unacknowledged,
+            ConnectionError::Reply(CloseReason::StaleEndTxn) => Closing::StaleEndTxn,
             ConnectionError::Reply(CloseReason::Isolated) => Closing::CutOff,
             ConnectionError::Reply(CloseReason::SessionExpired) => Closing::SessionExpired,
             ConnectionError::Reply(CloseReason::Unencodable(_) | CloseReason::NotAuthorized) => {

@@ -9,7 +9,7 @@ use super::decompression::Decompression;
 use super::quota::Usage;
 use crate::auth::Auth;
 use crate::broker::Broker;
-use crate::coordinator::CoordinatorHandle;
+use crate::coordinator::{CoordinatorHandle, TransactionHandle};
 use crate::limits::LOGIN_BUDGET_BYTES;
 use crate::telemetry::metrics::Metrics;
 
@@ -17,6 +17,7 @@ pub struct KafkaContext {
     auth: Auth,
     broker: Broker,
     coordinator: CoordinatorHandle,
+    transactions: TransactionHandle,
     /// The node's log directory, whose name is reported to clients.
     log_dir: PathBuf,
     limits: Limits,
@@ -36,7 +37,7 @@ impl KafkaContext {
     pub fn new(
         auth: Auth,
         broker: Broker,
-        coordinator: CoordinatorHandle,
+        (coordinator, transactions): (CoordinatorHandle, TransactionHandle),
         log_dir: PathBuf,
         limits: Limits,
         metrics: Arc<Metrics>,
@@ -53,6 +54,7 @@ impl KafkaContext {
             auth,
             broker,
             coordinator,
+            transactions,
             log_dir,
             limits,
             request_budget,
@@ -75,6 +77,10 @@ impl KafkaContext {
 
     pub(crate) fn coordinator(&self) -> &CoordinatorHandle {
         &self.coordinator
+    }
+
+    pub(crate) fn transactions(&self) -> &TransactionHandle {
+        &self.transactions
     }
 
     pub(crate) fn metrics(&self) -> &Arc<Metrics> {

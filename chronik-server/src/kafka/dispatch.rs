@@ -54,6 +54,10 @@ pub(super) enum CloseReason {
     NotAuthorized,
     #[error("the SASL session ended while a fetch waited for its turn")]
     SessionExpired,
+    #[error(
+        "its EndTxn may be a delayed one that was meant for an earlier transaction; a client that still waits retries it"
+    )]
+    StaleEndTxn,
 }
 
 /// Why a frame is not a request. The connection is closed, because the bytes after it cannot be trusted either.
@@ -148,6 +152,9 @@ macro_rules! apis {
                         error!(api = ?context.api(), "a handler skipped authorization, which is a bug; closing the connection");
                         return Outcome::Close(CloseReason::NotAuthorized);
                     }
+                    if context.is_connection_stale() {
+                        return Outcome::Close(CloseReason::StaleEndTxn);
+                    }
                     respond(&context, response)
                 }),)*
             }
@@ -177,6 +184,12 @@ apis! {
     DeleteRecords(DeleteRecordsRequest) => delete_records::handle,
     InitProducerId(InitProducerIdRequest) => init_producer_id::handle,
     OffsetForLeaderEpoch(OffsetForLeaderEpochRequest) => offset_for_leader_epoch::handle,
+    AddPartitionsToTxn(AddPartitionsToTxnRequest) => add_to_txn::partitions,
+    AddOffsetsToTxn(AddOffsetsToTxnRequest) => add_to_txn::offsets,
+    EndTxn(EndTxnRequest) => end_txn::handle,
+    WriteTxnMarkers(WriteTxnMarkersRequest) => write_txn_markers::handle,
+    DescribeTransactions(DescribeTransactionsRequest) => describe_transactions::handle,
+    ListTransactions(ListTransactionsRequest) => list_transactions::handle,
     DescribeAcls(DescribeAclsRequest) => acls::describe,
     CreateAcls(CreateAclsRequest) => acls::create,
     DeleteAcls(DeleteAclsRequest) => acls::delete,
@@ -212,6 +225,7 @@ fn refuse(context: &RequestContext, body: &Body, denied: Denied) -> Outcome {
     use api::*;
     let why = Rejection::from(denied);
     match body {
+        Body::WriteTxnMarkers(request) => respond(context, write_txn_markers::refuse(request, why)),
         Body::DescribeAcls(_) => respond(context, acls::refuse_describe(why)),
         Body::CreateAcls(request) => respond(context, acls::refuse_create(request, why)),
         Body::DeleteAcls(request) => respond(context, acls::refuse_delete(request, why)),

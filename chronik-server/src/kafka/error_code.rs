@@ -5,6 +5,7 @@ use chronik_core::consumer_group;
 use chronik_core::partition::producers::SequenceError;
 use chronik_core::security::SecurityError;
 use chronik_core::transaction::EnlistError;
+use chronik_core::transaction::coordinator;
 use chronik_records::BatchError;
 use chronik_records::{InvalidBatch, RecordsError};
 
@@ -59,7 +60,10 @@ pub(crate) enum ErrorCode {
     InvalidProducerEpoch = 47,
     InvalidTxnState = 48,
     InvalidProducerIdMapping = 49,
+    InvalidTransactionTimeout = 50,
+    ConcurrentTransactions = 51,
     TransactionalIdAuthorizationFailed = 53,
+    OperationNotAttempted = 55,
     KafkaStorageError = 56,
     SaslAuthenticationFailed = 58,
     NonEmptyGroup = 68,
@@ -81,19 +85,40 @@ pub(crate) enum ErrorCode {
     InvalidRecord = 87,
     UnstableOffsetCommit = 88,
     ThrottlingQuotaExceeded = 89,
+    ProducerFenced = 90,
     ResourceNotFound = 91,
     DuplicateResource = 92,
     UnacceptableCredential = 93,
     UnknownTopicId = 100,
     BrokerIdNotRegistered = 102,
+    TransactionalIdNotFound = 105,
     MismatchedEndpointType = 114,
     UnsupportedEndpointType = 115,
     TransactionAbortable = 120,
+    InvalidRegularExpression = 128,
 }
 
 impl ErrorCode {
     pub(crate) const fn number(self) -> i16 {
         self as i16
+    }
+
+    /// Maps an error of the transaction coordinator. Old versions of each API lack PRODUCER_FENCED.
+    pub(super) fn of_transaction(error: coordinator::TransactionError, knows_fenced: bool) -> Self {
+        use coordinator::TransactionError as Error;
+        match error {
+            Error::NotCoordinator | Error::StaleConnection => ErrorCode::NotCoordinator,
+            Error::Loading | Error::NeedsProducerId => ErrorCode::CoordinatorLoadInProgress,
+            Error::Unavailable => ErrorCode::CoordinatorNotAvailable,
+            Error::Concurrent => ErrorCode::ConcurrentTransactions,
+            Error::InvalidId => ErrorCode::InvalidRequest,
+            Error::InvalidTimeout => ErrorCode::InvalidTransactionTimeout,
+            Error::UnknownProducer => ErrorCode::InvalidProducerIdMapping,
+            Error::Fenced if knows_fenced => ErrorCode::ProducerFenced,
+            Error::Fenced => ErrorCode::InvalidProducerEpoch,
+            Error::InvalidState | Error::NotEnlisted => ErrorCode::InvalidTxnState,
+            Error::NotFound => ErrorCode::TransactionalIdNotFound,
+        }
     }
 }
 

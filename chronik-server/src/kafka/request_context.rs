@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::auth::Identity;
 use crate::broker::{Broker, View};
-use crate::coordinator::CoordinatorHandle;
+use crate::coordinator::{CoordinatorHandle, TransactionHandle};
 use crate::telemetry::metrics::ErrorNumber;
 use crate::telemetry::traces::{ErrorName, Span};
 
@@ -42,6 +42,7 @@ pub(super) struct RequestContext {
     arrived_at: Instant,
     span: Span,
     has_consulted_authorizer: AtomicBool,
+    is_connection_stale: AtomicBool,
     _reservation: Reservation,
 }
 
@@ -65,6 +66,7 @@ impl RequestContext {
             arrived_at,
             span,
             has_consulted_authorizer: AtomicBool::new(false),
+            is_connection_stale: AtomicBool::new(false),
             _reservation: reservation,
         }
     }
@@ -107,6 +109,15 @@ impl RequestContext {
         self.has_consulted_authorizer.load(Ordering::Relaxed)
     }
 
+    /// Has the connection closed in place of the response.
+    pub(super) fn mark_connection_stale(&self) {
+        self.is_connection_stale.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_connection_stale(&self) -> bool {
+        self.is_connection_stale.load(Ordering::Relaxed)
+    }
+
     pub(super) fn api(&self) -> ApiKey {
         self.api
     }
@@ -133,6 +144,10 @@ impl RequestContext {
 
     pub(super) fn coordinator(&self) -> &CoordinatorHandle {
         self.kafka.coordinator()
+    }
+
+    pub(super) fn transactions(&self) -> &TransactionHandle {
+        self.kafka.transactions()
     }
 
     /// Counts an error carried by any part of the response.

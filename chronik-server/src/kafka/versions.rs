@@ -71,6 +71,10 @@ pub(super) static APIS: &[SupportedApi] = &[
     row(ApiKey::InitProducerId, 0..=5, Rule::each(&[(Write, TransactionalId), (IdempotentWrite, Cluster), (Write, Topic)])
         .note("the first with a transactional id, otherwise the second, or the third on any topic")),
     row(ApiKey::OffsetForLeaderEpoch, 2..=4, Rule::each(&[(Describe, Topic)]).or_cluster(ClusterAction)),
+    row(ApiKey::AddPartitionsToTxn, 0..=3, Rule::each(&[(Write, TransactionalId), (Write, Topic)])),
+    row(ApiKey::AddOffsetsToTxn, 0..=4, Rule::each(&[(Write, TransactionalId), (Read, Group)])),
+    row(ApiKey::EndTxn, 0..=5, Rule::each(&[(Write, TransactionalId)])),
+    row(ApiKey::WriteTxnMarkers, 1..=1, Rule::cluster(Alter)),
     row(ApiKey::TxnOffsetCommit, 0..=5, Rule::each(&[(Write, TransactionalId), (Read, Group), (Read, Topic)])),
     row(ApiKey::DescribeAcls, 1..=3, Rule::cluster(Describe)),
     row(ApiKey::CreateAcls, 1..=3, Rule::cluster(Alter)),
@@ -94,6 +98,10 @@ pub(super) static APIS: &[SupportedApi] = &[
     row(ApiKey::DescribeQuorum, 0..=2, Rule::cluster(Describe)),
     row(ApiKey::DescribeCluster, 0..=1, Rule::OPEN),
     row(ApiKey::UnregisterBroker, 0..=0, Rule::cluster(Alter)),
+    row(ApiKey::DescribeTransactions, 0..=0, Rule::each(&[(Describe, TransactionalId), (Describe, Topic)])
+        .note("the other topics are omitted")),
+    row(ApiKey::ListTransactions, 0..=2, Rule::each(&[(Describe, TransactionalId)])
+        .note("the other ids are omitted")),
 ];
 
 /// The row of an API key from the wire.

@@ -12,6 +12,7 @@ use chronik_core::consumer_group;
 use chronik_core::feature::{Feature, UnsupportedLevel};
 use chronik_core::ids::{NodeId, ReplicaId};
 use chronik_core::security::Founding;
+use chronik_core::transaction;
 use chronik_fault::{Fault, Planted};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -248,6 +249,11 @@ pub async fn run(
     background.spawn(auth.follow(broker.view_changes()));
     let (groups, coordinators) =
         coordinator::new(broker.clone(), coordinator_options(&config, planted));
+    let (transactions, transaction_coordinators) = coordinator::new_transactions(
+        broker.clone(),
+        transaction_config(&config, planted),
+        config.transaction.state_partitions,
+    );
     let sources = Sources {
         broker: broker.clone(),
         shard: shard.clone(),
@@ -320,7 +326,7 @@ pub async fn run(
     let kafka_context = Arc::new(KafkaContext::new(
         auth.clone(),
         broker,
-        groups,
+        (groups, transactions),
         log_dir,
         resources::kafka_limits(&config, caps),
         metrics,
@@ -331,6 +337,10 @@ pub async fn run(
         lifecycle.run(discovery, exit, stopping.clone()),
     ));
     services.spawn(named("coordinator", coordinators.run(stopping.clone())));
+    services.spawn(named(
+        "transaction-coordinator",
+        transaction_coordinators.run(stopping.clone()),
+    ));
     services.spawn(named("events", watch));
     services.spawn(named("consumer-lag", consumer_lag));
     services.spawn(named("rebalancer", rebalancer.run(stopping.clone())));
@@ -1100,6 +1110,17 @@ fn coordinator_options(config: &Config, planted: Planted) -> coordinator::Option
     coordinator::Options {
         groups,
         ..coordinator::Options::default()
+    }
+}
+
+fn transaction_config(config: &Config, planted: Planted) -> transaction::coordinator::Config {
+    let settings = &config.transaction;
+    transaction::coordinator::Config {
+        max_timeout_ms: i32::try_from(settings.max_timeout.as_millis()).unwrap_or(i32::MAX),
+        id_expiration_ms: u64::try_from(settings.id_expiration.as_millis()).unwrap_or(u64::MAX),
+        last_epoch: settings.last_epoch.cast_signed(),
+        state_bytes_max: usize::try_from(settings.max_state_bytes.0).unwrap_or(usize::MAX),
+        planted,
     }
 }
 

@@ -19,9 +19,9 @@ use std::time::Duration;
 use kafka_protocol::messages::ApiKey;
 
 pub use label::{
-    BucketOperation, Closing, Direction, ErrorNumber, EventKind, FetchPhase, Label, Listener,
-    Operation, PeerNode, PeerRefusal, ProducePhase, Queue, QuotaKind, SegmentState, SeriesKind,
-    TopicPhase, Version,
+    AbortCause, BucketOperation, Closing, Direction, ErrorNumber, EventKind, FetchPhase, Label,
+    Listener, Operation, PeerNode, PeerRefusal, ProducePhase, Queue, QuotaKind, SegmentState,
+    SeriesKind, TopicPhase, Version,
 };
 pub use sampled::{
     FollowerLabels, GroupLabels, LabelSet, ListenerLabels, PartitionLabels, Sampled,
@@ -187,6 +187,26 @@ metrics_table! {
         topic_creation: Family<TopicPhase, Seconds> = "chronik_topic_creation_seconds";
         /// Consumer groups that this node coordinates and that have members or committed offsets.
         consumer_groups: Gauge = "chronik_consumer_groups";
+    }
+
+    /// The transactions that this node coordinates.
+    transaction: TransactionMetrics {
+        /// Transactional ids that have not expired.
+        ids: Gauge = "chronik_transaction_ids";
+        /// Transactions that have begun and are not decided.
+        open: Gauge = "chronik_transaction_open";
+        /// Age of the oldest transaction that is undecided or lacks a marker; 0 if there is none.
+        oldest_open: Gauge = "chronik_transaction_oldest_open_age_seconds";
+        /// Transactions committed.
+        commits: Counter = "chronik_transaction_commits_total";
+        /// Transactions aborted, by the cause.
+        aborts: Family<AbortCause, Counter> = "chronik_transaction_aborts_total";
+        /// Time from the request to end a transaction until the decision is committed, in whole milliseconds.
+        decision: Seconds = "chronik_transaction_decision_seconds";
+        /// Time from the request to end a transaction until all its markers are committed, in whole milliseconds.
+        markers: Seconds = "chronik_transaction_markers_seconds";
+        /// Requests refused because of `transaction.max_state_bytes`.
+        state_full: Counter = "chronik_transaction_state_full_total";
     }
 
     /// Traffic and size of each topic.

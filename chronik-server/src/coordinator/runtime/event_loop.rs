@@ -12,14 +12,15 @@ use chronik_core::ids::GroupUid;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use imbl::ordmap::DiffItem;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::RuntimeOptions;
+use super::driver::{Call, Driver};
 use super::handle::{Message, Route, RuntimeError, RuntimeHandle};
 use super::load::{self, LoadError, Loaded};
-use super::partition::{InFlightBatch, Partition, StaleImage};
+use super::partition::{InFlightBatch, Partition, PendingRequest, StaleImage};
 use super::topic::{self, InternalTopic};
 use crate::broker::{AppendError, Appended, Appends, Broker};
 use crate::clock;
@@ -40,6 +41,8 @@ pub struct CoordinatorRuntime<M: StateMachine> {
     partitions: BTreeMap<GroupUid, Partition<M>>,
     loads: JoinSet<Load<M>>,
     in_flight: FuturesUnordered<Pin<Box<dyn Future<Output = AppendResult> + Send>>>,
+    driver: Option<Box<dyn Driver<M>>>,
+    calls: FuturesUnordered<Call<(GroupUid, M::Request)>>,
     clock: Clock,
     /// The catalog as of the last scan; topics missing since then were deleted.
     seen: Catalog,
@@ -84,6 +87,8 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
             partitions: BTreeMap::new(),
             loads: JoinSet::new(),
             in_flight: FuturesUnordered::new(),
+            driver: None,
+            calls: FuturesUnordered::new(),
             clock: Clock {
                 started_ms,
                 started: Instant::now(),
@@ -91,6 +96,11 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
             seen,
         };
         (handle, runtime)
+    }
+
+    pub(crate) fn with_driver(mut self, driver: impl Driver<M> + 'static) -> Self {
+        self.driver = Some(Box::new(driver));
+        self
     }
 
     /// Serves until `stopping` is set, then redirects all waiting clients to another coordinator.
@@ -104,6 +114,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
                 biased;
                 () = stopped(&mut stopping) => break,
                 Some(result) = self.in_flight.next(), if !self.in_flight.is_empty() => self.on_append_result(result),
+                Some((group, request)) = self.calls.next(), if !self.calls.is_empty() => self.finish_call(group, request),
                 Some(load) = self.loads.join_next() => self.finish_load(load.expect("loading does not panic")),
                 message = self.inbox.recv() => match message {
                     Some(message) => self.drain_inbox(message),
@@ -115,6 +126,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
                 () = tokio::time::sleep_until(deadline) => self.tick(),
             }
             self.submit_writes();
+            self.start_calls();
         }
         for partition in std::mem::take(&mut self.partitions).into_values() {
             partition.unload(RuntimeError::NotCoordinator);
@@ -199,6 +211,31 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         let serving = serving.filter_map(Partition::serving);
         let keys = serving.map(|serving| serving.key_count()).sum();
         (self.topic.report_key_count)(self.broker.metrics(), keys);
+        if let Some(driver) = &self.driver {
+            let serving = self.partitions.values_mut().filter_map(Partition::serving);
+            let machines: Vec<&M> = serving.map(|serving| &*serving.machine_mut()).collect();
+            driver.report(self.clock.now_ms(), &machines);
+        }
+    }
+
+    fn start_calls(&mut self) {
+        let Some(driver) = &self.driver else { return };
+        for (&group, partition) in &mut self.partitions {
+            let epoch = partition.epoch();
+            if let Some(serving) = partition.serving() {
+                for call in driver.drive(group, epoch, serving.machine_mut()) {
+                    self.calls
+                        .push(Box::pin(async move { (group, call.await) }));
+                }
+            }
+        }
+    }
+
+    fn finish_call(&mut self, group: GroupUid, request: M::Request) {
+        if let Some(partition) = self.partitions.get_mut(&group) {
+            let (reply, _) = oneshot::channel();
+            partition.submit(self.clock.now_ms(), PendingRequest { request, reply });
+        }
     }
 
     fn reconcile_partition(&mut self, group: GroupUid) {

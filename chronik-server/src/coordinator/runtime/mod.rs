@@ -9,6 +9,7 @@
 //! that reads the topic from its start finds the newest record of every key.
 
 mod batch;
+mod driver;
 mod event_loop;
 mod handle;
 mod load;
@@ -19,11 +20,13 @@ mod topic;
 
 use std::time::Duration;
 
+pub(super) use driver::{Call, Driver};
 pub use event_loop::CoordinatorRuntime;
 pub(super) use handle::{Leadership, RuntimeError, RuntimeHandle};
 pub(crate) use load::LoadError;
 pub(super) use load::read_local_image;
 pub(super) use topic::InternalTopic;
+pub(crate) use topic::partition_index;
 
 #[derive(Clone, Debug)]
 pub struct RuntimeOptions {

@@ -229,6 +229,10 @@ impl<M: StateMachine> Serving<M> {
         );
     }
 
+    pub(super) fn machine_mut(&mut self) -> &mut M {
+        &mut self.machine
+    }
+
     pub(super) fn key_count(&self) -> usize {
         self.machine.key_count()
     }
@@ -335,6 +339,7 @@ impl<M: StateMachine> Serving<M> {
     /// snapshots and their records stay a fraction of client writes.
     pub(super) fn is_snapshot_due(&self, after_bytes: u64) -> bool {
         let due_bytes = after_bytes.max(self.snapshot_bytes.saturating_mul(4));
+        let due_bytes = due_bytes.max(self.machine.omitted_bytes().saturating_mul(2));
         self.snapshot.is_none() && (self.lacks_records || self.bytes_since_snapshot >= due_bytes)
     }
 

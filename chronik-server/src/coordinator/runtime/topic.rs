@@ -51,7 +51,7 @@ impl InternalTopic {
 }
 
 /// The partition of a key, computed as in Kafka so that tools look in the right place.
-pub(super) fn partition_index(key: &str, partitions: usize) -> usize {
+pub(crate) fn partition_index(key: &str, partitions: usize) -> usize {
     let hash = key.encode_utf16().fold(0_i32, |hash, unit| {
         hash.wrapping_mul(31).wrapping_add(i32::from(unit))
     });

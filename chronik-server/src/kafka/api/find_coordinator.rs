@@ -1,5 +1,9 @@
-//! FindCoordinator: returns the coordinator node of a consumer group.
+//! FindCoordinator: returns the coordinator node of a consumer group or a transactional id.
 
+use std::sync::Arc;
+
+use chronik_core::catalog::Node;
+use chronik_core::feature::Feature;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka_protocol::protocol::StrBytes;
@@ -50,16 +54,9 @@ async fn find(
     if let Err((error, message)) = checked.map_err(Rejection::from) {
         return error_response(key, error, &message);
     }
-    if key_type != GROUP {
-        return error_response(
-            key,
-            ErrorCode::InvalidRequest,
-            "only group coordinators are supported",
-        );
-    }
-    let node = match context.coordinator().find(&key).await {
+    let node = match find_node(context, key_type, &key).await {
         Ok(node) => node,
-        Err(error) => return error_response(key, error.into(), &error.to_string()),
+        Err((error, message)) => return error_response(key, error, &message),
     };
     let Some((host, port)) = context.address_of(&node) else {
         let listener = context.identity().listener();
@@ -74,6 +71,33 @@ async fn find(
         .with_node_id(broker_id(node.id))
         .with_host(text(host))
         .with_port(port.into())
+}
+
+async fn find_node(
+    context: &RequestContext,
+    key_type: i8,
+    key: &str,
+) -> Result<Arc<Node>, Rejection> {
+    match key_type {
+        GROUP => {
+            let node = context.coordinator().find(key).await;
+            node.map_err(|error| (error.into(), error.to_string()))
+        }
+        TRANSACTION => {
+            let enabled = context
+                .broker()
+                .view()
+                .catalog
+                .require(Feature::Transactions);
+            enabled.map_err(|error| (ErrorCode::InvalidRequest, error.to_string()))?;
+            let node = context.transactions().find(key).await;
+            node.map_err(|error| (ErrorCode::of_transaction(error, true), error.to_string()))
+        }
+        _ => {
+            let message = "only group and transaction coordinators are supported";
+            Err((ErrorCode::InvalidRequest, message.to_owned()))
+        }
+    }
 }
 
 fn error_response(key: StrBytes, error: ErrorCode, message: &str) -> Coordinator {

@@ -17,7 +17,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::convert::{broker_id, deduplicate, text, topic_id, topic_name, uuid};
 use super::{changes, mutation_quota};
 use crate::broker::{CreateTopicError, TopicSpec, View};
-use crate::coordinator::OFFSETS_TOPIC;
+use crate::coordinator::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::quota::Strictness;
@@ -41,7 +41,7 @@ const REFRESH_MIN_CONNECTION_AGE: Duration = Duration::from_secs(1);
 const FAILURE_DETECTION_WAIT: Duration = Duration::from_millis(20);
 const NO_NODE: BrokerId = BrokerId(-1);
 /// These topics are never created automatically by a metadata request.
-const INTERNAL_TOPICS: [&str; 2] = [OFFSETS_TOPIC, "__transaction_state"];
+const INTERNAL_TOPICS: [&str; 2] = [OFFSETS_TOPIC, TRANSACTIONS_TOPIC];
 /// The versions in which this API carries the cluster's authorized operations.
 const CLUSTER_OPERATIONS_IN: std::ops::RangeInclusive<i16> = 8..=10;
 

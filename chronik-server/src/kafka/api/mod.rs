@@ -1,6 +1,7 @@
 //! One file per API: finish decoding the request, validate it, call the broker and respond.
 
 pub(super) mod acls;
+pub(super) mod add_to_txn;
 pub(super) mod alter_configs;
 pub(super) mod alter_partition_reassignments;
 pub(super) mod api_versions;
@@ -15,7 +16,9 @@ pub(super) mod describe_configs;
 pub(super) mod describe_groups;
 pub(super) mod describe_log_dirs;
 pub(super) mod describe_quorum;
+pub(super) mod describe_transactions;
 pub(super) mod elect_leaders;
+pub(super) mod end_txn;
 pub(super) mod fetch;
 pub(super) mod find_coordinator;
 pub(super) mod heartbeat;
@@ -26,6 +29,7 @@ pub(super) mod leave_group;
 pub(super) mod list_groups;
 pub(super) mod list_offsets;
 pub(super) mod list_partition_reassignments;
+pub(super) mod list_transactions;
 pub(super) mod metadata;
 pub(super) mod offset_commit;
 pub(super) mod offset_delete;
@@ -37,6 +41,7 @@ pub(super) mod scram_credentials;
 pub(super) mod sync_group;
 pub(super) mod txn_offset_commit;
 pub(super) mod unregister_broker;
+pub(super) mod write_txn_markers;
 
 mod changes;
 mod config_change;

@@ -505,6 +505,100 @@ static CREATE_ACLS: Struct = Struct {
     )],
 };
 
+static ADD_PARTITIONS_TO_TXN_TOPIC: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+    ],
+};
+static ADD_PARTITIONS_TO_TXN_TRANSACTION: Struct = Struct {
+    fields: &[
+        field(between(4, NEWEST), Kind::String),
+        field(between(4, NEWEST), Kind::Fixed(8)),
+        field(between(4, NEWEST), Kind::Fixed(2)),
+        field(between(4, NEWEST), Kind::Fixed(1)),
+        field(
+            between(4, NEWEST),
+            Kind::Array(&Kind::Struct(&ADD_PARTITIONS_TO_TXN_TOPIC), 80),
+        ),
+    ],
+};
+static ADD_PARTITIONS_TO_TXN: Struct = Struct {
+    fields: &[
+        field(
+            between(4, NEWEST),
+            Kind::Array(&Kind::Struct(&ADD_PARTITIONS_TO_TXN_TRANSACTION), 96),
+        ),
+        field(between(0, 3), Kind::String),
+        field(between(0, 3), Kind::Fixed(8)),
+        field(between(0, 3), Kind::Fixed(2)),
+        field(
+            between(0, 3),
+            Kind::Array(&Kind::Struct(&ADD_PARTITIONS_TO_TXN_TOPIC), 80),
+        ),
+    ],
+};
+
+static ADD_OFFSETS_TO_TXN: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Fixed(8)),
+        field(between(0, NEWEST), Kind::Fixed(2)),
+        field(between(0, NEWEST), Kind::String),
+    ],
+};
+
+static END_TXN: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Fixed(8)),
+        field(between(0, NEWEST), Kind::Fixed(2)),
+        field(between(0, NEWEST), Kind::Fixed(1)),
+    ],
+};
+
+static WRITE_TXN_MARKERS_WRITABLE_TXN_MARKER_TOPIC: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+    ],
+};
+static WRITE_TXN_MARKERS_WRITABLE_TXN_MARKER: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::Fixed(8)),
+        field(between(0, NEWEST), Kind::Fixed(2)),
+        field(between(0, NEWEST), Kind::Fixed(1)),
+        field(
+            between(0, NEWEST),
+            Kind::Array(
+                &Kind::Struct(&WRITE_TXN_MARKERS_WRITABLE_TXN_MARKER_TOPIC),
+                80,
+            ),
+        ),
+        field(between(0, NEWEST), Kind::Fixed(4)),
+        field(between(2, NEWEST), Kind::Fixed(1)),
+    ],
+};
+static WRITE_TXN_MARKERS: Struct = Struct {
+    fields: &[field(
+        between(0, NEWEST),
+        Kind::Array(&Kind::Struct(&WRITE_TXN_MARKERS_WRITABLE_TXN_MARKER), 64),
+    )],
+};
+
+static DESCRIBE_TRANSACTIONS: Struct = Struct {
+    fields: &[field(between(0, NEWEST), Kind::Array(&Kind::String, 32))],
+};
+
+static LIST_TRANSACTIONS: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::Array(&Kind::String, 32)),
+        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(8), 8)),
+        field(between(1, NEWEST), Kind::Fixed(8)),
+        field(between(2, NEWEST), Kind::String).nullable(between(2, NEWEST)),
+    ],
+};
+
 static DELETE_ACLS_FILTER: Struct = Struct {
     fields: &[
         field(between(0, NEWEST), Kind::Fixed(1)),
@@ -973,6 +1067,26 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         body: &OFFSET_FOR_LEADER_EPOCH,
     },
     RequestSchema {
+        key: 24,
+        flexible_from: 3,
+        body: &ADD_PARTITIONS_TO_TXN,
+    },
+    RequestSchema {
+        key: 25,
+        flexible_from: 3,
+        body: &ADD_OFFSETS_TO_TXN,
+    },
+    RequestSchema {
+        key: 26,
+        flexible_from: 3,
+        body: &END_TXN,
+    },
+    RequestSchema {
+        key: 27,
+        flexible_from: 1,
+        body: &WRITE_TXN_MARKERS,
+    },
+    RequestSchema {
         key: 28,
         flexible_from: 3,
         body: &TXN_OFFSET_COMMIT,
@@ -1081,5 +1195,15 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         key: 64,
         flexible_from: 0,
         body: &UNREGISTER_BROKER,
+    },
+    RequestSchema {
+        key: 65,
+        flexible_from: 0,
+        body: &DESCRIBE_TRANSACTIONS,
+    },
+    RequestSchema {
+        key: 66,
+        flexible_from: 0,
+        body: &LIST_TRANSACTIONS,
     },
 ];

@@ -9,6 +9,7 @@ pub(in crate::kafka) trait ThrottleTime {
 impl ThrottleTime for DescribeQuorumResponse {}
 impl ThrottleTime for SaslAuthenticateResponse {}
 impl ThrottleTime for SaslHandshakeResponse {}
+impl ThrottleTime for WriteTxnMarkersResponse {}
 
 macro_rules! with_throttle_time {
     ($($response:ident)*) => {$(
@@ -21,6 +22,7 @@ macro_rules! with_throttle_time {
 }
 
 with_throttle_time! {
+    AddOffsetsToTxnResponse AddPartitionsToTxnResponse DescribeTransactionsResponse EndTxnResponse ListTransactionsResponse
     AlterClientQuotasResponse AlterConfigsResponse AlterPartitionReassignmentsResponse AlterUserScramCredentialsResponse
     ApiVersionsResponse CreateAclsResponse CreatePartitionsResponse CreateTopicsResponse DeleteAclsResponse
     DeleteGroupsResponse DeleteRecordsResponse DeleteTopicsResponse DescribeAclsResponse DescribeClientQuotasResponse

@@ -114,12 +114,26 @@ labels! {
         RequestMemory = "request_memory",
         /// A produce with acks=0 failed, which cannot be signaled in any other way.
         Unacknowledged = "unacknowledged",
+        /// An EndTxn came on a connection that the producer may have abandoned.
+        StaleEndTxn = "stale_end_txn",
         /// The node is isolated from its cluster, and the client refreshed its metadata.
         CutOff = "isolated",
         /// The node stops.
         Stopping = "stopping",
         /// An error of the network.
         Network = "network",
+    }
+
+    /// Why a transaction was aborted.
+    AbortCause = "cause" {
+        /// Its producer asked for it.
+        Client = "client",
+        /// It was open for longer than its timeout.
+        Timeout = "timeout",
+        /// A producer initialized the same transactional id.
+        Fenced = "fenced",
+        /// An operator asked for it.
+        Operator = "operator",
     }
 
     /// One of the node's listening ports.
@@ -238,7 +252,7 @@ labels! {
         Shard = "shard",
         /// Tasks for the log's writer.
         Wal = "wal",
-        /// Calls for the group coordinator.
+        /// Calls for the group and transaction coordinators.
         Coordinator = "coordinator",
     }
 

@@ -104,7 +104,14 @@ macro_rules! message {
 pub(super) use message;
 
 pub(super) fn all() -> Vec<Case> {
-    let areas = [records(), groups(), topics(), cluster(), security()];
+    let areas = [
+        records(),
+        transactions(),
+        groups(),
+        topics(),
+        cluster(),
+        security(),
+    ];
     areas.into_iter().flatten().collect()
 }
 
@@ -160,11 +167,50 @@ fn records() -> Vec<Case> {
             &[(CLUSTER, IDEMPOTENT_WRITE)],
             |_| message!(InitProducerIdRequest, transactional_id: None),
         ),
+    ]
+}
+
+pub(super) fn init_transactional(target: &Target) -> InitProducerIdRequest {
+    let id = Some(TransactionalId(target.text()));
+    message!(InitProducerIdRequest, transactional_id: id, transaction_timeout_ms: 30_000)
+}
+
+/// No transactional id has this producer id, so an allowed request changes nothing.
+const STRANGER: ProducerId = ProducerId(i64::MAX);
+
+fn transactions() -> Vec<Case> {
+    vec![
+        case(&[(TRANSACTIONAL_ID, WRITE)], init_transactional).variant("transactional", 0),
+        case(&[(TRANSACTIONAL_ID, WRITE), (TOPIC, WRITE)], |target| {
+            use add_partitions_to_txn_request::*;
+            let topic =
+                message!(AddPartitionsToTxnTopic, name: target.topic(), partitions: vec![0]);
+            message!(AddPartitionsToTxnRequest, v3_and_below_transactional_id: TransactionalId(target.text()),
+                v3_and_below_producer_id: STRANGER, v3_and_below_topics: vec![topic])
+        }),
+        case(&[(TRANSACTIONAL_ID, WRITE), (GROUP, READ)], |target| {
+            let id = TransactionalId(target.text());
+            message!(AddOffsetsToTxnRequest, transactional_id: id, producer_id: STRANGER, group_id: target.group())
+        }),
         case(&[(TRANSACTIONAL_ID, WRITE)], |target| {
-            let id = Some(TransactionalId(target.text()));
-            message!(InitProducerIdRequest, transactional_id: id, transaction_timeout_ms: 30_000)
+            let id = TransactionalId(target.text());
+            message!(EndTxnRequest, transactional_id: id, producer_id: STRANGER)
+        }),
+        case(&[(CLUSTER, ALTER)], |target| {
+            use write_txn_markers_request::*;
+            let topic =
+                message!(WritableTxnMarkerTopic, name: target.topic(), partition_indexes: vec![0]);
+            let marker = message!(WritableTxnMarker, producer_id: STRANGER, topics: vec![topic]);
+            message!(WriteTxnMarkersRequest, markers: vec![marker])
+        }),
+        case(&[(TRANSACTIONAL_ID, DESCRIBE)], |target| {
+            let ids = vec![TransactionalId(target.text())];
+            message!(DescribeTransactionsRequest, transactional_ids: ids)
+        }),
+        case(&[(TRANSACTIONAL_ID, DESCRIBE)], |_| {
+            ListTransactionsRequest::default()
         })
-        .variant("transactional", 0),
+        .variant(LISTING, 0),
     ]
 }
 

@@ -23,16 +23,6 @@ const THREADS: usize = 8;
 /// The cases whose error codes differ from Apache Kafka's once the request is allowed, with the reason.
 const DIFFERENT_IF_ALLOWED: &[(ApiKey, &str, &str)] = &[
     (
-        ApiKey::InitProducerId,
-        "transactional",
-        "there are no transactions",
-    ),
-    (
-        ApiKey::FindCoordinator,
-        "transactional",
-        "there are no transactions",
-    ),
-    (
         ApiKey::Metadata,
         NEW_TOPIC,
         "the response waits for the new topic",
@@ -111,6 +101,10 @@ fn the_error_codes_are_those_of_apache_kafka() {
             let mut known = DIFFERENT_IF_ALLOWED.iter();
             *caller != Caller::Exact
                 || !known.any(|known| format!("{:?}", known.0) == *api && known.1 == *variant)
+        })
+        // Kafka also allows it with ClusterAction, for its brokers.
+        .filter(|((api, _, _, caller), _)| {
+            api != "WriteTxnMarkers" || !matches!(caller, Caller::Denied(_))
         })
         .filter(|(key, outcome)| theirs[*key] != **outcome)
         .map(|(key, outcome)| format!("{key:?}: Chronik {outcome:?}, Kafka {:?}", theirs[key]))
@@ -221,7 +215,7 @@ fn run(
     (outcomes, violations)
 }
 
-/// Creates a topic with a record and a group with an offset for each target, and a user for each cell.
+/// Creates a topic with a record, a group with an offset and a transactional id for each target, and a user for each cell.
 fn prepare(admin: &mut Wire, cells: &[Cell<'_>]) -> BTreeMap<String, uuid::Uuid> {
     let mut topic_ids = BTreeMap::new();
     let targets = || existing_targets(cells);
@@ -251,7 +245,14 @@ fn prepare(admin: &mut Wire, cells: &[Cell<'_>]) -> BTreeMap<String, uuid::Uuid>
             .error_code
             == 0
     });
+    until("a transaction coordinator", &mut || {
+        let request = message!(FindCoordinatorRequest, key: text("t"), key_type: 1);
+        admin.call(1, &request).error_code == 0
+    });
     for target in targets() {
+        until("a transactional id", &mut || {
+            admin.call(0, &cases::init_transactional(target)).error_code == 0
+        });
         until("a record", &mut || {
             admin.call(9, &cases::produce(target)).responses[0].partition_responses[0].error_code
                 == 0
@@ -319,6 +320,7 @@ fn read_state(admin: &mut Connection, cases: &[Case], cells: &[Cell<'_>]) -> Vec
     let any = &cells[0].target;
     read(ApiKey::Metadata, LISTING, 12, any);
     read(ApiKey::ListGroups, LISTING, 4, any);
+    read(ApiKey::ListTransactions, LISTING, 0, any);
     read(ApiKey::DescribeAcls, "", 3, any);
     read(ApiKey::DescribeUserScramCredentials, "", 0, any);
     read(ApiKey::DescribeClientQuotas, "", 1, any);
@@ -396,7 +398,8 @@ impl Cell<'_> {
         };
         let codes = response
             .lines()
-            .filter_map(|line| line.trim().strip_prefix("error_code: "));
+            .map(|line| line.trim().trim_start_matches("partition_"))
+            .filter_map(|line| line.strip_prefix("error_code: "));
         let codes = codes.map(|code| code.trim_end_matches(',').parse().unwrap());
         Outcome::Response {
             errors: codes.filter(|code| *code != 0).collect(),

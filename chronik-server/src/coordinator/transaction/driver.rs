@@ -1,0 +1,110 @@
+//! Carries out the effects of the transaction coordinator: it sends markers, and keeps the metrics.
+
+use std::time::Duration;
+
+use chronik_core::ids::GroupUid;
+use chronik_core::transaction::coordinator::{Cause, Coordinator, Effect, Phase, Request};
+use chronik_core::transaction::{End, Outcome};
+use tracing::{info, warn};
+
+use super::TRANSACTIONS_TOPIC;
+use crate::broker::Broker;
+use crate::coordinator::runtime::{Call, Driver};
+use crate::telemetry::metrics::AbortCause;
+
+pub(super) struct TransactionDriver {
+    broker: Broker,
+}
+
+impl Driver<Coordinator> for TransactionDriver {
+    fn drive(&self, group: GroupUid, epoch: i32, machine: &mut Coordinator) -> Vec<Call<Request>> {
+        let effects = machine.take_effects().into_iter();
+        let calls = effects.filter_map(|effect| self.perform(group, epoch, effect));
+        calls.collect()
+    }
+
+    fn report(&self, now_ms: u64, machines: &[&Coordinator]) {
+        let (mut open, mut oldest_ms) = (0, now_ms);
+        for (_, entry) in machines.iter().flat_map(|one| one.image().unfinished()) {
+            open += usize::from(entry.phase == Phase::Ongoing);
+            oldest_ms = oldest_ms.min(entry.started_ms.unwrap_or(now_ms));
+        }
+        let metrics = &self.broker.metrics().transaction;
+        metrics.open.set_len(open);
+        metrics
+            .oldest_open
+            .set_unsigned((now_ms - oldest_ms) / 1_000);
+    }
+}
+
+impl TransactionDriver {
+    pub(super) fn new(broker: Broker) -> Self {
+        TransactionDriver { broker }
+    }
+
+    fn perform(&self, group: GroupUid, epoch: i32, effect: Effect) -> Option<Call<Request>> {
+        let metrics = &self.broker.metrics().transaction;
+        match effect {
+            Effect::Markers {
+                id,
+                producer,
+                serial,
+                outcome,
+                groups,
+            } => {
+                let topic = self.broker.topic(TRANSACTIONS_TOPIC)?;
+                let index = topic.partitions.iter().position(|it| it.group == group)?;
+                let end = End {
+                    producer,
+                    serial,
+                    outcome,
+                    coordinator: index as u32,
+                    coordinator_epoch: epoch,
+                };
+                let (calls, id) = (self.broker.transactions().clone(), id.to_string());
+                return Some(Box::pin(async move {
+                    let groups = calls.mark(groups, end).await;
+                    Request::Marked { id, serial, groups }
+                }));
+            }
+            Effect::Decided {
+                id,
+                outcome,
+                cause,
+                took_ms,
+            } => {
+                metrics.decision.observe(Duration::from_millis(took_ms));
+                match outcome {
+                    Outcome::Commit => metrics.commits.increment(),
+                    Outcome::Abort => metrics.aborts.at(label(cause)).increment(),
+                }
+                if matches!(cause, Cause::Timeout | Cause::Operator) {
+                    info!(transactional_id = ?id, ?cause, "aborted a transaction and fenced its producer");
+                }
+            }
+            Effect::Completed { took_ms } => {
+                metrics.markers.observe(Duration::from_millis(took_ms));
+            }
+            Effect::Full => {
+                metrics.state_full.increment();
+                let refused = metrics.state_full.get();
+                if refused.is_power_of_two() {
+                    warn!(
+                        refused,
+                        "the transaction coordinator's state is full, so new transactional ids are refused; raise `transaction.max_state_bytes` or lower `transaction.id_expiration`"
+                    );
+                }
+            }
+        }
+        None
+    }
+}
+
+fn label(cause: Cause) -> AbortCause {
+    match cause {
+        Cause::Client => AbortCause::Client,
+        Cause::Timeout => AbortCause::Timeout,
+        Cause::Fenced => AbortCause::Fenced,
+        Cause::Operator => AbortCause::Operator,
+    }
+}

@@ -1,0 +1,89 @@
+//! ListTransactions: the transactional ids that this node coordinates.
+
+use chronik_core::transaction::coordinator::{Description, Filter, Phase};
+use kafka_protocol::messages::list_transactions_response::TransactionState;
+use kafka_protocol::messages::{
+    ListTransactionsRequest, ListTransactionsResponse, ProducerId, TransactionalId,
+};
+use regex_lite::{Regex, RegexBuilder};
+
+use super::convert::text;
+use crate::kafka::authorization::{self, Access};
+use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
+
+/// States that Kafka knows and that no id has here.
+const TRANSIENT_STATES: [&str; 2] = ["PrepareEpochFence", "Dead"];
+/// Limits of a pattern and of its compiled form, which bound the time per byte of an id.
+const PATTERN_BYTES_MAX: usize = 1 << 10;
+const COMPILED_BYTES_MAX: usize = 64 << 10;
+
+pub(in crate::kafka) async fn handle(
+    context: &RequestContext,
+    request: ListTransactionsRequest,
+) -> ListTransactionsResponse {
+    let access = Access::of(context);
+    let listed = match list(context, &access, &request).await {
+        Ok(listed) => listed,
+        Err(error) => return ListTransactionsResponse::default().with_error_code(error.number()),
+    };
+    let states = listed.into_iter().map(|description| {
+        TransactionState::default()
+            .with_transactional_id(TransactionalId(text(&description.id)))
+            .with_producer_id(ProducerId(description.producer.id))
+            .with_transaction_state(text(description.phase.name()))
+    });
+    let mut unknown = request.state_filters;
+    unknown.retain(|name| {
+        let mut known = Phase::ALL
+            .map(Phase::name)
+            .into_iter()
+            .chain(TRANSIENT_STATES);
+        !known.any(|known| known == name.as_str())
+    });
+    ListTransactionsResponse::default()
+        .with_unknown_state_filters(unknown)
+        .with_transaction_states(states.collect())
+}
+
+async fn list(
+    context: &RequestContext,
+    access: &Access<'_>,
+    request: &ListTransactionsRequest,
+) -> Result<Vec<Description>, ErrorCode> {
+    let pattern = request.transactional_id_pattern.as_deref();
+    let pattern = pattern.filter(|pattern| !pattern.is_empty());
+    let pattern = pattern.map(compile).transpose()?;
+    let states = &request.state_filters;
+    let is_wanted = |phase: &Phase| states.iter().any(|name| name.as_str() == phase.name());
+    let filter = Filter {
+        phases: (!states.is_empty()).then(|| Phase::ALL.into_iter().filter(is_wanted).collect()),
+        producer_ids: request.producer_id_filters.iter().map(|id| id.0).collect(),
+        open_longer_than_ms: u64::try_from(request.duration_filter).ok(),
+    };
+    let all = context.transactions().list(filter).await;
+    let mut listed = Vec::new();
+    for one in all.map_err(|error| ErrorCode::of_transaction(error, true))? {
+        // There may be millions.
+        tokio::task::consume_budget().await;
+        if access.allows(authorization::transactional_id(&one.id))
+            && pattern.as_ref().is_none_or(|it| it.is_match(&one.id))
+        {
+            listed.push(one);
+        }
+    }
+    Ok(listed)
+}
+
+/// A pattern must match the whole id. It is first compiled alone, so that it cannot close the enclosing group.
+fn compile(pattern: &str) -> Result<Regex, ErrorCode> {
+    let build = |text: &str| {
+        let built = RegexBuilder::new(text)
+            .size_limit(COMPILED_BYTES_MAX)
+            .build();
+        built.ok()
+    };
+    let valid = Some(pattern).filter(|it| it.len() <= PATTERN_BYTES_MAX && build(it).is_some());
+    let whole = valid.and_then(|pattern| build(&format!("^(?:{pattern})$")));
+    whole.ok_or(ErrorCode::InvalidRegularExpression)
+}
