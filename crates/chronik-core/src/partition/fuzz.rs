@@ -4,14 +4,15 @@
 
 use bytes::Bytes;
 use chronik_fault::Planted;
-use chronik_records::{BatchHeader, batch};
+use chronik_records::{BatchHeader, Marker, batch};
 use protobuf::ProtobufEnum;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::control::Expiry;
-use super::{Acks, Action, Control, Log, Replica, Restore};
+use super::{Acks, Action, Control, Log, Open, Replica, Restore};
 use crate::ids::GroupUid;
 use crate::raft::{Install, Lag, Members, RaftAction, Settings, Trim};
+use crate::transaction::{ProducerEpoch, Serial};
 
 const SETTINGS: Settings = Settings {
     uid: GroupUid::FIRST_PARTITION,
@@ -174,7 +175,7 @@ impl Input<'_> {
             ..Entry::default()
         };
         let offset = self.near(offset) as i64;
-        entry.data = match self.below(8) {
+        entry.data = match self.below(11) {
             0 => Bytes::new(),
             1 => self.bytes(),
             2 if self.below(2) == 0 => Control::Trim { offset }.encode(),
@@ -193,6 +194,28 @@ impl Input<'_> {
                 let rest = self.bytes();
                 let rest = if rest.len() > 18 { &rest[..] } else { &[] };
                 [&change, rest].concat().into()
+            }
+            8 => Control::Settled { below: offset }.encode(),
+            9 => {
+                let open = Open {
+                    producer: ProducerEpoch {
+                        id: self.near(1) as i64,
+                        epoch: self.near(0) as i16,
+                    },
+                    serial: Serial(self.near(5) as i64),
+                    coordinator: 0,
+                    first_offset: offset,
+                };
+                Control::Open(open).encode()
+            }
+            10 => {
+                let marker = Marker {
+                    is_commit: self.below(2) == 0,
+                    coordinator_epoch: 0,
+                };
+                let mut bytes = marker.build(self.near(1) as i64, self.near(0) as i16, 0);
+                batch::assign_offset(&mut bytes, offset, self.near(entry.term) as i32);
+                bytes.into()
             }
             producer => {
                 let epoch = self.near(entry.term) as i32;

@@ -370,3 +370,6 @@ fn producer_of(batch: &BatchHeader) -> ProducerEpoch {
 fn enlist_error(error: EnlistError) -> Rejected {
     TransactionError::Enlist(error).into()
 }
+
+#[cfg(test)]
+mod tests;
