@@ -507,7 +507,7 @@ impl Coordinator {
         }
         let failure = result.err().map(|error| match error {
             AppendError::NotLeader => TransactionError::NotCoordinator,
-            AppendError::TooLarge | AppendError::Unavailable => TransactionError::Unavailable,
+            _ => TransactionError::Unavailable,
         });
         for (ticket, response) in write.responses {
             respond(ticket, failure.map_or(response, Err), out);
