@@ -288,6 +288,12 @@ fn node_events(before: &Observation, after: &Observation) -> Vec<ClusterEvent> {
 
 fn catalog_events(before: &Catalog, after: &Catalog) -> Vec<ClusterEvent> {
     let mut events = reassignment_events(before, after);
+    if before.topic_defaults != after.topic_defaults {
+        let defaults = after.topic_defaults.iter();
+        let defaults = Vec::from_iter(defaults.map(|(name, value)| format!("{name}={value}")));
+        let message = format!("the defaults of topics are now [{}]", defaults.join(", "));
+        events.push(event("CONFIG_CHANGED", message));
+    }
     for topic in before.topics.values() {
         if after.topic_by_id(topic.id).is_none() {
             events.push(event(
@@ -497,6 +503,7 @@ mod tests {
             name: "orders".into(),
             internal: false,
             partitions: Vec::new(),
+            defaults: Default::default(),
             configs: configs
                 .iter()
                 .map(|(name, value)| (Arc::from(*name), Arc::from(*value)))

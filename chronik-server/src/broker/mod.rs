@@ -46,7 +46,7 @@ pub(crate) use remote_reads::RemoteReads;
 pub(crate) use repair_source::{RepairSource, VERIFY_BYTES};
 pub use security::{SecurityChangeError, SecurityChanges, new_salt_key};
 pub use tier::Tier;
-pub use topics::{AddPartitionsError, CreateTopicError, MIN_INSYNC_REPLICAS, TopicSpec, Topics};
+pub use topics::{AddPartitionsError, CreateTopicError, TopicSpec, Topics};
 pub use transactions::TransactionCalls;
 pub(crate) use transactions::{TransactionCall, TransactionQueue};
 

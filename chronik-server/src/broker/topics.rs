@@ -67,7 +67,7 @@ pub enum AddPartitionsError {
 
 pub(super) const MAX_PARTITIONS: u32 = 10_000;
 /// The only topic config whose default comes from the node's configuration.
-pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
+const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 /// Creates, changes and deletes topics.
 #[derive(Clone)]
@@ -218,6 +218,14 @@ impl Topics {
         configured.unwrap_or_else(|| growth::default_factor(&self.metadata.view().catalog) as u32)
     }
 
+    /// The replication factor that a new internal topic asks for.
+    pub fn internal_replication_factor(&self) -> u32 {
+        self.requested_factor(&TopicSpec {
+            internal: true,
+            ..TopicSpec::default()
+        })
+    }
+
     /// The `min.insync.replicas` of a topic that does not set it.
     pub fn default_min_insync_replicas(&self) -> u32 {
         let configured = self.settings.min_insync_replicas;
@@ -328,7 +336,21 @@ impl Topics {
             .await
     }
 
-    /// Returns the value that applies to a topic that does not set the key.
+    /// Like [`Topics::set_configs`], for the cluster's defaults.
+    pub async fn set_defaults(
+        &self,
+        changes: Vec<(String, Option<String>)>,
+        timeout: Duration,
+    ) -> Result<Result<(), CatalogError>, ProposeError> {
+        for (key, value) in &changes {
+            log_config_warning("*", key, value.as_deref().unwrap_or_default());
+        }
+        self.proposals
+            .propose_plain(Command::SetTopicDefaults(changes), timeout)
+            .await
+    }
+
+    /// Returns the value that applies if neither the topic nor the cluster sets the key.
     pub fn default_config(&self, key: &ConfigKey) -> String {
         match key.name {
             MIN_INSYNC_REPLICAS => self.default_min_insync_replicas().to_string(),

@@ -25,7 +25,10 @@ pub fn reference() -> String {
             (_, "") => String::from("none"),
             (_, default) => format!("`{default}`"),
         };
-        let _ = writeln!(text, "| `{}` | {default} | {} |", row.name, row.description);
+        let (name, meaning) = (row.name, row.description);
+        let broker_name = row.broker_name().map(|name| format!("`{name}`"));
+        let broker_name = broker_name.unwrap_or_default();
+        let _ = writeln!(text, "| `{name}` | {default} | {broker_name} | {meaning} |");
     }
     text
 }
@@ -97,8 +100,12 @@ const TOPIC_CONFIGS_HEAD: &str = "
 Set these per topic with Kafka's admin API or `chronikctl topic create | alter`. They are the topic configs of Apache
 Kafka 4.3. Those marked \"No effect\" are stored and described, and change nothing.
 
-| key | default | meaning |
-|---|---|---|
+From feature level 6, a broker config changes the default for the whole cluster: `chronikctl config set --cluster
+log.retention.ms=3d`, or `kafka-configs.sh --entity-type brokers --entity-default`. It applies at once to every topic
+that does not set the key, except the internal topics.
+
+| key | default | broker config | meaning |
+|---|---|---|---|
 ";
 
 const DEFAULT_FILE_HEAD: &str = "\

@@ -1,12 +1,11 @@
 //! The state that all connections of the Kafka listeners share.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::Limits;
 use super::budget::{Budget, RequestBudget};
 use super::decompression::Decompression;
 use super::quota::Usage;
+use super::{Limits, NodeSettings};
 use crate::auth::Auth;
 use crate::broker::Broker;
 use crate::coordinator::{CoordinatorHandle, TransactionHandle};
@@ -18,8 +17,7 @@ pub struct KafkaContext {
     broker: Broker,
     coordinator: CoordinatorHandle,
     transactions: TransactionHandle,
-    /// The node's log directory, whose name is reported to clients.
-    log_dir: PathBuf,
+    node: NodeSettings,
     limits: Limits,
     request_budget: RequestBudget,
     /// Separate, so that strangers take nothing from clients that have logged in.
@@ -38,7 +36,7 @@ impl KafkaContext {
         auth: Auth,
         broker: Broker,
         (coordinator, transactions): (CoordinatorHandle, TransactionHandle),
-        log_dir: PathBuf,
+        node: NodeSettings,
         limits: Limits,
         metrics: Arc<Metrics>,
     ) -> KafkaContext {
@@ -55,7 +53,7 @@ impl KafkaContext {
             broker,
             coordinator,
             transactions,
-            log_dir,
+            node,
             limits,
             request_budget,
             login_budget: Budget::new(LOGIN_BUDGET_BYTES),
@@ -87,8 +85,8 @@ impl KafkaContext {
         &self.metrics
     }
 
-    pub(super) fn log_dir(&self) -> &Path {
-        &self.log_dir
+    pub(super) fn node(&self) -> &NodeSettings {
+        &self.node
     }
 
     pub(super) fn limits(&self) -> &Limits {

@@ -208,6 +208,9 @@ apis! {
     AlterClientQuotas(AlterClientQuotasRequest) => client_quotas::alter,
     DescribeUserScramCredentials(DescribeUserScramCredentialsRequest) => scram_credentials::describe,
     AlterUserScramCredentials(AlterUserScramCredentialsRequest) => scram_credentials::alter,
+    UpdateFeatures(UpdateFeaturesRequest) => update_features::handle,
+    ListConfigResources(ListConfigResourcesRequest) => list_config_resources::handle,
+    DescribeTopicPartitions(DescribeTopicPartitionsRequest) => describe_topic_partitions::handle,
     DescribeQuorum(DescribeQuorumRequest) => describe_quorum::handle,
     DescribeCluster(DescribeClusterRequest) => describe_cluster::handle,
     UnregisterBroker(UnregisterBrokerRequest) => unregister_broker::handle,
@@ -251,6 +254,8 @@ fn refuse(context: &RequestContext, body: &Body, denied: Denied) -> Outcome {
         Body::AlterUserScramCredentials(request) => {
             respond(context, scram_credentials::refuse_alter(request, why))
         }
+        Body::UpdateFeatures(_) => respond(context, update_features::refuse(why)),
+        Body::ListConfigResources(_) => respond(context, list_config_resources::refuse(why.0)),
         Body::DescribeQuorum(_) => respond(context, describe_quorum::refuse(why)),
         Body::UnregisterBroker(_) => respond(context, unregister_broker::refuse(why)),
         _ => Outcome::Close(CloseReason::NotAuthorized),
@@ -314,7 +319,9 @@ fn decode_body(
 ) -> Result<Body, Malformed> {
     validator::validate(api as i16, version, &frame)?;
     match api {
-        ApiKey::Produce => Ok(Body::Produce(ProduceRequest::decode(flexible, &mut frame)?)),
+        ApiKey::Produce => Ok(Body::Produce(ProduceRequest::decode(
+            version, flexible, &mut frame,
+        )?)),
         ApiKey::Fetch => Ok(Body::Fetch(FetchRequest::decode(
             version, flexible, &frame,
         )?)),

@@ -89,6 +89,7 @@ pub(crate) enum ErrorCode {
     ResourceNotFound = 91,
     DuplicateResource = 92,
     UnacceptableCredential = 93,
+    InvalidUpdateVersion = 95,
     UnknownTopicId = 100,
     BrokerIdNotRegistered = 102,
     TransactionalIdNotFound = 105,
@@ -247,7 +248,9 @@ impl From<&CatalogError> for ErrorCode {
                 ErrorCode::UnsupportedVersion
             }
             CatalogError::Security(error) => error.into(),
-            CatalogError::Tiering(_) => ErrorCode::InvalidConfig,
+            CatalogError::Tiering(_) | CatalogError::DefaultConflicts(..) => {
+                ErrorCode::InvalidConfig
+            }
             CatalogError::TopicExists(_) => ErrorCode::TopicAlreadyExists,
             CatalogError::NameCollides(_) => ErrorCode::InvalidTopic,
             CatalogError::UnknownTopic => ErrorCode::UnknownTopicOrPartition,

@@ -17,6 +17,7 @@ mod error_code;
 mod in_flight;
 pub mod listener;
 mod login;
+mod node_settings;
 mod outbox;
 mod quota;
 mod request_context;
@@ -35,6 +36,7 @@ use tokio::sync::watch;
 use codec::frame::FrameLimits;
 use connection::ConnectionLimits;
 pub use context::KafkaContext;
+pub use node_settings::NodeSettings;
 #[doc(hidden)]
 pub use versions::Rule;
 

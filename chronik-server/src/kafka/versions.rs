@@ -40,20 +40,20 @@ const ALTER_CONFIGS: Rule = Rule::each(&[
 pub(super) static APIS: &[SupportedApi] = &[
     SupportedApi {
         api: ApiKey::Produce,
-        advertised: 0..=12,
-        served: 3..=12,
+        advertised: 0..=13,
+        served: 3..=13,
         rule: Rule::each(&[(Write, Topic), (Write, TransactionalId)])
             .note("the latter only with a transactional batch"),
     },
-    row(ApiKey::Fetch, 4..=17, Rule::each(&[(Read, Topic), (ClusterAction, Cluster)])
+    row(ApiKey::Fetch, 4..=18, Rule::each(&[(Read, Topic), (ClusterAction, Cluster)])
         .note("only the former without a replica id, only the latter with one")),
-    row(ApiKey::ListOffsets, 1..=9, Rule::each(&[(Describe, Topic)])),
-    row(ApiKey::Metadata, 0..=12, Rule::each(&[(Describe, Topic)])
+    row(ApiKey::ListOffsets, 1..=10, Rule::each(&[(Describe, Topic)])),
+    row(ApiKey::Metadata, 0..=13, Rule::each(&[(Describe, Topic)])
         .note("a full listing omits the others; automatic creation needs the rights of CreateTopics")),
     row(ApiKey::OffsetCommit, 2..=9, Rule::each(&[(Read, Group), (Read, Topic)])),
     row(ApiKey::OffsetFetch, 1..=9, Rule::each(&[(Describe, Group), (Describe, Topic)])
         .note("a full listing omits the other topics")),
-    row(ApiKey::FindCoordinator, 0..=5, Rule::each(&[(Describe, Group), (Describe, TransactionalId)])),
+    row(ApiKey::FindCoordinator, 0..=6, Rule::each(&[(Describe, Group), (Describe, TransactionalId)])),
     row(ApiKey::JoinGroup, 0..=9, Rule::each(&[(Read, Group)])),
     row(ApiKey::Heartbeat, 0..=4, Rule::each(&[(Read, Group)])),
     row(ApiKey::LeaveGroup, 0..=5, Rule::each(&[(Read, Group)])),
@@ -88,7 +88,7 @@ pub(super) static APIS: &[SupportedApi] = &[
     row(ApiKey::DeleteGroups, 0..=2, Rule::each(&[(Delete, Group)])),
     row(ApiKey::ElectLeaders, 0..=2, Rule::cluster(Alter)),
     row(ApiKey::IncrementalAlterConfigs, 0..=1, ALTER_CONFIGS),
-    row(ApiKey::AlterPartitionReassignments, 0..=0, Rule::cluster(Alter)),
+    row(ApiKey::AlterPartitionReassignments, 0..=1, Rule::cluster(Alter)),
     row(ApiKey::ListPartitionReassignments, 0..=0, Rule::cluster(Describe)),
     row(ApiKey::OffsetDelete, 0..=0, Rule::each(&[(Delete, Group), (Read, Topic)])),
     row(ApiKey::DescribeClientQuotas, 0..=1, Rule::cluster(DescribeConfigs)),
@@ -96,12 +96,16 @@ pub(super) static APIS: &[SupportedApi] = &[
     row(ApiKey::DescribeUserScramCredentials, 0..=0, Rule::cluster(Describe)),
     row(ApiKey::AlterUserScramCredentials, 0..=0, Rule::cluster(Alter)),
     row(ApiKey::DescribeQuorum, 0..=2, Rule::cluster(Describe)),
-    row(ApiKey::DescribeCluster, 0..=1, Rule::OPEN),
+    row(ApiKey::UpdateFeatures, 0..=2, Rule::cluster(Alter)),
+    row(ApiKey::DescribeCluster, 0..=2, Rule::OPEN),
     row(ApiKey::UnregisterBroker, 0..=0, Rule::cluster(Alter)),
     row(ApiKey::DescribeTransactions, 0..=0, Rule::each(&[(Describe, TransactionalId), (Describe, Topic)])
         .note("the other topics are omitted")),
     row(ApiKey::ListTransactions, 0..=2, Rule::each(&[(Describe, TransactionalId)])
         .note("the other ids are omitted")),
+    row(ApiKey::ListConfigResources, 0..=1, Rule::cluster(DescribeConfigs)),
+    row(ApiKey::DescribeTopicPartitions, 0..=0, Rule::each(&[(Describe, Topic)])
+        .note("a full listing omits the others")),
 ];
 
 /// The row of an API key from the wire.

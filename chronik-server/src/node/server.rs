@@ -153,6 +153,7 @@ pub async fn run(
     let security = peer_security(peer_port.clone(), bulk_runtime.as_ref(), auth.clone());
     let info = node_info(&config, settings, &listeners.addresses);
     let local_security = LocalSecurity::new(&config, auth.clone(), tls.clone(), metrics.clone());
+    let node_settings = kafka::NodeSettings::new(&config, log.clone());
     let admin = Admin::new(info, local_security, metrics.clone(), ready.clone(), log);
     background.spawn(serve_on(listeners.admin, planted, ready.clone(), {
         let admin = admin.clone();
@@ -322,12 +323,11 @@ pub async fn run(
             has_others && metrics.kafka.connections.get() > 0
         }
     };
-    let log_dir = config.node.data_dir.clone();
     let kafka_context = Arc::new(KafkaContext::new(
         auth.clone(),
         broker,
         (groups, transactions),
-        log_dir,
+        node_settings,
         resources::kafka_limits(&config, caps),
         metrics,
     ));

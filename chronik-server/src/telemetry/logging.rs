@@ -3,6 +3,7 @@
 mod digest;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::panic::{self, PanicHookInfo};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -46,15 +47,16 @@ pub fn start(log: &Log, no_color: bool) -> LogControl {
     panic::set_hook(Box::new(log_panic));
     LogControl {
         handle,
-        level: Mutex::new(log.level.text().to_owned()),
+        level: Arc::new(Mutex::new(log.level.text().to_owned())),
         digest,
     }
 }
 
 /// Changes the log level at runtime, and gives access to the digest of warnings and errors.
+#[derive(Clone)]
 pub struct LogControl {
     handle: Handle<Targets, Registry>,
-    level: Mutex<String>,
+    level: Arc<Mutex<String>>,
     digest: Arc<Digest>,
 }
 
@@ -65,7 +67,7 @@ impl LogControl {
         let (_, handle) = reload::Layer::new(Targets::new());
         LogControl {
             handle,
-            level: Mutex::new("info".to_owned()),
+            level: Arc::new(Mutex::new("info".to_owned())),
             digest: Arc::default(),
         }
     }
@@ -81,6 +83,19 @@ impl LogControl {
         level.clone()
     }
 
+    /// Returns the current log filter.
+    pub fn targets(&self) -> Targets {
+        self.level().parse().unwrap_or_default()
+    }
+
+    /// Sets the severity of some targets, or removes it, and keeps the rest of the filter. The empty target is the root.
+    pub fn set_targets(&self, changes: &[(String, Option<LevelFilter>)]) {
+        let mut current = self.level.lock().unwrap_or_else(PoisonError::into_inner);
+        let filter = change_targets(&current.parse().unwrap_or_default(), changes);
+        *current = filter.to_string();
+        _ = self.handle.reload(filter);
+    }
+
     /// Validates a log filter.
     pub fn check(level: &str) -> Result<(), ValueError> {
         LogFilter::read(level).map(|_| ())
@@ -94,6 +109,19 @@ impl LogControl {
         _ = self.handle.reload(filter.targets());
         Ok(std::mem::replace(&mut *current, level.to_owned()))
     }
+}
+
+fn change_targets(filter: &Targets, changes: &[(String, Option<LevelFilter>)]) -> Targets {
+    let mut levels: BTreeMap<&str, LevelFilter> = filter.iter().collect();
+    let mut root = filter.default_level().unwrap_or(LevelFilter::OFF);
+    for (target, level) in changes {
+        match (target.as_str(), *level) {
+            ("", level) => root = level.unwrap_or(root),
+            (target, Some(level)) => _ = levels.insert(target, level),
+            (target, None) => _ = levels.remove(target),
+        }
+    }
+    Targets::new().with_default(root).with_targets(levels)
 }
 
 /// Formats an error with its chain of causes.
@@ -118,4 +146,23 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
         _ => None,
     };
     error!(location, thread, backtrace, "panic: {message}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changing_some_targets_keeps_the_others() {
+        let log = LogControl::silent();
+        log.set("info,raft=warn,h2=off").unwrap();
+        log.set_targets(&[
+            (String::new(), Some(LevelFilter::ERROR)),
+            ("chronik_wal".to_owned(), Some(LevelFilter::DEBUG)),
+            ("h2".to_owned(), None),
+        ]);
+        assert!(LogControl::check(&log.level()).is_ok());
+        let expected: Targets = "error,raft=warn,chronik_wal=debug".parse().unwrap();
+        assert_eq!(log.targets(), expected);
+    }
 }

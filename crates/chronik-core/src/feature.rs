@@ -159,6 +159,7 @@ features! {
     Repair V4 "repairing damaged data from other replicas",
     ObjectStore V5 "tiered storage and backups in an object store",
     Transactions V6 "using transactions",
+    TopicDefaults V6 "setting cluster-wide defaults for topic configs",
 }
 
 /// A feature was used before the cluster reached its level.

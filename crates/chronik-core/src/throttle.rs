@@ -28,6 +28,9 @@ pub struct Buckets<K> {
     next_sweep_ms: u64,
 }
 
+/// The lowest throttle of reassignments, in bytes per second; below it, a single message would take minutes.
+pub const MIN_REASSIGNMENT_RATE: u64 = 1024;
+
 /// [`Buckets`] counts in thousandths, because a rate may be a fraction.
 const SCALE: f64 = 1000.0;
 /// Limits the time that a flood of new keys makes [`Buckets`] spend on looking for room.

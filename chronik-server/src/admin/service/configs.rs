@@ -128,12 +128,15 @@ impl ConfigService {
     fn topic_config(&self, topic: &Topic) -> TopicConfig {
         let setting = |row: &ConfigKey| {
             let set = topic.configs.get(row.name);
-            let default = self.broker.topics().default_config(row);
+            let (default, source) = match topic.defaults.get(row.name) {
+                Some(value) => (value.to_string(), "cluster"),
+                None => (self.broker.topics().default_config(row), "default"),
+            };
             Setting {
                 name: row.name.to_owned(),
                 value: set.map_or_else(|| default.clone(), ToString::to_string),
                 default,
-                source: if set.is_some() { "topic" } else { "default" }.to_owned(),
+                source: if set.is_some() { "topic" } else { source }.to_owned(),
                 change: "nothing".to_owned(),
                 description: row.description.to_owned(),
             }

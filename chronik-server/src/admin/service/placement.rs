@@ -14,6 +14,7 @@ use chronik_admin::v1::{self, *};
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{Command, Destination, DrainMark, ReassignmentPlan};
 use chronik_core::ids::NodeId;
+use chronik_core::throttle::MIN_REASSIGNMENT_RATE;
 use tracing::info;
 
 use crate::admin::errors::{
@@ -23,8 +24,6 @@ use crate::admin::fanout::{Fanout, reports_of};
 use crate::admin::names;
 use crate::broker::Broker;
 
-/// Minimum throttle; below it, a single message would take minutes.
-const MIN_BYTES_PER_SECOND: u64 = 1024;
 /// Default timeout for the leadership transfers of `BalanceLeaders`.
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Upper limit on that timeout, because admin connections have a limited lifetime.
@@ -405,9 +404,9 @@ pub(super) async fn submit_reassignments(
 /// A rate near zero is rejected, since that would be a pause.
 fn check_throttle(bytes_per_second: Option<u64>) -> Result<(), AdminError> {
     match bytes_per_second {
-        Some(rate) if rate < MIN_BYTES_PER_SECOND => {
+        Some(rate) if rate < MIN_REASSIGNMENT_RATE => {
             let message = format!(
-                "a throttle of {rate} bytes per second is below the minimum of {MIN_BYTES_PER_SECOND}"
+                "a throttle of {rate} bytes per second is below the minimum of {MIN_REASSIGNMENT_RATE}"
             );
             Err(AdminError::new(Code::InvalidArgument, message).hint("chronikctl rebalance pause"))
         }

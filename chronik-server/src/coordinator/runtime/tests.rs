@@ -84,6 +84,7 @@ fn committing() -> (
         internal: true,
         partitions: Vec::new(),
         configs: Default::default(),
+        defaults: Default::default(),
     };
     let loaded = Loaded {
         image: Image::default(),

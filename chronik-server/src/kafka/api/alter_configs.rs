@@ -5,7 +5,7 @@ use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceRespon
 use kafka_protocol::messages::{AlterConfigsRequest, AlterConfigsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::config_change::{self, Changes};
+use super::config_change::{Changes, Target};
 use super::config_entries;
 use super::convert::{repeated, text};
 use crate::kafka::authorization::Access;
@@ -47,16 +47,12 @@ async fn alter(
     validate_only: bool,
 ) -> Result<(), Rejection> {
     config_entries::authorize(access, resource.resource_type, &resource.resource_name)?;
-    let topic = config_change::topic(
+    let target = Target::find(
         context.broker(),
         resource.resource_type,
         &resource.resource_name,
     )?;
-    let mut changes: Changes = topic
-        .configs
-        .keys()
-        .map(|key| (key.to_string(), None))
-        .collect();
+    let mut changes: Changes = target.keys()?.into_iter().map(|key| (key, None)).collect();
     for config in &resource.configs {
         let Some(value) = &config.value else {
             return Err((
@@ -64,9 +60,9 @@ async fn alter(
                 format!("{} has no value", config.name),
             ));
         };
-        config_change::set(&mut changes, &config.name, value)?;
+        changes.insert(config.name.to_string(), Some(value.to_string()));
     }
-    config_change::apply(context, &topic, changes, validate_only).await
+    target.apply(context, changes, validate_only).await
 }
 
 fn key(resource: &AlterConfigsResource) -> (i8, StrBytes) {

@@ -14,7 +14,7 @@ use super::changes;
 use super::convert::{code_and_message, node_id, text, timeout};
 use crate::audit::Event;
 use crate::broker::View;
-use crate::kafka::error_code::{Rejection, rejection};
+use crate::kafka::error_code::{ErrorCode, Rejection, rejection};
 use crate::kafka::request_context::RequestContext;
 
 pub(in crate::kafka) async fn handle(
@@ -22,11 +22,12 @@ pub(in crate::kafka) async fn handle(
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
     let view = context.broker().view();
-    let (mut moves, mut events, mut is_known) = (Vec::new(), Vec::new(), Vec::new());
+    let may_change_factor = request.allow_replication_factor_change;
+    let (mut moves, mut events, mut checks) = (Vec::new(), Vec::new(), Vec::new());
     for topic in &request.topics {
         for partition in &topic.partitions {
-            let wanted = wanted(&view, &topic.name, partition);
-            is_known.push(wanted.is_some());
+            let wanted = wanted(&view, &topic.name, partition, may_change_factor);
+            checks.push(wanted.as_ref().err().cloned());
             events.extend(wanted.iter().map(|one| event(context, &topic.name, one)));
             moves.extend(wanted);
         }
@@ -49,10 +50,10 @@ pub(in crate::kafka) async fn handle(
     };
     changes::finish(change, results.iter().map(changes::error_of));
     let mut results = results.into_iter();
-    let rows = is_known.into_iter().map(|is_known| {
-        code_and_message(&match is_known {
-            true => results.next().expect("one result per reassignment"),
-            false => Err(rejection(CatalogError::UnknownPartition)),
+    let rows = checks.into_iter().map(|refusal| {
+        code_and_message(&match refusal {
+            None => results.next().expect("one result per reassignment"),
+            Some(refusal) => Err(refusal),
         })
     });
     response(&request, rows).with_error_message(None)
@@ -84,7 +85,9 @@ fn response(
             .with_name(topic.name.clone())
             .with_partitions(rows.collect())
     });
-    AlterPartitionReassignmentsResponse::default().with_responses(responses.collect())
+    AlterPartitionReassignmentsResponse::default()
+        .with_allow_replication_factor_change(request.allow_replication_factor_change)
+        .with_responses(responses.collect())
 }
 
 fn event(context: &RequestContext, topic: &str, wanted: &Reassignment) -> Event {
@@ -103,14 +106,27 @@ fn wanted(
     view: &View,
     topic: &TopicName,
     requested: &ReassignablePartition,
-) -> Option<Reassignment> {
+    may_change_factor: bool,
+) -> Result<Reassignment, Rejection> {
+    let unknown = || rejection(CatalogError::UnknownPartition);
+    let topic = view.catalog.topic(topic).ok_or_else(unknown)?;
+    let partition = u32::try_from(requested.partition_index).map_err(|_| unknown())?;
+    let present = topic.partitions.get(partition as usize);
+    let factor = present.ok_or_else(unknown)?.replicas.len();
     let to = match &requested.replicas {
+        Some(nodes) if nodes.len() != factor && !may_change_factor => {
+            let message = format!(
+                "the replication factor would change from {factor} to {}",
+                nodes.len()
+            );
+            return Err((ErrorCode::InvalidReplicationFactor, message));
+        }
         Some(nodes) => Destination::Nodes(nodes.iter().copied().map(node_id).collect()),
         None => Destination::Cancel,
     };
-    Some(Reassignment {
-        topic: view.catalog.topic(topic)?.id,
-        partition: u32::try_from(requested.partition_index).ok()?,
+    Ok(Reassignment {
+        topic: topic.id,
+        partition,
         to,
         expected: Precondition::Anything,
     })

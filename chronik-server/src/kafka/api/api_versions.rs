@@ -1,5 +1,7 @@
 //! ApiVersions: the API versions that this node supports; the first request of every client.
 
+use std::iter::once;
+
 use chronik_core::catalog::Catalog;
 use chronik_core::feature::FeatureLevel;
 use kafka_protocol::messages::api_versions_response::{
@@ -17,6 +19,14 @@ const NAMED_SOFTWARE_FROM: i16 = 3;
 const FEATURES_FROM: i16 = 3;
 /// The name under which `kafka-features describe` shows the feature level.
 const FEATURE_NAME: &str = "chronik.version";
+/// Kafka's features, each with its level and the feature level from which it is finalized.
+const KAFKA_FEATURES: [(&str, i16, FeatureLevel); 3] = [
+    ("group.version", 1, FeatureLevel::V6),
+    // 4.0-IV3: the release that has the other two and no share groups, and a level that every 4.x tool can name. User
+    // interfaces show it as the cluster's version; clients negotiate by API versions and ignore it.
+    ("metadata.version", 25, FeatureLevel::V1),
+    ("transaction.version", 2, FeatureLevel::V6),
+];
 
 /// Responds immediately; `None` is a request in a version above ours, of which only the header was read.
 pub(in crate::kafka) fn handle(
@@ -48,24 +58,42 @@ pub(in crate::kafka) fn handle(
 }
 
 fn with_features(response: ApiVersionsResponse, catalog: &Catalog) -> ApiVersionsResponse {
-    let supported = SupportedFeatureKey::default()
-        .with_name(StrBytes::from_static_str(FEATURE_NAME))
-        .with_min_version(FeatureLevel::V1.0.cast_signed())
-        .with_max_version(FeatureLevel::newest().0.cast_signed());
-    let response = response.with_supported_features(vec![supported]);
+    let (own, newest) = (FeatureLevel::V1.0, FeatureLevel::newest().0);
+    let own = (FEATURE_NAME, own.cast_signed(), newest.cast_signed());
+    let of_kafka = KAFKA_FEATURES.iter();
+    let of_kafka = of_kafka.filter(|(_, _, from)| *from <= FeatureLevel::newest());
+    let supported = once(own).chain(of_kafka.map(|(name, level, _)| (*name, *level, *level)));
+    let supported = supported.map(|(name, min, max)| {
+        SupportedFeatureKey::default()
+            .with_name(StrBytes::from_static_str(name))
+            .with_min_version(min)
+            .with_max_version(max)
+    });
+    let response = response.with_supported_features(supported.collect());
     // A node that has no catalog yet does not know the cluster's level.
     if catalog.cluster_id.is_empty() {
         return response;
     }
-    let level = catalog.feature_level.0.cast_signed();
-    let finalized = FinalizedFeatureKey::default()
-        .with_name(StrBytes::from_static_str(FEATURE_NAME))
-        .with_min_version_level(level)
-        .with_max_version_level(level);
+    let finalized = finalized_features(catalog.feature_level).map(|(name, level)| {
+        FinalizedFeatureKey::default()
+            .with_name(StrBytes::from_static_str(name))
+            .with_min_version_level(level)
+            .with_max_version_level(level)
+    });
     // The level never decreases, so it is its own epoch.
     response
-        .with_finalized_features_epoch(level.into())
-        .with_finalized_features(vec![finalized])
+        .with_finalized_features_epoch(catalog.feature_level.0.into())
+        .with_finalized_features(finalized.collect())
+}
+
+/// The features of a cluster at this feature level, each with its own level.
+pub(super) fn finalized_features(
+    cluster: FeatureLevel,
+) -> impl Iterator<Item = (&'static str, i16)> {
+    let of_kafka = KAFKA_FEATURES.into_iter();
+    let of_kafka = of_kafka.filter(move |(_, _, from)| *from <= cluster);
+    once((FEATURE_NAME, cluster.0.cast_signed()))
+        .chain(of_kafka.map(|(name, level, _)| (name, level)))
 }
 
 fn advertised(row: &SupportedApi) -> ApiVersion {

@@ -1,5 +1,7 @@
 //! The configs of topics and nodes as clients see them: name, value, where it comes from.
 
+use std::sync::Arc;
+
 use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::{ConfigKey, KEYS, Kind};
 use chronik_core::security;
@@ -8,20 +10,36 @@ use kafka_protocol::messages::describe_configs_response::{
 };
 
 use super::convert::text;
-use crate::broker::{Broker, MIN_INSYNC_REPLICAS};
+use super::loggers;
+use crate::broker::Broker;
 use crate::kafka::authorization::{self, Access, Denied};
+use crate::kafka::error_code::{ErrorCode, Rejection};
+use crate::kafka::node_settings::StaticConfig;
 use crate::kafka::request_context::RequestContext;
 
-/// Kafka's further types of resource.
-const BROKER_LOGGER: i8 = 8;
-const CLIENT_METRICS: i8 = 16;
-const GROUP: i8 = 32;
+/// Kafka's types of resource.
+pub(super) const TOPIC: i8 = 2;
+pub(super) const BROKER: i8 = 4;
+pub(super) const BROKER_LOGGER: i8 = 8;
+pub(super) const CLIENT_METRICS: i8 = 16;
+pub(super) const GROUP: i8 = 32;
+
+/// Both stand for the cluster's one throttle of reassignments, on whichever broker they are set.
+pub(super) const THROTTLE_RATES: [&str; 2] = [
+    "follower.replication.throttled.rate",
+    "leader.replication.throttled.rate",
+];
+
+/// A value of a config, with the name under which it was set.
+pub(super) type Value<'a> = (&'a str, String, Source);
 
 /// What a config belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Resource {
     Topic,
+    /// With an empty name, the cluster.
     Node,
+    Loggers,
 }
 
 /// Where a value comes from, by Kafka's numbers.
@@ -29,8 +47,11 @@ pub(super) enum Resource {
 #[repr(i8)]
 pub(super) enum Source {
     Topic = 1,
+    Node = 2,
+    Cluster = 3,
     StaticNode = 4,
     Default = 5,
+    Logger = 6,
 }
 
 /// What a client wants to know besides names and values.
@@ -43,8 +64,9 @@ pub(super) struct Detail {
 impl Resource {
     pub(super) fn from_number(number: i8) -> Option<Resource> {
         match number {
-            2 => Some(Resource::Topic),
-            4 => Some(Resource::Node),
+            TOPIC => Some(Resource::Topic),
+            BROKER => Some(Resource::Node),
+            BROKER_LOGGER => Some(Resource::Loggers),
             _ => None,
         }
     }
@@ -54,12 +76,24 @@ impl Resource {
 pub(super) fn authorize(access: &Access<'_>, resource_type: i8, name: &str) -> Result<(), Denied> {
     match (Resource::from_number(resource_type), resource_type) {
         (Some(Resource::Topic), _) => access.check(authorization::topic(name)),
-        (Some(Resource::Node), _) | (None, BROKER_LOGGER | CLIENT_METRICS) => {
+        (Some(Resource::Node | Resource::Loggers), _) | (None, CLIENT_METRICS) => {
             access.check(security::Resource::CLUSTER)
         }
         (None, GROUP) => access.check(authorization::group(name)),
         // The caller rejects it.
         (None, _) => Ok(()),
+    }
+}
+
+/// Clients send a request about a broker to that broker.
+pub(super) fn check_own_node(broker: &Broker, name: &str) -> Result<(), Rejection> {
+    let own = broker.settings().node;
+    match name.parse() == Ok(own.0) {
+        true => Ok(()),
+        false => Err((
+            ErrorCode::InvalidRequest,
+            format!("this is node {own}, not {name:?}"),
+        )),
     }
 }
 
@@ -74,124 +108,144 @@ pub(super) fn of_topic(
     broker: &Broker,
     detail: Detail,
 ) -> Vec<DescribeConfigsResourceResult> {
-    KEYS.iter()
-        .map(|row| topic_entry(row, topic, broker, detail))
-        .collect()
+    let describe = |row: &'static ConfigKey| {
+        let own = topic.configs.get(row.name);
+        let own = own.map(|value| (row.name, value.to_string(), Source::Topic));
+        let inherited = inherited(row, topic.defaults.get(row.name), broker);
+        let values = own.into_iter().chain(inherited).collect();
+        entry(row.name, row.kind, row.description, values, detail)
+    };
+    KEYS.iter().map(describe).collect()
 }
 
-/// The part of a node's configuration that Kafka's clients know by name. It is read-only here: a node is configured
-/// by its file, environment and flags.
+/// The defaults of topics that the cluster sets.
+pub(super) fn of_cluster(broker: &Broker, detail: Detail) -> Vec<DescribeConfigsResourceResult> {
+    let mut entries = topic_defaults(broker, detail);
+    entries.retain(|entry| entry.config_source == Source::Cluster.number());
+    entries
+}
+
+/// The defaults of topics, the reassignment throttle, and the part of a node's configuration that Kafka's clients know
+/// by name. The latter is read-only here: a node is configured by its file, environment and flags.
 pub(super) fn of_node(
     context: &RequestContext,
     detail: Detail,
 ) -> Vec<DescribeConfigsResourceResult> {
-    let (broker, listener) = (context.broker(), &context.client().listener);
-    let settings = broker.settings();
-    let of_topics = |key| {
-        KEYS.iter()
-            .find(|row| row.name == key)
-            .map_or("", |row| row.default)
+    let fixed = context.kafka().node().configs.iter().cloned();
+    let fixed = fixed.chain(derived_configs(context));
+    let fixed = fixed.map(|(name, kind, value)| {
+        let values = vec![(name, value, Source::StaticNode)];
+        let documentation = "Set by the node's own configuration.";
+        entry(name, kind, documentation, values, detail).with_read_only(true)
+    });
+    let mut entries = topic_defaults(context.broker(), detail);
+    entries.extend(fixed);
+    if let Some(rate) = context.broker().view().catalog.throttle {
+        entries.extend(THROTTLE_RATES.map(|name| {
+            let values = vec![(name, rate.to_string(), Source::Node)];
+            let documentation =
+                "The cluster's one throttle of reassignments, in bytes per second and node.";
+            entry(name, Kind::Long, documentation, values, detail)
+        }));
+    }
+    entries.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    entries
+}
+
+pub(super) fn of_loggers(
+    context: &RequestContext,
+    detail: Detail,
+) -> Vec<DescribeConfigsResourceResult> {
+    let levels = loggers::levels(&context.kafka().node().log.targets());
+    let describe = |(name, level): (String, String)| {
+        let values = vec![(name.as_str(), level, Source::Logger)];
+        let documentation = "The least severity that is logged, until the node restarts.";
+        entry(&name, Kind::Text, documentation, values, detail)
     };
-    let number =
-        |name, number: &dyn ToString| (name, Kind::Int, Source::StaticNode, number.to_string());
-    let topics_long = |name, key| (name, Kind::Long, Source::Default, of_topics(key).to_owned());
-    let auto_create = settings.auto_create_topics.to_string();
-    let view = broker.view();
-    let own = view.catalog.nodes.get(&settings.node);
+    levels.into_iter().map(describe).collect()
+}
+
+/// The read-only configs that depend on the catalog or on the client's listener.
+fn derived_configs(context: &RequestContext) -> Vec<StaticConfig> {
+    let (broker, listener) = (context.broker(), &context.client().listener);
     let (host, port) = listener.advertised();
     let protocol = listener.settings().protocol.name().to_uppercase();
-    let advertised = format!("{protocol}://{host}:{port}");
-    let rack = own.and_then(|node| node.rack.clone());
-    let rack = rack.map(|rack| ("broker.rack", Kind::Text, Source::StaticNode, rack));
-    let entries = [
+    let listen = &listener.settings().listen;
+    let topics = broker.topics();
+    let number = |name, value: u32| (name, Kind::Int, value.to_string());
+    let internal_factor = topics.internal_replication_factor();
+    let mut configs = vec![
         (
             "advertised.listeners",
-            Kind::Text,
-            Source::Default,
-            advertised,
+            Kind::List,
+            format!("{protocol}://{host}:{port}"),
         ),
-        (
-            "auto.create.topics.enable",
-            Kind::Boolean,
-            Source::StaticNode,
-            auto_create,
-        ),
-        number("broker.id", &settings.node),
+        ("listeners", Kind::List, format!("{protocol}://{listen}")),
         number(
             "default.replication.factor",
-            &broker.topics().default_replication_factor(),
+            topics.default_replication_factor(),
         ),
-        topics_long("log.retention.bytes", "retention.bytes"),
-        topics_long("log.retention.ms", "retention.ms"),
-        topics_long("message.max.bytes", "max.message.bytes"),
+        number("offsets.topic.replication.factor", internal_factor),
         number(
-            MIN_INSYNC_REPLICAS,
-            &broker.topics().default_min_insync_replicas(),
+            "transaction.state.log.min.isr",
+            topics.default_min_insync_replicas(),
         ),
-        number("node.id", &settings.node),
-        number("num.partitions", &settings.default_partitions),
-        number("offsets.topic.num.partitions", &settings.offsets_partitions),
+        number("transaction.state.log.replication.factor", internal_factor),
     ];
-    entries
-        .into_iter()
-        .chain(rack)
-        .map(|entry| node_entry(entry, detail))
-        .collect()
+    let view = broker.view();
+    let own = view.catalog.nodes.get(&broker.settings().node);
+    let rack = own.and_then(|node| node.rack.clone());
+    configs.extend(rack.map(|rack| ("broker.rack", Kind::Text, rack)));
+    configs
 }
 
-fn topic_entry(
+fn topic_defaults(broker: &Broker, detail: Detail) -> Vec<DescribeConfigsResourceResult> {
+    let view = broker.view();
+    let describe = |row: &'static ConfigKey| {
+        let name = row.broker_name()?;
+        let values = inherited(row, view.catalog.topic_defaults.get(row.name), broker);
+        Some(entry(name, row.kind, row.description, values, detail))
+    };
+    KEYS.iter().filter_map(describe).collect()
+}
+
+/// The values of a key that a topic does not set: the cluster's default if there is one, and the built-in default.
+pub(super) fn inherited(
     row: &ConfigKey,
-    topic: &Topic,
+    of_cluster: Option<&Arc<str>>,
     broker: &Broker,
-    detail: Detail,
-) -> DescribeConfigsResourceResult {
-    let default = broker.topics().default_config(row);
-    let set = topic.configs.get(row.name);
-    let mut synonyms = Vec::new();
-    if detail.synonyms {
-        synonyms.extend(set.map(|value| synonym(row.name, value, Source::Topic)));
-        synonyms.push(synonym(row.name, &default, Source::Default));
-    }
-    let source = if set.is_some() {
-        Source::Topic
-    } else {
-        Source::Default
-    };
-    DescribeConfigsResourceResult::default()
-        .with_name(text(row.name))
-        .with_value(Some(text(set.map_or(&default, |value| value))))
-        .with_config_source(source.number())
-        .with_synonyms(synonyms)
-        .with_config_type(type_number(row.kind))
-        .with_documentation(detail.documentation.then(|| text(row.description)))
+) -> Vec<Value<'static>> {
+    let name = row.broker_name().unwrap_or(row.name);
+    let of_cluster = of_cluster.map(|value| (name, value.to_string(), Source::Cluster));
+    let built_in = (name, broker.topics().default_config(row), Source::Default);
+    of_cluster.into_iter().chain([built_in]).collect()
 }
 
-fn node_entry(
-    (name, kind, source, value): (&str, Kind, Source, String),
+/// `values` is not empty, and its first one is in effect.
+fn entry(
+    name: &str,
+    kind: Kind,
+    documentation: &str,
+    values: Vec<Value<'_>>,
     detail: Detail,
 ) -> DescribeConfigsResourceResult {
-    let synonyms = match detail.synonyms {
-        true => vec![synonym(name, &value, source)],
-        false => Vec::new(),
-    };
-    DescribeConfigsResourceResult::default()
-        .with_name(text(name))
-        .with_value(Some(text(&value)))
-        .with_read_only(true)
-        .with_config_source(source.number())
-        .with_synonyms(synonyms)
-        .with_config_type(type_number(kind))
-        .with_documentation(
-            detail
-                .documentation
-                .then(|| text("Set by the node's own configuration.")),
-        )
-}
-
-fn synonym(name: &str, value: &str, source: Source) -> DescribeConfigsSynonym {
-    DescribeConfigsSynonym::default()
+    let (_, value, source) = &values[0];
+    let entry = DescribeConfigsResourceResult::default()
         .with_name(text(name))
         .with_value(Some(text(value)))
+        .with_config_source(source.number())
+        .with_config_type(type_number(kind))
+        .with_documentation(detail.documentation.then(|| text(documentation)));
+    match detail.synonyms {
+        true => entry.with_synonyms(values.into_iter().map(synonym).collect()),
+        false => entry,
+    }
+}
+
+fn synonym((name, value, source): Value<'_>) -> DescribeConfigsSynonym {
+    DescribeConfigsSynonym::default()
+        .with_name(text(name))
+        .with_value(Some(text(&value)))
         .with_source(source.number())
 }
 

@@ -11,7 +11,7 @@ use kafka_protocol::messages::create_topics_response::{
 };
 use kafka_protocol::messages::{ApiKey, CreateTopicsRequest, CreateTopicsResponse, TopicName};
 
-use super::config_entries::Source;
+use super::config_entries::{self, Source};
 use super::convert::{node_id, repeated, text, timeout, uuid};
 use super::{changes, mutation_quota};
 use crate::broker::{Broker, CreateTopicError, TopicSpec};
@@ -243,10 +243,12 @@ fn planned(broker: &Broker, plan: Result<NewTopic, CreateTopicError>) -> Created
 }
 
 fn configs(broker: &Broker, set: impl Fn(&str) -> Option<String>) -> Vec<CreatableTopicConfigs> {
+    let view = broker.view();
     let entry = |row: &'static ConfigKey| {
-        let (value, source) = match set(row.name) {
-            Some(value) => (value, Source::Topic),
-            None => (broker.topics().default_config(row), Source::Default),
+        let of_cluster = view.catalog.topic_defaults.get(row.name);
+        let (_, value, source) = match set(row.name) {
+            Some(value) => (row.name, value, Source::Topic),
+            None => config_entries::inherited(row, of_cluster, broker).swap_remove(0),
         };
         CreatableTopicConfigs::default()
             .with_name(text(row.name))

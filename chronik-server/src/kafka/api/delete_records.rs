@@ -3,6 +3,7 @@
 use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_fault::Fault;
+use futures_util::future::join_all;
 use kafka_protocol::messages::delete_records_request::DeleteRecordsPartition;
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
@@ -18,6 +19,8 @@ use crate::kafka::request_context::RequestContext;
 
 /// "All that is committed."
 const HIGH_WATERMARK: i64 = -1;
+/// Number of partitions that are trimmed together, so that they share an fsync.
+const CONCURRENT_TRIMS: usize = 256;
 
 pub(in crate::kafka) async fn handle(
     context: &RequestContext,
@@ -30,27 +33,35 @@ pub(in crate::kafka) async fn handle(
         .settings()
         .planted
         .is(Fault::AuthorizationSkipped);
-    let mut topics = Vec::with_capacity(request.topics.len());
-    for requested in request.topics {
+    let mut trims = Vec::new();
+    for requested in &request.topics {
         let topic = match access.view().catalog.topic(&requested.name) {
             Some(topic) if skips_check => Ok(&**topic),
             _ => access.find_topic(&requested.name),
         };
-        let mut partitions = Vec::with_capacity(requested.partitions.len());
-        for partition in requested.partitions {
-            let trimmed = timeout_at(deadline, trim(context, topic, &partition)).await;
-            partitions.push(row(
-                partition.partition_index,
-                trimmed.unwrap_or(Err(ErrorCode::RequestTimedOut)),
-            ));
+        for partition in &requested.partitions {
+            trims.push((topic, partition));
         }
-        topics.push(
-            DeleteRecordsTopicResult::default()
-                .with_name(requested.name)
-                .with_partitions(partitions),
-        );
     }
-    DeleteRecordsResponse::default().with_topics(topics)
+    let mut rows = Vec::with_capacity(trims.len());
+    for together in trims.chunks(CONCURRENT_TRIMS) {
+        let mut pending = Vec::with_capacity(together.len());
+        for &(topic, partition) in together {
+            pending.push(async move {
+                let trimmed = timeout_at(deadline, trim(context, topic, partition)).await;
+                let trimmed = trimmed.unwrap_or(Err(ErrorCode::RequestTimedOut));
+                row(partition.partition_index, trimmed)
+            });
+        }
+        rows.extend(join_all(pending).await);
+    }
+    let mut rows = rows.into_iter();
+    let topics = request.topics.iter().map(|requested| {
+        DeleteRecordsTopicResult::default()
+            .with_name(requested.name.clone())
+            .with_partitions(rows.by_ref().take(requested.partitions.len()).collect())
+    });
+    DeleteRecordsResponse::default().with_topics(topics.collect())
 }
 
 async fn trim(

@@ -35,13 +35,17 @@ pub(in crate::kafka) async fn handle(
     }
     let is_requested = request.include_cluster_authorized_operations;
     let operations = Access::of(context).operations_if(is_requested, Resource::CLUSTER);
+    // A node that has been unreachable for too long to be advertised counts as fenced.
+    let advertised = Vec::from_iter(view.advertised_nodes().map(|node| node.id));
+    let brokers = view.catalog.nodes.values().filter_map(|node| {
+        let is_fenced = !advertised.contains(&node.id);
+        let is_listed = !is_fenced || request.include_fenced_brokers;
+        let broker = broker(context, node).filter(|_| is_listed)?;
+        Some(broker.with_is_fenced(is_fenced))
+    });
     response
         .with_controller_id(controller(context, &view))
-        .with_brokers(
-            view.advertised_nodes()
-                .filter_map(|node| broker(context, node))
-                .collect(),
-        )
+        .with_brokers(brokers.collect())
         .with_cluster_authorized_operations(operations)
 }
 

@@ -74,15 +74,15 @@ fn describe(
                 format!("there is no topic {name:?}"),
             )),
         },
-        // The empty name means the cluster-wide defaults, and none can be set here.
-        Some(Resource::Node) if name.is_empty() => Ok(Vec::new()),
-        Some(Resource::Node) => match name.parse() == Ok(broker.settings().node.0) {
-            true => Ok(config_entries::of_node(context, detail)),
-            false => Err((
-                ErrorCode::InvalidRequest,
-                format!("this is node {}, not {name}", broker.settings().node),
-            )),
-        },
+        Some(Resource::Node) if name.is_empty() => Ok(config_entries::of_cluster(broker, detail)),
+        Some(Resource::Node) => {
+            config_entries::check_own_node(broker, name)?;
+            Ok(config_entries::of_node(context, detail))
+        }
+        Some(Resource::Loggers) => {
+            config_entries::check_own_node(broker, name)?;
+            Ok(config_entries::of_loggers(context, detail))
+        }
         None => {
             let message = format!(
                 "resources of type {} have no configs",

@@ -52,7 +52,7 @@ pub(in crate::kafka) async fn handle(
         .collect();
     let (total_bytes, usable_bytes) = space(context);
     let result = DescribeLogDirsResult::default()
-        .with_log_dir(text(&context.kafka().log_dir().to_string_lossy()))
+        .with_log_dir(text(&context.kafka().node().log_dir.to_string_lossy()))
         .with_topics(topics)
         .with_total_bytes(total_bytes)
         .with_usable_bytes(usable_bytes);
@@ -92,7 +92,7 @@ fn groups((topic, indexes): &Wanted) -> impl Iterator<Item = GroupUid> {
 
 /// Returns the file system's total and available bytes; -1 if unknown.
 fn space(context: &RequestContext) -> (i64, i64) {
-    let Ok(space) = rustix::fs::statvfs(context.kafka().log_dir()) else {
+    let Ok(space) = rustix::fs::statvfs(&context.kafka().node().log_dir) else {
         return (-1, -1);
     };
     let bytes = |blocks: u64| {

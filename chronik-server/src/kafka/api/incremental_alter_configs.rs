@@ -1,7 +1,5 @@
 //! IncrementalAlterConfigs: sets, deletes, appends to or subtracts from individual config keys.
 
-use chronik_core::catalog::Topic;
-use chronik_core::catalog::topic_config::{self, Kind};
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
@@ -9,9 +7,10 @@ use kafka_protocol::messages::incremental_alter_configs_response::AlterConfigsRe
 use kafka_protocol::messages::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::config_change::{self, Changes};
-use super::config_entries::{self, Resource};
+use super::config_change::{Changes, Target};
+use super::config_entries;
 use super::convert::{repeated, text};
+use crate::broker::Broker;
 use crate::kafka::authorization::Access;
 use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
@@ -21,12 +20,6 @@ const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
-
-const THROTTLES: [&str; 3] = [
-    "leader.replication.throttled.rate",
-    "follower.replication.throttled.rate",
-    "replica.alter.log.dirs.io.max.bytes.per.second",
-];
 
 pub(in crate::kafka) async fn handle(
     context: &RequestContext,
@@ -63,20 +56,8 @@ async fn alter(
     validate_only: bool,
 ) -> Result<(), Rejection> {
     config_entries::authorize(access, resource.resource_type, &resource.resource_name)?;
-    let configs: Vec<&AlterableConfig> = resource
-        .configs
-        .iter()
-        .filter(|config| !deletes_throttle(config))
-        .collect();
-    let is_node = Resource::from_number(resource.resource_type) == Some(Resource::Node);
-    if is_node && configs.is_empty() && !resource.configs.is_empty() {
-        return Ok(());
-    }
-    let topic = config_change::topic(
-        context.broker(),
-        resource.resource_type,
-        &resource.resource_name,
-    )?;
+    let broker = context.broker();
+    let target = Target::find(broker, resource.resource_type, &resource.resource_name)?;
     if let Some(name) = repeated(resource.configs.iter().map(|config| config.name.clone())).first()
     {
         return Err((
@@ -85,46 +66,30 @@ async fn alter(
         ));
     }
     let mut changes = Changes::new();
-    for config in configs {
-        edit(&topic, config, &mut changes)?;
+    for config in &resource.configs {
+        let value = new_value(broker, &target, config)?;
+        changes.insert(config.name.to_string(), value);
     }
-    config_change::apply(context, &topic, changes, validate_only).await
+    target.apply(context, changes, validate_only).await
 }
 
-/// Kafka's tools end every reassignment by removing the throttles that they may have set. Reassignments are throttled
-/// differently here, so none of these is ever set.
-fn deletes_throttle(config: &AlterableConfig) -> bool {
-    config.config_operation == DELETE && THROTTLES.contains(&&*config.name)
-}
-
-fn edit(topic: &Topic, config: &AlterableConfig, changes: &mut Changes) -> Result<(), Rejection> {
+fn new_value(
+    broker: &Broker,
+    target: &Target,
+    config: &AlterableConfig,
+) -> Result<Option<String>, Rejection> {
     let name: &str = &config.name;
-    // Unknown keys included: MirrorMaker deletes every key that has its default on the source, whichever version that is.
-    if config.config_operation == DELETE {
-        changes.insert(name.to_owned(), None);
-        return Ok(());
-    }
-    let row = topic_config::definition(name)
-        .map_err(|error| (ErrorCode::InvalidConfig, error.to_string()))?;
-    let Some(value) = config.value.as_deref() else {
-        return Err((ErrorCode::InvalidRequest, format!("{name} has no value")));
-    };
-    let is_edit = matches!(config.config_operation, APPEND | SUBTRACT);
-    if is_edit && row.kind != Kind::List {
-        return Err((
-            ErrorCode::InvalidConfig,
-            format!("{name} is not a list; it can only be set or deleted"),
-        ));
-    }
-    let current = topic.configs.get(name).map_or(row.default, |value| value);
-    match config.config_operation {
-        SET => config_change::set(changes, name, value),
-        APPEND => config_change::set(changes, name, &append_items(current, value)),
-        SUBTRACT => config_change::set(changes, name, &subtract_items(current, value)),
-        other => Err((
-            ErrorCode::InvalidRequest,
-            format!("unknown config operation {other}"),
-        )),
+    let invalid = |message| Err((ErrorCode::InvalidRequest, message));
+    match (config.config_operation, config.value.as_deref()) {
+        (DELETE, _) => Ok(None),
+        (_, None) => invalid(format!("{name} has no value")),
+        (SET, Some(value)) => Ok(Some(value.to_owned())),
+        (APPEND | SUBTRACT, _) if matches!(target, Target::Loggers) => {
+            invalid("a log level can only be set or deleted".to_owned())
+        }
+        (APPEND, Some(value)) => Ok(Some(append_items(&target.list(broker, name)?, value))),
+        (SUBTRACT, Some(value)) => Ok(Some(subtract_items(&target.list(broker, name)?, value))),
+        (other, _) => invalid(format!("unknown config operation {other}")),
     }
 }
 

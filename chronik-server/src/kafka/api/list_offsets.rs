@@ -11,9 +11,10 @@ use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
+use tokio::time::{Instant, timeout_at};
 use tracing::debug;
 
-use super::convert::group_of;
+use super::convert::{group_of, timeout};
 use crate::broker::{Bounds, ReadError};
 use crate::kafka::authorization::Access;
 use crate::kafka::decompression::Lane;
@@ -54,11 +55,21 @@ pub(in crate::kafka) async fn handle(
     request: ListOffsetsRequest,
 ) -> ListOffsetsResponse {
     let access = Access::of(context);
+    // From version 10 on, the client limits the wait for the bucket.
+    let limit = (request.timeout_ms > 0).then(|| timeout(request.timeout_ms));
+    let deadline = limit.map(|limit| context.arrived_at() + limit);
     let mut topics = Vec::with_capacity(request.topics.len());
     for requested in request.topics {
         let topic = access.find_topic(&requested.name);
         let partitions = stream::iter(requested.partitions)
-            .map(|partition| find(context, topic, partition))
+            .map(|partition| {
+                with_deadline(
+                    context,
+                    deadline,
+                    partition.partition_index,
+                    find(context, topic, partition),
+                )
+            })
             .buffered(CONCURRENT_LOOKUPS);
         let partitions = partitions.collect().await;
         topics.push(
@@ -68,6 +79,19 @@ pub(in crate::kafka) async fn handle(
         );
     }
     ListOffsetsResponse::default().with_topics(topics)
+}
+
+async fn with_deadline(
+    context: &RequestContext,
+    deadline: Option<Instant>,
+    index: i32,
+    lookup: impl Future<Output = ListOffsetsPartitionResponse>,
+) -> ListOffsetsPartitionResponse {
+    let Some(deadline) = deadline else {
+        return lookup.await;
+    };
+    let found = timeout_at(deadline, lookup).await;
+    found.unwrap_or_else(|_| row(context.version(), index, Err(ErrorCode::RequestTimedOut)))
 }
 
 async fn find(

@@ -293,7 +293,9 @@ impl ResponseBuilder<'_> {
             .with_is_internal(topic.internal)
             .with_partitions(
                 partitions
-                    .map(|(index, partition)| self.partition(index, partition))
+                    .map(|(index, partition)| {
+                        describe_partition(self.context, self.view, index, partition)
+                    })
                     .collect(),
             )
             .with_topic_authorized_operations(
@@ -310,31 +312,34 @@ impl ResponseBuilder<'_> {
             .with_error_code(error.number())
             .with_name(name)
     }
+}
 
-    fn partition(&self, index: usize, partition: &Partition) -> MetadataResponsePartition {
-        let leader = self.view.reachable_leader(partition.group);
-        let nodes = partition.all_replicas();
-        let replicas: Vec<_> = nodes.iter().map(|node| broker_id(*node)).collect();
-        let listed = leader
-            .node
-            .filter(|node| !self.context.lacks_listener(self.view, *node));
-        let error = match (listed, leader.node) {
-            (Some(_), _) => ErrorCode::None,
-            (None, Some(_)) if self.context.version() >= LISTENER_ERROR_FROM => {
-                ErrorCode::ListenerNotFound
-            }
-            (None, _) => ErrorCode::LeaderNotAvailable,
-        };
-        let in_sync = nodes
-            .iter()
-            .filter(|node| self.view.is_in_sync(partition.group, **node))
-            .map(|node| broker_id(*node));
-        MetadataResponsePartition::default()
-            .with_error_code(error.number())
-            .with_partition_index(index as i32)
-            .with_leader_id(listed.map_or(NO_NODE, broker_id))
-            .with_leader_epoch(leader.epoch)
-            .with_isr_nodes(in_sync.collect())
-            .with_replica_nodes(replicas)
-    }
+pub(super) fn describe_partition(
+    context: &RequestContext,
+    view: &View,
+    index: usize,
+    partition: &Partition,
+) -> MetadataResponsePartition {
+    let leader = view.reachable_leader(partition.group);
+    let nodes = partition.all_replicas();
+    let replicas: Vec<_> = nodes.iter().map(|node| broker_id(*node)).collect();
+    let listed = leader
+        .node
+        .filter(|node| !context.lacks_listener(view, *node));
+    let error = match (listed, leader.node) {
+        (Some(_), _) => ErrorCode::None,
+        (None, Some(_)) if context.version() >= LISTENER_ERROR_FROM => ErrorCode::ListenerNotFound,
+        (None, _) => ErrorCode::LeaderNotAvailable,
+    };
+    let in_sync = nodes
+        .iter()
+        .filter(|node| view.is_in_sync(partition.group, **node))
+        .map(|node| broker_id(*node));
+    MetadataResponsePartition::default()
+        .with_error_code(error.number())
+        .with_partition_index(index as i32)
+        .with_leader_id(listed.map_or(NO_NODE, broker_id))
+        .with_leader_epoch(leader.epoch)
+        .with_isr_nodes(in_sync.collect())
+        .with_replica_nodes(replicas)
 }

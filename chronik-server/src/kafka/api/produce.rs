@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::LogConfig;
+use chronik_core::ids::TopicId;
 use chronik_records::BatchHeader;
 use chronik_records::batch::Compression;
 use tokio::time::{Instant, timeout_at};
@@ -31,7 +32,7 @@ use crate::metadata::{GroupStatus, View};
 use crate::telemetry::metrics::{Operation, ProducePhase};
 use crate::telemetry::traces::Span;
 pub(in crate::kafka) use request::ProduceRequest;
-use request::{PartitionData, TopicData};
+use request::{PartitionData, TOPIC_IDS_FROM, TopicData};
 use response::{PartitionResponse, TopicResponse};
 use validation::{Batch, Row};
 
@@ -113,7 +114,7 @@ fn describe_request(span: &Span, acks: i16, topics: &[TopicRows], progress: &[Pr
             bytes += pending.bytes;
         }
     }
-    if let [(name, _)] = topics {
+    if let [(name, ..)] = topics {
         span.set_text("messaging.destination.name", name);
     }
     if let [
@@ -145,8 +146,8 @@ struct Pending {
     append: PendingAppend,
 }
 
-/// The name of a topic and how many consecutive rows of the request belong to it.
-type TopicRows = (Box<str>, usize);
+/// The name and id of a topic, and how many consecutive rows of the request belong to it.
+type TopicRows = (Box<str>, TopicId, usize);
 
 /// Parameters that apply to the whole request.
 struct RequestParameters {
@@ -170,19 +171,33 @@ fn check_headers(context: &RequestContext, request: ProduceRequest) -> (Vec<Topi
     let min_insync_replicas = broker.topics().default_min_insync_replicas();
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut rows = Vec::new();
-    for TopicData { name, partitions } in request.topics {
-        if let Err(denied) = transaction.and_then(|()| access.check(authorization::topic(&name))) {
+    for TopicData {
+        mut name,
+        id,
+        partitions,
+    } in request.topics
+    {
+        let allowed = transaction.map_err(ErrorCode::from).and_then(|()| {
+            if parameters.version >= TOPIC_IDS_FROM {
+                let topic = parameters.view.catalog.topic_by_id(id);
+                name = Box::from(&*topic.ok_or(ErrorCode::UnknownTopicId)?.name);
+            }
+            access
+                .check(authorization::topic(&name))
+                .map_err(ErrorCode::from)
+        });
+        if let Err(error) = allowed {
             rows.extend(
                 partitions
                     .iter()
-                    .map(|data| reject(data.index, denied.into(), None)),
+                    .map(|data| reject(data.index, error, None)),
             );
-            topics.push((name, partitions.len()));
+            topics.push((name, id, partitions.len()));
             continue;
         }
         let topic = parameters.view.catalog.topic(&name);
         let topic = topic.map(|topic| (topic, LogConfig::of(topic, min_insync_replicas)));
-        topics.push((name, partitions.len()));
+        topics.push((name, id, partitions.len()));
         rows.extend(partitions.into_iter().map(|data| match &topic {
             Some((topic, _)) if topic.internal => {
                 let message = "clients cannot produce to an internal topic".to_owned();
@@ -324,7 +339,7 @@ async fn await_acks(
 ) -> Vec<TopicResponse> {
     let mut responses = Vec::with_capacity(topics.len());
     let mut rows = progress.into_iter();
-    for (name, count) in topics {
+    for (name, id, count) in topics {
         let mut partitions = Vec::with_capacity(count);
         for row in rows.by_ref().take(count) {
             let response = match row {
@@ -334,7 +349,11 @@ async fn await_acks(
             context.count_error(response.error);
             partitions.push(response);
         }
-        responses.push(TopicResponse { name, partitions });
+        responses.push(TopicResponse {
+            name,
+            id,
+            partitions,
+        });
     }
     responses
 }

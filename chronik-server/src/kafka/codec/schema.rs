@@ -792,6 +792,53 @@ static DESCRIBE_CLUSTER: Struct = Struct {
     ],
 };
 
+static UPDATE_FEATURES_FEATURE_UPDATE_KEY: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Fixed(2)),
+        field(between(0, 0), Kind::Fixed(1)),
+        field(between(1, NEWEST), Kind::Fixed(1)),
+    ],
+};
+static UPDATE_FEATURES: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::Fixed(4)),
+        field(
+            between(0, NEWEST),
+            Kind::Array(&Kind::Struct(&UPDATE_FEATURES_FEATURE_UPDATE_KEY), 64),
+        ),
+        field(between(1, NEWEST), Kind::Fixed(1)),
+    ],
+};
+
+static LIST_CONFIG_RESOURCES: Struct = Struct {
+    fields: &[field(between(1, NEWEST), Kind::Array(&Kind::Fixed(1), 1))],
+};
+
+static DESCRIBE_TOPIC_PARTITIONS_TOPIC_REQUEST: Struct = Struct {
+    fields: &[field(between(0, NEWEST), Kind::String)],
+};
+static DESCRIBE_TOPIC_PARTITIONS_CURSOR: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Fixed(4)),
+    ],
+};
+static DESCRIBE_TOPIC_PARTITIONS: Struct = Struct {
+    fields: &[
+        field(
+            between(0, NEWEST),
+            Kind::Array(&Kind::Struct(&DESCRIBE_TOPIC_PARTITIONS_TOPIC_REQUEST), 56),
+        ),
+        field(between(0, NEWEST), Kind::Fixed(4)),
+        field(
+            between(0, NEWEST),
+            Kind::Struct(&DESCRIBE_TOPIC_PARTITIONS_CURSOR),
+        )
+        .nullable(between(0, NEWEST)),
+    ],
+};
+
 static ALTER_PARTITION_REASSIGNMENTS_REASSIGNABLE_PARTITION: Struct = Struct {
     fields: &[
         field(between(0, NEWEST), Kind::Fixed(4)),
@@ -1187,6 +1234,11 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         body: &DESCRIBE_QUORUM,
     },
     RequestSchema {
+        key: 57,
+        flexible_from: 0,
+        body: &UPDATE_FEATURES,
+    },
+    RequestSchema {
         key: 60,
         flexible_from: 0,
         body: &DESCRIBE_CLUSTER,
@@ -1205,5 +1257,15 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         key: 66,
         flexible_from: 0,
         body: &LIST_TRANSACTIONS,
+    },
+    RequestSchema {
+        key: 74,
+        flexible_from: 0,
+        body: &LIST_CONFIG_RESOURCES,
+    },
+    RequestSchema {
+        key: 75,
+        flexible_from: 0,
+        body: &DESCRIBE_TOPIC_PARTITIONS,
     },
 ];

@@ -183,7 +183,13 @@ impl Validator<'_> {
     fn value(&mut self, kind: Kind, nullable: bool) -> Result<(), ValidationError> {
         match kind {
             Kind::Fixed(len) => self.skip(len as u64),
-            Kind::Struct(layout) => self.fields(layout),
+            Kind::Struct(layout) => {
+                // A nullable struct begins with a byte that says whether it is present.
+                if nullable && self.take::<1>()? != [1] {
+                    return Ok(());
+                }
+                self.fields(layout)
+            }
             Kind::String => {
                 let len = if self.flexible {
                     self.compact_len()?

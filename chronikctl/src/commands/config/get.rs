@@ -32,7 +32,7 @@ pub(crate) struct Args {
 /// Settings of one topic or node.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Settings {
-    /// `topic orders`, or `node 2`.
+    /// `topic orders`, `node 2` or `cluster`.
     resource: String,
     settings: Vec<Setting>,
 }
@@ -41,12 +41,16 @@ pub(crate) struct Settings {
 pub(crate) enum Resource<'a> {
     Topic(&'a str),
     Node(u64),
+    /// The defaults of topics.
+    Cluster,
 }
 
 const DESCRIBE_CONFIGS: i16 = 2;
 /// Kafka's resource types for topics and brokers.
 const TOPIC: i8 = 2;
 pub(super) const NODE: i8 = 4;
+/// Kafka's config source for a cluster-wide default.
+const CLUSTER_DEFAULT: i8 = 3;
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let of = args.resource.of();
@@ -57,6 +61,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             (kafka.cluster_id, settings)
         }
         Resource::Node(node) => node_settings(session, node).await?,
+        Resource::Cluster => {
+            let mut kafka = session.verified_kafka().await?;
+            let settings = cluster_defaults(&mut kafka, None).await?;
+            (kafka.cluster_id, settings)
+        }
     };
     let chosen = chosen(settings, args)?;
     if chosen.is_empty() {
@@ -99,6 +108,28 @@ pub(crate) async fn topic_settings_at(
     let request = request(TOPIC, topic);
     let response = kafka.call(broker, DESCRIBE_CONFIGS, &request).await?;
     read(response.results, "topic", topic)
+}
+
+/// Returns the cluster's defaults for topics, from a specific broker or from the first one that responds. Only a broker's
+/// own resource has those that are not set.
+pub(crate) async fn cluster_defaults(
+    kafka: &mut Kafka,
+    broker: Option<i32>,
+) -> Result<Vec<Setting>, Failure> {
+    let mut settings = Err(Failure::new(
+        chronik_admin::Code::Unreachable,
+        "the cluster lists no node",
+    ));
+    for broker in broker.map_or_else(|| kafka.nodes(), |broker| vec![broker]) {
+        settings = broker_settings(kafka, broker).await;
+        if settings.is_ok() {
+            break;
+        }
+    }
+    let mut settings = settings?;
+    settings
+        .retain(|setting| setting.change != "restart" && !setting.name.ends_with("throttled.rate"));
+    Ok(settings)
 }
 
 /// Returns a node's configuration: all of it through the admin API, or without that API, what the Kafka protocol
@@ -150,23 +181,35 @@ fn read(
     for result in results {
         let message = result.error_message.as_ref();
         outcome(result.error_code, noun, name, message)?;
-        settings.extend(result.configs.into_iter().map(setting));
+        let is_topic = result.resource_type == TOPIC;
+        settings.extend(
+            result
+                .configs
+                .into_iter()
+                .map(|config| setting(config, is_topic)),
+        );
     }
     settings.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(settings)
 }
 
-fn setting(config: DescribeConfigsResourceResult) -> Setting {
+fn setting(config: DescribeConfigsResourceResult, is_topic: bool) -> Setting {
     let value = config.value.map(|value| value.to_string());
     let value = match config.is_sensitive {
         true => "(secret)".to_owned(),
         false => value.unwrap_or_default(),
     };
-    // The last synonym is the default value.
-    let default = config.synonyms.last().and_then(|last| last.value.clone());
+    // Synonyms are in the order of precedence, and the last one is the built-in default.
+    let of_cluster = config
+        .synonyms
+        .iter()
+        .find(|it| is_topic && it.source == CLUSTER_DEFAULT);
+    let default = of_cluster.or(config.synonyms.last());
+    let default = default.and_then(|synonym| synonym.value.clone());
     let from = match config.config_source {
         1 => "topic",
-        2..=4 => "node",
+        CLUSTER_DEFAULT => "cluster",
+        2 | 4 => "node",
         _ => "default",
     };
     Setting {
@@ -202,7 +245,7 @@ pub(crate) fn render(cluster_id: &str, of: &Resource<'_>, settings: Vec<Setting>
         };
         let some = |text: &String| Cell::maybe(Some(text).filter(|text| !text.is_empty()));
         let value = |text: &String| match of {
-            Resource::Topic(_) => some(&readable_value(&setting.name, text)),
+            Resource::Topic(_) | Resource::Cluster => some(&readable_value(&setting.name, text)),
             Resource::Node(_) => some(text),
         };
         table.row(vec![
@@ -229,6 +272,7 @@ impl fmt::Display for Resource<'_> {
         match self {
             Resource::Topic(topic) => write!(formatter, "topic {topic}"),
             Resource::Node(node) => write!(formatter, "node {node}"),
+            Resource::Cluster => formatter.write_str("cluster"),
         }
     }
 }

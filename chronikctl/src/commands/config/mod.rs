@@ -1,4 +1,4 @@
-//! `chronikctl config`: settings of topics and nodes, with where they come from.
+//! `chronikctl config`: settings of topics, nodes and the cluster, with where they come from.
 
 mod diff;
 mod get;
@@ -11,19 +11,21 @@ use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
 
-pub(crate) use get::{Resource, Settings, render, topic_settings, topic_settings_at};
+pub(crate) use get::{
+    Resource, Settings, cluster_defaults, render, topic_settings, topic_settings_at,
+};
 pub(crate) use units::{plain_value, readable_value};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Config {
-    /// Shows the effective settings of a topic or a node, with their defaults and sources
+    /// Shows the effective settings of a topic, a node or the cluster, with their defaults and sources
     #[command(
         after_help = "Examples:\n  chronikctl config get --topic orders\n  chronikctl config get --topic orders retention.ms -o json\n  chronikctl config get --node 2 --changed"
     )]
     Get(get::Args),
-    /// Changes settings of a topic, or those of a node that can be changed at runtime
+    /// Changes settings of a topic, the cluster's defaults for them, or those of a node that can be changed at runtime
     #[command(
-        after_help = "Examples:\n  chronikctl config set --topic orders retention.ms=1d --dry-run\n  chronikctl config set --topic orders --reset retention.ms --yes\n  chronikctl config set --node 2 log.level=debug --yes"
+        after_help = "Examples:\n  chronikctl config set --topic orders retention.ms=1d --dry-run\n  chronikctl config set --topic orders --reset retention.ms --yes\n  chronikctl config set --cluster log.retention.ms=3d --dry-run\n  chronikctl config set --node 2 log.level=debug --yes"
     )]
     Set(set::Args),
     /// Shows settings that differ between nodes and should not; exits 10 if there are any
@@ -33,7 +35,7 @@ pub(crate) enum Config {
     Diff(diff::Args),
 }
 
-/// Selects the topic or node.
+/// Selects the topic, the node or the cluster.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct ResourceArgs {
@@ -43,13 +45,17 @@ pub(crate) struct ResourceArgs {
     /// Settings of this node
     #[arg(long, value_name = "NODE")]
     node: Option<u64>,
+    /// The cluster's defaults for topics, by the names of Kafka's broker configs, such as log.retention.ms
+    #[arg(long)]
+    cluster: bool,
 }
 
 impl ResourceArgs {
     fn of(&self) -> Resource<'_> {
         match &self.topic {
             Some(topic) => Resource::Topic(topic),
-            // The argument group guarantees that one of the two is set.
+            None if self.cluster => Resource::Cluster,
+            // The argument group guarantees that one of the three is set.
             None => Resource::Node(self.node.unwrap_or_default()),
         }
     }

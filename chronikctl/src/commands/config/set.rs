@@ -1,4 +1,4 @@
-//! `chronikctl config set`: changes a topic's settings, or the one node setting that can be changed at runtime.
+//! `chronikctl config set`: changes a topic's settings, the cluster's defaults for them, or the one node setting that can be changed at runtime.
 
 use chronik_admin::Code;
 
@@ -18,7 +18,7 @@ pub(crate) struct Args {
     /// Settings to apply; times and sizes of a topic take units, as in retention.ms=1d
     #[arg(value_name = "NAME=VALUE", value_parser = setting, required_unless_present = "reset")]
     set: Vec<(String, String)>,
-    /// Resets a topic setting to its default; may be repeated
+    /// Resets a setting of a topic or the cluster to its default; may be repeated
     #[arg(long, value_name = "NAME", conflicts_with = "node")]
     reset: Vec<String>,
     #[command(flatten)]
@@ -31,9 +31,9 @@ const LOG_LEVEL: &str = "log.level";
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let node = match args.resource.of() {
         Resource::Node(node) => node,
-        Resource::Topic(topic) => {
+        Resource::Topic(_) | Resource::Cluster => {
             let changes = Changes {
-                topic,
+                topic: args.resource.topic.as_deref(),
                 set: &args.set,
                 reset: &args.reset,
             };

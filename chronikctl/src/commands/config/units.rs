@@ -57,7 +57,7 @@ pub(crate) fn readable_value(name: &str, value: &str) -> String {
 
 /// The number by which Kafka turns a limit off.
 fn unlimited_value(name: &str) -> i64 {
-    match name.trim_start_matches("local.") {
+    match name.trim_start_matches("log.").trim_start_matches("local.") {
         "retention.ms" | "retention.bytes" => -1,
         _ => i64::MAX,
     }

@@ -9,7 +9,7 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 use super::{retention, setting};
 use crate::args::Consent;
 use crate::commands::config::{
-    Resource, readable_value, render, topic_settings, topic_settings_at,
+    Resource, cluster_defaults, readable_value, render, topic_settings, topic_settings_at,
 };
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{Kafka, outcome, text};
@@ -34,20 +34,22 @@ pub(crate) struct Args {
 
 /// The requested changes.
 pub(crate) struct Changes<'a> {
-    pub(crate) topic: &'a str,
+    /// None stands for the cluster's defaults.
+    pub(crate) topic: Option<&'a str>,
     pub(crate) set: &'a [(String, String)],
     pub(crate) reset: &'a [String],
 }
 
 const INCREMENTAL_ALTER_CONFIGS: i16 = 0;
-/// Kafka's resource type for topics.
+/// Kafka's resource types for topics and brokers; the broker without a name is the cluster.
 const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let changes = Changes {
-        topic: &args.topic,
+        topic: Some(&args.topic),
         set: &args.set,
         reset: &args.reset,
     };
@@ -61,11 +63,13 @@ pub(crate) async fn change(
     consent: &Consent,
 ) -> Result<Report, Failure> {
     let mut kafka = session.verified_kafka().await?;
-    let topic = changes.topic;
-    let before = topic_settings(&mut kafka, topic).await?;
-    let action = format!("change settings of topic {topic}");
+    let before = changes.read_settings(&mut kafka, None).await?;
+    let action = match changes.topic {
+        Some(topic) => format!("change settings of topic {topic}"),
+        None => "change the defaults of all topics".to_owned(),
+    };
     let mut plan = Plan::new(session, &kafka.cluster_id, action);
-    plan.status_command = format!("chronikctl config get --topic {topic}");
+    plan.status_command = format!("chronikctl config get --{}", changes.resource());
     let present = |name: &str| {
         let known = before.iter().find(|setting| setting.name == name);
         let value = known.map(|setting| readable_value(name, &setting.value));
@@ -92,7 +96,7 @@ pub(crate) async fn change(
 /// The change reaches the nodes at different times, so each is queried for its current settings.
 async fn verified(kafka: &mut Kafka, changes: &Changes<'_>) -> Result<Report, Failure> {
     let find_pending = async |kafka: &mut Kafka, broker: i32| {
-        let present = topic_settings_at(kafka, broker, changes.topic).await?;
+        let present = changes.read_settings(kafka, Some(broker)).await?;
         let pending = present
             .iter()
             .filter(|setting| !changes.is_satisfied(setting));
@@ -101,9 +105,9 @@ async fn verified(kafka: &mut Kafka, changes: &Changes<'_>) -> Result<Report, Fa
         Ok(pending.collect())
     };
     let pending = verify::poll_brokers(kafka, VERIFY_TIMEOUT, find_pending).await?;
-    let mut after = topic_settings(kafka, changes.topic).await?;
+    let mut after = changes.read_settings(kafka, None).await?;
     after.retain(|setting| changes.concerns(&setting.name));
-    let mut report = render(&kafka.cluster_id, &Resource::Topic(changes.topic), after);
+    let mut report = render(&kafka.cluster_id, &changes.resource(), after);
     if !pending.is_empty() {
         report.verdict = Verdict::No;
     }
@@ -117,6 +121,28 @@ async fn verified(kafka: &mut Kafka, changes: &Changes<'_>) -> Result<Report, Fa
 }
 
 impl Changes<'_> {
+    fn resource(&self) -> Resource<'_> {
+        self.topic.map_or(Resource::Cluster, Resource::Topic)
+    }
+
+    /// The kind of the resource, which is also the source of the settings that it sets.
+    fn noun(&self) -> &'static str {
+        self.topic.map_or("cluster", |_| "topic")
+    }
+
+    /// Returns the current settings, from a specific broker or from any.
+    async fn read_settings(
+        &self,
+        kafka: &mut Kafka,
+        broker: Option<i32>,
+    ) -> Result<Vec<Setting>, Failure> {
+        match (self.topic, broker) {
+            (Some(topic), Some(broker)) => topic_settings_at(kafka, broker, topic).await,
+            (Some(topic), None) => topic_settings(kafka, topic).await,
+            (None, broker) => cluster_defaults(kafka, broker).await,
+        }
+    }
+
     fn concerns(&self, name: &str) -> bool {
         let set = self.set.iter().map(|(set, _)| set);
         set.chain(self.reset).any(|changes| changes == name)
@@ -129,7 +155,7 @@ impl Changes<'_> {
         let is_reset = self.reset.contains(&present.name);
         match value {
             Some((_, value)) => present.value == *value,
-            None => !is_reset || present.source != "topic",
+            None => !is_reset || present.source != self.noun(),
         }
     }
 }
@@ -148,8 +174,8 @@ async fn alter(kafka: &mut Kafka, changes: &Changes<'_>, is_dry_run: bool) -> Re
             .with_value(None)
     });
     let resource = AlterConfigsResource::default()
-        .with_resource_type(TOPIC)
-        .with_resource_name(text(changes.topic))
+        .with_resource_type(changes.topic.map_or(BROKER, |_| TOPIC))
+        .with_resource_name(text(changes.topic.unwrap_or_default()))
         .with_configs(set.chain(reset).collect());
     let request = IncrementalAlterConfigsRequest::default()
         .with_resources(vec![resource])
@@ -160,6 +186,7 @@ async fn alter(kafka: &mut Kafka, changes: &Changes<'_>, is_dry_run: bool) -> Re
     let mut results = response.responses.iter();
     results.try_for_each(|result| {
         let message = result.error_message.as_ref();
-        outcome(result.error_code, "topic", changes.topic, message)
+        let name = changes.topic.unwrap_or("defaults");
+        outcome(result.error_code, changes.noun(), name, message)
     })
 }

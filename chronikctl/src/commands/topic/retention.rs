@@ -43,7 +43,10 @@ pub(super) async fn describe_loss(
     let (before, after) = before_and_after(settings, changes);
     let mut lines = Vec::new();
     if after.ms < before.ms || after.bytes < before.bytes {
-        lines.push(describe_expired(kafka, changes.topic, after).await?);
+        lines.push(match changes.topic {
+            Some(topic) => describe_expired(kafka, topic, after).await?,
+            None => "every topic that does not set its own retention will permanently delete the records beyond the new one".to_owned(),
+        });
     }
     if after.is_compacted && !before.is_compacted {
         let line = "compaction will permanently delete all but the newest record of each key";
@@ -54,8 +57,13 @@ pub(super) async fn describe_loss(
 
 fn before_and_after(settings: &[Setting], changes: &Changes<'_>) -> (Retention, Retention) {
     let setting = |name: &str| settings.iter().find(|setting| setting.name == name);
-    let before = Retention::from_settings(|name| Some(setting(name)?.value.as_str()));
+    // The broker configs that hold the defaults of the retention settings have this prefix.
+    let prefix = changes.topic.map_or("log.", |_| "");
+    let before =
+        Retention::from_settings(|name| Some(setting(&format!("{prefix}{name}"))?.value.as_str()));
     let after = Retention::from_settings(|name| {
+        let name = format!("{prefix}{name}");
+        let name = name.as_str();
         let is_reset = changes.reset.iter().any(|reset| reset == name);
         match changes.set.iter().rfind(|(set, _)| set == name) {
             Some((_, value)) => Some(value.as_str()),
@@ -150,7 +158,7 @@ mod tests {
                 default: default.to_owned(),
                 ..Setting::default()
             });
-            let topic = "orders";
+            let topic = Some("orders");
             let (before, after) = before_and_after(&settings, &Changes { topic, set, reset });
             (before.ms, after.ms)
         };

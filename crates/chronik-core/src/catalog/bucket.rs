@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use super::Catalog;
 use super::command::read_all;
-use super::{Catalog, CatalogError, Topic};
 use crate::feature::Feature;
 use crate::ids::TopicId;
-use crate::tier::{Configs, check_configs, is_enabled};
+use crate::tier::{Configs, is_enabled};
 use crate::wire::{Reader, WireError, Writer};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -206,26 +206,6 @@ impl Catalog {
         let owned = (0..=self.bucket.origin()).filter(|origin| self.bucket.owns(*origin));
         let clusters = owned.filter_map(|origin| self.cluster_of(origin));
         clusters.map(|id| format!("{id}/{topic}")).collect()
-    }
-
-    /// Checks the rules between keys, and returns the configs of a topic, or of a new one, after these changes.
-    pub fn changed_configs<'a>(
-        &self,
-        topic: Option<&Topic>,
-        changes: impl Iterator<Item = (&'a str, Option<&'a str>)>,
-    ) -> Result<OrdMap<Arc<str>, Arc<str>>, CatalogError> {
-        let before: Configs = topic.map(|topic| topic.configs.clone()).unwrap_or_default();
-        let mut after = before.clone();
-        for (key, value) in changes {
-            match value {
-                Some(value) => after.insert(key.into(), value.into()),
-                None => after.remove(key),
-            };
-        }
-        if self.require(Feature::ObjectStore).is_ok() {
-            check_configs(&before, &after)?;
-        }
-        Ok(after)
     }
 
     /// A topic has these configs now.

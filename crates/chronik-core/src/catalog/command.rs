@@ -55,6 +55,8 @@ pub enum Command {
         topic: TopicId,
         changes: Vec<(String, Option<String>)>,
     },
+    /// Like `SetConfigs`, for the cluster's defaults.
+    SetTopicDefaults(Vec<(String, Option<String>)>),
     TakeProducerIds {
         count: u32,
     },
@@ -209,6 +211,7 @@ impl Command {
             Command::RebuildReplica { .. } => Some(Feature::Repair),
             Command::ChangeSecurity { .. } => Some(Feature::Security),
             Command::ChangeBucket(_) => Some(Feature::ObjectStore),
+            Command::SetTopicDefaults(_) => Some(Feature::TopicDefaults),
             Command::RegisterNode(node) if node.listeners != Listeners::default() => {
                 Some(Feature::NamedListeners)
             }
@@ -292,11 +295,9 @@ impl Command {
                 write_placement(&mut out, replicas);
             }
             Command::SetConfigs { topic, changes } => {
-                out.u8(6).raw(&topic.0).count(changes.len());
-                for (key, value) in changes {
-                    out.text(key).option(value.as_deref(), Writer::text);
-                }
+                write_config_changes(out.u8(6).raw(&topic.0), changes);
             }
+            Command::SetTopicDefaults(changes) => write_config_changes(out.u8(148), changes),
             Command::TakeProducerIds { count } => {
                 out.u8(7).u32(*count);
             }
@@ -394,10 +395,9 @@ impl Command {
             },
             6 => Command::SetConfigs {
                 topic: TopicId(input.array()?),
-                changes: read_all(&mut input, 5, |input| {
-                    Ok((input.text()?, input.option(Reader::text)?))
-                })?,
+                changes: read_all(&mut input, 5, read_config_change)?,
             },
+            148 => Command::SetTopicDefaults(read_all(&mut input, 5, read_config_change)?),
             7 => Command::TakeProducerIds {
                 count: input.u32()?,
             },
@@ -522,6 +522,17 @@ fn read_new_topic(input: &mut Reader<'_>) -> Result<NewTopic, WireError> {
         partitions: read_all(input, 4, read_replicas)?,
         configs: read_all(input, 8, |input| Ok((input.text()?, input.text()?)))?,
     })
+}
+
+fn write_config_changes(out: &mut Writer, changes: &[(String, Option<String>)]) {
+    out.count(changes.len());
+    for (key, value) in changes {
+        out.text(key).option(value.as_deref(), Writer::text);
+    }
+}
+
+fn read_config_change(input: &mut Reader<'_>) -> Result<(String, Option<String>), WireError> {
+    Ok((input.text()?, input.option(Reader::text)?))
 }
 
 fn write_plan(out: &mut Writer, plan: &ReassignmentPlan) {

@@ -4,6 +4,7 @@
 
 mod bucket;
 pub mod command;
+mod configs;
 mod listener;
 pub mod name;
 mod reassignment;
@@ -31,6 +32,8 @@ pub use command::{
     Command, Destination, DrainMark, NewTopic, Origin, Precondition, Proposal, Reassignment,
     ReassignmentPlan,
 };
+pub(crate) use configs::inherit;
+use configs::{read_configs, write_configs};
 pub use listener::{DEFAULT_LISTENER, Listener, Listeners, SecurityProtocol};
 pub use recovery::{ForcedLeader, PartitionRecovery, Recoveries, RecoveryEvent};
 pub use upgrade::{NodeVersion, UpgradeError};
@@ -65,6 +68,8 @@ pub struct Catalog {
     pub security: Security,
     /// Empty below feature level 5.
     pub bucket: BucketState,
+    /// The configs of topics that do not set them, by their topic keys. Empty below feature level 6.
+    pub topic_defaults: OrdMap<Arc<str>, Arc<str>>,
     /// The latest incarnation of each node that was ever a member.
     incarnations: OrdMap<NodeId, Incarnation>,
     next_uid: u64,
@@ -116,6 +121,8 @@ pub struct Topic {
     pub partitions: Vec<Partition>,
     /// Config overrides of this topic, by Kafka's names; any other key has its default.
     pub configs: OrdMap<Arc<str>, Arc<str>>,
+    /// A shared copy of [`Catalog::topic_defaults`], so that a topic alone gives its settings; empty in an internal topic.
+    pub defaults: OrdMap<Arc<str>, Arc<str>>,
 }
 
 /// One partition's Raft group and its replica nodes, the preferred leader first.
@@ -176,6 +183,8 @@ pub enum CatalogError {
     Security(#[from] SecurityError),
     #[error(transparent)]
     Tiering(#[from] InvalidTiering),
+    #[error("topic {0} would inherit a default that conflicts with its tiering: {1}")]
+    DefaultConflicts(Arc<str>, InvalidTiering),
     #[error("topic {0} already exists")]
     TopicExists(Arc<str>),
     #[error(
@@ -256,6 +265,7 @@ impl Default for Catalog {
             recoveries: Recoveries::default(),
             security: Security::default(),
             bucket: BucketState::default(),
+            topic_defaults: OrdMap::new(),
             incarnations: OrdMap::new(),
             next_uid: GroupUid::FIRST_PARTITION.0,
             next_producer_id: 1,
@@ -430,7 +440,8 @@ impl Catalog {
                 replicas,
                 max_partitions,
             )]),
-            Command::SetConfigs { topic, changes } => self.set_configs(topic, changes),
+            Command::SetConfigs { topic, changes } => self.set_configs(topic, &changes),
+            Command::SetTopicDefaults(changes) => self.set_topic_defaults(&changes),
             Command::Reassign(plan) => self.start_reassignments(plan),
             Command::FinishReassignment {
                 topic,
@@ -522,6 +533,9 @@ impl Catalog {
         if self.feature_level >= FeatureLevel::V5 {
             self.bucket.encode(&mut out);
         }
+        if self.feature_level >= FeatureLevel::V6 {
+            write_configs(&mut out, &self.topic_defaults);
+        }
         out.finish()
     }
 
@@ -586,6 +600,9 @@ impl Catalog {
         }
         if catalog.feature_level >= FeatureLevel::V5 {
             catalog.bucket = BucketState::decode(&mut input)?;
+        }
+        if catalog.feature_level >= FeatureLevel::V6 {
+            catalog.replace_topic_defaults(read_configs(&mut input)?);
         }
         for node in nodes {
             catalog.nodes.insert(node.id, Arc::new(node));
@@ -695,6 +712,10 @@ impl Catalog {
             internal: new.internal,
             partitions,
             configs,
+            defaults: match new.internal {
+                true => OrdMap::new(),
+                false => self.topic_defaults.clone(),
+            },
         });
         self.user_partitions += topic.user_partitions();
         self.names.insert(new.id, name.clone());
@@ -757,21 +778,6 @@ impl Catalog {
         TopicOutcome::Extended { topic, first }
     }
 
-    fn set_configs(&mut self, id: TopicId, changes: Vec<(String, Option<String>)>) -> Outcome {
-        let Some(topic) = self.topic_by_id(id) else {
-            return Outcome::Rejected(CatalogError::UnknownTopic);
-        };
-        let mut topic = (**topic).clone();
-        let changes = (changes.iter()).map(|(key, value)| (key.as_str(), value.as_deref()));
-        topic.configs = match self.changed_configs(Some(&topic), changes) {
-            Ok(configs) => configs,
-            Err(error) => return Outcome::Rejected(error),
-        };
-        self.note_tiering(&topic.configs);
-        self.topics.insert(topic.name.clone(), Arc::new(topic));
-        Outcome::Done
-    }
-
     fn place(&mut self, replicas: Vec<NodeId>) -> Partition {
         let group = GroupUid(self.next_uid);
         self.next_uid += 1;
@@ -793,6 +799,12 @@ impl Catalog {
 }
 
 impl Topic {
+    /// The topic's own value of a config, or else the cluster's default, if either is set.
+    pub fn config(&self, key: &str) -> Option<&str> {
+        let value = self.configs.get(key).or_else(|| self.defaults.get(key));
+        value.map(|value| &**value)
+    }
+
     /// Number of partitions that count towards the cluster's cap.
     fn user_partitions(&self) -> usize {
         if self.internal {
@@ -824,10 +836,7 @@ fn write_topic(out: &mut Writer, topic: &Topic) {
             out.u64(node.0).u32(*times);
         }
     }
-    out.count(topic.configs.len());
-    for (key, value) in &topic.configs {
-        out.text(key).text(value);
-    }
+    write_configs(out, &topic.configs);
 }
 
 fn read_topic(input: &mut Reader<'_>, version: u8) -> Result<Topic, WireError> {
@@ -856,15 +865,12 @@ fn read_topic(input: &mut Reader<'_>, version: u8) -> Result<Topic, WireError> {
         }
         partitions.push(partition);
     }
-    let mut configs = OrdMap::new();
-    for _ in 0..input.count(8)? {
-        configs.insert(input.text()?.into(), input.text()?.into());
-    }
     Ok(Topic {
         id,
         name,
         internal,
         partitions,
-        configs,
+        configs: read_configs(input)?,
+        defaults: OrdMap::new(),
     })
 }

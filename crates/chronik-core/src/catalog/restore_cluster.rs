@@ -81,6 +81,7 @@ impl Catalog {
                 Ok(()) => self.bucket.inherit(&self.cluster_id),
                 Err(_) => BucketState::default(),
             },
+            topic_defaults: self.topic_defaults.clone(),
             incarnations: OrdMap::unit(first, latest),
             next_uid: self.next_uid,
             next_producer_id: self.next_producer_id + SKIPPED_PRODUCER_IDS,

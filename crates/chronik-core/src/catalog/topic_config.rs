@@ -112,7 +112,7 @@ pub const KEYS: &[ConfigKey] = &[
         kind: Kind::Text,
         default: "producer",
         allowed: Allowed::OneOf(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
-        description: "No effect: batches are stored as the producer compressed them.",
+        description: "No effect: every value acts as producer, so a batch keeps the producer's codec and is never recompressed. Set compression.type in the producer.",
     },
     ConfigKey {
         name: "compression.zstd.level",
@@ -169,7 +169,7 @@ pub const KEYS: &[ConfigKey] = &[
         kind: Kind::List,
         default: "",
         allowed: Allowed::Any,
-        description: "No effect: reassignments are throttled with chronikctl rebalance throttle.",
+        description: "No effect: the reassignment throttle applies to every replica that is being added.",
     },
     ConfigKey {
         name: "index.interval.bytes",
@@ -186,7 +186,7 @@ pub const KEYS: &[ConfigKey] = &[
         kind: Kind::List,
         default: "",
         allowed: Allowed::Any,
-        description: "No effect: reassignments are throttled with chronikctl rebalance throttle.",
+        description: "No effect: the reassignment throttle applies to every replica that is being added.",
     },
     ConfigKey {
         name: "local.retention.bytes",
@@ -379,7 +379,46 @@ pub const KEYS: &[ConfigKey] = &[
     },
 ];
 
+/// The keys that have a cluster-wide default, each with the broker config that sets it.
+#[rustfmt::skip]
+const BROKER_NAMES: &[(&str, &str)] = &[
+    ("cleanup.policy", "log.cleanup.policy"),
+    ("compression.gzip.level", "compression.gzip.level"),
+    ("compression.lz4.level", "compression.lz4.level"),
+    ("compression.type", "compression.type"),
+    ("compression.zstd.level", "compression.zstd.level"),
+    ("delete.retention.ms", "log.cleaner.delete.retention.ms"),
+    ("file.delete.delay.ms", "log.segment.delete.delay.ms"),
+    ("flush.messages", "log.flush.interval.messages"),
+    ("flush.ms", "log.flush.interval.ms"),
+    ("index.interval.bytes", "log.index.interval.bytes"),
+    ("local.retention.bytes", "log.local.retention.bytes"),
+    ("local.retention.ms", "log.local.retention.ms"),
+    ("max.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"),
+    ("max.message.bytes", "message.max.bytes"),
+    ("message.timestamp.after.max.ms", "log.message.timestamp.after.max.ms"),
+    ("message.timestamp.before.max.ms", "log.message.timestamp.before.max.ms"),
+    ("message.timestamp.type", "log.message.timestamp.type"),
+    ("min.cleanable.dirty.ratio", "log.cleaner.min.cleanable.ratio"),
+    ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms"),
+    ("min.insync.replicas", "min.insync.replicas"),
+    ("preallocate", "log.preallocate"),
+    ("retention.bytes", "log.retention.bytes"),
+    ("retention.ms", "log.retention.ms"),
+    ("segment.bytes", "log.segment.bytes"),
+    ("segment.index.bytes", "log.index.size.max.bytes"),
+    ("segment.jitter.ms", "log.roll.jitter.ms"),
+    ("segment.ms", "log.roll.ms"),
+    ("unclean.leader.election.enable", "unclean.leader.election.enable"),
+];
+
 impl ConfigKey {
+    /// The name of the broker config that holds this key's default.
+    pub fn broker_name(&self) -> Option<&'static str> {
+        let row = BROKER_NAMES.iter().find(|(key, _)| *key == self.name);
+        row.map(|(_, name)| *name)
+    }
+
     /// Whether the key changes anything in Chronik.
     pub fn has_effect(&self) -> bool {
         !self.description.starts_with("No effect")
@@ -391,6 +430,12 @@ pub fn definition(name: &str) -> Result<&'static ConfigKey, InvalidConfig> {
     KEYS.iter()
         .find(|key| key.name == name)
         .ok_or_else(|| InvalidConfig::Unknown(name.to_owned()))
+}
+
+/// The key whose default a broker config holds.
+pub fn key_of_broker_name(name: &str) -> Option<&'static ConfigKey> {
+    let (key, _) = BROKER_NAMES.iter().find(|(_, known)| *known == name)?;
+    definition(key).ok()
 }
 
 /// Checks one assignment.
@@ -427,10 +472,10 @@ pub fn warning(name: &str, value: &str) -> Option<&'static str> {
 }
 
 impl LogConfig {
-    /// The typed values of a topic; `min_insync_replicas` is the cluster's default.
+    /// The typed values of a topic; `min_insync_replicas` is the node's default.
     pub fn of(topic: &Topic, min_insync_replicas: u32) -> LogConfig {
         let value = |key: &str| {
-            let set = topic.configs.get(key).map(|value| value.trim());
+            let set = topic.config(key).map(str::trim);
             set.unwrap_or_else(|| definition(key).expect("a key of this table").default)
         };
         const CHECKED: &str = "values are checked before they enter the catalog";
@@ -451,7 +496,7 @@ impl LogConfig {
             retention_ms: u64::try_from(long("retention.ms")).ok(),
             retention_bytes: u64::try_from(long("retention.bytes")).ok(),
             max_message_bytes: long("max.message.bytes").min(MAX_BATCH_BYTES) as u32,
-            min_insync_replicas: match topic.configs.contains_key("min.insync.replicas") {
+            min_insync_replicas: match topic.config("min.insync.replicas").is_some() {
                 true => long("min.insync.replicas") as u32,
                 false => min_insync_replicas,
             },

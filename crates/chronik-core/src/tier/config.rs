@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::catalog::Topic;
 use crate::catalog::topic_config::{LogConfig, definition};
+use crate::catalog::{Topic, inherit};
 use crate::feature::{Feature, FeatureLevel};
 
 pub(crate) type Configs = OrdMap<Arc<str>, Arc<str>>;
@@ -72,7 +72,8 @@ impl TierConfig {
         if level.require(Feature::ObjectStore).is_err() {
             return TierConfig::default();
         }
-        let (configs, log) = (&topic.configs, LogConfig::of(topic, 1));
+        let configs = &inherit(&topic.configs, &topic.defaults);
+        let log = LogConfig::of(topic, 1);
         let retention = match log.deletes && !topic.internal {
             true => Limits {
                 ms: log.retention_ms,

@@ -118,7 +118,7 @@ pub(super) fn all() -> Vec<Case> {
 pub(super) fn produce(target: &Target) -> ProduceRequest {
     use produce_request::*;
     let partition = message!(PartitionProduceData, records: Some(batch(b"value").into()));
-    let topic = message!(TopicProduceData, name: target.topic(), partition_data: vec![partition]);
+    let topic = message!(TopicProduceData, name: target.topic(), topic_id: target.topic_id, partition_data: vec![partition]);
     message!(ProduceRequest, acks: -1, timeout_ms: 30_000, topic_data: vec![topic])
 }
 
@@ -323,6 +323,15 @@ fn topics() -> Vec<Case> {
             |_| message!(MetadataRequest, topics: None),
         )
         .variant(LISTING, 1),
+        case(&[(TOPIC, DESCRIBE)], |target| {
+            let topic =
+                message!(describe_topic_partitions_request::TopicRequest, name: target.topic());
+            message!(DescribeTopicPartitionsRequest, topics: vec![topic])
+        }),
+        case(&[(TOPIC, DESCRIBE)], |_| {
+            DescribeTopicPartitionsRequest::default()
+        })
+        .variant(LISTING, 0),
         // Without DescribeConfigs the topic is created, and only its configs are withheld.
         case(&[(TOPIC, CREATE)], create_topic).variant(NEW_TOPIC, 0),
         case(&[(TOPIC, ALTER)], |target| {
@@ -369,6 +378,25 @@ fn cluster() -> Vec<Case> {
             describe_configs(4, text("1"))
         })
         .variant("broker", 0),
+        case(&[(CLUSTER, DESCRIBE_CONFIGS)], |_| {
+            describe_configs(8, text("1"))
+        })
+        .variant("loggers", 0),
+        case(&[(CLUSTER, ALTER_CONFIGS)], |_| {
+            use incremental_alter_configs_request::*;
+            let config =
+                message!(AlterableConfig, name: text("log.retention.ms"), value: Some(text("-1")));
+            let resource = message!(AlterConfigsResource, resource_type: 4, configs: vec![config]);
+            message!(IncrementalAlterConfigsRequest, resources: vec![resource])
+        })
+        .variant("defaults", 0),
+        case(&[(CLUSTER, DESCRIBE_CONFIGS)], |_| {
+            ListConfigResourcesRequest::default()
+        }),
+        case(&[(CLUSTER, ALTER)], |_| {
+            let update = message!(update_features_request::FeatureUpdateKey, feature: text("group.version"), max_version_level: 1);
+            message!(UpdateFeaturesRequest, feature_updates: vec![update])
+        }),
         case(
             &[(CLUSTER, DESCRIBE)],
             |_| message!(DescribeLogDirsRequest, topics: None),

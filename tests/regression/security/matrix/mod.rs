@@ -429,7 +429,7 @@ impl Cell<'_> {
             (Caller::NoLogin | Caller::WrongLogin, _) => *outcome == Outcome::Closed,
             (Caller::Exact, _) => is_refusal == Some(false),
             // A topic id cannot be guessed, and Kafka too reports an unknown one as such.
-            (Caller::Guesses, ApiKey::Fetch | ApiKey::DeleteTopics)
+            (Caller::Guesses, ApiKey::Produce | ApiKey::Fetch | ApiKey::DeleteTopics)
                 if is_refusal == Some(false) =>
             {
                 matches!(outcome, Outcome::Response { errors, .. } if errors.iter().eq(&[100]))

@@ -1,4 +1,4 @@
-//! Fetch requests of versions 4 to 17.
+//! Fetch requests of versions 4 to 18.
 
 use chronik_core::ids::TopicId;
 

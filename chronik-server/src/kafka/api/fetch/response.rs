@@ -1,4 +1,4 @@
-//! Fetch responses of versions 4 to 17: a skeleton of fields with the stored batches chained in between, uncopied.
+//! Fetch responses of versions 4 to 18: a skeleton of fields with the stored batches chained in between, uncopied.
 
 use bytes::{Bytes, BytesMut};
 use chronik_core::ids::GroupUid;

@@ -13,7 +13,7 @@ use crate::kafka::api::redirect::{Endpoint, LeaderHint};
 use crate::kafka::codec::header::Header;
 use crate::kafka::error_code::ErrorCode;
 
-const VERSIONS: std::ops::RangeInclusive<i16> = 4..=17;
+const VERSIONS: std::ops::RangeInclusive<i16> = 4..=18;
 const FLEXIBLE_FROM: i16 = 12;
 const IDS_FROM: i16 = 13;
 const ID: [u8; 16] = [5; 16];

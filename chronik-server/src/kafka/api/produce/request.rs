@@ -3,8 +3,12 @@
 use std::ops::Range;
 
 use bytes::{Buf, BytesMut};
+use chronik_core::ids::TopicId;
 
 use crate::kafka::codec::wire::{WireError, WireReader};
+
+/// From this version on, topics are identified by their ids.
+pub(super) const TOPIC_IDS_FROM: i16 = 13;
 
 #[derive(Debug)]
 pub(in crate::kafka) struct ProduceRequest {
@@ -16,7 +20,9 @@ pub(in crate::kafka) struct ProduceRequest {
 
 #[derive(Debug)]
 pub(super) struct TopicData {
+    /// The version decides which of the name and the id is set.
     pub(super) name: Box<str>,
+    pub(super) id: TopicId,
     pub(super) partitions: Vec<PartitionData>,
 }
 
@@ -29,9 +35,11 @@ pub(super) struct PartitionData {
 
 /// Where a partition's records lie in the frame.
 type RecordsRange = (i32, Option<Range<usize>>);
+type TopicRanges = (Box<str>, TopicId, Vec<RecordsRange>);
 
 impl ProduceRequest {
     pub(in crate::kafka) fn decode(
+        version: i16,
         flexible: bool,
         frame: &mut BytesMut,
     ) -> Result<Self, WireError> {
@@ -40,7 +48,11 @@ impl ProduceRequest {
         let (acks, timeout_ms) = (input.i16()?, input.i32()?);
         let mut ranges = Vec::new();
         for _ in 0..input.count(1)? {
-            ranges.push((Box::from(input.text()?), partitions(&mut input)?));
+            let (name, id) = match version {
+                TOPIC_IDS_FROM.. => (Box::default(), TopicId(input.uuid()?)),
+                _ => (Box::from(input.text()?), TopicId::ZERO),
+            };
+            ranges.push((name, id, partitions(&mut input)?));
             input.skip_tags()?;
         }
         input.skip_tags()?;
@@ -64,7 +76,7 @@ fn partitions(input: &mut WireReader<'_>) -> Result<Vec<RecordsRange>, WireError
 }
 
 /// The ranges are ascending, so that each cut leaves the later ones in the frame.
-fn cut(frame: &mut BytesMut, ranges: Vec<(Box<str>, Vec<RecordsRange>)>) -> Vec<TopicData> {
+fn cut(frame: &mut BytesMut, ranges: Vec<TopicRanges>) -> Vec<TopicData> {
     let mut consumed = 0;
     let mut records = |range: Range<usize>| {
         frame.advance(range.start - consumed);
@@ -75,8 +87,9 @@ fn cut(frame: &mut BytesMut, ranges: Vec<(Box<str>, Vec<RecordsRange>)>) -> Vec<
         index,
         records: range.map(&mut records),
     };
-    let topic = |(name, partitions): (Box<str>, Vec<RecordsRange>)| TopicData {
+    let topic = |(name, id, partitions): TopicRanges| TopicData {
         name,
+        id,
         partitions: partitions.into_iter().map(&mut partition).collect(),
     };
     ranges.into_iter().map(topic).collect()

@@ -1,5 +1,8 @@
-//! Produce responses of versions 3 to 12, in the order of the request's topics and partitions.
+//! Produce responses of versions 3 to 13, in the order of the request's topics and partitions.
 
+use chronik_core::ids::TopicId;
+
+use super::request::TOPIC_IDS_FROM;
 use crate::kafka::api::redirect::{self, Endpoint, LeaderHint};
 use crate::kafka::codec::header::Header;
 use crate::kafka::codec::response::{Response, begin};
@@ -12,6 +15,7 @@ const ROW_BYTES: usize = 64;
 #[derive(Debug)]
 pub(super) struct TopicResponse {
     pub(super) name: Box<str>,
+    pub(super) id: TopicId,
     pub(super) partitions: Vec<PartitionResponse>,
 }
 
@@ -58,7 +62,11 @@ pub(super) fn encode(
     let mut out = WireWriter::new(begin(header, flexible, rows.sum()), flexible);
     out.count(topics.len());
     for topic in topics {
-        out.text(&topic.name).count(topic.partitions.len());
+        match version {
+            TOPIC_IDS_FROM.. => out.uuid(topic.id.0),
+            _ => out.text(&topic.name),
+        };
+        out.count(topic.partitions.len());
         topic
             .partitions
             .iter()

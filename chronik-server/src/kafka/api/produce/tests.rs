@@ -1,6 +1,7 @@
 //! The hand-written produce messages against the generated codec, in every version.
 
 use bytes::{Bytes, BytesMut};
+use chronik_core::ids::TopicId;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{self, ProduceResponse, TopicName, TransactionalId};
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
@@ -11,7 +12,8 @@ use crate::kafka::api::redirect::{Endpoint, LeaderHint};
 use crate::kafka::codec::header::Header;
 use crate::kafka::error_code::ErrorCode;
 
-const VERSIONS: std::ops::RangeInclusive<i16> = 3..=12;
+const VERSIONS: std::ops::RangeInclusive<i16> = 3..=13;
+const ID: [u8; 16] = [5; 16];
 const FLEXIBLE_FROM: i16 = 9;
 
 #[test]
@@ -19,12 +21,13 @@ fn requests_are_cut_into_buffers_of_their_own() {
     for version in VERSIONS {
         let mut frame = BytesMut::new();
         generated().encode(&mut frame, version).unwrap();
-        let request = ProduceRequest::decode(version >= FLEXIBLE_FROM, &mut frame).unwrap();
+        let request =
+            ProduceRequest::decode(version, version >= FLEXIBLE_FROM, &mut frame).unwrap();
         assert_eq!(request.transactional_id.as_deref(), Some("t"));
         assert_eq!((request.acks, request.timeout_ms), (-1, 1500));
         let mut topics = request.topics.into_iter();
         let first = topics.next().unwrap();
-        assert_eq!(&*first.name, "first");
+        assert_eq!((&*first.name, first.id.0), identity(version, "first"));
         let records: Vec<(i32, Option<BytesMut>)> = first
             .partitions
             .into_iter()
@@ -43,7 +46,8 @@ fn requests_are_cut_into_buffers_of_their_own() {
             );
         }
         let second = topics.next().unwrap();
-        assert_eq!((&*second.name, second.partitions.len()), ("second", 0));
+        assert_eq!((&*second.name, second.id.0), identity(version, "second"));
+        assert!(second.partitions.is_empty());
         assert!(topics.next().is_none());
     }
 }
@@ -71,7 +75,11 @@ fn the_generated_codec_reads_the_responses() {
             bytes.len()
         );
         let rows = &read.responses[0].partition_responses;
-        assert_eq!(read.responses[0].name.as_str(), "first");
+        let topic = &read.responses[0];
+        assert_eq!(
+            (topic.name.as_str(), topic.topic_id.into_bytes()),
+            identity(version, "first")
+        );
         assert_eq!(
             (rows[0].index, rows[0].error_code, rows[0].base_offset),
             (4, 0, 1000)
@@ -99,6 +107,15 @@ fn the_generated_codec_reads_the_responses() {
     }
 }
 
+/// The name and the id of a topic, as far as this version carries them.
+fn identity(version: i16, name: &str) -> (&str, [u8; 16]) {
+    if version < 13 {
+        (name, [0; 16])
+    } else {
+        ("", ID)
+    }
+}
+
 fn generated() -> messages::ProduceRequest {
     let data = |index: i32, records: Option<&[u8]>| {
         PartitionProduceData::default()
@@ -108,6 +125,7 @@ fn generated() -> messages::ProduceRequest {
     let topic = |name: &'static str, data: Vec<PartitionProduceData>| {
         TopicProduceData::default()
             .with_name(TopicName(StrBytes::from_static_str(name)))
+            .with_topic_id(uuid::Uuid::from_bytes(ID))
             .with_partition_data(data)
     };
     messages::ProduceRequest::default()
@@ -148,6 +166,7 @@ fn responses() -> Vec<TopicResponse> {
     };
     vec![TopicResponse {
         name: "first".into(),
+        id: TopicId(ID),
         partitions: vec![accepted, moved, invalid],
     }]
 }

@@ -1,0 +1,229 @@
+//! Changes to the configs of a topic, and to the cluster's defaults for them.
+
+use std::sync::Arc;
+
+use super::{Catalog, CatalogError, Outcome, Topic};
+use crate::feature::Feature;
+use crate::ids::TopicId;
+use crate::tier::{Configs, check_configs, is_enabled};
+use crate::wire::{Reader, WireError, Writer};
+
+impl Catalog {
+    /// Checks the rules between keys, and returns the configs of a topic, or of a new one, after these changes.
+    pub fn changed_configs<'a>(
+        &self,
+        topic: Option<&Topic>,
+        changes: impl Iterator<Item = (&'a str, Option<&'a str>)>,
+    ) -> Result<Configs, CatalogError> {
+        let defaults = topic.map_or(&self.topic_defaults, |topic| &topic.defaults);
+        let before: Configs = topic.map(|topic| topic.configs.clone()).unwrap_or_default();
+        let after = with_changes(&before, changes);
+        if self.require(Feature::ObjectStore).is_ok() {
+            check_configs(&inherit(&before, defaults), &inherit(&after, defaults))?;
+        }
+        Ok(after)
+    }
+
+    /// Checks the rules between keys for every topic, and returns the cluster's defaults after these changes.
+    pub fn changed_topic_defaults(
+        &self,
+        changes: &[(String, Option<String>)],
+    ) -> Result<Configs, CatalogError> {
+        self.require(Feature::TopicDefaults)?;
+        let defaults = with_changes(&self.topic_defaults, borrow_changes(changes));
+        let is_tiered = |topic: &&Arc<Topic>| !topic.internal && is_enabled(&topic.configs);
+        for topic in self.topics.values().filter(is_tiered) {
+            let before = inherit(&topic.configs, &topic.defaults);
+            // A topic from before the rules existed may break them already, and must not block every change.
+            if check_configs(&before, &before).is_ok() {
+                check_configs(&before, &inherit(&topic.configs, &defaults))
+                    .map_err(|error| CatalogError::DefaultConflicts(topic.name.clone(), error))?;
+            }
+        }
+        Ok(defaults)
+    }
+
+    pub(super) fn set_configs(
+        &mut self,
+        id: TopicId,
+        changes: &[(String, Option<String>)],
+    ) -> Outcome {
+        let Some(topic) = self.topic_by_id(id) else {
+            return Outcome::Rejected(CatalogError::UnknownTopic);
+        };
+        let mut topic = (**topic).clone();
+        topic.configs = match self.changed_configs(Some(&topic), borrow_changes(changes)) {
+            Ok(configs) => configs,
+            Err(error) => return Outcome::Rejected(error),
+        };
+        self.note_tiering(&topic.configs);
+        self.topics.insert(topic.name.clone(), Arc::new(topic));
+        Outcome::Done
+    }
+
+    pub(super) fn set_topic_defaults(&mut self, changes: &[(String, Option<String>)]) -> Outcome {
+        match self.changed_topic_defaults(changes) {
+            Ok(defaults) => self.replace_topic_defaults(defaults),
+            Err(error) => return Outcome::Rejected(error),
+        }
+        Outcome::Done
+    }
+
+    pub(super) fn replace_topic_defaults(&mut self, defaults: Configs) {
+        if defaults == self.topic_defaults {
+            return;
+        }
+        for topic in self.topics.clone().values().filter(|topic| !topic.internal) {
+            let topic = Topic {
+                defaults: defaults.clone(),
+                ..Topic::clone(topic)
+            };
+            self.topics.insert(topic.name.clone(), Arc::new(topic));
+        }
+        self.topic_defaults = defaults;
+    }
+}
+
+fn borrow_changes(
+    changes: &[(String, Option<String>)],
+) -> impl Iterator<Item = (&str, Option<&str>)> {
+    (changes.iter()).map(|(key, value)| (key.as_str(), value.as_deref()))
+}
+
+fn with_changes<'a>(
+    configs: &Configs,
+    changes: impl Iterator<Item = (&'a str, Option<&'a str>)>,
+) -> Configs {
+    let mut changed = configs.clone();
+    for (key, value) in changes {
+        match value {
+            Some(value) => changed.insert(key.into(), value.into()),
+            None => changed.remove(key),
+        };
+    }
+    changed
+}
+
+/// Returns `configs`, and the defaults of the keys that it lacks.
+pub(crate) fn inherit(configs: &Configs, defaults: &Configs) -> Configs {
+    if defaults.is_empty() {
+        return configs.clone();
+    }
+    let own = configs.iter().map(|(key, value)| (&**key, Some(&**value)));
+    with_changes(defaults, own)
+}
+
+pub(super) fn write_configs(out: &mut Writer, configs: &Configs) {
+    out.count(configs.len());
+    for (key, value) in configs {
+        out.text(key).text(value);
+    }
+}
+
+pub(super) fn read_configs(input: &mut Reader<'_>) -> Result<Configs, WireError> {
+    let mut configs = Configs::new();
+    for _ in 0..input.count(8)? {
+        configs.insert(input.text()?.into(), input.text()?.into());
+    }
+    Ok(configs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::topic_config::{KEYS, LogConfig, key_of_broker_name};
+    use crate::catalog::{Command, NewTopic};
+    use crate::feature::FeatureLevel;
+    use crate::ids::NodeId;
+    use crate::tier::{InvalidTiering, TierConfig};
+
+    fn catalog_at(feature_level: FeatureLevel) -> Catalog {
+        Catalog {
+            feature_level,
+            ..Catalog::default()
+        }
+    }
+
+    /// The first byte of the name is the topic's id.
+    fn create(catalog: &mut Catalog, name: &str, configs: &[(&str, &str)]) {
+        let configs = configs.iter();
+        let topic = NewTopic {
+            name: name.to_owned(),
+            id: TopicId([name.as_bytes()[0]; 16]),
+            internal: name.starts_with("__"),
+            partitions: vec![vec![NodeId(1)]],
+            configs: Vec::from_iter(configs.map(|(key, value)| ((*key).into(), (*value).into()))),
+        };
+        catalog.apply(Command::CreateTopics {
+            topics: vec![topic],
+            max_partitions: u32::MAX,
+        });
+    }
+
+    fn set_default(catalog: &mut Catalog, key: &str, value: Option<&str>) -> Outcome {
+        let command = Command::SetTopicDefaults(vec![(key.into(), value.map(Into::into))]);
+        assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
+        catalog.apply(command)
+    }
+
+    fn retentions(catalog: &Catalog) -> Vec<u64> {
+        let topics = catalog.topics.values();
+        Vec::from_iter(topics.filter_map(|topic| LogConfig::of(topic, 1).retention_ms))
+    }
+
+    #[test]
+    fn a_default_applies_to_old_and_new_topics_that_are_not_internal_and_do_not_set_it() {
+        const WEEK: u64 = 604_800_000;
+        let mut catalog = catalog_at(FeatureLevel::V6);
+        create(&mut catalog, "__internal", &[]);
+        create(&mut catalog, "before", &[]);
+        create(&mut catalog, "own", &[("retention.ms", "9")]);
+        set_default(&mut catalog, "retention.ms", Some("5"));
+        create(&mut catalog, "then", &[]);
+        assert_eq!(retentions(&catalog), [WEEK, 5, 9, 5]);
+        assert_eq!(Catalog::decode(&catalog.encode()).as_ref(), Ok(&catalog));
+        let restored = catalog.restore_cluster("new", NodeId(1), &[NodeId(1)]);
+        let restored = Catalog::decode(&restored.encode()).unwrap();
+        assert_eq!(retentions(&restored), [WEEK, 5, 9, 5]);
+        set_default(&mut catalog, "retention.ms", None);
+        assert_eq!(retentions(&catalog), [WEEK, WEEK, 9, WEEK]);
+    }
+
+    #[test]
+    fn defaults_need_feature_level_6() {
+        let outcome = set_default(&mut catalog_at(FeatureLevel::V5), "retention.ms", None);
+        assert!(matches!(
+            outcome,
+            Outcome::Rejected(CatalogError::FeatureDisabled(_))
+        ));
+    }
+
+    #[test]
+    fn the_rules_of_tiering_cover_defaults() {
+        let mut catalog = catalog_at(FeatureLevel::V6);
+        create(&mut catalog, "tiered", &[("remote.storage.enable", "true")]);
+        let conflict =
+            CatalogError::DefaultConflicts("tiered".into(), InvalidTiering::BecomesCompacted);
+        let outcome = set_default(&mut catalog, "cleanup.policy", Some("compact"));
+        assert_eq!(outcome, Outcome::Rejected(conflict));
+
+        set_default(&mut catalog, "local.retention.ms", Some("100"));
+        let topic = catalog.topic("tiered").unwrap();
+        let tier = TierConfig::of(topic, FeatureLevel::V6);
+        assert_eq!(tier.local_retention.ms, Some(100));
+        let shorter = [("retention.ms", Some("99"))].into_iter();
+        assert!(catalog.changed_configs(Some(topic), shorter).is_err());
+    }
+
+    #[test]
+    fn every_key_of_the_log_has_a_broker_name_of_its_own() {
+        for key in KEYS {
+            let is_per_topic = key.name.starts_with("remote.") || key.name.contains("throttled");
+            let found = key.broker_name().and_then(key_of_broker_name);
+            assert_eq!(
+                found.map(|key| key.name),
+                (!is_per_topic).then_some(key.name)
+            );
+        }
+    }
+}
