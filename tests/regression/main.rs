@@ -15,6 +15,7 @@ mod wire;
 
 mod tidy;
 
+mod applications;
 mod bench;
 mod chaos;
 mod clients;
@@ -59,6 +60,7 @@ mod supervision;
 mod tiered_storage;
 mod topic_configs;
 mod traces;
+mod transactions;
 mod upgrade;
 mod validation;
 mod wal_tools;

@@ -1,15 +1,14 @@
 //! The state that all connections of the Kafka listeners share.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::Limits;
 use super::budget::{Budget, RequestBudget};
 use super::decompression::Decompression;
 use super::quota::Usage;
+use super::{Limits, NodeSettings};
 use crate::auth::Auth;
 use crate::broker::Broker;
-use crate::coordinator::CoordinatorHandle;
+use crate::coordinator::{CoordinatorHandle, TransactionHandle};
 use crate::limits::LOGIN_BUDGET_BYTES;
 use crate::telemetry::metrics::Metrics;
 
@@ -17,8 +16,8 @@ pub struct KafkaContext {
     auth: Auth,
     broker: Broker,
     coordinator: CoordinatorHandle,
-    /// The node's log directory, whose name is reported to clients.
-    log_dir: PathBuf,
+    transactions: TransactionHandle,
+    node: NodeSettings,
     limits: Limits,
     request_budget: RequestBudget,
     /// Separate, so that strangers take nothing from clients that have logged in.
@@ -36,8 +35,8 @@ impl KafkaContext {
     pub fn new(
         auth: Auth,
         broker: Broker,
-        coordinator: CoordinatorHandle,
-        log_dir: PathBuf,
+        (coordinator, transactions): (CoordinatorHandle, TransactionHandle),
+        node: NodeSettings,
         limits: Limits,
         metrics: Arc<Metrics>,
     ) -> KafkaContext {
@@ -53,7 +52,8 @@ impl KafkaContext {
             auth,
             broker,
             coordinator,
-            log_dir,
+            transactions,
+            node,
             limits,
             request_budget,
             login_budget: Budget::new(LOGIN_BUDGET_BYTES),
@@ -77,12 +77,16 @@ impl KafkaContext {
         &self.coordinator
     }
 
+    pub(crate) fn transactions(&self) -> &TransactionHandle {
+        &self.transactions
+    }
+
     pub(crate) fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
     }
 
-    pub(super) fn log_dir(&self) -> &Path {
-        &self.log_dir
+    pub(super) fn node(&self) -> &NodeSettings {
+        &self.node
     }
 
     pub(super) fn limits(&self) -> &Limits {

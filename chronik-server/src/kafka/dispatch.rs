@@ -54,6 +54,10 @@ pub(super) enum CloseReason {
     NotAuthorized,
     #[error("the SASL session ended while a fetch waited for its turn")]
     SessionExpired,
+    #[error(
+        "its EndTxn may be a delayed one that was meant for an earlier transaction; a client that still waits retries it"
+    )]
+    StaleEndTxn,
 }
 
 /// Why a frame is not a request. The connection is closed, because the bytes after it cannot be trusted either.
@@ -113,7 +117,7 @@ macro_rules! apis {
             if let Err(denied) = authorization::check_cluster_rule(&context) {
                 return Box::pin(std::future::ready(refuse(&context, &body, denied)));
             }
-            let commit = matches!(body, Body::OffsetCommit(_)).then(|| order.commit());
+            let commit = matches!(body, Body::OffsetCommit(_) | Body::TxnOffsetCommit(_)).then(|| order.commit());
             let committed = matches!(body, Body::OffsetFetch(_)).then(|| order.committed());
             match body {
                 Body::Metadata(_) if api::metadata::is_refresh_on_isolated_node(&context) => {
@@ -148,6 +152,9 @@ macro_rules! apis {
                         error!(api = ?context.api(), "a handler skipped authorization, which is a bug; closing the connection");
                         return Outcome::Close(CloseReason::NotAuthorized);
                     }
+                    if context.is_connection_stale() {
+                        return Outcome::Close(CloseReason::StaleEndTxn);
+                    }
                     respond(&context, response)
                 }),)*
             }
@@ -163,6 +170,7 @@ apis! {
     Metadata(MetadataRequest) => metadata::handle,
     OffsetCommit(OffsetCommitRequest) => offset_commit::handle,
     OffsetFetch(OffsetFetchRequest) => offset_fetch::handle,
+    TxnOffsetCommit(TxnOffsetCommitRequest) => txn_offset_commit::handle,
     FindCoordinator(FindCoordinatorRequest) => find_coordinator::handle,
     JoinGroup(JoinGroupRequest) => join_group::handle,
     Heartbeat(HeartbeatRequest) => heartbeat::handle,
@@ -176,6 +184,12 @@ apis! {
     DeleteRecords(DeleteRecordsRequest) => delete_records::handle,
     InitProducerId(InitProducerIdRequest) => init_producer_id::handle,
     OffsetForLeaderEpoch(OffsetForLeaderEpochRequest) => offset_for_leader_epoch::handle,
+    AddPartitionsToTxn(AddPartitionsToTxnRequest) => add_to_txn::partitions,
+    AddOffsetsToTxn(AddOffsetsToTxnRequest) => add_to_txn::offsets,
+    EndTxn(EndTxnRequest) => end_txn::handle,
+    WriteTxnMarkers(WriteTxnMarkersRequest) => write_txn_markers::handle,
+    DescribeTransactions(DescribeTransactionsRequest) => describe_transactions::handle,
+    ListTransactions(ListTransactionsRequest) => list_transactions::handle,
     DescribeAcls(DescribeAclsRequest) => acls::describe,
     CreateAcls(CreateAclsRequest) => acls::create,
     DeleteAcls(DeleteAclsRequest) => acls::delete,
@@ -194,6 +208,9 @@ apis! {
     AlterClientQuotas(AlterClientQuotasRequest) => client_quotas::alter,
     DescribeUserScramCredentials(DescribeUserScramCredentialsRequest) => scram_credentials::describe,
     AlterUserScramCredentials(AlterUserScramCredentialsRequest) => scram_credentials::alter,
+    UpdateFeatures(UpdateFeaturesRequest) => update_features::handle,
+    ListConfigResources(ListConfigResourcesRequest) => list_config_resources::handle,
+    DescribeTopicPartitions(DescribeTopicPartitionsRequest) => describe_topic_partitions::handle,
     DescribeQuorum(DescribeQuorumRequest) => describe_quorum::handle,
     DescribeCluster(DescribeClusterRequest) => describe_cluster::handle,
     UnregisterBroker(UnregisterBrokerRequest) => unregister_broker::handle,
@@ -211,6 +228,7 @@ fn refuse(context: &RequestContext, body: &Body, denied: Denied) -> Outcome {
     use api::*;
     let why = Rejection::from(denied);
     match body {
+        Body::WriteTxnMarkers(request) => respond(context, write_txn_markers::refuse(request, why)),
         Body::DescribeAcls(_) => respond(context, acls::refuse_describe(why)),
         Body::CreateAcls(request) => respond(context, acls::refuse_create(request, why)),
         Body::DeleteAcls(request) => respond(context, acls::refuse_delete(request, why)),
@@ -236,6 +254,8 @@ fn refuse(context: &RequestContext, body: &Body, denied: Denied) -> Outcome {
         Body::AlterUserScramCredentials(request) => {
             respond(context, scram_credentials::refuse_alter(request, why))
         }
+        Body::UpdateFeatures(_) => respond(context, update_features::refuse(why)),
+        Body::ListConfigResources(_) => respond(context, list_config_resources::refuse(why.0)),
         Body::DescribeQuorum(_) => respond(context, describe_quorum::refuse(why)),
         Body::UnregisterBroker(_) => respond(context, unregister_broker::refuse(why)),
         _ => Outcome::Close(CloseReason::NotAuthorized),
@@ -299,7 +319,9 @@ fn decode_body(
 ) -> Result<Body, Malformed> {
     validator::validate(api as i16, version, &frame)?;
     match api {
-        ApiKey::Produce => Ok(Body::Produce(ProduceRequest::decode(flexible, &mut frame)?)),
+        ApiKey::Produce => Ok(Body::Produce(ProduceRequest::decode(
+            version, flexible, &mut frame,
+        )?)),
         ApiKey::Fetch => Ok(Body::Fetch(FetchRequest::decode(
             version, flexible, &frame,
         )?)),

@@ -12,6 +12,7 @@ use chronik_core::consumer_group;
 use chronik_core::feature::{Feature, UnsupportedLevel};
 use chronik_core::ids::{NodeId, ReplicaId};
 use chronik_core::security::Founding;
+use chronik_core::transaction;
 use chronik_fault::{Fault, Planted};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -152,6 +153,7 @@ pub async fn run(
     let security = peer_security(peer_port.clone(), bulk_runtime.as_ref(), auth.clone());
     let info = node_info(&config, settings, &listeners.addresses);
     let local_security = LocalSecurity::new(&config, auth.clone(), tls.clone(), metrics.clone());
+    let node_settings = kafka::NodeSettings::new(&config, log.clone());
     let admin = Admin::new(info, local_security, metrics.clone(), ready.clone(), log);
     background.spawn(serve_on(listeners.admin, planted, ready.clone(), {
         let admin = admin.clone();
@@ -228,7 +230,7 @@ pub async fn run(
     let addresses = listeners.addresses;
     let remote = RemoteReader::new(bucket.clone(), &config, metrics.clone());
     let remote = RemoteReads::new(bucket.clone(), remote, shard.clone());
-    let broker = Broker::new(
+    let (broker, _transaction_queue) = Broker::new(
         broker_settings(&config, peer_context.boot, planted),
         started.shard,
         peer_context.peers.clone(),
@@ -248,6 +250,11 @@ pub async fn run(
     background.spawn(auth.follow(broker.view_changes()));
     let (groups, coordinators) =
         coordinator::new(broker.clone(), coordinator_options(&config, planted));
+    let (transactions, transaction_coordinators) = coordinator::new_transactions(
+        broker.clone(),
+        transaction_config(&config, planted),
+        config.transaction.state_partitions,
+    );
     let sources = Sources {
         broker: broker.clone(),
         shard: shard.clone(),
@@ -316,12 +323,11 @@ pub async fn run(
             has_others && metrics.kafka.connections.get() > 0
         }
     };
-    let log_dir = config.node.data_dir.clone();
     let kafka_context = Arc::new(KafkaContext::new(
         auth.clone(),
         broker,
-        groups,
-        log_dir,
+        (groups, transactions),
+        node_settings,
         resources::kafka_limits(&config, caps),
         metrics,
     ));
@@ -331,6 +337,10 @@ pub async fn run(
         lifecycle.run(discovery, exit, stopping.clone()),
     ));
     services.spawn(named("coordinator", coordinators.run(stopping.clone())));
+    services.spawn(named(
+        "transaction-coordinator",
+        transaction_coordinators.run(stopping.clone()),
+    ));
     services.spawn(named("events", watch));
     services.spawn(named("consumer-lag", consumer_lag));
     services.spawn(named("rebalancer", rebalancer.run(stopping.clone())));
@@ -1101,6 +1111,17 @@ fn coordinator_options(config: &Config, planted: Planted) -> coordinator::Option
     coordinator::Options {
         groups,
         ..coordinator::Options::default()
+    }
+}
+
+fn transaction_config(config: &Config, planted: Planted) -> transaction::coordinator::Config {
+    let settings = &config.transaction;
+    transaction::coordinator::Config {
+        max_timeout_ms: i32::try_from(settings.max_timeout.as_millis()).unwrap_or(i32::MAX),
+        id_expiration_ms: u64::try_from(settings.id_expiration.as_millis()).unwrap_or(u64::MAX),
+        last_epoch: settings.last_epoch.cast_signed(),
+        state_bytes_max: usize::try_from(settings.max_state_bytes.0).unwrap_or(usize::MAX),
+        planted,
     }
 }
 

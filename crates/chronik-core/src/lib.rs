@@ -6,7 +6,7 @@
 //! - [`ids`]: identifiers of nodes, Raft groups, topics and partitions.
 //! - [`raft`]: one Raft group: `step(event) -> actions`.
 //! - [`election`]: when a node campaigns, steps down and transfers leadership.
-//! - [`partition`]: what a Kafka partition adds to a Raft group: offsets, epochs, idempotent producers.
+//! - [`partition`]: what a Kafka partition adds to a Raft group: offsets, epochs, producers, transactions.
 //! - [`catalog`]: the replicated state of the metadata group: topics, placement, configs, producer ids.
 //! - [`feature`]: feature levels, and what each one adds.
 //! - [`compaction`]: which records a log keeps of each key.
@@ -18,6 +18,7 @@
 //! - [`security`]: users, ACLs, roles and quotas, and the decisions that follow from them.
 //! - [`throttle`]: token buckets, for reassignments and for the rate limits of clients.
 //! - [`tier`]: the manifest of a partition's objects in the bucket, and what its leader uploads and deletes.
+//! - [`transaction`]: the transaction coordinator, and what it exchanges with partitions.
 //! - [`wire`]: the small bounded reader and writer that the disk formats above share.
 
 pub mod catalog;
@@ -35,4 +36,5 @@ pub mod repair;
 pub mod security;
 pub mod throttle;
 pub mod tier;
+pub mod transaction;
 pub mod wire;

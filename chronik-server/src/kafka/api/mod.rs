@@ -1,6 +1,7 @@
 //! One file per API: finish decoding the request, validate it, call the broker and respond.
 
 pub(super) mod acls;
+pub(super) mod add_to_txn;
 pub(super) mod alter_configs;
 pub(super) mod alter_partition_reassignments;
 pub(super) mod api_versions;
@@ -15,7 +16,10 @@ pub(super) mod describe_configs;
 pub(super) mod describe_groups;
 pub(super) mod describe_log_dirs;
 pub(super) mod describe_quorum;
+pub(super) mod describe_topic_partitions;
+pub(super) mod describe_transactions;
 pub(super) mod elect_leaders;
+pub(super) mod end_txn;
 pub(super) mod fetch;
 pub(super) mod find_coordinator;
 pub(super) mod heartbeat;
@@ -23,9 +27,11 @@ pub(super) mod incremental_alter_configs;
 pub(super) mod init_producer_id;
 pub(super) mod join_group;
 pub(super) mod leave_group;
+pub(super) mod list_config_resources;
 pub(super) mod list_groups;
 pub(super) mod list_offsets;
 pub(super) mod list_partition_reassignments;
+pub(super) mod list_transactions;
 pub(super) mod metadata;
 pub(super) mod offset_commit;
 pub(super) mod offset_delete;
@@ -35,12 +41,16 @@ pub(super) mod produce;
 pub(super) mod sasl;
 pub(super) mod scram_credentials;
 pub(super) mod sync_group;
+pub(super) mod txn_offset_commit;
 pub(super) mod unregister_broker;
+pub(super) mod update_features;
+pub(super) mod write_txn_markers;
 
 mod changes;
 mod config_change;
 mod config_entries;
 mod convert;
+mod loggers;
 mod mutation_quota;
 mod redirect;
 mod security;

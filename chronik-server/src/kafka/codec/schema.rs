@@ -243,6 +243,39 @@ static JOIN_GROUP: Struct = Struct {
     ],
 };
 
+static TXN_OFFSET_COMMIT_REQUEST_PARTITION: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::Fixed(4)),
+        field(between(0, NEWEST), Kind::Fixed(8)),
+        field(between(2, NEWEST), Kind::Fixed(4)),
+        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+    ],
+};
+static TXN_OFFSET_COMMIT_REQUEST_TOPIC: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(
+            between(0, NEWEST),
+            Kind::Array(&Kind::Struct(&TXN_OFFSET_COMMIT_REQUEST_PARTITION), 72),
+        ),
+    ],
+};
+static TXN_OFFSET_COMMIT: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Fixed(8)),
+        field(between(0, NEWEST), Kind::Fixed(2)),
+        field(between(3, NEWEST), Kind::Fixed(4)),
+        field(between(3, NEWEST), Kind::String),
+        field(between(3, NEWEST), Kind::String).nullable(between(3, NEWEST)),
+        field(
+            between(0, NEWEST),
+            Kind::Array(&Kind::Struct(&TXN_OFFSET_COMMIT_REQUEST_TOPIC), 80),
+        ),
+    ],
+};
+
 static HEARTBEAT: Struct = Struct {
     fields: &[
         field(between(0, NEWEST), Kind::String),
@@ -472,6 +505,100 @@ static CREATE_ACLS: Struct = Struct {
     )],
 };
 
+static ADD_PARTITIONS_TO_TXN_TOPIC: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+    ],
+};
+static ADD_PARTITIONS_TO_TXN_TRANSACTION: Struct = Struct {
+    fields: &[
+        field(between(4, NEWEST), Kind::String),
+        field(between(4, NEWEST), Kind::Fixed(8)),
+        field(between(4, NEWEST), Kind::Fixed(2)),
+        field(between(4, NEWEST), Kind::Fixed(1)),
+        field(
+            between(4, NEWEST),
+            Kind::Array(&Kind::Struct(&ADD_PARTITIONS_TO_TXN_TOPIC), 80),
+        ),
+    ],
+};
+static ADD_PARTITIONS_TO_TXN: Struct = Struct {
+    fields: &[
+        field(
+            between(4, NEWEST),
+            Kind::Array(&Kind::Struct(&ADD_PARTITIONS_TO_TXN_TRANSACTION), 96),
+        ),
+        field(between(0, 3), Kind::String),
+        field(between(0, 3), Kind::Fixed(8)),
+        field(between(0, 3), Kind::Fixed(2)),
+        field(
+            between(0, 3),
+            Kind::Array(&Kind::Struct(&ADD_PARTITIONS_TO_TXN_TOPIC), 80),
+        ),
+    ],
+};
+
+static ADD_OFFSETS_TO_TXN: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Fixed(8)),
+        field(between(0, NEWEST), Kind::Fixed(2)),
+        field(between(0, NEWEST), Kind::String),
+    ],
+};
+
+static END_TXN: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Fixed(8)),
+        field(between(0, NEWEST), Kind::Fixed(2)),
+        field(between(0, NEWEST), Kind::Fixed(1)),
+    ],
+};
+
+static WRITE_TXN_MARKERS_WRITABLE_TXN_MARKER_TOPIC: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+    ],
+};
+static WRITE_TXN_MARKERS_WRITABLE_TXN_MARKER: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::Fixed(8)),
+        field(between(0, NEWEST), Kind::Fixed(2)),
+        field(between(0, NEWEST), Kind::Fixed(1)),
+        field(
+            between(0, NEWEST),
+            Kind::Array(
+                &Kind::Struct(&WRITE_TXN_MARKERS_WRITABLE_TXN_MARKER_TOPIC),
+                80,
+            ),
+        ),
+        field(between(0, NEWEST), Kind::Fixed(4)),
+        field(between(2, NEWEST), Kind::Fixed(1)),
+    ],
+};
+static WRITE_TXN_MARKERS: Struct = Struct {
+    fields: &[field(
+        between(0, NEWEST),
+        Kind::Array(&Kind::Struct(&WRITE_TXN_MARKERS_WRITABLE_TXN_MARKER), 64),
+    )],
+};
+
+static DESCRIBE_TRANSACTIONS: Struct = Struct {
+    fields: &[field(between(0, NEWEST), Kind::Array(&Kind::String, 32))],
+};
+
+static LIST_TRANSACTIONS: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::Array(&Kind::String, 32)),
+        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(8), 8)),
+        field(between(1, NEWEST), Kind::Fixed(8)),
+        field(between(2, NEWEST), Kind::String).nullable(between(2, NEWEST)),
+    ],
+};
+
 static DELETE_ACLS_FILTER: Struct = Struct {
     fields: &[
         field(between(0, NEWEST), Kind::Fixed(1)),
@@ -662,6 +789,53 @@ static DESCRIBE_CLUSTER: Struct = Struct {
         field(between(0, NEWEST), Kind::Fixed(1)),
         field(between(1, NEWEST), Kind::Fixed(1)),
         field(between(2, NEWEST), Kind::Fixed(1)),
+    ],
+};
+
+static UPDATE_FEATURES_FEATURE_UPDATE_KEY: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Fixed(2)),
+        field(between(0, 0), Kind::Fixed(1)),
+        field(between(1, NEWEST), Kind::Fixed(1)),
+    ],
+};
+static UPDATE_FEATURES: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::Fixed(4)),
+        field(
+            between(0, NEWEST),
+            Kind::Array(&Kind::Struct(&UPDATE_FEATURES_FEATURE_UPDATE_KEY), 64),
+        ),
+        field(between(1, NEWEST), Kind::Fixed(1)),
+    ],
+};
+
+static LIST_CONFIG_RESOURCES: Struct = Struct {
+    fields: &[field(between(1, NEWEST), Kind::Array(&Kind::Fixed(1), 1))],
+};
+
+static DESCRIBE_TOPIC_PARTITIONS_TOPIC_REQUEST: Struct = Struct {
+    fields: &[field(between(0, NEWEST), Kind::String)],
+};
+static DESCRIBE_TOPIC_PARTITIONS_CURSOR: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Fixed(4)),
+    ],
+};
+static DESCRIBE_TOPIC_PARTITIONS: Struct = Struct {
+    fields: &[
+        field(
+            between(0, NEWEST),
+            Kind::Array(&Kind::Struct(&DESCRIBE_TOPIC_PARTITIONS_TOPIC_REQUEST), 56),
+        ),
+        field(between(0, NEWEST), Kind::Fixed(4)),
+        field(
+            between(0, NEWEST),
+            Kind::Struct(&DESCRIBE_TOPIC_PARTITIONS_CURSOR),
+        )
+        .nullable(between(0, NEWEST)),
     ],
 };
 
@@ -940,6 +1114,31 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         body: &OFFSET_FOR_LEADER_EPOCH,
     },
     RequestSchema {
+        key: 24,
+        flexible_from: 3,
+        body: &ADD_PARTITIONS_TO_TXN,
+    },
+    RequestSchema {
+        key: 25,
+        flexible_from: 3,
+        body: &ADD_OFFSETS_TO_TXN,
+    },
+    RequestSchema {
+        key: 26,
+        flexible_from: 3,
+        body: &END_TXN,
+    },
+    RequestSchema {
+        key: 27,
+        flexible_from: 1,
+        body: &WRITE_TXN_MARKERS,
+    },
+    RequestSchema {
+        key: 28,
+        flexible_from: 3,
+        body: &TXN_OFFSET_COMMIT,
+    },
+    RequestSchema {
         key: 29,
         flexible_from: 2,
         body: &DESCRIBE_ACLS,
@@ -1035,6 +1234,11 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         body: &DESCRIBE_QUORUM,
     },
     RequestSchema {
+        key: 57,
+        flexible_from: 0,
+        body: &UPDATE_FEATURES,
+    },
+    RequestSchema {
         key: 60,
         flexible_from: 0,
         body: &DESCRIBE_CLUSTER,
@@ -1043,5 +1247,25 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         key: 64,
         flexible_from: 0,
         body: &UNREGISTER_BROKER,
+    },
+    RequestSchema {
+        key: 65,
+        flexible_from: 0,
+        body: &DESCRIBE_TRANSACTIONS,
+    },
+    RequestSchema {
+        key: 66,
+        flexible_from: 0,
+        body: &LIST_TRANSACTIONS,
+    },
+    RequestSchema {
+        key: 74,
+        flexible_from: 0,
+        body: &LIST_CONFIG_RESOURCES,
+    },
+    RequestSchema {
+        key: 75,
+        flexible_from: 0,
+        body: &DESCRIBE_TOPIC_PARTITIONS,
     },
 ];

@@ -9,6 +9,7 @@ pub(in crate::kafka) trait ThrottleTime {
 impl ThrottleTime for DescribeQuorumResponse {}
 impl ThrottleTime for SaslAuthenticateResponse {}
 impl ThrottleTime for SaslHandshakeResponse {}
+impl ThrottleTime for WriteTxnMarkersResponse {}
 
 macro_rules! with_throttle_time {
     ($($response:ident)*) => {$(
@@ -21,6 +22,8 @@ macro_rules! with_throttle_time {
 }
 
 with_throttle_time! {
+    AddOffsetsToTxnResponse AddPartitionsToTxnResponse DescribeTransactionsResponse EndTxnResponse ListTransactionsResponse
+    DescribeTopicPartitionsResponse ListConfigResourcesResponse UpdateFeaturesResponse
     AlterClientQuotasResponse AlterConfigsResponse AlterPartitionReassignmentsResponse AlterUserScramCredentialsResponse
     ApiVersionsResponse CreateAclsResponse CreatePartitionsResponse CreateTopicsResponse DeleteAclsResponse
     DeleteGroupsResponse DeleteRecordsResponse DeleteTopicsResponse DescribeAclsResponse DescribeClientQuotasResponse
@@ -28,5 +31,5 @@ with_throttle_time! {
     DescribeUserScramCredentialsResponse ElectLeadersResponse FindCoordinatorResponse HeartbeatResponse
     IncrementalAlterConfigsResponse InitProducerIdResponse JoinGroupResponse LeaveGroupResponse ListGroupsResponse
     ListOffsetsResponse ListPartitionReassignmentsResponse MetadataResponse OffsetCommitResponse OffsetDeleteResponse
-    OffsetFetchResponse OffsetForLeaderEpochResponse SyncGroupResponse UnregisterBrokerResponse
+    OffsetFetchResponse OffsetForLeaderEpochResponse SyncGroupResponse TxnOffsetCommitResponse UnregisterBrokerResponse
 }

@@ -104,14 +104,21 @@ macro_rules! message {
 pub(super) use message;
 
 pub(super) fn all() -> Vec<Case> {
-    let areas = [records(), groups(), topics(), cluster(), security()];
+    let areas = [
+        records(),
+        transactions(),
+        groups(),
+        topics(),
+        cluster(),
+        security(),
+    ];
     areas.into_iter().flatten().collect()
 }
 
 pub(super) fn produce(target: &Target) -> ProduceRequest {
     use produce_request::*;
     let partition = message!(PartitionProduceData, records: Some(batch(b"value").into()));
-    let topic = message!(TopicProduceData, name: target.topic(), partition_data: vec![partition]);
+    let topic = message!(TopicProduceData, name: target.topic(), topic_id: target.topic_id, partition_data: vec![partition]);
     message!(ProduceRequest, acks: -1, timeout_ms: 30_000, topic_data: vec![topic])
 }
 
@@ -160,11 +167,50 @@ fn records() -> Vec<Case> {
             &[(CLUSTER, IDEMPOTENT_WRITE)],
             |_| message!(InitProducerIdRequest, transactional_id: None),
         ),
+    ]
+}
+
+pub(super) fn init_transactional(target: &Target) -> InitProducerIdRequest {
+    let id = Some(TransactionalId(target.text()));
+    message!(InitProducerIdRequest, transactional_id: id, transaction_timeout_ms: 30_000)
+}
+
+/// No transactional id has this producer id, so an allowed request changes nothing.
+const STRANGER: ProducerId = ProducerId(i64::MAX);
+
+fn transactions() -> Vec<Case> {
+    vec![
+        case(&[(TRANSACTIONAL_ID, WRITE)], init_transactional).variant("transactional", 0),
+        case(&[(TRANSACTIONAL_ID, WRITE), (TOPIC, WRITE)], |target| {
+            use add_partitions_to_txn_request::*;
+            let topic =
+                message!(AddPartitionsToTxnTopic, name: target.topic(), partitions: vec![0]);
+            message!(AddPartitionsToTxnRequest, v3_and_below_transactional_id: TransactionalId(target.text()),
+                v3_and_below_producer_id: STRANGER, v3_and_below_topics: vec![topic])
+        }),
+        case(&[(TRANSACTIONAL_ID, WRITE), (GROUP, READ)], |target| {
+            let id = TransactionalId(target.text());
+            message!(AddOffsetsToTxnRequest, transactional_id: id, producer_id: STRANGER, group_id: target.group())
+        }),
         case(&[(TRANSACTIONAL_ID, WRITE)], |target| {
-            let id = Some(TransactionalId(target.text()));
-            message!(InitProducerIdRequest, transactional_id: id, transaction_timeout_ms: 30_000)
+            let id = TransactionalId(target.text());
+            message!(EndTxnRequest, transactional_id: id, producer_id: STRANGER)
+        }),
+        case(&[(CLUSTER, ALTER)], |target| {
+            use write_txn_markers_request::*;
+            let topic =
+                message!(WritableTxnMarkerTopic, name: target.topic(), partition_indexes: vec![0]);
+            let marker = message!(WritableTxnMarker, producer_id: STRANGER, topics: vec![topic]);
+            message!(WriteTxnMarkersRequest, markers: vec![marker])
+        }),
+        case(&[(TRANSACTIONAL_ID, DESCRIBE)], |target| {
+            let ids = vec![TransactionalId(target.text())];
+            message!(DescribeTransactionsRequest, transactional_ids: ids)
+        }),
+        case(&[(TRANSACTIONAL_ID, DESCRIBE)], |_| {
+            ListTransactionsRequest::default()
         })
-        .variant("transactional", 0),
+        .variant(LISTING, 0),
     ]
 }
 
@@ -201,6 +247,16 @@ fn groups() -> Vec<Case> {
     vec![
         case(&[(GROUP, READ), (TOPIC, READ)], |target| commit(target, 1)),
         case(&[(GROUP, DESCRIBE), (TOPIC, DESCRIBE)], fetch_offsets),
+        case(
+            &[(TRANSACTIONAL_ID, WRITE), (GROUP, READ), (TOPIC, READ)],
+            |target| {
+                use txn_offset_commit_request::*;
+                let partitions = vec![TxnOffsetCommitRequestPartition::default()];
+                let topic = message!(TxnOffsetCommitRequestTopic, name: target.topic(), partitions: partitions);
+                message!(TxnOffsetCommitRequest, transactional_id: TransactionalId(target.text()),
+                group_id: target.group(), topics: vec![topic])
+            },
+        ),
         case(&[(GROUP, DESCRIBE)], find_coordinator),
         case(&[(TRANSACTIONAL_ID, DESCRIBE)], |target| {
             find_coordinator(target).with_key_type(1)
@@ -267,6 +323,15 @@ fn topics() -> Vec<Case> {
             |_| message!(MetadataRequest, topics: None),
         )
         .variant(LISTING, 1),
+        case(&[(TOPIC, DESCRIBE)], |target| {
+            let topic =
+                message!(describe_topic_partitions_request::TopicRequest, name: target.topic());
+            message!(DescribeTopicPartitionsRequest, topics: vec![topic])
+        }),
+        case(&[(TOPIC, DESCRIBE)], |_| {
+            DescribeTopicPartitionsRequest::default()
+        })
+        .variant(LISTING, 0),
         // Without DescribeConfigs the topic is created, and only its configs are withheld.
         case(&[(TOPIC, CREATE)], create_topic).variant(NEW_TOPIC, 0),
         case(&[(TOPIC, ALTER)], |target| {
@@ -313,6 +378,25 @@ fn cluster() -> Vec<Case> {
             describe_configs(4, text("1"))
         })
         .variant("broker", 0),
+        case(&[(CLUSTER, DESCRIBE_CONFIGS)], |_| {
+            describe_configs(8, text("1"))
+        })
+        .variant("loggers", 0),
+        case(&[(CLUSTER, ALTER_CONFIGS)], |_| {
+            use incremental_alter_configs_request::*;
+            let config =
+                message!(AlterableConfig, name: text("log.retention.ms"), value: Some(text("-1")));
+            let resource = message!(AlterConfigsResource, resource_type: 4, configs: vec![config]);
+            message!(IncrementalAlterConfigsRequest, resources: vec![resource])
+        })
+        .variant("defaults", 0),
+        case(&[(CLUSTER, DESCRIBE_CONFIGS)], |_| {
+            ListConfigResourcesRequest::default()
+        }),
+        case(&[(CLUSTER, ALTER)], |_| {
+            let update = message!(update_features_request::FeatureUpdateKey, feature: text("group.version"), max_version_level: 1);
+            message!(UpdateFeaturesRequest, feature_updates: vec![update])
+        }),
         case(
             &[(CLUSTER, DESCRIBE)],
             |_| message!(DescribeLogDirsRequest, topics: None),
