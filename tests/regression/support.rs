@@ -305,11 +305,11 @@ fn build(folder: &str, files: &[&str], command: impl FnOnce() -> Command) -> Pat
 
 /// A program from the search path, or else from a package of conda-forge.
 pub(crate) fn toolchain(program: &'static str, package: &str) -> Command {
-    const NEXT_STEP: &str =
-        "install Go 1.26 and Node.js with npm, or micromamba, which fetches them";
+    const NEXT_STEP: &str = "install it, or micromamba, which fetches it from conda-forge";
     let mut command = Command::new(program);
     if let Err(missing) = require(program, NEXT_STEP) {
-        assert!(require("micromamba", NEXT_STEP).is_ok(), "{missing}");
+        let can_fetch = require("micromamba", NEXT_STEP).is_ok();
+        assert!(can_fetch, "{missing} ({package})");
         let name = package.split('=').next().unwrap();
         let dir = target_dir().join("foreign").join(name);
         expect_installed(install_once(&dir, package, || {
