@@ -3,12 +3,13 @@
 use bytes::BytesMut;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::ids::GroupUid;
-use chronik_core::partition::Acks;
+use chronik_core::partition::{Acks, Admission};
+use chronik_core::transaction::End;
 use chronik_records::{BatchHeader, batch};
 use tokio::sync::oneshot;
 
 use super::{AppendError, Appended};
-use crate::shard::event::Append;
+use crate::shard::event::{Append, Payload};
 use crate::telemetry::traces::PhaseStart;
 
 /// An in-flight append. Dropping it discards the result but does not cancel the append.
@@ -47,28 +48,65 @@ impl Appends {
         &mut self,
         group: GroupUid,
         config: &LogConfig,
-        mut header: BatchHeader,
-        mut bytes: BytesMut,
+        header: BatchHeader,
+        bytes: BytesMut,
         acks: Acks,
         now_ms: i64,
     ) -> Result<PendingAppend, AppendError> {
-        check_batch_size(config, bytes.len())?;
-        if config.log_append_time {
-            batch::set_log_append_time(&mut bytes, now_ms);
-            header.max_timestamp = now_ms;
-        }
+        let payload = prepare_batch(config, (header, bytes), acks, now_ms, None)?;
+        Ok(self.push_payload(group, payload))
+    }
+
+    /// The same for a transactional batch.
+    pub fn push_transactional(
+        &mut self,
+        group: GroupUid,
+        config: &LogConfig,
+        batch: (BatchHeader, BytesMut),
+        acks: Acks,
+        now_ms: i64,
+        admission: Admission,
+    ) -> Result<PendingAppend, AppendError> {
+        let payload = prepare_batch(config, batch, acks, now_ms, Some(Box::new(admission)))?;
+        Ok(self.push_payload(group, payload))
+    }
+
+    /// Ends a transaction in a partition. The result has the marker's offset, or [`NO_MARKER`](super::NO_MARKER).
+    pub fn push_marker(&mut self, group: GroupUid, end: End, now_ms: i64) -> PendingAppend {
+        self.push_payload(group, Payload::Marker { end, now_ms })
+    }
+
+    fn push_payload(&mut self, group: GroupUid, payload: Payload) -> PendingAppend {
         let (sender, reply) = oneshot::channel();
         self.batches.push(Append {
             group,
-            header,
-            batch: bytes,
-            acks,
+            payload,
             expected_epoch: self.expected_epoch,
             dequeued: PhaseStart::default(),
             reply: sender,
         });
-        Ok(PendingAppend { reply })
+        PendingAppend { reply }
     }
+}
+
+fn prepare_batch(
+    config: &LogConfig,
+    (mut header, mut bytes): (BatchHeader, BytesMut),
+    acks: Acks,
+    now_ms: i64,
+    admission: Option<Box<Admission>>,
+) -> Result<Payload, AppendError> {
+    check_batch_size(config, bytes.len())?;
+    if config.log_append_time {
+        batch::set_log_append_time(&mut bytes, now_ms);
+        header.max_timestamp = now_ms;
+    }
+    Ok(Payload::Batch {
+        header,
+        bytes,
+        acks,
+        admission,
+    })
 }
 
 impl PendingAppend {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_core::partition::{Aborted, AbortedList};
 use chronik_fault::{Fault, Planted};
 use chronik_records::batch;
 use chronik_wal::{Plan, StoredEntry};
@@ -25,6 +26,8 @@ const REMOTE_ERROR_DELAY: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy, Debug)]
 pub struct FetchLimits {
     pub source: Source,
+    /// Reads end at the last stable offset, and come with their aborted transactions.
+    pub read_committed: bool,
     pub min_bytes: usize,
     /// Over all partitions together.
     pub max_bytes: usize,
@@ -36,9 +39,19 @@ pub struct FetchLimits {
 pub struct Fetched {
     pub bounds: Bounds,
     pub batches: Vec<Bytes>,
+    /// For `read_committed`: the aborted transactions that overlap the batches.
+    pub aborted: Vec<Aborted>,
 }
 
 impl Fetched {
+    fn new(bounds: Bounds, batches: Vec<Bytes>) -> Fetched {
+        Fetched {
+            bounds,
+            batches,
+            aborted: Vec::new(),
+        }
+    }
+
     pub fn len_bytes(&self) -> usize {
         self.batches.iter().map(Bytes::len).sum()
     }
@@ -84,30 +97,37 @@ impl Fetcher {
             let started_at = Instant::now();
             let may_wait =
                 !limits.max_wait.is_zero() && limits.min_bytes > 0 && started_at < deadline;
-            let waiter = may_wait.then(|| Waiter::new(limits.min_bytes as u64));
+            let waiter =
+                may_wait.then(|| Waiter::new(limits.min_bytes as u64, limits.read_committed));
             span.start_phase("fetch.plan");
-            let mut found = self
-                .plan_reads(&partitions, limits.source, limits.max_bytes, waiter.clone())
-                .await;
-
+            let mut found = self.plan_reads(&partitions, limits, waiter.clone()).await;
+            let aborted = take_aborted(&mut found);
             let remote = take_remote(&mut found);
             if !remote.is_empty() {
                 span.start_phase("fetch.read");
-                let mut fetched = self.load(found, &partitions, read_session).await;
-                let attempt = self.add_remote(&mut fetched, &remote, &mut partitions, limits);
+                let (mut fetched, has_skipped_gap) = self
+                    .load(found, &mut partitions, limits, read_session)
+                    .await;
+                let mut attempt = self.add_remote(&mut fetched, &remote, &mut partitions, limits);
+                attempt.has_skipped_gap |= has_skipped_gap;
                 self.observe_phase(FetchPhase::Serve, started_at);
                 span.start_phase("fetch.wait");
                 let _waiting = self.metrics.fetch.waiting.raise();
                 if attempt.await_retry(waiter, deadline).await {
                     continue;
                 }
-                return fetched;
+                return add_aborted(fetched, aborted, &partitions);
             }
             let Some(waiter) = waiter.filter(|waiter| !waiter.is_satisfied()) else {
                 span.start_phase("fetch.read");
-                let fetched = self.load(found, &partitions, read_session).await;
+                let (fetched, has_skipped_gap) = self
+                    .load(found, &mut partitions, limits, read_session)
+                    .await;
+                if has_skipped_gap {
+                    continue;
+                }
                 self.observe_phase(FetchPhase::Serve, started_at);
-                return fetched;
+                return add_aborted(fetched, aborted, &partitions);
             };
             // After a wakeup or a timeout, read again, the last time without a waiter. This node may have lost
             // leadership since the first read, so it has to check again.
@@ -145,11 +165,13 @@ impl Fetcher {
                         entries,
                         next_offset,
                     }) => {
-                        if entries.is_empty() && next_offset as i64 > request.offset {
+                        let has_records = entries.iter().any(|it| it.row.record_count > 0);
+                        if !has_records && next_offset as i64 > request.offset {
                             request.offset = next_offset as i64;
                             attempt.has_skipped_gap = true;
                         }
-                        *found = visible_batches(found.bounds, entries, request.offset);
+                        let end = found.bounds.visible_end(limits.read_committed);
+                        found.batches = visible_batches(entries, request.offset, end);
                     }
                     Err(error) => {
                         attempt.has_failed = true;
@@ -176,15 +198,15 @@ impl Fetcher {
     async fn plan_reads(
         &self,
         partitions: &[ReadPartition],
-        source: Source,
-        max_bytes: usize,
+        limits: FetchLimits,
         waiter: Option<Arc<Waiter>>,
     ) -> Vec<Result<Found, ReadError>> {
         let (reply, response) = oneshot::channel();
         let read = Read {
             partitions: partitions.to_vec(),
-            source,
-            max_bytes,
+            source: limits.source,
+            read_committed: limits.read_committed,
+            max_bytes: limits.max_bytes,
             waiter,
             reply,
         };
@@ -208,12 +230,14 @@ impl Fetcher {
             .observe(since.elapsed());
     }
 
+    /// Reads what is on disk. Also returns whether it has moved the offset of a partition that is read at a gap.
     async fn load(
         &self,
         mut found: Vec<Result<Found, ReadError>>,
-        partitions: &[ReadPartition],
+        partitions: &mut [ReadPartition],
+        limits: FetchLimits,
         read_session: &mut ReadSession,
-    ) -> Vec<Result<Fetched, ReadError>> {
+    ) -> (Vec<Result<Fetched, ReadError>>, bool) {
         let plans = found.iter_mut().filter_map(|found| match found {
             Ok(Found {
                 data: Data::Stored(plan),
@@ -224,18 +248,28 @@ impl Fetcher {
         let stored = self.read_stored(plans.collect(), read_session).await;
         let mut stored = stored.into_iter();
         let results = found.into_iter().zip(partitions);
-        let response = |(found, partition): (Result<Found, ReadError>, &ReadPartition)| {
-            let Found { bounds, data } = found?;
+        let mut has_skipped_gap = false;
+        let response = |(found, partition): (Result<Found, ReadError>, &mut ReadPartition)| {
+            let Found { bounds, data, .. } = found?;
             match data {
-                Data::Cached(batches) => Ok(Fetched { bounds, batches }),
+                Data::Cached(batches) => Ok(Fetched::new(bounds, batches)),
                 Data::Remote(_) => unreachable!("objects are taken out before"),
                 Data::Stored(_) => {
                     let entries = stored.next().expect("one result for one plan")?;
-                    Ok(visible_batches(bounds, entries, partition.offset))
+                    let end = bounds.visible_end(limits.read_committed);
+                    // In a compacted log, a control entry after a gap may leave no room for the batch that follows it.
+                    let gap = entries.iter().take_while(|it| it.row.record_count == 0);
+                    let gap_end = gap.last().map_or(0, |it| it.row.base_offset as i64);
+                    let batches = visible_batches(entries, partition.offset, end);
+                    if batches.is_empty() && (partition.offset + 1..end).contains(&gap_end) {
+                        (partition.offset, has_skipped_gap) = (gap_end, true);
+                    }
+                    Ok(Fetched::new(bounds, batches))
                 }
             }
         };
-        results.map(response).collect()
+        let fetched = results.map(response).collect();
+        (fetched, has_skipped_gap)
     }
 
     pub(super) async fn read_one(&self, plan: Plan) -> Result<Option<StoredEntry>, ReadError> {
@@ -328,12 +362,38 @@ fn take_remote(found: &mut [Result<Found, ReadError>]) -> HashMap<usize, Box<Rem
     remote
 }
 
-/// Drops whole batches before the requested offset, and uncommitted batches.
-fn visible_batches(bounds: Bounds, entries: Vec<StoredEntry>, offset: i64) -> Fetched {
+/// Takes out the aborted transactions of the partitions that have any, with their position.
+fn take_aborted(found: &mut [Result<Found, ReadError>]) -> Vec<(usize, AbortedList)> {
+    let take = |(number, found): (usize, &mut Result<Found, ReadError>)| {
+        Some((number, found.as_mut().ok()?.aborted.take()?))
+    };
+    found.iter_mut().enumerate().filter_map(take).collect()
+}
+
+/// A transaction whose marker is before the fetch offset must be left out: the client would wait for that marker, and
+/// drop the producer's committed records meanwhile.
+fn add_aborted(
+    mut fetched: Vec<Result<Fetched, ReadError>>,
+    aborted: Vec<(usize, AbortedList)>,
+    partitions: &[ReadPartition],
+) -> Vec<Result<Fetched, ReadError>> {
+    for (number, list) in aborted {
+        if let Ok(found) = &mut fetched[number]
+            && let Some((last, _)) =
+                (found.batches.last()).and_then(|it| batch::each(it).flatten().last())
+        {
+            found.aborted = list.overlapping(partitions[number].offset, last.next_offset());
+        }
+    }
+    fetched
+}
+
+/// Drops whole batches before the requested offset, and those that reach beyond `end`.
+fn visible_batches(entries: Vec<StoredEntry>, offset: i64, end: i64) -> Vec<Bytes> {
     let mut batches = Vec::with_capacity(entries.len());
-    let wanted = offset.max(0) as u64..=bounds.high_watermark.max(0) as u64;
+    let wanted = offset.max(0) as u64..=end.max(0) as u64;
     for StoredEntry { row, bytes: entry } in entries {
-        // A membership change or the first entry of a term: no records for clients.
+        // A control entry, a membership change or the first entry of a term: no records for clients.
         if row.record_count == 0 {
             continue;
         }
@@ -344,7 +404,7 @@ fn visible_batches(bounds: Bounds, entries: Vec<StoredEntry>, offset: i64) -> Fe
         }
         let (mut from, mut to) = (0, 0);
         for (header, batch) in batch::each(&entry).map_while(Result::ok) {
-            if header.next_offset() > bounds.high_watermark {
+            if header.next_offset() > end {
                 break;
             }
             to += batch.len();
@@ -356,7 +416,7 @@ fn visible_batches(bounds: Bounds, entries: Vec<StoredEntry>, offset: i64) -> Fe
             batches.push(entry.slice(from..to));
         }
     }
-    Fetched { bounds, batches }
+    batches
 }
 
 #[cfg(test)]
@@ -401,16 +461,8 @@ mod tests {
     fn only_committed_batches_from_the_requested_offset_are_returned() {
         let members = |offset| stored(offset, 0, vec![0x12; 80]);
         let entries = vec![entry(0), members(4), entry(4), entry(8), members(10)];
-        let bounds = Bounds {
-            start_offset: 0,
-            local_start_offset: 0,
-            last_remote_offset: None,
-            high_watermark: 10,
-            end_offset: 12,
-            epoch: 1,
-        };
-        let fetched = visible_batches(bounds, entries, 3);
-        let returned = fetched.batches.iter().flat_map(|bytes| batch::each(bytes));
+        let batches = visible_batches(entries, 3, 10);
+        let returned = batches.iter().flat_map(|bytes| batch::each(bytes));
         let offsets: Vec<i64> = returned
             .map(|batch| batch.expect("whole batches").0.base_offset)
             .collect();

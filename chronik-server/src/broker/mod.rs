@@ -28,8 +28,8 @@ use tokio::sync::watch;
 
 pub use crate::metadata::{Leader, View};
 pub use crate::shard::event::{
-    AppendError, Appended, Bounds, Description, GroupError, Hint, KeptState, OffsetQuery,
-    ProposeError, ReadError, ReadPartition, Source, TrimError,
+    AppendError, Appended, Bounds, Description, GroupError, Hint, KeptState, NO_MARKER,
+    OffsetQuery, ProducerState, ProposeError, ReadError, ReadPartition, Source, TrimError,
 };
 pub use crate::shard::{Backup, ProducerLimit, UploadState};
 pub use append::{Appends, PendingAppend, all_replicas, check_batch_size};

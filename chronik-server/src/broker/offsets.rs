@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_core::ids::GroupUid;
-use chronik_core::partition::producers::Producer;
 use chronik_wal::SearchTarget;
 use tokio::sync::oneshot;
 
 use super::remote_reads::RemoteReads;
 use super::{
-    Bounds, Description, Fetcher, GroupError, KeptState, OffsetQuery, ReadError, Source, TrimError,
+    Bounds, Description, Fetcher, GroupError, KeptState, OffsetQuery, ProducerState, ReadError,
+    Source, TrimError,
 };
 use crate::shard::ShardRouter;
 use crate::shard::event::{DataEvent, Find, Position, Query};
@@ -178,7 +178,7 @@ impl Offsets {
         timestamps
     }
 
-    pub async fn producers(&self, group: GroupUid) -> Result<Vec<(i64, Producer)>, GroupError> {
+    pub async fn producers(&self, group: GroupUid) -> Result<Vec<ProducerState>, GroupError> {
         let (reply, response) = oneshot::channel();
         self.shard.send(Query::Producers { group, reply });
         response.await.unwrap_or(Err(GroupError::Stopping))

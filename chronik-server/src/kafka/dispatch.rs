@@ -213,6 +213,7 @@ apis! {
     DescribeTopicPartitions(DescribeTopicPartitionsRequest) => describe_topic_partitions::handle,
     DescribeQuorum(DescribeQuorumRequest) => describe_quorum::handle,
     DescribeCluster(DescribeClusterRequest) => describe_cluster::handle,
+    DescribeProducers(DescribeProducersRequest) => describe_producers::handle,
     UnregisterBroker(UnregisterBrokerRequest) => unregister_broker::handle,
 }
 

@@ -2,7 +2,7 @@
 
 use chronik_core::catalog::CatalogError;
 use chronik_core::consumer_group;
-use chronik_core::partition::producers::SequenceError;
+use chronik_core::partition::{self, producers::SequenceError};
 use chronik_core::security::SecurityError;
 use chronik_core::transaction::EnlistError;
 use chronik_core::transaction::coordinator;
@@ -163,6 +163,7 @@ impl From<&AppendError> for ErrorCode {
             AppendError::NotLeader(_) | AppendError::Stopping => ErrorCode::NotLeaderOrFollower,
             AppendError::UnknownGroup => ErrorCode::UnknownTopicOrPartition,
             AppendError::Sequence(error) => error.into(),
+            AppendError::Transaction(error) => error.into(),
             AppendError::NotEnoughReplicas => ErrorCode::NotEnoughReplicas,
             AppendError::DiskFull => ErrorCode::KafkaStorageError,
             // Both are retriable: the first was never appended, and the outcome of the second is unknown.
@@ -180,6 +181,18 @@ impl From<&SequenceError> for ErrorCode {
             }
             SequenceError::OldEpoch { .. } => ErrorCode::InvalidProducerEpoch,
             SequenceError::Incomplete => ErrorCode::InvalidRecord,
+        }
+    }
+}
+
+impl From<&partition::TransactionError> for ErrorCode {
+    fn from(error: &partition::TransactionError) -> Self {
+        use partition::TransactionError as Error;
+        match error {
+            Error::Enlist(error) => error.into(),
+            Error::PlainBatch => ErrorCode::InvalidTxnState,
+            Error::Busy => ErrorCode::NotEnoughReplicas,
+            Error::Malformed => ErrorCode::InvalidRecord,
         }
     }
 }

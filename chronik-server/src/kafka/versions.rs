@@ -98,6 +98,7 @@ pub(super) static APIS: &[SupportedApi] = &[
     row(ApiKey::DescribeQuorum, 0..=2, Rule::cluster(Describe)),
     row(ApiKey::UpdateFeatures, 0..=2, Rule::cluster(Alter)),
     row(ApiKey::DescribeCluster, 0..=2, Rule::OPEN),
+    row(ApiKey::DescribeProducers, 0..=0, Rule::each(&[(Read, Topic)])),
     row(ApiKey::UnregisterBroker, 0..=0, Rule::cluster(Alter)),
     row(ApiKey::DescribeTransactions, 0..=0, Rule::each(&[(Describe, TransactionalId), (Describe, Topic)])
         .note("the other topics are omitted")),

@@ -1,9 +1,9 @@
-//! Responses to the callers that wait for a partition's proposal: producers and DeleteRecords.
+//! Responses to the callers that wait for a partition's proposal: producers, coordinators and DeleteRecords.
 
 use chronik_core::partition::{self, Outcome};
 use tokio::sync::oneshot;
 
-use super::event::{AppendError, Appended, GroupError, Hint, TrimError};
+use super::event::{AppendError, Appended, GroupError, Hint, NO_MARKER, TrimError};
 use super::replica::Replica;
 
 /// The caller waiting for the outcome of a proposal.
@@ -49,11 +49,14 @@ impl PendingAck {
                         })
                     }
                     Outcome::Rejected(partition::Rejected::Sequence(error)) => Err(error.into()),
+                    Outcome::Rejected(partition::Rejected::Transaction(error)) => Err(error.into()),
                     Outcome::NotLeader(_) => Err(AppendError::NotLeader(self.hint)),
                     Outcome::NotEnoughReplicas => Err(AppendError::NotEnoughReplicas),
-                    Outcome::Unknown | Outcome::Done | Outcome::Rejected(_) => {
-                        Err(AppendError::Unknown)
-                    }
+                    Outcome::Done => Ok(Appended {
+                        base_offset: NO_MARKER,
+                        log_start_offset,
+                    }),
+                    Outcome::Unknown => Err(AppendError::Unknown),
                 };
                 let _ = reply.send(result);
             }

@@ -8,10 +8,11 @@ use bytes::{Bytes, BytesMut};
 use chronik_core::catalog::{Outcome, Proposal};
 use chronik_core::feature::FeatureDisabled;
 use chronik_core::ids::{GroupUid, NodeId};
-use chronik_core::partition::Acks;
 use chronik_core::partition::producers::{Producer, SequenceError};
+use chronik_core::partition::{AbortedList, Acks, Admission, Open, TransactionError};
 use chronik_core::raft::Fetch;
 use chronik_core::raft::eraftpb::Entry;
+use chronik_core::transaction::End;
 use chronik_records::BatchHeader;
 use tokio::sync::{Notify, oneshot};
 
@@ -23,6 +24,7 @@ use super::metadata_service::Membership;
 use super::repairs::{RepairEvent, StoredLog};
 use super::snapshot_source::Captured;
 use super::tiering::{RemoteLog, TierEvent};
+use super::transactions::Enlisted;
 use crate::peer::{GroupMessage, Liveness};
 use crate::rpc::Quorum;
 use crate::telemetry::metrics::EventKind;
@@ -126,6 +128,8 @@ pub(crate) enum ControlEvent {
     },
     Repair(RepairEvent),
     Tier(TierEvent),
+    /// Responses of transaction coordinators.
+    Enlisted(Vec<Enlisted>),
     /// Flushes pending writes, takes a final checkpoint and stops.
     Stop {
         reply: oneshot::Sender<()>,
@@ -166,7 +170,7 @@ pub(crate) enum Query {
     History { reply: oneshot::Sender<Vec<Change>> },
     Producers {
         group: GroupUid,
-        reply: oneshot::Sender<Result<Vec<(i64, Producer)>, GroupError>>,
+        reply: oneshot::Sender<Result<Vec<ProducerState>, GroupError>>,
     },
     KeptState {
         group: GroupUid,
@@ -248,6 +252,7 @@ impl Event {
                 }
                 ControlEvent::Repair(_) => EventKind::Repair,
                 ControlEvent::Tier(_) => EventKind::Tier,
+                ControlEvent::Enlisted(_) => EventKind::Enlisted,
                 ControlEvent::Stop { .. } => EventKind::Stop,
             },
             Event::Query(query) => match query {
@@ -266,19 +271,33 @@ impl Event {
     }
 }
 
-/// One batch for one partition. Its header was checked; its bytes are patched in place.
+/// One batch for one partition.
 #[derive(Debug)]
 pub(crate) struct Append {
     pub(crate) group: GroupUid,
-    pub(crate) header: BatchHeader,
-    pub(crate) batch: BytesMut,
-    pub(crate) acks: Acks,
+    pub(crate) payload: Payload,
     /// The batch is rejected in any other leader epoch.
     pub(crate) expected_epoch: Option<i32>,
     /// For a traced request: when the shard took the batch from its inbox.
     pub(crate) dequeued: PhaseStart,
     pub(crate) reply: oneshot::Sender<Result<Appended, AppendError>>,
 }
+
+#[derive(Debug)]
+pub(crate) enum Payload {
+    /// Its header was checked; its bytes are patched in place. A transactional batch has an admission.
+    Batch {
+        header: BatchHeader,
+        bytes: BytesMut,
+        acks: Acks,
+        admission: Option<Box<Admission>>,
+    },
+    /// The end of a transaction, for which the partition writes a marker unless it has one.
+    Marker { end: End, now_ms: i64 },
+}
+
+/// The base offset in the response to a marker request for which nothing was appended.
+pub const NO_MARKER: i64 = -1;
 
 /// The response to an append, sent once it is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -292,6 +311,8 @@ pub struct Appended {
 pub(crate) struct Read {
     pub(crate) partitions: Vec<ReadPartition>,
     pub(crate) source: Source,
+    /// Reads end at the last stable offset instead of the high watermark.
+    pub(crate) read_committed: bool,
     /// Limit across all partitions; the first batch is returned even if it is larger (KIP-74).
     pub(crate) max_bytes: usize,
     /// If fewer than its minimum bytes are available, the waiter is notified when more arrive.
@@ -325,6 +346,8 @@ pub struct ReadPartition {
 pub(crate) struct Found {
     pub(crate) bounds: Bounds,
     pub(crate) data: Data,
+    /// As of the same moment as the bounds; only for `read_committed`, and if there may be records.
+    pub(crate) aborted: Option<AbortedList>,
 }
 
 /// The offset bounds of a partition's log.
@@ -334,9 +357,21 @@ pub struct Bounds {
     /// The records before it are only in the bucket.
     pub local_start_offset: i64,
     pub last_remote_offset: Option<i64>,
+    /// All transactions with records below it have a committed marker.
+    pub last_stable_offset: i64,
     pub high_watermark: i64,
     pub end_offset: i64,
     pub epoch: i32,
+}
+
+impl Bounds {
+    /// A consumer sees the records below this offset.
+    pub fn visible_end(&self, read_committed: bool) -> i64 {
+        match read_committed {
+            true => self.last_stable_offset,
+            false => self.high_watermark,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -391,6 +426,14 @@ pub struct Description {
     pub leads: bool,
 }
 
+/// What a partition knows of a producer.
+#[derive(Clone, Debug)]
+pub struct ProducerState {
+    pub id: i64,
+    pub producer: Producer,
+    pub open: Option<Open>,
+}
+
 /// A state that replaces records, and the first offset that it does not cover.
 #[derive(Clone, Debug, Default)]
 pub struct KeptState {
@@ -414,6 +457,8 @@ pub enum AppendError {
     UnknownGroup,
     #[error(transparent)]
     Sequence(#[from] SequenceError),
+    #[error(transparent)]
+    Transaction(#[from] TransactionError),
     #[error("fewer replicas are in sync than min.insync.replicas requires")]
     NotEnoughReplicas,
     #[error("the node is overloaded; retry later")]
@@ -486,6 +531,7 @@ pub enum GroupError {
 /// A fetch that waits for bytes. The shard counts what becomes visible and wakes it once there is enough.
 #[derive(Debug)]
 pub(crate) struct Waiter {
+    read_committed: bool,
     missing_bytes: AtomicU64,
     /// The response to the initial read had enough bytes, so the fetch does not wait.
     satisfied: AtomicBool,
@@ -494,13 +540,18 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
-    pub(crate) fn new(min_bytes: u64) -> Arc<Waiter> {
+    pub(crate) fn new(min_bytes: u64, read_committed: bool) -> Arc<Waiter> {
         Arc::new(Waiter {
+            read_committed,
             missing_bytes: AtomicU64::new(min_bytes),
             satisfied: AtomicBool::new(false),
             done: AtomicBool::new(false),
             woken: Notify::new(),
         })
+    }
+
+    pub(crate) fn is_read_committed(&self) -> bool {
+        self.read_committed
     }
 
     /// Marks the fetch as satisfied without waiting.

@@ -27,7 +27,8 @@ use super::commit_notifier::CommitNotifier;
 use super::damage::DamagedReplicas;
 use super::elections::Elections;
 use super::event::{
-    Append, AppendError, Appended, ControlEvent, DataEvent, Event, LogEvent, PeerEvent, Query,
+    Append, AppendError, Appended, ControlEvent, DataEvent, Event, LogEvent, Payload, PeerEvent,
+    Query,
 };
 use super::health::HealthMonitor;
 use super::inspect::{self, Inspection, Transfer, TransferError, Transferring};
@@ -45,6 +46,7 @@ use super::scrubber::Scrubber;
 use super::settings::Settings;
 use super::tail_cache::TailCache;
 use super::tiering::Tiering;
+use super::transactions::OpenTransactions;
 use super::{reads, snapshot_source};
 use crate::clock;
 use crate::peer::{Liveness, SuspectReason};
@@ -76,6 +78,7 @@ struct Shard {
     retention: Retention,
     compactor: Compactor,
     tiering: Tiering,
+    transactions: OpenTransactions,
     scrubber: Scrubber,
     reassignment_ages: gauges::ReassignmentAges,
     /// A buffer for the actions of one group, reused to avoid allocations.
@@ -147,6 +150,7 @@ impl Shard {
         }
         self.catch_up.release(&mut self.replicas, &mut self.peers);
         self.peers.flush();
+        self.transactions.flush();
         match self.settings.planted.is(Fault::ShardWaitsForDisk) {
             true => self.log.submit_and_await_sync(),
             false => self.log.submit(),
@@ -334,6 +338,7 @@ impl Shard {
                 self.tiering
                     .on_event(event, &mut self.replicas, self.log.index())
             }
+            ControlEvent::Enlisted(answers) => self.on_enlisted(answers),
             ControlEvent::Stop { reply } => return Some(reply),
         }
         None
@@ -422,7 +427,12 @@ impl Shard {
     /// Queues a batch in its partition, which assigns its offset when it is drained.
     fn append(&mut self, append: Append) {
         append.dequeued.note();
-        let (bytes, max_bytes) = (append.batch.len(), self.settings.max_batch_bytes);
+        let bytes = match &append.payload {
+            Payload::Batch { bytes, .. } => bytes.len(),
+            // It fits every budget: without it, consumers could not read what the disk already holds.
+            Payload::Marker { .. } => 0,
+        };
+        let max_bytes = self.settings.max_batch_bytes;
         let result = if bytes > max_bytes as usize {
             Err(AppendError::TooLarge { bytes, max_bytes })
         } else if !self.log.record_budget().admit_batch(bytes) {
@@ -555,6 +565,8 @@ impl Shard {
         }
         self.tiering
             .tick(now, &mut self.replicas, &mut self.log, &self.damaged);
+        self.transactions
+            .tick(now, &mut self.replicas, &self.metrics);
         if tick.reconcile {
             self.reconcile_members();
             self.metadata.drop_abandoned_callers();

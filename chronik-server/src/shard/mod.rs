@@ -12,6 +12,7 @@ pub(crate) mod history;
 pub(crate) mod inspect;
 pub(crate) mod offline;
 pub(crate) mod scrubber;
+pub(crate) mod transactions;
 
 mod acks;
 mod catch_up;

@@ -60,10 +60,11 @@ impl ReadIndexQueue {
         let groups: Vec<GroupUid> = match &mut request {
             ReadRequest::Records(read) if read.source == Source::AnyReplica => {
                 read.source = Source::Confirmed;
+                let read_committed = read.read_committed;
                 let may_be_stale = |read: &&ReadPartition| {
                     replicas
                         .get(read.group)
-                        .is_some_and(|replica| may_be_stale(replica, read.offset))
+                        .is_some_and(|replica| may_be_stale(replica, read.offset, read_committed))
                 };
                 read.partitions
                     .iter()
@@ -149,11 +150,16 @@ impl ReadIndexQueue {
 
 /// Whether a replica may be unaware of commits that the reader could already know of: it is a follower, was just
 /// elected, or has just started.
-fn may_be_stale(replica: &Replica, offset: i64) -> bool {
+fn may_be_stale(replica: &Replica, offset: i64, read_committed: bool) -> bool {
     let Some(partition) = replica.partition() else {
         return false;
     };
     let group = replica.group();
-    let is_at_end = offset >= partition.log().high_watermark();
-    !group.is_serving() && replica.leader().is_some() && (is_at_end || !group.has_current_commit())
+    let is_at_end = || match read_committed {
+        true => offset >= partition.core().last_stable_offset(),
+        false => offset >= partition.log().high_watermark(),
+    };
+    !group.is_serving()
+        && replica.leader().is_some()
+        && (is_at_end() || !group.has_current_commit())
 }

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::producers::Producer;
 use chronik_core::raft::Peer;
+use chronik_fault::Fault;
 use chronik_wal::{From, Index, Plan};
 
 use super::damage::DamagedReplicas;
 use super::event::{
-    Data, Description, Find, Found, GroupError, KeptState, OffsetQuery, Position, Read, ReadError,
-    ReadPartition, Source,
+    Data, Description, Find, Found, GroupError, KeptState, OffsetQuery, Position, ProducerState,
+    Read, ReadError, ReadPartition, Source,
 };
 use super::replica::{PartitionReplica, Replica, ReplicaTable};
 use super::tiering::{Location, RemoteLog};
@@ -50,6 +51,7 @@ pub(crate) fn read_records(
             read.source,
             is_damaged,
         )?;
+        let request = (request, read.read_committed);
         read_partition(request, partition, &mut budget, replicas, index, metrics)
     };
     let results: Vec<_> = read.partitions.iter().map(read_one).collect();
@@ -149,14 +151,14 @@ pub(crate) fn describe_quorum(replicas: &ReplicaTable) -> Option<Quorum> {
 pub(crate) fn describe_producers(
     group: GroupUid,
     replicas: &ReplicaTable,
-) -> Result<Vec<(i64, Producer)>, GroupError> {
-    let producers = find_partition(group, Source::Leader, replicas)?
-        .log()
-        .producers()
-        .iter();
-    Ok(producers
-        .map(|(id, producer)| (id, producer.clone()))
-        .collect())
+) -> Result<Vec<ProducerState>, GroupError> {
+    let log = find_partition(group, Source::Leader, replicas)?.log();
+    let describe = |(id, producer): (i64, &Producer)| ProducerState {
+        id,
+        producer: producer.clone(),
+        open: log.transactions().open_of(id).map(|it| it.open),
+    };
+    Ok(log.producers().iter().map(describe).collect())
 }
 
 pub(crate) fn kept_state(
@@ -188,7 +190,7 @@ pub(crate) fn find_partition(
 }
 
 fn read_partition(
-    request: &ReadPartition,
+    (request, read_committed): (&ReadPartition, bool),
     partition: &PartitionReplica,
     budget: &mut ResponseBudget,
     replicas: &ReplicaTable,
@@ -199,19 +201,34 @@ fn read_partition(
     if offset < bounds.start_offset || offset > bounds.end_offset {
         return Err(ReadError::OutOfRange(bounds));
     }
+    let end = bounds.visible_end(read_committed);
+    let nothing = Found {
+        bounds,
+        data: Data::Cached(Vec::new()),
+        aborted: None,
+    };
+    if offset >= end {
+        return Ok(nothing);
+    }
+    let aborted = || {
+        let aborted = partition.log().transactions().aborted();
+        (read_committed && !aborted.is_empty()).then(|| aborted.clone())
+    };
     // Not charged to the budget, or a download that stalls would keep local partitions from being read.
     if let Some(remote) = find_remote(partition, offset, replicas)? {
-        let data = Data::Remote(remote);
-        return Ok(Found { bounds, data });
+        let planted = partition.core().group().planted();
+        return Ok(Found {
+            bounds,
+            data: Data::Remote(remote),
+            aborted: aborted().filter(|_| !planted.is(Fault::AbortedLeftOut)),
+        });
     }
     let max_bytes = request.max_bytes.min(budget.bytes);
-    let data = if offset >= bounds.high_watermark || (max_bytes == 0 && !budget.is_empty) {
-        Data::Cached(Vec::new())
-    } else if let Some(batches) =
-        partition
-            .cache()
-            .read(offset, bounds.high_watermark, max_bytes, budget.is_empty)
-    {
+    if max_bytes == 0 && !budget.is_empty {
+        return Ok(nothing);
+    }
+    let cache = partition.cache();
+    let data = if let Some(batches) = cache.read(offset, end, max_bytes, budget.is_empty) {
         metrics.fetch.cache_hits.increment();
         budget.spend(batches.iter().map(|batch| batch.len()).sum());
         Data::Cached(batches)
@@ -221,7 +238,11 @@ fn read_partition(
         budget.spend(max_bytes.max(1));
         Data::Stored(index.plan(request.group.0, From::Offset(offset as u64), max_bytes))
     };
-    Ok(Found { bounds, data })
+    Ok(Found {
+        bounds,
+        data,
+        aborted: aborted(),
+    })
 }
 
 /// Returns the lines of the manifest from `offset` up to the local log, if the offset is before that.

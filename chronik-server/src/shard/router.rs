@@ -199,8 +199,12 @@ impl ShardRouter {
 
     /// Waits for room in the inbox, for an event that must not be lost. Returns false if the shard has stopped.
     pub(crate) async fn send_reliably(&self, event: ControlEvent) -> bool {
+        let event = match self.inbox.try_send(event.into()) {
+            Err(TrySendError::Full(event)) => event,
+            sent => return sent.is_ok(),
+        };
         let inbox = self.inbox.clone();
-        let send = move || inbox.send(event.into()).is_ok();
+        let send = move || inbox.send(event).is_ok();
         matches!(tokio::task::spawn_blocking(send).await, Ok(true))
     }
 

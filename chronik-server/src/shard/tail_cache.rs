@@ -76,12 +76,12 @@ impl TailCache {
 }
 
 impl CachedBatches {
-    /// Returns the batches from `offset` up to the high watermark, if the first of them is cached. With `min_one`, the
+    /// Returns the batches from `offset` up to `end`, if the first of them is cached. With `min_one`, the
     /// first is returned even if it exceeds `max_bytes`.
     pub(crate) fn read(
         &self,
         offset: i64,
-        high_watermark: i64,
+        end: i64,
         max_bytes: usize,
         min_one: bool,
     ) -> Option<Vec<Bytes>> {
@@ -93,7 +93,7 @@ impl CachedBatches {
         let mut bytes = 0;
         for entry in self.entries.range(first..) {
             let fits = bytes + entry.bytes.len() <= max_bytes || (min_one && batches.is_empty());
-            if !fits || entry.next_offset > high_watermark {
+            if !fits || entry.next_offset > end {
                 break;
             }
             bytes += entry.bytes.len();

@@ -15,7 +15,7 @@ use proptest::prelude::*;
 use tokio::sync::oneshot;
 
 use super::acks::Ticket;
-use super::event::{Append, ProposeError};
+use super::event::{Append, Payload, ProposeError};
 use super::metadata_service::check_upgrade;
 use super::offline::partition_names;
 use super::recovery::{Replay, Replayed};
@@ -91,9 +91,12 @@ fn append(replica: &mut Replica, producer: i64, sequence: i32, count: i32) {
         .expect("a partition")
         .append(Append {
             group: GROUP,
-            header,
-            batch: bytes,
-            acks: Acks::Leader,
+            payload: Payload::Batch {
+                header,
+                bytes,
+                acks: Acks::Leader,
+                admission: None,
+            },
             expected_epoch: None,
             dequeued: Default::default(),
             reply,

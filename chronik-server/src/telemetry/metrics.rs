@@ -171,6 +171,20 @@ metrics_table! {
         cache_misses: Counter = "chronik_fetch_cache_misses_total";
     }
 
+    /// Transactions in the partitions that this node leads.
+    partition_transaction: PartitionTransactionMetrics {
+        /// Transactions without a committed marker; one counts once in each of its partitions.
+        open: Gauge = "chronik_partition_open_transactions";
+        /// Time for which this node has seen the oldest of them open, as the partition's leader.
+        oldest_open: Gauge = "chronik_partition_oldest_open_transaction_seconds";
+        /// The largest distance of a partition's last stable offset from its high watermark: offsets that `read_committed` consumers cannot read yet.
+        lso_lag: Gauge = "chronik_partition_lso_lag_max_records";
+        /// Transactions that a partition's leader aborted because their coordinator no longer knew them. Expected only after a recovery from a lost majority.
+        hanging: Counter = "chronik_partition_hanging_transactions_total";
+        /// Enlistments, inquiries and markers that this node sent and that got no response, or reached a node that does not lead. They are repeated.
+        failed_calls: Counter = "chronik_partition_transaction_calls_failed_total";
+    }
+
     /// Topics and consumer groups.
     catalog: CatalogMetrics {
         /// The cluster's feature level, as this node knows it.

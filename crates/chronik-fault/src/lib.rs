@@ -52,6 +52,7 @@ faults! {
     ColdSurvivesInstall "cold-survives-install" "a replica keeps its cold files when it installs a snapshot",
     ManifestBeforePut "manifest-before-put" "an object enters the manifest although its upload failed",
     OutageIsOutOfRange "outage-is-out-of-range" "a fetch that cannot read the bucket gets OFFSET_OUT_OF_RANGE",
+    AbortedLeftOut "aborted-left-out" "a fetch from the bucket lacks the aborted transactions",
     FullDiskAcked "full-disk-acked" "writes are acknowledged although the disk is full",
     SyncErrorIgnored "sync-error-ignored" "disk errors are ignored",
     NotLeaderAfterPropose "not-leader-after-propose" "a leader that steps down rejects batches that the next leader may still commit",

@@ -19,7 +19,7 @@ SERVED = [
     "DeleteTopics", "DeleteRecords", "InitProducerId", "OffsetForLeaderEpoch", "DescribeAcls", "CreateAcls",
     "AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn", "WriteTxnMarkers", "DescribeTransactions", "ListTransactions",
     "DeleteAcls", "DescribeConfigs", "AlterConfigs", "DescribeLogDirs", "SaslAuthenticate", "CreatePartitions", "DeleteGroups",
-    "IncrementalAlterConfigs", "ElectLeaders", "OffsetDelete", "DescribeCluster",
+    "IncrementalAlterConfigs", "ElectLeaders", "OffsetDelete", "DescribeCluster", "DescribeProducers",
     "UpdateFeatures", "ListConfigResources", "DescribeTopicPartitions",
     "AlterPartitionReassignments", "ListPartitionReassignments", "DescribeQuorum", "UnregisterBroker",
     "DescribeUserScramCredentials", "AlterUserScramCredentials", "DescribeClientQuotas", "AlterClientQuotas",

@@ -95,7 +95,7 @@ impl TopicService {
         let states = states.map_err(|error| self.fanout.partition_error(&name, error))?;
         let states = states
             .iter()
-            .map(|(id, producer)| producer_to_proto(*id, producer));
+            .map(|state| producer_to_proto(state.id, &state.producer));
         Ok(ProducerList {
             group: name,
             producers: states.collect(),

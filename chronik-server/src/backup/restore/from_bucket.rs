@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::GroupUid;
-use chronik_core::partition::{EpochStart, Log};
+use chronik_core::partition::{EpochStart, Log, TransactionScan};
 use chronik_core::raft::{Install, Members, Trim};
 use chronik_core::tier::{self, Object, ObjectName, RestorePlanner, TierConfig};
 use chronik_fault::Planted;
@@ -34,6 +34,8 @@ pub(super) struct Records {
     /// The plan's lines with the pages resolved, each with its key unless it is missing. Not empty.
     pub(super) objects: Vec<(Object, Option<String>)>,
     pub(super) stays_in_bucket: bool,
+    /// As of the snapshot, which may be older or newer than the objects.
+    pub(super) transactions: TransactionScan,
 }
 
 /// A download may be damaged although the object is not.
@@ -245,6 +247,7 @@ impl PartitionSource<'_> {
         Ok((!objects.is_empty()).then_some(Records {
             plan,
             objects,
+            transactions: TransactionScan::new(&log),
             stays_in_bucket: config.trims_locally() || (was_remote && !config.is_compacted),
         }))
     }

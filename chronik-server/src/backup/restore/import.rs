@@ -1,15 +1,16 @@
 //! Writes the partitions that have records in the bucket into the log of a new cluster's first node. The records of a
 //! tiered topic stay where they are; all others are downloaded into cold files, from which the other nodes copy them.
+//! Objects that are newer than the snapshot are read in any case, to find the transactions that were aborted since.
 
 use bytes::Bytes;
 use chronik_core::catalog::Catalog;
 use chronik_core::ids::GroupUid;
-use chronik_core::partition::{Control, Restore};
+use chronik_core::partition::{Control, Restore, TransactionScan};
 use chronik_core::raft::eraftpb::Entry;
 use chronik_core::raft::{HardState, Install, Stored, Trim};
 use chronik_core::tier::Object;
 use chronik_records::batch::{self, BatchHeader};
-use chronik_wal::{GroupImport, Import, MovePolicy, Rewritten, Row};
+use chronik_wal::{Footer, From, GroupImport, Import, MovePolicy, ObjectError, Rewritten, Row};
 
 use super::RestoreRejected;
 use super::from_bucket::Records;
@@ -56,7 +57,7 @@ pub(super) fn write_log(
 fn write_partition(
     import: &Import,
     bucket: &Bucket,
-    records: Records,
+    mut records: Records,
     part: &Part,
 ) -> Result<(GroupImport, Restore), RestoreRejected> {
     let (end, first) = (records.plan.end, records.objects[0].0);
@@ -85,14 +86,29 @@ fn write_partition(
     // Later epochs have no restored records.
     let mut epochs = part.epochs.clone();
     epochs.retain(|start| i64::from(start.epoch) <= end.term as i64);
-    let log = if records.stays_in_bucket {
-        records.plan.into_log(end, &epochs, None)
-    } else {
-        for (object, key) in &records.objects {
-            partition.add_object(bucket, object, key.as_deref())?;
+    for (object, key) in &records.objects {
+        let is_scanned = records.transactions.needs(object.last_index);
+        let mut downloaded = None;
+        if let Some(key) = key
+            .as_deref()
+            .filter(|_| is_scanned || !records.stays_in_bucket)
+        {
+            let (footer, bytes) = download(bucket, object, key)?;
+            if is_scanned {
+                let scanned = scan_transactions(&mut records.transactions, &footer, &bytes);
+                scanned.map_err(|_| RestoreRejected::DamagedObject(key.to_owned()))?;
+            }
+            downloaded = Some((footer, bytes));
         }
-        records.plan.into_local_log(end, &epochs, None)
+        if !records.stays_in_bucket {
+            partition.add_object(object, downloaded)?;
+        }
+    }
+    let mut log = match records.stays_in_bucket {
+        true => records.plan.into_log(end, &epochs, None),
+        false => records.plan.into_local_log(end, &epochs, None),
     };
+    log.restore_transactions(records.transactions);
     // Offsets that are known to have been used are not given again.
     let next_offset = part.high_watermark.max(end.offset + 1) as u64;
     let filler = match partition.batches_end < part.high_watermark as u64 {
@@ -111,16 +127,47 @@ fn write_partition(
     Ok((partition.log, restore))
 }
 
+fn download(
+    bucket: &Bucket,
+    object: &Object,
+    key: &str,
+) -> Result<(Footer, Bytes), RestoreRejected> {
+    match download_object(bucket, key, object.len) {
+        Ok((footer, bytes)) if footer.summary().footer_checksum == object.checksum => {
+            Ok((footer, bytes))
+        }
+        Err(RemoteError::Bucket(error)) => Err(error.into()),
+        Ok(_) | Err(RemoteError::Damaged { .. }) => {
+            Err(RestoreRejected::DamagedObject(key.to_owned()))
+        }
+    }
+}
+
+fn scan_transactions(
+    scan: &mut TransactionScan,
+    footer: &Footer,
+    object: &Bytes,
+) -> Result<(), ObjectError> {
+    for number in footer.blocks_from(From::Index(0)) {
+        let block = footer.decode(number, object, 0)?;
+        for entry in block.entries(From::Index(0)) {
+            if entry.row.flags & CHANGES_MEMBERS == 0 {
+                scan.entry(entry.row.index, &entry.bytes);
+            }
+        }
+    }
+    Ok(())
+}
+
 impl PartitionImport {
     /// Appends the entries of an object; a missing one becomes a gap.
     fn add_object(
         &mut self,
-        bucket: &Bucket,
         object: &Object,
-        key: Option<&str>,
+        downloaded: Option<(Footer, Bytes)>,
     ) -> Result<(), RestoreRejected> {
         self.erase_through(object.first_index.saturating_sub(1))?;
-        let Some(key) = key else {
+        let Some((footer, bytes)) = downloaded else {
             self.erase_through(object.last_index.saturating_sub(1))?;
             let (index, term) = (object.last_index, object.last_term);
             match self.log.end().offset < object.next_offset as u64 {
@@ -129,15 +176,6 @@ impl PartitionImport {
             }
             self.note_entry(index, term);
             return Ok(());
-        };
-        let (footer, bytes) = match download_object(bucket, key, object.len) {
-            Ok((footer, bytes)) if footer.summary().footer_checksum == object.checksum => {
-                (footer, bytes)
-            }
-            Err(RemoteError::Bucket(error)) => return Err(error.into()),
-            Ok(_) | Err(RemoteError::Damaged { .. }) => {
-                return Err(RestoreRejected::DamagedObject(key.to_owned()));
-            }
         };
         let next_index = self.log.end().index + 1;
         // Membership changes and control entries belong to the old cluster; the snapshot has their effects.

@@ -349,6 +349,9 @@ fn report(
             "records and changes since the snapshot are replicated from the other nodes".to_owned(),
         ]),
     }
+    if request.new_cluster && catalog.topic("__transaction_state").is_some() {
+        changes.push("open transactions are aborted, a committed one may be restored only in part, and every transactional id gets a new producer id".to_owned());
+    }
     match backup {
         Some(backup) => changes.extend(backup.warnings().iter().map(|it| format!("WARNING: {it}"))),
         None if request.new_cluster && catalog.bucket.is_used() => changes.push(format!(

@@ -170,6 +170,7 @@ impl Loader<'_> {
         };
         let limits = FetchLimits {
             source: self.source,
+            read_committed: false,
             min_bytes: 0,
             max_bytes: READ_BYTES,
             max_wait: Duration::ZERO,

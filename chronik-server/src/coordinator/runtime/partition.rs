@@ -514,6 +514,7 @@ fn append_error(error: &broker::AppendError) -> AppendError {
         Error::NotLeader(_) | Error::UnknownGroup | Error::Stopping => AppendError::NotLeader,
         Error::TooLarge { .. } => AppendError::TooLarge,
         Error::Sequence(_)
+        | Error::Transaction(_)
         | Error::NotEnoughReplicas
         | Error::Overloaded
         | Error::DiskFull

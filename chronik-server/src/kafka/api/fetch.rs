@@ -120,6 +120,12 @@ fn reserve_memory(context: &RequestContext, topics: &mut [TopicResponse]) -> Opt
                 total += batches.len();
                 is_first || total <= UNBUDGETED_BYTES
             });
+            let last = row
+                .records
+                .last()
+                .and_then(|it| batch::each(it).flatten().last());
+            let end = last.map_or(0, |(header, _)| header.next_offset());
+            row.aborted.retain(|aborted| aborted.first_offset < end);
         }
     }
     reservation
@@ -207,6 +213,7 @@ async fn fetch(
             FOLLOWERS_FROM.. => Source::AnyReplica,
             _ => Source::Leader,
         },
+        read_committed: request.read_committed,
         // Whole batches rarely fill the quota's share exactly, so a fetch must not wait for that.
         min_bytes: (request.min_bytes.max(0) as usize)
             .min(max_bytes)
@@ -347,8 +354,14 @@ fn partition_response(
         Ok(fetched) if version < ZSTD_FROM && holds_zstd(&fetched) => {
             PartitionResponse::failed(index, ErrorCode::UnsupportedCompressionType)
         }
-        Ok(Fetched { bounds, batches }) => PartitionResponse {
+        Ok(Fetched {
+            bounds,
+            batches,
+            aborted,
+        }) => PartitionResponse {
             high_watermark: bounds.high_watermark,
+            last_stable_offset: bounds.last_stable_offset,
+            aborted,
             log_start_offset: bounds.start_offset,
             records: batches,
             ..PartitionResponse::failed(index, ErrorCode::None)

@@ -27,6 +27,8 @@ const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
+/// The isolation level that sees only offsets below the last stable offset.
+const READ_COMMITTED: i8 = 1;
 /// Number of partitions queried concurrently: the shard handles all pending queries in one loop iteration, and
 /// iterations dominate the latency.
 const CONCURRENT_LOOKUPS: usize = 256;
@@ -55,6 +57,7 @@ pub(in crate::kafka) async fn handle(
     request: ListOffsetsRequest,
 ) -> ListOffsetsResponse {
     let access = Access::of(context);
+    let read_committed = request.isolation_level == READ_COMMITTED;
     // From version 10 on, the client limits the wait for the bucket.
     let limit = (request.timeout_ms > 0).then(|| timeout(request.timeout_ms));
     let deadline = limit.map(|limit| context.arrived_at() + limit);
@@ -67,7 +70,7 @@ pub(in crate::kafka) async fn handle(
                     context,
                     deadline,
                     partition.partition_index,
-                    find(context, topic, partition),
+                    find(context, topic, partition, read_committed),
                 )
             })
             .buffered(CONCURRENT_LOOKUPS);
@@ -98,10 +101,11 @@ async fn find(
     context: &RequestContext,
     topic: Result<&Topic, ErrorCode>,
     requested: ListOffsetsPartition,
+    read_committed: bool,
 ) -> ListOffsetsPartitionResponse {
     let index = requested.partition_index;
     let position = match topic.and_then(|topic| group_of(topic, index)) {
-        Ok(group) => locate(context, group, &requested).await,
+        Ok(group) => locate(context, group, &requested, read_committed).await,
         Err(error) => Err(error),
     };
     row(context.version(), index, position)
@@ -111,6 +115,7 @@ async fn locate(
     context: &RequestContext,
     group: GroupUid,
     requested: &ListOffsetsPartition,
+    read_committed: bool,
 ) -> Result<Position, ErrorCode> {
     let broker = context.broker();
     let expected_epoch =
@@ -126,14 +131,13 @@ async fn locate(
     }
     match requested.timestamp {
         LATEST => {
-            // Without transactions the last stable offset is the high watermark.
             let bounds = broker
                 .offsets()
                 .log_end(group, expected_epoch)
                 .await
                 .map_err(error)?;
             Ok(Position {
-                offset: bounds.high_watermark,
+                offset: bounds.visible_end(read_committed),
                 timestamp_ms: -1,
                 epoch: bounds.epoch,
             })
@@ -154,12 +158,18 @@ async fn locate(
                 epoch: epoch.unwrap_or(bounds.epoch),
             })
         }
-        MAX_TIMESTAMP => at_time(context, group, expected_epoch, None)
+        MAX_TIMESTAMP => at_time(context, group, expected_epoch, None, read_committed)
             .await
             .map_err(error),
-        timestamp @ 0.. => at_time(context, group, expected_epoch, Some(timestamp))
-            .await
-            .map_err(error),
+        timestamp @ 0.. => at_time(
+            context,
+            group,
+            expected_epoch,
+            Some(timestamp),
+            read_committed,
+        )
+        .await
+        .map_err(error),
         _ => Err(ErrorCode::UnsupportedVersion),
     }
 }
@@ -180,6 +190,7 @@ async fn at_time(
     group: GroupUid,
     expected_epoch: Option<i32>,
     timestamp_ms: Option<i64>,
+    read_committed: bool,
 ) -> Result<Position, ReadError> {
     let mut from = 0;
     loop {
@@ -197,7 +208,8 @@ async fn at_time(
         let was_cut =
             first.is_some_and(|(header, _)| header.base_offset < found.bounds.start_offset);
         if let Some(position) = search_batch(context, found.bounds, bytes, timestamp_ms).await {
-            return Ok(position);
+            let is_visible = position.offset < found.bounds.visible_end(read_committed);
+            return Ok(if is_visible { position } else { NOT_FOUND });
         }
         match end {
             // The matching record may have been deleted from the first batch of the log; then search on after that

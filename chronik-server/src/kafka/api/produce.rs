@@ -13,7 +13,10 @@ use std::time::Duration;
 use bytes::BytesMut;
 use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::LogConfig;
-use chronik_core::ids::TopicId;
+use chronik_core::feature::Feature;
+use chronik_core::ids::{GroupUid, TopicId};
+use chronik_core::partition::Admission;
+use chronik_core::transaction::{Enlist, ProducerEpoch};
 use chronik_records::BatchHeader;
 use chronik_records::batch::Compression;
 use tokio::time::{Instant, timeout_at};
@@ -25,7 +28,7 @@ use crate::broker::{
 use crate::clock::wall_ms;
 use crate::kafka::authorization::{self, Access, Denied};
 use crate::kafka::dispatch::{CloseReason, Outcome, Reply};
-use crate::kafka::error_code::ErrorCode;
+use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
 use crate::kafka::request_order::RequestOrder;
 use crate::metadata::{GroupStatus, View};
@@ -38,6 +41,13 @@ use validation::{Batch, Row};
 
 /// Clients before this version cannot read zstd.
 const ZSTD_FROM: i16 = 7;
+/// Clients before this version do not know TRANSACTION_ABORTABLE.
+const ABORTABLE_FROM: i16 = 11;
+/// From this version on, a transactional batch adds its partition to the transaction (KIP-890).
+const ADDS_PARTITION_FROM: i16 = 12;
+/// Each batch carries a copy of its transactional id to the coordinator, so a request with a long one may have only few.
+const LONG_ID_BYTES: usize = 1 << 10;
+const LONG_ID_BATCHES: usize = 32;
 const NO_ACK: i16 = 0;
 const ALL: i16 = -1;
 /// The default timeout of producers. A request holds its memory while it waits, so a client cannot ask for more.
@@ -153,6 +163,7 @@ type TopicRows = (Box<str>, TopicId, usize);
 struct RequestParameters {
     view: Arc<View>,
     rejection: Option<(ErrorCode, &'static str)>,
+    transactional_id: Option<Box<str>>,
     version: i16,
     acks: i16,
 }
@@ -165,6 +176,7 @@ fn check_headers(context: &RequestContext, request: ProduceRequest) -> (Vec<Topi
     let parameters = RequestParameters {
         view: access.view().clone(),
         rejection: rejection(&request),
+        transactional_id: request.transactional_id,
         version: context.version(),
         acks: request.acks,
     };
@@ -247,9 +259,14 @@ fn push_batch(appends: &mut Appends, batch: Batch, now_ms: i64) -> Progress {
         config,
         header,
         bytes,
+        enlist,
     } = batch;
     let len = bytes.len() as u64;
-    match appends.push(group, &config, header, bytes, acks, now_ms) {
+    let pushed = match enlist.map(|enlist| Admission::Ask(*enlist)) {
+        None => appends.push(group, &config, header, bytes, acks, now_ms),
+        Some(ask) => appends.push_transactional(group, &config, (header, bytes), acks, now_ms, ask),
+    };
+    match pushed {
         Ok(append) => Progress::Pending(Pending {
             index,
             log_append_time_ms: if config.log_append_time { now_ms } else { -1 },
@@ -266,8 +283,12 @@ fn rejection(request: &ProduceRequest) -> Option<(ErrorCode, &'static str)> {
     if !matches!(request.acks, -1..=1) {
         return Some((ErrorCode::InvalidRequiredAcks, "acks must be -1, 0 or 1"));
     }
-    let transactional = request.transactional_id.is_some();
-    transactional.then_some((ErrorCode::InvalidRequest, "transactions are not supported"))
+    let id_bytes = request.transactional_id.as_deref()?.len();
+    let batches: usize = request.topics.iter().map(|it| it.partitions.len()).sum();
+    let is_too_long =
+        id_bytes > i16::MAX as usize || (id_bytes > LONG_ID_BYTES && batches > LONG_ID_BATCHES);
+    let message = "the transactional id is too long for a request with this many batches";
+    is_too_long.then_some((ErrorCode::InvalidRequest, message))
 }
 
 impl RequestParameters {
@@ -287,9 +308,13 @@ impl RequestParameters {
             Err((error, message)) => return reject(index, error, Some(message)),
         };
         check_batch_size(config, bytes.len()).map_err(|error| failed(index, &error))?;
-        let acks = match self.acks {
-            ALL => all_replicas(config, partition.replication_factor()),
-            _ => Acks::Leader,
+        let enlist = self.plan_enlistment(&header, partition.group);
+        let enlist = enlist
+            .map_err(|(error, message)| PartitionResponse::failed(index, error, Some(message)))?;
+        // A transaction must not commit without a batch that only an earlier leader had.
+        let acks = match self.acks == ALL || enlist.is_some() {
+            true => all_replicas(config, partition.replication_factor()),
+            false => Acks::Leader,
         };
         Ok(Batch {
             index,
@@ -299,7 +324,34 @@ impl RequestParameters {
             config: *config,
             header,
             bytes,
+            enlist,
         })
+    }
+
+    /// Returns what the partition's leader asks the coordinator, if this batch is its first of a transaction.
+    fn plan_enlistment(
+        &self,
+        header: &BatchHeader,
+        partition: GroupUid,
+    ) -> Result<Option<Box<Enlist>>, Rejection> {
+        if !header.is_transactional() {
+            return Ok(None);
+        }
+        let enabled = self.view.catalog.require(Feature::Transactions);
+        enabled.map_err(|error| (ErrorCode::UnsupportedVersion, error.to_string()))?;
+        let Some(transactional_id) = self.transactional_id.as_deref() else {
+            let message = "a transactional batch needs a transactional id".to_owned();
+            return Err((ErrorCode::TransactionalIdAuthorizationFailed, message));
+        };
+        Ok(Some(Box::new(Enlist {
+            transactional_id: transactional_id.to_owned(),
+            producer: ProducerEpoch {
+                id: header.producer_id,
+                epoch: header.producer_epoch,
+            },
+            partition,
+            adds_partition: self.version >= ADDS_PARTITION_FROM,
+        })))
     }
 
     fn check(
@@ -312,12 +364,6 @@ impl RequestParameters {
             BatchHeader::check(&batch).map_err(|error| ((&error).into(), error.to_string()))?;
         if header.is_control() {
             return Err(invalid("clients cannot produce control batches"));
-        }
-        if header.is_transactional() {
-            return Err((
-                ErrorCode::InvalidRequest,
-                "transactions are not supported".to_owned(),
-            ));
         }
         if self.version < ZSTD_FROM && header.compression() == Ok(Compression::Zstd) {
             let message = "zstd requires Produce version 7 or later".to_owned();
@@ -342,10 +388,15 @@ async fn await_acks(
     for (name, id, count) in topics {
         let mut partitions = Vec::with_capacity(count);
         for row in rows.by_ref().take(count) {
-            let response = match row {
+            let mut response = match row {
                 Progress::Rejected(response) => response,
                 Progress::Pending(pending) => pending.await_acks(context, deadline).await,
             };
+            if response.error == ErrorCode::TransactionAbortable
+                && context.version() < ABORTABLE_FROM
+            {
+                response.error = ErrorCode::InvalidTxnState;
+            }
             context.count_error(response.error);
             partitions.push(response);
         }

@@ -792,6 +792,19 @@ static DESCRIBE_CLUSTER: Struct = Struct {
     ],
 };
 
+static DESCRIBE_PRODUCERS_TOPIC_REQUEST: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+    ],
+};
+static DESCRIBE_PRODUCERS: Struct = Struct {
+    fields: &[field(
+        between(0, NEWEST),
+        Kind::Array(&Kind::Struct(&DESCRIBE_PRODUCERS_TOPIC_REQUEST), 80),
+    )],
+};
+
 static UPDATE_FEATURES_FEATURE_UPDATE_KEY: Struct = Struct {
     fields: &[
         field(between(0, NEWEST), Kind::String),
@@ -1242,6 +1255,11 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         key: 60,
         flexible_from: 0,
         body: &DESCRIBE_CLUSTER,
+    },
+    RequestSchema {
+        key: 61,
+        flexible_from: 0,
+        body: &DESCRIBE_PRODUCERS,
     },
     RequestSchema {
         key: 64,

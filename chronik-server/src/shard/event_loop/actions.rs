@@ -13,10 +13,12 @@ use chronik_wal::WalEvent;
 use tracing::{error, info, warn};
 
 use super::Shard;
+use crate::clock;
 use crate::shard::acks::{PendingAck, Ticket};
 use crate::shard::log_io::Token;
 use crate::shard::metadata_service::{Membership, MetaBootstrap};
 use crate::shard::replica::{Replica, ReplicaCreation, RestoredState};
+use crate::shard::transactions::Enlisted;
 use crate::telemetry::metrics::ProducePhase;
 
 /// The exit code of a node that can no longer guarantee durability.
@@ -74,13 +76,21 @@ impl Shard {
                 Action::Respond(ticket, outcome) => {
                     self.acks.push(PendingAck::new(replica, ticket, outcome))
                 }
-                Action::HighWatermark(offset) => {
+                Action::Enlist(question, enlist) => {
+                    self.transactions.enlist(replica, question, enlist)
+                }
+                Action::HighWatermark(_) => {
                     if let Some(partition) = replica.partition_mut() {
-                        partition.on_high_watermark(offset);
+                        partition.notify_fetches();
                     }
                 }
-                Action::LogStart(offset) => self.log.trim_below(replica, offset),
-                Action::Enlist(..) => {}
+                Action::LogStart(offset) => {
+                    self.log.trim_below(replica, offset);
+                    // The last stable offset is never below the log start offset.
+                    if let Some(partition) = replica.partition_mut() {
+                        partition.notify_fetches();
+                    }
+                }
             }
         }
         self.actions = actions;
@@ -97,6 +107,7 @@ impl Shard {
             phases.at(ProducePhase::Commit).observe(latency);
         }
         replica.evict_if_unreplicated();
+        self.transactions.watch_if_open(replica);
         if replica.poll_started_serving() {
             self.metadata.stop_waiting_for_leader(group);
             if group == GroupUid::META {
@@ -112,6 +123,24 @@ impl Shard {
             self.commit_notifier.schedule(replica);
         }
         self.catch_up.enqueue(group, &self.replicas);
+    }
+
+    /// Passes the responses of transaction coordinators to the replicas that asked.
+    pub(super) fn on_enlisted(&mut self, answers: Vec<Enlisted>) {
+        let now_ms = clock::wall_ms();
+        for Enlisted {
+            replica,
+            question,
+            answer,
+        } in answers
+        {
+            let found = self.replicas.touch(replica.group);
+            let found = found.filter(|found| found.key() == replica);
+            if let Some(partition) = found.and_then(Replica::partition_mut) {
+                (partition.core_mut()).enlisted(question, answer, now_ms, &mut self.actions);
+                self.execute_actions(replica.group);
+            }
+        }
     }
 
     pub(super) fn on_wal_event(&mut self, event: WalEvent<Token>) {

@@ -41,6 +41,7 @@ use crate::shard::settings::Settings;
 use crate::shard::snapshot_source::StateLog;
 use crate::shard::tail_cache::TailCache;
 use crate::shard::tiering::{TierJob, TierOptions, Tiering};
+use crate::shard::transactions::{OpenTransactions, Questions};
 use crate::storage::snapshot::{Restored, RestoredError};
 use crate::telemetry::logging;
 use crate::telemetry::metrics::Metrics;
@@ -88,6 +89,8 @@ pub(crate) struct Started {
     /// For the repair thread.
     pub(crate) repairs: (mpsc::Receiver<RepairJob>, chronik_wal::ColdStore),
     pub(crate) tier_jobs: mpsc::Receiver<TierJob>,
+    /// For transaction coordinators.
+    pub(crate) questions: Questions,
     pub(crate) thread: JoinHandle<()>,
     pub(crate) state_log: Arc<StateLog>,
     pub(crate) scrubber: Scrubber,
@@ -195,6 +198,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let (repairs, repair_jobs) = RepairQueue::new();
     let for_repairs = (repair_jobs, writer.cold_store());
     let (tiering, tier_jobs) = Tiering::new(start.tier, metrics.clone());
+    let (transactions, questions) = OpenTransactions::new();
     let state_log = Arc::new(StateLog::default());
     let (view, view_receiver) = watch::channel(Arc::new(View::default()));
     let (leader_changes, leader_receiver) = watch::channel(0);
@@ -243,6 +247,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             metrics.clone(),
         )?,
         tiering,
+        transactions,
         scrubber: scrubber.clone(),
         reassignment_ages: Default::default(),
         actions: Vec::new(),
@@ -273,6 +278,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         updates: update_receiver,
         repairs: for_repairs,
         tier_jobs,
+        questions,
         health: health_receiver,
         state_log,
         scrubber,

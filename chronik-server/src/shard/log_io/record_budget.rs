@@ -2,10 +2,12 @@
 //!
 //! The log writes in order. If records used up the reserve, the topic deletion or trim that frees space would wait
 //! behind them for ever. So records are counted before Raft sees them, whether a producer or a leader sends them.
+//! Transaction markers are not: they are small, and only transactions that have begun need one.
 
 use chronik_core::ids::GroupUid;
 use chronik_core::raft::RaftGroup;
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
+use chronik_records::BatchHeader;
 
 use crate::shard::replica::batches_of;
 
@@ -40,7 +42,8 @@ impl RecordBudget {
         let is_rejected = |entry: &Entry| {
             batches_of(entry).is_some_and(|batches| {
                 let is_stored = group.term_of(entry.index) == Some(entry.term);
-                !is_stored && !self.admit_batch(batches.len())
+                let is_marker = || BatchHeader::read(batches).is_ok_and(|it| it.is_control());
+                !is_stored && !self.admit_batch(batches.len()) && !is_marker()
             })
         };
         if let Some(first) = message.entries.iter().position(is_rejected) {

@@ -2,7 +2,7 @@
 //!
 //! Each check finds the partitions that are due, has their entries moved from the WAL to cold files where needed, and
 //! queues them for the compaction threads ([`pass`]). Each replica compacts independently; replicas only agree on when
-//! tombstones may be removed (see [`CleanLog`]).
+//! tombstones and transaction markers may be removed (see [`CleanLog`]).
 
 mod cleaner;
 mod pass;
@@ -26,6 +26,7 @@ use tracing::{info, warn};
 
 use crate::clock;
 use crate::rpc::CleanLog;
+use crate::shard::acks::Ticket;
 use crate::shard::damage::DamagedReplicas;
 use crate::shard::event::Event;
 use crate::shard::log_io::LogIo;
@@ -119,7 +120,7 @@ impl Compactor {
         }
         let now_ms = clock::wall_ms();
         let mut before = std::mem::take(&mut self.logs);
-        let mut moves = Vec::new();
+        let (mut moves, mut settled) = (Vec::new(), Vec::new());
         for (replica, config) in compacted_replicas(replicas) {
             let group = replica.uid();
             let mut compacted = before.remove(&group).unwrap_or_else(|| CompactedLog {
@@ -144,10 +145,19 @@ impl Compactor {
                 is_due |= compacted.take_finished_move(group, log.index());
                 moves.extend(compacted.awaited_index.map(|index| (group.0, index)));
             }
+            if replica.group().is_serving()
+                && let Some(partition) = replica.partition()
+            {
+                let below = self.tombstones_below(replica, log.index());
+                settled.extend(partition.log().plan_settled(below).map(|it| (group, it)));
+            }
             self.logs.insert(group, compacted);
             if is_due {
                 self.enqueue(group);
             }
+        }
+        for (group, control) in settled {
+            replicas.propose_control(group, Ticket::Unawaited, control, None);
         }
         self.queue.retain(|group| self.logs.contains_key(group));
         if !moves.is_empty() {
@@ -292,14 +302,17 @@ impl Compactor {
         let files = cold_files(group, index);
         let state = self.log_state(replica, &files, index);
         let (now_ms, dirty_from) = (clock::wall_ms(), schedule.dirty_from(&state));
-        (!files.is_empty()).then(|| Job {
+        let core = replica.partition().filter(|_| !files.is_empty())?.core();
+        let transactions = core.transaction_view(self.tombstones_below(replica, index));
+        Some(Job {
             group,
             files: index.cold_files(group.0).collect(),
             dirty: Some(index.plan(group.0, From::Offset(dirty_from as u64), usize::MAX)),
             dirty_from,
             config,
             now_ms,
-            tombstones_below: state.tombstones_below,
+            tombstones_below: transactions.erasable_below(),
+            transactions,
             may_remove_tombstones: schedule.may_remove_tombstones(&state, now_ms),
             producers: producer_batches(replica),
             is_cancelled: Arc::default(),
@@ -351,13 +364,14 @@ impl Compactor {
         index: &Index,
     ) -> LogState<'a> {
         let log = replica.partition().map(|partition| partition.log());
+        let below = self.tombstones_below(replica, index);
         LogState {
             files,
             bytes: index.bytes(replica.uid().0),
             start_offset: log.map_or(0, |log| log.start_offset()),
-            high_watermark: log.map_or(0, |log| log.high_watermark()),
+            high_watermark: log.map_or(0, |log| log.last_stable_offset()),
             clean_offset: index.clean_offset(replica.uid().0) as i64,
-            tombstones_below: self.tombstones_below(replica, index),
+            tombstones_below: log.map_or(0, |log| log.erasable_below(below)),
         }
     }
 

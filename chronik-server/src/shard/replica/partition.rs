@@ -1,5 +1,6 @@
 //! A partition on this node: its replicated log, the newest batches in memory, and the fetches waiting on it.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use chronik_fault::Fault;
 use chronik_records::BatchHeader;
 
 use crate::shard::acks::Ticket;
-use crate::shard::event::{Append, Bounds, Waiter};
+use crate::shard::event::{Append, Bounds, Payload, Waiter};
 use crate::shard::tail_cache::CachedBatches;
 
 pub(crate) struct PartitionReplica {
@@ -20,12 +21,15 @@ pub(crate) struct PartitionReplica {
     waiters: Vec<Arc<Waiter>>,
     /// The high watermark last announced to waiting fetches.
     announced: i64,
+    /// The same for the last stable offset.
+    announced_stable: i64,
 }
 
 impl PartitionReplica {
     pub(crate) fn new(core: partition::Replica<Ticket>) -> PartitionReplica {
         PartitionReplica {
             announced: core.log().high_watermark(),
+            announced_stable: core.last_stable_offset(),
             core,
             cache: CachedBatches::default(),
             waiters: Vec::new(),
@@ -59,6 +63,10 @@ impl PartitionReplica {
             start_offset: log.start_offset(),
             local_start_offset: log.first_entry_offset().max(log.start_offset()),
             last_remote_offset: (log.manifest().lines().last()).map(|line| line.next_offset - 1),
+            last_stable_offset: match group.planted().is(Fault::ServeAboveCommit) {
+                true if !log.transactions().has_open() => log.end_offset(),
+                _ => self.core.last_stable_offset(),
+            },
             high_watermark: match group.planted().is(Fault::ServeAboveCommit) {
                 true => log.end_offset(),
                 false => log.high_watermark(),
@@ -69,14 +77,27 @@ impl PartitionReplica {
     }
 
     pub(crate) fn append(&mut self, append: Append) {
-        let ticket = Ticket::Append(append.reply);
-        self.core.produce(
-            ticket,
-            append.header,
-            append.batch,
-            append.acks,
-            append.expected_epoch,
-        );
+        let (ticket, epoch) = (Ticket::Append(append.reply), append.expected_epoch);
+        match append.payload {
+            Payload::Batch {
+                header,
+                bytes,
+                acks,
+                admission,
+            } => match admission {
+                None => self.core.produce(ticket, header, bytes, acks, epoch),
+                Some(admission) => (self.core).produce_transactional(
+                    ticket,
+                    (header, bytes),
+                    acks,
+                    epoch,
+                    *admission,
+                ),
+            },
+            Payload::Marker { end, now_ms } => {
+                self.core.end_transaction(ticket, end, now_ms, epoch)
+            }
+        }
     }
 
     /// Registers a fetch. Also drops finished ones, which bounds the list by the number of fetches in flight.
@@ -86,15 +107,30 @@ impl PartitionReplica {
         self.waiters.push(waiter);
     }
 
-    /// Counts the newly committed bytes towards each waiting fetch's `min_bytes`.
-    pub(crate) fn on_high_watermark(&mut self, high_watermark: i64) {
-        let from = std::mem::replace(&mut self.announced, high_watermark);
+    /// Counts the bytes that have become visible towards each waiting fetch's `min_bytes`.
+    pub(crate) fn notify_fetches(&mut self) {
+        let (committed, stable) = (self.log().high_watermark(), self.core.last_stable_offset());
+        let committed = std::mem::replace(&mut self.announced, committed)..committed;
+        let stable = std::mem::replace(&mut self.announced_stable, stable)..stable;
         if self.waiters.is_empty() {
             return;
         }
         // Count at least one byte, because the new batches may already have been evicted from the cache.
-        let bytes = self.cache.bytes_between(from, high_watermark).max(1);
-        self.waiters.iter().for_each(|waiter| waiter.add(bytes));
+        let count_bytes = |offsets: &Range<i64>| match offsets.start == offsets.end {
+            true => 0,
+            false => self.cache.bytes_between(offsets.start, offsets.end).max(1),
+        };
+        let committed_bytes = count_bytes(&committed);
+        let stable_bytes = match stable == committed {
+            true => committed_bytes,
+            false => count_bytes(&stable),
+        };
+        for waiter in &self.waiters {
+            waiter.add(match waiter.is_read_committed() {
+                true => stable_bytes,
+                false => committed_bytes,
+            });
+        }
         self.waiters.retain(|waiter| !waiter.is_done());
     }
 

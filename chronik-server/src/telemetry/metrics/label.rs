@@ -218,6 +218,8 @@ labels! {
         Repair = "repair",
         /// A step of tiered storage or of a backup.
         Tier = "tier",
+        /// Responses of transaction coordinators.
+        Enlisted = "enlisted",
         /// Entries read from disk for another node.
         Fetched = "catch_up_read",
         /// A change of the catalog.

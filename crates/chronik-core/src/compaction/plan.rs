@@ -150,8 +150,8 @@ impl Schedule {
             return Some(Step::Move);
         }
         let has_tombstones = !log.files.is_empty() && self.may_remove_tombstones(log, now_ms);
-        (has_tombstones || (cold_end > dirty_from && is_due_up_to(cold_bytes)))
-            .then_some(Step::Pass)
+        let is_cold_dirty = cold_end.min(log.high_watermark) > dirty_from;
+        (has_tombstones || (is_cold_dirty && is_due_up_to(cold_bytes))).then_some(Step::Pass)
     }
 
     /// The offset from which the next pass scans keys.

@@ -156,6 +156,11 @@ fn records() -> Vec<Case> {
                 message!(OffsetForLeaderTopic, topic: target.topic(), partitions: partitions);
             message!(OffsetForLeaderEpochRequest, topics: vec![topic])
         }),
+        case(&[(TOPIC, READ)], |target| {
+            use describe_producers_request::*;
+            let topic = message!(TopicRequest, name: target.topic(), partition_indexes: vec![0]);
+            message!(DescribeProducersRequest, topics: vec![topic])
+        }),
         case(&[(TOPIC, DELETE)], |target| {
             use delete_records_request::*;
             let partition = message!(DeleteRecordsPartition, offset: 1);

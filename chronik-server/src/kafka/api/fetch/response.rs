@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use chronik_core::ids::GroupUid;
+use chronik_core::partition::Aborted;
 use chronik_records::batch;
 
 use super::request::TopicKey;
@@ -27,7 +28,10 @@ pub(super) struct PartitionResponse {
     pub(super) index: i32,
     pub(super) error: ErrorCode,
     pub(super) high_watermark: i64,
+    pub(super) last_stable_offset: i64,
     pub(super) log_start_offset: i64,
+    /// The client drops the records of these transactions.
+    pub(super) aborted: Vec<Aborted>,
     /// Whole batches in the order of their offsets.
     pub(super) records: Vec<Bytes>,
     /// The Raft group that the records were read from.
@@ -44,7 +48,9 @@ impl PartitionResponse {
             index,
             error,
             high_watermark: -1,
+            last_stable_offset: -1,
             log_start_offset: -1,
+            aborted: Vec::new(),
             records,
             group: None,
             leader: None,
@@ -120,20 +126,25 @@ fn write_partition(
     row: PartitionResponse,
 ) {
     let fields = &mut out.fields;
-    // Without transactions the last stable offset is the high watermark.
     fields
         .i32(row.index)
         .i16(row.error.number())
         .i64(row.high_watermark)
-        .i64(row.high_watermark);
+        .i64(row.last_stable_offset);
     if version >= 5 {
         fields.i64(row.log_start_offset);
     }
     if read_committed {
-        fields.count(0)
+        fields.count(row.aborted.len());
+        for aborted in &row.aborted {
+            fields
+                .i64(aborted.producer_id)
+                .i64(aborted.first_offset)
+                .no_tags();
+        }
     } else {
-        fields.null_array()
-    };
+        fields.null_array();
+    }
     if version >= 11 {
         fields.i32(row.preferred.unwrap_or(NO_PREFERRED_REPLICA));
     }

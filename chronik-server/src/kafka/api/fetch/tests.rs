@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use chronik_core::ids::TopicId;
+use chronik_core::partition::Aborted;
 use kafka_protocol::messages::fetch_request::{self, ForgottenTopic};
 use kafka_protocol::messages::{self, BrokerId, FetchResponse, TopicName};
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
@@ -99,10 +100,14 @@ fn the_generated_codec_reads_the_responses() {
                 rows[0].high_watermark,
                 rows[0].last_stable_offset
             ),
-            (3, 50, 50)
+            (3, 50, 40)
         );
         assert_eq!(rows[0].records.as_deref(), Some(&b"one, two"[..]));
-        assert_eq!(rows[0].aborted_transactions.is_some(), version % 2 == 0);
+        let aborted = rows[0].aborted_transactions.as_ref();
+        assert_eq!(
+            aborted.map(|all| (all[0].producer_id.0, all[0].first_offset)),
+            (version % 2 == 0).then_some((8, 20))
+        );
         assert_eq!(
             rows[1].records.as_deref(),
             Some(&b""[..]),
@@ -184,6 +189,12 @@ fn generated(version: i16) -> messages::FetchRequest {
 fn responses(version: i16) -> Vec<TopicResponse> {
     let full = PartitionResponse {
         high_watermark: 50,
+        last_stable_offset: 40,
+        aborted: vec![Aborted {
+            producer_id: 8,
+            first_offset: 20,
+            marker_offset: 30,
+        }],
         log_start_offset: 4,
         records: vec![Bytes::from_static(b"one, "), Bytes::from_static(b"two")],
         ..PartitionResponse::failed(3, ErrorCode::None)

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::ids::GroupUid;
+use chronik_core::transaction::Enlist;
 use chronik_records::batch::{BatchHeader, Compression};
 use chronik_records::{InvalidBatch, RecordRules, RecordsError};
 
@@ -29,6 +30,8 @@ pub(super) struct Batch {
     pub(super) config: LogConfig,
     pub(super) header: BatchHeader,
     pub(super) bytes: BytesMut,
+    /// Only for a transactional batch.
+    pub(super) enlist: Option<Box<Enlist>>,
 }
 
 /// One partition of a request: its batch, or why it is rejected.

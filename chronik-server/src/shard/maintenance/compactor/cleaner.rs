@@ -86,14 +86,8 @@ impl Cleaner {
         rewritten
     }
 
-    /// An expiry of producers or a change of the manifest is no longer needed once every member has compacted beyond it:
-    /// a later member gets its effect with a snapshot.
     fn is_spent_control(&self, row: &Row, stored: &[u8]) -> bool {
-        (row.base_offset as i64) < self.pass.tombstones_below
-            && matches!(
-                Control::decode(stored),
-                Ok(Control::ExpireProducers(_) | Control::Manifest { .. })
-            )
+        Control::decode(stored).is_ok_and(|it| self.pass.is_spent(&it, row.base_offset as i64))
     }
 
     fn rewrite_batch(&mut self, header: BatchHeader, stored: &[u8]) -> Rewritten {

@@ -8,7 +8,8 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use chronik_core::compaction::{
-    CompactionConfig, OffsetMap, OffsetMapFull, Pass, PassEnd, PassReport, index_keys,
+    CompactionConfig, OffsetMap, OffsetMapFull, Pass, PassEnd, PassReport, TransactionView,
+    index_keys,
 };
 use chronik_core::ids::GroupUid;
 use chronik_inbox::Sender;
@@ -39,6 +40,7 @@ pub(super) struct Job {
     pub(super) now_ms: i64,
     pub(super) tombstones_below: i64,
     pub(super) may_remove_tombstones: bool,
+    pub(super) transactions: TransactionView,
     /// The base offsets of the batches from which the state of producers is recovered.
     pub(super) producers: HashSet<i64>,
     pub(super) is_cancelled: Arc<AtomicBool>,
@@ -147,7 +149,7 @@ impl Worker {
             now_ms: job.now_ms,
             delete_retention_ms: job.config.delete_retention_ms,
             tombstones_below: job.tombstones_below,
-            transactions: Default::default(),
+            transactions: std::mem::take(&mut job.transactions),
         };
         let mut cleaner = Cleaner::new(pass, scan.end_offset, std::mem::take(&mut job.producers));
         // Oldest first: a crash in between leaves a log in which every erased record is still superseded.
@@ -214,6 +216,12 @@ impl Scan {
         let min_lag_ms = job.config.min_lag_ms;
         if min_lag_ms > 0 && header.max_timestamp > job.now_ms.saturating_sub_unsigned(min_lag_ms) {
             return self.stop(PassEnd::TooYoung, row, first_dirty);
+        }
+        if job.transactions.is_unstable(&header) {
+            return self.stop(PassEnd::Unstable, row, first_dirty);
+        }
+        if job.transactions.hides_keys(&header) {
+            return ControlFlow::Continue(());
         }
         let records = decompress_records(bytes, LARGE_BATCH_BYTES).unwrap_or_default();
         match index_keys(&header, &records, job.dirty_from, &mut self.keys) {

@@ -1,0 +1,125 @@
+//! Executes requests on the node that leads their destination: a coordinator's partition, or a participant.
+
+use std::time::Duration;
+
+use chronik_core::ids::GroupUid;
+use chronik_core::transaction::coordinator::{Participant, TransactionError};
+use chronik_core::transaction::{EnlistError, Grant, Standing};
+use futures_util::future::join_all;
+use tokio::time::{Instant, timeout_at};
+
+use crate::broker::{Appends, Broker, NO_MARKER, PendingAppend, View};
+use crate::clock;
+use crate::coordinator::{
+    CoordinatorHandle, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, TransactionHandle, partition_index,
+};
+use crate::rpc::{TransactionReply, TransactionRequest};
+
+/// A request fails after this time, so that it does not hold back the replies to the others of its call.
+pub(super) const SERVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Clone)]
+pub(crate) struct TransactionReceiver {
+    broker: Broker,
+    groups: CoordinatorHandle,
+    transactions: TransactionHandle,
+}
+
+impl TransactionReceiver {
+    pub(crate) fn new(broker: Broker, groups: CoordinatorHandle, transactions: TransactionHandle) -> Self {
+        TransactionReceiver { broker, groups, transactions }
+    }
+
+    /// Executes the requests concurrently, so that they share an fsync. Returns a reply to each.
+    pub(crate) async fn serve(&self, requests: Vec<TransactionRequest>) -> Vec<TransactionReply> {
+        let view = &self.broker.view();
+        let (deadline, now_ms) = (Instant::now() + SERVE_TIMEOUT, clock::wall_ms());
+        let mut appends = Appends::default();
+        let start = |request: TransactionRequest| {
+            let marker = match request {
+                TransactionRequest::End { group, end } if !holds_offsets(view, group) => {
+                    Some(appends.push_marker(group, end, now_ms))
+                }
+                _ => None,
+            };
+            async move {
+                let reply = timeout_at(deadline, self.execute(view, request, marker)).await;
+                reply.ok().flatten().unwrap_or(TransactionReply::Failed)
+            }
+        };
+        let replies: Vec<_> = requests.into_iter().map(start).collect();
+        self.broker.append(appends);
+        join_all(replies).await
+    }
+
+    /// `marker` is the append that a request for a data partition has begun.
+    async fn execute(
+        &self,
+        view: &View,
+        request: TransactionRequest,
+        marker: Option<PendingAppend>,
+    ) -> Option<TransactionReply> {
+        let destination = destination(view, &request)?;
+        Some(match request {
+            TransactionRequest::Enlist { enlist, topic, partition } => {
+                let (id, producer, group) = (enlist.transactional_id, enlist.producer, enlist.partition);
+                let coordinator = coordinator_of(view, &id)?;
+                let serial = if enlist.adds_partition {
+                    let participants = vec![Participant { group, topic, partition }];
+                    self.transactions.add(id, producer, participants, None).await
+                } else {
+                    self.transactions.verify(id, producer, group).await
+                };
+                let grant = serial.map(|serial| Grant { serial, coordinator });
+                TransactionReply::Enlisted(grant.map_err(to_enlist_error))
+            }
+            TransactionRequest::Inquire { inquiry, aborts } => {
+                let (id, serial) = (inquiry.producer.id, inquiry.serial);
+                let is_finished = self.transactions.query(destination, id, serial, aborts).await;
+                TransactionReply::Standing(match is_finished.ok()? {
+                    true => Standing::Finished,
+                    false => Standing::Ongoing,
+                })
+            }
+            TransactionRequest::End { group, end } => {
+                let is_appended = match marker {
+                    Some(marker) => marker.wait().await.ok()?.base_offset != NO_MARKER,
+                    // The group coordinator applies the pending offsets with the marker.
+                    None => (self.groups.end_transaction(group, end).await).map(|()| false).ok()?,
+                };
+                TransactionReply::Marked { is_appended }
+            }
+        })
+    }
+}
+
+/// Returns the Raft group whose leader executes a request.
+pub(super) fn destination(view: &View, request: &TransactionRequest) -> Option<GroupUid> {
+    let coordinator = match request {
+        TransactionRequest::End { group, .. } => return Some(*group),
+        TransactionRequest::Enlist { enlist, .. } => coordinator_of(view, &enlist.transactional_id)?,
+        TransactionRequest::Inquire { inquiry, .. } => inquiry.coordinator,
+    };
+    let topic = view.catalog.topic(TRANSACTIONS_TOPIC)?;
+    Some(topic.partitions.get(coordinator as usize)?.group)
+}
+
+fn coordinator_of(view: &View, transactional_id: &str) -> Option<u32> {
+    let topic = view.catalog.topic(TRANSACTIONS_TOPIC)?;
+    Some(partition_index(transactional_id, topic.partitions.len()) as u32)
+}
+
+fn holds_offsets(view: &View, group: GroupUid) -> bool {
+    let topic = view.catalog.topic(OFFSETS_TOPIC);
+    topic.is_some_and(|topic| topic.partitions.iter().any(|it| it.group == group))
+}
+
+fn to_enlist_error(error: TransactionError) -> EnlistError {
+    use TransactionError as Error;
+    match error {
+        Error::Fenced => EnlistError::Fenced,
+        Error::InvalidId | Error::UnknownProducer | Error::NotFound => EnlistError::WrongProducerId,
+        Error::InvalidState | Error::NotEnlisted => EnlistError::NotEnlisted,
+        _ => EnlistError::Unavailable,
+    }
+}

@@ -1,0 +1,146 @@
+//! Routes requests to the leaders of their destinations. Those that are queued together share a call to each node.
+
+use std::collections::{HashMap, HashSet};
+use std::mem::{Discriminant, discriminant};
+use std::time::Duration;
+
+use chronik_core::ids::{GroupUid, NodeId};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::oneshot;
+
+use super::receiver::{SERVE_TIMEOUT, TransactionReceiver, destination};
+use crate::broker::{Broker, TransactionCall, TransactionQueue, View};
+use crate::peer::Peers;
+use crate::rpc::{MAX_TRANSACTION_REQUESTS, Reply, Request, TransactionReply, TransactionRequest};
+
+const CALL_TIMEOUT: Duration = SERVE_TIMEOUT.saturating_add(Duration::from_secs(1));
+/// Calls in flight per lane. Further requests wait for one to end, and then travel together.
+const LANE_CALLS: usize = 64;
+/// As many as the calls in flight can be replaced with, so none waits for longer than one call takes.
+const LANE_REQUESTS: usize = LANE_CALLS * MAX_TRANSACTION_REQUESTS;
+/// Maximum number of groups of requests that are taken from the queue at once.
+const BURST: usize = 1024;
+
+/// A call is answered when all its requests are, and an enlistment may wait for markers, so the kinds travel apart.
+type LaneKey = (NodeId, Discriminant<TransactionRequest>);
+
+#[derive(Default)]
+struct Lane {
+    waiting: Vec<TransactionCall>,
+    in_flight: usize,
+}
+
+/// The caller of a request, and the partition if it asks for a marker.
+type Caller = (oneshot::Sender<TransactionReply>, Option<GroupUid>);
+
+pub(super) struct Sender {
+    broker: Broker,
+    local: TransactionReceiver,
+    peers: Peers,
+    lanes: HashMap<LaneKey, Lane>,
+    /// All partitions as of a catalog version. Only a failed marker needs them.
+    partitions: Option<(u64, HashSet<GroupUid>)>,
+}
+
+impl Sender {
+    pub(super) fn new(broker: Broker, local: TransactionReceiver, peers: Peers) -> Sender {
+        Sender {
+            broker,
+            local,
+            peers,
+            lanes: HashMap::new(),
+            partitions: None,
+        }
+    }
+
+    pub(super) async fn run(mut self, mut queue: TransactionQueue) {
+        let (local, peers) = (self.local.clone(), self.peers.clone());
+        let own = self.broker.settings().node;
+        let (local, peers) = (&local, &peers);
+        let (mut in_flight, mut queued) = (FuturesUnordered::new(), Vec::new());
+        loop {
+            tokio::select! {
+                1.. = queue.recv_many(&mut queued, BURST) => {
+                    let view = self.broker.view();
+                    queued.drain(..).flatten().for_each(|call| self.route(&view, call));
+                }
+                Some((key, callers, replies)) = in_flight.next() => self.finish_call(key, callers, replies),
+                else => return,
+            }
+            while let Some((key, calls)) = self.start_call() {
+                let (requests, callers): (Vec<_>, Vec<_>) = calls.into_iter().map(split).unzip();
+                in_flight.push(async move {
+                    let replies = match key.0 == own {
+                        true => local.serve(requests).await,
+                        false => call_peer(peers, key.0, requests).await,
+                    };
+                    (key, callers, replies)
+                });
+            }
+        }
+    }
+
+    fn route(&mut self, view: &View, call: TransactionCall) {
+        let leader = destination(view, &call.0).and_then(|group| view.leader(group).node);
+        let lane = leader.map(|node| self.lanes.entry((node, discriminant(&call.0))).or_default());
+        match lane.filter(|lane| lane.waiting.len() < LANE_REQUESTS) {
+            Some(lane) => lane.waiting.push(call),
+            None => self.respond(split(call).1, TransactionReply::Failed),
+        }
+    }
+
+    fn start_call(&mut self) -> Option<(LaneKey, Vec<TransactionCall>)> {
+        let mut lanes = self.lanes.iter_mut();
+        let (key, lane) = lanes.find(|(_, it)| !it.waiting.is_empty() && it.in_flight < LANE_CALLS)?;
+        lane.in_flight += 1;
+        let count = lane.waiting.len().min(MAX_TRANSACTION_REQUESTS);
+        Some((*key, lane.waiting.drain(..count).collect()))
+    }
+
+    fn finish_call(&mut self, key: LaneKey, callers: Vec<Caller>, mut replies: Vec<TransactionReply>) {
+        self.lanes.entry(key).and_modify(|lane| lane.in_flight -= 1);
+        replies.resize(callers.len(), TransactionReply::Failed);
+        for (caller, reply) in callers.into_iter().zip(replies) {
+            self.respond(caller, reply);
+        }
+    }
+
+    fn respond(&mut self, (caller, marked): Caller, mut reply: TransactionReply) {
+        if reply == TransactionReply::Failed {
+            match marked.is_some_and(|group| self.is_deleted(group)) {
+                true => reply = TransactionReply::Marked { is_appended: false },
+                false => (self.broker.metrics().partition_transaction.failed_calls).increment(),
+            }
+        }
+        _ = caller.send(reply);
+    }
+
+    /// A partition that this node's catalog does not know yet still needs its marker.
+    fn is_deleted(&mut self, group: GroupUid) -> bool {
+        let view = self.broker.view();
+        let catalog = &view.catalog;
+        self.partitions.take_if(|(version, _)| *version != catalog.version);
+        let (_, partitions) = self.partitions.get_or_insert_with(|| {
+            let partitions = catalog.topics.values().flat_map(|topic| &topic.partitions);
+            (catalog.version, partitions.map(|it| it.group).collect())
+        });
+        group < catalog.next_group() && !partitions.contains(&group)
+    }
+}
+
+fn split((request, caller): TransactionCall) -> (TransactionRequest, Caller) {
+    let marked = match request {
+        TransactionRequest::End { group, .. } => Some(group),
+        _ => None,
+    };
+    (request, (caller, marked))
+}
+
+/// Returns no replies if the call fails.
+async fn call_peer(peers: &Peers, node: NodeId, requests: Vec<TransactionRequest>) -> Vec<TransactionReply> {
+    match Request::Transactions(requests).send(peers, node, CALL_TIMEOUT).await {
+        Some(Reply::Transactions(replies)) => replies,
+        _ => Vec::new(),
+    }
+}

@@ -1,0 +1,146 @@
+//! What the partitions that this node leads ask of transaction coordinators: to enlist them, and what has become of the
+//! transactions that stay open. `coordinator::transport` takes the questions there.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use chronik_core::ids::GroupUid;
+use chronik_core::partition::{self, Overdue};
+use chronik_core::transaction::{Enlist, EnlistError, Grant};
+use rustc_hash::FxHashSet;
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
+
+use super::replica::{GroupName, Replica, ReplicaKey, ReplicaTable};
+use crate::clock;
+use crate::telemetry::metrics::Metrics;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A transaction is asked about each time that it has been open for this much longer.
+const ASK_AFTER_MS: i64 = 10_000;
+/// Maximum number of cycles whose questions are queued.
+const QUEUED_CYCLES: usize = 1024;
+
+#[derive(Debug)]
+pub(crate) enum Question {
+    /// It must be answered with [`Enlisted`], because batches wait for that.
+    Enlist {
+        replica: ReplicaKey,
+        question: partition::Question,
+        enlist: Enlist,
+        topic: Arc<str>,
+        partition: i32,
+    },
+    /// A later check repeats it if the transaction is still open.
+    Overdue {
+        group: GroupUid,
+        name: GroupName,
+        overdue: Overdue,
+    },
+}
+
+#[derive(Debug)]
+pub(crate) struct Enlisted {
+    pub(crate) replica: ReplicaKey,
+    pub(crate) question: partition::Question,
+    pub(crate) answer: Result<Grant, EnlistError>,
+}
+
+pub(crate) type Questions = mpsc::Receiver<Vec<Question>>;
+
+pub(super) struct OpenTransactions {
+    /// The partitions that have had an open transaction since the last check, as leaders. No others are visited.
+    watched: FxHashSet<GroupUid>,
+    deadline: Instant,
+    unsent: Vec<Question>,
+    questions: mpsc::Sender<Vec<Question>>,
+}
+
+impl OpenTransactions {
+    pub(super) fn new() -> (OpenTransactions, Questions) {
+        let (questions, receiver) = mpsc::channel(QUEUED_CYCLES);
+        let transactions = OpenTransactions {
+            watched: FxHashSet::default(),
+            deadline: Instant::now(),
+            unsent: Vec::new(),
+            questions,
+        };
+        (transactions, receiver)
+    }
+
+    pub(super) fn enlist(
+        &mut self,
+        replica: &Replica,
+        question: partition::Question,
+        enlist: Enlist,
+    ) {
+        let (topic, partition) = match replica.name() {
+            GroupName::Partition(topic, number) => (topic, number as i32),
+            // The name is only shown to operators.
+            GroupName::Metadata | GroupName::Unknown(_) => (Arc::default(), -1),
+        };
+        self.unsent.push(Question::Enlist {
+            replica: replica.key(),
+            question,
+            enlist,
+            topic,
+            partition,
+        });
+    }
+
+    pub(super) fn watch_if_open(&mut self, replica: &Replica) {
+        let partition = replica.partition();
+        if partition.is_some_and(|it| it.log().transactions().has_open())
+            && replica.group().is_leader()
+        {
+            self.watched.insert(replica.uid());
+        }
+    }
+
+    /// Sends the questions of a cycle together. If the queue is full, the next cycle tries again.
+    pub(super) fn flush(&mut self) {
+        if !self.unsent.is_empty()
+            && let Err(TrySendError::Full(unsent)) =
+                self.questions.try_send(std::mem::take(&mut self.unsent))
+        {
+            self.unsent = unsent;
+        }
+    }
+
+    /// Finds the transactions that are overdue, and publishes the metrics of those that are open.
+    pub(super) fn tick(&mut self, now: Instant, replicas: &mut ReplicaTable, metrics: &Metrics) {
+        if now < self.deadline || self.questions.capacity() == 0 {
+            return;
+        }
+        self.deadline = now + CHECK_INTERVAL;
+        let now_ms = clock::wall_ms();
+        let (mut open, mut oldest_ms, mut lso_lag) = (0, now_ms, 0);
+        self.watched.retain(|&group| {
+            let name = replicas.name(group);
+            let Some(partition) = replicas.partition_mut(group) else {
+                return false;
+            };
+            let core = partition.core_mut();
+            for overdue in core.check_open(now_ms, ASK_AFTER_MS) {
+                let name = name.clone();
+                self.unsent.push(Question::Overdue {
+                    group,
+                    name,
+                    overdue,
+                });
+            }
+            let log = core.log();
+            let is_watched = core.group().is_leader() && log.transactions().has_open();
+            if is_watched {
+                open += log.transactions().open().count();
+                oldest_ms = oldest_ms.min(core.oldest_open_since_ms().unwrap_or(now_ms));
+                lso_lag = lso_lag.max(log.high_watermark() - log.last_stable_offset());
+            }
+            is_watched
+        });
+        let metrics = &metrics.partition_transaction;
+        metrics.open.set_len(open);
+        metrics.oldest_open.set((now_ms - oldest_ms) / 1000);
+        metrics.lso_lag.set(lso_lag);
+    }
+}
