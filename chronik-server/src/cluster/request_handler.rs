@@ -11,7 +11,9 @@ use tokio::sync::watch;
 
 use crate::broker::Broker;
 use crate::peer::{GroupMessage, Inbox, Liveness, Origin, Refusals};
-use crate::rpc::{self, BootstrapState, NodeDescription, Reply, Request};
+use crate::rpc::{
+    self, BootstrapState, NodeDescription, Reply, Request, TransactionReply, TransactionRequest,
+};
 use crate::shard::{NodeUpdate, ShardRouter};
 use crate::telemetry::metrics::{Metrics, PeerRefusal};
 use crate::telemetry::traces::VariantName;
@@ -19,6 +21,10 @@ use crate::telemetry::traces::VariantName;
 /// Handles an encoded admin request that another node forwarded. The admin API is in a higher layer, so `node`
 /// supplies this.
 pub(crate) type AdminHandler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
+
+/// The same for the requests to transaction coordinators and participants.
+pub(crate) type TransactionHandler =
+    Arc<dyn Fn(Vec<TransactionRequest>) -> BoxFuture<'static, Vec<TransactionReply>> + Send + Sync>;
 
 /// Handles requests and messages from other nodes. Requests that need components that have not started yet are
 /// rejected.
@@ -37,6 +43,7 @@ struct Services {
     shard: ShardRouter,
     broker: Broker,
     admin: AdminHandler,
+    transactions: TransactionHandler,
 }
 
 impl PeerRequestHandler {
@@ -57,12 +64,18 @@ impl PeerRequestHandler {
     }
 
     /// Starts delivering Raft messages and accepting proposals.
-    pub(crate) fn open(&self, shard: ShardRouter, broker: Broker, admin: AdminHandler) {
+    pub(crate) fn open(
+        &self,
+        shard: ShardRouter,
+        broker: Broker,
+        (admin, transactions): (AdminHandler, TransactionHandler),
+    ) {
         // The components are created once per process.
         _ = self.services.set(Services {
             shard,
             broker,
             admin,
+            transactions,
         });
         self.deliver_liveness_changes();
     }
@@ -156,7 +169,7 @@ impl Inbox for PeerRequestHandler {
             return std::future::ready(Err(self.refuse(origin, &request, is_member))).boxed();
         }
         let (broker, shard) = (services.broker.clone(), services.shard.clone());
-        let admin = services.admin.clone();
+        let (admin, transactions) = (services.admin.clone(), services.transactions.clone());
         let span = request.start_span(parent, from);
         let reply = span.run(async move {
             match request {
@@ -229,7 +242,9 @@ impl Inbox for PeerRequestHandler {
                 Request::VerifyLog { group, first_index } => {
                     broker.repair_source().verify(group, first_index).await
                 }
-                Request::Transactions(_) => Reply::NotLeader(None),
+                Request::Transactions(requests) => {
+                    Reply::Transactions(transactions(requests).await)
+                }
             }
         });
         async move {

@@ -1,11 +1,13 @@
 //! Coordinators: state machines of `chronik-core` whose state is kept in an internal topic.
 //!
 //! `runtime` loads, feeds, persists and unloads any state machine, and knows none of them. `group` runs the classic
-//! consumer group coordinator on it, and `transaction` the transaction coordinator.
+//! consumer group coordinator on it, and `transaction` the transaction coordinator. `transport` connects the latter
+//! with the leaders of partitions.
 
 mod group;
 mod runtime;
 mod transaction;
+pub(crate) mod transport;
 
 pub(crate) use group::image;
 pub use group::{CoordinatorHandle, OFFSETS_TOPIC, Options, new};

@@ -31,10 +31,11 @@ use crate::cluster::discovery::Discovery;
 use crate::cluster::fencing::{FenceMonitor, Fenced};
 use crate::cluster::registration::Registration;
 use crate::cluster::rejoin::{self, NoRejoin};
-use crate::cluster::request_handler::{AdminHandler, PeerRequestHandler};
+use crate::cluster::request_handler::{AdminHandler, PeerRequestHandler, TransactionHandler};
 use crate::cluster::version;
 use crate::config::{Config, Endpoint, Loaded, PEER_PORT, Setting, TlsMode};
 use crate::coordinator;
+use crate::coordinator::transport::TransactionReceiver;
 use crate::kafka::watchdog_link::WatchdogLink;
 use crate::kafka::{self, KafkaContext};
 use crate::limits;
@@ -230,7 +231,7 @@ pub async fn run(
     let addresses = listeners.addresses;
     let remote = RemoteReader::new(bucket.clone(), &config, metrics.clone());
     let remote = RemoteReads::new(bucket.clone(), remote, shard.clone());
-    let (broker, _transaction_queue) = Broker::new(
+    let (broker, transaction_queue) = Broker::new(
         broker_settings(&config, peer_context.boot, planted),
         started.shard,
         peer_context.peers.clone(),
@@ -293,9 +294,15 @@ pub async fn run(
         broker.clone(),
         metrics.clone(),
     );
-    peer_context
-        .request_handler
-        .open(shard.clone(), broker.clone(), admin_handler(admin));
+    let receiver = TransactionReceiver::new(broker.clone(), groups.clone(), transactions.clone());
+    background.spawn(coordinator::transport::run(
+        (broker.clone(), transaction_queue),
+        (shard.clone(), started.questions),
+        receiver.clone(),
+        peer_context.peers.clone(),
+    ));
+    let handlers = (admin_handler(admin), transaction_handler(receiver));
+    (peer_context.request_handler).open(shard.clone(), broker.clone(), handlers);
     let bootstrap = kafka_address(&config, &addresses);
     let kafka_listeners = kafka_listeners(&config, &addresses, &tls);
     let (waiting_for, waits_for) = watch::channel(None);
@@ -447,6 +454,13 @@ fn admin_handler(admin: Arc<AdminServices>) -> AdminHandler {
     Arc::new(move |request| {
         let admin = admin.clone();
         Box::pin(async move { admin.handle_peer_request(&request).await.into() })
+    })
+}
+
+fn transaction_handler(receiver: TransactionReceiver) -> TransactionHandler {
+    Arc::new(move |requests| {
+        let receiver = receiver.clone();
+        Box::pin(async move { receiver.serve(requests).await })
     })
 }
 

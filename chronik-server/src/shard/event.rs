@@ -283,7 +283,7 @@ pub(crate) struct Append {
     pub(crate) reply: oneshot::Sender<Result<Appended, AppendError>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Payload {
     /// Its header was checked; its bytes are patched in place. A transactional batch has an admission.
     Batch {

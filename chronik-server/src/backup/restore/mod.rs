@@ -22,6 +22,7 @@ use super::stored::StoredError;
 use crate::bucket::BucketError;
 use crate::clock;
 use crate::config::{Config, SnapshotCompression};
+use crate::coordinator::TRANSACTIONS_TOPIC;
 use crate::storage::data_dir::{DataDir, DataDirError, Identity, RESTORED_FILE};
 use crate::storage::snapshot::format::{Cause, FormatError, Header};
 use crate::storage::snapshot::{Content, Part, PartialSnapshot, hex, read_parts};
@@ -349,7 +350,7 @@ fn report(
             "records and changes since the snapshot are replicated from the other nodes".to_owned(),
         ]),
     }
-    if request.new_cluster && catalog.topic("__transaction_state").is_some() {
+    if request.new_cluster && catalog.topic(TRANSACTIONS_TOPIC).is_some() {
         changes.push("open transactions are aborted, a committed one may be restored only in part, and every transactional id gets a new producer id".to_owned());
     }
     match backup {

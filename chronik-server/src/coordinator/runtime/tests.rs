@@ -218,7 +218,7 @@ fn a_snapshot_appends_the_live_records_again_except_those_with_a_newer_one_in_fl
     let (mut partition, appends) = snapshotting();
     let (again, first) = (appends.into_batches(), committing().1.into_batches());
     assert_eq!(again.len(), 1);
-    assert_eq!(again[0].batch, first[0].batch, "also the timestamp");
+    assert_eq!(again[0].payload, first[0].payload, "also the timestamp");
     complete(&mut partition, 3);
     assert_eq!(trimmed_below(&mut partition), None);
     complete(&mut partition, 4);

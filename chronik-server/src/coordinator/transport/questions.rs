@@ -36,11 +36,25 @@ pub(super) async fn ask_all(broker: &Broker, shard: &ShardRouter, mut questions:
 async fn ask(broker: &Broker, question: Question) -> Option<Enlisted> {
     let calls = broker.transactions();
     match question {
-        Question::Enlist { replica, question, enlist, topic, partition } => {
+        Question::Enlist {
+            replica,
+            question,
+            enlist,
+            topic,
+            partition,
+        } => {
             let answer = calls.enlist(enlist, topic, partition).await;
-            return Some(Enlisted { replica, question, answer });
+            return Some(Enlisted {
+                replica,
+                question,
+                answer,
+            });
         }
-        Question::Overdue { group, name, overdue } => match overdue {
+        Question::Overdue {
+            group,
+            name,
+            overdue,
+        } => match overdue {
             Overdue::Abort(end) => _ = calls.mark(vec![group], end).await,
             Overdue::Ask(inquiry) => {
                 let end = inquiry.abort();

@@ -26,8 +26,16 @@ pub(crate) struct TransactionReceiver {
 }
 
 impl TransactionReceiver {
-    pub(crate) fn new(broker: Broker, groups: CoordinatorHandle, transactions: TransactionHandle) -> Self {
-        TransactionReceiver { broker, groups, transactions }
+    pub(crate) fn new(
+        broker: Broker,
+        groups: CoordinatorHandle,
+        transactions: TransactionHandle,
+    ) -> Self {
+        TransactionReceiver {
+            broker,
+            groups,
+            transactions,
+        }
     }
 
     /// Executes the requests concurrently, so that they share an fsync. Returns a reply to each.
@@ -61,21 +69,38 @@ impl TransactionReceiver {
     ) -> Option<TransactionReply> {
         let destination = destination(view, &request)?;
         Some(match request {
-            TransactionRequest::Enlist { enlist, topic, partition } => {
-                let (id, producer, group) = (enlist.transactional_id, enlist.producer, enlist.partition);
+            TransactionRequest::Enlist {
+                enlist,
+                topic,
+                partition,
+            } => {
+                let (id, producer, group) =
+                    (enlist.transactional_id, enlist.producer, enlist.partition);
                 let coordinator = coordinator_of(view, &id)?;
                 let serial = if enlist.adds_partition {
-                    let participants = vec![Participant { group, topic, partition }];
-                    self.transactions.add(id, producer, participants, None).await
+                    let participants = vec![Participant {
+                        group,
+                        topic,
+                        partition,
+                    }];
+                    self.transactions
+                        .add(id, producer, participants, None)
+                        .await
                 } else {
                     self.transactions.verify(id, producer, group).await
                 };
-                let grant = serial.map(|serial| Grant { serial, coordinator });
+                let grant = serial.map(|serial| Grant {
+                    serial,
+                    coordinator,
+                });
                 TransactionReply::Enlisted(grant.map_err(to_enlist_error))
             }
             TransactionRequest::Inquire { inquiry, aborts } => {
                 let (id, serial) = (inquiry.producer.id, inquiry.serial);
-                let is_finished = self.transactions.query(destination, id, serial, aborts).await;
+                let is_finished = self
+                    .transactions
+                    .query(destination, id, serial, aborts)
+                    .await;
                 TransactionReply::Standing(match is_finished.ok()? {
                     true => Standing::Finished,
                     false => Standing::Ongoing,
@@ -85,7 +110,9 @@ impl TransactionReceiver {
                 let is_appended = match marker {
                     Some(marker) => marker.wait().await.ok()?.base_offset != NO_MARKER,
                     // The group coordinator applies the pending offsets with the marker.
-                    None => (self.groups.end_transaction(group, end).await).map(|()| false).ok()?,
+                    None => (self.groups.end_transaction(group, end).await)
+                        .map(|()| false)
+                        .ok()?,
                 };
                 TransactionReply::Marked { is_appended }
             }
@@ -97,7 +124,9 @@ impl TransactionReceiver {
 pub(super) fn destination(view: &View, request: &TransactionRequest) -> Option<GroupUid> {
     let coordinator = match request {
         TransactionRequest::End { group, .. } => return Some(*group),
-        TransactionRequest::Enlist { enlist, .. } => coordinator_of(view, &enlist.transactional_id)?,
+        TransactionRequest::Enlist { enlist, .. } => {
+            coordinator_of(view, &enlist.transactional_id)?
+        }
         TransactionRequest::Inquire { inquiry, .. } => inquiry.coordinator,
     };
     let topic = view.catalog.topic(TRANSACTIONS_TOPIC)?;
@@ -120,6 +149,7 @@ fn to_enlist_error(error: TransactionError) -> EnlistError {
         Error::Fenced => EnlistError::Fenced,
         Error::InvalidId | Error::UnknownProducer | Error::NotFound => EnlistError::WrongProducerId,
         Error::InvalidState | Error::NotEnlisted => EnlistError::NotEnlisted,
+        // The coordinator is away or busy.
         _ => EnlistError::Unavailable,
     }
 }

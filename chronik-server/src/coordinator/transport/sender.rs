@@ -92,13 +92,19 @@ impl Sender {
 
     fn start_call(&mut self) -> Option<(LaneKey, Vec<TransactionCall>)> {
         let mut lanes = self.lanes.iter_mut();
-        let (key, lane) = lanes.find(|(_, it)| !it.waiting.is_empty() && it.in_flight < LANE_CALLS)?;
+        let (key, lane) =
+            lanes.find(|(_, it)| !it.waiting.is_empty() && it.in_flight < LANE_CALLS)?;
         lane.in_flight += 1;
         let count = lane.waiting.len().min(MAX_TRANSACTION_REQUESTS);
         Some((*key, lane.waiting.drain(..count).collect()))
     }
 
-    fn finish_call(&mut self, key: LaneKey, callers: Vec<Caller>, mut replies: Vec<TransactionReply>) {
+    fn finish_call(
+        &mut self,
+        key: LaneKey,
+        callers: Vec<Caller>,
+        mut replies: Vec<TransactionReply>,
+    ) {
         self.lanes.entry(key).and_modify(|lane| lane.in_flight -= 1);
         replies.resize(callers.len(), TransactionReply::Failed);
         for (caller, reply) in callers.into_iter().zip(replies) {
@@ -120,7 +126,8 @@ impl Sender {
     fn is_deleted(&mut self, group: GroupUid) -> bool {
         let view = self.broker.view();
         let catalog = &view.catalog;
-        self.partitions.take_if(|(version, _)| *version != catalog.version);
+        self.partitions
+            .take_if(|(version, _)| *version != catalog.version);
         let (_, partitions) = self.partitions.get_or_insert_with(|| {
             let partitions = catalog.topics.values().flat_map(|topic| &topic.partitions);
             (catalog.version, partitions.map(|it| it.group).collect())
@@ -138,8 +145,15 @@ fn split((request, caller): TransactionCall) -> (TransactionRequest, Caller) {
 }
 
 /// Returns no replies if the call fails.
-async fn call_peer(peers: &Peers, node: NodeId, requests: Vec<TransactionRequest>) -> Vec<TransactionReply> {
-    match Request::Transactions(requests).send(peers, node, CALL_TIMEOUT).await {
+async fn call_peer(
+    peers: &Peers,
+    node: NodeId,
+    requests: Vec<TransactionRequest>,
+) -> Vec<TransactionReply> {
+    match Request::Transactions(requests)
+        .send(peers, node, CALL_TIMEOUT)
+        .await
+    {
         Some(Reply::Transactions(replies)) => replies,
         _ => Vec::new(),
     }
