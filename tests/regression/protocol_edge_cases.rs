@@ -9,6 +9,7 @@ use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableT
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
+use kafka_protocol::messages::describe_topic_partitions_request::Cursor;
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
@@ -19,9 +20,10 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka_protocol::messages::{
-    BrokerId, CreateTopicsRequest, DeleteRecordsRequest, ElectLeadersRequest, FetchRequest,
-    FindCoordinatorRequest, GroupId, IncrementalAlterConfigsRequest, ListOffsetsRequest,
-    MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, TopicName,
+    BrokerId, CreateTopicsRequest, DeleteRecordsRequest, DescribeTopicPartitionsRequest,
+    ElectLeadersRequest, FetchRequest, FindCoordinatorRequest, GroupId,
+    IncrementalAlterConfigsRequest, ListOffsetsRequest, MetadataRequest, OffsetCommitRequest,
+    OffsetFetchRequest, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::records::{
@@ -31,6 +33,7 @@ use kafka_protocol::records::{
 
 use crate::cluster::try_append;
 use crate::support::Broker;
+use crate::topic_configs;
 use crate::wire::Wire;
 
 const POLICY_VIOLATION: i16 = 44;
@@ -77,6 +80,78 @@ fn delete_records_is_rejected_on_a_compact_only_topic() {
     create(&mut wire, "compacted", "compact");
     produce(&mut wire, "compacted", 0..10);
     assert_eq!(delete_below(&mut wire, "compacted", 5), POLICY_VIOLATION);
+    broker.finish();
+}
+
+#[test]
+fn delete_records_has_a_result_for_each_partition() {
+    let broker = Broker::start();
+    let mut wire = Wire::connect(&broker);
+    let mut request = DeleteRecordsRequest::default().with_timeout_ms(30_000);
+    for (topic, trims) in [("one", [(0, 3), (1, 3)]), ("two", [(7, 0), (0, -1)])] {
+        create(&mut wire, topic, "delete");
+        produce(&mut wire, topic, 0..10);
+        let partitions = trims.map(|(index, offset)| {
+            DeleteRecordsPartition::default()
+                .with_partition_index(index)
+                .with_offset(offset)
+        });
+        let topic = DeleteRecordsTopic::default().with_name(name(topic));
+        request
+            .topics
+            .push(topic.with_partitions(partitions.to_vec()));
+    }
+    let response = wire.call(2, &request);
+    let rows = response.topics.iter().flat_map(|topic| {
+        let rows = topic.partitions.iter();
+        rows.map(|row| (topic.name.as_str(), row.partition_index, row.low_watermark))
+    });
+    let mut rows = Vec::from_iter(rows);
+    // Apache Kafka's order is that of a hash map.
+    rows.sort_unstable();
+    assert_eq!(
+        rows,
+        [
+            ("one", 0, 3),
+            ("one", 1, -1),
+            ("two", 0, 10),
+            ("two", 7, -1)
+        ]
+    );
+    broker.finish();
+}
+
+#[test]
+fn describe_topic_partitions_returns_every_partition_once_whatever_the_page_size() {
+    let broker = Broker::start();
+    let mut wire = Wire::connect(&broker);
+    for (topic, partitions) in [("b", 3), ("a", 2), ("c", 1)] {
+        topic_configs::create(
+            &mut wire,
+            topic_configs::new_topic(topic, partitions, 1, &[]),
+        );
+    }
+    topic_configs::create_topic(&mut wire, "d", &[]);
+    for limit in 1..=8 {
+        let mut request =
+            DescribeTopicPartitionsRequest::default().with_response_partition_limit(limit);
+        let mut seen = String::new();
+        for _ in 0..7 {
+            let page = wire.call(0, &request);
+            let before = seen.len();
+            for topic in &page.topics {
+                for partition in &topic.partitions {
+                    seen.push_str(topic.name.as_ref().unwrap().as_str());
+                    seen.push_str(&partition.partition_index.to_string());
+                }
+            }
+            assert!(seen.len() - before <= 2 * limit as usize);
+            let Some(next) = page.next_cursor else { break };
+            let cursor = Cursor::default().with_topic_name(next.topic_name);
+            request.cursor = Some(cursor.with_partition_index(next.partition_index));
+        }
+        assert_eq!(seen, "a0a1b0b1b2c0d0", "pages of {limit}");
+    }
     broker.finish();
 }
 

@@ -219,6 +219,42 @@ fn a_drained_node_does_not_count_for_a_third_replica() {
     cluster.stop().unwrap();
 }
 
+#[test]
+fn a_default_of_the_cluster_applies_to_topics_that_do_not_set_the_key() {
+    if is_kafka_the_target() {
+        return;
+    }
+    let dir = test_dir();
+    let mut cluster = tolerant_options(&dir).cluster(1).unwrap();
+    cluster.start().unwrap();
+    let connect = |cluster: &Cluster| Wire::connect_to(cluster.node(1).kafka_address());
+    let append = |wire: &mut Wire, topic| try_append(wire, topic, 0, batch(&[0; 2000]).into());
+    let set = |cluster: &Cluster, change: &[&str]| {
+        let arguments = [&["config", "set", "--cluster", "--yes"], change].concat();
+        run_chronikctl(cluster, dir.path(), &arguments)
+    };
+    let mut wire = connect(&cluster);
+    create_topic(&mut wire, "plain", &[]);
+    create_topic(&mut wire, "own", &[("max.message.bytes", "5000")]);
+
+    let output = set(&cluster, &["message.max.bytes=1KiB"]);
+    assert!(
+        output.contains("cluster") && !output.contains("error"),
+        "{output}"
+    );
+    assert_eq!(append(&mut wire, "plain"), MESSAGE_TOO_LARGE);
+    assert_eq!(append(&mut wire, "own"), 0);
+
+    cluster.node_mut(1).kill().unwrap();
+    cluster.start().unwrap();
+    let mut wire = connect(&cluster);
+    create_topic(&mut wire, "later", &[]);
+    assert_eq!(describe(&mut wire, "later")["max.message.bytes"], "1024");
+    set(&cluster, &["--reset", "message.max.bytes"]);
+    assert_eq!(append(&mut wire, "later"), 0);
+    cluster.stop().unwrap();
+}
+
 /// Standard output and standard error of the tool, which talks to node 1.
 fn run_chronikctl(cluster: &Cluster, home: &std::path::Path, arguments: &[&str]) -> String {
     let node = cluster.node(1);

@@ -195,6 +195,7 @@ apis! {
     DeleteAcls(DeleteAclsRequest) => acls::delete,
     DescribeConfigs(DescribeConfigsRequest) => describe_configs::handle,
     AlterConfigs(AlterConfigsRequest) => alter_configs::handle,
+    AlterReplicaLogDirs(AlterReplicaLogDirsRequest) => alter_replica_log_dirs::handle,
     DescribeLogDirs(DescribeLogDirsRequest) => describe_log_dirs::handle,
     SaslAuthenticate(SaslAuthenticateRequest) => sasl::authenticate,
     CreatePartitions(CreatePartitionsRequest) => create_partitions::handle,
@@ -233,6 +234,10 @@ fn refuse(context: &RequestContext, body: &Body, denied: Denied) -> Outcome {
         Body::DescribeAcls(_) => respond(context, acls::refuse_describe(why)),
         Body::CreateAcls(request) => respond(context, acls::refuse_create(request, why)),
         Body::DeleteAcls(request) => respond(context, acls::refuse_delete(request, why)),
+        Body::AlterReplicaLogDirs(request) => respond(
+            context,
+            alter_replica_log_dirs::response(request, |_, _, _| why.0),
+        ),
         Body::DescribeLogDirs(_) => respond(context, describe_log_dirs::refuse(why)),
         Body::ElectLeaders(request) => {
             respond(context, elect_leaders::refuse(context, request, why))

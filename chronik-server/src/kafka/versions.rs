@@ -82,6 +82,7 @@ pub(super) static APIS: &[SupportedApi] = &[
     row(ApiKey::DescribeConfigs, 1..=4, Rule::each(&[(DescribeConfigs, Topic), (DescribeConfigs, Group), (DescribeConfigs, Cluster)])
         .note("the cluster stands for the configs of brokers")),
     row(ApiKey::AlterConfigs, 0..=2, ALTER_CONFIGS),
+    row(ApiKey::AlterReplicaLogDirs, 1..=2, Rule::cluster(Alter)),
     row(ApiKey::DescribeLogDirs, 1..=4, Rule::cluster(Describe)),
     row(ApiKey::SaslAuthenticate, 0..=2, Rule::OPEN),
     row(ApiKey::CreatePartitions, 0..=3, Rule::each(&[(Alter, Topic)])),

@@ -2,9 +2,12 @@
 //! while their transaction coordinator, a partition leader and they themselves are killed.
 //!
 //! With `CHRONIK_TEST_TARGET=kafka` the same tests run against three Apache Kafka brokers.
+//!
+//! `kafka_tools` is apart: it runs Kafka's command line tools, without faults and only against Chronik.
 
 mod drivers;
 mod harness;
 mod input;
 mod java;
+mod kafka_tools;
 mod program;

@@ -20,7 +20,7 @@ SERVED = [
     "AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn", "WriteTxnMarkers", "DescribeTransactions", "ListTransactions",
     "DeleteAcls", "DescribeConfigs", "AlterConfigs", "DescribeLogDirs", "SaslAuthenticate", "CreatePartitions", "DeleteGroups",
     "IncrementalAlterConfigs", "ElectLeaders", "OffsetDelete", "DescribeCluster", "DescribeProducers",
-    "UpdateFeatures", "ListConfigResources", "DescribeTopicPartitions",
+    "UpdateFeatures", "ListConfigResources", "DescribeTopicPartitions", "AlterReplicaLogDirs",
     "AlterPartitionReassignments", "ListPartitionReassignments", "DescribeQuorum", "UnregisterBroker",
     "DescribeUserScramCredentials", "AlterUserScramCredentials", "DescribeClientQuotas", "AlterClientQuotas",
 ]

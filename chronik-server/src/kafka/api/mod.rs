@@ -4,6 +4,7 @@ pub(super) mod acls;
 pub(super) mod add_to_txn;
 pub(super) mod alter_configs;
 pub(super) mod alter_partition_reassignments;
+pub(super) mod alter_replica_log_dirs;
 pub(super) mod api_versions;
 pub(super) mod client_quotas;
 pub(super) mod create_partitions;

@@ -852,6 +852,34 @@ static DESCRIBE_TOPIC_PARTITIONS: Struct = Struct {
     ],
 };
 
+static ALTER_REPLICA_LOG_DIRS_ALTER_REPLICA_LOG_DIR_TOPIC: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+    ],
+};
+static ALTER_REPLICA_LOG_DIRS_ALTER_REPLICA_LOG_DIR: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(
+            between(0, NEWEST),
+            Kind::Array(
+                &Kind::Struct(&ALTER_REPLICA_LOG_DIRS_ALTER_REPLICA_LOG_DIR_TOPIC),
+                80,
+            ),
+        ),
+    ],
+};
+static ALTER_REPLICA_LOG_DIRS: Struct = Struct {
+    fields: &[field(
+        between(0, NEWEST),
+        Kind::Array(
+            &Kind::Struct(&ALTER_REPLICA_LOG_DIRS_ALTER_REPLICA_LOG_DIR),
+            80,
+        ),
+    )],
+};
+
 static ALTER_PARTITION_REASSIGNMENTS_REASSIGNABLE_PARTITION: Struct = Struct {
     fields: &[
         field(between(0, NEWEST), Kind::Fixed(4)),
@@ -1175,6 +1203,11 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         key: 33,
         flexible_from: 2,
         body: &ALTER_CONFIGS,
+    },
+    RequestSchema {
+        key: 34,
+        flexible_from: 2,
+        body: &ALTER_REPLICA_LOG_DIRS,
     },
     RequestSchema {
         key: 35,

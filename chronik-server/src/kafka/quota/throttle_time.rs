@@ -23,7 +23,7 @@ macro_rules! with_throttle_time {
 
 with_throttle_time! {
     AddOffsetsToTxnResponse AddPartitionsToTxnResponse DescribeTransactionsResponse EndTxnResponse ListTransactionsResponse
-    DescribeTopicPartitionsResponse ListConfigResourcesResponse UpdateFeaturesResponse
+    AlterReplicaLogDirsResponse DescribeTopicPartitionsResponse ListConfigResourcesResponse UpdateFeaturesResponse
     AlterClientQuotasResponse AlterConfigsResponse AlterPartitionReassignmentsResponse AlterUserScramCredentialsResponse
     ApiVersionsResponse CreateAclsResponse CreatePartitionsResponse CreateTopicsResponse DeleteAclsResponse
     DeleteGroupsResponse DeleteRecordsResponse DeleteTopicsResponse DescribeAclsResponse DescribeClientQuotasResponse

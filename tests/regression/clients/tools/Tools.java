@@ -43,6 +43,7 @@ public class Tools {
     static String bootstrap;
     /** How long a change may take to show. It shrinks after a miss, so that a broken server is reported in time. */
     static long boundMs = 60_000;
+    static String lastOutput;
     static KafkaProducer<String, String> producer;
 
     public static void main(String[] args) throws Exception {
@@ -129,6 +130,7 @@ public class Tools {
                 finish(1);
             }
             hooks.forEach(Runnable::run);
+            lastOutput = output;
         }
 
         void finish(int code) {
@@ -143,6 +145,9 @@ public class Tools {
         switch (words[0]) {
             case "write":
                 Files.writeString(Path.of(words[1]), input);
+                break;
+            case "save":
+                Files.writeString(Path.of(words[1]), lastOutput.lines().filter(line -> line.startsWith("{")).findFirst().orElseThrow());
                 break;
             case "begin":
                 Map<String, Object> settings = Map.of("bootstrap.servers", bootstrap, "transactional.id", words[1], "transaction.timeout.ms", 600_000);

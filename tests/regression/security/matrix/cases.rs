@@ -407,6 +407,13 @@ fn cluster() -> Vec<Case> {
             |_| message!(DescribeLogDirsRequest, topics: None),
         )
         .variant(LISTING, 0),
+        case(&[(CLUSTER, ALTER)], |target| {
+            use alter_replica_log_dirs_request::*;
+            let topic =
+                message!(AlterReplicaLogDirTopic, name: target.topic(), partitions: vec![0]);
+            let dir = message!(AlterReplicaLogDir, path: text("/nowhere"), topics: vec![topic]);
+            message!(AlterReplicaLogDirsRequest, dirs: vec![dir])
+        }),
         case(&[(CLUSTER, DESCRIBE)], |_| {
             use describe_quorum_request::*;
             let topic = message!(TopicData, topic_name: topic_name("__cluster_metadata"), partitions: vec![PartitionData::default()]);
