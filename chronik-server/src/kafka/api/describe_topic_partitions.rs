@@ -44,7 +44,10 @@ pub(in crate::kafka) async fn handle(
     let mut room = request
         .response_partition_limit
         .clamp(1, MAX_PAGE_PARTITIONS) as usize;
-    for name in names.into_iter().filter(|name| *name >= first_topic) {
+    names.retain(|name| *name >= first_topic);
+    await_leaders(context, &access, &names).await;
+    let view = context.broker().view();
+    for name in names {
         let topic = match access.find_topic(name) {
             Ok(topic) => topic,
             Err(error) => {
@@ -60,7 +63,7 @@ pub(in crate::kafka) async fn handle(
         let end = topic.partitions.len().min(first + room);
         if room > 0 {
             let page = topic.partitions.iter().enumerate().take(end).skip(first);
-            let page = page.map(|(index, one)| partition(context, access.view(), index, one));
+            let page = page.map(|(index, one)| partition(context, &view, index, one));
             let operations = access.operations_if(true, authorization::topic(name));
             response.topics.push(
                 DescribeTopicPartitionsResponseTopic::default()
@@ -78,6 +81,24 @@ pub(in crate::kafka) async fn handle(
         room -= end.saturating_sub(first);
     }
     response
+}
+
+/// Like Metadata, waits briefly for partitions that are electing a leader.
+async fn await_leaders(context: &RequestContext, access: &Access<'_>, names: &[&str]) {
+    let mut partitions = Vec::new();
+    for name in names {
+        if partitions.len() < MAX_PAGE_PARTITIONS as usize
+            && access.allows(authorization::topic(name))
+            && let Some(topic) = access.view().catalog.topic(name)
+        {
+            partitions.extend(&topic.partitions);
+        }
+    }
+    context
+        .broker()
+        .leadership()
+        .await_leaders(partitions)
+        .await;
 }
 
 fn failed(topic: &str, error: ErrorCode) -> DescribeTopicPartitionsResponseTopic {
