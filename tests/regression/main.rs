@@ -45,6 +45,7 @@ mod pipelining;
 mod produce_fetch;
 mod protocol_edge_cases;
 mod random_kills;
+mod read_committed;
 mod reassignment;
 mod restart;
 mod runbooks;

@@ -1,0 +1,413 @@
+//! `read_committed` consumers see exactly the committed records: on leaders and followers, and after a restart, a
+//! failover, a reassignment, compaction, tiering and a restore.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use chronik_client::{Connection, text, topic_name};
+use chronik_local::{ChronikOptions, Node, probe, wait};
+use kafka_protocol::messages::*;
+use kafka_protocol::protocol::Request;
+use kafka_protocol::records::{
+    Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
+};
+
+use crate::cold_files::{
+    create_topic, delete_records, delete_topic, kcat, now_ms, run_ctl, small_window,
+};
+use crate::ctl;
+use crate::reassignment::{await_settled, finish, reassign_of};
+use crate::support::{Broker, TestDir, counter, server, test_dir, tolerant_options};
+use crate::wire::Wire;
+
+const TOPIC: &str = "orders";
+const ALL: [usize; 3] = [1, 2, 3];
+const BOUND: Duration = Duration::from_secs(60);
+const COMMITTED: i8 = 1;
+const UNCOMMITTED: i8 = 0;
+const LATEST: i64 = -1;
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
+/// The node does not lead the partition or the coordinator, or that is unavailable or busy.
+const RETRIABLE: [i16; 9] = [3, 6, 7, 14, 15, 16, 19, 51, 78];
+
+#[test]
+fn an_open_transaction_holds_consumers_back_until_its_marker() {
+    let dir = test_dir();
+    let mut broker = Broker::of(tolerant_options(&dir).start().unwrap(), dir);
+    create_topic(&broker, TOPIC, 1);
+    let [mut a, mut b] = ["a", "b"].map(|id| Producer::init(&[&broker], id));
+    assert_eq!([a.send("aborted"), b.send("first")], [0, 1]);
+    b.commit();
+    await_metric(&broker, "chronik_partition_lso_lag_max_records", 3);
+
+    broker.kill_and_restart();
+    let held = fetch(&broker, 0, COMMITTED);
+    assert_eq!((held.last_stable_offset, held.high_watermark), (0, 3));
+    assert_eq!(values(&held), [""; 0]);
+    let all = values(&fetch(&broker, 0, UNCOMMITTED));
+    assert_eq!(all, ["aborted", "first", "marker"]);
+    for (timestamp, offsets) in [(LATEST, [3, 0]), (0, [0, -1])] {
+        let found = [UNCOMMITTED, COMMITTED].map(|level| list_offset(&broker, timestamp, level));
+        assert_eq!(found, offsets);
+    }
+    assert_eq!(describe_producers(&broker), [(a.id, 0), (b.id, -1)]);
+
+    // Only the marker can end this wait in time.
+    let mut wire = Wire::connect(&broker);
+    let request = fetch_request(0, COMMITTED).with_min_bytes(1);
+    let waiting = wire.send(12, &request.with_max_wait_ms(300_000));
+    await_metric(&broker, "chronik_fetch_waiting", 1);
+    a.abort();
+    let woken = &wire.receive(waiting).responses[0].partitions[0];
+    assert_eq!(woken.last_stable_offset, 4);
+    assert_eq!(aborted(woken), [(a.id, 0)]);
+
+    assert_eq!(a.send("second"), 4);
+    a.commit();
+    await_stable(&broker, 6);
+    assert_eq!(aborted(&fetch(&broker, 3, COMMITTED)), [(a.id, 0)]);
+    assert_eq!(aborted(&fetch(&broker, 4, COMMITTED)), []);
+    assert_eq!(consume(&broker), ["first", "second"]);
+
+    // A transaction stays open when its first records are deleted.
+    assert_eq!([a.send("deleted"), a.send("aborted")], [6, 7]);
+    delete_records(&broker, TOPIC, 7);
+    assert_eq!(list_offset(&broker, LATEST, COMMITTED), 7);
+    a.abort();
+    await_stable(&broker, 9);
+    assert_eq!(consume(&broker), [""; 0]);
+
+    // A deleted partition counts as marked; otherwise the next instance would never start.
+    a.send("deleted");
+    delete_topic(&broker, TOPIC);
+    a.commit();
+    assert_eq!(Producer::init(&[&broker], "a").id, a.id);
+    broker.finish();
+}
+
+#[test]
+fn followers_and_new_replicas_know_the_open_and_the_aborted_transactions() {
+    let dir = test_dir();
+    let mut cluster = tolerant_options(&dir).cluster(ALL.len()).unwrap();
+    cluster.start().unwrap();
+    let created = probe::create_topic(cluster.node(1).kafka_address(), TOPIC, 1, 3);
+    assert_eq!(created.unwrap(), 0);
+    let nodes = ALL.map(|id| cluster.node(id));
+    let [mut a, mut b] = ["a", "b"].map(|id| Producer::init(&nodes, id));
+    a.send("aborted");
+    a.abort();
+    assert_eq!(a.send("first"), 2);
+    let producer_id = a.id;
+    let assert_is_held = |node: &Node| {
+        await_stable(node, 2);
+        let fetched = fetch(node, 0, COMMITTED);
+        assert_eq!(values(&fetched), ["aborted", "marker"]);
+        assert_eq!(aborted(&fetched), [(producer_id, 0)]);
+    };
+    nodes.into_iter().for_each(assert_is_held);
+
+    let leader = cluster.await_leader(1, TOPIC, 0, &ALL).unwrap();
+    cluster.node_mut(leader).kill().unwrap();
+    assert_eq!([a.send("second"), b.send("aborted")], [3, 4]);
+    cluster.node_mut(leader).start().unwrap();
+    // The second replica is a new one.
+    for only in [leader % ALL.len() + 1, leader] {
+        reassign_of(&cluster, TOPIC, only, &[0], &[only]);
+        await_settled(&cluster, only);
+        cluster.await_leader(only, TOPIC, 0, &[only]).unwrap();
+        assert_is_held(cluster.node(only));
+    }
+    a.commit();
+    b.abort();
+    await_stable(cluster.node(leader), 7);
+    assert_eq!(consume(cluster.node(leader)), ["first", "second"]);
+    finish(cluster, &[]);
+}
+
+#[test]
+fn compaction_stops_at_an_open_transaction_and_removes_aborted_records_and_markers() {
+    let dir = test_dir();
+    let options = small_window(&dir).with("compaction.check_interval", "100ms");
+    let mut broker = Broker::of(options.start().unwrap(), dir);
+    create_topic(&broker, TOPIC, 1);
+    set_config(&broker, "cleanup.policy=compact");
+    set_config(&broker, "max.compaction.lag.ms=100");
+    set_config(&broker, "delete.retention.ms=100");
+    let [mut a, mut b] = ["a", "b"].map(|id| Producer::init(&[&broker], id));
+    for value in ["old", "new"] {
+        a.send(value);
+        a.commit();
+    }
+    a.send("aborted");
+    a.abort();
+    await_stable(&broker, 6);
+    b.send("open");
+    await_values(&broker, &["new", "open"]);
+
+    broker.kill_and_restart();
+    assert_eq!(aborted(&fetch(&broker, 0, COMMITTED)), []);
+    assert_eq!(consume(&broker), ["new"]);
+    b.commit();
+    await_values(&broker, &["open"]);
+    assert_eq!(consume(&broker), ["open"]);
+    broker.finish();
+}
+
+#[test]
+fn aborted_records_stay_hidden_in_the_bucket_and_after_a_restore() {
+    let (dir, bucket) = (test_dir(), test_dir());
+    let url = format!("file://{}", bucket.path().display());
+    let mut broker = Broker::of(tiering(&dir, &url).start().unwrap(), dir);
+    create_topic(&broker, TOPIC, 1);
+    set_config(&broker, "remote.storage.enable=true");
+    set_config(&broker, "local.retention.ms=1");
+    let [mut a, mut b] = ["a", "b"].map(|id| Producer::init(&[&broker], id));
+    a.send("aborted before the snapshot");
+    a.abort();
+    a.send("first");
+    a.commit();
+    await_stable(&broker, 4);
+    run_ctl(&broker, &["backup", "now", "--yes"]);
+
+    a.send("aborted after the snapshot");
+    a.abort();
+    // Uploads stop at the open transaction, so the bucket lacks the marker of the one before it.
+    assert_eq!([a.send("without its marker"), b.send("open")], [6, 7]);
+    a.abort();
+    wait::until("the upload and the local trim", BOUND, || {
+        (list_offset(&broker, EARLIEST_LOCAL, UNCOMMITTED) == 7).then_some(())
+    })
+    .unwrap();
+    assert_eq!(list_offset(&broker, LATEST_TIERED, UNCOMMITTED), 6);
+    assert_eq!(consume(&broker), ["first"]);
+    broker.kill().unwrap();
+
+    let (dir, prefix) = (test_dir(), fs::read_dir(bucket.path()).unwrap().next());
+    let address = format!("file://{}", prefix.unwrap().unwrap().path().display());
+    let mut restore = Command::new(server());
+    restore.args(["--object-store-url", &url, "--node-id", "1"]);
+    restore.arg("--node-data-dir").arg(dir.path().join("data"));
+    let ended = ctl::run(restore.args(["restore", "--new-cluster", &address]), &dir);
+    assert_eq!(ended.code, 0, "{ended:?}");
+    let restored = Broker::of(tiering(&dir, &url).start().unwrap(), dir);
+    let mut again = Producer::init(&[&restored], "a");
+    assert!(again.id != a.id && again.epoch == 0);
+    let offset = again.send("second");
+    again.commit();
+    wait::until("the restored transactions to end", BOUND, || {
+        (list_offset(&restored, LATEST, COMMITTED) > offset).then_some(())
+    })
+    .unwrap();
+    assert_eq!(consume(&restored), ["first", "second"]);
+    restored.finish();
+}
+
+/// A producer of the KIP-890 dialect. All its records have the same key.
+struct Producer {
+    nodes: Vec<SocketAddr>,
+    name: TransactionalId,
+    id: i64,
+    epoch: i16,
+    sequence: i32,
+}
+
+impl Producer {
+    fn init(nodes: &[&Node], name: &str) -> Producer {
+        let nodes: Vec<SocketAddr> = nodes.iter().map(|node| node.kafka_address()).collect();
+        let find = FindCoordinatorRequest::default().with_key_type(1);
+        call_any(&nodes, 3, &find.with_key(text(name)), |it| it.error_code);
+        let name = TransactionalId(text(name));
+        let request = InitProducerIdRequest::default()
+            .with_transactional_id(Some(name.clone()))
+            .with_transaction_timeout_ms(600_000);
+        let response = call_any(&nodes, 5, &request, |it| it.error_code);
+        Producer {
+            nodes,
+            name,
+            id: response.producer_id.0,
+            epoch: response.producer_epoch,
+            sequence: 0,
+        }
+    }
+
+    /// Returns the record's offset.
+    fn send(&mut self, value: &'static str) -> i64 {
+        let record = Record {
+            transactional: true,
+            control: false,
+            delete_horizon: false,
+            partition_leader_epoch: -1,
+            producer_id: self.id,
+            producer_epoch: self.epoch,
+            timestamp_type: TimestampType::Creation,
+            offset: 0,
+            sequence: self.sequence,
+            timestamp: now_ms() as i64,
+            key: Some(Bytes::from_static(b"key")),
+            value: Some(value.into()),
+            headers: Default::default(),
+        };
+        self.sequence += 1;
+        let options = RecordEncodeOptions {
+            version: 2,
+            compression: Compression::None,
+        };
+        let mut batch = BytesMut::new();
+        RecordBatchEncoder::encode(&mut batch, &[record], &options).unwrap();
+        let partition = produce_request::PartitionProduceData::default();
+        let topic = produce_request::TopicProduceData::default()
+            .with_name(topic_name(TOPIC))
+            .with_partition_data(vec![partition.with_records(Some(batch.freeze()))]);
+        let request = ProduceRequest::default()
+            .with_transactional_id(Some(self.name.clone()))
+            .with_acks(-1)
+            .with_timeout_ms(30_000)
+            .with_topic_data(vec![topic]);
+        let error = |it: &ProduceResponse| it.responses[0].partition_responses[0].error_code;
+        call_any(&self.nodes, 12, &request, error).responses[0].partition_responses[0].base_offset
+    }
+
+    fn commit(&mut self) {
+        self.end(true);
+    }
+
+    fn abort(&mut self) {
+        self.end(false);
+    }
+
+    fn end(&mut self, commits: bool) {
+        let request = EndTxnRequest::default()
+            .with_transactional_id(self.name.clone())
+            .with_producer_id(ProducerId(self.id))
+            .with_producer_epoch(self.epoch)
+            .with_committed(commits);
+        let response = call_any(&self.nodes, 5, &request, |it| it.error_code);
+        (self.epoch, self.sequence) = (response.producer_epoch, 0);
+    }
+}
+
+/// Sends a request to the nodes in turn until one is responsible for it, and expects that to succeed.
+fn call_any<R: Request>(
+    nodes: &[SocketAddr],
+    version: i16,
+    request: &R,
+    error_of: impl Fn(&R::Response) -> i16,
+) -> R::Response {
+    let call = |address: &SocketAddr| {
+        let mut connection = Connection::open(*address, "read-committed", BOUND).ok()?;
+        let response = connection.call(version, request, BOUND).ok();
+        response.filter(|response| !RETRIABLE.contains(&error_of(response)))
+    };
+    let response = wait::until("a definite response", BOUND, || nodes.iter().find_map(call));
+    let response = response.unwrap();
+    assert_eq!(error_of(&response), 0, "API {}", R::KEY);
+    response
+}
+
+fn fetch_request(offset: i64, isolation_level: i8) -> FetchRequest {
+    let partition = fetch_request::FetchPartition::default()
+        .with_fetch_offset(offset)
+        .with_partition_max_bytes(1 << 20);
+    let topic = fetch_request::FetchTopic::default()
+        .with_topic(topic_name(TOPIC))
+        .with_partitions(vec![partition]);
+    FetchRequest::default()
+        .with_isolation_level(isolation_level)
+        .with_topics(vec![topic])
+}
+
+fn fetch(node: &Node, offset: i64, isolation_level: i8) -> fetch_response::PartitionData {
+    let request = fetch_request(offset, isolation_level);
+    let error = |it: &FetchResponse| it.responses[0].partitions[0].error_code;
+    call_any(&[node.kafka_address()], 12, &request, error).responses[0].partitions[0].clone()
+}
+
+fn values(fetched: &fetch_response::PartitionData) -> Vec<String> {
+    let batches = RecordBatchDecoder::decode_all(&mut fetched.records.clone().unwrap_or_default());
+    let records = batches.unwrap().into_iter().flat_map(|batch| batch.records);
+    let value = |record: Record| match record.control {
+        true => "marker".to_owned(),
+        false => String::from_utf8(record.value.unwrap().to_vec()).unwrap(),
+    };
+    records.map(value).collect()
+}
+
+/// Producer ids with first offsets.
+fn aborted(fetched: &fetch_response::PartitionData) -> Vec<(i64, i64)> {
+    let aborted = fetched.aborted_transactions.iter().flatten();
+    (aborted.map(|it| (it.producer_id.0, it.first_offset))).collect()
+}
+
+/// What librdkafka reads up to the last stable offset.
+fn consume(node: &Node) -> Vec<String> {
+    let isolation = "-Xisolation.level=read_committed";
+    let output = kcat(node, &["-C", "-t", TOPIC, "-obeginning", "-eq", isolation]);
+    output.lines().map(str::to_owned).collect()
+}
+
+fn list_offset(node: &Node, timestamp: i64, isolation_level: i8) -> i64 {
+    let partition = list_offsets_request::ListOffsetsPartition::default().with_timestamp(timestamp);
+    let topic = list_offsets_request::ListOffsetsTopic::default()
+        .with_name(topic_name(TOPIC))
+        .with_partitions(vec![partition]);
+    let request = ListOffsetsRequest::default()
+        .with_replica_id(BrokerId(-1))
+        .with_isolation_level(isolation_level)
+        .with_topics(vec![topic]);
+    let error = |it: &ListOffsetsResponse| it.topics[0].partitions[0].error_code;
+    call_any(&[node.kafka_address()], 9, &request, error).topics[0].partitions[0].offset
+}
+
+/// Producer ids with the first offsets of their open transactions.
+fn describe_producers(node: &Node) -> Vec<(i64, i64)> {
+    let topic = describe_producers_request::TopicRequest::default()
+        .with_name(topic_name(TOPIC))
+        .with_partition_indexes(vec![0]);
+    let request = DescribeProducersRequest::default().with_topics(vec![topic]);
+    let error = |it: &DescribeProducersResponse| it.topics[0].partitions[0].error_code;
+    let response = call_any(&[node.kafka_address()], 0, &request, error);
+    let producers = response.topics[0].partitions[0].active_producers.iter();
+    (producers.map(|it| (it.producer_id.0, it.current_txn_start_offset))).collect()
+}
+
+/// Asks at the offset itself, which every replica serves.
+fn await_stable(node: &Node, offset: i64) {
+    let request = fetch_request(offset, COMMITTED);
+    let mut wire = Wire::connect_to(node.kafka_address());
+    wait::until("the last stable offset", BOUND, || {
+        let fetched = &wire.call(12, &request).responses[0].partitions[0];
+        (fetched.last_stable_offset == offset).then_some(())
+    })
+    .unwrap();
+}
+
+fn await_values(node: &Node, expected: &[&str]) {
+    let mut found = Vec::new();
+    let waited = wait::until("a compacted log", BOUND, || {
+        found = values(&fetch(node, 0, UNCOMMITTED));
+        (found == expected).then_some(())
+    });
+    assert!(waited.is_ok(), "the log is {found:?}");
+}
+
+fn await_metric(node: &Node, series: &'static str, value: u64) {
+    wait::until(series, BOUND, || {
+        (counter(node, series) == value).then_some(())
+    })
+    .unwrap();
+}
+
+fn set_config(node: &Node, setting: &str) {
+    run_ctl(node, &["config", "set", "--topic", TOPIC, setting, "--yes"]);
+}
+
+fn tiering(dir: &TestDir, url: &str) -> ChronikOptions {
+    small_window(dir)
+        .with("object_store.url", url)
+        .with("tier.check_interval", "100ms")
+        .with("tier.upload_after", "100ms")
+}
