@@ -20,7 +20,7 @@ use crate::cold_files::{
 };
 use crate::ctl;
 use crate::reassignment::{await_settled, finish, reassign_of};
-use crate::support::{Broker, TestDir, counter, server, test_dir, tolerant_options};
+use crate::support::{Broker, TestDir, chaos_server, counter, server, test_dir, tolerant_options};
 use crate::wire::Wire;
 
 const TOPIC: &str = "orders";
@@ -162,9 +162,7 @@ fn aborted_records_stay_hidden_in_the_bucket_and_after_a_restore() {
     let (dir, bucket) = (test_dir(), test_dir());
     let url = format!("file://{}", bucket.path().display());
     let mut broker = Broker::of(tiering(&dir, &url).start().unwrap(), dir);
-    create_topic(&broker, TOPIC, 1);
-    set_config(&broker, "remote.storage.enable=true");
-    set_config(&broker, "local.retention.ms=1");
+    create_tiered_topic(&broker);
     let [mut a, mut b] = ["a", "b"].map(|id| Producer::init(&[&broker], id));
     a.send("aborted before the snapshot");
     a.abort();
@@ -178,10 +176,7 @@ fn aborted_records_stay_hidden_in_the_bucket_and_after_a_restore() {
     // Uploads stop at the open transaction, so the bucket lacks the marker of the one before it.
     assert_eq!([a.send("without its marker"), b.send("open")], [6, 7]);
     a.abort();
-    wait::until("the upload and the local trim", BOUND, || {
-        (list_offset(&broker, EARLIEST_LOCAL, UNCOMMITTED) == 7).then_some(())
-    })
-    .unwrap();
+    await_local_start(&broker, 7);
     assert_eq!(list_offset(&broker, LATEST_TIERED, UNCOMMITTED), 6);
     assert_eq!(consume(&broker), ["first"]);
     broker.kill().unwrap();
@@ -204,6 +199,23 @@ fn aborted_records_stay_hidden_in_the_bucket_and_after_a_restore() {
     .unwrap();
     assert_eq!(consume(&restored), ["first", "second"]);
     restored.finish();
+}
+
+#[test]
+#[ignore = "full: needs the server with fault injection"]
+fn the_mutant_that_leaves_out_aborted_transactions_is_caught() {
+    let dir = test_dir();
+    let options = ChronikOptions::new(chaos_server(), dir.path())
+        .with("chaos.mutant", "aborted-left-out")
+        .with("tier.check_interval", "100ms")
+        .with("tier.upload_after", "100ms");
+    let broker = Broker::of(options.start().unwrap(), dir);
+    create_tiered_topic(&broker);
+    let mut producer = Producer::init(&[&broker], "a");
+    producer.send("aborted");
+    producer.abort();
+    await_local_start(&broker, 2);
+    assert_eq!(consume(&broker), ["aborted"]);
 }
 
 /// A producer of the KIP-890 dialect. All its records have the same key.
@@ -385,6 +397,13 @@ fn await_stable(node: &Node, offset: i64) {
     .unwrap();
 }
 
+fn await_local_start(node: &Node, offset: i64) {
+    wait::until("the upload and the local trim", BOUND, || {
+        (list_offset(node, EARLIEST_LOCAL, UNCOMMITTED) == offset).then_some(())
+    })
+    .unwrap();
+}
+
 fn await_values(node: &Node, expected: &[&str]) {
     let mut found = Vec::new();
     let waited = wait::until("a compacted log", BOUND, || {
@@ -403,6 +422,12 @@ fn await_metric(node: &Node, series: &'static str, value: u64) {
 
 fn set_config(node: &Node, setting: &str) {
     run_ctl(node, &["config", "set", "--topic", TOPIC, setting, "--yes"]);
+}
+
+fn create_tiered_topic(node: &Node) {
+    create_topic(node, TOPIC, 1);
+    set_config(node, "remote.storage.enable=true");
+    set_config(node, "local.retention.ms=1");
 }
 
 fn tiering(dir: &TestDir, url: &str) -> ChronikOptions {

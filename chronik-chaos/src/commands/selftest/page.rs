@@ -118,6 +118,8 @@ The nightly step `test-full` plants these in a server whose bucket has an outage
 | `manifest-before-put` | the last tiered offset grows although no upload has succeeded |
 | `outage-is-out-of-range` | a fetch gets an error other than `KAFKA_STORAGE_ERROR` |
 
+It also plants `aborted-left-out`, with which librdkafka returns an aborted record from the bucket (`read_committed::the_mutant_that_leaves_out_aborted_transactions_is_caught`).
+
 ## A mutant under an ordinary run
 
 Nodes inherit the environment, and a server with the feature `chaos` reads its mutant from `CHRONIK_CHAOS_MUTANT`. Any other server ignores the variable; `chronik-chaos run --mutant NAME` also checks that the bug is there. Each of M21 to M23 fails a short step of the nightly tier:
