@@ -1,10 +1,11 @@
 //! Executes requests on the node that leads their destination: a coordinator's partition, or a participant.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use chronik_core::ids::GroupUid;
 use chronik_core::transaction::coordinator::{Participant, TransactionError};
-use chronik_core::transaction::{EnlistError, Grant, Standing};
+use chronik_core::transaction::{EnlistError, Grant, ProducerEpoch, Standing};
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
@@ -43,7 +44,17 @@ impl TransactionReceiver {
         let view = &self.broker.view();
         let (deadline, now_ms) = (Instant::now() + SERVE_TIMEOUT, clock::wall_ms());
         let mut appends = Appends::default();
+        let mut additions: HashMap<_, Vec<_>> = HashMap::new();
+        for (producer, participant) in requests.iter().filter_map(addition) {
+            additions.entry(producer).or_default().push(participant);
+        }
         let start = |request: TransactionRequest| {
+            // A producer's first request adds the partitions of its others too, so that they share one record.
+            let added = addition(&request).map(|(producer, participant)| {
+                additions
+                    .remove(&producer)
+                    .unwrap_or_else(|| vec![participant])
+            });
             let marker = match request {
                 TransactionRequest::End { group, end } if !holds_offsets(view, group) => {
                     Some(appends.push_marker(group, end, now_ms))
@@ -51,7 +62,7 @@ impl TransactionReceiver {
                 _ => None,
             };
             async move {
-                let reply = timeout_at(deadline, self.execute(view, request, marker)).await;
+                let reply = timeout_at(deadline, self.execute(view, request, marker, added)).await;
                 reply.ok().flatten().unwrap_or(TransactionReply::Failed)
             }
         };
@@ -60,29 +71,22 @@ impl TransactionReceiver {
         join_all(replies).await
     }
 
-    /// `marker` is the append that a request for a data partition has begun.
+    /// `marker` is the append that a request for a data partition has begun; `added` are the partitions that an
+    /// enlistment adds.
     async fn execute(
         &self,
         view: &View,
         request: TransactionRequest,
         marker: Option<PendingAppend>,
+        added: Option<Vec<Participant>>,
     ) -> Option<TransactionReply> {
         let destination = destination(view, &request)?;
         Some(match request {
-            TransactionRequest::Enlist {
-                enlist,
-                topic,
-                partition,
-            } => {
+            TransactionRequest::Enlist { enlist, .. } => {
                 let (id, producer, group) =
                     (enlist.transactional_id, enlist.producer, enlist.partition);
                 let coordinator = coordinator_of(view, &id)?;
-                let serial = if enlist.adds_partition {
-                    let participants = vec![Participant {
-                        group,
-                        topic,
-                        partition,
-                    }];
+                let serial = if let Some(participants) = added {
                     self.transactions
                         .add(id, producer, participants, None)
                         .await
@@ -131,6 +135,28 @@ pub(super) fn destination(view: &View, request: &TransactionRequest) -> Option<G
     };
     let topic = view.catalog.topic(TRANSACTIONS_TOPIC)?;
     Some(topic.partitions.get(coordinator as usize)?.group)
+}
+
+/// Returns the producer and the partition of an enlistment that adds its partition.
+fn addition(request: &TransactionRequest) -> Option<((String, ProducerEpoch), Participant)> {
+    match request {
+        TransactionRequest::Enlist {
+            enlist,
+            topic,
+            partition,
+        } if enlist.adds_partition => {
+            let participant = Participant {
+                group: enlist.partition,
+                topic: topic.clone(),
+                partition: *partition,
+            };
+            Some((
+                (enlist.transactional_id.clone(), enlist.producer),
+                participant,
+            ))
+        }
+        _ => None,
+    }
 }
 
 fn coordinator_of(view: &View, transactional_id: &str) -> Option<u32> {
