@@ -87,9 +87,9 @@ fn unknown_keys_and_versions_close_the_connection_except_for_api_versions() {
         (1000, 0),
         (-1, 0),
         (0, 2),
-        (0, 13),
+        (0, 14),
         (1, 3),
-        (3, 13),
+        (3, 14),
         (i16::MAX, i16::MAX),
     ] {
         assert!(matches!(
