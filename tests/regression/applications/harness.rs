@@ -61,6 +61,7 @@ impl Harness {
         } else {
             tolerant_options(&dir)
                 .with("group.initial_rebalance_delay", "0ms")
+                .with("group.consumer_session_timeout", "6s")
                 .cluster(3)
         };
         let mut cluster = cluster.unwrap();

@@ -60,12 +60,13 @@ fn transactional_message_copier_leaves_no_hanging_transaction() {
 fn streams_smoke_test_passes() {
     const MAIN: &str = "org.apache.kafka.streams.tests.StreamsSmokeTest";
     const TOPICS: &str =
-        "data echo max min min-suppressed min-raw dif sum sws-raw sws-suppressed cnt avg tagg fk";
+        "data echo max min min-suppressed min-raw dif sum sws-raw sws-suppressed cnt avg tagg";
     // The last records are two days ahead, to close all windows.
     const FUTURE: (&str, &str) = ("message.timestamp.after.max.ms", "604800000");
     let artifacts = [
         ("org.apache.kafka", "kafka-streams", kafka::VERSION),
         ("org.apache.kafka", "kafka-streams:test", kafka::VERSION),
+        ("org.apache.kafka", "kafka-clients:test", kafka::VERSION),
         LOGGER,
     ];
     let jars = class_path("kafka-streams", &artifacts);
@@ -84,8 +85,13 @@ fn streams_smoke_test_passes() {
     harness.check(Kind::Application, &mut streams, &mut input);
 
     // The driver produces the rest, and then verifies the aggregations and joins too.
+    for wanted in (0..=SmokeTestDriver::RECORDS).step_by(5000) {
+        harness.await_condition("the rest of the input", &mut streams, |cluster| {
+            let fed = input.feed(cluster);
+            (fed >= wanted).then_some(()).ok_or(format!("{fed} so far"))
+        });
+    }
     let SmokeTestDriver(mut driver) = input;
-    driver.resume().unwrap();
     harness.await_condition("the smoke test's verdict", &mut streams, |_| {
         driver.exit_status().ok_or("its driver still runs".into())
     });
@@ -95,19 +101,18 @@ fn streams_smoke_test_passes() {
     assert!(!streams.output().contains("SMOKE-TEST-CLIENT-EXCEPTION"));
 }
 
-/// It produces 5,000 records to `data` in 30 seconds of running time, and the application copies them to `echo`.
+/// It produces to `data` for two minutes of running time, and the application copies them to `echo`.
 struct SmokeTestDriver(Program);
 
 impl SmokeTestDriver {
+    const RECORDS: usize = 20_000;
     const FORMAT: [&str; 4] = ["-s", "value=i", "-f", "%k %s\n"];
 }
 
 impl Input for SmokeTestDriver {
     fn feed(&mut self, _: &Cluster) -> usize {
         self.0.resume().unwrap();
-        let produced = 100 * self.0.output().matches("00 records produced").count();
-        assert!(produced < 5000, "the input ended before the last fault");
-        produced
+        100 * self.0.output().matches("00 records produced").count()
     }
 
     fn hold(&mut self) {
@@ -166,7 +171,9 @@ fn connect_runs_an_exactly_once_source() {
     let rest = SocketAddr::from(([127, 0, 0, 1], free_port().unwrap()));
     let properties = harness.dir().join("worker.properties");
     let settings = worker(&harness.cluster().bootstrap(), rest);
-    let settings = format!("{settings}{SHORT_SESSION}exactly.once.source.support=enabled\n");
+    let settings = format!(
+        "{settings}{SHORT_SESSION}plugin.discovery=service_load\nexactly.once.source.support=enabled\n"
+    );
     fs::write(&properties, settings).unwrap();
     let command = worker_command("connect-file", "cli.ConnectDistributed", &properties);
     let mut worker = harness.spawn("connect", &command);
