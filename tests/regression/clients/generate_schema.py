@@ -19,8 +19,8 @@ SERVED = [
     "DeleteTopics", "DeleteRecords", "InitProducerId", "OffsetForLeaderEpoch", "DescribeAcls", "CreateAcls",
     "AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn", "WriteTxnMarkers", "DescribeTransactions", "ListTransactions",
     "DeleteAcls", "DescribeConfigs", "AlterConfigs", "DescribeLogDirs", "SaslAuthenticate", "CreatePartitions", "DeleteGroups",
-    "IncrementalAlterConfigs", "ElectLeaders", "OffsetDelete", "DescribeCluster",
-    "UpdateFeatures", "ListConfigResources", "DescribeTopicPartitions",
+    "IncrementalAlterConfigs", "ElectLeaders", "OffsetDelete", "DescribeCluster", "DescribeProducers",
+    "UpdateFeatures", "ListConfigResources", "DescribeTopicPartitions", "AlterReplicaLogDirs",
     "AlterPartitionReassignments", "ListPartitionReassignments", "DescribeQuorum", "UnregisterBroker",
     "DescribeUserScramCredentials", "AlterUserScramCredentials", "DescribeClientQuotas", "AlterClientQuotas",
 ]

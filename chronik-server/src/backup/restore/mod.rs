@@ -22,6 +22,7 @@ use super::stored::StoredError;
 use crate::bucket::BucketError;
 use crate::clock;
 use crate::config::{Config, SnapshotCompression};
+use crate::coordinator::TRANSACTIONS_TOPIC;
 use crate::storage::data_dir::{DataDir, DataDirError, Identity, RESTORED_FILE};
 use crate::storage::snapshot::format::{Cause, FormatError, Header};
 use crate::storage::snapshot::{Content, Part, PartialSnapshot, hex, read_parts};
@@ -348,6 +349,9 @@ fn report(
             format!("node {node} rejoins cluster {from} as a new incarnation, once a majority admits it"),
             "records and changes since the snapshot are replicated from the other nodes".to_owned(),
         ]),
+    }
+    if request.new_cluster && catalog.topic(TRANSACTIONS_TOPIC).is_some() {
+        changes.push("open transactions are aborted, a committed one may be restored only in part, and every transactional id gets a new producer id".to_owned());
     }
     match backup {
         Some(backup) => changes.extend(backup.warnings().iter().map(|it| format!("WARNING: {it}"))),

@@ -792,6 +792,19 @@ static DESCRIBE_CLUSTER: Struct = Struct {
     ],
 };
 
+static DESCRIBE_PRODUCERS_TOPIC_REQUEST: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+    ],
+};
+static DESCRIBE_PRODUCERS: Struct = Struct {
+    fields: &[field(
+        between(0, NEWEST),
+        Kind::Array(&Kind::Struct(&DESCRIBE_PRODUCERS_TOPIC_REQUEST), 80),
+    )],
+};
+
 static UPDATE_FEATURES_FEATURE_UPDATE_KEY: Struct = Struct {
     fields: &[
         field(between(0, NEWEST), Kind::String),
@@ -837,6 +850,34 @@ static DESCRIBE_TOPIC_PARTITIONS: Struct = Struct {
         )
         .nullable(between(0, NEWEST)),
     ],
+};
+
+static ALTER_REPLICA_LOG_DIRS_ALTER_REPLICA_LOG_DIR_TOPIC: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+    ],
+};
+static ALTER_REPLICA_LOG_DIRS_ALTER_REPLICA_LOG_DIR: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(
+            between(0, NEWEST),
+            Kind::Array(
+                &Kind::Struct(&ALTER_REPLICA_LOG_DIRS_ALTER_REPLICA_LOG_DIR_TOPIC),
+                80,
+            ),
+        ),
+    ],
+};
+static ALTER_REPLICA_LOG_DIRS: Struct = Struct {
+    fields: &[field(
+        between(0, NEWEST),
+        Kind::Array(
+            &Kind::Struct(&ALTER_REPLICA_LOG_DIRS_ALTER_REPLICA_LOG_DIR),
+            80,
+        ),
+    )],
 };
 
 static ALTER_PARTITION_REASSIGNMENTS_REASSIGNABLE_PARTITION: Struct = Struct {
@@ -1164,6 +1205,11 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         body: &ALTER_CONFIGS,
     },
     RequestSchema {
+        key: 34,
+        flexible_from: 2,
+        body: &ALTER_REPLICA_LOG_DIRS,
+    },
+    RequestSchema {
         key: 35,
         flexible_from: 2,
         body: &DESCRIBE_LOG_DIRS,
@@ -1242,6 +1288,11 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         key: 60,
         flexible_from: 0,
         body: &DESCRIBE_CLUSTER,
+    },
+    RequestSchema {
+        key: 61,
+        flexible_from: 0,
+        body: &DESCRIBE_PRODUCERS,
     },
     RequestSchema {
         key: 64,

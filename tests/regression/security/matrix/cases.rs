@@ -156,6 +156,11 @@ fn records() -> Vec<Case> {
                 message!(OffsetForLeaderTopic, topic: target.topic(), partitions: partitions);
             message!(OffsetForLeaderEpochRequest, topics: vec![topic])
         }),
+        case(&[(TOPIC, READ)], |target| {
+            use describe_producers_request::*;
+            let topic = message!(TopicRequest, name: target.topic(), partition_indexes: vec![0]);
+            message!(DescribeProducersRequest, topics: vec![topic])
+        }),
         case(&[(TOPIC, DELETE)], |target| {
             use delete_records_request::*;
             let partition = message!(DeleteRecordsPartition, offset: 1);
@@ -402,6 +407,13 @@ fn cluster() -> Vec<Case> {
             |_| message!(DescribeLogDirsRequest, topics: None),
         )
         .variant(LISTING, 0),
+        case(&[(CLUSTER, ALTER)], |target| {
+            use alter_replica_log_dirs_request::*;
+            let topic =
+                message!(AlterReplicaLogDirTopic, name: target.topic(), partitions: vec![0]);
+            let dir = message!(AlterReplicaLogDir, path: text("/nowhere"), topics: vec![topic]);
+            message!(AlterReplicaLogDirsRequest, dirs: vec![dir])
+        }),
         case(&[(CLUSTER, DESCRIBE)], |_| {
             use describe_quorum_request::*;
             let topic = message!(TopicData, topic_name: topic_name("__cluster_metadata"), partitions: vec![PartitionData::default()]);
