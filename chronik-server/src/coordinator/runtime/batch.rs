@@ -22,7 +22,7 @@ type KeyAndValue<'a> = (&'a [u8], Option<&'a [u8]>);
 /// Encodes records with their timestamps, as part of the transaction of `producer` if there is one.
 pub(super) fn encode(records: &[(i64, RawRecord)], producer: Option<ProducerEpoch>) -> BytesMut {
     let mut builder = match producer {
-        Some(producer) => BatchBuilder::idempotent(producer.id, producer.epoch, NO_SEQUENCE),
+        Some(producer) => BatchBuilder::transactional(producer.id, producer.epoch, NO_SEQUENCE),
         None => BatchBuilder::default(),
     };
     for (at_ms, record) in records {

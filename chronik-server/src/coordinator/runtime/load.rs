@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use chronik_core::coordinator::StateMachine;
 use chronik_core::ids::GroupUid;
-use chronik_records::BatchHeader;
+use chronik_core::transaction::Outcome;
+use chronik_records::{BatchHeader, Marker};
 use tracing::warn;
 
 use super::{batch, topic};
@@ -199,6 +200,15 @@ impl Loader<'_> {
             loaded.next_offset = header.next_offset();
             loaded.bytes_since_snapshot += batch.len() as u64;
             let offset = header.base_offset;
+            if let Some(marker) = Marker::read(&header, batch) {
+                let outcome = if marker.is_commit {
+                    Outcome::Commit
+                } else {
+                    Outcome::Abort
+                };
+                M::replay_marker(from_records, header.producer_id, outcome);
+                M::replay_marker(&mut loaded.image, header.producer_id, outcome);
+            }
             let records = batch::decode(&header, batch).inspect_err(|error| {
                 warn!(partition = name(), offset, %error, "cannot decode a batch of coordinator state; skipping it");
             });

@@ -8,6 +8,7 @@ use chronik_core::coordinator::{
     Action, AppendError, Event, RawRecord, StateMachine, Ticket, Token,
 };
 use chronik_core::ids::GroupUid;
+use chronik_core::partition::Admission;
 use chronik_core::transaction::{End, Grant, ProducerEpoch};
 use chronik_records::BatchHeader;
 use chronik_records::batch::HEADER_LEN;
@@ -309,7 +310,7 @@ impl<M: StateMachine> Serving<M> {
                 Write::Records(records, transaction) => (records, transaction),
                 Write::Marker(end) => {
                     appends.expect_epoch(self.epoch);
-                    let pending = Err((broker::AppendError::Overloaded, end).0);
+                    let pending = Ok(appends.push_marker(self.group, end, timestamp));
                     self.track(now_ms, (tokens, Vec::new(), HEADER_LEN), pending, in_flight);
                     continue;
                 }
@@ -418,7 +419,20 @@ impl<M: StateMachine> Serving<M> {
         appends.expect_epoch(self.epoch);
         let pending = match transaction {
             None => appends.push(group, config, header, encoded, acks, timestamp),
-            Some(_) => Err(broker::AppendError::Overloaded),
+            Some((_, grant)) => {
+                let admission = Admission::Granted {
+                    grant,
+                    now_ms: timestamp,
+                };
+                appends.push_transactional(
+                    group,
+                    config,
+                    (header, encoded),
+                    acks,
+                    timestamp,
+                    admission,
+                )
+            }
         };
         self.track(now_ms, contents, pending, in_flight);
     }
