@@ -8,7 +8,7 @@ use crate::commands::security::{self, acl, can_i, quota, role, token, user, whoa
 use crate::commands::{
     CommandOutput, api, backup, bundle, cert, check, cluster, completions, config, consume,
     context, doctor, events, explain, group, health, help_json, journal, leaders, man, node,
-    partition, produce, raft, rebalance, schema, snapshot, status, storage, topic, upgrade,
+    partition, produce, raft, rebalance, schema, snapshot, status, storage, topic, txn, upgrade,
     version, wait,
 };
 use crate::exit::{Failure, Verdict};
@@ -105,6 +105,9 @@ pub(crate) enum Command {
     /// Manages consumer groups, and shows their lag
     #[command(subcommand, alias = "groups")]
     Group(group::GroupCommand),
+    /// Lists, describes and aborts the transactions of producers
+    #[command(subcommand, alias = "transactions")]
+    Txn(txn::Txn),
     /// Produces one record per input line
     #[command(
         after_help = "Examples:\n  echo hello | chronikctl produce greetings\n  chronikctl produce orders -k customer-7 -H source=cli --file order.json -v\n  chronikctl produce orders -K : -z zstd --file keys-and-values.txt\n  echo | chronikctl produce customers -k customer-7 --tombstones\n  chronikctl produce orders-copy --json --file orders.jsonl"
@@ -112,7 +115,7 @@ pub(crate) enum Command {
     Produce(produce::Args),
     /// Prints the records of a topic, or finds them by key or content; stops at the end unless -f is given
     #[command(
-        after_help = "Examples:\n  chronikctl consume greetings\n  chronikctl consume orders --key customer-7 -o wide    # find the records with this key\n  chronikctl consume orders --last 10 -f\n  chronikctl consume orders --from 1h --until 10m --grep 'refund|cancel'\n  chronikctl consume orders --group billing -f\n  chronikctl consume orders --format '%p/%o %k=%v\\n'\n  chronikctl consume orders -o jsonl > orders.jsonl    # for produce --json"
+        after_help = "Examples:\n  chronikctl consume greetings\n  chronikctl consume orders --key customer-7 -o wide    # find the records with this key\n  chronikctl consume orders --last 10 -f\n  chronikctl consume orders --from 1h --until 10m --grep 'refund|cancel'\n  chronikctl consume orders --group billing -f\n  chronikctl consume orders --isolation read-committed\n  chronikctl consume orders --format '%p/%o %k=%v\\n'\n  chronikctl consume orders -o jsonl > orders.jsonl    # for produce --json"
     )]
     Consume(consume::Args),
     /// Opens a live dashboard: health, throughput, topics, messages and consumer lag
@@ -255,6 +258,7 @@ async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput,
             .map(CommandOutput::from),
         Command::Topic(topic) => topic::run(session, topic).await.map(CommandOutput::from),
         Command::Group(group) => group::run(session, group).await.map(CommandOutput::from),
+        Command::Txn(txn) => txn::run(session, txn).await.map(CommandOutput::from),
         Command::Produce(args) => produce::run(session, args).await,
         Command::Consume(args) => consume::run(session, args)
             .await
@@ -315,6 +319,7 @@ pub(crate) fn is_read(command: &Command) -> bool {
                 | group::GroupCommand::Describe(_)
                 | group::GroupCommand::Lag(_)
         ),
+        Command::Txn(txn) => !matches!(txn, txn::Txn::Abort(_)),
         Command::Leaders(leaders) => matches!(leaders, leaders::Leaders::Show),
         Command::Rebalance(rebalance) => matches!(
             rebalance,

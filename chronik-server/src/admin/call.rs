@@ -28,11 +28,12 @@ const DROP_RECORDS: [&str; 5] = [
 ];
 
 /// What a request acts on: the start of its path, the field with the name, and the type. The first row that fits counts.
-const RESOURCES: [(&str, &str, &str); 11] = [
+const RESOURCES: [(&str, &str, &str); 12] = [
     ("/v1/security/users/", "name", "user"),
     ("/v1/security/tokens/", "name", "token"),
     ("/v1/security/roles/", "principal", "role"),
     ("/v1/groups/", "group", "group"),
+    ("/v1/transactions/", "transactional_id", "transactional-id"),
     ("/v1/topics/", "name", "topic"),
     ("/v1/configs/", "topic", "topic"),
     ("/v1/storage/", "topic", "topic"),

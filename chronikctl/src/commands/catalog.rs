@@ -124,6 +124,9 @@ pub(crate) const COMMANDS: &[Entry] = &[
     read("group lag", "GroupLagList", Needs::Kafka),
     write("group seek", "ItemList", Needs::Kafka),
     destructive("group delete", "ItemList", Needs::Kafka),
+    read("txn list", "TransactionList", Needs::Admin),
+    read("txn describe", "Transaction", Needs::Admin),
+    destructive("txn abort", "ItemList", Needs::Admin),
     write("produce", "Produced", Needs::Kafka),
     bare("consume", Needs::Kafka),
     bare("tui", Needs::Admin),
@@ -278,6 +281,11 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("TokenList", schema::<chronik_admin::v1::TokenList>),
     ("Topic", schema::<topic::TopicDescription>),
     ("TopicList", schema::<topic::TopicList>),
+    ("Transaction", schema::<chronik_admin::v1::Transaction>),
+    (
+        "TransactionList",
+        schema::<chronik_admin::v1::TransactionList>,
+    ),
     ("Trimmed", schema::<topic::Trimmed>),
     (
         "UpgradeFinalized",

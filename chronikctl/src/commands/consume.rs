@@ -1,6 +1,7 @@
 //! `chronikctl consume`: prints records as they arrive, up to the current end or indefinitely.
 
 mod assignor;
+mod isolation;
 mod member;
 mod reader;
 mod render;
@@ -10,6 +11,7 @@ use regex_lite::Regex;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
+use self::isolation::Isolation;
 pub(crate) use self::member::Member;
 use self::reader::Reader;
 pub(crate) use self::reader::{FETCH, fetch_request};
@@ -52,6 +54,9 @@ pub(crate) struct Args {
     /// Wait for new records at the end
     #[arg(short, long)]
     follow: bool,
+    /// Whether to print the records of transactions that are open or aborted
+    #[arg(long, value_enum, default_value = "read-uncommitted")]
+    isolation: Isolation,
     /// Join this consumer group and commit what was read; --from applies only where it has no committed offset
     #[arg(short, long, conflicts_with_all = ["partitions", "last", "key", "grep"])]
     group: Option<String>,

@@ -34,6 +34,7 @@ pub(crate) mod status;
 pub(crate) mod storage;
 mod suggest;
 pub(crate) mod topic;
+pub(crate) mod txn;
 pub(crate) mod upgrade;
 pub(crate) mod version;
 pub(crate) mod wait;

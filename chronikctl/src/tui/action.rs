@@ -22,7 +22,7 @@ pub(crate) enum Action {
         title: String,
         /// The subcommand and its options.
         words: Vec<String>,
-        /// The topic or consumer group, whose name may look like an option.
+        /// The topic, consumer group or transactional id, whose name may look like an option.
         name: Option<String>,
     },
     /// On the command line this takes two commands and a file.
@@ -179,6 +179,12 @@ impl State {
                 "group delete",
                 Some(&group),
             )));
+        }
+        if self.page().screen == Screen::Transactions
+            && let Some(id) = self.selected_id()
+        {
+            let title = format!("abort the transaction of {id}");
+            choices.push(Choice::Act(Action::new(title, "txn abort", Some(&id))));
         }
         if let Some(group) = self.selected_raft_group() {
             let (name, option) = (&group.name, group_option(&group.name));

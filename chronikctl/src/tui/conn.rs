@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use chronik_admin::client::Client;
 use chronik_admin::v1::{
     ClusterEvent, ClusterView, ClusterViewRequest, EventsRequest, GroupLagRequest, GroupLags,
-    Identity, OperationsRequest, RaftStatusRequest, TopicListRequest,
+    Identity, OperationsRequest, RaftStatusRequest, TopicListRequest, TransactionListRequest,
 };
 use chronik_admin::{AdminError, Code};
 use futures_util::StreamExt;
@@ -23,7 +23,7 @@ use super::state::Event;
 use crate::args::Consent;
 use crate::commands::config::topic_settings;
 use crate::commands::topic::offset_bounds;
-use crate::commands::{CommandOutput, events, rebalance};
+use crate::commands::{CommandOutput, events, rebalance, txn};
 use crate::exit::Failure;
 use crate::login::Interaction;
 use crate::mutate::{Dashboard, Proposal};
@@ -201,7 +201,7 @@ pub(super) async fn fetch_groups(session: &Session) -> Result<GroupLags, String>
     }
 }
 
-/// Polls the details of the displayed topic or consumer group.
+/// Polls the displayed topic, consumer group or transactions.
 pub(super) async fn poll_details(
     session: Rc<Session>,
     mut subjects: watch::Receiver<Option<Subject>>,
@@ -220,9 +220,17 @@ pub(super) async fn poll_details(
     }
 }
 
-async fn fetch_detail(session: &Session, subject: &Subject) -> Result<Detail, Failure> {
+pub(super) async fn fetch_detail(session: &Session, subject: &Subject) -> Result<Detail, Failure> {
     let topic = match subject {
         Subject::Topic(topic) => topic,
+        Subject::Transactions => {
+            let transactions =
+                txn::list::fetch(session, &TransactionListRequest::default()).await?;
+            return Ok(Detail {
+                transactions,
+                ..Detail::default()
+            });
+        }
         Subject::Group(group) => {
             let describe = Action::new(String::new(), "group describe", Some(group));
             let report = run_command(session, describe.arguments()).await?;
@@ -243,7 +251,7 @@ async fn fetch_detail(session: &Session, subject: &Subject) -> Result<Detail, Fa
     Ok(Detail {
         partitions: partitions.collect(),
         settings,
-        members: Vec::new(),
+        ..Detail::default()
     })
 }
 

@@ -2,7 +2,7 @@
 
 use chronik_admin::v1::{
     ClusterEvent, ClusterView, GroupLags, NodeRow, OperationList, RaftGroup, RaftStatus, Setting,
-    TopicList, TopicSummary,
+    TopicList, TopicSummary, TransactionList,
 };
 use serde::{Deserialize, Serialize};
 
@@ -17,12 +17,13 @@ pub(crate) struct Data {
     pub(crate) operations: OperationList,
 }
 
-/// A topic or consumer group whose details are polled while it is displayed.
+/// What is polled only while it is displayed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Subject {
     Topic(String),
     Group(String),
+    Transactions,
 }
 
 /// The details of a subject. A consumer group's are read from the output of `group describe`.
@@ -32,6 +33,7 @@ pub(crate) struct Detail {
     pub(crate) partitions: Vec<OffsetRow>,
     pub(crate) settings: Vec<Setting>,
     pub(crate) members: Vec<Member>,
+    pub(crate) transactions: TransactionList,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

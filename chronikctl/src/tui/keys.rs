@@ -52,7 +52,7 @@ pub(crate) enum KeyCommand {
 
 /// Keys and their descriptions.
 pub(crate) const KEYS: &[(&str, &str)] = &[
-    ("1 .. 8, tab", "switch screens"),
+    ("1 .. 9, tab", "switch screens"),
     (
         "j k, arrows",
         "down, up; PgDn and PgUp by page, g and G first and last",
@@ -144,7 +144,7 @@ pub(crate) fn key_command(key: KeyEvent) -> Option<KeyCommand> {
         KeyCode::Char('c') if is_control => KeyCommand::Quit,
         KeyCode::Char('z') if is_control => KeyCommand::Suspend,
         _ if is_control => return None,
-        KeyCode::Char(digit @ '1'..='8') => KeyCommand::Screen(digit as usize - '1' as usize),
+        KeyCode::Char(digit @ '1'..='9') => KeyCommand::Screen(digit as usize - '1' as usize),
         KeyCode::Tab => KeyCommand::NextScreen(1),
         KeyCode::BackTab => KeyCommand::NextScreen(-1),
         KeyCode::Char('j') | KeyCode::Down => KeyCommand::Down,

@@ -292,7 +292,7 @@ impl State {
                 let form = self.setting_form(&self.selected_topic().unwrap_or_default());
                 return self.choose(Choice::Fill(form));
             }
-            Screen::Node | Screen::Messages => None,
+            Screen::Node | Screen::Messages | Screen::Transactions => None,
         };
         if let Some((screen, scope)) = page {
             self.open(Page::new(screen, Some(scope)));
@@ -389,6 +389,10 @@ impl State {
             (Screen::Topics, _) => serde_json::to_value(data.topic(id)?),
             (Screen::Groups, _) => {
                 serde_json::to_value(self.groups().iter().find(|group| group.group == id)?)
+            }
+            (Screen::Transactions, _) => {
+                let mut transactions = self.transactions().iter();
+                serde_json::to_value(transactions.find(|one| one.transactional_id == id)?)
             }
             (Screen::ConsumerGroup, _) => {
                 let mut positions = self.detail()?.value.as_ref()?.partitions.iter();

@@ -10,8 +10,8 @@ use super::series::{Metric, Unit};
 use super::state::{Scope, State};
 use super::{metrics, topics};
 use crate::clock;
-use crate::commands::events;
 use crate::commands::raft::leader;
+use crate::commands::{events, txn};
 use crate::output::{Tone, bytes, duration_ms};
 
 /// One kind of page.
@@ -25,6 +25,7 @@ pub(crate) enum Screen {
     Reassign,
     Events,
     Metrics,
+    Transactions,
     /// One node; reached from a row.
     #[value(skip)]
     Node,
@@ -47,7 +48,7 @@ pub(crate) enum Screen {
 
 impl Screen {
     /// The screens bound to number keys.
-    pub(crate) const NUMBERED: [Screen; 8] = [
+    pub(crate) const NUMBERED: [Screen; 9] = [
         Screen::Overview,
         Screen::Raft,
         Screen::Partitions,
@@ -56,6 +57,7 @@ impl Screen {
         Screen::Reassign,
         Screen::Events,
         Screen::Metrics,
+        Screen::Transactions,
     ];
 
     pub(crate) fn title(self) -> &'static str {
@@ -68,12 +70,22 @@ impl Screen {
             Screen::Reassign => "Reassign",
             Screen::Events => "Events",
             Screen::Metrics => "Metrics",
+            Screen::Transactions => "Transactions",
             Screen::Node => "Node",
             Screen::RaftGroup => "Partition",
             Screen::ConsumerGroup => "Group",
             Screen::Topic => "Topic",
             Screen::Config => "Settings",
             Screen::Messages => "Messages",
+        }
+    }
+
+    /// The title on a screen that is too narrow for all tabs.
+    pub(crate) fn short_title(self) -> &'static str {
+        match self {
+            Screen::Partitions => "Parts",
+            Screen::Transactions => "Txns",
+            _ => self.title(),
         }
     }
 }
@@ -90,6 +102,7 @@ pub(crate) fn grid(state: &State, screen: Screen, scope: Option<&Scope>) -> Grid
         Screen::Reassign => reassignments(data),
         Screen::Events => event_rows(state, scope),
         Screen::Metrics => metrics::grid(&state.observed().history),
+        Screen::Transactions => transactions(state),
         Screen::Node => scope.map(|scope| node(data, scope)).unwrap_or_default(),
         Screen::RaftGroup => scope.map(|scope| replicas(data, scope)).unwrap_or_default(),
         Screen::ConsumerGroup => topics::positions(state),
@@ -323,6 +336,40 @@ fn reassignment_row(operation: u64, one: &ReassignmentProgress) -> Row {
         is_problem: !one.waiting_for.is_empty(),
         ..Row::new(&one.group, cells)
     }
+}
+
+fn transactions(state: &State) -> Grid {
+    let mut grid = Grid::new(&[
+        "id",
+        "state",
+        "age#",
+        "timeout in#",
+        "coordinator#",
+        "producer#",
+        "epoch#",
+    ]);
+    for transaction in state.transactions() {
+        let is_problem = txn::is_old(transaction);
+        let age = duration_cell(transaction.age_ms);
+        let cells = vec![
+            Cell::text(&transaction.transactional_id),
+            Cell::text(&transaction.state),
+            if is_problem {
+                age.toned(Tone::Warn)
+            } else {
+                age
+            },
+            duration_cell(txn::time_left_ms(transaction)),
+            Cell::number(transaction.coordinator),
+            Cell::number(transaction.producer_id.unsigned_abs()),
+            Cell::number(u64::from(transaction.producer_epoch.unsigned_abs())),
+        ];
+        grid.rows.push(Row {
+            is_problem,
+            ..Row::new(&transaction.transactional_id, cells)
+        });
+    }
+    grid
 }
 
 fn event_rows(state: &State, scope: Option<&Scope>) -> Grid {

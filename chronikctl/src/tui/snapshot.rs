@@ -103,6 +103,10 @@ async fn poll(
         sleep(state.interval).await;
         update = conn::poll(session, &mut connection).await;
     }
+    if let Some(subject) = state.subject() {
+        let detail = conn::fetch_detail(session, &subject).await?;
+        state.update(Event::Update(Update::Detail(subject, Ok(detail))));
+    }
     let within_ms = conn::EVENTS_WITHIN.as_millis();
     let request = EventsRequest {
         within_ms: u64::try_from(within_ms).unwrap_or(u64::MAX),

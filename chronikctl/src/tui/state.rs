@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-use chronik_admin::v1::{ClusterEvent, GroupLag, GroupLags, Identity};
+use chronik_admin::v1::{ClusterEvent, GroupLag, GroupLags, Identity, Transaction};
 use ratatui::crossterm::event::KeyEvent;
 
 use super::action::Action;
@@ -340,7 +340,7 @@ impl State {
             Update::Detail(..) => |screen| {
                 matches!(
                     screen,
-                    Screen::Topic | Screen::Config | Screen::ConsumerGroup
+                    Screen::Topic | Screen::Config | Screen::ConsumerGroup | Screen::Transactions
                 )
             },
             Update::Events(_) => |screen| screen == Screen::Events,
@@ -457,8 +457,11 @@ impl State {
         self.failure.is_some() || is_late
     }
 
-    /// The topic or consumer group whose details the page shows.
+    /// What the page shows beyond the data of every poll.
     pub(crate) fn subject(&self) -> Option<Subject> {
+        if self.page().screen == Screen::Transactions {
+            return Some(Subject::Transactions);
+        }
         match self.page().scope.clone()? {
             Scope::Topic(topic) => Some(Subject::Topic(topic)),
             Scope::ConsumerGroup(group) => Some(Subject::Group(group)),
@@ -487,6 +490,11 @@ impl State {
     pub(crate) fn groups(&self) -> &[GroupLag] {
         let lags = self.observed().groups.value.as_ref();
         lags.map_or(&[], |lags| &lags.groups)
+    }
+
+    pub(crate) fn transactions(&self) -> &[Transaction] {
+        let detail = self.detail().and_then(|detail| detail.value.as_ref());
+        detail.map_or(&[], |detail| &detail.transactions.transactions)
     }
 
     pub(crate) fn events(&self) -> impl DoubleEndedIterator<Item = &ClusterEvent> {

@@ -36,6 +36,7 @@ use crate::v1::security_client::SecurityClient;
 use crate::v1::snapshots_client::SnapshotsClient;
 use crate::v1::storage_client::StorageClient;
 use crate::v1::topics_client::TopicsClient;
+use crate::v1::transactions_client::TransactionsClient;
 use crate::v1::upgrade_client::UpgradeClient;
 
 /// Timeouts.
@@ -97,6 +98,7 @@ services! {
     topics: TopicsClient,
     configs: ConfigsClient,
     groups: GroupsClient,
+    transactions: TransactionsClient,
     snapshots: SnapshotsClient,
     storage: StorageClient,
     backup: BackupClient,

@@ -332,6 +332,24 @@ pub const METHODS: &[Method] = &[
         "/v1/groups/delete",
         "Deletes an empty consumer group with its committed offsets.",
     ),
+    read::<v1::TransactionListRequest, v1::TransactionList>(
+        "Transactions",
+        "List",
+        "/v1/transactions",
+        "The transactions that have not finished, oldest first.",
+    ),
+    read::<v1::TransactionDescribeRequest, v1::Transaction>(
+        "Transactions",
+        "Describe",
+        "/v1/transactions/describe",
+        "The state of a transactional id, and the partitions of its transaction.",
+    ),
+    destructive::<v1::TransactionAbortRequest, v1::TransactionAborted>(
+        "Transactions",
+        "Abort",
+        "/v1/transactions/abort",
+        "Aborts an open transaction and fences its producer; the markers are written after the response.",
+    ),
     read::<v1::SnapshotListRequest, v1::SnapshotList>(
         "Snapshots",
         "List",

@@ -98,7 +98,7 @@ fn the_examples_of_the_guide_work() {
 }
 
 /// Mutating requests that even a healthy cluster may legitimately reject.
-const MAY_BE_REJECTED: [&str; 11] = [
+const MAY_BE_REJECTED: [&str; 13] = [
     "/v1/backup/upload",
     "/v1/placement/apply",
     "/v1/placement/cancel",
@@ -110,6 +110,8 @@ const MAY_BE_REJECTED: [&str; 11] = [
     "/v1/raft/recover",
     "/v1/raft/transfer",
     "/v1/storage/skip",
+    "/v1/transactions/abort",
+    "/v1/transactions/describe",
 ];
 
 /// Returns the query and body of a valid request; `SNAPSHOT` stands for the id of a snapshot on node 1.
@@ -146,6 +148,8 @@ fn valid_request(path: &str) -> (&'static str, &'static str) {
         "/v1/configs/alter" => ("", r#"{"topic":"orders","set":{"retention.ms":"1000000"}}"#),
         "/v1/groups/seek" => ("", r#"{"group":"billing","to":"end"}"#),
         "/v1/groups/delete" => ("", r#"{"group":"billing","dry_run":true}"#),
+        "/v1/transactions/describe" => ("?transactional_id=payments-1", ""),
+        "/v1/transactions/abort" => ("", r#"{"transactional_id":"payments-1","dry_run":true}"#),
         "/v1/snapshots/inspect" | "/v1/snapshots/verify" => ("?node_id=1&snapshot_id=SNAPSHOT", ""),
         "/v1/snapshots/delete" => ("", r#"{"node_id":1,"snapshot_id":SNAPSHOT,"dry_run":true}"#),
         "/v1/security/can-i" => (

@@ -56,6 +56,9 @@ peer_calls! {
     Group(GroupDescribeRequest) -> Group(Group);
     Seek(GroupSeekRequest) -> Group(Group);
     DeleteGroup(GroupDeleteRequest) -> GroupDeleted(GroupDeleted);
+    Transactions(TransactionListRequest) -> Transactions(TransactionList);
+    Transaction(TransactionDescribeRequest) -> Transaction(Transaction);
+    AbortTransaction(TransactionAbortRequest) -> TransactionAborted(TransactionAborted);
     Storage(StorageStatusRequest) -> Storage(NodeStorage);
     Scrub(ScrubRequest) -> Storage(NodeStorage);
     BucketProbe(BucketProbeRequest) -> BucketCheck(NodeBucketCheck);

@@ -16,6 +16,7 @@ use chronik_core::ids::{GroupUid, NodeId};
 use futures_util::{StreamExt, stream};
 use tracing::info;
 
+use super::bounds;
 use crate::admin::errors::{blocked, check_cluster};
 use crate::admin::fanout::Fanout;
 use crate::admin::names;
@@ -26,8 +27,6 @@ use crate::{clock, limits};
 /// Generation of an offset commit that does not come from a member.
 const NO_GENERATION: i32 = -1;
 const NO_EPOCH: i32 = -1;
-/// Maximum number of committed offsets in one request to a leader; it bounds the time that its shard spends on it.
-const POSITIONS_PER_REQUEST: usize = 2000;
 
 pub(in crate::admin) struct GroupService {
     fanout: Arc<Fanout>,
@@ -220,48 +219,6 @@ impl GroupService {
         })
     }
 
-    /// Returns the offset bounds of the requested partitions that this node leads, and the timestamps at the requested
-    /// positions in them.
-    pub(super) async fn bounds_local(&self, request: &OffsetBoundsRequest) -> OffsetBounds {
-        let ids: Vec<GroupUid> = request.group_ids.iter().copied().map(GroupUid).collect();
-        let descriptions = self.broker.offsets().describe(ids.clone()).await;
-        let partitions: BTreeMap<u64, PartitionBounds> = ids
-            .into_iter()
-            .zip(descriptions)
-            .filter_map(|(id, description)| {
-                let bounds = description.filter(|description| description.leads)?.bounds;
-                let bounds = PartitionBounds {
-                    group_id: id.0,
-                    start: bounds.start_offset,
-                    end: bounds.high_watermark,
-                };
-                Some((id.0, bounds))
-            })
-            .collect();
-        let (behind, unconsumed): (Vec<LogPosition>, Vec<(GroupUid, u64)>) = request
-            .positions
-            .iter()
-            .filter_map(|position| {
-                let bounds = partitions.get(&position.group_id)?;
-                let next = position.offset.max(bounds.start);
-                let unconsumed = (GroupUid(position.group_id), next.unsigned_abs());
-                (next < bounds.end).then_some((*position, unconsumed))
-            })
-            .unzip();
-        let timestamps = self.broker.offsets().timestamps_at(unconsumed).await;
-        let positions = behind.into_iter().zip(timestamps);
-        let positions = positions.filter_map(|(position, timestamp)| {
-            Some(LogPosition {
-                timestamp_ms: timestamp?,
-                ..position
-            })
-        });
-        OffsetBounds {
-            positions: positions.collect(),
-            partitions: partitions.into_values().collect(),
-        }
-    }
-
     /// Returns a group's coordinator if it is not this node.
     fn remote_coordinator(&self, group: &str) -> Result<Option<NodeId>, AdminError> {
         let partition = self.coordinator.place(group);
@@ -305,9 +262,9 @@ impl GroupService {
             }
         }
         by_leader.retain(|leader, _| !failed.contains(leader));
-        let requests = by_leader
-            .into_iter()
-            .map(|(leader, positions)| self.fetch_bounds(leader, positions));
+        let requests = by_leader.into_iter().map(|(leader, positions)| {
+            bounds::fetch_bounds(&self.fanout, &self.broker, leader, positions)
+        });
         let (mut bounds, mut timestamps) = (BTreeMap::new(), BTreeMap::new());
         for (response, failed_leader) in futures_util::future::join_all(requests).await {
             failed.extend(failed_leader);
@@ -328,33 +285,6 @@ impl GroupService {
             group.lag = group.offsets.iter().filter_map(|offset| offset.lag).sum();
             group.lag_ms = max_lag_ms(&group.offsets);
         }
-    }
-
-    /// Asks one leader for the bounds and timestamps of these positions, which are sorted by partition. Also returns the
-    /// leader if a request has failed.
-    async fn fetch_bounds(
-        &self,
-        leader: NodeId,
-        positions: Vec<LogPosition>,
-    ) -> (OffsetBounds, Option<NodeId>) {
-        let mut all = OffsetBounds::default();
-        for positions in positions.chunks(POSITIONS_PER_REQUEST) {
-            let mut request = OffsetBoundsRequest {
-                group_ids: positions.iter().map(|it| it.group_id).collect(),
-                positions: positions.to_vec(),
-            };
-            request.group_ids.dedup();
-            let response = match leader == self.fanout.local_id() {
-                true => Ok(self.bounds_local(&request).await),
-                false => self.fanout.forward(leader, request).await,
-            };
-            let Ok(response) = response else {
-                return (all, Some(leader));
-            };
-            all.partitions.extend(response.partitions);
-            all.positions.extend(response.positions);
-        }
-        (all, None)
     }
 
     async fn commit_offsets(&self, group: &Group) -> Result<(), AdminError> {
@@ -547,6 +477,7 @@ mod tests {
             group_id: 1024,
             start: 40,
             end: 100,
+            last_stable_offset: None,
         };
         let mut offset = GroupOffset {
             committed: 10,

@@ -4,6 +4,7 @@
 //! `_local` does this node's part and never forwards the request, so requests do not cascade.
 
 mod backup;
+mod bounds;
 mod cluster;
 mod configs;
 mod groups;
@@ -17,6 +18,7 @@ mod snapshots;
 mod startup;
 mod storage;
 mod topics;
+mod transactions;
 mod upgrade;
 
 use std::sync::Arc;
@@ -41,7 +43,7 @@ use crate::backup::Snapshots;
 use crate::broker::Broker;
 use crate::bucket::Bucket;
 use crate::config::MetricLimits;
-use crate::coordinator::CoordinatorHandle;
+use crate::coordinator::{CoordinatorHandle, TransactionHandle};
 use crate::peer::Peers;
 use crate::shard::ShardRouter;
 use crate::shard::scrubber::Scrubber;
@@ -57,6 +59,7 @@ use security::SecurityService;
 use snapshots::SnapshotService;
 use storage::StorageService;
 use topics::TopicService;
+use transactions::TransactionService;
 use upgrade::UpgradeService;
 
 pub(crate) use rebalancer::Rebalancer;
@@ -109,6 +112,7 @@ pub(crate) struct Components {
     pub(crate) broker: Broker,
     pub(crate) peers: Peers,
     pub(crate) coordinator: CoordinatorHandle,
+    pub(crate) transactions: TransactionHandle,
     pub(crate) snapshots: Snapshots,
     pub(crate) scrubber: Scrubber,
     pub(crate) bucket: Bucket,
@@ -129,6 +133,7 @@ pub(crate) struct AdminServices {
     topics: TopicService,
     configs: ConfigService,
     groups: GroupService,
+    transactions: TransactionService,
     snapshots: SnapshotService,
     storage: StorageService,
     sampler: MetricSampler,
@@ -155,6 +160,7 @@ impl AdminServices {
             broker,
             peers,
             coordinator,
+            transactions,
             snapshots,
             scrubber,
             bucket,
@@ -177,6 +183,7 @@ impl AdminServices {
             topics: TopicService::new(fanout.clone(), broker.clone()),
             configs: ConfigService::new(fanout.clone(), broker.clone(), local.clone()),
             groups: GroupService::new(fanout.clone(), broker.clone(), coordinator),
+            transactions: TransactionService::new(fanout.clone(), broker.clone(), transactions),
             sampler: MetricSampler::new(metric_limits, broker.clone()),
             backup: BackupService::new(
                 fanout.clone(),
@@ -208,6 +215,7 @@ impl AdminServices {
         topics: TopicService,
         configs: ConfigService,
         groups: GroupService,
+        transactions: TransactionService,
         snapshots: SnapshotService,
         storage: StorageService,
         backup: BackupService,
@@ -251,6 +259,7 @@ impl AdminServices {
             raft,
             topics,
             groups,
+            transactions,
             snapshots,
             ..
         } = self;
@@ -275,11 +284,22 @@ impl AdminServices {
             Request::Skip(it) => Response::Skipped(self.storage.skip_local(&it).await?),
             Request::Backup(it) => Response::Backup(self.backup.report_local(it).await?),
             Request::Trim(it) => Response::Trimmed(topics.trim_local(&it).await?),
-            Request::OffsetBounds(it) => Response::OffsetBounds(groups.bounds_local(&it).await),
+            Request::OffsetBounds(it) => {
+                Response::OffsetBounds(bounds::bounds_local(&self.broker, &it).await)
+            }
             Request::Groups(_) => Response::Groups(groups.list_local().await?),
             Request::Group(it) => Response::Group(groups.describe_local(&it.group).await?),
             Request::Seek(it) => Response::Group(groups.seek_local(&it).await?),
             Request::DeleteGroup(it) => Response::GroupDeleted(groups.delete_local(&it).await?),
+            Request::Transactions(it) => {
+                Response::Transactions(transactions.list_local(&it).await?)
+            }
+            Request::Transaction(it) => {
+                Response::Transaction(transactions.describe_local(&it.transactional_id).await?)
+            }
+            Request::AbortTransaction(it) => {
+                Response::TransactionAborted(transactions.abort_local(&it).await?)
+            }
             Request::Storage(_) => Response::Storage(self.storage.status_local().await?),
             Request::Scrub(it) => Response::Storage(self.storage.scrub_local(&it).await?),
             Request::BucketProbe(it) => Response::BucketCheck(self.storage.probe_local(&it).await?),

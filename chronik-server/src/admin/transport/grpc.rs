@@ -11,6 +11,7 @@ use chronik_admin::v1::security_server::{Security, SecurityServer};
 use chronik_admin::v1::snapshots_server::{Snapshots, SnapshotsServer};
 use chronik_admin::v1::storage_server::{Storage, StorageServer};
 use chronik_admin::v1::topics_server::{Topics, TopicsServer};
+use chronik_admin::v1::transactions_server::{Transactions, TransactionsServer};
 use chronik_admin::v1::upgrade_server::{Upgrade, UpgradeServer};
 use chronik_admin::v1::*;
 use futures_util::stream::BoxStream;
@@ -48,6 +49,7 @@ pub(super) async fn serve(api: Api, call: Call, request: Request<Incoming>) -> R
         "chronik.admin.v1.Topics" => serve!(TopicsServer, max_bytes),
         "chronik.admin.v1.Configs" => serve!(ConfigsServer, max_bytes),
         "chronik.admin.v1.Groups" => serve!(GroupsServer, max_bytes),
+        "chronik.admin.v1.Transactions" => serve!(TransactionsServer, max_bytes),
         "chronik.admin.v1.Snapshots" => serve!(SnapshotsServer, max_bytes),
         "chronik.admin.v1.Storage" => serve!(StorageServer, max_bytes),
         "chronik.admin.v1.Backup" => serve!(BackupServer, max_bytes),

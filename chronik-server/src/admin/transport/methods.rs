@@ -63,6 +63,11 @@ macro_rules! for_each_method {
                 Seek: seek(GroupSeekRequest) -> Group;
                 Delete: delete(GroupDeleteRequest) -> GroupDeleted;
             }
+            Transactions in transactions {
+                List: list(TransactionListRequest) -> TransactionList;
+                Describe: describe(TransactionDescribeRequest) -> Transaction;
+                Abort: abort(TransactionAbortRequest) -> TransactionAborted;
+            }
             Snapshots in snapshots {
                 List: list(SnapshotListRequest) -> SnapshotList;
                 Inspect: inspect(SnapshotInspectRequest) -> SnapshotContent;

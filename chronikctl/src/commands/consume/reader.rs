@@ -13,6 +13,7 @@ use kafka_protocol::messages::{BrokerId, FetchRequest};
 use tokio::time::sleep;
 
 use super::Args;
+use super::isolation::{AbortedBatches, Isolation};
 use super::render::{Renderer, readable};
 use crate::commands::position::{LogPosition, ResolvedOffset};
 use crate::commands::topic::{
@@ -241,7 +242,8 @@ impl<'a> Reader<'a> {
         };
         for (leader, partitions) in by_leader {
             let wanted = partitions.iter().map(|one| (*one, self.next[one]));
-            let request = fetch_request(&args.topic, &wanted.collect(), wait, FETCH_BYTES);
+            let request = fetch_request(&args.topic, &wanted.collect(), wait, FETCH_BYTES)
+                .with_isolation_level(args.isolation as i8);
             let response = match kafka.call(leader, FETCH, &request).await {
                 Err(failure) if failure.error.retryable => continue,
                 response => response?,
@@ -299,17 +301,39 @@ impl<'a> Reader<'a> {
         check(data.error_code, &what, None)?;
         let invalid =
             |error: RecordsError| Failure::new(Code::Internal, format!("{what}: {error}"));
+        let mut aborted = Vec::new();
+        if self.args.isolation == Isolation::ReadCommitted {
+            self.stop_at_open_transaction(partition, data.last_stable_offset);
+            aborted = data.aborted_transactions.unwrap_or_default();
+        }
+        let mut aborted = AbortedBatches::new(aborted);
         let batches = data.records.unwrap_or_default();
         for batch in complete_batches(&batches) {
             if self.is_satisfied() {
                 break;
             }
-            let (_, batch) = batch.map_err(RecordsError::from).map_err(invalid)?;
-            let (records, next) =
+            let (header, batch) = batch.map_err(RecordsError::from).map_err(invalid)?;
+            let (mut records, next) =
                 decode(batches.slice_ref(batch), self.next[&partition]).map_err(invalid)?;
+            if aborted.is_aborted(&header) {
+                records.clear();
+            }
             self.print_batch(partition, &records, next);
         }
         Ok(())
+    }
+
+    /// Lowers the offset at which to stop to the last stable offset: nothing after it can be read yet.
+    fn stop_at_open_transaction(&mut self, partition: i32, last_stable_offset: i64) {
+        if let Some(end) = self.ends.get_mut(&partition)
+            && (0..*end).contains(&last_stable_offset)
+        {
+            *end = last_stable_offset;
+            note(&format!(
+                "{}/{partition} stops at offset {last_stable_offset}, where an open transaction begins",
+                self.args.topic
+            ));
+        }
     }
 
     /// Advances the position towards `next`, the end of the batch, only over the records that were written.

@@ -6,7 +6,7 @@ use chronik_admin::v1::{
     ClusterEvent, ClusterView, Disk, GroupLag, GroupLags, Health, LatencyBucket, Leader, NodeRow,
     NodeStatus, Operation, OperationList, PartitionCounts, Progress, RaftGroup, RaftNode,
     RaftStatus, RaftView, Reason, ReassignmentProgress, Sender, Setting, TopicList, TopicSummary,
-    TopicUsage,
+    TopicUsage, Transaction,
 };
 use ratatui::buffer::Buffer;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
@@ -494,6 +494,19 @@ fn detail(subject: &Subject) -> Detail {
                 setting("cleanup.policy", "delete", "default"),
                 setting("retention.ms", "86400000", "topic"),
             ];
+        }
+        Subject::Transactions => {
+            let open = |(id, producer_id, age_ms): (&str, i64, u64)| Transaction {
+                transactional_id: id.to_owned(),
+                state: "Ongoing".to_owned(),
+                producer_id,
+                coordinator: 1,
+                timeout_ms: 900_000,
+                age_ms: Some(age_ms),
+                ..Transaction::default()
+            };
+            let rows = [("payments-1", 1_000, 420_000), ("payments-2", 1_001, 80)];
+            detail.transactions.transactions = rows.map(open).to_vec();
         }
         Subject::Group(_) => detail.members.push(Member {
             member_id: "billing-1".to_owned(),

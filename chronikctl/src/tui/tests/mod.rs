@@ -256,6 +256,7 @@ fn topics_and_groups_are_changed_by_their_equivalent_commands() {
             "group seek audit --to 10m --topic orders",
         ),
         (Screen::ConsumerGroup, "aj\n", "group delete billing"),
+        (Screen::Transactions, "a\n", "txn abort payments-1"),
     ] {
         let mut state = page(Scenario::Healthy, screen);
         assert_eq!(

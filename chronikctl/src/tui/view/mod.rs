@@ -162,11 +162,16 @@ fn describe_cluster(state: &State) -> Vec<Piece> {
 }
 
 fn draw_tabs(canvas: &mut Canvas<'_>, mut area: Rect, state: &State) {
-    let end = if area.width < 100 { "" } else { " " };
+    let end = if area.width < 111 { "" } else { " " };
+    let title = if area.width < 93 {
+        Screen::short_title
+    } else {
+        Screen::title
+    };
     for (at, screen) in Screen::NUMBERED.into_iter().enumerate() {
         let pieces = [
             (Tone::Accent, format!("{end}{}", at + 1)),
-            (Tone::Plain, format!(" {}{end}", screen.title())),
+            (Tone::Plain, format!(" {}{end}", title(screen))),
         ];
         let tab = Rect {
             width: line_width(&pieces),
@@ -208,6 +213,7 @@ fn draw_footer(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         Screen::Config => "enter change|/ filter|a actions",
         Screen::ConsumerGroup => "m next messages|a seek, delete|/ filter|S sort",
         Screen::Messages => "enter open|/ filter|o jump|g start|G live|v format|f pause",
+        Screen::Transactions => "a abort|/ filter|z old ones|y JSON|S sort|: go to",
         Screen::Reassign => "T throttle|p pause|C cancel|a actions|enter open|/ filter",
         Screen::Partitions | Screen::Raft | Screen::RaftGroup => {
             "enter open|/ filter|z problems|X explain|a actions|m messages|S sort|: go to"

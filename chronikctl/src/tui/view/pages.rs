@@ -98,7 +98,7 @@ pub(super) fn draw_rows(canvas: &mut Canvas<'_>, area: Rect, state: &State, titl
     let inner = canvas.panel(area, title, &describe_rows(state));
     let status = match page.screen {
         Screen::Groups => Some(state.observed().groups.status()),
-        Screen::Config | Screen::ConsumerGroup => Some(detail_status(state)),
+        Screen::Config | Screen::ConsumerGroup | Screen::Transactions => Some(detail_status(state)),
         Screen::Messages => Some(
             state
                 .browser
@@ -209,6 +209,7 @@ fn describe_empty(state: &State) -> &'static str {
         Screen::Topics | Screen::Partitions => NO_TOPICS,
         Screen::Groups => NO_GROUPS,
         Screen::Reassign => "No reassignment is in progress",
+        Screen::Transactions => "No transaction is open",
         Screen::Events => "No events yet",
         Screen::ConsumerGroup => "No committed offsets",
         Screen::Messages if is_filtered => {
@@ -239,6 +240,11 @@ fn describe_rows(state: &State) -> Vec<Piece> {
     match (page.screen, &page.scope, &state.browser) {
         (Screen::Topics, ..) => notes.extend(describe_missing_sizes(state)),
         (Screen::Groups, ..) => notes.extend(describe_missing_groups(state)),
+        (Screen::Transactions, ..) => {
+            if let Some(detail) = state.detail().and_then(|detail| detail.value.as_ref()) {
+                notes.extend(describe_missing(&detail.transactions.unreachable_nodes));
+            }
+        }
         (Screen::Topic, Some(Scope::Topic(name)), _) => {
             let grid = topics::topic_grid(
                 state.observed(),

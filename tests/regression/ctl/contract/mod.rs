@@ -15,6 +15,7 @@ mod security;
 mod snapshots;
 mod storage;
 mod text;
+mod transactions;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,0 +1,86 @@
+//! `chronikctl txn describe`: the state of a transactional id, and the last stable offset of its partitions.
+
+use chronik_admin::client::Client;
+use chronik_admin::v1::{Transaction, TransactionDescribeRequest};
+
+use super::{is_old, time_left_ms};
+use crate::commands::raft::status;
+use crate::exit::Failure;
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, duration_ms, escape};
+use crate::session::Session;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The transactional id
+    id: String,
+}
+
+const COLUMNS: [Column; 5] = [
+    Column::text("partition"),
+    Column::number("leader"),
+    Column::number("last-stable"),
+    Column::number("end"),
+    Column::number("held-back"),
+];
+
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let (client, status) = status::fetch(session, "meta", true).await?;
+    session.check_cluster(&status.cluster_id)?;
+    let transaction = fetch(&client, &args.id).await?;
+    let mut report = Report::of("Transaction", &status.cluster_id, &transaction);
+    report.rows = Rows::Field("partitions");
+    report.headlines = headlines(&transaction);
+    let mut table = Table::new(&COLUMNS);
+    for partition in &transaction.partitions {
+        let offsets = partition.last_stable_offset.zip(partition.high_watermark);
+        table.row(vec![
+            partition.partition.as_str().into(),
+            Cell::maybe(partition.leader),
+            Cell::maybe(partition.last_stable_offset),
+            Cell::maybe(partition.high_watermark),
+            Cell::maybe(offsets.map(|(stable, end)| end.saturating_sub(stable))),
+        ]);
+    }
+    report.tables.push(table);
+    Ok(report)
+}
+
+pub(super) async fn fetch(client: &Client, id: &str) -> Result<Transaction, Failure> {
+    let request = TransactionDescribeRequest {
+        transactional_id: id.to_owned(),
+    };
+    Ok(client
+        .with_timeout(client.transactions().describe(request))
+        .await?)
+}
+
+fn headlines(transaction: &Transaction) -> Vec<(Tone, String)> {
+    let Transaction {
+        state,
+        producer_id,
+        producer_epoch,
+        coordinator,
+        ..
+    } = transaction;
+    let id = escape(&transaction.transactional_id, &[]);
+    let mut lines = vec![
+        (Tone::Strong, format!("transactional id {id}: {state}")),
+        (
+            Tone::Plain,
+            format!("producer {producer_id}, epoch {producer_epoch}, coordinator {coordinator}"),
+        ),
+    ];
+    if let Some(age_ms) = transaction.age_ms {
+        let next = match time_left_ms(transaction) {
+            Some(left_ms) => format!("it times out in {}", duration_ms(left_ms)),
+            None => "it is decided, and waits for its markers".to_owned(),
+        };
+        let tone = if is_old(transaction) {
+            Tone::Warn
+        } else {
+            Tone::Plain
+        };
+        lines.push((tone, format!("open for {}; {next}", duration_ms(age_ms))));
+    }
+    lines
+}
