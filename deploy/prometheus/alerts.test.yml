@@ -203,6 +203,22 @@ tests:
         exp_samples:
           - { labels: '{cluster="a", severity="warning"}', value: 1 }
 
+  # b commits every eight minutes.
+  - name: ChronikTransactionOpen
+    interval: 15s
+    input_series:
+      - { series: 'chronik_partition_oldest_open_transaction_seconds{cluster="a", instance="a1"}', values: 500+15x40 }
+      - { series: 'chronik_partition_oldest_open_transaction_seconds{cluster="a", instance="a2"}', values: 0x40 }
+      - { series: 'chronik_partition_oldest_open_transaction_seconds{cluster="b", instance="b1"}', values: 330+15x10 0+15x30 }
+    promql_expr_test:
+      - expr: &TransactionOpen sum without (alertname, alertstate) (ALERTS{alertname="ChronikTransactionOpen", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: *TransactionOpen
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{cluster="a", severity="warning"}', value: 1 }
+
   # 2 % of the batches take over 100 ms in a and over 500 ms in b; 0.5 % do in c; d is idle.
   - name: ChronikProduceLatency
     interval: 15s

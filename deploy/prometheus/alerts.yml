@@ -223,6 +223,18 @@ groups:
             `chronikctl group describe {{ $labels.group }}`.
           runbook: docs/monitoring.md#consumer-lag
 
+      - alert: ChronikTransactionOpen
+        expr: max by (cluster) (chronik_partition_oldest_open_transaction_seconds) > 600 # seconds
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A transaction has been open for more than ten minutes
+          description: >-
+            Consumers with read_committed have received nothing new from a partition for
+            {{ $value | humanizeDuration }}. `chronikctl txn list` names the producer.
+          runbook: docs/runbooks/open-transaction.md
+
       # --- Storage ---
 
       - alert: ChronikDiskFilling

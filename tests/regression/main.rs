@@ -61,6 +61,7 @@ mod supervision;
 mod tiered_storage;
 mod topic_configs;
 mod traces;
+mod transactional_offsets;
 mod transactions;
 mod upgrade;
 mod validation;

@@ -85,6 +85,12 @@ fn a_stuck_rebalance() {
 
 #[test]
 #[ignore = "full: runbook drill"]
+fn an_open_transaction() {
+    follow("open-transaction");
+}
+
+#[test]
+#[ignore = "full: runbook drill"]
 fn a_stuck_rolling_upgrade() {
     follow_with("rolling-upgrade", &chaos_server());
 }

@@ -13,7 +13,7 @@ struct Panel(
 
 /// The file name, the title and the panels of each dashboard.
 #[rustfmt::skip]
-const DASHBOARDS: [(&str, &str, &[Panel]); 4] = [
+const DASHBOARDS: [(&str, &str, &[Panel]); 5] = [
     ("overview", "Overview", &[
         Panel("Nodes down", "short", "Nodes that do not respond to scrapes.", &[("", r#"sum(1 - up{job="chronik"})"#)]),
         Panel("Metadata leaders", "short", "1 in a working cluster; 0 without a quorum.", &[("", "sum(chronik_metadata_leader{})")]),
@@ -121,6 +121,19 @@ const DASHBOARDS: [(&str, &str, &[Panel]); 4] = [
         Panel("Produce latency by phase, p99", "s", "The commit phase is replication and fsync.", &[("{{phase}}", "histogram_quantile(0.99, sum by (phase, le) (rate(chronik_produce_latency_seconds_bucket{}[])))")]),
         Panel("Fetch latency by phase, p99", "s", "The wait phase is the time until records exist.", &[("{{phase}}", "histogram_quantile(0.99, sum by (phase, le) (rate(chronik_fetch_latency_seconds_bucket{}[])))")]),
         Panel("Request memory", "bytes", "Held by requests that have no response yet.", &[("{{instance}}", "chronik_kafka_request_bytes_in_flight{}")]),
+    ]),
+    ("transactions", "Transactions", &[
+        Panel("Oldest open transaction", "s", "By partition leader. Consumers with read_committed are this far behind.", &[("{{instance}}", "chronik_partition_oldest_open_transaction_seconds{}")]),
+        Panel("Records held back", "short", "The largest distance between a partition's last stable offset and its end.", &[("{{instance}}", "chronik_partition_lso_lag_max_records{}")]),
+        Panel("Open transactions", "short", "By coordinator.", &[("{{instance}}", "chronik_transaction_open{}")]),
+        Panel("Commits", "ops", "By coordinator.", &[("{{instance}}", "rate(chronik_transaction_commits_total{}[])")]),
+        Panel("Aborts", "ops", "By cause.", &[("{{cause}}", "sum by (cause) (rate(chronik_transaction_aborts_total{}[]))")]),
+        Panel("Transactional ids", "short", "By coordinator; idle ones stay until they expire.", &[("{{instance}}", "chronik_transaction_ids{}")]),
+        Panel("Time to the decision, p99", "s", "Empty while no transaction ends.", &[("p99", "histogram_quantile(0.99, sum by (le) (rate(chronik_transaction_decision_seconds_bucket{}[])))")]),
+        Panel("Time to the markers, p99", "s", "From the decision until every partition has its marker.", &[("p99", "histogram_quantile(0.99, sum by (le) (rate(chronik_transaction_markers_seconds_bucket{}[])))")]),
+        Panel("Problems", "short", "Within the last hour. Failed calls are repeated; a hanging transaction is a defect.", &[
+            ("failed calls", "sum(increase(chronik_partition_transaction_calls_failed_total{}[1h]))"),
+            ("hanging transactions", "sum(increase(chronik_partition_hanging_transactions_total{}[1h]))")]),
     ]),
 ];
 

@@ -138,7 +138,7 @@ impl Endpoint {
 }
 
 impl Connection {
-    pub(super) fn call<R: Request>(
+    pub(crate) fn call<R: Request>(
         &mut self,
         version: i16,
         request: &R,

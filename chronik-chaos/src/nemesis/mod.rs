@@ -14,6 +14,7 @@ mod hang;
 mod limits;
 mod link;
 pub(crate) mod manual;
+mod open_transaction;
 mod operator;
 mod power;
 mod probe;
@@ -183,6 +184,7 @@ impl World {
             Fault::Files => limits::files(self, &mut active)?,
             Fault::Drain => drain::start(self, &mut active)?,
             Fault::Churn => churn::start(self, &mut active)?,
+            Fault::OpenTransaction => open_transaction::start(self, &mut active),
             Fault::Probe => probe::start(self, &mut active)?,
             Fault::Clock => clock::set(self, &mut active)?,
             Fault::RotateCerts => certificates::rotate(self, &mut active),
@@ -228,6 +230,7 @@ impl World {
             Fault::Files => limits::lift_files(&active)?,
             Fault::Drain => drain::end(self, &active)?,
             Fault::Churn => churn::end(active)?,
+            Fault::OpenTransaction => Some(open_transaction::end(self)),
             Fault::Probe => probe::end(self, active),
             Fault::Clock => clock::reset(self, active)?,
             Fault::RotateCerts | Fault::RevokeUser => None,

@@ -98,6 +98,7 @@ builtin! {
     "drill-lagging-replica",
     "drill-replace-node",
     "drill-stuck-rebalance",
+    "drill-open-transaction",
     "drill-rolling-upgrade",
     "drill-election-storm",
     "drill-lost-quorum",

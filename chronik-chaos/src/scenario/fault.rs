@@ -68,6 +68,7 @@ faults! {
     Files "files" "exhausts the node's file descriptors",
     Drain "drain" "reassigns all replicas away from a node, and back when healed",
     Churn "churn" "creates and deletes many topics",
+    OpenTransaction "open_transaction" "a producer leaves a transaction open in a topic of its own; restarts the producer when healed",
     Probe "probe" "repeats one request at each node, which must never go without a success for `timeout`",
     Clock "clock" "the wall clock jumps once, strobes, or runs fast",
     RotateCerts "rotate_certs" "replaces node certificates without a restart; with `ca`, all of them and their CA",

@@ -281,6 +281,7 @@ pub async fn run(
         broker: broker.clone(),
         peers: peer_context.peers.clone(),
         coordinator: groups.clone(),
+        transactions: transactions.clone(),
         snapshots,
         scrubber: started.scrubber.clone(),
         bucket: bucket.clone(),

@@ -20,6 +20,7 @@ mod recovery;
 mod rolling_restart;
 mod round_trip;
 mod snapshots;
+mod transactions;
 
 use std::fs::{self, File};
 use std::process::{Command, Stdio};

@@ -45,6 +45,7 @@ drills! {
     lagging_replica: DiskFaults, [ChronikUnderReplicatedPartitions], [];
     lost_majority: Nothing, [ChronikNodeDown, ChronikNoMetadataLeader], [ChronikOfflinePartitions];
     open_breaker: Nothing, [ChronikNodeDown, ChronikBreakerOpen], [];
+    open_transaction: Nothing, [ChronikTransactionOpen], [];
     out_of_memory: DiskFaults, [ChronikNodeDown], [];
     replace_node: Nothing, [ChronikNodeDown, ChronikUnderReplicatedPartitions], [];
     rolling_upgrade: FailPoints, [ChronikNodeDown], [];

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::transaction::Outcome;
 use chronik_core::transaction::coordinator::{Description, Filter, Phase, TransactionError};
 use futures_util::future::join_all;
 use tracing::info;
@@ -20,7 +21,11 @@ use crate::clock;
 use crate::coordinator::TransactionHandle;
 
 /// The phases in which a transaction holds back the last stable offset of its partitions.
-const UNFINISHED: [Phase; 3] = [Phase::Ongoing, Phase::PrepareCommit, Phase::PrepareAbort];
+const UNFINISHED: [Phase; 3] = [
+    Phase::Ongoing,
+    Phase::Prepare(Outcome::Commit),
+    Phase::Prepare(Outcome::Abort),
+];
 
 pub(in crate::admin) struct TransactionService {
     fanout: Arc<Fanout>,

@@ -1,0 +1,58 @@
+//! An operator finds the transaction that stops `read_committed` consumers and aborts it, through any node.
+
+use chronik_local::wait;
+
+use super::{ALL, CHANGE_BOUND, Three};
+use crate::cluster::try_produce;
+use crate::transactional_offsets::Producer;
+use crate::wire::Wire;
+
+const ID: &str = "payments-1";
+
+#[test]
+fn an_open_transaction_is_listed_described_and_aborted() {
+    let three = Three::with_topic("orders");
+    let leader = three.cluster.await_leader(1, "orders", 0, &ALL).unwrap();
+    let address = three.cluster.node(leader).kafka_address();
+    let mut producer = Producer::start(address, ID);
+    producer.produce(address, "orders", "committed");
+    assert_eq!(producer.end(5, true), 0);
+    producer.produce(address, "orders", "aborted");
+    assert_eq!(
+        try_produce(&mut Wire::connect_to(address), "orders", 0, "plain"),
+        0
+    );
+    let consume = |isolation| three.run(&["consume", "orders", "--isolation", isolation]);
+    let stopped = consume("read-committed");
+    assert_eq!(stopped.stdout, "committed\n");
+    assert!(stopped.stderr.contains("stops at offset 2"), "{stopped:?}");
+
+    // The coordinator's topic is new, so its leaders may still move.
+    let data = |node: usize, line: &str| {
+        let arguments: Vec<&str> = line.split(' ').chain(["-o", "json"]).collect();
+        let succeeded = || Some(three.run_on(&[node], &arguments)).filter(|ended| ended.code == 0);
+        wait::until("a coordinator", CHANGE_BOUND, succeeded)
+            .unwrap()
+            .data()
+    };
+    for node in ALL {
+        let list = data(node, "txn list --topic orders");
+        assert_eq!(list["transactions"][0]["transactional_id"], ID, "{list}");
+        let described = data(node, "txn describe payments-1");
+        assert_eq!(
+            described["partitions"][0]["last_stable_offset"], 2,
+            "{described}"
+        );
+    }
+    assert!(data(1, "txn list --older-than 1h")["transactions"][0].is_null());
+
+    assert_eq!(three.run(&["txn", "abort", ID, "--yes"]).code, 0);
+    assert_eq!(three.run(&["txn", "abort", ID, "--yes"]).code, 11);
+    assert_ne!(producer.end(5, true), 0);
+    assert_eq!(consume("read-committed").stdout, "committed\nplain\n");
+    assert_eq!(
+        consume("read-uncommitted").stdout,
+        "committed\naborted\nplain\n"
+    );
+    three.finish();
+}
