@@ -187,7 +187,9 @@ impl<M: StateMachine> Partition<M> {
             return Err(StaleImage);
         }
         let outcome = match outcome {
-            Ok(appended) if appended.base_offset < 0 => Err(AppendError::AlreadyMarked),
+            Ok(appended) if appended.base_offset == broker::NO_MARKER => {
+                Err(AppendError::AlreadyMarked)
+            }
             outcome => outcome.map_err(|error| append_error(&error)),
         };
         serving.on_append_result(now_ms, batch, outcome)
