@@ -243,13 +243,14 @@ impl Fault {
         )
     }
 
-    /// Whether it relies on Chronik's admin port or files.
+    /// Whether it relies on Chronik's admin port, files or limits.
     pub(crate) fn needs_chronik(self, with: &Parameters) -> bool {
         use Fault::{ColdStart, DuplicateId, LostDisk, Probe, Rollback, Upgrade, Wipe, WrongDisk};
         matches!(
             self,
             Wipe | Rollback | DuplicateId | Upgrade | LostDisk | WrongDisk | ColdStart | Probe
         ) || self.needs_security()
+            || self == Fault::OpenTransaction
             || self == Fault::BucketOutage
             || with.file.is_some()
             || with.stage.is_some()
