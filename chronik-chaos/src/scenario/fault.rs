@@ -68,6 +68,7 @@ faults! {
     Files "files" "exhausts the node's file descriptors",
     Drain "drain" "reassigns all replicas away from a node, and back when healed",
     Churn "churn" "creates and deletes many topics",
+    OpenTransaction "open_transaction" "a producer leaves a transaction open in a topic of its own; restarts the producer when healed",
     Probe "probe" "repeats one request at each node, which must never go without a success for `timeout`",
     Clock "clock" "the wall clock jumps once, strobes, or runs fast",
     RotateCerts "rotate_certs" "replaces node certificates without a restart; with `ca`, all of them and their CA",
@@ -242,13 +243,14 @@ impl Fault {
         )
     }
 
-    /// Whether it relies on Chronik's admin port or files.
+    /// Whether it relies on Chronik's admin port, files or limits.
     pub(crate) fn needs_chronik(self, with: &Parameters) -> bool {
         use Fault::{ColdStart, DuplicateId, LostDisk, Probe, Rollback, Upgrade, Wipe, WrongDisk};
         matches!(
             self,
             Wipe | Rollback | DuplicateId | Upgrade | LostDisk | WrongDisk | ColdStart | Probe
         ) || self.needs_security()
+            || self == Fault::OpenTransaction
             || self == Fault::BucketOutage
             || with.file.is_some()
             || with.stage.is_some()
