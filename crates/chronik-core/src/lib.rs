@@ -9,6 +9,7 @@
 //! - [`partition`]: what a Kafka partition adds to a Raft group: offsets, epochs, producers, transactions.
 //! - [`catalog`]: the replicated state of the metadata group: topics, placement, configs, producer ids.
 //! - [`feature`]: feature levels, and what each one adds.
+//! - [`fetch_session`]: which partitions an incremental fetch reads, and which its response includes.
 //! - [`compaction`]: which records a log keeps of each key.
 //! - [`coordinator`]: the interface of a state machine that is kept in an internal topic.
 //! - [`consumer_group`]: the classic group coordinator.
@@ -28,6 +29,7 @@ pub mod coordinator;
 pub mod discovery;
 pub mod election;
 pub mod feature;
+pub mod fetch_session;
 pub mod ids;
 pub mod partition;
 pub mod plan;

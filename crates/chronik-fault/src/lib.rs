@@ -94,6 +94,8 @@ faults! {
     StaleCoordinatorAppends "stale-coordinator-appends" "a coordinator appends from the state that it loaded in an earlier term",
     FailoverNotScheduled "failover-not-scheduled" "no campaign is scheduled when the leader's node is suspected",
     CampaignNotRetried "campaign-not-retried" "a campaign that gets no votes is not retried",
+    SessionWakeUpLost "session-wake-up-lost" "a fetch session misses a change that happens while it reads other partitions",
+    SessionNotRotated "session-not-rotated" "a partition that returned records keeps its turn in its fetch session",
     DamagedTailTruncated "damaged-tail-truncated" "a start cuts the log at a damaged frame although newer ones follow",
     AuthorizationSkipped "authorization-skipped" "DeleteRecords is served without checking the ACLs",
 }
