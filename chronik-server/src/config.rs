@@ -335,6 +335,8 @@ config_table! {
         metadata_changes: u32 = "1000", range "0" to "1000000", change Restart;
         /// Memory for requests that were read and not yet responded to; at least `limits.max_request_bytes`. Half is for requests up to 2MiB, an eighth for those up to 16MiB and the rest for larger ones; each part is raised to hold one such request. While a part is exhausted and stalled clients hold a large share of it, their connections are closed.
         queued_request_bytes: Size = "256MiB", range "1MiB" to "64GiB", change Restart;
+        /// Maximum number of partitions in all fetch sessions together; 0 turns sessions off. A consumer whose partitions do not fit uses full fetches, which cost more when many partitions are idle.
+        fetch_session_partitions: u32 = "250000", range "0" to "100000000", change Restart;
     }
 
     /// Removal of old records.

@@ -20,6 +20,7 @@ use kafka_protocol::messages::produce_request::{
 use kafka_protocol::messages::{BrokerId, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
+use crate::fetch_sessions::{Session, with_records};
 use crate::pipelining::batch;
 use crate::reassignment::{await_settled, reassign_of};
 use crate::support::{TestDir, counter, drive, test_dir, tolerant_options};
@@ -110,6 +111,26 @@ fn a_follower_fetch_returns_all_previously_acknowledged_records() {
         taken[taken.len() - 1]
     );
     finish(&mut cluster);
+}
+
+#[test]
+fn a_session_on_a_follower_wakes_for_records_and_for_the_loss_of_its_leader() {
+    let (mut cluster, _dir) = three_racks();
+    let (leader, follower) = leader_and_follower(&cluster);
+    let mut writer = Wire::connect_to(cluster.node(leader).kafka_address());
+    let reader = Wire::connect_to(cluster.node(follower).kafka_address());
+    let mut session = Session::open(reader, TOPIC, 1);
+    let waiting = session.start_waiting(cluster.node(follower));
+    produce(&mut writer, "awaited");
+    assert_eq!(with_records(&session.receive(waiting)), [0]);
+    assert!(session.fetch(&[(0, 1)]).is_empty());
+    for other in ALL.into_iter().filter(|id| *id != follower) {
+        cluster.node_mut(other).kill().unwrap();
+    }
+    wait::until("a refusal", BOUND, || {
+        (session.fetch(&[]).first()?.error_code == NOT_LEADER).then_some(())
+    })
+    .unwrap();
 }
 
 #[test]

@@ -33,6 +33,7 @@ mod data_dir_formats;
 mod discovery;
 mod docs_fresh;
 mod feature_levels;
+mod fetch_sessions;
 mod follower_fetch;
 mod full_disk;
 mod hostile_clients;

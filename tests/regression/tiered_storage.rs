@@ -13,6 +13,7 @@ use crate::cold_files::{
     RECORDS, assert_has_numbers, create_topic, delete_records, delete_topic, kcat, now_ms, run_ctl,
     small_window, write_numbered,
 };
+use crate::fetch_sessions::{Session, with_records};
 use crate::reassignment::{await_settled, finish, reassign_of};
 use crate::support::{Broker, TestDir, counter, test_dir};
 use crate::wire::Wire;
@@ -47,6 +48,12 @@ fn records_in_the_bucket_are_read_searched_and_deleted() {
     .unwrap();
     trim_locally(&broker);
     broker.kill_and_restart();
+    // A partition of a session stays ready while its records are being downloaded.
+    let mut session = Session::open(Wire::connect(&broker), TOPIC, 1);
+    wait::until("records from the bucket", BOUND, || {
+        (with_records(&session.fetch(&[])) == [0]).then_some(())
+    })
+    .unwrap();
     assert_has_numbers(&broker, TOPIC, 0..RECORDS);
     assert_eq!(list_offset(&broker, EARLIEST), 0);
     assert_eq!(list_offset(&broker, MAX_TIMESTAMP), LAST_OFFSET);

@@ -16,7 +16,7 @@ use super::remote_reads::{Downloads, RemoteReads};
 use super::{Bounds, ReadError, ReadPartition, ReadSession, Source};
 use crate::remote::Progress;
 use crate::shard::event::{Data, DataEvent, Found, Read, Waiter};
-use crate::shard::{RemoteLog, ShardRouter};
+use crate::shard::{RemoteLog, SessionMarks, ShardRouter};
 use crate::telemetry::metrics::{FetchPhase, Metrics, Operation};
 use crate::telemetry::traces::Span;
 
@@ -88,56 +88,70 @@ impl Fetcher {
     pub async fn fetch(
         &self,
         mut partitions: Vec<ReadPartition>,
-        limits: FetchLimits,
+        mut limits: FetchLimits,
         read_session: &mut ReadSession,
         span: &Span,
     ) -> Vec<Result<Fetched, ReadError>> {
         let deadline = Instant::now() + limits.max_wait;
         loop {
-            let started_at = Instant::now();
-            let may_wait =
-                !limits.max_wait.is_zero() && limits.min_bytes > 0 && started_at < deadline;
-            let waiter =
-                may_wait.then(|| Waiter::new(limits.min_bytes as u64, limits.read_committed));
-            span.start_phase("fetch.plan");
-            let mut found = self.plan_reads(&partitions, limits, waiter.clone()).await;
-            let aborted = take_aborted(&mut found);
-            let remote = take_remote(&mut found);
-            if !remote.is_empty() {
-                span.start_phase("fetch.read");
-                let (mut fetched, has_skipped_gap) = self
-                    .load(found, &mut partitions, limits, read_session)
-                    .await;
-                let mut attempt = self.add_remote(&mut fetched, &remote, &mut partitions, limits);
-                attempt.has_skipped_gap |= has_skipped_gap;
-                self.observe_phase(FetchPhase::Serve, started_at);
-                span.start_phase("fetch.wait");
-                let _waiting = self.metrics.fetch.waiting.raise();
-                if attempt.await_retry(waiter, deadline).await {
-                    continue;
-                }
-                return add_aborted(fetched, aborted, &partitions);
+            let attempt = self.try_fetch(&mut partitions, limits, None, read_session, span);
+            if let Some(fetched) = attempt.await {
+                return fetched;
             }
-            let Some(waiter) = waiter.filter(|waiter| !waiter.is_satisfied()) else {
-                span.start_phase("fetch.read");
-                let (fetched, has_skipped_gap) = self
-                    .load(found, &mut partitions, limits, read_session)
-                    .await;
-                if has_skipped_gap {
-                    continue;
-                }
-                self.observe_phase(FetchPhase::Serve, started_at);
-                return add_aborted(fetched, aborted, &partitions);
-            };
-            // After a wakeup or a timeout, read again, the last time without a waiter. This node may have lost
-            // leadership since the first read, so it has to check again.
-            span.start_phase("fetch.wait");
-            let waiting_since = Instant::now();
-            let waiting = self.metrics.fetch.waiting.raise();
-            let _ = tokio::time::timeout_at(deadline, waiter.woken()).await;
-            drop(waiting);
-            self.observe_phase(FetchPhase::Wait, waiting_since);
+            limits.max_wait = deadline.saturating_duration_since(Instant::now());
         }
+    }
+
+    /// One attempt of [`Self::fetch`]. Returns `None` once another may do better, which includes a change of any idle
+    /// partition of the session. The caller then passes the same partitions again, and may add others.
+    pub(crate) async fn try_fetch(
+        &self,
+        partitions: &mut [ReadPartition],
+        limits: FetchLimits,
+        session: Option<&Arc<SessionMarks>>,
+        read_session: &mut ReadSession,
+        span: &Span,
+    ) -> Option<Vec<Result<Fetched, ReadError>>> {
+        let started_at = Instant::now();
+        let deadline = started_at + limits.max_wait;
+        let may_wait = !limits.max_wait.is_zero() && limits.min_bytes > 0;
+        let waiter = may_wait.then(|| Waiter::new(limits.min_bytes as u64, limits.read_committed));
+        span.start_phase("fetch.plan");
+        let mut found = self
+            .plan_reads(partitions, limits, waiter.clone(), session.cloned())
+            .await;
+        let aborted = take_aborted(&mut found);
+        let remote = take_remote(&mut found);
+        if !remote.is_empty() {
+            span.start_phase("fetch.read");
+            let (mut fetched, has_skipped_gap) =
+                self.load(found, partitions, limits, read_session).await;
+            let mut attempt = self.add_remote(&mut fetched, &remote, partitions, limits);
+            attempt.has_skipped_gap |= has_skipped_gap;
+            self.observe_phase(FetchPhase::Serve, started_at);
+            span.start_phase("fetch.wait");
+            let _waiting = self.metrics.fetch.waiting.raise();
+            let retries = attempt.await_retry(waiter, deadline).await;
+            return (!retries).then(|| add_aborted(fetched, aborted, partitions));
+        }
+        let Some(waiter) = waiter.filter(|waiter| !waiter.is_satisfied()) else {
+            span.start_phase("fetch.read");
+            let (fetched, has_skipped_gap) =
+                self.load(found, partitions, limits, read_session).await;
+            if has_skipped_gap {
+                return None;
+            }
+            self.observe_phase(FetchPhase::Serve, started_at);
+            return Some(add_aborted(fetched, aborted, partitions));
+        };
+        // After a wakeup or a timeout, read again, the last time without a waiter. This node may have lost
+        // leadership since the first read, so it has to check again.
+        span.start_phase("fetch.wait");
+        let waiting_since = Instant::now();
+        let _waiting = self.metrics.fetch.waiting.raise();
+        let _ = tokio::time::timeout_at(deadline, waiter.woken()).await;
+        self.observe_phase(FetchPhase::Wait, waiting_since);
+        None
     }
 
     /// Adds what is downloaded to the results of the local log, and applies the response's limit to both, in the order of
@@ -200,6 +214,7 @@ impl Fetcher {
         partitions: &[ReadPartition],
         limits: FetchLimits,
         waiter: Option<Arc<Waiter>>,
+        session: Option<Arc<SessionMarks>>,
     ) -> Vec<Result<Found, ReadError>> {
         let (reply, response) = oneshot::channel();
         let read = Read {
@@ -208,6 +223,7 @@ impl Fetcher {
             read_committed: limits.read_committed,
             max_bytes: limits.max_bytes,
             waiter,
+            session,
             reply,
         };
         let requested_at = Instant::now();

@@ -27,6 +27,7 @@ use chronik_fault::Planted;
 use tokio::sync::watch;
 
 pub use crate::metadata::{Leader, View};
+pub(crate) use crate::shard::SessionMarks;
 pub use crate::shard::event::{
     AppendError, Appended, Bounds, Description, GroupError, Hint, KeptState, NO_MARKER,
     OffsetQuery, ProducerState, ProposeError, ReadError, ReadPartition, Source, TrimError,

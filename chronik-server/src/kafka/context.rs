@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::api::fetch::SessionBudget;
 use super::budget::{Budget, RequestBudget};
 use super::decompression::Decompression;
 use super::quota::Usage;
@@ -24,6 +25,7 @@ pub struct KafkaContext {
     login_budget: Budget,
     /// Budget for fetched records that wait to be written to possibly slow clients.
     response_budget: Budget,
+    session_budget: SessionBudget,
     produce_decompression: Decompression,
     /// Separate, because one ListOffsets request queues a job for each of its partitions at once.
     lookup_decompression: Decompression,
@@ -42,6 +44,7 @@ impl KafkaContext {
     ) -> KafkaContext {
         let request_budget = RequestBudget::new(limits.request_bytes, limits.frame.produce_bytes);
         let response_budget = Budget::new(limits.request_bytes);
+        let session_budget = SessionBudget::new(limits.fetch_session_partitions);
         let quota_usage = Usage::new(
             broker.view_changes(),
             limits.metadata_changes_per_s,
@@ -58,6 +61,7 @@ impl KafkaContext {
             request_budget,
             login_budget: Budget::new(LOGIN_BUDGET_BYTES),
             response_budget,
+            session_budget,
             produce_decompression: Decompression::new(),
             lookup_decompression: Decompression::new(),
             quota_usage: Arc::new(quota_usage),
@@ -103,6 +107,10 @@ impl KafkaContext {
 
     pub(super) fn response_budget(&self) -> &Budget {
         &self.response_budget
+    }
+
+    pub(super) fn session_budget(&self) -> &SessionBudget {
+        &self.session_budget
     }
 
     pub(super) fn produce_decompression(&self) -> &Decompression {

@@ -2,6 +2,7 @@
 
 use chronik_core::catalog::CatalogError;
 use chronik_core::consumer_group;
+use chronik_core::fetch_session::SessionError;
 use chronik_core::partition::{self, producers::SequenceError};
 use chronik_core::security::SecurityError;
 use chronik_core::transaction::EnlistError;
@@ -71,6 +72,7 @@ pub(crate) enum ErrorCode {
     NonEmptyGroup = 68,
     GroupIdNotFound = 69,
     FetchSessionIdNotFound = 70,
+    InvalidFetchSessionEpoch = 71,
     ListenerNotFound = 72,
     FencedLeaderEpoch = 74,
     UnknownLeaderEpoch = 75,
@@ -94,6 +96,7 @@ pub(crate) enum ErrorCode {
     InvalidUpdateVersion = 95,
     UnknownTopicId = 100,
     BrokerIdNotRegistered = 102,
+    FetchSessionTopicIdError = 106,
     TransactionalIdNotFound = 105,
     MismatchedEndpointType = 114,
     UnsupportedEndpointType = 115,
@@ -133,6 +136,16 @@ where
     ErrorCode: for<'a> From<&'a E>,
 {
     (ErrorCode::from(&error), error.to_string())
+}
+
+impl From<&SessionError> for ErrorCode {
+    fn from(error: &SessionError) -> Self {
+        match error {
+            SessionError::NotFound => ErrorCode::FetchSessionIdNotFound,
+            SessionError::InvalidEpoch => ErrorCode::InvalidFetchSessionEpoch,
+            SessionError::TopicIdMismatch => ErrorCode::FetchSessionTopicIdError,
+        }
+    }
 }
 
 impl From<&BatchError> for ErrorCode {

@@ -53,6 +53,8 @@ pub struct Limits {
     pub metadata_changes_per_s: u32,
     /// Total memory for all requests of the node; their responses get the same amount again.
     pub request_bytes: u64,
+    /// In all fetch sessions together.
+    pub fetch_session_partitions: usize,
     pub frame: FrameLimits,
     pub connection: ConnectionLimits,
 }

@@ -64,7 +64,7 @@ impl Outbox {
             self.pushed_chunks += 1;
         }
         self.holds
-            .extend(response.hold.map(|hold| (self.pushed_chunks, hold)));
+            .extend(response.hold.map(|hold| (self.pushed_chunks, *hold)));
     }
 
     /// Writes as much as the socket accepts now. Cancel safe.

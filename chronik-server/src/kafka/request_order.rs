@@ -1,15 +1,19 @@
 //! Ordering between the requests of one connection. Only one fetch response is built at a time: a permit passes from
-//! fetch to fetch, together with the connection's record of where its client reads. An OffsetFetch sees the offsets
-//! that the same client committed before. No request is read while a produce request is being decompressed.
+//! fetch to fetch, together with the connection's fetch session and its record of where its client reads. An
+//! OffsetFetch sees the offsets that the same client committed before. No request is read while a produce request is
+//! being decompressed.
 
 use tokio::sync::{oneshot, watch};
 
+use super::api::fetch::FetchSession;
 use crate::broker::ReadSession;
+
+type Sessions = (ReadSession, Option<Box<FetchSession>>);
 
 /// The ordering state of one connection.
 #[derive(Debug)]
 pub(super) struct RequestOrder {
-    last: oneshot::Receiver<ReadSession>,
+    last: oneshot::Receiver<Sessions>,
     /// Each channel closes when its offset commit completes.
     commits: Vec<watch::Receiver<()>>,
     /// Closes when the connection may read requests again.
@@ -20,7 +24,8 @@ pub(super) struct RequestOrder {
 #[derive(Debug)]
 pub(super) struct FetchPermit {
     pub(super) read_session: ReadSession,
-    next: Option<oneshot::Sender<ReadSession>>,
+    pub(super) fetch_session: Option<Box<FetchSession>>,
+    next: Option<oneshot::Sender<Sessions>>,
 }
 
 impl RequestOrder {
@@ -78,8 +83,10 @@ impl RequestOrder {
         let (next, last) = oneshot::channel();
         let before = std::mem::replace(&mut self.last, last);
         async move {
+            let (read_session, fetch_session) = before.await.unwrap_or_default();
             FetchPermit {
-                read_session: before.await.unwrap_or_default(),
+                read_session,
+                fetch_session,
                 next: Some(next),
             }
         }
@@ -102,8 +109,9 @@ impl FetchPermit {
 impl Drop for FetchPermit {
     fn drop(&mut self) {
         let next = self.next.take().expect("a permit is dropped once");
+        let read_session = std::mem::take(&mut self.read_session);
         // If there is no receiver, the connection has closed.
-        let _ = next.send(std::mem::take(&mut self.read_session));
+        let _ = next.send((read_session, self.fetch_session.take()));
     }
 }
 

@@ -62,6 +62,7 @@ pub(super) fn kafka_limits(config: &Config, caps: ConnectionCaps) -> kafka::Limi
         connections_per_address: configured.connections_per_address as usize,
         metadata_changes_per_s: configured.metadata_changes,
         request_bytes: configured.queued_request_bytes.bytes(),
+        fetch_session_partitions: configured.fetch_session_partitions as usize,
         frame: FrameLimits {
             produce_bytes: configured.max_request_bytes.in_memory(),
             other_bytes: limits::CONTROL_FRAME_BYTES.min(configured.max_request_bytes.in_memory()),

@@ -22,6 +22,7 @@ use super::leader_updates::NodeUpdate;
 use super::maintenance::FinishedPass;
 use super::metadata_service::Membership;
 use super::repairs::{RepairEvent, StoredLog};
+use super::session_marks::SessionMarks;
 use super::snapshot_source::Captured;
 use super::tiering::{RemoteLog, TierEvent};
 use super::transactions::Enlisted;
@@ -317,6 +318,8 @@ pub(crate) struct Read {
     pub(crate) max_bytes: usize,
     /// If fewer than its minimum bytes are available, the waiter is notified when more arrive.
     pub(crate) waiter: Option<Arc<Waiter>>,
+    /// The fetch session to register with the partitions.
+    pub(crate) session: Option<Arc<SessionMarks>>,
     pub(crate) reply: oneshot::Sender<Vec<Result<Found, ReadError>>>,
 }
 

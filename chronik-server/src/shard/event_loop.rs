@@ -484,6 +484,14 @@ impl Shard {
             .replicas
             .touch(group)
             .expect("an admitted message has a replica");
+        // A session does not read its idle partitions, so this is what makes a follower ask its leader for the commit
+        // index. It includes entries that a full disk rejects: that read times out, and sends the client to the leader.
+        let has_entries = kind == MessageType::MsgAppend && !message.entries.is_empty();
+        if (has_entries || kind == MessageType::MsgSnapshot)
+            && let Some(partition) = replica.partition_mut()
+        {
+            partition.mark_sessions();
+        }
         let is_stale_candidate = replica.group().is_stale_candidate(&message);
         self.log
             .record_budget()

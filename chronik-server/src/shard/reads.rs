@@ -31,7 +31,7 @@ impl ResponseBudget {
     }
 }
 
-/// Responds to a read, and registers its waiter if there is neither an error nor enough data.
+/// Responds to a read. Registers its session, and its waiter if there is neither an error nor enough data.
 pub(crate) fn read_records(
     read: Read,
     replicas: &mut ReplicaTable,
@@ -55,6 +55,15 @@ pub(crate) fn read_records(
         read_partition(request, partition, &mut budget, replicas, index, metrics)
     };
     let results: Vec<_> = read.partitions.iter().map(read_one).collect();
+    (metrics.fetch.partitions_visited).add(results.len() as u64);
+    if let Some(session) = &read.session {
+        let number = session.record_read(&read.partitions, read.waiter.as_ref());
+        for request in &read.partitions {
+            if let Some(partition) = replicas.partition_mut(request.group) {
+                partition.register_session(session, number);
+            }
+        }
+    }
     if let Some(waiter) = read.waiter {
         let bytes = read.max_bytes - budget.bytes;
         if results.iter().any(Result::is_err) || waiter.has_enough(bytes as u64) {
@@ -62,7 +71,7 @@ pub(crate) fn read_records(
         } else {
             for request in &read.partitions {
                 if let Some(partition) = replicas.partition_mut(request.group) {
-                    partition.add_waiter(waiter.clone());
+                    partition.add_waiter(&waiter);
                 }
             }
         }

@@ -165,6 +165,14 @@ metrics_table! {
         bytes: Counter = "chronik_fetch_bytes_total";
         /// Fetches currently waiting for records.
         waiting: Gauge = "chronik_fetch_waiting";
+        /// Partitions that fetches looked at, whether or not they had records. A fetch that waits counts its partitions again afterwards; one in a session skips the idle ones.
+        partitions_visited: Counter = "chronik_fetch_partitions_visited_total";
+        /// Open fetch sessions.
+        sessions: Gauge = "chronik_fetch_sessions";
+        /// Partitions in all fetch sessions; see `limits.fetch_session_partitions`.
+        session_partitions: Gauge = "chronik_fetch_session_partitions";
+        /// Fetches that could not open or extend a session because of `limits.fetch_session_partitions`. Their clients use full fetches.
+        sessions_refused: Counter = "chronik_fetch_sessions_refused_total";
         /// Reads served from memory.
         cache_hits: Counter = "chronik_fetch_cache_hits_total";
         /// Reads that went to the log's files.

@@ -24,6 +24,7 @@ use serde_json::Value;
 
 use super::{log_in, secured_broker};
 use crate::cluster::try_append;
+use crate::fetch_sessions::Session;
 use crate::support::{Broker, server, test_dir};
 use crate::wire::Wire;
 
@@ -91,8 +92,13 @@ fn a_client_can_do_only_what_its_acls_allow() {
     );
     assert_eq!(results[0].topic_config_error_code, TOPIC_DENIED);
 
+    let mut session = Session::open(Wire::connect_to(broker.listener("open")), "shop-orders", 1);
+    assert!(session.fetch(&[]).is_empty());
     assert_eq!(revoke(&mut admin), 2);
     assert_eq!(fetch(&mut client, "shop-orders", -1), TOPIC_DENIED);
+    assert_eq!(session.fetch(&[])[0].error_code, TOPIC_DENIED);
+    assert_eq!(allow(&mut admin, &[READ]), [0]);
+    assert_eq!(session.fetch(&[])[0].error_code, 0);
     broker.finish();
 }
 

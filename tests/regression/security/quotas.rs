@@ -16,6 +16,7 @@ use kafka_protocol::messages::{
 
 use super::{TIMEOUT, log_in, secured_broker};
 use crate::clients::{kcat_consume, kcat_produce};
+use crate::fetch_sessions::{Session, with_records};
 use crate::pipelining::batch;
 use crate::support::{Broker, counter, test_dir, tolerant_options};
 use crate::topic_configs::{alter, create_topic, new_topic};
@@ -135,6 +136,23 @@ fn a_fetch_is_cut_to_the_quota_and_is_empty_while_that_is_overdrawn() {
     for response in [first, second] {
         assert!((1..=5000).contains(&response.throttle_time_ms));
     }
+    broker.finish();
+}
+
+#[test]
+fn a_fetch_session_outlasts_a_quota() {
+    let (broker, mut admin) = started(&[]);
+    let mut session = Session::open(Wire::connect(&broker), TOPIC, 1);
+    for _ in 0..2 {
+        produce(&mut admin, 200_000);
+    }
+    set_quota(&mut admin, WIRE, FETCH, Some(1000.0));
+    assert_eq!(with_records(&session.fetch(&[])), [0]);
+    assert!(session.fetch(&[(0, 1)]).is_empty());
+    set_quota(&mut admin, WIRE, FETCH, None);
+    let rows = session.fetch(&[]);
+    let records = rows[0].records.as_ref().unwrap();
+    assert_eq!(records[..8], 1_i64.to_be_bytes(), "the base offset");
     broker.finish();
 }
 

@@ -3,6 +3,7 @@
 mod nearest;
 mod request;
 mod response;
+mod session;
 #[cfg(test)]
 mod tests;
 
@@ -11,9 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::catalog::Topic;
+use chronik_core::fetch_session::{FINAL_EPOCH, INITIAL_EPOCH};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::security::{Operation, Resource};
 use chronik_records::batch::{self, Compression};
+use tokio::time::Instant;
 
 use super::convert::broker_id;
 use super::redirect;
@@ -31,6 +34,7 @@ use crate::telemetry::traces::ErrorName;
 pub(in crate::kafka) use request::FetchRequest;
 use request::{FetchPartition, FetchTopic, TopicKey};
 use response::{PartitionResponse, TopicResponse};
+pub(in crate::kafka) use session::{FetchSession, SessionBudget};
 
 /// Maximum size of a response regardless of what the client requests; at least one batch is always returned.
 const MAX_RESPONSE_BYTES: i32 = 55 << 20;
@@ -43,40 +47,54 @@ const ZSTD_FROM: i16 = 10;
 const STORAGE_ERROR_FROM: i16 = 6;
 /// From this version on, clients may be redirected to a follower and fetch from it (KIP-392).
 const FOLLOWERS_FROM: i16 = 11;
-/// Ends a session: such a request is complete in itself.
-const FINAL_EPOCH: i32 = -1;
+/// The session id of a response without a session.
+const NO_SESSION: i32 = 0;
 
 pub(in crate::kafka) async fn handle(
     context: RequestContext,
-    request: FetchRequest,
+    mut request: FetchRequest,
     mut permit: FetchPermit,
 ) -> Outcome {
     let (read_committed, throttle) = (request.read_committed, context.throttle());
-    let empty = |throttle_ms, error| {
+    let empty = |throttle_ms, error, session_id| {
         Outcome::Respond(response::encode(
             context.header(),
             throttle_ms,
-            error,
+            (error, session_id),
             read_committed,
             Vec::new(),
             &[],
         ))
     };
-    // This node opens no sessions, so any session that a client names is unknown.
-    let continues_session = request.session_epoch != FINAL_EPOCH
-        && (request.session_id != 0 || request.session_epoch != 0);
-    if continues_session {
-        let error = ErrorCode::FetchSessionIdNotFound;
-        context.span().fail(ErrorName(&error));
-        return empty(throttle.settle(), error);
+    let (slot, epoch) = (&mut permit.fetch_session, request.session_epoch);
+    match epoch {
+        INITIAL_EPOCH => *slot = None,
+        FINAL_EPOCH => drop(slot.take_if(|session| session.id() == request.session_id)),
+        _ => {
+            if let Err(error) = FetchSession::advance(slot, &context, &mut request) {
+                let error = ErrorCode::from(&error);
+                context.span().fail(ErrorName(&error));
+                return empty(throttle.settle(), error, NO_SESSION);
+            }
+        }
     }
-    let Some(quota_bytes) = throttle.admit_fetch() else {
-        // Java expects a throttle time in a response without partitions.
-        return empty(throttle.settle().max(1), ErrorCode::None);
+    let quota_bytes = throttle.admit_fetch();
+    if epoch == INITIAL_EPOCH && quota_bytes.is_some() {
+        *slot = FetchSession::open(&context, &request);
+    }
+    let mut session = slot.as_deref_mut().filter(|_| epoch != FINAL_EPOCH);
+    let session_id = session.as_deref().map_or(NO_SESSION, FetchSession::id);
+    let Some(quota_bytes) = quota_bytes else {
+        // Java expects a throttle time in a response without partitions. The ready partitions of a session stay so.
+        return empty(throttle.settle().max(1), ErrorCode::None, session_id);
     };
-    let mut topics = fetch(&context, request, quota_bytes, &mut permit.read_session).await;
+    let sessions = (session.as_deref_mut(), &mut permit.read_session);
+    let mut topics = fetch(&context, request, quota_bytes, sessions).await;
     context.span().start_phase("fetch.respond");
     let reservation = reserve_memory(&context, &mut topics);
+    if let Some(session) = session {
+        session.settle(&mut topics);
+    }
     if context.span().is_sampled() {
         describe_response(&context, &topics);
     }
@@ -92,15 +110,15 @@ pub(in crate::kafka) async fn handle(
     let mut response = response::encode(
         context.header(),
         throttle.settle(),
-        ErrorCode::None,
+        (ErrorCode::None, session_id),
         read_committed,
         topics,
         &endpoints,
     );
-    response.hold = Some(Hold {
+    response.hold = Some(Box::new(Hold {
         permit,
         _reservation: reservation,
-    });
+    }));
     Outcome::Respond(response)
 }
 
@@ -169,46 +187,26 @@ fn describe_response(context: &RequestContext, topics: &[TopicResponse]) {
 
 async fn fetch(
     context: &RequestContext,
-    request: FetchRequest,
+    mut request: FetchRequest,
     quota_bytes: usize,
-    read_session: &mut ReadSession,
+    (mut session, read_session): (Option<&mut FetchSession>, &mut ReadSession),
 ) -> Vec<TopicResponse> {
-    // A fetch that waits keeps the rights that it has now.
+    let mut rows = Rows::default();
+    // A fetch that waits keeps the rights that it has now on these partitions.
     let access = Access::of(context);
-    let view = access.view();
-    let rack = request.rack.as_deref();
-    let mut reads = Vec::new();
-    let mut has_resolved = false;
-    let resolve = |FetchTopic { topic, partitions }: FetchTopic| {
-        let found = match request.claims_replica {
-            true => find_for_replica(context, &access, &topic),
-            false => find_for_consumer(&access, &topic),
-        };
-        let row = |partition: FetchPartition| match resolve(context, view, &found, rack, &partition)
-        {
-            Ok(read) => {
-                let row = Row::Read(partition.index, read.group);
-                reads.push(read);
-                row
-            }
-            Err(response) => {
-                has_resolved = true;
-                Row::Resolved(response)
-            }
-        };
-        (topic, partitions.into_iter().map(row).collect::<Vec<_>>())
+    let topics = match &mut session {
+        Some(session) => session.list_ready(access.view(), request.read_committed),
+        None => std::mem::take(&mut request.topics),
     };
-    let topics: Vec<_> = request.topics.into_iter().map(resolve).collect();
+    rows.add(context, &access, &request, topics);
     drop(access);
     let max_bytes = request.max_bytes.clamp(0, MAX_RESPONSE_BYTES) as usize;
-    // Respond immediately if a partition's result is already known, or if there is nothing to read, as in a request
-    // that closes a session.
-    let max_wait_ms = if has_resolved || reads.is_empty() {
-        0
-    } else {
-        request.max_wait_ms.clamp(0, MAX_WAIT_MS)
+    // There is nothing to wait for in a request that closes a session.
+    let max_wait_ms = match rows.reads.is_empty() && session.is_none() {
+        true => 0,
+        false => request.max_wait_ms.clamp(0, MAX_WAIT_MS),
     };
-    let limits = FetchLimits {
+    let mut limits = FetchLimits {
         source: match context.version() {
             FOLLOWERS_FROM.. => Source::AnyReplica,
             _ => Source::Leader,
@@ -221,12 +219,28 @@ async fn fetch(
         max_bytes: max_bytes.min(quota_bytes),
         max_wait: Duration::from_millis(max_wait_ms as u64),
     };
-    let mut fetched = context
-        .broker()
-        .fetcher()
-        .fetch(reads, limits, read_session, context.span())
-        .await
-        .into_iter();
+    let (fetcher, span) = (context.broker().fetcher(), context.span());
+    let deadline = Instant::now() + limits.max_wait;
+    let mut fetched = loop {
+        if rows.has_resolved {
+            limits.max_wait = Duration::ZERO;
+        }
+        let marks = session.as_deref().map(FetchSession::marks);
+        let attempt = fetcher.try_fetch(&mut rows.reads, limits, marks, read_session, span);
+        if let Some(fetched) = attempt.await {
+            break fetched.into_iter();
+        }
+        limits.max_wait = deadline.saturating_duration_since(Instant::now());
+        if let Some(session) = &mut session {
+            rows.add(
+                context,
+                &Access::of(context),
+                &request,
+                session.take_marked(),
+            );
+        }
+    };
+    let rack = request.rack.as_deref();
     let mut response = |row: Row| match row {
         Row::Resolved(response) => response,
         Row::Read(index, group) => {
@@ -240,7 +254,7 @@ async fn fetch(
             }
         }
     };
-    let responses = topics.into_iter().map(|(topic, rows)| TopicResponse {
+    let responses = rows.topics.into_iter().map(|(topic, rows)| TopicResponse {
         topic,
         partitions: rows.into_iter().map(&mut response).collect(),
     });
@@ -251,6 +265,46 @@ async fn fetch(
 enum Row {
     Read(i32, GroupUid),
     Resolved(PartitionResponse),
+}
+
+/// The partitions that a fetch looks at.
+#[derive(Default)]
+struct Rows {
+    topics: Vec<(TopicKey, Vec<Row>)>,
+    /// One for each [`Row::Read`], in the same order.
+    reads: Vec<ReadPartition>,
+    /// The result of a partition is already known, so the fetch does not wait.
+    has_resolved: bool,
+}
+
+impl Rows {
+    fn add(
+        &mut self,
+        context: &RequestContext,
+        access: &Access<'_>,
+        request: &FetchRequest,
+        topics: Vec<FetchTopic>,
+    ) {
+        let (view, rack) = (access.view(), request.rack.as_deref());
+        for FetchTopic { topic, partitions } in topics {
+            let found = match request.claims_replica {
+                true => find_for_replica(context, access, &topic),
+                false => find_for_consumer(access, &topic),
+            };
+            let row = |it: FetchPartition| match resolve(context, view, &found, rack, &it) {
+                Ok(read) => {
+                    self.reads.push(read);
+                    Row::Read(it.index, read.group)
+                }
+                Err(response) => {
+                    self.has_resolved = true;
+                    Row::Resolved(response)
+                }
+            };
+            let rows = partitions.into_iter().map(row).collect();
+            self.topics.push((topic, rows));
+        }
+    }
 }
 
 fn find_for_consumer(access: &Access<'_>, key: &TopicKey) -> Result<Arc<Topic>, ErrorCode> {
@@ -320,12 +374,12 @@ fn resolve(
             broker_id(node).0,
         ));
     }
+    let position = requested.position;
     Ok(ReadPartition {
         group: partition.group,
-        offset: requested.fetch_offset,
-        max_bytes: requested.max_bytes.max(0) as usize,
-        expected_epoch: (requested.current_leader_epoch >= 0)
-            .then_some(requested.current_leader_epoch),
+        offset: position.offset,
+        max_bytes: position.max_bytes.max(0) as usize,
+        expected_epoch: (position.leader_epoch >= 0).then_some(position.leader_epoch),
     })
 }
 
@@ -363,6 +417,7 @@ fn partition_response(
             last_stable_offset: bounds.last_stable_offset,
             aborted,
             log_start_offset: bounds.start_offset,
+            has_uncommitted: bounds.end_offset > bounds.high_watermark,
             records: batches,
             ..PartitionResponse::failed(index, ErrorCode::None)
         },

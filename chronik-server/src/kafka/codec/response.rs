@@ -14,7 +14,7 @@ const PREFIX_BYTES: usize = 8;
 #[derive(Debug, Default)]
 pub(in crate::kafka) struct Response {
     pub(in crate::kafka) chunks: Vec<Bytes>,
-    pub(in crate::kafka) hold: Option<Hold>,
+    pub(in crate::kafka) hold: Option<Box<Hold>>,
 }
 
 /// What a response with records holds until it is written: its connection's fetch permit, and its memory reservation.

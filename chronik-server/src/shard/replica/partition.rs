@@ -1,9 +1,10 @@
 //! A partition on this node: its replicated log, the newest batches in memory, and the fetches waiting on it.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use chronik_core::fetch_session::ReadNumber;
 use chronik_core::partition::{self, Control, Log};
 use chronik_core::raft::changes_members;
 use chronik_core::raft::eraftpb::Entry;
@@ -12,13 +13,15 @@ use chronik_records::BatchHeader;
 
 use crate::shard::acks::Ticket;
 use crate::shard::event::{Append, Bounds, Payload, Waiter};
+use crate::shard::session_marks::{Registrations, SessionMarks};
 use crate::shard::tail_cache::CachedBatches;
 
 pub(crate) struct PartitionReplica {
     core: partition::Replica<Ticket>,
     cache: CachedBatches,
     /// Fetches waiting for more records.
-    waiters: Vec<Arc<Waiter>>,
+    waiters: Vec<Weak<Waiter>>,
+    sessions: Registrations,
     /// The high watermark last announced to waiting fetches.
     announced: i64,
     /// The same for the last stable offset.
@@ -33,6 +36,7 @@ impl PartitionReplica {
             core,
             cache: CachedBatches::default(),
             waiters: Vec::new(),
+            sessions: Registrations::default(),
         }
     }
 
@@ -101,14 +105,23 @@ impl PartitionReplica {
     }
 
     /// Registers a fetch. Also drops finished ones, which bounds the list by the number of fetches in flight.
-    pub(crate) fn add_waiter(&mut self, waiter: Arc<Waiter>) {
-        self.waiters
-            .retain(|waiter| !waiter.is_done() && Arc::strong_count(waiter) > 1);
-        self.waiters.push(waiter);
+    pub(crate) fn add_waiter(&mut self, waiter: &Arc<Waiter>) {
+        self.waiters.retain(|waiter| waiter.strong_count() > 0);
+        self.waiters.push(Arc::downgrade(waiter));
+    }
+
+    pub(crate) fn register_session(&mut self, session: &Arc<SessionMarks>, read: ReadNumber) {
+        self.sessions.add(session, read);
+    }
+
+    /// Has the fetch sessions read this partition again.
+    pub(crate) fn mark_sessions(&mut self) {
+        self.sessions.mark(self.core.group().uid());
     }
 
     /// Counts the bytes that have become visible towards each waiting fetch's `min_bytes`.
     pub(crate) fn notify_fetches(&mut self) {
+        self.mark_sessions();
         let (committed, stable) = (self.log().high_watermark(), self.core.last_stable_offset());
         let committed = std::mem::replace(&mut self.announced, committed)..committed;
         let stable = std::mem::replace(&mut self.announced_stable, stable)..stable;
@@ -125,17 +138,21 @@ impl PartitionReplica {
             true => committed_bytes,
             false => count_bytes(&stable),
         };
-        for waiter in &self.waiters {
-            waiter.add(match waiter.is_read_committed() {
-                true => stable_bytes,
-                false => committed_bytes,
-            });
-        }
-        self.waiters.retain(|waiter| !waiter.is_done());
+        self.waiters.retain(|waiter| {
+            waiter.upgrade().is_some_and(|waiter| {
+                waiter.add(match waiter.is_read_committed() {
+                    true => stable_bytes,
+                    false => committed_bytes,
+                });
+                !waiter.is_done()
+            })
+        });
     }
 
     pub(crate) fn wake_all_fetches(&mut self) {
-        self.waiters.drain(..).for_each(|waiter| waiter.wake());
+        self.mark_sessions();
+        let waiters = self.waiters.drain(..).filter_map(|it| it.upgrade());
+        waiters.for_each(|waiter| waiter.wake());
     }
 }
 

@@ -1,5 +1,8 @@
 //! Fetch requests of versions 4 to 18.
 
+use std::sync::Arc;
+
+use chronik_core::fetch_session::Position;
 use chronik_core::ids::TopicId;
 
 use crate::kafka::codec::wire::{WireError, WireReader};
@@ -20,6 +23,8 @@ pub(in crate::kafka) struct FetchRequest {
     /// The client's rack, if it sent one.
     pub(super) rack: Option<Box<str>>,
     pub(super) topics: Vec<FetchTopic>,
+    /// The partitions to remove from the session.
+    pub(super) forgotten: Vec<(TopicKey, Vec<i32>)>,
 }
 
 #[derive(Debug)]
@@ -29,19 +34,16 @@ pub(super) struct FetchTopic {
 }
 
 /// Topics are identified by name up to version 12 and by id after that.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TopicKey {
-    Name(Box<str>),
+    Name(Arc<str>),
     Id(TopicId),
 }
 
 #[derive(Debug)]
 pub(super) struct FetchPartition {
     pub(super) index: i32,
-    /// -1: the client does not know an epoch.
-    pub(super) current_leader_epoch: i32,
-    pub(super) fetch_offset: i64,
-    pub(super) max_bytes: i32,
+    pub(super) position: Position,
 }
 
 impl FetchRequest {
@@ -63,9 +65,10 @@ impl FetchRequest {
         for _ in 0..input.count(1)? {
             topics.push(topic(&mut input, version)?);
         }
-        if version >= 7 {
-            forgotten_topics(&mut input, version)?;
-        }
+        let forgotten = match version {
+            7.. => forgotten_topics(&mut input, version)?,
+            _ => Vec::new(),
+        };
         let rack = match version {
             11.. => Some(input.text()?).filter(|rack| !rack.is_empty()),
             _ => None,
@@ -85,6 +88,7 @@ impl FetchRequest {
             session_epoch,
             rack: rack.map(Into::into),
             topics,
+            forgotten,
         })
     }
 }
@@ -108,8 +112,8 @@ fn topic_key(input: &mut WireReader<'_>, version: i16) -> Result<TopicKey, WireE
 
 fn partition(input: &mut WireReader<'_>, version: i16) -> Result<FetchPartition, WireError> {
     let index = input.i32()?;
-    let current_leader_epoch = if version >= 9 { input.i32()? } else { -1 };
-    let fetch_offset = input.i64()?;
+    let leader_epoch = if version >= 9 { input.i32()? } else { -1 };
+    let offset = input.i64()?;
     if version >= 12 {
         let _last_fetched_epoch = input.i32()?;
     }
@@ -118,22 +122,24 @@ fn partition(input: &mut WireReader<'_>, version: i16) -> Result<FetchPartition,
     }
     let max_bytes = input.i32()?;
     input.skip_tags()?;
-    Ok(FetchPartition {
-        index,
-        current_leader_epoch,
-        fetch_offset,
+    let position = Position {
+        offset,
         max_bytes,
-    })
+        leader_epoch,
+    };
+    Ok(FetchPartition { index, position })
 }
 
-/// Read for their length only: without sessions there is nothing to forget.
-fn forgotten_topics(input: &mut WireReader<'_>, version: i16) -> Result<(), WireError> {
+fn forgotten_topics(
+    input: &mut WireReader<'_>,
+    version: i16,
+) -> Result<Vec<(TopicKey, Vec<i32>)>, WireError> {
+    let mut topics = Vec::new();
     for _ in 0..input.count(1)? {
-        topic_key(input, version)?;
-        for _ in 0..input.count(4)? {
-            input.i32()?;
-        }
+        let topic = topic_key(input, version)?;
+        let indexes = (0..input.count(4)?).map(|_| input.i32());
+        topics.push((topic, indexes.collect::<Result<_, _>>()?));
         input.skip_tags()?;
     }
-    Ok(())
+    Ok(topics)
 }

@@ -30,6 +30,8 @@ pub(super) struct PartitionResponse {
     pub(super) high_watermark: i64,
     pub(super) last_stable_offset: i64,
     pub(super) log_start_offset: i64,
+    /// Whether the replica has records above its high watermark.
+    pub(super) has_uncommitted: bool,
     /// The client drops the records of these transactions.
     pub(super) aborted: Vec<Aborted>,
     /// Whole batches in the order of their offsets.
@@ -50,6 +52,7 @@ impl PartitionResponse {
             high_watermark: -1,
             last_stable_offset: -1,
             log_start_offset: -1,
+            has_uncommitted: false,
             aborted: Vec::new(),
             records,
             group: None,
@@ -80,7 +83,7 @@ impl PartitionResponse {
 pub(super) fn encode(
     header: &Header,
     throttle_ms: i32,
-    error: ErrorCode,
+    (error, session_id): (ErrorCode, i32),
     read_committed: bool,
     topics: Vec<TopicResponse>,
     endpoints: &[Endpoint],
@@ -96,7 +99,7 @@ pub(super) fn encode(
     ));
     out.fields.i32(throttle_ms);
     if version >= 7 {
-        out.fields.i16(error.number()).i32(0);
+        out.fields.i16(error.number()).i32(session_id);
     }
     out.fields.count(topics.len());
     for topic in topics {

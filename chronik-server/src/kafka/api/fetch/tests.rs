@@ -1,6 +1,7 @@
 //! The hand-written fetch messages against the generated codec, in every version.
 
 use bytes::{Bytes, BytesMut};
+use chronik_core::fetch_session::Position;
 use chronik_core::ids::TopicId;
 use chronik_core::partition::Aborted;
 use kafka_protocol::messages::fetch_request::{self, ForgottenTopic};
@@ -35,14 +36,14 @@ fn requests_are_read_in_every_version() {
         let topic = &request.topics[0];
         assert_eq!(topic.topic, key(version));
         let partition = &topic.partitions[0];
-        assert_eq!(
-            (partition.index, partition.fetch_offset, partition.max_bytes),
-            (3, 1234, 4096)
-        );
-        assert_eq!(
-            partition.current_leader_epoch,
-            if version >= 9 { 6 } else { -1 }
-        );
+        let position = Position {
+            offset: 1234,
+            max_bytes: 4096,
+            leader_epoch: if version >= 9 { 6 } else { -1 },
+        };
+        assert_eq!((partition.index, partition.position), (3, position));
+        let forgotten = (version >= 7).then(|| (key(version), vec![1, 2]));
+        assert_eq!(request.forgotten, Vec::from_iter(forgotten));
     }
 }
 
@@ -76,7 +77,7 @@ fn the_generated_codec_reads_the_responses() {
         let response = encode(
             &header,
             0,
-            ErrorCode::None,
+            (ErrorCode::None, 11),
             version % 2 == 0,
             responses(version),
             &[endpoint()],
@@ -93,6 +94,7 @@ fn the_generated_codec_reads_the_responses() {
             "version {version} leaves {} bytes",
             bytes.len()
         );
+        assert_eq!(read.session_id, if version >= 7 { 11 } else { 0 });
         let rows = &read.responses[0].partitions;
         assert_eq!(
             (
@@ -141,7 +143,7 @@ fn records_are_chained_and_not_copied() {
     };
     let responses = responses(11);
     let stored = responses[0].partitions[0].records.clone();
-    let response = encode(&header, 0, ErrorCode::None, false, responses, &[]);
+    let response = encode(&header, 0, (ErrorCode::None, 0), false, responses, &[]);
     for batch in stored {
         assert!(
             response
