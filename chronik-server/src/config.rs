@@ -229,6 +229,12 @@ config_table! {
     group: Group {
         /// How long an empty consumer group waits for more members before its first rebalance, extended while more members join; tests set 0s.
         initial_rebalance_delay: Duration = "500ms", range "0s" to "5m", change Restart;
+        /// Time without a heartbeat after which a member with the consumer protocol (KIP-848) is removed, unless its group sets `consumer.session.timeout.ms`.
+        consumer_session_timeout: Duration = "45s", range "1s" to "30m", change Restart;
+        /// Time between the heartbeats of a member with the consumer protocol, and so until it learns of a rebalance, unless its group sets `consumer.heartbeat.interval.ms`; at most a third of the session timeout is used.
+        consumer_heartbeat_interval: Duration = "500ms", range "50ms" to "10m", change Restart;
+        /// Maximum number of members of one consumer group.
+        max_size: u32 = "10000", range "1" to "100000", change Restart;
         /// Number of partitions of the internal topic that stores committed offsets; fixed when that topic is created.
         offsets_partitions: u32 = "8", range "1" to "1000", change Immutable;
     }

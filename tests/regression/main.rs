@@ -25,6 +25,7 @@ mod compaction;
 mod connect;
 mod connection_limits;
 mod consumer_groups;
+mod consumer_protocol;
 mod cross_site;
 mod ctl;
 mod damaged_start;

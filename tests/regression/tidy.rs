@@ -10,13 +10,14 @@ use chronik_local::workspace_dir;
 use source::{Source, impl_files, is_identifier_char};
 
 /// What `chronik-core` may depend on: nothing that does I/O, reads the clock or generates randomness.
-const CORE_DEPENDENCIES: [&str; 9] = [
+const CORE_DEPENDENCIES: [&str; 10] = [
     "bytes",
     "chronik-fault",
     "chronik-records",
     "imbl",
     "protobuf",
     "raft",
+    "regex-lite",
     "siphasher",
     "slog",
     "thiserror",

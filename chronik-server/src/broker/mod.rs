@@ -72,6 +72,9 @@ pub struct Settings {
     /// None follows the default replication factor; see [`Topics::default_min_insync_replicas`].
     pub min_insync_replicas: Option<u32>,
     pub offsets_partitions: u32,
+    /// The defaults of the group configs.
+    pub consumer_session_timeout: Duration,
+    pub consumer_heartbeat_interval: Duration,
     pub max_partitions: u32,
     /// The bucket is in this node's data directory.
     pub has_private_bucket: bool,

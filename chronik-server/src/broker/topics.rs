@@ -336,6 +336,16 @@ impl Topics {
             .await
     }
 
+    pub async fn set_group_configs(
+        &self,
+        group: String,
+        changes: chronik_core::catalog::GroupChanges,
+        timeout: Duration,
+    ) -> Result<Result<(), CatalogError>, ProposeError> {
+        let command = Command::SetGroupConfigs { group, changes };
+        self.proposals.propose_plain(command, timeout).await
+    }
+
     /// Like [`Topics::set_configs`], for the cluster's defaults.
     pub async fn set_defaults(
         &self,

@@ -177,6 +177,8 @@ apis! {
     LeaveGroup(LeaveGroupRequest) => leave_group::handle,
     SyncGroup(SyncGroupRequest) => sync_group::handle,
     DescribeGroups(DescribeGroupsRequest) => describe_groups::handle,
+    ConsumerGroupHeartbeat(ConsumerGroupHeartbeatRequest) => consumer_group_heartbeat::handle,
+    ConsumerGroupDescribe(ConsumerGroupDescribeRequest) => consumer_group_describe::handle,
     ListGroups(ListGroupsRequest) => list_groups::handle,
     SaslHandshake(SaslHandshakeRequest) => sasl::handshake,
     CreateTopics(CreateTopicsRequest) => create_topics::handle,

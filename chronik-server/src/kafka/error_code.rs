@@ -98,6 +98,10 @@ pub(crate) enum ErrorCode {
     BrokerIdNotRegistered = 102,
     FetchSessionTopicIdError = 106,
     TransactionalIdNotFound = 105,
+    FencedMemberEpoch = 110,
+    UnreleasedInstanceId = 111,
+    UnsupportedAssignor = 112,
+    StaleMemberEpoch = 113,
     MismatchedEndpointType = 114,
     UnsupportedEndpointType = 115,
     TransactionAbortable = 120,
@@ -289,9 +293,9 @@ impl From<&CatalogError> for ErrorCode {
             }
             CatalogError::NotReassigning => ErrorCode::NoReassignmentInProgress,
             CatalogError::UnknownNode(_) => ErrorCode::BrokerIdNotRegistered,
-            CatalogError::NodeHasReplicas { .. } | CatalogError::TooManyPartitions { .. } => {
-                ErrorCode::PolicyViolation
-            }
+            CatalogError::NodeHasReplicas { .. }
+            | CatalogError::TooManyPartitions { .. }
+            | CatalogError::TooManyGroupConfigs(_) => ErrorCode::PolicyViolation,
             // Errors about reassignment plans and operations, which the Kafka protocol does not have.
             CatalogError::AssignmentChanged { .. }
             | CatalogError::AlreadyReassigning { .. }
@@ -377,7 +381,12 @@ impl From<consumer_group::GroupError> for ErrorCode {
             Error::OffsetMetadataTooLarge => ErrorCode::OffsetMetadataTooLarge,
             Error::InvalidCommitOffsetSize => ErrorCode::InvalidCommitOffsetSize,
             Error::NonEmptyGroup => ErrorCode::NonEmptyGroup,
-            Error::GroupIdNotFound => ErrorCode::GroupIdNotFound,
+            Error::FencedMemberEpoch => ErrorCode::FencedMemberEpoch,
+            Error::StaleMemberEpoch => ErrorCode::StaleMemberEpoch,
+            Error::UnreleasedInstanceId => ErrorCode::UnreleasedInstanceId,
+            Error::UnsupportedAssignor => ErrorCode::UnsupportedAssignor,
+            Error::InvalidRegularExpression => ErrorCode::InvalidRegularExpression,
+            Error::GroupIdNotFound | Error::NotConvertible => ErrorCode::GroupIdNotFound,
             Error::MemberIdRequired => ErrorCode::MemberIdRequired,
             Error::GroupMaxSizeReached => ErrorCode::GroupMaxSizeReached,
             Error::FencedInstanceId => ErrorCode::FencedInstanceId,

@@ -105,6 +105,10 @@ pub(super) static APIS: &[SupportedApi] = &[
         .note("the other topics are omitted")),
     row(ApiKey::ListTransactions, 0..=2, Rule::each(&[(Describe, TransactionalId)])
         .note("the other ids are omitted")),
+    row(ApiKey::ConsumerGroupHeartbeat, 0..=1, Rule::each(&[(Read, Group), (Describe, Topic)])
+        .note("a pattern omits the other topics")),
+    row(ApiKey::ConsumerGroupDescribe, 0..=1, Rule::each(&[(Describe, Group), (Describe, Topic)])
+        .note("the latter for every assigned topic")),
     row(ApiKey::ListConfigResources, 0..=1, Rule::cluster(DescribeConfigs)),
     row(ApiKey::DescribeTopicPartitions, 0..=0, Rule::each(&[(Describe, Topic)])
         .note("a full listing omits the others")),

@@ -1110,6 +1110,8 @@ fn broker_settings(config: &Config, boot: u64, planted: Planted) -> broker::Sett
         raise_replication_factor: config.topic.raise_replication_factor,
         min_insync_replicas: config.cluster.min_insync_replicas.map(u32::from),
         offsets_partitions: config.group.offsets_partitions,
+        consumer_session_timeout: config.group.consumer_session_timeout,
+        consumer_heartbeat_interval: config.group.consumer_heartbeat_interval,
         max_partitions: config.cluster.max_partitions,
         has_private_bucket: config.object_store.url.is_none(),
         planted,
@@ -1117,9 +1119,12 @@ fn broker_settings(config: &Config, boot: u64, planted: Planted) -> broker::Sett
 }
 
 fn coordinator_options(config: &Config, planted: Planted) -> coordinator::Options {
-    let delay = config.group.initial_rebalance_delay.as_millis();
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let groups = consumer_group::Config {
-        initial_rebalance_delay_ms: u64::try_from(delay).unwrap_or(u64::MAX),
+        initial_rebalance_delay_ms: millis(config.group.initial_rebalance_delay),
+        consumer_session_timeout_ms: millis(config.group.consumer_session_timeout),
+        consumer_heartbeat_interval_ms: millis(config.group.consumer_heartbeat_interval),
+        group_size_max: config.group.max_size as usize,
         planted,
         ..consumer_group::Config::default()
     };

@@ -209,6 +209,8 @@ metrics_table! {
         topic_creation: Family<TopicPhase, Seconds> = "chronik_topic_creation_seconds";
         /// Consumer groups that this node coordinates and that have members or committed offsets.
         consumer_groups: Gauge = "chronik_consumer_groups";
+        /// Assignments sent to consumers with the consumer protocol (KIP-848); it rises with joins and rebalances.
+        consumer_assignments: Counter = "chronik_consumer_assignments_total";
     }
 
     /// The transactions that this node coordinates.

@@ -4,6 +4,7 @@ use std::error::Error;
 
 use bytes::Bytes;
 
+use crate::catalog::Catalog;
 use crate::transaction::{End, Grant, Outcome, ProducerEpoch};
 
 /// The coordinator of the keys (such as group ids) that hash to one partition of an internal topic.
@@ -37,6 +38,9 @@ pub trait StateMachine: Send + Sized + 'static {
 
     /// Starts serving, once the whole log is replayed.
     fn load(config: Self::Config, image: Self::Image, now_ms: u64) -> Self;
+
+    /// Shows the current catalog: once after loading, and before requests.
+    fn observe_catalog(&mut self, _catalog: &Catalog) {}
 
     fn step(
         &mut self,

@@ -160,6 +160,7 @@ features! {
     ObjectStore V5 "tiered storage and backups in an object store",
     Transactions V6 "using transactions",
     TopicDefaults V6 "setting cluster-wide defaults for topic configs",
+    ConsumerProtocol V6 "using the consumer group protocol of KIP-848",
 }
 
 /// A feature was used before the cluster reached its level.

@@ -12,7 +12,7 @@
 //! - [`fetch_session`]: which partitions an incremental fetch reads, and which its response includes.
 //! - [`compaction`]: which records a log keeps of each key.
 //! - [`coordinator`]: the interface of a state machine that is kept in an internal topic.
-//! - [`consumer_group`]: the classic group coordinator.
+//! - [`consumer_group`]: the group coordinator, for the classic and the consumer protocol.
 //! - [`discovery`]: the addresses of members, and when nodes found through DNS form a cluster.
 //! - [`plan`]: replica placement, and the steps from a Raft group's current membership to its target.
 //! - [`repair`]: how a damaged replica is repaired, and which entries of its peers it may take.

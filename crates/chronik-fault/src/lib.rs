@@ -97,6 +97,10 @@ faults! {
     SessionWakeUpLost "session-wake-up-lost" "a fetch session misses a change that happens while it reads other partitions",
     SessionNotRotated "session-not-rotated" "a partition that returned records keeps its turn in its fetch session",
     DamagedTailTruncated "damaged-tail-truncated" "a start cuts the log at a damaged frame although newer ones follow",
+    AssignedBeforeRevoked "assigned-before-revoked" "a consumer gets a partition that another member has not revoked",
+    EpochAnsweredEarly "epoch-answered-early" "a consumer learns its epoch and assignment before they are in the log",
+    OldEpochCommits "old-epoch-commits" "an old member epoch may commit partitions that the member has not held since",
+    LostResponseFences "lost-response-fences" "a consumer that has lost a heartbeat response is fenced",
     AuthorizationSkipped "authorization-skipped" "DeleteRecords is served without checking the ACLs",
 }
 

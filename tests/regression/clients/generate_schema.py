@@ -23,6 +23,7 @@ SERVED = [
     "UpdateFeatures", "ListConfigResources", "DescribeTopicPartitions", "AlterReplicaLogDirs",
     "AlterPartitionReassignments", "ListPartitionReassignments", "DescribeQuorum", "UnregisterBroker",
     "DescribeUserScramCredentials", "AlterUserScramCredentials", "DescribeClientQuotas", "AlterClientQuotas",
+    "ConsumerGroupHeartbeat", "ConsumerGroupDescribe",
 ]
 NEWEST = 32767
 # Bytes one decoded value takes: strings and byte arrays are reference-counted slices, arrays are vectors.

@@ -73,6 +73,7 @@ impl GroupService {
             group: listing.group,
             state: listing.state.name().to_owned(),
             protocol_type: listing.protocol_type,
+            group_protocol: listing.kind.name().to_owned(),
             coordinator: self.fanout.local_id().0,
         });
         Ok(GroupList {
@@ -102,6 +103,7 @@ impl GroupService {
             group: name.to_owned(),
             topics: None,
             stability: Stability::Any,
+            member: None,
         };
         let topics = self.coordinator.fetch_offsets(request).await;
         let topics = topics.map_err(group_error)?;
@@ -354,6 +356,7 @@ fn check_empty(group: &Group) -> Result<(), AdminError> {
 
 fn add_description(group: &mut Group, description: GroupDescription) {
     group.state = description.state.name().to_owned();
+    group.group_protocol = description.kind().name().to_owned();
     group.protocol_type = description.protocol_type;
     group.protocol = description.protocol_name;
     let members = description.members.into_iter().map(|it| GroupMember {

@@ -63,6 +63,17 @@ impl CoordinatorHandle {
         send!(self, request.group.clone(), Leave(request))
     }
 
+    pub async fn consumer_heartbeat(
+        &self,
+        request: ConsumerHeartbeatRequest,
+    ) -> Result<ConsumerHeartbeatResponse, GroupError> {
+        send!(
+            self,
+            request.group.clone(),
+            ConsumerHeartbeat(Box::new(request))
+        )
+    }
+
     pub async fn commit_offsets(
         &self,
         request: CommitRequest,

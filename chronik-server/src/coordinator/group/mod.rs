@@ -1,4 +1,4 @@
-//! The classic consumer group coordinator, with its state in `__consumer_offsets`.
+//! The consumer group coordinator, with its state in `__consumer_offsets`.
 
 mod handle;
 

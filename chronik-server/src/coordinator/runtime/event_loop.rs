@@ -177,7 +177,12 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         match partition
             .filter(|partition| required.is_none_or(|required| required.epoch == partition.epoch()))
         {
-            Some(partition) => partition.submit(now_ms, request),
+            Some(partition) => {
+                if let Some(serving) = partition.serving() {
+                    serving.observe_catalog(&self.broker.view().catalog);
+                }
+                partition.submit(now_ms, request);
+            }
             None => request.reject(RuntimeError::NotCoordinator),
         }
     }
@@ -284,7 +289,8 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         };
         match (load.result, config) {
             (Ok(loaded), Some(config)) => {
-                partition.activate(now_ms, self.config.clone(), config, loaded)
+                let catalog = &self.broker.view().catalog;
+                partition.activate(now_ms, self.config.clone(), config, catalog, loaded);
             }
             (Ok(_), None) => self.unload(load.group),
             (Err(error), _) => {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
 use bytes::Bytes;
+use chronik_core::catalog::Catalog;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::coordinator::{
     Action, AppendError, Event, RawRecord, StateMachine, Ticket, Token,
@@ -136,9 +137,10 @@ impl<M: StateMachine> Partition<M> {
         now_ms: u64,
         machine_config: M::Config,
         config: LogConfig,
+        catalog: &Catalog,
         loaded: Loaded<M>,
     ) {
-        let serving = Serving {
+        let mut serving = Serving {
             group: self.group,
             epoch: self.epoch,
             machine: M::load(machine_config, loaded.image, now_ms),
@@ -154,6 +156,7 @@ impl<M: StateMachine> Partition<M> {
             lacks_records: loaded.lacks_records,
             snapshot: None,
         };
+        serving.observe_catalog(catalog);
         let before = std::mem::replace(&mut self.stage, Stage::Serving(Box::new(serving)));
         if let Stage::Loading { waiting } = before {
             waiting
@@ -221,6 +224,10 @@ impl<M: StateMachine> Serving<M> {
                 request: pending.request,
             },
         );
+    }
+
+    pub(super) fn observe_catalog(&mut self, catalog: &Catalog) {
+        self.machine.observe_catalog(catalog);
     }
 
     pub(super) fn on_topic_deleted(&mut self, now_ms: u64, topic: &str) {

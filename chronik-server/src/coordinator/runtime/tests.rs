@@ -95,7 +95,13 @@ fn committing() -> (
     };
     let group = GroupUid::FIRST_PARTITION;
     let mut partition = Partition::loading(group, EPOCH);
-    partition.activate(0, Config::default(), LogConfig::of(&topic, 1), loaded);
+    partition.activate(
+        0,
+        Config::default(),
+        LogConfig::of(&topic, 1),
+        &Default::default(),
+        loaded,
+    );
     let (appends, response) = commit(&mut partition, "billing");
     (partition, appends, response)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::catalog::topic_config::{self, Kind};
-use chronik_core::catalog::{CatalogError, Topic};
+use chronik_core::catalog::{CatalogError, GroupChanges, GroupKey, Topic};
 use chronik_core::throttle::MIN_REASSIGNMENT_RATE;
 
 use super::config_entries::{self, Resource, THROTTLE_RATES};
@@ -29,6 +29,7 @@ pub(super) enum Target {
     Node,
     /// This node's log filter.
     Loggers,
+    Group(String),
 }
 
 impl Target {
@@ -51,6 +52,9 @@ impl Target {
             Some(Resource::Loggers) => {
                 config_entries::check_own_node(broker, name).map(|()| Target::Loggers)
             }
+            Some(Resource::Group) => {
+                config_entries::check_group_id(name).map(|()| Target::Group(name.to_owned()))
+            }
             None => Err((
                 ErrorCode::InvalidRequest,
                 format!("resources of type {resource_type} have no configs"),
@@ -69,6 +73,7 @@ impl Target {
                 Ok(names.map(str::to_owned).collect())
             }
             Target::Node => Ok(THROTTLE_RATES.map(str::to_owned).to_vec()),
+            Target::Group(_) => Ok(GroupKey::ALL.map(|key| key.name().to_owned()).into()),
             Target::Loggers => {
                 let message = "log levels are changed with IncrementalAlterConfigs".to_owned();
                 Err((ErrorCode::InvalidRequest, message))
@@ -88,7 +93,7 @@ impl Target {
                 let value = view.catalog.topic_defaults.get(key.name);
                 (key, value.map(|value| &**value))
             }),
-            Target::Node | Target::Loggers => None,
+            Target::Node | Target::Loggers | Target::Group(_) => None,
         };
         match found {
             Some((key, value)) if key.kind == Kind::List => {
@@ -112,6 +117,7 @@ impl Target {
             Target::Topic(topic) => change_topic(context, topic, changes, validate_only).await,
             Target::Cluster => change_defaults(context, changes, validate_only).await,
             Target::Node => change_throttle(context, changes, validate_only).await,
+            Target::Group(group) => change_group(context, group, changes, validate_only).await,
             Target::Loggers => change_loggers(context, changes, validate_only).await,
         }
     }
@@ -216,6 +222,35 @@ async fn change_throttle(
         changes::event(context, "cluster").detail(format!("reassignment throttle {detail}"));
     let reassignments = context.broker().reassignments();
     let set = reassignments.set_throttle(limit, None, CHANGE_TIMEOUT);
+    changes::run(context, event, flatten(set)).await
+}
+
+async fn change_group(
+    context: &RequestContext,
+    group: &str,
+    mut changes: Changes,
+    validate_only: bool,
+) -> Result<(), Rejection> {
+    changes.retain(|name, value| value.is_some() || GroupKey::from_name(name).is_some());
+    let mut parsed = GroupChanges::new();
+    for (name, value) in &changes {
+        let unknown = || invalid_config(format!("unknown group config {name:?}"));
+        let key = GroupKey::from_name(name).ok_or_else(unknown)?;
+        let (allowed, value) = (key.allowed(), value.as_deref());
+        let number = value.and_then(|value| value.trim().parse::<u32>().ok());
+        if value.is_some() && !number.is_some_and(|number| allowed.contains(&number)) {
+            return Err(invalid_config(format!(
+                "{name} must be a number in {allowed:?}"
+            )));
+        }
+        parsed.push((key, number));
+    }
+    if parsed.is_empty() || validate_only {
+        return Ok(());
+    }
+    let event = changes::event(context, format!("group:{group}")).detail(describe(&changes));
+    let topics = context.broker().topics();
+    let set = topics.set_group_configs(group.to_owned(), parsed, CHANGE_TIMEOUT);
     changes::run(context, event, flatten(set)).await
 }
 

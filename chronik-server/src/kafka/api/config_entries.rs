@@ -1,9 +1,10 @@
-//! The configs of topics and nodes as clients see them: name, value, where it comes from.
+//! The configs of topics, nodes and groups as clients see them: name, value, where it comes from.
 
 use std::sync::Arc;
 
-use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::{ConfigKey, KEYS, Kind};
+use chronik_core::catalog::{GroupKey, Topic};
+use chronik_core::consumer_group::records::TEXT_BYTES_MAX;
 use chronik_core::security;
 use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsSynonym,
@@ -40,6 +41,8 @@ pub(super) enum Resource {
     /// With an empty name, the cluster.
     Node,
     Loggers,
+    /// A consumer group, which need not exist.
+    Group,
 }
 
 /// Where a value comes from, by Kafka's numbers.
@@ -52,6 +55,7 @@ pub(super) enum Source {
     StaticNode = 4,
     Default = 5,
     Logger = 6,
+    Group = 8,
 }
 
 /// What a client wants to know besides names and values.
@@ -67,6 +71,7 @@ impl Resource {
             TOPIC => Some(Resource::Topic),
             BROKER => Some(Resource::Node),
             BROKER_LOGGER => Some(Resource::Loggers),
+            GROUP => Some(Resource::Group),
             _ => None,
         }
     }
@@ -79,7 +84,7 @@ pub(super) fn authorize(access: &Access<'_>, resource_type: i8, name: &str) -> R
         (Some(Resource::Node | Resource::Loggers), _) | (None, CLIENT_METRICS) => {
             access.check(security::Resource::CLUSTER)
         }
-        (None, GROUP) => access.check(authorization::group(name)),
+        (Some(Resource::Group), _) => access.check(authorization::group(name)),
         // The caller rejects it.
         (None, _) => Ok(()),
     }
@@ -93,6 +98,16 @@ pub(super) fn check_own_node(broker: &Broker, name: &str) -> Result<(), Rejectio
         false => Err((
             ErrorCode::InvalidRequest,
             format!("this is node {own}, not {name:?}"),
+        )),
+    }
+}
+
+pub(super) fn check_group_id(name: &str) -> Result<(), Rejection> {
+    match name.len() {
+        1..=TEXT_BYTES_MAX => Ok(()),
+        _ => Err((
+            ErrorCode::InvalidRequest,
+            "the group id is empty or too long".to_owned(),
         )),
     }
 }
@@ -163,6 +178,26 @@ pub(super) fn of_loggers(
         entry(&name, Kind::Text, documentation, values, detail)
     };
     levels.into_iter().map(describe).collect()
+}
+
+pub(super) fn of_group(
+    group: &str,
+    broker: &Broker,
+    detail: Detail,
+) -> Vec<DescribeConfigsResourceResult> {
+    let (view, settings) = (broker.view(), broker.settings());
+    let describe = |key: GroupKey| {
+        let default = match key {
+            GroupKey::HeartbeatInterval => settings.consumer_heartbeat_interval,
+            GroupKey::SessionTimeout => settings.consumer_session_timeout,
+        };
+        let own = view.catalog.group_configs.get(group, key);
+        let own = own.map(|ms| (key.name(), ms.to_string(), Source::Group));
+        let default = (key.name(), default.as_millis().to_string(), Source::Default);
+        let values = own.into_iter().chain([default]).collect();
+        entry(key.name(), Kind::Int, key.description(), values, detail)
+    };
+    GroupKey::ALL.map(describe).into()
 }
 
 /// The read-only configs that depend on the catalog or on the client's listener.

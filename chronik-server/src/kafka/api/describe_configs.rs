@@ -1,4 +1,4 @@
-//! DescribeConfigs: every key of a topic or node, with its value and where it comes from.
+//! DescribeConfigs: every key of a topic, node or group, with its value and where it comes from.
 
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::{
@@ -82,6 +82,10 @@ fn describe(
         Some(Resource::Loggers) => {
             config_entries::check_own_node(broker, name)?;
             Ok(config_entries::of_loggers(context, detail))
+        }
+        Some(Resource::Group) => {
+            config_entries::check_group_id(name)?;
+            Ok(config_entries::of_group(name, broker, detail))
         }
         None => {
             let message = format!(

@@ -1,6 +1,8 @@
-//! DescribeGroups: state and members of groups.
+//! DescribeGroups: state and members of classic groups.
 
-use chronik_core::consumer_group::message::{GroupDescription, GroupState, MemberDescription};
+use chronik_core::consumer_group::message::{
+    GroupDescription, GroupKind, GroupState, MemberDescription,
+};
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use kafka_protocol::messages::{DescribeGroupsRequest, DescribeGroupsResponse, GroupId};
 
@@ -28,8 +30,9 @@ pub(in crate::kafka) async fn handle(
             Err(denied) => Err(denied.into()),
         };
         let mut described = match found {
-            Ok(Some(group)) => described(group),
-            Ok(None) => unknown(context.version(), &id),
+            Ok(Some(group)) if group.kind() == GroupKind::Classic => described(group),
+            // Admin clients then try ConsumerGroupDescribe.
+            Ok(_) => unknown(context.version(), &id),
             Err(error) => DescribedGroup::default().with_error_code(error.number()),
         };
         let with_operations = request.include_authorized_operations && described.error_code == 0;
@@ -45,7 +48,7 @@ fn unknown(version: i16, id: &str) -> DescribedGroup {
         return dead;
     }
     dead.with_error_code(ErrorCode::GroupIdNotFound.number())
-        .with_error_message(Some(text(&format!("there is no group {id}"))))
+        .with_error_message(Some(text(&format!("there is no classic group {id}"))))
 }
 
 fn described(group: GroupDescription) -> DescribedGroup {

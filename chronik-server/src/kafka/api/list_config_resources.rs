@@ -33,7 +33,8 @@ pub(in crate::kafka) async fn handle(
                 let nodes = view.advertised_nodes();
                 resources.extend(nodes.map(|node| resource(&node.id.to_string())));
             }
-            GROUP | CLIENT_METRICS => {}
+            GROUP => resources.extend(view.catalog.group_configs.groups().map(resource)),
+            CLIENT_METRICS => {}
             _ => return refuse(ErrorCode::UnsupportedVersion),
         }
     }

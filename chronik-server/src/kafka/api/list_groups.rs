@@ -10,22 +10,17 @@ use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
-/// The only type of group there is here.
-const CLASSIC: &str = "classic";
-
 pub(in crate::kafka) async fn handle(
     context: &RequestContext,
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
     let access = Access::of(context);
-    if !wants(&request.types_filter, CLASSIC) {
-        return ListGroupsResponse::default();
-    }
     match context.coordinator().list().await {
         Ok(groups) => {
             let wanted = groups
                 .into_iter()
                 .filter(|group| access.allows(authorization::group(&group.group)))
+                .filter(|group| wants(&request.types_filter, group.kind.name()))
                 .filter(|group| wants(&request.states_filter, group.state.name()));
             ListGroupsResponse::default().with_groups(wanted.map(listed).collect())
         }
@@ -48,5 +43,5 @@ fn listed(group: GroupListing) -> ListedGroup {
         .with_group_id(GroupId(text(&group.group)))
         .with_protocol_type(text(&group.protocol_type))
         .with_group_state(text(group.state.name()))
-        .with_group_type(text(CLASSIC))
+        .with_group_type(text(group.kind.name()))
 }

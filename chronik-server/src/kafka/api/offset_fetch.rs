@@ -64,6 +64,7 @@ async fn single(
         group: request.group_id.to_string(),
         topics,
         stability,
+        member: None,
     };
     let response = OffsetFetchResponse::default();
     match fetch_allowed(context, access, fetch).await {
@@ -92,6 +93,13 @@ async fn one_of_many(
             .topics
             .map(|topics| topics.into_iter().map(topic).collect()),
         stability,
+        // A client outside the group sends neither; some send an empty id.
+        member: (group.member_epoch >= 0).then(|| {
+            (
+                group.member_id.unwrap_or_default().to_string(),
+                group.member_epoch,
+            )
+        }),
     };
     let response = OffsetFetchResponseGroup::default().with_group_id(GroupId(group_id));
     match fetch_allowed(context, access, fetch).await {

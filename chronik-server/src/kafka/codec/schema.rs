@@ -1052,6 +1052,41 @@ static ALTER_CLIENT_QUOTAS: Struct = Struct {
     ],
 };
 
+static CONSUMER_GROUP_HEARTBEAT_TOPIC_PARTITIONS: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::Fixed(16)),
+        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+    ],
+};
+static CONSUMER_GROUP_HEARTBEAT: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::String),
+        field(between(0, NEWEST), Kind::Fixed(4)),
+        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field(between(0, NEWEST), Kind::Fixed(4)),
+        field(between(0, NEWEST), Kind::Array(&Kind::String, 32)).nullable(between(0, NEWEST)),
+        field(between(1, NEWEST), Kind::String).nullable(between(1, NEWEST)),
+        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field(
+            between(0, NEWEST),
+            Kind::Array(
+                &Kind::Struct(&CONSUMER_GROUP_HEARTBEAT_TOPIC_PARTITIONS),
+                64,
+            ),
+        )
+        .nullable(between(0, NEWEST)),
+    ],
+};
+
+static CONSUMER_GROUP_DESCRIBE: Struct = Struct {
+    fields: &[
+        field(between(0, NEWEST), Kind::Array(&Kind::String, 32)),
+        field(between(0, NEWEST), Kind::Fixed(1)),
+    ],
+};
+
 /// One row per API key, ascending.
 pub(super) static REQUESTS: &[RequestSchema] = &[
     RequestSchema {
@@ -1308,6 +1343,16 @@ pub(super) static REQUESTS: &[RequestSchema] = &[
         key: 66,
         flexible_from: 0,
         body: &LIST_TRANSACTIONS,
+    },
+    RequestSchema {
+        key: 68,
+        flexible_from: 0,
+        body: &CONSUMER_GROUP_HEARTBEAT,
+    },
+    RequestSchema {
+        key: 69,
+        flexible_from: 0,
+        body: &CONSUMER_GROUP_DESCRIBE,
     },
     RequestSchema {
         key: 74,

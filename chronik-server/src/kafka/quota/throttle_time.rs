@@ -24,6 +24,7 @@ macro_rules! with_throttle_time {
 with_throttle_time! {
     AddOffsetsToTxnResponse AddPartitionsToTxnResponse DescribeTransactionsResponse EndTxnResponse ListTransactionsResponse
     AlterReplicaLogDirsResponse DescribeTopicPartitionsResponse ListConfigResourcesResponse UpdateFeaturesResponse
+    ConsumerGroupDescribeResponse ConsumerGroupHeartbeatResponse
     AlterClientQuotasResponse AlterConfigsResponse AlterPartitionReassignmentsResponse AlterUserScramCredentialsResponse
     ApiVersionsResponse CreateAclsResponse CreatePartitionsResponse CreateTopicsResponse DeleteAclsResponse
     DeleteGroupsResponse DeleteRecordsResponse DeleteTopicsResponse DescribeAclsResponse DescribeClientQuotasResponse

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::GroupDescribeRequest;
-use kafka_protocol::messages::describe_groups_response::DescribedGroup;
 use kafka_protocol::messages::{
-    ConsumerProtocolAssignment, DescribeGroupsRequest, FindCoordinatorRequest, GroupId,
-    OffsetFetchRequest,
+    ApiKey, ApiVersionsRequest, ConsumerGroupDescribeRequest, ConsumerProtocolAssignment,
+    DescribeGroupsRequest, FindCoordinatorRequest, GroupId, OffsetFetchRequest,
+    consumer_group_describe_response,
 };
 use kafka_protocol::protocol::Decodable;
 use schemars::JsonSchema;
@@ -30,7 +30,11 @@ pub(crate) struct Args {
 pub(crate) struct GroupDescription {
     pub(crate) group: String,
     pub(crate) state: String,
+    /// The assignor.
     pub(crate) protocol: String,
+    /// Only for a group with the consumer protocol of KIP-848.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) epoch: Option<i32>,
     pub(crate) coordinator: i32,
     pub(crate) members: Vec<Member>,
     pub(crate) partitions: Vec<PartitionOffset>,
@@ -63,6 +67,16 @@ pub(crate) struct PartitionOffset {
     pub(crate) member_id: Option<String>,
 }
 
+/// The members of a group of either protocol.
+pub(super) struct Membership {
+    pub(super) group_state: String,
+    pub(super) members: Vec<Member>,
+    assignor: String,
+    epoch: Option<i32>,
+}
+
+const UNSUPPORTED_VERSION: i16 = 35;
+const GROUP_ID_NOT_FOUND: i16 = 69;
 const FIND_COORDINATOR: i16 = 3;
 const DESCRIBE_GROUPS: i16 = 5;
 const OFFSET_FETCH: i16 = 7;
@@ -119,7 +133,7 @@ async fn add_lag_times(session: &Session, group: &mut GroupDescription) -> Resul
 pub(crate) async fn read(kafka: &mut Kafka, name: &str) -> Result<GroupDescription, Failure> {
     let coordinator = coordinator(kafka, name).await?;
     let described = describe(kafka, coordinator, name).await?;
-    let members: Vec<Member> = described.members.iter().map(member).collect();
+    let members: Vec<Member> = described.members;
     let committed = committed(kafka, coordinator, name).await?;
     if described.group_state.as_str() == "Dead" && committed.is_empty() {
         return Err(rejection(69, &format!("group {name}"), None));
@@ -148,8 +162,9 @@ pub(crate) async fn read(kafka: &mut Kafka, name: &str) -> Result<GroupDescripti
     }
     Ok(GroupDescription {
         group: name.to_owned(),
-        state: described.group_state.to_string(),
-        protocol: described.protocol_data.to_string(),
+        state: described.group_state,
+        protocol: described.assignor,
+        epoch: described.epoch,
         coordinator,
         total_lag: partitions.iter().filter_map(|position| position.lag).sum(),
         members,
@@ -178,13 +193,65 @@ pub(super) async fn describe(
     kafka: &mut Kafka,
     coordinator: i32,
     group: &str,
-) -> Result<DescribedGroup, Failure> {
+) -> Result<Membership, Failure> {
     let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text(group))]);
     let response = kafka.call(coordinator, DESCRIBE_GROUPS, &request).await?;
     let described = response.groups.into_iter().next();
     let described = described.ok_or_else(|| rejection(69, &format!("group {group}"), None))?;
     check(described.error_code, &format!("group {group}"), None)?;
-    Ok(described)
+    // DescribeGroups reports a group with the consumer protocol as dead.
+    if described.group_state.as_str() == "Dead"
+        && let Some(membership) = describe_consumer_protocol(kafka, coordinator, group).await?
+    {
+        return Ok(membership);
+    }
+    Ok(Membership {
+        group_state: described.group_state.to_string(),
+        members: described.members.iter().map(member).collect(),
+        assignor: described.protocol_data.to_string(),
+        epoch: None,
+    })
+}
+
+async fn describe_consumer_protocol(
+    kafka: &mut Kafka,
+    coordinator: i32,
+    group: &str,
+) -> Result<Option<Membership>, Failure> {
+    let versions = kafka
+        .call(coordinator, 0, &ApiVersionsRequest::default())
+        .await?;
+    let key = ApiKey::ConsumerGroupDescribe as i16;
+    if !versions.api_keys.iter().any(|api| api.api_key == key) {
+        return Ok(None);
+    }
+    let request =
+        ConsumerGroupDescribeRequest::default().with_group_ids(vec![GroupId(text(group))]);
+    let mut groups = kafka.call(coordinator, 0, &request).await?.groups;
+    let is_absent = |code| [GROUP_ID_NOT_FOUND, UNSUPPORTED_VERSION].contains(&code);
+    let Some(described) = groups.pop().filter(|it| !is_absent(it.error_code)) else {
+        return Ok(None);
+    };
+    check(described.error_code, &format!("group {group}"), None)?;
+    let member = |member: &consumer_group_describe_response::Member| {
+        let assigned = member.assignment.topic_partitions.iter().flat_map(|topic| {
+            let name = topic.topic_name.as_str();
+            let partitions = topic.partitions.iter();
+            partitions.map(move |partition| format!("{name}/{partition}"))
+        });
+        Member {
+            member_id: member.member_id.to_string(),
+            client_id: member.client_id.to_string(),
+            host: member.client_host.to_string(),
+            assigned: assigned.collect(),
+        }
+    };
+    Ok(Some(Membership {
+        group_state: described.group_state.to_string(),
+        members: described.members.iter().map(member).collect(),
+        assignor: described.assignor_name.to_string(),
+        epoch: Some(described.group_epoch),
+    }))
 }
 
 /// Committed offsets by topic and partition.
@@ -242,7 +309,7 @@ fn member(
 fn report(cluster_id: &str, group: &GroupDescription) -> Report {
     let mut report = Report::of("Group", cluster_id, group);
     report.rows = Rows::Field("partitions");
-    let line = format!(
+    let mut line = format!(
         "group {}: {}, {} members, lag {}, coordinator node {}",
         group.group,
         group.state,
@@ -250,6 +317,12 @@ fn report(cluster_id: &str, group: &GroupDescription) -> Report {
         group.total_lag,
         group.coordinator
     );
+    if let Some(epoch) = group.epoch {
+        line += &format!(
+            "; consumer protocol, epoch {epoch}, assignor {}",
+            group.protocol
+        );
+    }
     report.headlines.push((Tone::Strong, line));
     let mut table = Table::new(&PARTITIONS);
     for position in &group.partitions {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::group_config::{self, GroupChanges};
 use super::{BucketChange, Listeners, Node, NodeVersion, PartitionRecovery};
 use crate::feature::{Feature, FeatureLevel};
 use crate::ids::{NodeId, ReplicaId, TopicId};
@@ -57,6 +58,10 @@ pub enum Command {
     },
     /// Like `SetConfigs`, for the cluster's defaults.
     SetTopicDefaults(Vec<(String, Option<String>)>),
+    SetGroupConfigs {
+        group: String,
+        changes: GroupChanges,
+    },
     TakeProducerIds {
         count: u32,
     },
@@ -209,6 +214,7 @@ impl Command {
             Command::RegisterVersion(_) => Some(Feature::NodeVersions),
             Command::RecoverPartitions { .. } => Some(Feature::Recovery),
             Command::RebuildReplica { .. } => Some(Feature::Repair),
+            Command::SetGroupConfigs { .. } => Some(Feature::ConsumerProtocol),
             Command::ChangeSecurity { .. } => Some(Feature::Security),
             Command::ChangeBucket(_) => Some(Feature::ObjectStore),
             Command::SetTopicDefaults(_) => Some(Feature::TopicDefaults),
@@ -298,6 +304,9 @@ impl Command {
                 write_config_changes(out.u8(6).raw(&topic.0), changes);
             }
             Command::SetTopicDefaults(changes) => write_config_changes(out.u8(148), changes),
+            Command::SetGroupConfigs { group, changes } => {
+                group_config::write_changes(out.u8(144).text(group), changes);
+            }
             Command::TakeProducerIds { count } => {
                 out.u8(7).u32(*count);
             }
@@ -398,6 +407,10 @@ impl Command {
                 changes: read_all(&mut input, 5, read_config_change)?,
             },
             148 => Command::SetTopicDefaults(read_all(&mut input, 5, read_config_change)?),
+            144 => Command::SetGroupConfigs {
+                group: input.text()?,
+                changes: group_config::read_changes(&mut input)?,
+            },
             7 => Command::TakeProducerIds {
                 count: input.u32()?,
             },

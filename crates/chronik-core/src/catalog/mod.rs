@@ -5,6 +5,7 @@
 mod bucket;
 pub mod command;
 mod configs;
+mod group_config;
 mod listener;
 pub mod name;
 mod reassignment;
@@ -34,6 +35,7 @@ pub use command::{
 };
 pub(crate) use configs::inherit;
 use configs::{read_configs, write_configs};
+pub use group_config::{GroupChanges, GroupConfigs, GroupKey};
 pub use listener::{DEFAULT_LISTENER, Listener, Listeners, SecurityProtocol};
 pub use recovery::{ForcedLeader, PartitionRecovery, Recoveries, RecoveryEvent};
 pub use upgrade::{NodeVersion, UpgradeError};
@@ -70,6 +72,8 @@ pub struct Catalog {
     pub bucket: BucketState,
     /// The configs of topics that do not set them, by their topic keys. Empty below feature level 6.
     pub topic_defaults: OrdMap<Arc<str>, Arc<str>>,
+    /// Empty below feature level 6.
+    pub group_configs: GroupConfigs,
     /// The latest incarnation of each node that was ever a member.
     incarnations: OrdMap<NodeId, Incarnation>,
     next_uid: u64,
@@ -217,6 +221,8 @@ pub enum CatalogError {
     NoPreviousAssignment { topic: Arc<str>, partition: u32 },
     #[error("operation {0} has no reassignment in progress")]
     NoOperation(u64),
+    #[error("{0} groups already have configs of their own; delete those of unused groups first")]
+    TooManyGroupConfigs(usize),
     #[error("the throttle was changed concurrently")]
     ThrottleChanged,
     #[error("the replicas of {topic}/{partition} have changed since the plan was made")]
@@ -266,6 +272,7 @@ impl Default for Catalog {
             security: Security::default(),
             bucket: BucketState::default(),
             topic_defaults: OrdMap::new(),
+            group_configs: GroupConfigs::default(),
             incarnations: OrdMap::new(),
             next_uid: GroupUid::FIRST_PARTITION.0,
             next_producer_id: 1,
@@ -442,6 +449,9 @@ impl Catalog {
             )]),
             Command::SetConfigs { topic, changes } => self.set_configs(topic, &changes),
             Command::SetTopicDefaults(changes) => self.set_topic_defaults(&changes),
+            Command::SetGroupConfigs { group, changes } => {
+                self.group_configs.apply(&group, changes)
+            }
             Command::Reassign(plan) => self.start_reassignments(plan),
             Command::FinishReassignment {
                 topic,
@@ -535,6 +545,7 @@ impl Catalog {
         }
         if self.feature_level >= FeatureLevel::V6 {
             write_configs(&mut out, &self.topic_defaults);
+            self.group_configs.encode(&mut out);
         }
         out.finish()
     }
@@ -603,6 +614,7 @@ impl Catalog {
         }
         if catalog.feature_level >= FeatureLevel::V6 {
             catalog.replace_topic_defaults(read_configs(&mut input)?);
+            catalog.group_configs = GroupConfigs::decode(&mut input)?;
         }
         for node in nodes {
             catalog.nodes.insert(node.id, Arc::new(node));

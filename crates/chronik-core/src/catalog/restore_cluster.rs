@@ -77,6 +77,7 @@ impl Catalog {
             rebuilds: OrdSet::new(),
             recoveries: super::Recoveries::default(),
             security: self.security.clone(),
+            group_configs: self.group_configs.clone(),
             bucket: match self.require(Feature::ObjectStore) {
                 Ok(()) => self.bucket.inherit(&self.cluster_id),
                 Err(_) => BucketState::default(),

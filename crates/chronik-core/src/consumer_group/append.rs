@@ -9,6 +9,7 @@ use super::error::GroupError;
 use super::group::Phase;
 use super::groups::Groups;
 use super::message::{Reply, TopicOutcome};
+use super::modern::migrate;
 use super::records::Record;
 use super::static_member::Replacement;
 use crate::coordinator::{AppendError, Ticket, Token};
@@ -39,6 +40,10 @@ pub(super) enum Purpose {
     },
     /// A static member rejoined with a new member id.
     Replacement(Box<Replacement>),
+    /// A group with the consumer protocol has changed.
+    Modern {
+        group: String,
+    },
     /// The last member is gone.
     Emptied {
         group: String,
@@ -127,6 +132,7 @@ impl Purpose {
             Purpose::Replacement(replacement) => {
                 group.replacement_stored(context, *replacement, error)
             }
+            Purpose::Modern { .. } => migrate::finish_append(group, context, error),
             Purpose::Commit {
                 ticket,
                 outcome,
@@ -161,7 +167,7 @@ impl Purpose {
             }
             Purpose::DeleteGroup { ticket, .. } => Some((ticket, Reply::DeleteGroup(Err(error)))),
             // These wait as parked members.
-            Purpose::Assignment { .. } | Purpose::Replacement(_) => None,
+            Purpose::Assignment { .. } | Purpose::Replacement(_) | Purpose::Modern { .. } => None,
             Purpose::Emptied { .. } | Purpose::Tombstones { .. } => None,
         }
     }
@@ -170,6 +176,7 @@ impl Purpose {
         match self {
             Purpose::Replacement(replacement) => &replacement.group,
             Purpose::Assignment { group, .. }
+            | Purpose::Modern { group }
             | Purpose::Emptied { group }
             | Purpose::Commit { group, .. }
             | Purpose::DeleteOffsets { group, .. }

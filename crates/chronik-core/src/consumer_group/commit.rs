@@ -36,7 +36,7 @@ pub(super) fn commit(
     let kind = transaction.map_or(CommitKind::Plain, |_| CommitKind::Transactional);
     let checked = match context.config.planted.is(Fault::NoGenerationFencing) {
         true => Ok(()),
-        false => group.check_commit(context.now_ms, &request, kind),
+        false => group.check_commit(context, &request, kind),
     };
     match checked {
         Err(error) => context.reply(ticket, Reply::CommitOffsets(Err(error))),
@@ -59,7 +59,7 @@ fn check(groups: &Groups, request: &CommitRequest) -> Result<(), GroupError> {
 impl ConsumerGroup {
     fn check_commit(
         &mut self,
-        now_ms: u64,
+        context: &Context<'_>,
         request: &CommitRequest,
         kind: CommitKind,
     ) -> Result<(), GroupError> {
@@ -72,12 +72,22 @@ impl ConsumerGroup {
         if request.generation < 0 && (is_anonymous || matches!(self.phase, Phase::Empty)) {
             return Ok(());
         }
+        if let Phase::Modern(modern) = &self.phase {
+            return match (modern.check_commit(context, request), kind) {
+                // Producers do not know the former error.
+                (Err(GroupError::StaleMemberEpoch), CommitKind::Transactional) => {
+                    Err(GroupError::IllegalGeneration)
+                }
+                (checked, _) => checked,
+            };
+        }
         self.check_member(&request.member)?;
         if request.generation != self.generation {
             return Err(GroupError::IllegalGeneration);
         }
         let is_completing = matches!(self.phase, Phase::Completing { .. });
-        self.member_mut(&request.member.member_id).renew(now_ms);
+        self.member_mut(&request.member.member_id)
+            .renew(context.now_ms);
         // The member knows the new generation but not yet its assignment.
         if is_completing && kind == CommitKind::Plain {
             Err(GroupError::RebalanceInProgress)

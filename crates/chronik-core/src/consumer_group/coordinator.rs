@@ -13,7 +13,8 @@ use super::image::Image;
 use super::message::{Enlistment, Reply, Request};
 use super::records::{Record, RecordError};
 use super::transaction::Waiting;
-use super::{commit, delete, describe, expire, fetch, heartbeat, join, leave, sync};
+use super::{commit, delete, describe, expire, fetch, heartbeat, join, leave, modern, sync};
+use crate::catalog::Catalog;
 use crate::coordinator::{self, AppendError, RawRecord, StateMachine, Ticket, Token};
 use crate::transaction::Outcome;
 
@@ -26,6 +27,9 @@ pub struct Config {
     pub session_timeout_max_ms: i32,
     /// How long a client may wait for the response to its first JoinGroup.
     pub new_member_join_timeout_ms: u64,
+    /// For members with the consumer protocol, unless their group has configs of its own.
+    pub consumer_session_timeout_ms: u64,
+    pub consumer_heartbeat_interval_ms: u64,
     /// Maximum members of one group, including pending members that were only given an id.
     pub group_size_max: usize,
     /// Maximum memory for all members together; a join beyond it gets a retriable error.
@@ -47,6 +51,7 @@ pub(super) type Action = coordinator::Action<Reply>;
 #[derive(Debug)]
 pub struct Coordinator {
     config: Config,
+    catalog: Catalog,
     image: Image,
     pub(super) groups: Groups,
     appends: Appends,
@@ -58,6 +63,7 @@ pub struct Coordinator {
 pub(super) struct Context<'a> {
     pub(super) now_ms: u64,
     pub(super) config: &'a Config,
+    pub(super) catalog: &'a Catalog,
     pub(super) image: &'a Image,
     appends: &'a mut Appends,
     out: &'a mut Vec<Action>,
@@ -71,6 +77,9 @@ impl Default for Config {
             session_timeout_min_ms: 1_000,
             session_timeout_max_ms: 1_800_000,
             new_member_join_timeout_ms: 300_000,
+            consumer_session_timeout_ms: 45_000,
+            // Kafka uses 5 s. A member learns of a rebalance only from a heartbeat.
+            consumer_heartbeat_interval_ms: 500,
             group_size_max: 10_000,
             members_bytes_max: 64 << 20,
             offset_metadata_bytes_max: 4_096,
@@ -119,11 +128,18 @@ impl StateMachine for Coordinator {
         let next_check_ms = now_ms.saturating_add(config.offsets_check_interval_ms);
         Coordinator {
             config,
+            catalog: Catalog::default(),
             image,
             groups,
             appends: Appends::default(),
             waiting: Waiting::default(),
             next_check_ms,
+        }
+    }
+
+    fn observe_catalog(&mut self, catalog: &Catalog) {
+        if catalog.version != self.catalog.version {
+            self.catalog = catalog.clone();
         }
     }
 
@@ -197,6 +213,9 @@ impl Coordinator {
             Request::Sync(request) => sync::sync(groups, context, ticket, request),
             Request::Heartbeat(request) => heartbeat::heartbeat(groups, context, ticket, request),
             Request::Leave(request) => leave::leave(groups, context, ticket, request),
+            Request::ConsumerHeartbeat(request) => {
+                modern::heartbeat::heartbeat(groups, context, ticket, &request)
+            }
             Request::CommitOffsets(request) => {
                 commit::commit(groups, context, ticket, request, None)
             }
@@ -207,10 +226,14 @@ impl Coordinator {
                 self.waiting
                     .append_marker(self.appends.next_token(), ticket, end, out)
             }
-            Request::FetchOffsets(request) if fetch::must_wait(groups, &request) => self
-                .waiting
-                .delay_fetch(self.appends.last_token(), ticket, request),
-            Request::FetchOffsets(request) => fetch::fetch(context, ticket, request),
+            Request::FetchOffsets(request) => match fetch::check_member(groups, &request) {
+                Err(error) => context.reply(ticket, Reply::FetchOffsets(Err(error))),
+                Ok(()) if fetch::must_wait(groups, &request) => {
+                    self.waiting
+                        .delay_fetch(self.appends.last_token(), ticket, request)
+                }
+                Ok(()) => fetch::fetch(context, ticket, request),
+            },
             Request::DeleteOffsets(request) => {
                 delete::delete_offsets(groups, context, ticket, request)
             }
@@ -271,6 +294,7 @@ impl Coordinator {
     ) -> (Context<'a>, &'a mut Groups) {
         let Coordinator {
             config,
+            catalog,
             image,
             groups,
             appends,
@@ -280,6 +304,7 @@ impl Coordinator {
             Context {
                 now_ms,
                 config,
+                catalog,
                 image,
                 appends,
                 out,

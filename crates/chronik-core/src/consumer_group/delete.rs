@@ -69,7 +69,7 @@ impl ConsumerGroup {
         if let Some(error) = rejection {
             return context.reply(ticket, Reply::DeleteGroup(Err(error)));
         }
-        let mut records: Vec<Record> = Vec::new();
+        let mut records = self.modern_tombstones(context);
         for (topic, partition) in self.known_offsets(context) {
             records.push(self.offset_tombstone(&topic, partition));
         }

@@ -6,21 +6,36 @@ use super::coordinator::Context;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::member::Member;
-use super::message::{GroupDescription, GroupListing, MemberDescription, MemberRef, Reply};
+use super::message::{
+    GroupDescription, GroupKind, GroupListing, MemberDescription, MemberRef, Reply,
+};
 use crate::coordinator::Ticket;
 
 pub(super) fn describe(groups: &Groups, context: &mut Context<'_>, ticket: Ticket, group_id: &str) {
-    let description = groups.get(group_id).map(ConsumerGroup::describe);
+    let description = groups
+        .get(group_id)
+        .map(|group| match group.logged_modern(context) {
+            Some(modern) => modern.describe(group_id, context.catalog),
+            None => group.describe(),
+        });
     context.reply(ticket, Reply::Describe(description));
 }
 
 pub(super) fn list(groups: &Groups, context: &mut Context<'_>, ticket: Ticket) {
-    let listing = groups.iter().map(|group| GroupListing {
-        group: group.id.clone(),
-        protocol_type: group.protocol_type.clone().unwrap_or_default(),
-        state: group.state(),
+    let listing = groups.iter().map(|group| {
+        let (kind, state) = match group.logged_modern(context) {
+            Some(modern) => (GroupKind::Consumer, modern.group_state()),
+            None => (GroupKind::Classic, group.state()),
+        };
+        GroupListing {
+            group: group.id.clone(),
+            protocol_type: group.protocol_type.clone().unwrap_or_default(),
+            state,
+            kind,
+        }
     });
-    context.reply(ticket, Reply::List(listing.collect()));
+    let reply = Reply::List(listing.collect());
+    context.reply(ticket, reply);
 }
 
 impl ConsumerGroup {
@@ -40,6 +55,7 @@ impl ConsumerGroup {
                 .map(|name| member.metadata_for(name))
                 .unwrap_or_default(),
             assignment: stable_protocol.map_or_else(Bytes::new, |_| member.assignment.clone()),
+            details: None,
         };
         GroupDescription {
             group: self.id.clone(),
@@ -47,6 +63,7 @@ impl ConsumerGroup {
             protocol_type: self.protocol_type.clone().unwrap_or_default(),
             protocol_name: stable_protocol.unwrap_or_default().to_owned(),
             members: self.members.iter().map(entry).collect(),
+            epochs: None,
         }
     }
 }

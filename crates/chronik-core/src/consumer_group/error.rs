@@ -41,6 +41,20 @@ pub enum GroupError {
     UnstableOffsetCommit,
     #[error("there is no such topic or partition")]
     UnknownTopicOrPartition,
-    #[error("a string in the request is too long")]
+    #[error("a field of the request is missing, out of range or too long")]
     InvalidRequest,
+    #[error("the member epoch is not the current one; give up all partitions and rejoin")]
+    FencedMemberEpoch,
+    #[error("the member epoch is stale; retry after the next heartbeat")]
+    StaleMemberEpoch,
+    #[error("a running consumer has the same group.instance.id")]
+    UnreleasedInstanceId,
+    #[error("the assignor is unknown; use uniform or range")]
+    UnsupportedAssignor,
+    #[error("the subscription's regular expression is malformed or too large")]
+    InvalidRegularExpression,
+    #[error(
+        "the group has classic members that are not consumers, or whose assignor needs its own data; stop them first"
+    )]
+    NotConvertible,
 }

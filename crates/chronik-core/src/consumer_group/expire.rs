@@ -41,11 +41,12 @@ impl ConsumerGroup {
                 is_left = true;
             }
         }
-        if matches!(self.phase, Phase::Empty) && !is_left && image.metadata.is_some() {
-            records.push(Record::Group {
+        if matches!(self.phase, Phase::Empty) && !is_left {
+            records.extend(self.modern_tombstones(context));
+            records.extend(image.metadata.as_ref().map(|_| Record::Group {
                 group: self.id.clone(),
                 value: None,
-            });
+            }));
         }
         records
     }
@@ -54,7 +55,7 @@ impl ConsumerGroup {
     /// member subscribes to.
     fn expirable_topics(&self) -> impl Fn(&str) -> bool + use<> {
         let is_empty = matches!(self.phase, Phase::Empty);
-        let read = if matches!(self.phase, Phase::Stable) {
+        let read = if matches!(self.phase, Phase::Stable | Phase::Modern(_)) {
             self.subscribed_topics()
         } else {
             None

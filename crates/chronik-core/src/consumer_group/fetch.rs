@@ -2,10 +2,20 @@
 
 use super::coordinator::Context;
 use super::error::GroupError;
+use super::group::Phase;
 use super::groups::Groups;
 use super::image::GroupImage;
 use super::message::{FetchRequest, FetchedPartition, FetchedTopic, Reply, Stability};
 use crate::coordinator::Ticket;
+
+/// Only a group with the consumer protocol checks who fetches.
+pub(super) fn check_member(groups: &Groups, request: &FetchRequest) -> Result<(), GroupError> {
+    let phase = groups.get(&request.group).map(|group| &group.phase);
+    match (phase, &request.member) {
+        (Some(Phase::Modern(modern)), Some((id, epoch))) => modern.check_fetch(id, *epoch),
+        _ => Ok(()),
+    }
+}
 
 /// Whether the fetch requires stable offsets, and commits of its group are in flight.
 pub(super) fn must_wait(groups: &Groups, request: &FetchRequest) -> bool {

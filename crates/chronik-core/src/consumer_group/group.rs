@@ -10,6 +10,7 @@ use super::error::GroupError;
 use super::image::GroupImage;
 use super::member::Member;
 use super::message::{GroupState, JoinedMember, MemberRef, Protocol, Reply};
+use super::modern::{ModernGroup, ModernState};
 use super::records::{GroupMetadata, MemberMetadata, Record};
 use super::subscription;
 
@@ -52,6 +53,8 @@ pub(super) enum Phase {
         storing: bool,
     },
     Stable,
+    /// The group uses the consumer protocol; the fields for classic members are empty.
+    Modern(Box<ModernGroup>),
     /// The group's deletion is being written; it can no longer change.
     Deleting,
 }
@@ -87,38 +90,87 @@ impl ConsumerGroup {
     /// Restores the group from the log: the last stored generation continues uninterrupted.
     pub(super) fn from_log(id: String, image: &GroupImage, now_ms: u64) -> ConsumerGroup {
         let mut group = ConsumerGroup::new(id, now_ms);
-        let Some(logged) = &image.metadata else {
-            return group;
+        group.load_members(Some(image), now_ms);
+        group
+    }
+
+    /// Replaces the members and the phase by those in the log. No request may be parked.
+    pub(super) fn load_members(&mut self, image: Option<&GroupImage>, now_ms: u64) {
+        self.clear_members();
+        self.enter(Phase::Empty, now_ms);
+        let Some(GroupImage {
+            metadata, modern, ..
+        }) = image
+        else {
+            return;
         };
-        group.generation = logged.generation;
-        group.protocol_type = Some(logged.protocol_type.clone()).filter(|name| !name.is_empty());
-        group.phase_since_ms = u64::try_from(logged.state_since_ms).unwrap_or(now_ms);
+        if let Some(epoch) = modern.epoch.filter(|_| metadata.is_none()) {
+            self.generation = epoch.epoch;
+            self.protocol_type = Some(subscription::CONSUMER.to_owned());
+            self.phase_since_ms = u64::try_from(epoch.changed_at_ms).unwrap_or(now_ms);
+            if !modern.members.is_empty() {
+                self.phase = Phase::Modern(Box::new(ModernGroup::load(&self.id, modern, now_ms)));
+            }
+        }
+        let Some(logged) = metadata else {
+            return;
+        };
+        self.generation = logged.generation;
+        self.protocol_type = Some(logged.protocol_type.clone()).filter(|name| !name.is_empty());
+        self.phase_since_ms = u64::try_from(logged.state_since_ms).unwrap_or(now_ms);
         let Some(protocol_name) = logged
             .protocol_name
             .as_ref()
             .filter(|_| !logged.members.is_empty())
         else {
-            return group;
+            return;
         };
         for member in &logged.members {
             if let Some(instance_id) = &member.instance_id {
-                group
-                    .instances
+                self.instances
                     .insert(instance_id.clone(), member.member_id.clone());
             }
-            group.members.insert(
+            self.members.insert(
                 member.member_id.clone(),
                 Member::from_log(member, protocol_name, now_ms),
             );
         }
-        group.protocol_name = Some(protocol_name.clone());
-        group.leader.clone_from(&logged.leader);
-        group.phase = Phase::Stable;
-        group
+        self.protocol_name = Some(protocol_name.clone());
+        self.leader.clone_from(&logged.leader);
+        self.phase = match self.leader {
+            Some(_) => Phase::Stable,
+            // The coordinator assigned this generation, under the consumer protocol.
+            None => Phase::Preparing {
+                ends_ms: now_ms.saturating_add(self.rebalance_timeout_ms()),
+                first: None,
+            },
+        };
+    }
+
+    pub(super) fn clear_members(&mut self) {
+        self.members.clear();
+        self.instances.clear();
+        (self.leader, self.protocol_name, self.sync_ends_ms) = (None, None, None);
+    }
+
+    /// Returns what the log has of a group with the consumer protocol, which may be empty.
+    pub(super) fn logged_modern<'a>(&self, context: &Context<'a>) -> Option<&'a ModernState> {
+        let image = context.image.group(&self.id)?;
+        let is_modern = matches!(self.phase, Phase::Modern(_) | Phase::Empty)
+            && image.metadata.is_none()
+            && image.modern.epoch.is_some();
+        is_modern.then_some(&image.modern)
+    }
+
+    /// Returns the tombstones for whatever the log has of the consumer protocol.
+    pub(super) fn modern_tombstones(&self, context: &Context<'_>) -> Vec<Record> {
+        let image = context.image.group(&self.id);
+        image.map_or_else(Vec::new, |image| image.modern.tombstones(&self.id))
     }
 
     pub(super) fn state(&self) -> GroupState {
-        match self.phase {
+        match &self.phase {
+            Phase::Modern(modern) => modern.state().group_state(),
             Phase::Empty => GroupState::Empty,
             Phase::Preparing { .. } => GroupState::PreparingRebalance,
             Phase::Completing { .. } => GroupState::CompletingRebalance,
@@ -146,7 +198,11 @@ impl ConsumerGroup {
             .pending_members
             .keys()
             .map(|id| id.len() + size_of::<(String, u64)>());
-        members.chain(pending_members).sum()
+        let modern = match &self.phase {
+            Phase::Modern(modern) => modern.memory_bytes(),
+            _ => 0,
+        };
+        members.chain(pending_members).sum::<usize>() + modern
     }
 
     /// Returns whether the group has no in-memory state beyond what the log holds.
@@ -269,6 +325,10 @@ impl ConsumerGroup {
     /// Returns the topics that its members subscribe to; none if they cannot be determined because the group does not
     /// use the consumer protocol.
     pub(super) fn subscribed_topics(&self) -> Option<BTreeSet<String>> {
+        if let Phase::Modern(modern) = &self.phase {
+            let topics = modern.state().subscribed_topics().into_iter();
+            return Some(topics.map(str::to_owned).collect());
+        }
         if self.protocol_type.as_deref() != Some(subscription::CONSUMER) {
             return None;
         }

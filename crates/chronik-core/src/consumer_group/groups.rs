@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::coordinator::{Action, Context};
 use super::error::GroupError;
-use super::group::ConsumerGroup;
+use super::group::{ConsumerGroup, Phase};
 use super::image::Image;
 use super::message::Reply;
+use super::modern::migrate;
 
 #[derive(Debug, Default)]
 pub(super) struct Groups {
@@ -75,6 +76,7 @@ impl Groups {
         let Some(group) = self.by_id.get_mut(id) else {
             return;
         };
+        migrate::advance(group, context);
         group.advance(context);
         self.update_memory(id);
         let Some(group) = self.by_id.get(id) else {
@@ -91,6 +93,12 @@ impl Groups {
     }
 
     pub(super) fn reject_all(&mut self, error: GroupError, out: &mut Vec<Action>) {
+        for group in self.by_id.values_mut() {
+            if let Phase::Modern(modern) = &mut group.phase {
+                let replies = modern.reject_all(error).into_iter();
+                out.extend(replies.map(|(ticket, reply)| Action::Reply { ticket, reply }));
+            }
+        }
         for member in self
             .by_id
             .values_mut()

@@ -5,6 +5,7 @@ use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::message::{HeartbeatRequest, Reply};
+use super::modern::classic;
 use crate::coordinator::Ticket;
 
 pub(super) fn heartbeat(
@@ -15,6 +16,9 @@ pub(super) fn heartbeat(
 ) {
     let result = match groups.get_mut(&request.group) {
         None => Err(GroupError::UnknownMemberId),
+        Some(group) if matches!(group.phase, Phase::Modern(_)) => {
+            classic::heartbeat(group, context, &request)
+        }
         Some(group) => group.heartbeat(context.now_ms, &request),
     };
     context.reply(ticket, Reply::Heartbeat(result));

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::modern::ModernState;
 use super::pending::PendingOffsets;
 use super::records::{GroupMetadata, OffsetKey, OffsetValue, Record, RecordError};
 use crate::transaction::Outcome;
@@ -21,6 +22,7 @@ pub struct Image {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupImage {
     pub metadata: Option<GroupMetadata>,
+    pub modern: ModernState,
     pub offsets: Offsets,
 }
 
@@ -67,6 +69,11 @@ impl Image {
                 if let Some(image) = self.groups.get_mut(&group) {
                     image.metadata = None;
                 }
+                self.drop_if_blank(&group);
+            }
+            Record::Modern { group, record } => {
+                let image = self.groups.entry(group.clone()).or_default();
+                image.modern.apply(record);
                 self.drop_if_blank(&group);
             }
         }
@@ -177,7 +184,11 @@ impl Image {
                 group: group.clone(),
                 value: Some(value),
             });
-            metadata.into_iter().chain(image.keys_and_values(group))
+            let modern = ModernState::default().records_to(&image.modern, group);
+            metadata
+                .into_iter()
+                .chain(modern)
+                .chain(image.keys_and_values(group))
         })
     }
 
@@ -203,11 +214,9 @@ impl Image {
     }
 
     fn drop_if_blank(&mut self, group: &str) {
-        if self
-            .groups
-            .get(group)
-            .is_some_and(|image| image.metadata.is_none() && image.offsets.is_empty())
-            && self.pending.keys_of(group).next().is_none()
+        if self.groups.get(group).is_some_and(|image| {
+            image.metadata.is_none() && image.modern.is_blank() && image.offsets.is_empty()
+        }) && self.pending.keys_of(group).next().is_none()
         {
             self.groups.remove(group);
         }

@@ -1,11 +1,13 @@
 //! JoinGroup: a member gets an id, is parked until the rebalance round ends, or receives the current generation.
 
+use super::append::Purpose;
 use super::coordinator::Context;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::member::Member;
 use super::message::{FirstJoin, JoinError, JoinRequest, Joined, MemberRef, Reply};
+use super::modern::classic;
 use super::records::TEXT_BYTES_MAX;
 use crate::coordinator::Ticket;
 
@@ -22,9 +24,13 @@ pub(super) fn join(
         return reject(context, ticket, &request, error);
     }
     let group_id = request.group.clone();
-    groups
-        .get_or_new(&group_id, context.now_ms)
-        .join(context, ticket, request);
+    let free_bytes = (context.config.members_bytes_max).saturating_sub(groups.members_bytes());
+    let group = groups.get_or_new(&group_id, context.now_ms);
+    if !matches!(group.phase, Phase::Modern(_)) {
+        group.join(context, ticket, request);
+    } else if let Err(rejected) = classic::join(group, context, ticket, &request, free_bytes) {
+        context.reply(ticket, Reply::Join(Err(rejected)));
+    }
     groups.advance(context, &group_id);
 }
 
@@ -154,7 +160,7 @@ impl ConsumerGroup {
             Phase::Completing { .. } => is_unchanged,
             // The group leader rejoins because it saw a change that requires a new assignment.
             Phase::Stable => is_unchanged && !self.is_leader(&request.member_id),
-            Phase::Empty | Phase::Preparing { .. } | Phase::Deleting => false,
+            Phase::Empty | Phase::Preparing { .. } | Phase::Modern(_) | Phase::Deleting => false,
         };
         if may_keep_generation {
             self.member_mut(&request.member_id).renew(context.now_ms);
@@ -176,6 +182,12 @@ impl ConsumerGroup {
     ) {
         if self.members.is_empty() {
             self.protocol_type = Some(request.protocol_type.clone());
+            // An empty group changes its kind.
+            let tombstones = self.modern_tombstones(context);
+            if !tombstones.is_empty() {
+                let group = self.id.clone();
+                self.store(context, tombstones, Purpose::Tombstones { group });
+            }
         }
         let join_deadline_ms = context
             .now_ms
@@ -219,7 +231,7 @@ impl ConsumerGroup {
     }
 }
 
-fn new_member_id(request: &JoinRequest) -> String {
+pub(super) fn new_member_id(request: &JoinRequest) -> String {
     let stem = request.instance_id.as_ref().unwrap_or(&request.client_id);
     let hex = format!("{:032x}", request.fresh_id);
     format!(

@@ -5,6 +5,7 @@ use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::message::{LeaveRequest, LeftMember, MemberRef, Reply};
+use super::modern::classic;
 use crate::coordinator::Ticket;
 
 pub(super) fn leave(
@@ -13,6 +14,10 @@ pub(super) fn leave(
     ticket: Ticket,
     request: LeaveRequest,
 ) {
+    if let Some(Phase::Modern(modern)) = groups.get_mut(&request.group).map(|it| &mut it.phase) {
+        classic::leave(modern, context, ticket, request.members);
+        return groups.advance(context, &request.group);
+    }
     let result = match groups.get_mut(&request.group) {
         None => Ok(request
             .members

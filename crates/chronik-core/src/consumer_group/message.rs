@@ -1,9 +1,17 @@
 //! The coordinator's requests and responses: Kafka's fields without its encodings.
 
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::error::GroupError;
+use crate::ids::TopicId;
 use crate::transaction::{End, Grant, ProducerEpoch};
+
+pub type TopicPartition = (TopicId, i32);
+pub type Partitions = BTreeSet<TopicPartition>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
@@ -11,6 +19,7 @@ pub enum Request {
     Sync(SyncRequest),
     Heartbeat(HeartbeatRequest),
     Leave(LeaveRequest),
+    ConsumerHeartbeat(Box<ConsumerHeartbeatRequest>),
     CommitOffsets(CommitRequest),
     /// The offsets stay pending until the transaction ends. The reply is that of `CommitOffsets`.
     CommitTransactionalOffsets(CommitRequest, Enlistment),
@@ -32,6 +41,7 @@ pub enum Reply {
     Sync(Result<Synced, GroupError>),
     Heartbeat(Result<(), GroupError>),
     Leave(Result<Vec<LeftMember>, GroupError>),
+    ConsumerHeartbeat(Result<ConsumerHeartbeatResponse, GroupError>),
     CommitOffsets(Result<Vec<TopicOutcome>, GroupError>),
     EndTransaction(Result<(), GroupError>),
     FetchOffsets(Result<Vec<FetchedTopic>, GroupError>),
@@ -138,6 +148,38 @@ pub struct HeartbeatRequest {
     pub generation: i32,
 }
 
+/// The one request of the consumer protocol. A field that is `None` has not changed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ConsumerHeartbeatRequest {
+    pub group: String,
+    pub member: MemberRef,
+    /// 0 joins, -1 leaves, and -2 says that a static member will return.
+    pub epoch: i32,
+    pub client_id: String,
+    pub client_host: String,
+    pub rack_id: Option<String>,
+    pub rebalance_timeout_ms: Option<i32>,
+    pub topics: Option<BTreeSet<String>>,
+    pub pattern: Option<String>,
+    pub assignor: Option<String>,
+    pub owned: Option<Partitions>,
+    pub may_describe: TopicFilter,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConsumerHeartbeatResponse {
+    pub epoch: i32,
+    pub interval_ms: i32,
+    /// `None` if it has not changed.
+    pub assignment: Option<Partitions>,
+}
+
+type Predicate = dyn Fn(&str) -> bool + Send + Sync;
+
+/// The topics that a client's pattern may match; by default all.
+#[derive(Clone, Default)]
+pub struct TopicFilter(Option<Arc<Predicate>>);
+
 /// Identifies a member; a static one adds its instance id, which survives restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberRef {
@@ -202,6 +244,8 @@ pub struct FetchRequest {
     /// None asks for everything the group ever committed.
     pub topics: Option<Vec<(String, Vec<i32>)>>,
     pub stability: Stability,
+    /// The id and the epoch of a member with the consumer protocol.
+    pub member: Option<(String, i32)>,
 }
 
 /// Whether an offset may be returned while a newer one is being written, or pending in a transaction (KIP-447).
@@ -238,6 +282,10 @@ pub enum GroupState {
     Empty,
     PreparingRebalance,
     CompletingRebalance,
+    /// The consumer protocol: the targets are older than the group epoch.
+    Assigning,
+    /// The consumer protocol: a member has not reached its target.
+    Reconciling,
     Stable,
     Dead,
 }
@@ -247,6 +295,14 @@ pub struct GroupListing {
     pub group: String,
     pub protocol_type: String,
     pub state: GroupState,
+    pub kind: GroupKind,
+}
+
+/// The protocol of a group, which Kafka calls its type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GroupKind {
+    Classic,
+    Consumer,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -254,19 +310,104 @@ pub struct GroupDescription {
     pub group: String,
     pub state: GroupState,
     pub protocol_type: String,
-    /// Empty unless the group is stable.
+    /// The assignor; empty while a classic group is not stable.
     pub protocol_name: String,
     pub members: Vec<MemberDescription>,
+    /// Set for a group with the consumer protocol.
+    pub epochs: Option<GroupEpochs>,
 }
 
-/// Metadata and assignment are empty unless the group is stable.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GroupEpochs {
+    pub group: i32,
+    pub assignment: i32,
+}
+
+/// Metadata and assignment are empty unless the group is classic and stable.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberDescription {
     pub member: MemberRef,
     pub client_id: String,
     pub client_host: String,
     pub metadata: Bytes,
     pub assignment: Bytes,
+    /// Set in a group with the consumer protocol.
+    pub details: Option<MemberDetails>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberDetails {
+    pub epoch: i32,
+    pub is_classic: bool,
+    pub rack_id: Option<String>,
+    pub topics: BTreeSet<String>,
+    pub pattern: Option<String>,
+    pub assigned: Vec<AssignedTopic>,
+    pub target: Vec<AssignedTopic>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AssignedTopic {
+    pub id: TopicId,
+    pub name: String,
+    pub partitions: Vec<i32>,
+}
+
+/// Groups sorted partitions by their topic.
+pub fn by_topic<'a>(
+    partitions: impl IntoIterator<Item = &'a TopicPartition>,
+) -> Vec<(TopicId, Vec<i32>)> {
+    let mut topics: Vec<(TopicId, Vec<i32>)> = Vec::new();
+    for (topic, index) in partitions {
+        match topics.last_mut() {
+            Some((last, indexes)) if last == topic => indexes.push(*index),
+            _ => topics.push((*topic, vec![*index])),
+        }
+    }
+    topics
+}
+
+impl TopicFilter {
+    pub fn new(allows: impl Fn(&str) -> bool + Send + Sync + 'static) -> TopicFilter {
+        TopicFilter(Some(Arc::new(allows)))
+    }
+
+    pub(super) fn allows(&self, topic: &str) -> bool {
+        self.0.as_ref().is_none_or(|allows| allows(topic))
+    }
+}
+
+impl fmt::Debug for TopicFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TopicFilter")
+    }
+}
+
+/// Requests are compared by what the client sent.
+impl PartialEq for TopicFilter {
+    fn eq(&self, _: &TopicFilter) -> bool {
+        true
+    }
+}
+
+impl Eq for TopicFilter {}
+
+impl GroupDescription {
+    pub fn kind(&self) -> GroupKind {
+        match self.epochs {
+            Some(_) => GroupKind::Consumer,
+            None => GroupKind::Classic,
+        }
+    }
+}
+
+impl GroupKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            GroupKind::Classic => "classic",
+            GroupKind::Consumer => "consumer",
+        }
+    }
 }
 
 impl GroupState {
@@ -276,6 +417,8 @@ impl GroupState {
             GroupState::Empty => "Empty",
             GroupState::PreparingRebalance => "PreparingRebalance",
             GroupState::CompletingRebalance => "CompletingRebalance",
+            GroupState::Assigning => "Assigning",
+            GroupState::Reconciling => "Reconciling",
             GroupState::Stable => "Stable",
             GroupState::Dead => "Dead",
         }

@@ -1,5 +1,4 @@
-//! The classic group coordinator: members join, the group leader assigns, offsets are committed, and the log persists
-//! it all.
+//! The group coordinator: members join and get partitions, offsets are committed, and the log persists it all.
 //!
 //! One [`Coordinator`] holds the groups of one partition of `__consumer_offsets`. It is built from the [`Image`] of the
 //! partition's records, takes events and returns actions; no response that promises durability is sent before its
@@ -7,7 +6,8 @@
 //!
 //! - [`message`]: requests and responses.
 //! - [`records`]: the log format, which is Kafka's; [`image`]: the state that the records add up to.
-//! - `group`, `member`: the in-memory state; `rebalance`: how one generation follows another.
+//! - `group`, `member`: the in-memory state; `rebalance`: how one generation of a classic group follows another.
+//! - `modern`: the second kind of group, with the consumer protocol (KIP-848).
 //! - `pending`: the offsets of open transactions; `transaction`: their markers.
 //! - one file per request: `join`, `sync`, `heartbeat`, `leave`, `commit`, `fetch`, `delete`, `describe`, `expire`.
 
@@ -27,6 +27,7 @@ mod join;
 mod leave;
 mod member;
 pub mod message;
+mod modern;
 mod pending;
 mod rebalance;
 pub mod records;
@@ -41,4 +42,5 @@ pub use coordinator::{Config, Coordinator};
 pub use error::GroupError;
 pub use image::{Image, RestoreError};
 pub use message::{Reply, Request};
+pub use modern::ModernState;
 pub use records::{Record, RecordError};

@@ -83,8 +83,9 @@ impl ConsumerGroup {
             .filter_map(Member::expires_at_ms)
             .min();
         let pending_ms = self.pending_members.values().min().copied();
-        let round_ms = match self.phase {
-            Phase::Preparing { ends_ms, .. } => Some(ends_ms),
+        let round_ms = match &self.phase {
+            Phase::Preparing { ends_ms, .. } => Some(*ends_ms),
+            Phase::Modern(modern) => Some(modern.next_deadline_ms()),
             _ => None,
         };
         [members_ms, pending_ms, round_ms, self.sync_ends_ms]
@@ -93,7 +94,7 @@ impl ConsumerGroup {
             .min()
     }
 
-    fn rebalance_timeout_ms(&self) -> u64 {
+    pub(super) fn rebalance_timeout_ms(&self) -> u64 {
         self.members
             .values()
             .map(|member| member.rebalance_timeout_ms)

@@ -66,7 +66,7 @@ impl ConsumerGroup {
             }
             // The leader may be assigning to the old id right now, so that the new one would get nothing.
             Phase::Stable | Phase::Completing { .. } => self.prepare(context),
-            Phase::Empty | Phase::Preparing { .. } | Phase::Deleting => {}
+            Phase::Empty | Phase::Preparing { .. } | Phase::Modern(_) | Phase::Deleting => {}
         }
     }
 

@@ -1,27 +1,101 @@
-//! Parses a consumer's subscribed topics, the only part of member metadata that the coordinator reads.
+//! The subscriptions and assignments of classic consumers, which are otherwise opaque to the coordinator.
 //!
 //! Offsets of topics that no member subscribes to may expire or be deleted while the group is active, and only the
-//! members' metadata says which topics those are. Unparsable metadata counts as "subscribed to everything".
+//! members' metadata says which topics those are. Unparsable metadata counts as "subscribed to everything". In a group
+//! with the consumer protocol the coordinator also reads what classic members own, and writes their assignments.
 
 use std::collections::BTreeSet;
+
+use bytes::{BufMut, Bytes};
+
+use super::message::{AssignedTopic, Partitions};
+use crate::catalog::Catalog;
 
 /// The protocol type whose metadata has a format we know.
 pub(super) const CONSUMER: &str = "consumer";
 
-/// Parses the topics of a consumer's subscription: a version, then a counted list of strings; the rest varies by
-/// version.
-pub(super) fn topics(metadata: &[u8]) -> Option<BTreeSet<String>> {
-    let (_version, rest) = metadata.split_first_chunk::<2>()?;
-    let (count, mut rest) = rest.split_first_chunk::<4>()?;
-    let mut topics = BTreeSet::new();
-    for _ in 0..i32::from_be_bytes(*count) {
-        let (len, tail) = rest.split_first_chunk::<2>()?;
-        let len = usize::try_from(i16::from_be_bytes(*len)).ok()?;
-        let (name, tail) = tail.split_at_checked(len)?;
-        topics.insert(std::str::from_utf8(name).ok()?.to_owned());
-        rest = tail;
+/// Parses the topics of a subscription: a version, then a counted list of strings; the rest varies by version.
+pub(super) fn topics(mut metadata: &[u8]) -> Option<BTreeSet<String>> {
+    take::<2>(&mut metadata)?;
+    read_topics(&mut metadata)
+}
+
+/// Parses the topics of a subscription, and the partitions that the member owns.
+pub(super) fn parse(
+    mut metadata: &[u8],
+    catalog: &Catalog,
+) -> Option<(BTreeSet<String>, Partitions)> {
+    let input = &mut metadata;
+    let version = i16::from_be_bytes(take(input)?);
+    let topics = read_topics(input)?;
+    if version < 1 {
+        return Some((topics, Partitions::new()));
     }
-    Some(topics)
+    let user_data_len = usize::try_from(read_i32(input)?).unwrap_or(0);
+    input.split_off(..user_data_len)?;
+    Some((topics, read_partitions(input, catalog)?))
+}
+
+/// Parses the partitions of an assignment, and whether it has user data. No bytes are an empty assignment.
+pub(super) fn parse_assignment(mut bytes: &[u8], catalog: &Catalog) -> Option<(Partitions, bool)> {
+    if bytes.is_empty() {
+        return Some((Partitions::new(), false));
+    }
+    take::<2>(&mut bytes)?;
+    let partitions = read_partitions(&mut bytes, catalog)?;
+    Some((partitions, read_i32(&mut bytes).is_some_and(|len| len > 0)))
+}
+
+/// Version 0, which every client reads, and empty user data.
+pub(super) fn encode_assignment(topics: &[AssignedTopic]) -> Bytes {
+    let mut out = Vec::new();
+    out.put_i16(0);
+    out.put_i32(topics.len() as i32);
+    for topic in topics {
+        out.put_i16(topic.name.len() as i16);
+        out.put_slice(topic.name.as_bytes());
+        out.put_i32(topic.partitions.len() as i32);
+        topic
+            .partitions
+            .iter()
+            .for_each(|index| out.put_i32(*index));
+    }
+    out.put_i32(0);
+    out.into()
+}
+
+fn read_topics(input: &mut &[u8]) -> Option<BTreeSet<String>> {
+    let count = read_i32(input)?;
+    (0..count)
+        .map(|_| Some(read_text(input)?.to_owned()))
+        .collect()
+}
+
+/// Leaves out the partitions that do not exist.
+fn read_partitions(input: &mut &[u8], catalog: &Catalog) -> Option<Partitions> {
+    let mut partitions = Partitions::new();
+    for _ in 0..read_i32(input)? {
+        let topic = catalog.topic(read_text(input)?);
+        for _ in 0..read_i32(input)? {
+            let index = read_i32(input)?;
+            let topic = topic.filter(|topic| (0..topic.partitions.len() as i32).contains(&index));
+            partitions.extend(topic.map(|topic| (topic.id, index)));
+        }
+    }
+    Some(partitions)
+}
+
+fn read_text<'a>(input: &mut &'a [u8]) -> Option<&'a str> {
+    let len = usize::try_from(i16::from_be_bytes(take(input)?)).ok()?;
+    std::str::from_utf8(input.split_off(..len)?).ok()
+}
+
+fn read_i32(input: &mut &[u8]) -> Option<i32> {
+    take(input).map(i32::from_be_bytes)
+}
+
+fn take<const N: usize>(input: &mut &[u8]) -> Option<[u8; N]> {
+    input.split_off(..N)?.try_into().ok()
 }
 
 #[cfg(test)]
@@ -35,6 +109,14 @@ mod tests {
             topics(metadata),
             Some(BTreeSet::from(["a".to_owned(), "bc".to_owned()]))
         );
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(proptest::sample::select(vec![0_u8, 0, 0, 0, 1, 2, 127, 255]), 0..64)) {
+            _ = parse(&bytes, &Catalog::default());
+            _ = parse_assignment(&bytes, &Catalog::default());
+        }
     }
 
     #[test]

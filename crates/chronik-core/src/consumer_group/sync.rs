@@ -10,6 +10,7 @@ use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::message::{Reply, SyncRequest, Synced};
+use super::modern::classic;
 use crate::coordinator::Ticket;
 
 pub(super) fn sync(
@@ -30,6 +31,12 @@ pub(super) fn sync(
 
 impl ConsumerGroup {
     fn sync(&mut self, context: &mut Context<'_>, ticket: Ticket, request: SyncRequest) {
+        if let Phase::Modern(modern) = &mut self.phase {
+            if let Err(error) = classic::sync(modern, context, ticket, request) {
+                context.reply(ticket, Reply::Sync(Err(error)));
+            }
+            return;
+        }
         if let Err(error) = self.check_sync(&request) {
             return context.reply(ticket, Reply::Sync(Err(error)));
         }
@@ -52,7 +59,7 @@ impl ConsumerGroup {
                 let assignment = member.assignment.clone();
                 context.reply(ticket, Reply::Sync(Ok(self.synced(assignment))));
             }
-            Phase::Preparing { .. } | Phase::Empty | Phase::Deleting => {
+            Phase::Preparing { .. } | Phase::Empty | Phase::Modern(_) | Phase::Deleting => {
                 context.reply(ticket, Reply::Sync(Err(GroupError::RebalanceInProgress)));
             }
         }

@@ -4,6 +4,7 @@
 //! profile `simulation`: optimized, with all assertions enabled.
 
 mod clients;
+mod consumer_groups;
 mod coverage;
 mod disk;
 mod elections;

@@ -123,6 +123,9 @@ fn handle_request(cluster: &FakeCluster, node: u64, frame: Bytes) -> BytesMut {
         ApiKey::FindCoordinator => request.reply(find_coordinator),
         ApiKey::ListGroups => request.reply(list_groups),
         ApiKey::DescribeGroups => request.reply(describe_groups),
+        ApiKey::ApiVersions => {
+            request.reply(|_, _, _: ApiVersionsRequest| ApiVersionsResponse::default())
+        }
         ApiKey::OffsetFetch => request.reply(offset_fetch),
         ApiKey::OffsetCommit => request.reply(offset_commit),
         ApiKey::DeleteGroups => request.reply(delete_groups),

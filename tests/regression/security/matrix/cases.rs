@@ -293,6 +293,15 @@ fn groups() -> Vec<Case> {
             &[(GROUP, DESCRIBE)],
             |target| message!(DescribeGroupsRequest, groups: vec![target.group()]),
         ),
+        case(&[(GROUP, READ), (TOPIC, DESCRIBE)], |target| {
+            message!(ConsumerGroupHeartbeatRequest, group_id: target.group(), member_id: text("m"),
+                rebalance_timeout_ms: 60_000, subscribed_topic_names: Some(vec![target.topic()]),
+                topic_partitions: Some(Vec::new()))
+        }),
+        case(
+            &[(GROUP, DESCRIBE)],
+            |target| message!(ConsumerGroupDescribeRequest, group_ids: vec![target.group()]),
+        ),
         case(&[(GROUP, DESCRIBE)], |_| ListGroupsRequest::default()).variant(LISTING, 0),
         case(
             &[(GROUP, DELETE)],

@@ -173,24 +173,24 @@ fn read_member(input: &mut Reader<'_>, version: i16) -> Result<MemberMetadata, R
 }
 
 #[derive(Default)]
-struct Writer {
+pub(super) struct Writer {
     bytes: Vec<u8>,
 }
 
 impl Writer {
-    fn i16(&mut self, value: i16) -> &mut Self {
+    pub(super) fn i16(&mut self, value: i16) -> &mut Self {
         self.raw(&value.to_be_bytes())
     }
 
-    fn i32(&mut self, value: i32) -> &mut Self {
+    pub(super) fn i32(&mut self, value: i32) -> &mut Self {
         self.raw(&value.to_be_bytes())
     }
 
-    fn i64(&mut self, value: i64) -> &mut Self {
+    pub(super) fn i64(&mut self, value: i64) -> &mut Self {
         self.raw(&value.to_be_bytes())
     }
 
-    fn text(&mut self, text: &str) -> &mut Self {
+    pub(super) fn text(&mut self, text: &str) -> &mut Self {
         self.i16(i16::try_from(text.len()).expect("the coordinator rejects longer strings"));
         self.raw(text.as_bytes())
     }
@@ -207,39 +207,39 @@ impl Writer {
         self.raw(blob)
     }
 
-    fn raw(&mut self, bytes: &[u8]) -> &mut Self {
+    pub(super) fn raw(&mut self, bytes: &[u8]) -> &mut Self {
         self.bytes.extend_from_slice(bytes);
         self
     }
 
-    fn finish(self) -> Bytes {
+    pub(super) fn finish(self) -> Bytes {
         Bytes::from(self.bytes)
     }
 }
 
 /// Never allocates for a length that the bytes at hand do not cover.
-struct Reader<'a> {
+pub(super) struct Reader<'a> {
     bytes: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
-    fn new(bytes: &'a [u8]) -> Self {
+    pub(super) fn new(bytes: &'a [u8]) -> Self {
         Reader { bytes }
     }
 
-    fn i16(&mut self) -> Result<i16, RecordError> {
+    pub(super) fn i16(&mut self) -> Result<i16, RecordError> {
         Ok(i16::from_be_bytes(self.array()?))
     }
 
-    fn i32(&mut self) -> Result<i32, RecordError> {
+    pub(super) fn i32(&mut self) -> Result<i32, RecordError> {
         Ok(i32::from_be_bytes(self.array()?))
     }
 
-    fn i64(&mut self) -> Result<i64, RecordError> {
+    pub(super) fn i64(&mut self) -> Result<i64, RecordError> {
         Ok(i64::from_be_bytes(self.array()?))
     }
 
-    fn text(&mut self) -> Result<String, RecordError> {
+    pub(super) fn text(&mut self) -> Result<String, RecordError> {
         self.optional_text()?.ok_or(RecordError::Length(-1))
     }
 
@@ -259,14 +259,14 @@ impl<'a> Reader<'a> {
         Ok(Bytes::copy_from_slice(self.take(len)?))
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], RecordError> {
+    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], RecordError> {
         Ok(self
             .take(N)?
             .try_into()
             .expect("take returns exactly N bytes"))
     }
 
-    fn take(&mut self, len: usize) -> Result<&'a [u8], RecordError> {
+    pub(super) fn take(&mut self, len: usize) -> Result<&'a [u8], RecordError> {
         self.require(len)?;
         let (taken, rest) = self.bytes.split_at(len);
         self.bytes = rest;
@@ -282,7 +282,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn end(&self) -> Result<(), RecordError> {
+    pub(super) fn end(&self) -> Result<(), RecordError> {
         match self.bytes.len() {
             0 => Ok(()),
             left => Err(RecordError::Trailing(left)),

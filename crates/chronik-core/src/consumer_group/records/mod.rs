@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::coordinator::RawRecord;
 
 mod codec;
+pub mod modern;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,10 @@ pub enum Record {
     Group {
         group: String,
         value: Option<GroupMetadata>,
+    },
+    Modern {
+        group: String,
+        record: modern::ModernRecord,
     },
 }
 
@@ -91,19 +96,25 @@ impl Record {
                 key: codec::group_key(group),
                 value: value.as_ref().map(codec::group_value),
             },
+            Record::Modern { group, record } => modern::encode(group, record),
         }
     }
 
-    /// The time of the commit, or of the group's change of state; a tombstone has none.
+    /// The time of the commit, or of the group's change of state; other records have none.
     pub(super) fn timestamp_ms(&self) -> Option<i64> {
         let timestamp_ms = match self {
             Record::Offset { value, .. } => value.as_ref()?.committed_at_ms,
             Record::Group { value, .. } => value.as_ref()?.state_since_ms,
+            Record::Modern { .. } => return None,
         };
         (timestamp_ms >= 0).then_some(timestamp_ms)
     }
 
     pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Record, RecordError> {
+        if modern::KEYS.contains(&codec::Reader::new(key).i16()?) {
+            let (group, record) = modern::decode(key, value)?;
+            return Ok(Record::Modern { group, record });
+        }
         match codec::read_key(key)? {
             codec::Key::Offset(key) => Ok(Record::Offset {
                 key,

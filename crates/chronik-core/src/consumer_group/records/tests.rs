@@ -91,9 +91,82 @@ fn group() -> impl Strategy<Value = Record> {
     })
 }
 
+/// One record of each kind of a group with the consumer protocol.
+fn modern() -> impl Strategy<Value = Record> {
+    use modern::*;
+    let held = || {
+        let key = (0..3_u8, 0..200).prop_map(|(id, index)| (crate::ids::TopicId([id; 16]), index));
+        prop::collection::btree_map(key, any::<i32>(), 0..150)
+    };
+    let names = prop::collection::btree_set(text(), 0..3);
+    let parts = (
+        text(),
+        prop::option::of(text()),
+        names,
+        any::<i32>(),
+        blob(),
+        held(),
+        held(),
+        0..7_usize,
+    );
+    parts.prop_map(
+        |(id, optional, topics, number, metadata, assigned, revoking, kind)| {
+            let protocols = vec![crate::consumer_group::message::Protocol {
+                name: id.clone(),
+                metadata,
+            }];
+            let member = MemberInfo {
+                instance_id: optional.clone(),
+                client_id: id.clone(),
+                topics: topics.clone(),
+                rebalance_timeout_ms: number,
+                classic: optional.as_ref().map(|_| ClassicInfo {
+                    session_timeout_ms: number,
+                    protocols,
+                }),
+                pattern: optional,
+                ..MemberInfo::default()
+            };
+            let record = match kind {
+                0 => ModernRecord::Epoch(Some(GroupEpoch {
+                    epoch: number,
+                    topics_hash: -7,
+                    changed_at_ms: 9,
+                })),
+                1 => ModernRecord::Member(id, Some(member)),
+                2 => ModernRecord::TargetEpoch(Some(number)),
+                3 => ModernRecord::Target(id, Some(assigned.into_keys().collect())),
+                4 => ModernRecord::Current(
+                    id,
+                    Some(Current {
+                        epoch: number,
+                        previous_epoch: 1,
+                        progress: Progress::Unrevoked,
+                        assigned,
+                        revoking,
+                    }),
+                ),
+                5 => ModernRecord::Pattern(
+                    id,
+                    Some(Matches {
+                        topics,
+                        catalog_version: 1,
+                        resolved_at_ms: 2,
+                    }),
+                ),
+                _ => ModernRecord::Member(id, None),
+            };
+            Record::Modern {
+                group: "g".to_owned(),
+                record,
+            }
+        },
+    )
+}
+
 proptest! {
     #[test]
-    fn a_record_survives_the_round_trip(record in prop_oneof![offset(), group()]) {
+    fn a_record_survives_the_round_trip(record in prop_oneof![offset(), group(), modern()]) {
         let raw = record.encode();
         prop_assert_eq!(Record::decode(&raw.key, raw.value.as_deref()), Ok(record));
     }
@@ -101,12 +174,15 @@ proptest! {
     #[test]
     fn arbitrary_bytes_never_panic(key in prop::collection::vec(any::<u8>(), 0..64), value in prop::collection::vec(any::<u8>(), 0..256)) {
         _ = Record::decode(&key, Some(&value));
+        for kind in modern::KEYS {
+            _ = Record::decode(&[0, kind as u8, 0, 0, 0, 0], Some(&[&[0, 0], &value[..]].concat()));
+        }
         _ = codec::read_offset_value(&value);
         _ = codec::read_group_value(&value);
     }
 
     #[test]
-    fn a_damaged_record_is_an_error_or_another_record(record in prop_oneof![offset(), group()], at in any::<prop::sample::Index>(), with in any::<u8>()) {
+    fn a_damaged_record_is_an_error_or_another_record(record in prop_oneof![offset(), group(), modern()], at in any::<prop::sample::Index>(), with in any::<u8>()) {
         let raw = record.encode();
         let mut value = raw.value.unwrap_or_default().to_vec();
         if !value.is_empty() {

@@ -386,6 +386,7 @@ impl World {
             Step::Fetch { group, stable } => Request::FetchOffsets(FetchRequest {
                 group: name(group),
                 topics: None,
+                member: None,
                 stability: if stable {
                     Stability::Required
                 } else {
@@ -485,7 +486,7 @@ fn check_group(group: &ConsumerGroup) {
             .all(|member_id| group.members.contains_key(member_id))
     );
     match group.phase {
-        Phase::Empty | Phase::Deleting => assert!(group.members.is_empty()),
+        Phase::Empty | Phase::Modern(_) | Phase::Deleting => assert!(group.members.is_empty()),
         Phase::Preparing { .. } => {}
         Phase::Completing { .. } => {
             assert!(

@@ -229,6 +229,7 @@ impl Player {
                     .collect(),
             }),
             "fetch" => Request::FetchOffsets(FetchRequest {
+                member: None,
                 group,
                 topics: command
                     .settings
@@ -426,6 +427,7 @@ fn render(reply: &Reply) -> String {
             .collect::<Vec<_>>()
             .join(", "),
         Reply::Describe(Some(group)) => render_description(group),
+        Reply::ConsumerHeartbeat(response) => format!("{response:?}"),
         Reply::Describe(None) => "no such group".to_owned(),
         Reply::List(groups) => {
             let entry = |group: &GroupListing| {
@@ -537,6 +539,7 @@ fn render_record(record: &Record) -> String {
                 key.group, key.topic, key.partition
             )
         }
+        Record::Modern { group, record } => format!("group {group} {record:?}"),
         Record::Group { group, value: None } => format!("group {group} tombstone"),
         Record::Group {
             group,

@@ -380,6 +380,7 @@ fn commit_request(group: &str, partition: i32, offset: i64) -> CommitRequest {
 fn fetch_request(group: &str, stability: Stability) -> Request {
     let topics = Some(vec![("t".to_owned(), (0..PARTITIONS).collect())]);
     Request::FetchOffsets(FetchRequest {
+        member: None,
         group: group.to_owned(),
         topics,
         stability,

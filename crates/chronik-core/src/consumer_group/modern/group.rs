@@ -1,0 +1,585 @@
+//! A live group with the consumer protocol: its epochs, the reconciliation of its members, and its writes.
+//!
+//! The live state runs ahead of the log. One append at a time carries the difference, so that a failed append is never
+//! followed by one that builds on it, and responses wait until the log has what they show.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::Hasher;
+
+use chronik_fault::Fault;
+use siphasher::sip::SipHasher13;
+
+use super::assignor::Subscription;
+use super::pattern::Matcher;
+use super::state::{ModernState, member_bytes};
+use crate::catalog::{Catalog, GroupKey};
+use crate::consumer_group::coordinator::Context;
+use crate::consumer_group::error::GroupError;
+use crate::consumer_group::message::*;
+use crate::consumer_group::records::modern::*;
+use crate::consumer_group::records::{GroupMetadata, Record};
+use crate::coordinator::Ticket;
+
+/// The epoch of a static member that has left and may return within its session.
+pub(super) const PAUSED_EPOCH: i32 = -2;
+
+#[derive(Clone, Debug, Default)]
+pub(in crate::consumer_group) struct ModernGroup {
+    id: String,
+    /// Every member has an entry in `currents`.
+    state: ModernState,
+    /// How many members hold each partition: more than one only if their classic group said so.
+    holders: BTreeMap<TopicPartition, u32>,
+    timers: BTreeMap<String, Timers>,
+    /// No member expires earlier.
+    due_ms: u64,
+    matchers: BTreeMap<String, Matcher>,
+    /// The catalog version that the topics hash covers; none after a change of subscriptions.
+    hashed_version: Option<u64>,
+    memory_bytes: usize,
+    /// Whether `state` has changed since the last append began.
+    is_dirty: bool,
+    /// Responses that wait for the next append.
+    waiting: Vec<(Ticket, Reply)>,
+    /// Responses that wait for the append in flight, if there is one.
+    in_flight: Option<Vec<(Ticket, Reply)>>,
+    log_kind: LogKind,
+}
+
+/// The kind of group that the log has once the append in flight completes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum LogKind {
+    #[default]
+    Classic,
+    Modern,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Timers {
+    heard_at_ms: u64,
+    /// When the member must have revoked its partitions or, with the classic protocol, have rejoined.
+    rebalance_ends_ms: Option<u64>,
+}
+
+impl ModernGroup {
+    /// Takes over from a classic or an empty group; the first append replaces that one's record.
+    pub(super) fn new(id: &str, mut state: ModernState, now_ms: u64) -> ModernGroup {
+        let mut currents = std::mem::take(&mut state.currents);
+        let members = Vec::from_iter(state.members.keys().cloned());
+        let mut group = ModernGroup {
+            id: id.to_owned(),
+            state,
+            due_ms: now_ms,
+            ..ModernGroup::default()
+        };
+        for member_id in members {
+            let current = currents.remove(&member_id).unwrap_or_default();
+            let is_revoking = !current.revoking.is_empty();
+            group.start_timers(&member_id, now_ms);
+            group.set_current(&member_id, Some(current));
+            if is_revoking {
+                group.start_rebalance_timer(&member_id, now_ms);
+            }
+        }
+        group.memory_bytes = group.state.memory_bytes();
+        group
+    }
+
+    /// Resumes from the log; every member has one session to reconnect.
+    pub(in crate::consumer_group) fn load(id: &str, logged: &ModernState, now_ms: u64) -> Self {
+        ModernGroup {
+            is_dirty: false,
+            log_kind: LogKind::Modern,
+            ..ModernGroup::new(id, logged.clone(), now_ms)
+        }
+    }
+
+    /// Keeps the sessions running after a failed append, which could otherwise renew them for ever.
+    pub(super) fn inherit_sessions(&mut self, failed: &ModernGroup) {
+        for (member_id, timers) in &mut self.timers {
+            if let Some(before) = failed.timers.get(member_id) {
+                timers.heard_at_ms = before.heard_at_ms;
+            }
+        }
+    }
+
+    pub(in crate::consumer_group) fn state(&self) -> &ModernState {
+        &self.state
+    }
+
+    pub(in crate::consumer_group) fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
+    pub(in crate::consumer_group) fn next_deadline_ms(&self) -> u64 {
+        self.due_ms
+    }
+
+    /// Validates a member's identity. A static member is fenced if another member id holds its instance id.
+    pub(super) fn find_member(
+        &self,
+        member: &MemberRef,
+    ) -> Result<(&MemberInfo, &Current), GroupError> {
+        let instance_id = member.instance_id.as_deref();
+        match self.state.members.get(&member.member_id) {
+            Some(info) if instance_id.is_none() || info.instance_id.as_deref() == instance_id => {
+                Ok((info, &self.state.currents[&member.member_id]))
+            }
+            _ if self.state.holder_of(instance_id).is_some() => Err(GroupError::FencedInstanceId),
+            _ => Err(GroupError::UnknownMemberId),
+        }
+    }
+
+    /// Validates a commit. An older epoch may commit the partitions that the member has held since then (KIP-1251).
+    pub(in crate::consumer_group) fn check_commit(
+        &self,
+        context: &Context<'_>,
+        request: &CommitRequest,
+    ) -> Result<(), GroupError> {
+        if request.generation < 0 && self.state.members.is_empty() {
+            return Ok(());
+        }
+        let (info, current) = self.find_member(&request.member)?;
+        let has_held = |topic: &CommittedTopic| {
+            let id = context.catalog.topic(&topic.topic).map(|topic| topic.id);
+            topic.partitions.iter().all(|committed| {
+                let since = id.map(|id| (id, committed.partition)).and_then(|key| {
+                    (current.assigned.get(&key)).or_else(|| current.revoking.get(&key))
+                });
+                since.is_some_and(|since| *since <= request.generation)
+                    || context.config.planted.is(Fault::OldEpochCommits)
+            })
+        };
+        let is_older = request.generation < current.epoch;
+        if request.generation == current.epoch || is_older && request.topics.iter().all(has_held) {
+            Ok(())
+        } else if info.classic.is_some() {
+            Err(GroupError::IllegalGeneration)
+        } else {
+            Err(GroupError::StaleMemberEpoch)
+        }
+    }
+
+    /// Validates the member that an OffsetFetch names.
+    pub(in crate::consumer_group) fn check_fetch(
+        &self,
+        member_id: &str,
+        epoch: i32,
+    ) -> Result<(), GroupError> {
+        match self.state.currents.get(member_id) {
+            None => Err(GroupError::UnknownMemberId),
+            Some(current) if current.epoch == epoch => Ok(()),
+            Some(_) => Err(GroupError::StaleMemberEpoch),
+        }
+    }
+
+    /// Adds a member or updates it. A static member takes over what its predecessor had.
+    pub(super) fn put_member(&mut self, now_ms: u64, member_id: &str, info: MemberInfo) {
+        if self.state.members.get(member_id) == Some(&info) {
+            return;
+        }
+        let holder = self.state.holder_of(info.instance_id.as_deref());
+        if let Some(predecessor) = holder.filter(|holder| *holder != member_id).cloned() {
+            self.remove_member(now_ms, member_id);
+            self.rename_member(&predecessor, member_id);
+        }
+        self.is_dirty = true;
+        self.memory_bytes += member_bytes(member_id, &info);
+        let is_same = self.state.members.get(member_id).is_some_and(|old| {
+            (&old.topics, &old.pattern, &old.assignor)
+                == (&info.topics, &info.pattern, &info.assignor)
+        });
+        if let Some(old) = self.state.members.insert(member_id.to_owned(), info) {
+            self.memory_bytes = (self.memory_bytes).saturating_sub(member_bytes(member_id, &old));
+        }
+        self.state.currents.entry(member_id.to_owned()).or_default();
+        self.start_timers(member_id, now_ms);
+        if !is_same {
+            self.change_subscriptions(now_ms);
+        }
+    }
+
+    pub(super) fn remove_member(&mut self, now_ms: u64, member_id: &str) {
+        if self.state.members.remove(member_id).is_some() {
+            self.set_current(member_id, None);
+            self.state.targets.remove(member_id);
+            self.timers.remove(member_id);
+            self.change_subscriptions(now_ms);
+        }
+    }
+
+    /// A static member has stopped, and keeps its assignment until its session ends.
+    pub(super) fn pause_member(&mut self, member_id: &str) {
+        let before = &self.state.currents[member_id];
+        let paused = Current {
+            epoch: PAUSED_EPOCH,
+            previous_epoch: PAUSED_EPOCH,
+            assigned: before.assigned.clone(),
+            ..Current::default()
+        };
+        self.set_current(member_id, Some(paused));
+        self.stop_rebalance_timer(member_id);
+    }
+
+    pub(super) fn renew_session(&mut self, context: &Context<'_>, member_id: &str) {
+        let timeout_ms = self.session_timeout_ms(context, &self.state.members[member_id]);
+        self.due_ms = self.due_ms.min(context.now_ms.saturating_add(timeout_ms));
+        if let Some(timers) = self.timers.get_mut(member_id) {
+            timers.heard_at_ms = context.now_ms;
+        }
+    }
+
+    /// Has no effect while the timer runs.
+    pub(super) fn start_rebalance_timer(&mut self, member_id: &str, now_ms: u64) {
+        let timeout_ms = self.state.members[member_id].rebalance_timeout_ms;
+        let ends_ms = now_ms.saturating_add(u64::try_from(timeout_ms).unwrap_or(0));
+        if let Some(timers) = self.timers.get_mut(member_id) {
+            timers.rebalance_ends_ms.get_or_insert(ends_ms);
+            self.due_ms = self.due_ms.min(ends_ms);
+        }
+    }
+
+    /// Removes the members whose session or rebalance timeout has passed.
+    pub(super) fn expire_members(&mut self, context: &Context<'_>) {
+        if self.due_ms > context.now_ms {
+            return;
+        }
+        let (mut expired, mut due_ms) = (Vec::new(), u64::MAX);
+        for (member_id, timers) in &self.timers {
+            let timeout_ms = self.session_timeout_ms(context, &self.state.members[member_id]);
+            let ends_ms = timers.heard_at_ms.saturating_add(timeout_ms);
+            match ends_ms.min(timers.rebalance_ends_ms.unwrap_or(u64::MAX)) {
+                ends_ms if ends_ms <= context.now_ms => expired.push(member_id.clone()),
+                ends_ms => due_ms = due_ms.min(ends_ms),
+            }
+        }
+        self.due_ms = due_ms;
+        for member_id in expired {
+            self.remove_member(context.now_ms, &member_id);
+        }
+    }
+
+    /// Matches a member's pattern against a new catalog, within the rights of that member.
+    pub(super) fn resolve_pattern(
+        &mut self,
+        context: &Context<'_>,
+        member_id: &str,
+        may_describe: &TopicFilter,
+    ) {
+        let Some(pattern) = &self.state.members[member_id].pattern else {
+            return;
+        };
+        if !self.matchers.contains_key(pattern) {
+            let compiled = Matcher::compile(pattern).map(|matcher| (pattern.clone(), matcher));
+            self.matchers.extend(compiled);
+        }
+        let matcher = self.matchers.get_mut(pattern);
+        let Some(matched) = matcher.and_then(|matcher| matcher.refresh(context.catalog)) else {
+            return;
+        };
+        let allowed = matched.iter().filter(|topic| may_describe.allows(topic));
+        let topics: BTreeSet<String> = allowed.map(|topic| topic.to_string()).collect();
+        if self.state.patterns.get(pattern).map(|old| &old.topics) != Some(&topics) {
+            let matches = Matches {
+                topics,
+                catalog_version: context.catalog.version.cast_signed(),
+                resolved_at_ms: context.now_ms.cast_signed(),
+            };
+            self.state.patterns.insert(pattern.clone(), matches);
+            self.change_subscriptions(context.now_ms);
+        }
+    }
+
+    /// Raises the group epoch if a subscribed topic has changed, and computes the targets of a new epoch.
+    pub(super) fn update_targets(&mut self, context: &Context<'_>) {
+        let catalog = context.catalog;
+        if self.hashed_version.replace(catalog.version) != Some(catalog.version) {
+            let hash = hash_topics(self.state.subscribed_topics(), catalog);
+            if self.state.epoch.map(|epoch| epoch.topics_hash) != Some(hash) {
+                if self.state.target_epoch == Some(self.state.group_epoch()) {
+                    self.raise_epoch(context.now_ms);
+                }
+                self.state.epoch.get_or_insert_default().topics_hash = hash;
+            }
+        }
+        if self.state.target_epoch != Some(self.state.group_epoch()) {
+            self.compute_targets(catalog);
+        }
+    }
+
+    /// Moves a member one step towards its target: it revokes first, and then takes the target's epoch and the partitions
+    /// that no other member holds. `owned` is what it reports, and `known_epoch` the epoch that it has. Returns whether
+    /// its assignment has changed.
+    pub(super) fn reconcile(
+        &mut self,
+        context: &Context<'_>,
+        member_id: &str,
+        known_epoch: i32,
+        owned: Option<&Partitions>,
+    ) -> bool {
+        let (before, epoch) = (&self.state.currents[member_id], self.state.group_epoch());
+        let may_own = |held: &Held| {
+            held.keys()
+                .any(|key| owned.is_none_or(|it| it.contains(key)))
+        };
+        let is_done = before.progress == Progress::Stable && before.epoch == epoch;
+        if is_done || may_own(&before.revoking) {
+            return false;
+        }
+        let nothing = Partitions::new();
+        let target = self.state.targets.get(member_id).unwrap_or(&nothing);
+        let (kept, lost): (Held, Held) =
+            (before.assigned.iter()).partition(|(key, _)| target.contains(key));
+        let mut next = Current {
+            assigned: kept,
+            revoking: Held::new(),
+            ..*before
+        };
+        if may_own(&lost) {
+            (next.progress, next.revoking) = (Progress::Unrevoked, lost);
+        } else {
+            if next.epoch != epoch {
+                (next.previous_epoch, next.epoch) = (known_epoch, epoch);
+            }
+            let is_free = |key: &&TopicPartition| {
+                self.is_free_for(before, key)
+                    || context.config.planted.is(Fault::AssignedBeforeRevoked)
+            };
+            for key in target.iter().filter(is_free) {
+                next.assigned.entry(*key).or_insert(epoch);
+            }
+            next.progress = match next.assigned.len() == target.len() {
+                true => Progress::Stable,
+                false => Progress::Unreleased,
+            };
+        }
+        let has_changed = !next.assigned.keys().eq(before.assigned.keys());
+        let (is_revoking, is_new) = (!next.revoking.is_empty(), next != *before);
+        if is_new {
+            self.set_current(member_id, Some(next));
+        }
+        self.stop_rebalance_timer(member_id);
+        if is_revoking {
+            self.start_rebalance_timer(member_id, context.now_ms);
+        }
+        has_changed
+    }
+
+    /// Whether a member that waits for partitions could take all of them now.
+    pub(super) fn is_target_free(&self, member_id: &str) -> bool {
+        let current = &self.state.currents[member_id];
+        let mut target = self.state.targets.get(member_id).into_iter().flatten();
+        target.all(|key| current.assigned.contains_key(key) || self.is_free_for(current, key))
+    }
+
+    pub(super) fn group_session_timeout_ms(&self, context: &Context<'_>) -> u64 {
+        let configs = &context.catalog.group_configs;
+        let set = configs.get(&self.id, GroupKey::SessionTimeout);
+        set.map_or(context.config.consumer_session_timeout_ms, u64::from)
+    }
+
+    /// Responds once the log has the member's present state; a member that is gone waits for everything.
+    pub(super) fn reply_when_durable(
+        &mut self,
+        context: &mut Context<'_>,
+        member_id: &str,
+        ticket: Ticket,
+        reply: Reply,
+    ) {
+        let is_logged = || {
+            let logged = context.image.group(&self.id).map(|image| &image.modern);
+            logged.is_some_and(|logged| {
+                let current = self.state.currents.get(member_id);
+                current.is_some()
+                    && logged.currents.get(member_id) == current
+                    && logged.members.get(member_id) == self.state.members.get(member_id)
+            })
+        };
+        if self.is_settled() || is_logged() || context.config.planted.is(Fault::EpochAnsweredEarly)
+        {
+            return context.reply(ticket, reply);
+        }
+        match &mut self.in_flight {
+            Some(in_flight) if !self.is_dirty => in_flight.push((ticket, reply)),
+            _ => self.waiting.push((ticket, reply)),
+        }
+    }
+
+    /// Whether the log has everything.
+    pub(super) fn is_settled(&self) -> bool {
+        !self.is_dirty && self.in_flight.is_none()
+    }
+
+    /// Whether the log has this group as a classic one, which continues from here.
+    pub(super) fn is_downgraded(&self) -> bool {
+        self.is_settled() && self.log_kind == LogKind::Classic
+    }
+
+    /// Returns the records of the next append, if one is due.
+    pub(super) fn begin_append(&mut self, context: &mut Context<'_>) -> Option<Vec<Record>> {
+        if !self.is_dirty || self.in_flight.is_some() {
+            return None;
+        }
+        let mut records = Vec::new();
+        if std::mem::replace(&mut self.log_kind, LogKind::Modern) == LogKind::Classic {
+            let group = self.id.clone();
+            records.push(Record::Group { group, value: None });
+        }
+        let blank = ModernState::default();
+        let image = context.image.group(&self.id);
+        let logged = image.map_or(&blank, |image| &image.modern);
+        records.extend(logged.records_to(&self.state, &self.id));
+        self.memory_bytes = self.state.memory_bytes();
+        self.is_dirty = false;
+        self.in_flight = Some(std::mem::take(&mut self.waiting));
+        if records.is_empty() {
+            self.finish_append(context);
+            return None;
+        }
+        Some(records)
+    }
+
+    /// Returns the records that replace a settled group by a classic one. If the group changes before they are written,
+    /// its next append reverses them.
+    pub(super) fn begin_downgrade(&mut self, classic: GroupMetadata) -> Vec<Record> {
+        self.log_kind = LogKind::Classic;
+        self.in_flight = Some(Vec::new());
+        let mut records = self.state.tombstones(&self.id);
+        records.push(Record::Group {
+            group: self.id.clone(),
+            value: Some(classic),
+        });
+        records
+    }
+
+    pub(super) fn finish_append(&mut self, context: &mut Context<'_>) {
+        for (ticket, reply) in self.in_flight.take().into_iter().flatten() {
+            context.reply(ticket, reply);
+        }
+    }
+
+    /// Returns the error response of every waiting request.
+    pub(in crate::consumer_group) fn reject_all(
+        &mut self,
+        error: GroupError,
+    ) -> Vec<(Ticket, Reply)> {
+        let reject = |(ticket, reply)| match reply {
+            Reply::Join(_) => (ticket, Reply::Join(Err(error.into()))),
+            Reply::Sync(_) => (ticket, Reply::Sync(Err(error))),
+            Reply::Leave(_) => (ticket, Reply::Leave(Err(error))),
+            _ => (ticket, Reply::ConsumerHeartbeat(Err(error))),
+        };
+        let in_flight = self.in_flight.take().into_iter().flatten();
+        let all = in_flight.chain(self.waiting.drain(..));
+        all.map(reject).collect()
+    }
+
+    fn compute_targets(&mut self, catalog: &Catalog) {
+        let mut targets = std::mem::take(&mut self.state.targets);
+        let mut members = Vec::from_iter(&self.state.members);
+        // The order decides the ranges, and an instance id survives a restart.
+        members.sort_by_key(|(id, member)| member.instance_id.as_ref().unwrap_or(id));
+        let subscription = |member: &MemberInfo| -> Subscription {
+            let topics = self.state.topics_of(member);
+            let topics = topics.filter_map(|name| catalog.topic(name));
+            let counted = topics.map(|topic| (topic.id, topic.partitions.len() as i32));
+            counted.collect()
+        };
+        let (subscriptions, before): (Vec<_>, Vec<_>) = (members.iter())
+            .map(|(id, member)| {
+                (
+                    subscription(member),
+                    targets.remove(*id).unwrap_or_default(),
+                )
+            })
+            .unzip();
+        let after = self.state.assignor().assign(&subscriptions, &before);
+        let ids = members.into_iter().map(|(id, _)| id.clone());
+        self.state.targets = ids.zip(after).collect();
+        self.state.target_epoch = Some(self.state.group_epoch());
+        self.is_dirty = true;
+    }
+
+    fn change_subscriptions(&mut self, now_ms: u64) {
+        let members = self.state.members.values();
+        let used: BTreeSet<&String> = members.filter_map(|it| it.pattern.as_ref()).collect();
+        self.state.patterns.retain(|text, _| used.contains(text));
+        self.matchers.retain(|text, _| used.contains(text));
+        self.hashed_version = None;
+        self.raise_epoch(now_ms);
+    }
+
+    fn raise_epoch(&mut self, now_ms: u64) {
+        let epoch = self.state.epoch.get_or_insert_default();
+        epoch.epoch = epoch.epoch.checked_add(1).unwrap_or(1);
+        epoch.changed_at_ms = now_ms.cast_signed();
+        self.is_dirty = true;
+    }
+
+    fn rename_member(&mut self, from: &str, to: &str) {
+        fn rename<T>(map: &mut BTreeMap<String, T>, from: &str, to: &str) {
+            if let Some(value) = map.remove(from) {
+                map.insert(to.to_owned(), value);
+            }
+        }
+        rename(&mut self.state.members, from, to);
+        rename(&mut self.state.targets, from, to);
+        rename(&mut self.state.currents, from, to);
+        rename(&mut self.timers, from, to);
+    }
+
+    fn set_current(&mut self, member_id: &str, current: Option<Current>) {
+        let held = |current: &Current| {
+            let keys = current.assigned.keys().chain(current.revoking.keys());
+            keys.copied().collect::<Partitions>()
+        };
+        for key in self.state.currents.remove(member_id).iter().flat_map(held) {
+            match self.holders.get_mut(&key) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => _ = self.holders.remove(&key),
+            }
+        }
+        if let Some(current) = current {
+            for key in held(&current) {
+                *self.holders.entry(key).or_default() += 1;
+            }
+            self.state.currents.insert(member_id.to_owned(), current);
+        }
+        self.is_dirty = true;
+    }
+
+    /// A partition that the member itself has just revoked is free for it.
+    fn is_free_for(&self, current: &Current, key: &TopicPartition) -> bool {
+        let own = u32::from(current.revoking.contains_key(key));
+        self.holders.get(key).is_none_or(|count| *count == own)
+    }
+
+    fn start_timers(&mut self, member_id: &str, now_ms: u64) {
+        self.timers.entry(member_id.to_owned()).or_insert(Timers {
+            heard_at_ms: now_ms,
+            rebalance_ends_ms: None,
+        });
+    }
+
+    fn stop_rebalance_timer(&mut self, member_id: &str) {
+        if let Some(timers) = self.timers.get_mut(member_id) {
+            timers.rebalance_ends_ms = None;
+        }
+    }
+
+    fn session_timeout_ms(&self, context: &Context<'_>, member: &MemberInfo) -> u64 {
+        match &member.classic {
+            Some(classic) => u64::try_from(classic.session_timeout_ms).unwrap_or(0),
+            None => self.group_session_timeout_ms(context),
+        }
+    }
+}
+
+fn hash_topics(names: BTreeSet<&str>, catalog: &Catalog) -> i64 {
+    let mut hasher = SipHasher13::new();
+    for topic in names.into_iter().filter_map(|name| catalog.topic(name)) {
+        hasher.write(&topic.id.0);
+        hasher.write(&(topic.partitions.len() as u64).to_be_bytes());
+    }
+    hasher.finish().cast_signed()
+}
