@@ -1,6 +1,7 @@
 //! The coordinator's rules, as scripts; its invariants, under random events.
 
 mod invariants;
+mod modern;
 mod script;
 mod transactions;
 

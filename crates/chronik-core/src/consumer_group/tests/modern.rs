@@ -1,0 +1,216 @@
+//! Rules of the consumer protocol that the simulator's well-behaved members do not meet.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use crate::catalog::{Catalog, Command, NewTopic};
+use crate::consumer_group::GroupError::*;
+use crate::consumer_group::coordinator::{Action, Event};
+use crate::consumer_group::message::*;
+use crate::consumer_group::{Config, Coordinator, GroupError, Image};
+use crate::coordinator::{StateMachine, Ticket};
+use crate::ids::{NodeId, TopicId};
+
+const REBALANCE_TIMEOUT_MS: u64 = 5_000;
+
+/// A coordinator whose appends succeed at once, and the topics `t1` and `t2` with two partitions each.
+struct Harness {
+    coordinator: Coordinator,
+    now_ms: u64,
+}
+
+impl Harness {
+    fn new() -> Harness {
+        let topic = |number| NewTopic {
+            name: format!("t{number}"),
+            id: TopicId([number; 16]),
+            internal: false,
+            partitions: vec![vec![NodeId(1)]; 2],
+            configs: Vec::new(),
+        };
+        let mut catalog = Catalog::default();
+        catalog.apply(Command::CreateTopics {
+            topics: vec![topic(1), topic(2)],
+            max_partitions: 9,
+        });
+        let config = Config {
+            initial_rebalance_delay_ms: 0,
+            group_size_max: 2,
+            ..Config::default()
+        };
+        let mut coordinator = Coordinator::load(config, Image::default(), 0);
+        coordinator.observe_catalog(&catalog);
+        Harness {
+            coordinator,
+            now_ms: 0,
+        }
+    }
+
+    fn step(&mut self, event: Event) -> Option<Reply> {
+        let (mut events, mut last) = (VecDeque::from([event]), None);
+        while let Some(event) = events.pop_front() {
+            let mut actions = Vec::new();
+            self.coordinator.step(self.now_ms, event, &mut actions);
+            for action in actions {
+                match action {
+                    Action::Reply { reply, .. } => last = Some(reply),
+                    Action::Append { token, .. } => events.push_back(Event::Appended {
+                        token,
+                        result: Ok(()),
+                    }),
+                    other => panic!("{other:?}"),
+                }
+            }
+        }
+        last
+    }
+
+    fn call(&mut self, request: Request) -> Reply {
+        self.step(Event::Request {
+            ticket: Ticket(0),
+            request,
+        })
+        .unwrap()
+    }
+
+    /// Returns the epoch, and the size of the assignment if one was sent.
+    fn send(
+        &mut self,
+        request: ConsumerHeartbeatRequest,
+    ) -> Result<(i32, Option<usize>), GroupError> {
+        match self.call(Request::ConsumerHeartbeat(Box::new(request))) {
+            Reply::ConsumerHeartbeat(response) => {
+                response.map(|it| (it.epoch, it.assignment.map(|all| all.len())))
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn pass(&mut self, ms: u64) {
+        self.now_ms += ms;
+        self.step(Event::Tick);
+    }
+
+    fn join_classic(&mut self, protocol_type: &str) -> Reply {
+        self.call(Request::Join(JoinRequest {
+            group: "g".to_owned(),
+            member_id: String::new(),
+            instance_id: None,
+            client_id: String::new(),
+            client_host: String::new(),
+            session_timeout_ms: 10_000,
+            rebalance_timeout_ms: 10_000,
+            protocol_type: protocol_type.to_owned(),
+            protocols: vec![Protocol {
+                name: "p".to_owned(),
+                metadata: Bytes::new(),
+            }],
+            first_join: FirstJoin::Admit,
+            stable_leader: StableLeader::NotAnnounced,
+            fresh_id: 1,
+        }))
+    }
+}
+
+fn heartbeat(member_id: &str, epoch: i32) -> ConsumerHeartbeatRequest {
+    ConsumerHeartbeatRequest {
+        group: "g".to_owned(),
+        member: MemberRef {
+            member_id: member_id.to_owned(),
+            instance_id: None,
+        },
+        epoch,
+        ..ConsumerHeartbeatRequest::default()
+    }
+}
+
+fn join(member_id: &str) -> ConsumerHeartbeatRequest {
+    ConsumerHeartbeatRequest {
+        rebalance_timeout_ms: Some(REBALANCE_TIMEOUT_MS as i32),
+        topics: Some(["t1".to_owned()].into()),
+        ..heartbeat(member_id, 0)
+    }
+}
+
+#[test]
+fn a_member_that_does_not_revoke_is_removed() {
+    let mut harness = Harness::new();
+    assert_eq!(harness.send(join("a")), Ok((1, Some(2))));
+    assert_eq!(harness.send(join("b")), Ok((2, Some(0))));
+    assert_eq!(harness.send(join("c")), Err(GroupMaxSizeReached));
+    assert_eq!(harness.send(heartbeat("a", 1)), Ok((1, Some(1))));
+    harness.pass(REBALANCE_TIMEOUT_MS - 1);
+    assert_eq!(harness.send(heartbeat("a", 1)), Ok((1, None)));
+    assert_eq!(harness.send(heartbeat("b", 2)), Ok((2, None)));
+    harness.pass(1);
+    assert_eq!(harness.send(heartbeat("a", 1)), Err(UnknownMemberId));
+    assert_eq!(harness.send(heartbeat("b", 2)), Ok((3, Some(2))));
+}
+
+#[test]
+fn a_pattern_matches_only_what_the_member_may_describe() {
+    let request = ConsumerHeartbeatRequest {
+        topics: None,
+        pattern: Some("t.*".to_owned()),
+        may_describe: TopicFilter::new(|topic| topic == "t2"),
+        ..join("a")
+    };
+    assert_eq!(Harness::new().send(request).unwrap().1, Some(2));
+}
+
+#[test]
+fn subscribed_offsets_stay_and_a_fetch_needs_the_member_epoch() {
+    let mut harness = Harness::new();
+    harness.send(join("a")).unwrap();
+    let topics = ["t1", "t2"].map(|topic| (topic.to_owned(), vec![0])).into();
+    let request = DeleteOffsetsRequest {
+        group: "g".to_owned(),
+        topics,
+    };
+    let Reply::DeleteOffsets(Ok(outcome)) = harness.call(Request::DeleteOffsets(request)) else {
+        panic!("the group exists");
+    };
+    let errors = Vec::from_iter(outcome.iter().map(|topic| topic.partitions[0].1));
+    assert_eq!(errors, [Some(GroupSubscribedToTopic), None]);
+    for (id, epoch, expected) in [
+        ("a", 1, Ok(Vec::new())),
+        ("a", 0, Err(StaleMemberEpoch)),
+        ("b", 1, Err(UnknownMemberId)),
+    ] {
+        let request = FetchRequest {
+            group: "g".to_owned(),
+            topics: None,
+            stability: Stability::Any,
+            member: Some((id.to_owned(), epoch)),
+        };
+        assert_eq!(
+            harness.call(Request::FetchOffsets(request)),
+            Reply::FetchOffsets(expected)
+        );
+    }
+}
+
+#[test]
+fn only_consumers_mix_and_an_empty_group_changes_its_kind() {
+    let mut harness = Harness::new();
+    harness.send(join("a")).unwrap();
+    let refused = Reply::Join(Err(InconsistentGroupProtocol.into()));
+    assert_eq!(harness.join_classic("connect"), refused);
+    assert_eq!(harness.send(heartbeat("a", -1)), Ok((-1, None)));
+    assert!(matches!(
+        harness.join_classic("connect"),
+        Reply::Join(Ok(_))
+    ));
+    assert_eq!(harness.coordinator.image(), &Image::default());
+    assert_eq!(harness.send(join("a")), Err(NotConvertible));
+}
+
+#[test]
+fn an_empty_group_expires() {
+    let mut harness = Harness::new();
+    harness.send(join("a")).unwrap();
+    (0..2).for_each(|_| harness.pass(Config::default().offsets_check_interval_ms));
+    assert_eq!(harness.coordinator.image(), &Image::default());
+    assert_eq!(harness.send(heartbeat("a", 1)), Err(GroupIdNotFound));
+}
