@@ -178,9 +178,17 @@ impl Offsets {
         timestamps
     }
 
-    pub async fn producers(&self, group: GroupUid) -> Result<Vec<ProducerState>, GroupError> {
+    pub async fn producers(
+        &self,
+        group: GroupUid,
+        source: Source,
+    ) -> Result<Vec<ProducerState>, GroupError> {
         let (reply, response) = oneshot::channel();
-        self.shard.send(Query::Producers { group, reply });
+        self.shard.send(Query::Producers {
+            group,
+            source,
+            reply,
+        });
         response.await.unwrap_or(Err(GroupError::Stopping))
     }
 

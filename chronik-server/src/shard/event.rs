@@ -171,6 +171,7 @@ pub(crate) enum Query {
     History { reply: oneshot::Sender<Vec<Change>> },
     Producers {
         group: GroupUid,
+        source: Source,
         reply: oneshot::Sender<Result<Vec<ProducerState>, GroupError>>,
     },
     KeptState {

@@ -412,9 +412,11 @@ impl Shard {
             }
             Query::Liveness { reply } => _ = reply.send(self.elections.describe_liveness()),
             Query::History { reply } => _ = reply.send(self.elections.history().changes()),
-            Query::Producers { group, reply } => {
-                _ = reply.send(reads::describe_producers(group, replicas))
-            }
+            Query::Producers {
+                group,
+                source,
+                reply,
+            } => _ = reply.send(reads::describe_producers(group, source, replicas)),
             Query::KeptState {
                 group,
                 source,

@@ -159,9 +159,10 @@ pub(crate) fn describe_quorum(replicas: &ReplicaTable) -> Option<Quorum> {
 
 pub(crate) fn describe_producers(
     group: GroupUid,
+    source: Source,
     replicas: &ReplicaTable,
 ) -> Result<Vec<ProducerState>, GroupError> {
-    let log = find_partition(group, Source::Leader, replicas)?.log();
+    let log = find_partition(group, source, replicas)?.log();
     let describe = |(id, producer): (i64, &Producer)| ProducerState {
         id,
         producer: producer.clone(),

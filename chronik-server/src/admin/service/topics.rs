@@ -13,7 +13,7 @@ use crate::admin::fanout::Fanout;
 use crate::admin::names::{find_partition, find_topic, raw_ids};
 use crate::admin::statistics::{self, Replication};
 use crate::broker::{
-    AddPartitionsError, Broker, CreateTopicError, ReadError, TopicSpec, TrimError, View,
+    AddPartitionsError, Broker, CreateTopicError, ReadError, Source, TopicSpec, TrimError, View,
 };
 
 /// Trim offset that means all committed records.
@@ -91,7 +91,10 @@ impl TopicService {
         let view = broker.view();
         let (topic, number, partition) = find_partition(&view.catalog, &request.group)?;
         let name = format!("{}/{number}", topic.name);
-        let states = broker.offsets().producers(partition.group).await;
+        let states = broker
+            .offsets()
+            .producers(partition.group, Source::Leader)
+            .await;
         let states = states.map_err(|error| self.fanout.partition_error(&name, error))?;
         let states = states
             .iter()

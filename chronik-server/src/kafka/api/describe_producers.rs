@@ -1,4 +1,4 @@
-//! DescribeProducers: the idempotent producers that a partition's leader knows, and where their transactions began.
+//! DescribeProducers: the idempotent producers that a replica knows, and where their transactions began.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use kafka_protocol::messages::describe_producers_response::{
 use kafka_protocol::messages::{DescribeProducersRequest, DescribeProducersResponse, ProducerId};
 
 use super::convert::group_of;
-use crate::broker::{self, GroupError};
+use crate::broker::{self, GroupError, Source};
 use crate::kafka::authorization::Access;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
@@ -45,7 +45,12 @@ async fn describe(
     index: i32,
 ) -> Result<Vec<ProducerState>, ErrorCode> {
     let group = group_of(topic?, index)?;
-    match context.broker().offsets().producers(group).await {
+    match context
+        .broker()
+        .offsets()
+        .producers(group, Source::Own)
+        .await
+    {
         Ok(states) => Ok(states.iter().map(to_kafka).collect()),
         // The partition exists, on other nodes.
         Err(GroupError::Unknown) => Err(ErrorCode::NotLeaderOrFollower),

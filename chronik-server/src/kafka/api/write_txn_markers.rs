@@ -13,6 +13,7 @@ use kafka_protocol::messages::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
 use tokio::time::{Instant, timeout_at};
 
 use super::convert::{group_of, timeout};
+use crate::broker::Source;
 use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
 
@@ -60,7 +61,11 @@ async fn abort(
         return Err(ErrorCode::InvalidRequest);
     }
     let group = group_of(topic.ok_or(ErrorCode::UnknownTopicOrPartition)?, index)?;
-    let producers = context.broker().offsets().producers(group).await;
+    let producers = context
+        .broker()
+        .offsets()
+        .producers(group, Source::Leader)
+        .await;
     let producers = producers.map_err(|error| ErrorCode::from(&error))?;
     let producer = producers
         .into_iter()
