@@ -20,6 +20,7 @@ mod run;
 mod script;
 mod tiering;
 mod trace;
+mod transactions;
 mod world;
 
 use chronik_fault::Fault;

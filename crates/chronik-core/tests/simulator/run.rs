@@ -252,7 +252,7 @@ thread_local! {
 }
 
 /// Runs a closure and returns its panic as an error instead of printing it.
-fn catch_panic(act: impl FnOnce()) -> Result<(), String> {
+pub(crate) fn catch_panic(act: impl FnOnce()) -> Result<(), String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let default_hook = std::panic::take_hook();

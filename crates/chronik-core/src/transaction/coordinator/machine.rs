@@ -248,7 +248,11 @@ impl Coordinator {
             Request::Describe { id } => return respond(ticket, self.describe(id), out),
             Request::List(filter) => return respond(ticket, Ok(self.list(now_ms, filter)), out),
         };
-        let response = match self.plan(now_ms, &id, &pending.request) {
+        let step = self.plan(now_ms, &id, &pending.request);
+        let confirms = matches!(step, Ok(Step::Reply(_))) && may_mean_next(&pending.request);
+        let response = match step {
+            // A write from before the request does not show that this coordinator still leads.
+            Ok(Step::Reply(_)) if confirms && self.newest_write(&id).is_some() => None,
             Ok(Step::Reply(reply)) => Some(Ok(reply)),
             Ok(Step::Write(entry, _)) if !self.has_room(&id, &entry) => {
                 self.effects.push(Effect::Full);
@@ -277,6 +281,7 @@ impl Coordinator {
             active.connection = active.connection.max(connection.map(|from| from.order));
         }
         match response {
+            Some(response) if confirms => self.respond_as_leader(ticket, response, out),
             Some(response) => self.respond_when_committed(&id, ticket, response, out),
             None => self.hold(now_ms, &id, pending, out),
         }
@@ -370,10 +375,14 @@ impl Coordinator {
 
     /// The entry as of the id's newest write, committed or not.
     fn newest(&self, id: &str) -> Option<Entry> {
-        match self.active.get(id).and_then(|active| active.newest_write) {
+        match self.newest_write(id) {
             Some(token) => self.writes[&token].entry.clone(),
             None => self.committed(id),
         }
+    }
+
+    fn newest_write(&self, id: &str) -> Option<Token> {
+        self.active.get(id)?.newest_write
     }
 
     /// A transaction is complete with its last marker, before a record says so.
@@ -418,7 +427,7 @@ impl Coordinator {
         out: &mut Vec<Action>,
     ) {
         use TransactionError::{Fenced, InvalidState, NotEnlisted, UnknownProducer};
-        let newest = self.active.get(id).and_then(|active| active.newest_write);
+        let newest = self.newest_write(id);
         match (
             newest.and_then(|token| self.writes.get_mut(&token)),
             response,
@@ -690,6 +699,15 @@ fn markers<'a>(
         outcome,
         groups: groups.copied().collect(),
     })
+}
+
+/// Whether a request that looks like a repeat may belong to the producer's next transaction, which a deposed
+/// coordinator does not know and which can have the same epoch.
+fn may_mean_next(request: &Request) -> bool {
+    match request {
+        Request::Add { connection, .. } => connection.is_some(),
+        request => matches!(request, Request::End { .. }),
+    }
 }
 
 fn check_id(id: &str) -> Result<(), TransactionError> {

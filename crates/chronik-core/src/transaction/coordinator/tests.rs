@@ -455,6 +455,21 @@ fn only_a_coordinator_that_can_write_calls_a_transaction_finished() {
 }
 
 #[test]
+fn a_deposed_coordinator_does_not_take_the_next_transaction_for_a_repeat() {
+    let (mut world, producer, _) = ongoing(Config::default());
+    let add = world.send(add(producer, 1));
+    world.finish_append(Err(AppendError::NotLeader));
+    assert_eq!(world.responses[&add], Err(NotCoordinator));
+
+    let end = world.end_request(producer, Commit, 4);
+    let (first, second) = (world.send(end.clone()), world.send(end));
+    world.finish_append(Ok(()));
+    world.finish_append(Err(AppendError::NotLeader));
+    assert_eq!(world.responses[&first], Ok(Reply::Producer(producer)));
+    assert_eq!(world.responses[&second], Err(NotCoordinator));
+}
+
+#[test]
 fn an_operator_aborts_only_an_ongoing_transaction() {
     let (mut world, producer, _) = ongoing(Config::default());
     let abort = |id: &str| Request::Abort { id: id.to_owned() };
