@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_core::ids::GroupUid;
-use chronik_core::partition::{self, Overdue};
+use chronik_core::partition::{self, Outcome, Overdue, Rejected, TransactionError};
 use chronik_core::transaction::{Enlist, EnlistError, Grant};
 use rustc_hash::FxHashSet;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
+use tracing::warn;
 
 use super::replica::{GroupName, Replica, ReplicaKey, ReplicaTable};
 use crate::clock;
@@ -142,5 +143,24 @@ impl OpenTransactions {
         metrics.open.set_len(open);
         metrics.oldest_open.set((now_ms - oldest_ms) / 1000);
         metrics.lso_lag.set(lso_lag);
+    }
+}
+
+/// Tells the operator of a partition that refuses new transactions. Producers only get an error that they retry.
+pub(super) fn report_if_full(replica: &Replica, outcome: Outcome, metrics: &Metrics) {
+    if let Outcome::Rejected(Rejected::Transaction(TransactionError::Busy)) = outcome
+        && let Some(transactions) = replica.partition().map(|it| it.log().transactions())
+        && transactions.is_full()
+    {
+        let refused = &metrics.partition_transaction.refused;
+        refused.increment();
+        if refused.get().is_power_of_two() {
+            warn!(
+                partition = %replica.name(),
+                open = transactions.open().count(),
+                aborted = transactions.aborted().len(),
+                "the partition refuses new transactions until open ones end, or retention, compaction or `chronikctl topic trim` removes aborted ones"
+            );
+        }
     }
 }

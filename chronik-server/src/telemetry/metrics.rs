@@ -191,6 +191,8 @@ metrics_table! {
         hanging: Counter = "chronik_partition_hanging_transactions_total";
         /// Enlistments, inquiries and markers that this node sent and that got no response, or reached a node that does not lead. They are repeated.
         failed_calls: Counter = "chronik_partition_transaction_calls_failed_total";
+        /// Batches that were refused because their partition has reached the limit of open or of aborted transactions. The log names the partition.
+        refused: Counter = "chronik_partition_transactions_refused_total";
     }
 
     /// Topics and consumer groups.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::{EpochStart, Log, TransactionScan};
@@ -244,10 +245,14 @@ impl PartitionSource<'_> {
         }
         let config = TierConfig::of(self.topic, self.catalog.feature_level);
         let was_remote = !log.remote_lines(log.start_offset()).is_empty();
+        let mut transactions = TransactionScan::new(&log);
+        if LogConfig::of(self.topic, 1).compaction.is_none() {
+            transactions.infer_openings();
+        }
         Ok((!objects.is_empty()).then_some(Records {
             plan,
             objects,
-            transactions: TransactionScan::new(&log),
+            transactions,
             stays_in_bucket: config.trims_locally() || (was_remote && !config.is_compacted),
         }))
     }

@@ -232,26 +232,35 @@ fn write(
         parts,
         mut records,
     } = plan;
-    let (imported, parts): (Vec<Part>, Vec<Part>) = parts
+    let (imported, mut parts): (Vec<Part>, Vec<Part>) = parts
         .into_iter()
         .partition(|part| records.contains_key(&part.group));
     let data_dir = DataDir::take_vacant(&config.node.data_dir)?;
     let path = data_dir.path().join(RESTORED_FILE);
-    let sha256 = write_parts(&path, &header, &parts);
-    let sha256 = sha256.map_err(|source| RestoreRejected::Write { path, source })?;
+    let write_file = |parts: &[Part]| {
+        let (sha256, path) = (write_parts(&path, &header, parts), path.clone());
+        sha256.map_err(|source| RestoreRejected::Write { path, source })
+    };
+    let mut sha256 = write_file(&parts)?;
     if let Some(backup) = backup.filter(|_| !imported.is_empty()) {
-        let meta = parts.iter().find(|part| part.group == GroupUid::META);
-        let catalog = meta.and_then(|meta| Catalog::decode(&meta.install.state).ok());
-        let catalog = catalog.expect("it was encoded just now");
+        let meta = parts.iter_mut().find(|part| part.group == GroupUid::META);
+        let state = &mut meta.expect("it has no records").install.state;
+        let mut catalog = Catalog::decode(state).expect("it was encoded just now");
         let mut imported = restore_cluster::newest(imported);
         let take = |group: GroupUid| records.remove(&group).zip(imported.remove(&group));
-        import::write_log(
+        let has_transactions = import::write_log(
             identity.log_options(config),
             backup.bucket(),
             &catalog,
             take,
             print,
         )?;
+        if has_transactions && catalog.require(Feature::Transactions).is_err() {
+            // The snapshots are older than the upgrade, and no older program may get these logs.
+            catalog.feature_level = Feature::Transactions.level();
+            *state = catalog.encode();
+            sha256 = write_file(&parts)?;
+        }
         identity.feature_level = catalog.feature_level;
     }
     identity.restored = Some(hex(&sha256));

@@ -23,22 +23,28 @@ const LANE_REQUESTS: usize = LANE_CALLS * MAX_TRANSACTION_REQUESTS;
 const BURST: usize = 1024;
 
 /// A call is answered when all its requests are, and an enlistment may wait for markers, so the kinds travel apart.
-type LaneKey = (NodeId, Discriminant<TransactionRequest>);
+/// So do the requests for Raft groups that are failing, or one that cannot commit would take all calls to its node.
+type LaneKey = (NodeId, Discriminant<TransactionRequest>, bool);
 
 #[derive(Default)]
 struct Lane {
-    waiting: Vec<TransactionCall>,
+    waiting: Vec<(TransactionRequest, Caller)>,
     in_flight: usize,
 }
 
-/// The caller of a request, and the partition if it asks for a marker.
-type Caller = (oneshot::Sender<TransactionReply>, Option<GroupUid>);
+struct Caller {
+    reply: oneshot::Sender<TransactionReply>,
+    destination: Option<GroupUid>,
+    is_marker: bool,
+}
 
 pub(super) struct Sender {
     broker: Broker,
     local: TransactionReceiver,
     peers: Peers,
     lanes: HashMap<LaneKey, Lane>,
+    /// The destinations whose latest request has failed.
+    failing: HashSet<GroupUid>,
     /// All partitions as of a catalog version. Only a failed marker needs them.
     partitions: Option<(u64, HashSet<GroupUid>)>,
 }
@@ -50,6 +56,7 @@ impl Sender {
             local,
             peers,
             lanes: HashMap::new(),
+            failing: HashSet::new(),
             partitions: None,
         }
     }
@@ -69,7 +76,7 @@ impl Sender {
                 else => return,
             }
             while let Some((key, calls)) = self.start_call() {
-                let (requests, callers): (Vec<_>, Vec<_>) = calls.into_iter().map(split).unzip();
+                let (requests, callers): (Vec<_>, Vec<_>) = calls.into_iter().unzip();
                 in_flight.push(async move {
                     let replies = match key.0 == own {
                         true => local.serve(requests).await,
@@ -81,16 +88,24 @@ impl Sender {
         }
     }
 
-    fn route(&mut self, view: &View, call: TransactionCall) {
-        let leader = destination(view, &call.0).and_then(|group| view.leader(group).node);
-        let lane = leader.map(|node| self.lanes.entry((node, discriminant(&call.0))).or_default());
+    fn route(&mut self, view: &View, (request, reply): TransactionCall) {
+        let caller = Caller {
+            reply,
+            destination: destination(view, &request),
+            is_marker: matches!(request, TransactionRequest::End { .. }),
+        };
+        let key = caller.destination.and_then(|group| {
+            let (node, is_failing) = (view.leader(group).node?, self.failing.contains(&group));
+            Some((node, discriminant(&request), is_failing))
+        });
+        let lane = key.map(|key| self.lanes.entry(key).or_default());
         match lane.filter(|lane| lane.waiting.len() < LANE_REQUESTS) {
-            Some(lane) => lane.waiting.push(call),
-            None => self.respond(split(call).1, TransactionReply::Failed),
+            Some(lane) => lane.waiting.push((request, caller)),
+            None => self.respond(caller, TransactionReply::Failed),
         }
     }
 
-    fn start_call(&mut self) -> Option<(LaneKey, Vec<TransactionCall>)> {
+    fn start_call(&mut self) -> Option<(LaneKey, Vec<(TransactionRequest, Caller)>)> {
         let mut lanes = self.lanes.iter_mut();
         let (key, lane) =
             lanes.find(|(_, it)| !it.waiting.is_empty() && it.in_flight < LANE_CALLS)?;
@@ -112,14 +127,21 @@ impl Sender {
         }
     }
 
-    fn respond(&mut self, (caller, marked): Caller, mut reply: TransactionReply) {
+    fn respond(&mut self, caller: Caller, mut reply: TransactionReply) {
         if reply == TransactionReply::Failed {
+            let marked = caller.destination.filter(|_| caller.is_marker);
             match marked.is_some_and(|group| self.is_deleted(group)) {
                 true => reply = TransactionReply::Marked { is_appended: false },
                 false => (self.broker.metrics().partition_transaction.failed_calls).increment(),
             }
         }
-        _ = caller.send(reply);
+        if let Some(group) = caller.destination {
+            match reply {
+                TransactionReply::Failed => self.failing.insert(group),
+                _ => self.failing.remove(&group),
+            };
+        }
+        _ = caller.reply.send(reply);
     }
 
     /// A partition that this node's catalog does not know yet still needs its marker.
@@ -134,14 +156,6 @@ impl Sender {
         });
         group < catalog.next_group() && !partitions.contains(&group)
     }
-}
-
-fn split((request, caller): TransactionCall) -> (TransactionRequest, Caller) {
-    let marked = match request {
-        TransactionRequest::End { group, .. } => Some(group),
-        _ => None,
-    };
-    (request, (caller, marked))
 }
 
 /// Returns no replies if the call fails.

@@ -18,7 +18,7 @@ use crate::shard::acks::{PendingAck, Ticket};
 use crate::shard::log_io::Token;
 use crate::shard::metadata_service::{Membership, MetaBootstrap};
 use crate::shard::replica::{Replica, ReplicaCreation, RestoredState};
-use crate::shard::transactions::Enlisted;
+use crate::shard::transactions::{Enlisted, report_if_full};
 use crate::telemetry::metrics::ProducePhase;
 
 /// The exit code of a node that can no longer guarantee durability.
@@ -74,6 +74,7 @@ impl Shard {
                         .on_proposal_ended(group, &mut self.replicas, self.log.index())
                 }
                 Action::Respond(ticket, outcome) => {
+                    report_if_full(replica, outcome, &self.metrics);
                     self.acks.push(PendingAck::new(replica, ticket, outcome))
                 }
                 Action::Enlist(question, enlist) => {

@@ -171,7 +171,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         check_committed(&state, &lost)?;
         states.push((uid, state, nodes));
     }
-    let restored = restored_state(&start, &recovered.groups, settings.max_batch_bytes)?;
+    let restored = restored_state(&start, &recovered.groups)?;
     let (sender, inbox) = chronik_inbox::inbox(INBOX_EVENTS);
     let wal_events = sender.clone();
     let (writer, reader, index) = recovered.start(move |event| {
@@ -303,11 +303,7 @@ fn check_committed(state: &State, lost: &[LostEntries]) -> Result<(), StartError
 
 /// Returns the initial state of groups that are not in the log: none, unless the node was restored and has not run
 /// since.
-fn restored_state(
-    start: &Start,
-    groups: &[RecoveredGroup],
-    max_bytes: u32,
-) -> Result<RestoredState, StartError> {
+fn restored_state(start: &Start, groups: &[RecoveredGroup]) -> Result<RestoredState, StartError> {
     let Some(restored) = &start.restored else {
         return Ok(RestoredState::default());
     };
@@ -316,7 +312,7 @@ fn restored_state(
         return Ok(RestoredState::default());
     }
     let parts = restored.read().map_err(StartError::Restored)?;
-    Ok(RestoredState::new(parts, max_bytes)?)
+    Ok(RestoredState::new(parts)?)
 }
 
 fn settings(start: &Start) -> Settings {

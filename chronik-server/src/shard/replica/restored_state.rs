@@ -28,24 +28,13 @@ pub(crate) enum RestoredStateError {
         #[source]
         source: WireError,
     },
-    #[error(
-        "the state of {group} has {bytes} bytes, and the limit is {max_bytes}: raise wal.segment_size"
-    )]
-    TooLarge {
-        group: GroupName,
-        bytes: usize,
-        max_bytes: u32,
-    },
 }
 
 const VALIDATED: &str = "the snapshot was validated at startup";
 
 impl RestoredState {
     /// Validates the parts up front, rejecting any that would fail later.
-    pub(crate) fn new(
-        parts: Vec<Part>,
-        max_bytes: u32,
-    ) -> Result<RestoredState, RestoredStateError> {
+    pub(crate) fn new(parts: Vec<Part>) -> Result<RestoredState, RestoredStateError> {
         for part in &parts {
             let group = GroupName::from_uid(part.group);
             let state = &part.install.state;
@@ -55,14 +44,6 @@ impl RestoredState {
             };
             if let Err(source) = decoded {
                 return Err(RestoredStateError::Wire { group, source });
-            }
-            let bytes = part.install.encode().len();
-            if bytes > max_bytes as usize {
-                return Err(RestoredStateError::TooLarge {
-                    group,
-                    bytes,
-                    max_bytes,
-                });
             }
         }
         let parts = parts.into_iter().map(|part| (part.group, part)).collect();

@@ -99,9 +99,8 @@ impl Pass {
             && match control {
                 Control::Trim { .. } | Control::Keep { .. } => false,
                 Control::Open(open) => !self.transactions.needs_open_entry(open.first_offset),
-                Control::ExpireProducers(_)
-                | Control::Manifest { .. }
-                | Control::Settled { .. } => true,
+                Control::Settled { below } => !self.transactions.needs_settled_entry(*below),
+                Control::ExpireProducers(_) | Control::Manifest { .. } => true,
             }
     }
 

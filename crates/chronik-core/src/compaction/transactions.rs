@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use chronik_fault::{Fault, Planted};
 use chronik_records::BatchHeader;
 
-use crate::partition::AbortedList;
+use crate::partition::Transactions;
 
 /// The transactions of a log at the start of a pass.
 #[derive(Clone, Debug)]
@@ -18,6 +18,7 @@ pub struct TransactionView {
     erasable_below: i64,
     /// The first offset of the oldest transaction in the aborted list.
     opens_below: i64,
+    settled_below: i64,
     /// First offsets by producer id and marker offset.
     aborted: BTreeMap<(i64, i64), i64>,
     planted: Planted,
@@ -26,8 +27,7 @@ pub struct TransactionView {
 /// A log without transactions.
 impl Default for TransactionView {
     fn default() -> TransactionView {
-        let aborted = AbortedList::default();
-        TransactionView::new(i64::MAX, 0, i64::MAX, &aborted, Planted::NOTHING)
+        TransactionView::new(i64::MAX, 0, &Transactions::default(), Planted::NOTHING)
     }
 }
 
@@ -35,14 +35,15 @@ impl TransactionView {
     pub(crate) fn new(
         last_stable_offset: i64,
         erasable_below: i64,
-        opens_below: i64,
-        aborted: &AbortedList,
+        transactions: &Transactions,
         planted: Planted,
     ) -> TransactionView {
+        let aborted = transactions.aborted();
         TransactionView {
             last_stable_offset,
             erasable_below,
-            opens_below,
+            opens_below: aborted.lowest_first_offset().unwrap_or(i64::MAX),
+            settled_below: transactions.settled_below(),
             aborted: (aborted.iter())
                 .map(|it| ((it.producer_id, it.marker_offset), it.first_offset))
                 .collect(),
@@ -76,5 +77,10 @@ impl TransactionView {
     /// A restore finds an aborted transaction in the bucket by the entry that opened it.
     pub(super) fn needs_open_entry(&self, first_offset: i64) -> bool {
         first_offset >= self.opens_below
+    }
+
+    /// The newest one stays. It tells the state of an older snapshot file which markers will never come.
+    pub(super) fn needs_settled_entry(&self, below: i64) -> bool {
+        below >= self.settled_below
     }
 }

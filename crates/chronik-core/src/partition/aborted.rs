@@ -23,8 +23,8 @@ pub struct Aborted {
 #[derive(Clone, Debug, Default)]
 pub struct AbortedList {
     chunks: Arc<Vec<Chunk>>,
-    /// Shorter than a chunk.
-    newest: Vec<Aborted>,
+    /// Shorter than a chunk. It is shared too, because a fetch takes a copy for each partition that it names.
+    newest: Arc<Vec<Aborted>>,
 }
 
 #[derive(Clone, Debug)]
@@ -62,32 +62,34 @@ impl AbortedList {
             .collect()
     }
 
-    pub(super) fn lowest_first_offset(&self) -> Option<i64> {
+    pub(crate) fn lowest_first_offset(&self) -> Option<i64> {
         let older = self.chunks.iter().map(|chunk| chunk.lowest_first_offset);
         let newest = self.newest.iter().map(|aborted| aborted.first_offset);
         older.chain(newest).min()
     }
 
     pub(super) fn push(&mut self, aborted: Aborted) {
-        self.newest.push(aborted);
+        Arc::make_mut(&mut self.newest).push(aborted);
         if self.newest.len() >= CHUNK_LEN {
             Arc::make_mut(&mut self.chunks).extend(Chunk::pack(&self.newest));
-            self.newest.clear();
+            self.newest = Arc::default();
         }
     }
 
     /// Removes and returns the newest one if its marker is at or after `offset`.
     pub(super) fn pop_from(&mut self, offset: i64) -> Option<Aborted> {
         if self.newest.is_empty() && self.chunks.last()?.last_marker_offset >= offset {
-            self.newest = Arc::make_mut(&mut self.chunks).pop()?.unpack();
+            self.newest = Arc::new(Arc::make_mut(&mut self.chunks).pop()?.unpack());
         }
-        self.newest.pop_if(|it| it.marker_offset >= offset)
+        Arc::make_mut(&mut self.newest).pop_if(|it| it.marker_offset >= offset)
     }
 
     /// Removes those whose marker is below `offset`.
     pub(super) fn remove_below(&mut self, offset: i64) {
         let is_kept = |aborted: &Aborted| aborted.marker_offset >= offset;
-        self.newest.retain(is_kept);
+        if self.newest.first().is_some_and(|first| !is_kept(first)) {
+            Arc::make_mut(&mut self.newest).retain(is_kept);
+        }
         if (self.chunks.first()).is_none_or(|first| first.first_marker_offset >= offset) {
             return;
         }
@@ -114,7 +116,7 @@ impl AbortedList {
         }
         Ok(AbortedList {
             chunks: Arc::new(chunks),
-            newest: unpack(input.blob()?)?,
+            newest: Arc::new(unpack(input.blob()?)?),
         })
     }
 

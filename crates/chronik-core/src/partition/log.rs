@@ -130,7 +130,10 @@ impl Log {
 
     /// Returns the entry that the leader should propose once all members are clean below `tombstones_below`, if any.
     pub fn plan_settled(&self, tombstones_below: i64) -> Option<Control> {
-        let below = tombstones_below.min(self.last_stable_offset());
+        // Not the last stable offset: that passes an open transaction whose first records are deleted.
+        let oldest = self.transactions.oldest_unstable();
+        let stable = oldest.map_or(self.high_watermark, |(offset, _)| offset);
+        let below = tombstones_below.min(stable).min(self.high_watermark);
         let is_due =
             self.transactions.has_unsettled_markers() && below > self.transactions.settled_below();
         is_due.then_some(Control::Settled { below })

@@ -93,6 +93,10 @@ impl Restore {
         &self.stored
     }
 
+    pub fn log(&self) -> &Log {
+        &self.log
+    }
+
     pub fn into_replica<T>(mut self, settings: &Settings) -> Replica<T> {
         if settings.planted.is(Fault::DedupLostOnRestart) {
             self.log.forget_producers();

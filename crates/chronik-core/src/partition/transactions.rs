@@ -53,6 +53,7 @@ struct Ending {
 pub struct TransactionScan {
     transactions: Transactions,
     as_of: u64,
+    infers_openings: bool,
 }
 
 impl Transactions {
@@ -78,13 +79,14 @@ impl Transactions {
         self.settled_below
     }
 
-    pub(super) fn is_unused(&self) -> bool {
+    pub fn is_unused(&self) -> bool {
         self.oldest_unstable().is_none()
             && self.aborted.is_empty()
             && (self.markers_end, self.settled_below) == (0, 0)
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    /// Whether a leader refuses new transactions.
+    pub fn is_full(&self) -> bool {
         self.open.len() >= MAX_OPEN || self.aborted.len() >= MAX_ABORTED
     }
 
@@ -102,14 +104,26 @@ impl Transactions {
         positions.min()
     }
 
-    /// A leader never opens a second transaction of a producer; if one appears, the first one's marker ends both.
+    /// A leader never opens a second transaction of a producer. If one appears, the first one's marker was erased.
     pub(super) fn begin(&mut self, index: u64, open: Open) {
-        if !self.open.contains_key(&open.producer.id) {
-            self.insert(OpenTransaction {
-                open,
-                index,
-                is_abandoned: false,
-            });
+        self.insert(OpenTransaction {
+            open,
+            index,
+            is_abandoned: false,
+        });
+    }
+
+    /// Opens a transaction whose own entry is lost, unless its producer has one open.
+    fn begin_unknown(&mut self, id: i64, first_offset: i64) {
+        let epoch = Open::NO_EPOCH;
+        let open = Open {
+            producer: ProducerEpoch { id, epoch },
+            serial: Serial(-1),
+            coordinator: 0,
+            first_offset,
+        };
+        if !self.open.contains_key(&id) {
+            self.begin(0, open);
         }
     }
 
@@ -157,7 +171,10 @@ impl Transactions {
         self.aborted.remove_below(start_offset);
     }
 
+    /// Every transaction that began below the offset has ended. One is still open here only if this state comes from a
+    /// restored snapshot, and compaction has erased the marker since.
     pub(super) fn settle(&mut self, below: i64) {
+        self.retain_open(|transaction| transaction.open.first_offset >= below);
         self.settled_below = self.settled_below.max(below);
         self.aborted.remove_below(below);
     }
@@ -168,16 +185,7 @@ impl Transactions {
         // Without its marker, an aborted transaction would hide the producer's later records too.
         while let Some(aborted) = self.aborted.pop_from(end_offset) {
             if aborted.first_offset < end_offset {
-                let open = Open {
-                    producer: ProducerEpoch {
-                        id: aborted.producer_id,
-                        epoch: Open::NO_EPOCH,
-                    },
-                    serial: Serial(-1),
-                    coordinator: 0,
-                    first_offset: aborted.first_offset,
-                };
-                self.begin(0, open);
+                self.begin_unknown(aborted.producer_id, aborted.first_offset);
             }
         }
         for transaction in self.open.values_mut() {
@@ -284,7 +292,14 @@ impl TransactionScan {
         TransactionScan {
             transactions: snapshot.transactions().clone(),
             as_of: snapshot.producers_as_of(),
+            infers_openings: false,
         }
+    }
+
+    /// Lets a batch open its transaction, because retention or the loss of an object may have taken the entry that did.
+    /// Not for a compacted log, where committed batches outlive their marker.
+    pub fn infer_openings(&mut self) {
+        self.infers_openings = true;
     }
 
     /// Whether an object that ends with this entry has some that the snapshot does not include.
@@ -303,11 +318,13 @@ impl TransactionScan {
                 Ok(Control::Settled { below }) => self.transactions.settle(below),
                 _ => {}
             }
-        } else if let Ok(header) = BatchHeader::read(data)
-            && let Some(marker) = Marker::read(&header, data)
-        {
-            self.transactions.end(index, &header, marker);
-            self.transactions.commit(index);
+        } else if let Ok(header) = BatchHeader::read(data) {
+            if let Some(marker) = Marker::read(&header, data) {
+                self.transactions.end(index, &header, marker);
+                self.transactions.commit(index);
+            } else if self.infers_openings && header.is_transactional() {
+                (self.transactions).begin_unknown(header.producer_id, header.base_offset);
+            }
         }
     }
 

@@ -145,9 +145,12 @@ impl<T> Replica<T> {
             true => stable,
             false => self.log.erasable_below(tombstones_below),
         };
-        let aborted = self.log.transactions().aborted();
-        let opens_below = aborted.lowest_first_offset().unwrap_or(i64::MAX);
-        TransactionView::new(stable, erasable_below, opens_below, aborted, self.planted)
+        TransactionView::new(
+            stable,
+            erasable_below,
+            self.log.transactions(),
+            self.planted,
+        )
     }
 
     /// Returns the request if it may be placed now. Otherwise it waits or is rejected.

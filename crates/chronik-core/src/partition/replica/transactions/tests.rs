@@ -513,6 +513,65 @@ fn a_restore_finds_the_aborts_after_its_snapshot_and_aborts_what_lacks_its_marke
 }
 
 #[test]
+fn a_restore_finds_an_abort_whose_opening_entry_is_deleted() {
+    let mut old = Leader::new();
+    old.begin(1, 0, 0, 10);
+    let deleted = old.entries.len();
+    old.send(1, 0, 1);
+    old.end(1, 0, 10, Abort);
+    let mut scan = TransactionScan::new(&Log::default());
+    scan.infer_openings();
+    for entry in &old.entries[deleted..] {
+        scan.entry(entry.index, &entry.data);
+    }
+    let restored = scan.finish(1, 3);
+    let first_offsets = restored.aborted().iter().map(|it| it.first_offset);
+    assert!(first_offsets.eq([1]) && !restored.has_open());
+}
+
+#[test]
+fn an_old_snapshot_learns_from_a_compacted_log_that_its_transactions_have_ended() {
+    let mut leader = Leader::new();
+    leader.begin(1, 0, 0, 10);
+    leader.begin(2, 0, 0, 11);
+    leader.begin(3, 0, 0, 12);
+    leader.end(3, 0, 12, Abort);
+    let snapshot = leader.replica.snapshot().unwrap().state;
+    leader.end(1, 0, 10, Commit);
+    leader.end(2, 0, 11, Commit);
+    let erased = leader.entries.len();
+    leader.begin(1, 0, 1, 13);
+    leader.end(1, 0, 13, Abort);
+    let settled = leader.log().plan_settled(6).unwrap();
+    leader.control(settled.clone());
+    let mut scan = TransactionScan::new(&Log::installed(&snapshot).unwrap());
+    for entry in &leader.entries[erased..] {
+        scan.entry(entry.index, &entry.data);
+    }
+    assert_eq!(&scan.finish(0, 8), leader.log().transactions());
+
+    let pass = Pass {
+        keys: OffsetMap::new((0, 0), 10, 1 << 10),
+        now_ms: 0,
+        delete_retention_ms: 0,
+        tombstones_below: 100,
+        transactions: leader.replica.transaction_view(100),
+    };
+    assert!(pass.is_spent(&Control::Settled { below: 5 }, 8) && !pass.is_spent(&settled, 8));
+}
+
+#[test]
+fn nothing_is_settled_beyond_an_open_transaction_whose_first_records_are_deleted() {
+    let mut leader = Leader::new();
+    leader.begin(1, 0, 0, 10);
+    leader.begin(2, 0, 0, 11);
+    leader.end(1, 0, 10, Commit);
+    leader.control(Control::Trim { offset: 3 });
+    let settled = leader.log().plan_settled(3);
+    assert_eq!(settled, Some(Control::Settled { below: 1 }));
+}
+
+#[test]
 fn an_upload_ends_before_the_oldest_open_transaction() {
     let mut leader = Leader::new();
     leader.send_plain();
