@@ -118,7 +118,8 @@ impl Topics {
             return Err(CatalogError::TopicExists(topic.name.clone()).into());
         }
         // A name that differs only in '.' and '_' would block the internal topic too.
-        if !spec.internal && spec.name.replace('.', "_") == name::TRANSACTION_STATE {
+        let reserved = [name::CONSUMER_OFFSETS, name::TRANSACTION_STATE];
+        if !spec.internal && reserved.contains(&spec.name.replace('.', "_").as_str()) {
             return Err(InvalidTopicName::Reserved.into());
         }
         if let Some(other) = view.catalog.collision(&spec.name) {

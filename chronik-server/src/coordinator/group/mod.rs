@@ -2,6 +2,7 @@
 
 mod handle;
 
+use chronik_core::catalog::name;
 use chronik_core::consumer_group::{Config, Coordinator, Image};
 use chronik_core::ids::GroupUid;
 
@@ -9,7 +10,7 @@ use super::runtime::{self, CoordinatorRuntime, InternalTopic, LoadError, Runtime
 use crate::broker::Broker;
 pub use handle::CoordinatorHandle;
 
-pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
+pub const OFFSETS_TOPIC: &str = name::CONSUMER_OFFSETS;
 
 /// The group coordinator's configuration, fixed at startup.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +26,8 @@ pub fn new(
 ) -> (CoordinatorHandle, CoordinatorRuntime<Coordinator>) {
     let topic = InternalTopic {
         name: OFFSETS_TOPIC,
+        // Older versions have stored offsets in it.
+        adopts_user_topic: true,
         partitions: broker.settings().offsets_partitions,
         report_key_count: |metrics, groups| metrics.catalog.consumer_groups.set_len(groups),
     };

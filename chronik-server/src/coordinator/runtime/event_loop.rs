@@ -1,6 +1,7 @@
 //! The event loop that owns all partitions: it handles requests, append results, loads, catalog changes and timers.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +42,9 @@ pub struct CoordinatorRuntime<M: StateMachine> {
     partitions: BTreeMap<GroupUid, Partition<M>>,
     loads: JoinSet<Load<M>>,
     in_flight: FuturesUnordered<Pin<Box<dyn Future<Output = AppendResult> + Send>>>,
+    /// The number of unfinished loads and appends, by partition and epoch. A new load waits for them: it would miss
+    /// their records, and their results would be taken for its own.
+    unfinished: BTreeMap<(GroupUid, i32), usize>,
     driver: Option<Box<dyn Driver<M>>>,
     calls: FuturesUnordered<Call<(GroupUid, M::Request)>>,
     clock: Clock,
@@ -87,6 +91,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
             partitions: BTreeMap::new(),
             loads: JoinSet::new(),
             in_flight: FuturesUnordered::new(),
+            unfinished: BTreeMap::new(),
             driver: None,
             calls: FuturesUnordered::new(),
             clock: Clock {
@@ -149,7 +154,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
     }
 
     fn route_request(&mut self, (route, request): Message<M>) {
-        let topic = self.broker.topic(self.topic.name);
+        let topic = self.topic.get(&self.broker);
         let mut required = None;
         let partition = match route {
             Route::Leadership(leadership) => required.insert(leadership).partition,
@@ -189,7 +194,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
 
     /// Reconciles with the catalog and leadership: loads partitions that this node now leads and unloads those it lost.
     fn reconcile(&mut self) {
-        let topic = self.broker.topic(self.topic.name);
+        let topic = self.topic.get(&self.broker);
         let groups: Vec<GroupUid> = topic
             .iter()
             .flat_map(|topic| &topic.partitions)
@@ -207,6 +212,11 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         groups
             .into_iter()
             .for_each(|group| self.reconcile_partition(group));
+        let timeout_ms = self.options.load_timeout.as_millis() as u64;
+        let before_ms = self.clock.now_ms().saturating_sub(timeout_ms);
+        for partition in self.partitions.values_mut() {
+            partition.reject_waiting(before_ms);
+        }
         self.report_deleted_topics();
         self.report_key_count();
     }
@@ -253,7 +263,11 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         {
             self.unload(group);
         }
-        if leads && !self.partitions.contains_key(&group) {
+        if leads
+            && !self.partitions.contains_key(&group)
+            && let Entry::Vacant(unfinished) = self.unfinished.entry((group, leader.epoch))
+        {
+            unfinished.insert(1);
             self.partitions
                 .insert(group, Partition::loading(group, leader.epoch));
             let (broker, timeout, epoch) =
@@ -276,9 +290,19 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         }
     }
 
+    fn count_finished(&mut self, group: GroupUid, epoch: i32) {
+        if let Entry::Occupied(mut unfinished) = self.unfinished.entry((group, epoch)) {
+            *unfinished.get_mut() -= 1;
+            if *unfinished.get() == 0 {
+                unfinished.remove();
+            }
+        }
+    }
+
     fn finish_load(&mut self, load: Load<M>) {
+        self.count_finished(load.group, load.epoch);
         let now_ms = self.clock.now_ms();
-        let topic = self.broker.topic(self.topic.name);
+        let topic = self.topic.get(&self.broker);
         let config = topic.map(|topic| self.log_config(&topic));
         let Some(partition) = self
             .partitions
@@ -305,6 +329,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
     }
 
     fn on_append_result(&mut self, result: AppendResult) {
+        self.count_finished(result.group, result.epoch);
         let now_ms = self.clock.now_ms();
         let partition = self
             .partitions
@@ -344,6 +369,12 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
             }
         }
         self.broker.append(appends);
+        for append in &in_flight {
+            *self
+                .unfinished
+                .entry((append.group, append.epoch))
+                .or_default() += 1;
+        }
         self.in_flight.extend(
             in_flight
                 .into_iter()

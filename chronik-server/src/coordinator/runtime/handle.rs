@@ -86,7 +86,7 @@ impl<M: StateMachine> RuntimeHandle<M> {
 
     /// The Raft group that stores a key; `None` until the topic exists.
     pub(crate) fn raft_group(&self, key: &str) -> Option<GroupUid> {
-        let topic = self.broker.topic(self.topic.name)?;
+        let topic = self.topic.get(&self.broker)?;
         Some(topic::partition_for(&topic, key)?.group)
     }
 
@@ -104,7 +104,7 @@ impl<M: StateMachine> RuntimeHandle<M> {
         group: GroupUid,
         request: M::Request,
     ) -> Result<M::Reply, RuntimeError> {
-        let topic = self.broker.topic(self.topic.name);
+        let topic = self.topic.get(&self.broker);
         let partition = topic.and_then(|topic| {
             topic
                 .partitions
@@ -118,8 +118,8 @@ impl<M: StateMachine> RuntimeHandle<M> {
     /// Returns this node's leadership of a key's partition, as far as it knows.
     pub(crate) fn leadership(&self, key: &str) -> Result<Leadership, RuntimeError> {
         let topic = self
-            .broker
-            .topic(self.topic.name)
+            .topic
+            .get(&self.broker)
             .ok_or(RuntimeError::NotCoordinator)?;
         let partition = topic::partition_index(key, topic.partitions.len());
         let group = topic
@@ -170,7 +170,7 @@ impl<M: StateMachine> RuntimeHandle<M> {
         &self,
         request: impl Fn() -> M::Request,
     ) -> Result<Vec<M::Reply>, RuntimeError> {
-        let topic = self.broker.topic(self.topic.name);
+        let topic = self.topic.get(&self.broker);
         let mut replies = Vec::new();
         for partition in 0..topic.map_or(0, |topic| topic.partitions.len()) {
             match self.send_to(Route::Partition(partition), request()).await {

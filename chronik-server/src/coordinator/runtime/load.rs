@@ -6,6 +6,7 @@ use chronik_core::coordinator::StateMachine;
 use chronik_core::ids::GroupUid;
 use chronik_core::transaction::Outcome;
 use chronik_records::{BatchHeader, Marker};
+use tokio::time::Instant;
 use tracing::warn;
 
 use super::{batch, topic};
@@ -41,7 +42,7 @@ pub(crate) enum LoadError {
     Read(#[from] ReadError),
     #[error("no batch was read at offset {0}, which is below the high watermark")]
     Stuck(i64),
-    #[error("loading took longer than {0:?}")]
+    #[error("loading made no progress for {0:?}")]
     TimedOut(Duration),
 }
 
@@ -74,6 +75,7 @@ pub(crate) async fn read_local_image<M: StateMachine>(
         group,
         source: Source::Own,
         epoch: None,
+        timeout: Duration::MAX,
     };
     let mut attempts = 1;
     loop {
@@ -99,9 +101,9 @@ pub(super) async fn load<M: StateMachine>(
         group,
         source: Source::Leader,
         epoch: Some(epoch),
+        timeout,
     };
-    let loaded = tokio::time::timeout(timeout, loader.read_when_ready()).await;
-    loaded.unwrap_or(Err(LoadError::TimedOut(timeout)))
+    loader.read_when_ready().await
 }
 
 /// Reads one partition from a given replica, in a given epoch.
@@ -111,26 +113,30 @@ struct Loader<'a> {
     group: GroupUid,
     source: Source,
     epoch: Option<i32>,
+    /// For each read. A limit on the whole load would keep a large state from ever being served.
+    timeout: Duration,
 }
 
 impl Loader<'_> {
     /// A new leader becomes visible before it has committed an entry in its term, and its log may be read only after
     /// that.
     async fn read_when_ready<M: StateMachine>(&self) -> Result<Loaded<M>, LoadError> {
+        let started = Instant::now();
         loop {
             match self.read_all().await {
-                Err(error) if error.is_transient() => tokio::time::sleep(RETRY_INTERVAL).await,
+                Err(error) if error.is_transient() && started.elapsed() < self.timeout => {
+                    tokio::time::sleep(RETRY_INTERVAL).await
+                }
                 result => return result,
             }
         }
     }
 
     async fn read_all<M: StateMachine>(&self) -> Result<Loaded<M>, LoadError> {
+        let offsets = self.broker.offsets();
         let snapshot = self
-            .broker
-            .offsets()
-            .load_snapshot(self.group, self.source)
-            .await?;
+            .in_time(offsets.load_snapshot(self.group, self.source))
+            .await??;
         let image = match snapshot.state.as_deref() {
             Some(state) => M::restore(state).map_err(|error| LoadError::Snapshot(error.into()))?,
             None => M::Image::default(),
@@ -145,12 +151,13 @@ impl Loader<'_> {
             bytes_since_snapshot: 0,
             lacks_records: false,
         };
-        let mut from_records = M::Image::default();
+        // After an empty snapshot, the image itself is what the records give.
+        let mut from_records = Some(M::Image::default()).filter(|empty| *empty != loaded.image);
         loop {
             let offset = loaded.next_offset;
-            let fetched = self.fetch(offset).await?;
+            let fetched = self.in_time(self.fetch(offset)).await??;
             if offset >= fetched.bounds.high_watermark {
-                loaded.lacks_records = from_records != loaded.image;
+                loaded.lacks_records = from_records.is_some_and(|image| image != loaded.image);
                 return Ok(loaded);
             }
             for bytes in &fetched.batches {
@@ -160,6 +167,11 @@ impl Loader<'_> {
                 return Err(LoadError::Stuck(offset));
             }
         }
+    }
+
+    async fn in_time<T>(&self, read: impl Future<Output = T>) -> Result<T, LoadError> {
+        let result = tokio::time::timeout(self.timeout, read).await;
+        result.map_err(|_| LoadError::TimedOut(self.timeout))
     }
 
     async fn fetch(&self, offset: i64) -> Result<Fetched, ReadError> {
@@ -189,7 +201,7 @@ impl Loader<'_> {
     fn replay<M: StateMachine>(
         &self,
         loaded: &mut Loaded<M>,
-        from_records: &mut M::Image,
+        from_records: &mut Option<M::Image>,
         bytes: &[u8],
     ) {
         let name = || topic::partition_name(self.broker, self.topic, self.group);
@@ -206,14 +218,17 @@ impl Loader<'_> {
                 } else {
                     Outcome::Abort
                 };
-                M::replay_marker(from_records, header.producer_id, outcome);
-                M::replay_marker(&mut loaded.image, header.producer_id, outcome);
+                for image in from_records.iter_mut().chain([&mut loaded.image]) {
+                    M::replay_marker(image, header.producer_id, outcome);
+                }
             }
             let records = batch::decode(&header, batch).inspect_err(|error| {
                 warn!(partition = name(), offset, %error, "cannot decode a batch of coordinator state; skipping it");
             });
             for (key, value) in records.unwrap_or_default() {
-                _ = replay_record::<M>(from_records, &header, key, value);
+                if let Some(image) = from_records {
+                    _ = replay_record::<M>(image, &header, key, value);
+                }
                 if let Err(error) = replay_record::<M>(&mut loaded.image, &header, key, value) {
                     warn!(partition = name(), offset, %error, "cannot decode a record of coordinator state; skipping it");
                 }

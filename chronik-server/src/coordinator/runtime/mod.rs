@@ -32,7 +32,7 @@ pub(crate) use topic::partition_index;
 pub struct RuntimeOptions {
     /// Maximum number of queued requests; further ones are rejected with a retriable error.
     pub inbox: usize,
-    /// How long a partition may take to load before its clients get a retriable error.
+    /// How long a request waits for a load before it gets a retriable error, and how long a load may make no progress.
     pub load_timeout: Duration,
     /// Bytes of records after which a partition takes a snapshot and releases those records.
     pub snapshot_after_bytes: u64,

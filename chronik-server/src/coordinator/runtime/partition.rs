@@ -42,7 +42,10 @@ pub(super) struct Partition<M: StateMachine> {
 }
 
 enum Stage<M: StateMachine> {
-    Loading { waiting: Vec<PendingRequest<M>> },
+    /// Each request with the time of its arrival.
+    Loading {
+        waiting: Vec<(u64, PendingRequest<M>)>,
+    },
     Serving(Box<Serving<M>>),
 }
 
@@ -121,9 +124,19 @@ impl<M: StateMachine> Partition<M> {
 
     pub(super) fn submit(&mut self, now_ms: u64, pending: PendingRequest<M>) {
         match &mut self.stage {
-            Stage::Loading { waiting } if waiting.len() < WAITING_MAX => waiting.push(pending),
+            Stage::Loading { waiting } if waiting.len() < WAITING_MAX => {
+                waiting.push((now_ms, pending))
+            }
             Stage::Loading { .. } => pending.reject(RuntimeError::Loading),
             Stage::Serving(serving) => serving.submit(now_ms, pending),
+        }
+    }
+
+    /// Fails the requests that have waited for the load since before this time. The load goes on.
+    pub(super) fn reject_waiting(&mut self, before_ms: u64) {
+        if let Stage::Loading { waiting } = &mut self.stage {
+            let overdue = waiting.extract_if(.., |(at_ms, _)| *at_ms < before_ms);
+            overdue.for_each(|(_, pending)| pending.reject(RuntimeError::Loading));
         }
     }
 
@@ -161,7 +174,7 @@ impl<M: StateMachine> Partition<M> {
         if let Stage::Loading { waiting } = before {
             waiting
                 .into_iter()
-                .for_each(|pending| self.submit(now_ms, pending));
+                .for_each(|(_, pending)| self.submit(now_ms, pending));
         }
     }
 
@@ -170,7 +183,7 @@ impl<M: StateMachine> Partition<M> {
         match self.stage {
             Stage::Loading { waiting } => waiting
                 .into_iter()
-                .for_each(|pending| pending.reject(error)),
+                .for_each(|(_, pending)| pending.reject(error)),
             Stage::Serving(serving) => serving.unload(),
         }
     }

@@ -241,3 +241,16 @@ fn nothing_is_trimmed_if_a_record_that_the_snapshot_relies_on_is_rejected() {
         assert_eq!(trimmed_below(&mut partition), None);
     }
 }
+
+#[test]
+fn a_request_waits_for_a_long_load_only_for_a_while() {
+    let mut partition = Partition::<Coordinator>::loading(GroupUid::FIRST_PARTITION, EPOCH);
+    let [mut early, mut late] = [1, 2].map(|now_ms| {
+        let ((reply, response), request) = (oneshot::channel(), Request::List);
+        partition.submit(now_ms, PendingRequest { request, reply });
+        response
+    });
+    partition.reject_waiting(2);
+    assert_eq!(early.try_recv(), Ok(Err(RuntimeError::Loading)));
+    assert_eq!(late.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+}

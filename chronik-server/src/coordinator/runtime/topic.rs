@@ -18,16 +18,24 @@ pub(crate) struct InternalTopic {
     pub(crate) name: &'static str,
     /// The partition count with which it is created.
     pub(crate) partitions: u32,
+    /// Whether a topic of this name that a client has created is used too.
+    pub(crate) adopts_user_topic: bool,
     /// Publishes how many keys this node coordinates.
     pub(crate) report_key_count: fn(&Metrics, usize),
 }
 
 impl InternalTopic {
+    /// Older versions let clients create a topic of this name. A snapshot would trim their records.
+    pub(super) fn get(self, broker: &Broker) -> Option<Arc<Topic>> {
+        let topic = broker.topic(self.name);
+        topic.filter(|topic| topic.internal || self.adopts_user_topic)
+    }
+
     pub(super) async fn get_or_create(
         self,
         broker: &Broker,
     ) -> Result<Arc<Topic>, CreateTopicError> {
-        if let Some(topic) = broker.topic(self.name) {
+        if let Some(topic) = self.get(broker) {
             return Ok(topic);
         }
         let spec = TopicSpec {
@@ -43,7 +51,7 @@ impl InternalTopic {
         match created.pop().expect("one result for one topic") {
             // A concurrent request created it.
             Err(error @ CreateTopicError::Catalog(CatalogError::TopicExists(_))) => {
-                broker.topic(self.name).ok_or(error)
+                self.get(broker).ok_or(error)
             }
             other => other,
         }

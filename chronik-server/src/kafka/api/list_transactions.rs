@@ -17,6 +17,7 @@ const TRANSIENT_STATES: [&str; 2] = ["PrepareEpochFence", "Dead"];
 /// Limits of a pattern and of its compiled form, which bound the time per byte of an id.
 const PATTERN_BYTES_MAX: usize = 1 << 10;
 const COMPILED_BYTES_MAX: usize = 64 << 10;
+const LONG_ID_BYTES: usize = 256;
 
 pub(in crate::kafka) async fn handle(
     context: &RequestContext,
@@ -64,8 +65,11 @@ async fn list(
     let all = context.transactions().list(filter).await;
     let mut listed = Vec::new();
     for one in all.map_err(|error| ErrorCode::of_transaction(error, true))? {
-        // There may be millions.
-        tokio::task::consume_budget().await;
+        // There may be millions, and a pattern takes long on a long one.
+        match pattern.is_some() && one.id.len() > LONG_ID_BYTES {
+            true => tokio::task::yield_now().await,
+            false => tokio::task::consume_budget().await,
+        }
         if access.allows(authorization::transactional_id(&one.id))
             && pattern.as_ref().is_none_or(|it| it.is_match(&one.id))
         {

@@ -10,12 +10,11 @@ pub enum InvalidTopicName {
     TooLong(usize),
     #[error("a topic name may contain only letters, digits, '.', '_' and '-', not {0:?}")]
     Character(char),
-    #[error(
-        "the name {TRANSACTION_STATE} is reserved for the transaction coordinator, which creates that topic itself"
-    )]
+    #[error("the name is reserved for a coordinator, which creates that topic itself")]
     Reserved,
 }
 
+pub const CONSUMER_OFFSETS: &str = "__consumer_offsets";
 pub const TRANSACTION_STATE: &str = "__transaction_state";
 
 const MAX_LEN: usize = 249;
