@@ -55,7 +55,7 @@ pub(crate) struct Args {
     #[arg(short, long)]
     follow: bool,
     /// Whether to print the records of transactions that are open or aborted
-    #[arg(long, value_enum, default_value = "read-uncommitted")]
+    #[arg(long, value_enum, default_value = "read-committed")]
     isolation: Isolation,
     /// Join this consumer group and commit what was read; --from applies only where it has no committed offset
     #[arg(short, long, conflicts_with_all = ["partitions", "last", "key", "grep"])]
