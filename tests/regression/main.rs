@@ -64,6 +64,7 @@ mod tiered_storage;
 mod topic_configs;
 mod traces;
 mod transactional_offsets;
+mod transactional_producer;
 mod transactions;
 mod upgrade;
 mod validation;

@@ -2,25 +2,19 @@
 //! failover, a reassignment, compaction, tiering and a restore.
 
 use std::fs;
-use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use chronik_client::{Connection, text, topic_name};
+use chronik_client::topic_name;
 use chronik_local::{ChronikOptions, Node, probe, wait};
 use kafka_protocol::messages::*;
-use kafka_protocol::protocol::Request;
-use kafka_protocol::records::{
-    Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
-};
+use kafka_protocol::records::{Record, RecordBatchDecoder};
 
-use crate::cold_files::{
-    create_topic, delete_records, delete_topic, kcat, now_ms, run_ctl, small_window,
-};
+use crate::cold_files::{create_topic, delete_records, delete_topic, kcat, run_ctl, small_window};
 use crate::ctl;
 use crate::reassignment::{await_settled, finish, reassign_of};
 use crate::support::{Broker, TestDir, chaos_server, counter, server, test_dir, tolerant_options};
+use crate::transactional_producer::{Producer, call_any};
 use crate::wire::Wire;
 
 const TOPIC: &str = "orders";
@@ -31,15 +25,13 @@ const UNCOMMITTED: i8 = 0;
 const LATEST: i64 = -1;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
-/// The node does not lead the partition or the coordinator, or that is unavailable or busy.
-const RETRIABLE: [i16; 9] = [3, 6, 7, 14, 15, 16, 19, 51, 78];
 
 #[test]
 fn an_open_transaction_holds_consumers_back_until_its_marker() {
     let dir = test_dir();
     let mut broker = Broker::of(tolerant_options(&dir).start().unwrap(), dir);
     create_topic(&broker, TOPIC, 1);
-    let [mut a, mut b] = ["a", "b"].map(|id| Producer::init(&[&broker], id));
+    let [mut a, mut b] = ["a", "b"].map(|id| start_producer(&[&broker], id));
     assert_eq!([a.send("aborted"), b.send("first")], [0, 1]);
     b.commit();
     await_metric(&broker, "chronik_partition_lso_lag_max_records", 3);
@@ -54,7 +46,7 @@ fn an_open_transaction_holds_consumers_back_until_its_marker() {
         let found = [UNCOMMITTED, COMMITTED].map(|level| list_offset(&broker, timestamp, level));
         assert_eq!(found, offsets);
     }
-    assert_eq!(describe_producers(&broker), [(a.id, 0), (b.id, -1)]);
+    assert_eq!(describe_producers(&broker), [(a.pair.0, 0), (b.pair.0, -1)]);
 
     // Only the marker can end this wait in time.
     let mut wire = Wire::connect(&broker);
@@ -64,12 +56,12 @@ fn an_open_transaction_holds_consumers_back_until_its_marker() {
     a.abort();
     let woken = &wire.receive(waiting).responses[0].partitions[0];
     assert_eq!(woken.last_stable_offset, 4);
-    assert_eq!(aborted(woken), [(a.id, 0)]);
+    assert_eq!(aborted(woken), [(a.pair.0, 0)]);
 
     assert_eq!(a.send("second"), 4);
     a.commit();
     await_stable(&broker, 6);
-    assert_eq!(aborted(&fetch(&broker, 3, COMMITTED)), [(a.id, 0)]);
+    assert_eq!(aborted(&fetch(&broker, 3, COMMITTED)), [(a.pair.0, 0)]);
     assert_eq!(aborted(&fetch(&broker, 4, COMMITTED)), []);
     assert_eq!(consume(&broker), ["first", "second"]);
 
@@ -85,7 +77,7 @@ fn an_open_transaction_holds_consumers_back_until_its_marker() {
     a.send("deleted");
     delete_topic(&broker, TOPIC);
     a.commit();
-    assert_eq!(Producer::init(&[&broker], "a").id, a.id);
+    assert_eq!(start_producer(&[&broker], "a").pair.0, a.pair.0);
     broker.finish();
 }
 
@@ -97,11 +89,11 @@ fn followers_and_new_replicas_know_the_open_and_the_aborted_transactions() {
     let created = probe::create_topic(cluster.node(1).kafka_address(), TOPIC, 1, 3);
     assert_eq!(created.unwrap(), 0);
     let nodes = ALL.map(|id| cluster.node(id));
-    let [mut a, mut b] = ["a", "b"].map(|id| Producer::init(&nodes, id));
+    let [mut a, mut b] = ["a", "b"].map(|id| start_producer(&nodes, id));
     a.send("aborted");
     a.abort();
     assert_eq!(a.send("first"), 2);
-    let producer_id = a.id;
+    let producer_id = a.pair.0;
     let assert_is_held = |node: &Node| {
         await_stable(node, 2);
         let fetched = fetch(node, 0, COMMITTED);
@@ -137,7 +129,7 @@ fn compaction_stops_at_an_open_transaction_and_removes_aborted_records_and_marke
     set_config(&broker, "cleanup.policy=compact");
     set_config(&broker, "max.compaction.lag.ms=100");
     set_config(&broker, "delete.retention.ms=100");
-    let [mut a, mut b] = ["a", "b"].map(|id| Producer::init(&[&broker], id));
+    let [mut a, mut b] = ["a", "b"].map(|id| start_producer(&[&broker], id));
     for value in ["old", "new"] {
         a.send(value);
         a.commit();
@@ -163,7 +155,7 @@ fn aborted_records_stay_hidden_in_the_bucket_and_after_a_restore() {
     let url = format!("file://{}", bucket.path().display());
     let mut broker = Broker::of(tiering(&dir, &url).start().unwrap(), dir);
     create_tiered_topic(&broker);
-    let [mut a, mut b] = ["a", "b"].map(|id| Producer::init(&[&broker], id));
+    let [mut a, mut b] = ["a", "b"].map(|id| start_producer(&[&broker], id));
     a.send("aborted before the snapshot");
     a.abort();
     a.send("first");
@@ -189,8 +181,8 @@ fn aborted_records_stay_hidden_in_the_bucket_and_after_a_restore() {
     let ended = ctl::run(restore.args(["restore", "--new-cluster", &address]), &dir);
     assert_eq!(ended.code, 0, "{ended:?}");
     let restored = Broker::of(tiering(&dir, &url).start().unwrap(), dir);
-    let mut again = Producer::init(&[&restored], "a");
-    assert!(again.id != a.id && again.epoch == 0);
+    let mut again = start_producer(&[&restored], "a");
+    assert!(again.pair.0 != a.pair.0 && again.pair.1 == 0);
     let offset = again.send("second");
     again.commit();
     wait::until("the restored transactions to end", BOUND, || {
@@ -211,113 +203,15 @@ fn the_mutant_that_leaves_out_aborted_transactions_is_caught() {
         .with("tier.upload_after", "100ms");
     let broker = Broker::of(options.start().unwrap(), dir);
     create_tiered_topic(&broker);
-    let mut producer = Producer::init(&[&broker], "a");
+    let mut producer = start_producer(&[&broker], "a");
     producer.send("aborted");
     producer.abort();
     await_local_start(&broker, 2);
     assert_eq!(consume(&broker), ["aborted"]);
 }
 
-/// A producer of the KIP-890 dialect. All its records have the same key.
-struct Producer {
-    nodes: Vec<SocketAddr>,
-    name: TransactionalId,
-    id: i64,
-    epoch: i16,
-    sequence: i32,
-}
-
-impl Producer {
-    fn init(nodes: &[&Node], name: &str) -> Producer {
-        let nodes: Vec<SocketAddr> = nodes.iter().map(|node| node.kafka_address()).collect();
-        let find = FindCoordinatorRequest::default().with_key_type(1);
-        call_any(&nodes, 3, &find.with_key(text(name)), |it| it.error_code);
-        let name = TransactionalId(text(name));
-        let request = InitProducerIdRequest::default()
-            .with_transactional_id(Some(name.clone()))
-            .with_transaction_timeout_ms(600_000);
-        let response = call_any(&nodes, 5, &request, |it| it.error_code);
-        Producer {
-            nodes,
-            name,
-            id: response.producer_id.0,
-            epoch: response.producer_epoch,
-            sequence: 0,
-        }
-    }
-
-    /// Returns the record's offset.
-    fn send(&mut self, value: &'static str) -> i64 {
-        let record = Record {
-            transactional: true,
-            control: false,
-            delete_horizon: false,
-            partition_leader_epoch: -1,
-            producer_id: self.id,
-            producer_epoch: self.epoch,
-            timestamp_type: TimestampType::Creation,
-            offset: 0,
-            sequence: self.sequence,
-            timestamp: now_ms() as i64,
-            key: Some(Bytes::from_static(b"key")),
-            value: Some(value.into()),
-            headers: Default::default(),
-        };
-        self.sequence += 1;
-        let options = RecordEncodeOptions {
-            version: 2,
-            compression: Compression::None,
-        };
-        let mut batch = BytesMut::new();
-        RecordBatchEncoder::encode(&mut batch, &[record], &options).unwrap();
-        let partition = produce_request::PartitionProduceData::default();
-        let topic = produce_request::TopicProduceData::default()
-            .with_name(topic_name(TOPIC))
-            .with_partition_data(vec![partition.with_records(Some(batch.freeze()))]);
-        let request = ProduceRequest::default()
-            .with_transactional_id(Some(self.name.clone()))
-            .with_acks(-1)
-            .with_timeout_ms(30_000)
-            .with_topic_data(vec![topic]);
-        let error = |it: &ProduceResponse| it.responses[0].partition_responses[0].error_code;
-        call_any(&self.nodes, 12, &request, error).responses[0].partition_responses[0].base_offset
-    }
-
-    fn commit(&mut self) {
-        self.end(true);
-    }
-
-    fn abort(&mut self) {
-        self.end(false);
-    }
-
-    fn end(&mut self, commits: bool) {
-        let request = EndTxnRequest::default()
-            .with_transactional_id(self.name.clone())
-            .with_producer_id(ProducerId(self.id))
-            .with_producer_epoch(self.epoch)
-            .with_committed(commits);
-        let response = call_any(&self.nodes, 5, &request, |it| it.error_code);
-        (self.epoch, self.sequence) = (response.producer_epoch, 0);
-    }
-}
-
-/// Sends a request to the nodes in turn until one is responsible for it, and expects that to succeed.
-fn call_any<R: Request>(
-    nodes: &[SocketAddr],
-    version: i16,
-    request: &R,
-    error_of: impl Fn(&R::Response) -> i16,
-) -> R::Response {
-    let call = |address: &SocketAddr| {
-        let mut connection = Connection::open(*address, "read-committed", BOUND).ok()?;
-        let response = connection.call(version, request, BOUND).ok();
-        response.filter(|response| !RETRIABLE.contains(&error_of(response)))
-    };
-    let response = wait::until("a definite response", BOUND, || nodes.iter().find_map(call));
-    let response = response.unwrap();
-    assert_eq!(error_of(&response), 0, "API {}", R::KEY);
-    response
+fn start_producer(nodes: &[&Node], name: &str) -> Producer {
+    Producer::start(nodes, name, TOPIC)
 }
 
 fn fetch_request(offset: i64, isolation_level: i8) -> FetchRequest {
@@ -335,7 +229,11 @@ fn fetch_request(offset: i64, isolation_level: i8) -> FetchRequest {
 fn fetch(node: &Node, offset: i64, isolation_level: i8) -> fetch_response::PartitionData {
     let request = fetch_request(offset, isolation_level);
     let error = |it: &FetchResponse| it.responses[0].partitions[0].error_code;
-    call_any(&[node.kafka_address()], 12, &request, error).responses[0].partitions[0].clone()
+    call_any(&[node.kafka_address()], 12, &request, error)
+        .unwrap()
+        .responses[0]
+        .partitions[0]
+        .clone()
 }
 
 fn values(fetched: &fetch_response::PartitionData) -> Vec<String> {
@@ -371,7 +269,11 @@ fn list_offset(node: &Node, timestamp: i64, isolation_level: i8) -> i64 {
         .with_isolation_level(isolation_level)
         .with_topics(vec![topic]);
     let error = |it: &ListOffsetsResponse| it.topics[0].partitions[0].error_code;
-    call_any(&[node.kafka_address()], 9, &request, error).topics[0].partitions[0].offset
+    call_any(&[node.kafka_address()], 9, &request, error)
+        .unwrap()
+        .topics[0]
+        .partitions[0]
+        .offset
 }
 
 /// Producer ids with the first offsets of their open transactions.
@@ -381,7 +283,7 @@ fn describe_producers(node: &Node) -> Vec<(i64, i64)> {
         .with_partition_indexes(vec![0]);
     let request = DescribeProducersRequest::default().with_topics(vec![topic]);
     let error = |it: &DescribeProducersResponse| it.topics[0].partitions[0].error_code;
-    let response = call_any(&[node.kafka_address()], 0, &request, error);
+    let response = call_any(&[node.kafka_address()], 0, &request, error).unwrap();
     let producers = response.topics[0].partitions[0].active_producers.iter();
     (producers.map(|it| (it.producer_id.0, it.current_txn_start_offset))).collect()
 }

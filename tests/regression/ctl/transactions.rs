@@ -4,7 +4,7 @@ use chronik_local::wait;
 
 use super::{ALL, CHANGE_BOUND, Three};
 use crate::cluster::try_produce;
-use crate::transactional_offsets::Producer;
+use crate::transactional_producer::Producer;
 use crate::wire::Wire;
 
 const ID: &str = "payments-1";
@@ -14,10 +14,10 @@ fn an_open_transaction_is_listed_described_and_aborted() {
     let three = Three::with_topic("orders");
     let leader = three.cluster.await_leader(1, "orders", 0, &ALL).unwrap();
     let address = three.cluster.node(leader).kafka_address();
-    let mut producer = Producer::start(address, ID);
-    producer.produce(address, "orders", "committed");
-    assert_eq!(producer.end(5, true), 0);
-    producer.produce(address, "orders", "aborted");
+    let mut producer = Producer::start(&ALL.map(|id| three.cluster.node(id)), ID, "orders");
+    producer.send("committed");
+    producer.commit();
+    producer.send("aborted");
     assert_eq!(
         try_produce(&mut Wire::connect_to(address), "orders", 0, "plain"),
         0
@@ -48,8 +48,11 @@ fn an_open_transaction_is_listed_described_and_aborted() {
 
     assert_eq!(three.run(&["txn", "abort", ID, "--yes"]).code, 0);
     assert_eq!(three.run(&["txn", "abort", ID, "--yes"]).code, 11);
-    assert_ne!(producer.end(5, true), 0);
-    assert_eq!(consume("read-committed").stdout, "committed\nplain\n");
+    assert!(producer.end(producer.pair, true, 5).is_err());
+    assert_eq!(
+        three.run(&["consume", "orders"]).stdout,
+        "committed\nplain\n"
+    );
     assert_eq!(
         consume("read-uncommitted").stdout,
         "committed\naborted\nplain\n"

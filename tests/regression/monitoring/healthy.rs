@@ -15,7 +15,7 @@ use super::stack::{BOUND, FAST, Stack};
 use super::{ALERTS, RULES, read};
 use crate::cluster::try_create;
 use crate::support::{TestDir, bench, test_dir, tolerant_options};
-use crate::transactional_offsets::Producer;
+use crate::transactional_producer::Producer;
 use crate::wire::Wire;
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -47,10 +47,9 @@ fn a_healthy_cluster_fills_the_dashboards_without_alerts_and_a_dead_node_pages()
     assert_conventional_names(&cluster, &dir);
 
     let leader = cluster.await_leader(1, TOPIC, 0, &ALL).unwrap();
-    let address = cluster.node(leader).kafka_address();
-    let mut producer = Producer::start(address, "payments-1");
-    producer.produce(address, TOPIC, "paid");
-    assert_eq!(producer.end(5, true), 0);
+    let mut producer = Producer::start(&ALL.map(|id| cluster.node(id)), "payments-1", TOPIC);
+    producer.send("paid");
+    producer.commit();
     stack.await_data("sum(chronik_transaction_markers_seconds_count) > 0", BOUND);
     cluster.node_mut(leader).kill().unwrap();
     let address = cluster.node(leader).admin_address().unwrap();
