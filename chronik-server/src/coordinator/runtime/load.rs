@@ -6,7 +6,7 @@ use chronik_core::coordinator::StateMachine;
 use chronik_core::ids::GroupUid;
 use chronik_core::transaction::Outcome;
 use chronik_records::{BatchHeader, Marker};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 use super::{batch, topic};
@@ -134,9 +134,9 @@ impl Loader<'_> {
 
     async fn read_all<M: StateMachine>(&self) -> Result<Loaded<M>, LoadError> {
         let offsets = self.broker.offsets();
-        let snapshot = self
-            .in_time(offsets.load_snapshot(self.group, self.source))
-            .await??;
+        let stalled = |_| LoadError::TimedOut(self.timeout);
+        let snapshot = timeout(self.timeout, offsets.load_snapshot(self.group, self.source));
+        let snapshot = snapshot.await.map_err(stalled)??;
         let image = match snapshot.state.as_deref() {
             Some(state) => M::restore(state).map_err(|error| LoadError::Snapshot(error.into()))?,
             None => M::Image::default(),
@@ -152,10 +152,11 @@ impl Loader<'_> {
             lacks_records: false,
         };
         // After an empty snapshot, the image itself is what the records give.
-        let mut from_records = Some(M::Image::default()).filter(|empty| *empty != loaded.image);
+        let mut from_records = (loaded.image != M::Image::default()).then(M::Image::default);
         loop {
             let offset = loaded.next_offset;
-            let fetched = self.in_time(self.fetch(offset)).await??;
+            let fetched = timeout(self.timeout, self.fetch(offset));
+            let fetched = fetched.await.map_err(stalled)??;
             if offset >= fetched.bounds.high_watermark {
                 loaded.lacks_records = from_records.is_some_and(|image| image != loaded.image);
                 return Ok(loaded);
@@ -167,11 +168,6 @@ impl Loader<'_> {
                 return Err(LoadError::Stuck(offset));
             }
         }
-    }
-
-    async fn in_time<T>(&self, read: impl Future<Output = T>) -> Result<T, LoadError> {
-        let result = tokio::time::timeout(self.timeout, read).await;
-        result.map_err(|_| LoadError::TimedOut(self.timeout))
     }
 
     async fn fetch(&self, offset: i64) -> Result<Fetched, ReadError> {
