@@ -68,6 +68,23 @@ pub fn possible_copies(attempts: &[Attempt], contract: Contract) -> u32 {
     (written as u32).max(1)
 }
 
+/// Whether the error refuses a request of a transaction for good: INVALID_PRODUCER_EPOCH, INVALID_TXN_STATE,
+/// INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED or TRANSACTION_ABORTABLE.
+pub fn refuses_transaction(code: i16) -> bool {
+    matches!(code, 47..=49 | 90 | 120)
+}
+
+/// Returns the outcome of a commit or an abort from the error code of each attempt, `None` where no response came.
+/// An error on a repeated request says nothing about the earlier ones.
+pub fn classify_end_txn(codes: &[Option<i16>]) -> Outcome {
+    match codes {
+        [.., Some(0)] => Outcome::Ok,
+        [] => Outcome::Fail,
+        [Some(code)] if refuses_transaction(*code) => Outcome::Fail,
+        _ => Outcome::Info,
+    }
+}
+
 /// librdkafka's `rd_kafka_message_status`, for clients that hide their attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PersistedStatus {
@@ -144,6 +161,15 @@ mod tests {
                 "{names:?} under Chronik"
             );
         }
+    }
+
+    #[test]
+    fn an_error_on_a_repeated_commit_is_an_unknown_outcome() {
+        assert_eq!(classify_end_txn(&[Some(90)]), Outcome::Fail);
+        assert_eq!(classify_end_txn(&[None, Some(90)]), Outcome::Info);
+        assert_eq!(classify_end_txn(&[Some(16), Some(48)]), Outcome::Info);
+        assert_eq!(classify_end_txn(&[Some(15)]), Outcome::Info);
+        assert_eq!(classify_end_txn(&[None, Some(0)]), Outcome::Ok);
     }
 
     #[test]

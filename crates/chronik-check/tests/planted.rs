@@ -149,7 +149,27 @@ macro_rules! planted {
     };
 }
 
+/// Appends a golden history whose partitions and operations are its own.
+fn append_golden(events: &mut Vec<Event>, anomaly: Anomaly) -> bool {
+    let path = format!(
+        "{}/tests/golden/{anomaly}/bad-1.jsonl",
+        env!("CARGO_MANIFEST_DIR")
+    );
+    let bytes = std::fs::read(path).expect("the history exists");
+    let time_ns = events.last().map_or(0, |last| last.time_ns);
+    events.extend(Reader::new(&bytes[..]).map(|event| Event {
+        time_ns,
+        ..event.expect("the history can be read").1
+    }));
+    true
+}
+
 planted! {
+    a_transaction_hangs: StuckLso, untouched, |events, _| append_golden(events, Anomaly::StuckLso);
+    a_fenced_producer_commits: ZombieWrite, untouched, |events, _| append_golden(events, Anomaly::ZombieWrite);
+    an_aborted_offset_is_committed: OffsetsTorn, untouched, |events, _| append_golden(events, Anomaly::OffsetsTorn);
+    input_is_transformed_twice: NotExactlyOnce, untouched, |events, _| append_golden(events, Anomaly::NotExactlyOnce);
+    an_aborted_value_erases_a_key: CompactedStateWrong, untouched, |events, _| append_golden(events, Anomaly::CompactedStateWrong);
     two_values_at_one_offset: InconsistentOffset, untouched, read_another_value;
     a_record_twice: Duplicate, repeat_last_idempotent, unedited;
     more_copies_than_attempts: Duplicate, append_twice, unedited;

@@ -21,6 +21,7 @@ pub(crate) struct Transactions {
     ends: FxHashMap<u64, u64>,
     edges: g1c::ReadDependencies,
     overflowed: bool,
+    has_evicted: bool,
 }
 
 #[derive(Debug)]
@@ -202,6 +203,7 @@ impl Transactions {
             .take(MAX_REMEMBERED_ONLINE / 2)
             .collect();
         g1c::check(findings, &self.edges);
+        self.has_evicted = true;
         for transaction in old {
             let Some(entry) = self.transactions.remove(&transaction) else {
                 continue;
@@ -213,6 +215,32 @@ impl Transactions {
                     batches.remove(&seq);
                 }
             }
+        }
+    }
+
+    /// Whether a transaction was committed or is visible; `None` if the history does not tell.
+    pub(crate) fn took_effect(
+        &self,
+        transaction: u64,
+        partitions: &[Partition],
+        writers: &[Writer],
+    ) -> Option<bool> {
+        let Some(entry) = self.transactions.get(&transaction) else {
+            return (!self.overflowed && !self.has_evicted).then_some(false);
+        };
+        let is_read_to_end = |(writer, ..): &(u32, u64, u32)| {
+            let partition = writers[*writer as usize].bound_partition;
+            let bounds = partition.and_then(|id| partitions[id as usize].final_bounds);
+            bounds.is_some_and(|bounds| bounds.reached >= bounds.end)
+        };
+        match entry.state {
+            State::Committed { .. } => Some(true),
+            State::Ending { commit: true, .. } if !entry.visible.is_empty() => Some(true),
+            State::Ending { commit: true, .. } => {
+                entry.writes.iter().all(is_read_to_end).then_some(false)
+            }
+            // If it is visible, that is reported as an aborted or a precommitted read.
+            State::Open | State::Aborted | State::Ending { commit: false, .. } => Some(false),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::{Checker, HistoryError, OpenOp};
 use crate::anomaly::transaction::Ended;
+use crate::anomaly::transform::Step;
 use crate::anomaly::{aborted_read, replica_divergence, split_brain_ack, stale_tail};
 use crate::history::{
     Commit, CommitEnd, FetchCommittedEnd, ListOffsetsEnd, LogDigest, Name, Outcome, RaftStatus,
@@ -48,6 +49,8 @@ impl Checker {
             return Err(HistoryError::UnknownOperation { line, op: end.op });
         };
         for (name, offset) in &end.offsets {
+            self.transforms
+                .record(line, Step::Offset(name.clone(), *offset));
             let id = self.partition_id(name);
             let name = &self.partitions[id as usize].name;
             self.groups

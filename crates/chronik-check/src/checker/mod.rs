@@ -8,7 +8,8 @@ mod settle;
 
 use crate::anomaly::group::ConsumerGroups;
 use crate::anomaly::transaction::Transactions;
-use crate::anomaly::{invariant_log, split_brain_ack};
+use crate::anomaly::transform::{Step, Transforms};
+use crate::anomaly::{invariant_log, split_brain_ack, stuck_lso};
 use crate::contract::Contract;
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::{Action, Event, Name, Value};
@@ -45,6 +46,7 @@ pub struct Checker {
     readers: FxHashMap<(u32, u32), ReadPosition>,
     groups: ConsumerGroups,
     transactions: Transactions,
+    transforms: Transforms,
     leaders: split_brain_ack::Leaders,
     findings: Findings,
     incomplete: BTreeSet<Incomplete>,
@@ -132,6 +134,7 @@ impl Checker {
             readers: FxHashMap::default(),
             groups: ConsumerGroups::default(),
             transactions: Transactions::default(),
+            transforms: Transforms::default(),
             leaders: split_brain_ack::Leaders::default(),
             findings: Findings::default(),
             incomplete: BTreeSet::new(),
@@ -178,6 +181,18 @@ impl Checker {
                 self.transactions.end_invoke(line, transaction);
             }
             Action::TransactionEnd { op, outcome } => self.transaction_end(line, *op, *outcome)?,
+            Action::Transform(transform) => {
+                self.transforms.record(line, Step::Begin(transform.clone()))
+            }
+            Action::Fenced { transaction } => {
+                self.transforms.record(line, Step::Fenced(*transaction))
+            }
+            Action::CompactedState(keys) => self.transforms.record(line, Step::State(keys.clone())),
+            Action::LastStable {
+                partition,
+                offset,
+                end,
+            } => stuck_lso::check(&mut self.findings, partition, *offset, *end, line),
             Action::RaftStatus(status) => self.raft_status(line, status),
             Action::LogDigest(digest) => self.log_digest(line, digest),
             Action::Final(read) => self.final_read(line, read),
@@ -213,7 +228,11 @@ impl Checker {
         self.transactions
             .finish(&self.partitions, &self.writers, &mut self.findings);
         self.check_final_reads();
-        if self.transactions.overflowed() {
+        self.transforms.check(&mut self.findings, |transaction| {
+            self.transactions
+                .took_effect(transaction, &self.partitions, &self.writers)
+        });
+        if self.transactions.overflowed() || self.transforms.is_full() {
             self.incomplete.insert(Incomplete::TooManyTransactions);
         }
         let (findings, totals, counted) = self.findings.into_parts();

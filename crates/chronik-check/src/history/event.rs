@@ -60,6 +60,19 @@ pub enum Action {
         op: u64,
         outcome: Outcome,
     },
+    Transform(Transform),
+    /// Another producer has taken over the transactional id, before the commit of this transaction was requested.
+    Fenced {
+        transaction: u64,
+    },
+    /// The last stable offset, long after the last transaction has timed out; `end` is where the load left the log.
+    LastStable {
+        partition: Name,
+        offset: u64,
+        end: u64,
+    },
+    /// For each key of the compacted topic, the transaction that wrote its last value, as read after the load.
+    CompactedState(Vec<(u64, u64)>),
     RaftStatus(RaftStatus),
     LogDigest(LogDigest),
     /// The end of one partition's final read.
@@ -264,6 +277,17 @@ pub struct Transaction {
     pub op: u64,
     pub transaction: u64,
     pub commit: bool,
+}
+
+/// A transaction begins that consumes the offsets `start..end` of its input, commits `end`, and writes a key of the
+/// compacted topic. An input has one such transaction at a time, and shares no key with another input.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transform {
+    pub transaction: u64,
+    pub input: Name,
+    pub start: u64,
+    pub end: u64,
+    pub key: u64,
 }
 
 /// One node's view of the leaders of its Raft groups.

@@ -3,7 +3,7 @@
 use super::event::{
     Action, Attempt, AttemptResult, Commit, CommitEnd, Event, FetchCommittedEnd, FinalRead,
     Invariant, Isolation, LeaderView, ListOffsetsEnd, LogDigest, Name, Outcome, Poll, PollMode,
-    RaftStatus, RunInfo, SendEnd, SendInvoke, Transaction, Value, Wire,
+    RaftStatus, RunInfo, SendEnd, SendInvoke, Transaction, Transform, Value, Wire,
 };
 use super::fields::{Pairs, RecordLine, Text};
 use super::{FORMAT, MAX_RUN_RECORDS, fast};
@@ -78,6 +78,10 @@ enum Operation {
     FetchCommitted,
     ListOffsets,
     Txn,
+    Transform,
+    Fenced,
+    LastStable,
+    CompactedState,
     Metadata,
     RaftStatus,
     LogDigest,
@@ -154,6 +158,10 @@ struct JsonLine<'a> {
     end: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     reached: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    key: Option<u64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    keys: Vec<(u64, u64)>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     kind: Option<Text<'a>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -231,6 +239,22 @@ impl<'a> JsonLine<'a> {
                 op: self.require_op()?,
                 outcome: self.outcome(),
             }),
+            (Operation::Transform, _) => Ok(Action::Transform(Transform {
+                transaction: require(self.tx, "tx")?,
+                input: require(self.p.as_ref(), "p").map(|part| name(&part.0))?,
+                start: require(self.start, "start")?,
+                end: require(self.end, "end")?,
+                key: require(self.key, "key")?,
+            })),
+            (Operation::Fenced, _) => Ok(Action::Fenced {
+                transaction: require(self.tx, "tx")?,
+            }),
+            (Operation::LastStable, Kind::Ok) => Ok(Action::LastStable {
+                partition: require(self.p.as_ref(), "p").map(|part| name(&part.0))?,
+                offset: require(self.reached, "reached")?,
+                end: require(self.end, "end")?,
+            }),
+            (Operation::CompactedState, Kind::Ok) => Ok(Action::CompactedState(self.keys)),
             (Operation::RaftStatus, Kind::Ok) => self.raft_status(name),
             (Operation::LogDigest, Kind::Ok) => Ok(Action::LogDigest(LogDigest {
                 node: require(self.node, "node")?,
@@ -401,6 +425,8 @@ impl<'a> JsonLine<'a> {
             start: None,
             end: None,
             reached: None,
+            key: None,
+            keys: Vec::new(),
             kind: None,
             text: None,
             expected: None,
@@ -515,6 +541,32 @@ impl<'a> JsonLine<'a> {
             Action::TransactionEnd { op, outcome } => JsonLine {
                 op: Some(*op),
                 ..line(Operation::Txn, kind(*outcome))
+            },
+            Action::Transform(transform) => JsonLine {
+                tx: Some(transform.transaction),
+                p: Some(Text::of(&transform.input)),
+                start: Some(transform.start),
+                end: Some(transform.end),
+                key: Some(transform.key),
+                ..line(Operation::Transform, Kind::Info)
+            },
+            Action::Fenced { transaction } => JsonLine {
+                tx: Some(*transaction),
+                ..line(Operation::Fenced, Kind::Info)
+            },
+            Action::LastStable {
+                partition,
+                offset,
+                end,
+            } => JsonLine {
+                p: Some(Text::of(partition)),
+                reached: Some(*offset),
+                end: Some(*end),
+                ..line(Operation::LastStable, Kind::Ok)
+            },
+            Action::CompactedState(keys) => JsonLine {
+                keys: keys.clone(),
+                ..line(Operation::CompactedState, Kind::Ok)
             },
             Action::RaftStatus(status) => JsonLine {
                 node: Some(status.node),

@@ -11,7 +11,7 @@ pub use event::{
     Action, Attempt, AttemptResult, Commit, CommitEnd, Content, Event, FetchCommittedEnd,
     FinalRead, Invariant, Isolation, KafkaError, LeaderView, ListOffsetsEnd, LogDigest, Name,
     Outcome, Poll, PollMode, Positions, RaftStatus, Record, RunInfo, SendEnd, SendInvoke,
-    Transaction, Value, Wire,
+    Transaction, Transform, Value, Wire,
 };
 pub use line::LineError;
 pub use reader::{ReadError, Reader};
