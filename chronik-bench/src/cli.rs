@@ -180,7 +180,7 @@ pub(crate) struct LoadArguments {
     /// Share of random bytes in a payload: 0 compresses to nothing, 1 not at all
     #[arg(long, default_value_t = 0.5)]
     pub(crate) entropy: f64,
-    /// Keys: none, seq, random:N, zipf:S,N, hot:P, or file:PATH, whose lines each producer uses in order
+    /// Keys: none, round-robin (none, and the partitions in turn), seq, random:N, zipf:S,N, hot:P, or file:PATH, whose lines each producer uses in order
     #[arg(long, default_value = "none")]
     pub(crate) key: KeySpec,
     #[arg(long, default_value = "all")]

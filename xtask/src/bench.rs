@@ -25,6 +25,8 @@ enum Benchmark {
     Single,
     /// Every kind of load against Apache Kafka, on one node and on three
     SideBySide,
+    /// Transactions over 1, 10 and 100 partitions against Apache Kafka, on three nodes
+    Transactions,
     /// Two server builds or settings on three nodes: `--server base=PATH`, `--set candidate:KEY=VALUE`
     Builds,
     /// Topic creation time and the cost of 1,500 idle partitions
@@ -53,6 +55,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
         Benchmark::Tls => suite("tls")?,
         Benchmark::Single => suite("single")?,
         Benchmark::SideBySide => suite("side-by-side")?,
+        Benchmark::Transactions => suite("txn")?,
         Benchmark::Builds => suite("builds")?,
         Benchmark::Topics => suite("topics")?,
         Benchmark::Clients => suite("clients")?,

@@ -37,6 +37,8 @@ pub(crate) struct Sender {
     pub(crate) pacing: Pacing,
     pub(crate) topics: Vec<String>,
     pub(crate) keys: Keys,
+    /// The number of partitions to write in turn; `None` leaves the choice to the client library.
+    pub(crate) round_robin: Option<u32>,
     pub(crate) pool: PayloadPool,
     pub(crate) producer_id: u32,
     pub(crate) incarnation: u32,
@@ -170,6 +172,10 @@ impl Sender {
         let topic = &self.topics[progress.seq as usize % self.topics.len()];
         let payload = self.pool.next_payload(&header);
         let key = self.keys.next_key();
+        let turn = progress.seq / self.topics.len() as u64;
+        let partition = self
+            .round_robin
+            .map(|partitions| (turn % u64::from(partitions)) as i32);
         self.in_flight.acquire();
         loop {
             let lateness_us = actual_ns.saturating_sub(slot.intended_ns) / 1_000;
@@ -180,6 +186,7 @@ impl Sender {
             let mut record: BaseRecord<'_, [u8], [u8], usize> =
                 BaseRecord::with_opaque_to(topic, times.pack()).payload(payload);
             record.key = key;
+            record.partition = partition;
             match self.producer.send(record) {
                 Ok(()) => break,
                 Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _))

@@ -29,7 +29,7 @@ use crate::plan::{Drive, Plan};
 use crate::recorder::{Recorder, Snapshot};
 use crate::topic::{Offsets, TopicLayout};
 use crate::units::share;
-use crate::workload::{Keys, PayloadPool, PoolOptions};
+use crate::workload::{KeySpec, Keys, PayloadPool, PoolOptions};
 
 const INIT_TRANSACTIONS_TIMEOUT: Duration = Duration::from_secs(60);
 /// One consumer group is enough to verify the log.
@@ -302,6 +302,7 @@ impl WorkersBuilder<'_> {
         let shared = self.workers.shared();
         let topics: Vec<String> = plan.topics.clone();
         let (pacing, key, incarnation) = (plan.pacing, plan.key.clone(), plan.incarnation);
+        let round_robin = (key == KeySpec::RoundRobin).then_some(plan.partitions);
         let messages = plan
             .messages
             .map(|total| share(total, index, plan.producers));
@@ -315,6 +316,7 @@ impl WorkersBuilder<'_> {
                 pacing,
                 topics,
                 keys: Keys::new(&key, seed),
+                round_robin,
                 pool: PayloadPool::new(&pool),
                 producer_id: index,
                 incarnation,

@@ -23,6 +23,14 @@ impl Table {
         self.rows.push(cells.to_vec());
     }
 
+    /// Adds a column, with a cell for each row.
+    pub(crate) fn column(&mut self, head: &str, cells: impl IntoIterator<Item = String>) {
+        self.head.push(head.to_owned());
+        for (row, cell) in self.rows.iter_mut().zip(cells) {
+            row.push(cell);
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }

@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use crate::units::{self, UnitError};
 
-const EXPECTED: &str =
-    "a key distribution: none, seq, random:N, zipf:S,N, hot:P (P between 0 and 1) or file:PATH";
+const EXPECTED: &str = "a key distribution: none, round-robin, seq, random:N, zipf:S,N, hot:P (P between 0 and 1) or file:PATH";
 /// Number of keys drawn in advance; the send loop only iterates over them.
 const DRAWN: usize = 1 << 16;
 const KEYS_MAX: u64 = 10_000_000;
@@ -23,6 +22,8 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum KeySpec {
     None,
+    /// No keys; each producer writes to the partitions in turn.
+    RoundRobin,
     /// Every message has a key of its own.
     Sequence,
     Random {
@@ -61,7 +62,9 @@ impl Keys {
     pub(crate) fn new(spec: &KeySpec, seed: u64) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
         let drawn = match *spec {
-            KeySpec::None | KeySpec::Sequence | KeySpec::File(_) => Vec::new(),
+            KeySpec::None | KeySpec::RoundRobin | KeySpec::Sequence | KeySpec::File(_) => {
+                Vec::new()
+            }
             KeySpec::Random { keys } => draw(|| random.u64(0..keys)),
             KeySpec::Hot { share } => draw(|| match random.f64() < share {
                 true => 0,
@@ -128,6 +131,7 @@ impl FromStr for KeySpec {
             };
             match name {
                 "none" => Some(Self::None),
+                "round-robin" => Some(Self::RoundRobin),
                 "seq" => Some(Self::Sequence),
                 "random" => Some(Self::Random { keys: keys(rest)? }),
                 "zipf" => {

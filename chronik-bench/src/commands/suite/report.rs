@@ -14,6 +14,7 @@ use super::results::Results;
 use crate::error::BenchError;
 use crate::model::{BenchResult, Latency};
 use crate::output;
+use crate::recorder::Tag;
 use crate::report::{Section, Table, comparison};
 use crate::stats;
 use crate::units::{grouped, latency};
@@ -271,6 +272,7 @@ fn table(state: &State, results: &Results, workload: &str) -> Table {
         "disk / payload",
         "failed",
     ]);
+    let mut commits = Vec::new();
     for target in &state.suite.targets {
         let results = results.of(workload, &target.name, state.rounds);
         if results.is_empty() {
@@ -292,6 +294,19 @@ fn table(state: &State, results: &Results, workload: &str) -> Table {
         let resident =
             median(&|result| Some(sum(result, |broker| Some(broker.resident_max_bytes)) / 1e6));
         let resident = (resident > 0.0).then_some(resident);
+        let commit = |of: fn(&BenchResult, &Latency) -> f64| {
+            median(&|result| {
+                Some(of(
+                    result,
+                    result.latency_us.by_tag.get(&Tag::Commit.name())?,
+                ))
+            })
+        };
+        commits.push((
+            commit(|result, found| found.count as f64 / result.time.window_s),
+            commit(|_, found| found.p50),
+            commit(|_, found| found.p99),
+        ));
         let failed: u64 = results.iter().map(|result| result.errors.failed).sum();
         table.row([
             target.name.clone(),
@@ -329,6 +344,11 @@ fn table(state: &State, results: &Results, workload: &str) -> Table {
             })),
             failed.to_string(),
         ]);
+    }
+    if commits.iter().any(|row| row.0 > 0.0) {
+        table.column("commits/s", commits.iter().map(|row| grouped(row.0)));
+        table.column("commit p50", commits.iter().map(|row| latency(row.1)));
+        table.column("commit p99", commits.iter().map(|row| latency(row.2)));
     }
     table
 }
