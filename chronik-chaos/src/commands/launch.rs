@@ -52,6 +52,14 @@ pub(crate) fn plan(
         keep_going: false,
         is_quiet: options.quiet,
     };
+    if matches!(plan.target, TargetKind::Attached(_))
+        && plan.scenario.workload.transactions.is_some()
+    {
+        return Err(CommandError::Usage(format!(
+            "{} would leave topics and transactional ids in an attached cluster; use --target chronik or kafka",
+            plan.scenario.name
+        )));
+    }
     decide_security(plan, options)
 }
 

@@ -38,12 +38,25 @@ pub(crate) struct Joined {
     pub(crate) members: Vec<String>,
 }
 
+/// What a coordinator is looked up by.
+#[derive(Clone, Debug)]
+pub(crate) enum CoordinatorKey {
+    Group(&'static str),
+    TransactionalId(String),
+}
+
 pub(crate) fn find_coordinator(
     connection: &mut Connection,
-    group: &str,
+    key: &CoordinatorKey,
     timeout: Duration,
 ) -> Result<Option<Broker>, ClientError> {
-    let request = FindCoordinatorRequest::default().with_key(text(group));
+    let (key_type, key) = match key {
+        CoordinatorKey::Group(group) => (0, *group),
+        CoordinatorKey::TransactionalId(id) => (1, id.as_str()),
+    };
+    let request = FindCoordinatorRequest::default()
+        .with_key_type(key_type)
+        .with_key(text(key));
     let response = connection.call(2, &request, timeout)?;
     Ok(
         (connection.observe(response.error_code) == 0).then(|| Broker {

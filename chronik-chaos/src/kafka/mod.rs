@@ -1,10 +1,12 @@
 //! The Kafka requests of the workload and the faults, sent once each with `chronik-client`.
 //!
-//! Every request uses its last version without tagged fields, which Chronik and Apache Kafka both support.
+//! Except for transactions, every request uses its last version without tagged fields, which Chronik and Apache Kafka
+//! both support.
 
 mod connection;
 mod groups;
 mod partitions;
+mod transactions;
 mod users;
 
 use std::time::Duration;
@@ -15,13 +17,14 @@ use kafka_protocol::messages::DeleteTopicsRequest;
 
 pub(crate) use connection::{Connection, EXPIRED, Endpoint, User};
 pub(crate) use groups::{
-    Joined, commit_offsets, committed_offsets, decode_assignment, encode_assignment,
-    find_coordinator, heartbeat, join_group, leave_group, sync_group,
+    CoordinatorKey, Joined, commit_offsets, committed_offsets, decode_assignment,
+    encode_assignment, find_coordinator, heartbeat, join_group, leave_group, sync_group,
 };
 pub(crate) use partitions::{
-    EARLIEST, Fetched, LATEST, Produced, Sequence, encode_batch, fetch, fetch_all,
+    EARLIEST, Fetched, LATEST, Produced, Sequence, encode_batch, fetch, fetch_all, fetch_committed,
     init_producer_id, list_offsets, produce, produce_all,
 };
+pub(crate) use transactions::{Answer, Dialect, Session, stable_offset};
 pub(crate) use users::{Grant, create_user, delete_user};
 
 /// Timeout of one attempt of [`call_any`].
@@ -38,7 +41,10 @@ pub(crate) mod error_code {
     pub(crate) const UNKNOWN_MEMBER_ID: i16 = 25;
     pub(crate) const REBALANCE_IN_PROGRESS: i16 = 27;
     pub(crate) const TOPIC_ALREADY_EXISTS: i16 = 36;
+    pub(crate) const OUT_OF_ORDER_SEQUENCE: i16 = 45;
+    pub(crate) const CONCURRENT_TRANSACTIONS: i16 = 51;
     pub(crate) const MEMBER_ID_REQUIRED: i16 = 79;
+    pub(crate) const UNSTABLE_OFFSET_COMMIT: i16 = 88;
     pub(crate) const RESOURCE_NOT_FOUND: i16 = 91;
     /// For a topic, a group, the cluster and a transactional id.
     pub(crate) const AUTHORIZATION_FAILED: [i16; 4] = [29, 30, 31, 53];

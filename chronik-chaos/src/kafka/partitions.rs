@@ -1,12 +1,13 @@
 //! Producer and consumer requests, for one partition of one or of many topics.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_check::history::Isolation;
 use chronik_client::{ClientError, complete_batches, millis, topic_name, verified_batches};
 use chronik_records::batch::HEADER_LEN;
-use chronik_records::{BatchBuilder, Compression, RecordsError};
+use chronik_records::{BatchBuilder, Compression, Marker, RecordsError};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
@@ -46,12 +47,15 @@ pub(crate) struct Produced {
 }
 
 /// The response for one partition of a fetch.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Fetched {
     pub(crate) error: i16,
     pub(crate) high_watermark: i64,
     pub(crate) log_start: i64,
+    pub(crate) last_stable_offset: i64,
     records: Bytes,
+    /// The first offset and the producer id of each aborted transaction; empty unless the fetch was `read_committed`.
+    aborted: Vec<(i64, i64)>,
 }
 
 /// One record of a fetched batch.
@@ -61,17 +65,33 @@ pub(crate) struct FetchedRecord<'a> {
     pub(crate) leader_epoch: i32,
     /// Transaction markers take an offset but are not data.
     pub(crate) is_control: bool,
+    pub(crate) key: &'a [u8],
     pub(crate) value: &'a [u8],
 }
 
 impl Fetched {
-    /// Verifies and decodes all complete batches. The workload never compresses, so a compressed batch is an error.
+    /// Verifies and decodes all complete batches, and drops the aborted ones as Kafka's consumer does. The workload never
+    /// compresses, so a compressed batch is an error.
     pub(crate) fn records(&self) -> Result<Vec<FetchedRecord<'_>>, RecordsError> {
         let mut records = Vec::new();
+        let mut aborted = self.aborted.clone();
+        aborted.sort_unstable();
+        let mut aborted = aborted.into_iter().peekable();
+        let mut aborted_producers = HashSet::new();
         for batch in verified_batches(&self.records) {
             let (header, bytes) = batch?;
             if header.compression()? != Compression::None {
                 return Err(RecordsError::Malformed("compression"));
+            }
+            while let Some((_, producer_id)) =
+                aborted.next_if(|(first, _)| *first <= header.base_offset)
+            {
+                aborted_producers.insert(producer_id);
+            }
+            if Marker::read(&header, bytes).is_some_and(|marker| !marker.is_commit) {
+                aborted_producers.remove(&header.producer_id);
+            } else if header.is_transactional() && aborted_producers.contains(&header.producer_id) {
+                continue;
             }
             for record in chronik_records::records(&header, &bytes[HEADER_LEN..]) {
                 let record = record?;
@@ -80,6 +100,7 @@ impl Fetched {
                     offset: offset.ok_or(RecordsError::Malformed("offset"))?,
                     leader_epoch: header.leader_epoch,
                     is_control: header.is_control(),
+                    key: record.key.unwrap_or_default(),
                     value: record.value.unwrap_or_default(),
                 });
             }
@@ -181,6 +202,44 @@ pub(crate) fn fetch(
 pub(crate) fn fetch_all(
     connection: &mut Connection,
     positions: &[((&str, i32), u64)],
+    limits: (i32, i32),
+    max_wait: Duration,
+    timeout: Duration,
+) -> Result<Vec<Fetched>, ClientError> {
+    fetch_with(
+        connection,
+        Isolation::Uncommitted,
+        positions,
+        limits,
+        max_wait,
+        timeout,
+    )
+}
+
+/// Like [`fetch`], with `read_committed`.
+pub(crate) fn fetch_committed(
+    connection: &mut Connection,
+    partition: (&str, i32),
+    offset: u64,
+    max_bytes: i32,
+    max_wait: Duration,
+    timeout: Duration,
+) -> Result<Fetched, ClientError> {
+    let (positions, limits) = ([(partition, offset)], (max_bytes, max_bytes));
+    first(fetch_with(
+        connection,
+        Isolation::Committed,
+        &positions,
+        limits,
+        max_wait,
+        timeout,
+    )?)
+}
+
+fn fetch_with(
+    connection: &mut Connection,
+    isolation: Isolation,
+    positions: &[((&str, i32), u64)],
     (partition_max_bytes, max_bytes): (i32, i32),
     max_wait: Duration,
     timeout: Duration,
@@ -197,6 +256,7 @@ pub(crate) fn fetch_all(
     let request = FetchRequest::default()
         .with_replica_id(CONSUMER)
         .with_max_wait_ms(millis(max_wait))
+        .with_isolation_level(i8::from(isolation == Isolation::Committed))
         .with_min_bytes(1)
         .with_max_bytes(max_bytes)
         .with_topics(topics.collect());
@@ -212,11 +272,16 @@ pub(crate) fn fetch_all(
                 error,
                 high_watermark: -1,
                 log_start: -1,
-                records: Bytes::new(),
+                ..Fetched::default()
             });
         }
         let partition = first(topics.remove(&topic_name(topic)).unwrap_or_default())?;
+        let aborted = partition.aborted_transactions.iter().flatten();
         Ok(Fetched {
+            aborted: aborted
+                .map(|one| (one.first_offset, one.producer_id.0))
+                .collect(),
+            last_stable_offset: partition.last_stable_offset,
             error: connection.observe(partition.error_code),
             high_watermark: partition.high_watermark,
             log_start: partition.log_start_offset,
@@ -280,10 +345,8 @@ mod tests {
 
     fn fetched(bytes: &[u8]) -> Fetched {
         Fetched {
-            error: 0,
-            high_watermark: 0,
-            log_start: 0,
             records: Bytes::copy_from_slice(bytes),
+            ..Fetched::default()
         }
     }
 
@@ -313,6 +376,41 @@ mod tests {
             let _ = fetched(&bytes).records();
             let _ = fetched(&bytes).batches().count();
         }
+    }
+
+    #[test]
+    fn a_producer_is_hidden_from_its_aborted_offset_to_its_abort_marker() {
+        let data = |producer_id| {
+            let mut batch = BatchBuilder::transactional(producer_id, 0, 0);
+            batch.push(5, None, Some(b"value"), &[]);
+            batch.build()
+        };
+        let marker = |is_commit| {
+            Marker {
+                is_commit,
+                coordinator_epoch: 0,
+            }
+            .build(7, 0, 5)
+        };
+        let mut batches = [
+            data(7),
+            marker(true),
+            data(7),
+            data(8),
+            marker(false),
+            data(7),
+        ];
+        for (offset, batch) in (0..).zip(&mut batches) {
+            chronik_records::batch::assign_offset(batch, offset, 0);
+        }
+        let mut fetched = fetched(&batches.concat());
+        fetched.aborted = vec![(2, 7)];
+        let records = fetched.records().unwrap();
+        let visible = records.iter().filter(|record| !record.is_control);
+        assert_eq!(
+            Vec::from_iter(visible.map(|record| record.offset)),
+            [0, 3, 5]
+        );
     }
 
     #[test]

@@ -16,6 +16,7 @@ use super::{CALL_TIMEOUT, Connection, Endpoint, RETRY_TIMEOUT, User, call_any, e
 // Kafka's numbers for the parts of an ACL, and for the mechanism.
 const TOPIC: i8 = 2;
 const GROUP: i8 = 3;
+const TRANSACTIONAL_ID: i8 = 5;
 const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;
 const READ: i8 = 3;
@@ -23,12 +24,13 @@ const WRITE: i8 = 4;
 const ALLOW: i8 = 3;
 const SCRAM_SHA_256: i8 = 1;
 
-/// What a user may read and, if it is a topic, write.
+/// What a user may use.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Grant<'a> {
     Topic(&'a str),
     TopicPrefix(&'a str),
     Group(&'a str),
+    TransactionalIdPrefix(&'a str),
 }
 
 /// Creates a user that has a password, and waits until all these nodes know it.
@@ -94,6 +96,7 @@ fn acls_for(user: &str, grant: Grant) -> Vec<AclCreation> {
         Grant::Topic(name) => (TOPIC, LITERAL, name, &[READ, WRITE][..]),
         Grant::TopicPrefix(prefix) => (TOPIC, PREFIXED, prefix, &[READ, WRITE][..]),
         Grant::Group(name) => (GROUP, LITERAL, name, &[READ][..]),
+        Grant::TransactionalIdPrefix(prefix) => (TRANSACTIONAL_ID, PREFIXED, prefix, &[WRITE][..]),
     };
     let allow = |operation: &i8| {
         AclCreation::default()

@@ -22,7 +22,7 @@ use self::stall_monitor::StallMonitor;
 use self::until::Until;
 use crate::contain::enter::Sharing;
 use crate::history::{Journal, Recorder};
-use crate::kafka::{EXPIRED, Endpoint, Grant};
+use crate::kafka::{CoordinatorKey, EXPIRED, Endpoint, Grant};
 use crate::nemesis::{NemesisError, World};
 use crate::net::Network;
 use crate::output::{self, Progress as Screen};
@@ -34,8 +34,9 @@ use crate::target::{
 };
 use crate::verdict::Facts;
 use crate::workload::{
-    Clients, GROUP, Load, Progress, TOPIC, VALID_USER_REFUSED, cluster_view, read_final,
-    read_replicas,
+    Clients, GROUP, Load, OUTPUT_TOPIC, Progress, STATE_TOPIC, TOPIC, TRANSACTIONAL_ID_PREFIX,
+    VALID_USER_REFUSED, cluster_view, coordinator_of, read_final, read_final_output, read_replicas,
+    transactional_id,
 };
 
 /// The worker's instructions, stored as `plan.json` in the run directory.
@@ -156,8 +157,17 @@ pub(crate) fn run(plan: &Plan, run_dir: &Path, screen: &Screen) -> Result<(), Ru
         return soak::run(&mut stage, plan, spec, run_dir, screen);
     }
     stage.start_nodes()?;
-    stage.create_workload_user(&[Grant::Topic(TOPIC), Grant::Group(GROUP)])?;
+    stage.create_workload_user(&[
+        Grant::Topic(TOPIC),
+        Grant::Topic(OUTPUT_TOPIC),
+        Grant::Topic(STATE_TOPIC),
+        Grant::Group(GROUP),
+        Grant::TransactionalIdPrefix(TRANSACTIONAL_ID_PREFIX),
+    ])?;
     stage.create_topic(plan)?;
+    if stage.uses_transactions {
+        stage.create_output_topics(plan)?;
+    }
     let history = run_dir.join("history.jsonl");
     let (recorder, journal) =
         Recorder::start(&history, run_number(plan.seed), plan.target.contract())
@@ -179,6 +189,7 @@ struct Stage {
     world: World,
     partitions: u32,
     uses_group: bool,
+    uses_transactions: bool,
     /// For the operator.
     bootstrap: Vec<Endpoint>,
 }
@@ -218,6 +229,11 @@ impl Stage {
             mutant: plan.mutant,
         };
         let mut cluster = scenario.cluster.clone();
+        let uses_transactions = scenario.workload.transactions.is_some();
+        if uses_transactions && plan.target.is_chronik() {
+            let interval = cluster.settings.entry("compaction.check_interval".into());
+            interval.or_insert_with(|| "1s".into());
+        }
         if scenario.faults().any(|fault| fault == Fault::BucketOutage) {
             (cluster.settings).extend(crate::nemesis::bucket_settings(run_dir));
         }
@@ -228,7 +244,8 @@ impl Stage {
         );
         Ok(Stage {
             partitions: scenario.cluster.partitions,
-            uses_group: scenario.workload.group > 0,
+            uses_group: scenario.workload.group > 0 || uses_transactions,
+            uses_transactions,
             bootstrap: target.bootstrap(),
             world: World {
                 target,
@@ -261,7 +278,12 @@ impl Stage {
 
     fn view(&self) -> Cluster {
         let group = self.uses_group.then_some(GROUP);
-        cluster_view(&self.bootstrap, self.partitions, group)
+        let mut view = cluster_view(&self.bootstrap, self.partitions, group);
+        if self.uses_transactions {
+            let key = CoordinatorKey::TransactionalId(transactional_id(0));
+            view.transaction_coordinator = coordinator_of(&self.bootstrap, &key);
+        }
+        view
     }
 
     /// Runs a closure on the clients' host.
@@ -347,7 +369,7 @@ impl Stage {
         sleep(DRAIN);
         let load_end_ns = journal.clock.now_ns();
         let network = self.world.network.as_ref();
-        let finals =
+        let mut finals =
             read_final(&clients, network, scenario.expect.final_max.0).map_err(RunError::Thread)?;
         // Only a command typed into a drill keeps a node down beyond the heal.
         let nodes = self.world.target.nodes.iter();
@@ -358,6 +380,12 @@ impl Stage {
                 .map_err(RunError::Thread)?,
             false => Vec::new(),
         };
+        if self.uses_transactions {
+            let timeout = scenario.expect.final_max.0;
+            finals
+                .unreached
+                .extend(self.on_client_host(|_| read_final_output(&clients, timeout)));
+        }
         check_log_starts(&journal, &finals.reads);
         self.check_nodes(&journal, &injections);
         self.tear_down(screen);

@@ -8,13 +8,22 @@ use chronik_client::ClientError;
 
 use super::{Plan, RunError, Stage, TICK};
 use crate::contain::UndoAction;
-use crate::kafka::{Endpoint, Grant, create_topic, create_user, error_code};
+use crate::kafka::{Connection, Grant, call_any, create_topic, create_user, error_code};
 use crate::output::Progress as Screen;
 use crate::target::TargetKind;
-use crate::workload::{TOPIC, remove_topic};
+use crate::workload::{OUTPUT_TOPIC, STATE_TOPIC, TOPIC, remove_topic};
 
 const CREATED_TIMEOUT: Duration = Duration::from_secs(60);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Compacts all the time, and soon erases markers. Records have a fixed timestamp, by which Kafka would never roll.
+const COMPACTED: [(&str, &str); 6] = [
+    ("cleanup.policy", "compact"),
+    ("max.compaction.lag.ms", "1000"),
+    ("min.cleanable.dirty.ratio", "0.01"),
+    ("delete.retention.ms", "1000"),
+    ("message.timestamp.type", "LogAppendTime"),
+    ("segment.ms", "1000"),
+];
 
 impl Stage {
     /// Does nothing unless this tool has secured the cluster.
@@ -36,7 +45,9 @@ impl Stage {
             let (mut is_created, mut last_error) = (is_managed, String::new());
             while Instant::now() < deadline {
                 for node in stage.bootstrap.iter() {
-                    match stage.create_at(node, plan) {
+                    match node.connect(CALL_TIMEOUT).and_then(|mut connection| {
+                        stage.create_on(&mut connection, plan, TOPIC, &[])
+                    }) {
                         Ok(error_code::TOPIC_ALREADY_EXISTS) if !is_created => {
                             return Err(RunError::TopicExists);
                         }
@@ -58,6 +69,21 @@ impl Stage {
             }
             Err(RunError::Topic(CREATED_TIMEOUT, last_error))
         })
+    }
+
+    /// Creates the topics that the transactions write.
+    pub(super) fn create_output_topics(&self, plan: &Plan) -> Result<(), RunError> {
+        for (topic, configs) in [(OUTPUT_TOPIC, &[][..]), (STATE_TOPIC, &COMPACTED[..])] {
+            self.on_client_host(|stage| {
+                call_any(
+                    &stage.bootstrap,
+                    error_code::TOPIC_ALREADY_EXISTS,
+                    |connection| stage.create_on(connection, plan, topic, configs),
+                )
+            })
+            .map_err(|failed| RunError::Topic(CREATED_TIMEOUT, failed))?;
+        }
+        Ok(())
     }
 
     /// Leaves the cluster as it was found. A failed deletion is reported, but does not count against the cluster.
@@ -93,29 +119,32 @@ impl Stage {
         }
     }
 
-    fn create_at(&self, node: &Endpoint, plan: &Plan) -> Result<i16, ClientError> {
+    fn create_on(
+        &self,
+        connection: &mut Connection,
+        plan: &Plan,
+        topic: &str,
+        own_configs: &[(&str, &str)],
+    ) -> Result<i16, ClientError> {
         let cluster = &plan.scenario.cluster;
         let partitions = i32::try_from(cluster.partitions).expect("a topic has few partitions");
         // An external cluster may be smaller than the scenario assumes.
         let replicas = cluster.rf.min(self.nodes());
         let least_replicas = cluster.min_isr.min(replicas);
         // No acknowledged record may expire: anything missing at the end counts as lost.
-        let configs = [
-            ("retention.ms", "-1".to_owned()),
-            ("min.insync.replicas", least_replicas.to_string()),
-        ];
-        let configs = if replicas > 1 {
-            &configs[..]
-        } else {
-            &configs[..1]
-        };
-        let mut connection = node.connect(CALL_TIMEOUT)?;
+        let mut configs = vec![("retention.ms", "-1".to_owned())];
+        configs.extend((replicas > 1).then(|| ("min.insync.replicas", least_replicas.to_string())));
+        configs.extend(
+            own_configs
+                .iter()
+                .map(|(key, value)| (*key, (*value).to_owned())),
+        );
         create_topic(
-            &mut connection,
-            TOPIC,
+            connection,
+            topic,
             partitions,
             i16::try_from(replicas).expect("a cluster has few nodes"),
-            configs,
+            &configs,
             CALL_TIMEOUT,
         )
     }

@@ -103,6 +103,34 @@ pub(crate) struct Workload {
     /// Whether every node is continuously asked for the end offsets of all partitions, including those it does not
     /// lead.
     pub(crate) probe_end_offsets: bool,
+    /// Adds a consume-transform-produce loop for each partition.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) transactions: Option<Transactions>,
+}
+
+/// What happens to a transaction, in percent of all.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Transactions {
+    /// Its producer aborts it after the last write.
+    pub(crate) abort_percent: u32,
+    /// Its producer is fenced after the first write, and carries on.
+    pub(crate) zombie_percent: u32,
+    /// Its producer stalls after the first write for longer than the timeout, and carries on.
+    pub(crate) timeout_percent: u32,
+    /// In the old dialect, a copy of its commit arrives on an older connection during the next transaction.
+    pub(crate) delayed_commit_percent: u32,
+}
+
+impl Default for Transactions {
+    fn default() -> Self {
+        Self {
+            abort_percent: 15,
+            zombie_percent: 4,
+            timeout_percent: 1,
+            delayed_commit_percent: 0,
+        }
+    }
 }
 
 impl Default for Workload {
@@ -122,6 +150,7 @@ impl Default for Workload {
             black_box: Vec::new(),
             black_box_rate: 100,
             probe_end_offsets: false,
+            transactions: None,
         }
     }
 }
@@ -299,6 +328,9 @@ impl Scenario {
         let numbers = [workload.producers, workload.rate, workload.batch];
         if numbers.contains(&0) || workload.black_box_rate == 0 {
             return Err("producers, rate, batch and black_box_rate must not be 0".into());
+        }
+        if workload.transactions.is_some() && workload.group + workload.zombies > 0 {
+            return Err("`transactions` commits the offsets of the run's group, so that group cannot have members".into());
         }
         for step in &self.step {
             let id = step.id.as_deref().unwrap_or("a step");

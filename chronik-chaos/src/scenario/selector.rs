@@ -20,6 +20,7 @@ pub(crate) enum NodeSet {
     Follower(Partition),
     MetadataLeader,
     Coordinator,
+    TransactionCoordinator,
     Not(Box<NodeSet>),
     And(Box<NodeSet>, Box<NodeSet>),
     Or(Box<NodeSet>, Box<NodeSet>),
@@ -66,6 +67,8 @@ pub(crate) struct Cluster {
     pub(crate) leaders: Vec<Option<u32>>,
     pub(crate) metadata_leader: Option<u32>,
     pub(crate) coordinator: Option<u32>,
+    /// That of the first processor.
+    pub(crate) transaction_coordinator: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -84,7 +87,8 @@ impl NodeSet {
             NodeSet::Leader(_)
             | NodeSet::Follower(_)
             | NodeSet::MetadataLeader
-            | NodeSet::Coordinator => false,
+            | NodeSet::Coordinator
+            | NodeSet::TransactionCoordinator => false,
             NodeSet::Not(inner) => inner.is_fixed(),
             NodeSet::And(left, right) | NodeSet::Or(left, right) => {
                 left.is_fixed() && right.is_fixed()
@@ -116,6 +120,9 @@ impl NodeSet {
                 rng.pick(&rest).copied().into_iter().collect()
             }
             NodeSet::MetadataLeader => cluster.metadata_leader.into_iter().collect(),
+            NodeSet::TransactionCoordinator => {
+                cluster.transaction_coordinator.into_iter().collect()
+            }
             NodeSet::Coordinator => cluster.coordinator.into_iter().collect(),
             NodeSet::Not(inner) => {
                 let without = inner.resolve(cluster, rng);
@@ -357,6 +364,7 @@ impl Parser<'_> {
             "minority" => Some(NodeSet::Minority),
             "metadata_leader" => Some(NodeSet::MetadataLeader),
             "coordinator" => Some(NodeSet::Coordinator),
+            "transaction_coordinator" => Some(NodeSet::TransactionCoordinator),
             "leader" => self.partition().map(NodeSet::Leader),
             "follower" => self.partition().map(NodeSet::Follower),
             _ => token.strip_prefix('n')?.parse().ok().map(NodeSet::Node),
@@ -405,6 +413,7 @@ mod tests {
             leaders: vec![Some(2), None, Some(4)],
             metadata_leader: Some(3),
             coordinator: None,
+            transaction_coordinator: None,
         }
     }
 

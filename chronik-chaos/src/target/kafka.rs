@@ -59,7 +59,7 @@ pub(super) fn launch(
 }
 
 /// The relevant parts of the shipped `config/server.properties`, with the requested replication factor for internal
-/// topics.
+/// topics. Transaction timeouts and compaction are checked often enough to happen within a run.
 fn text(number: u32, addresses: &[Addresses], cluster: &ClusterSpec, data_dir: &Path) -> String {
     let (protocol, controller_protocol) = match cluster.secure {
         true => ("SASL_SSL", "SSL"),
@@ -84,6 +84,9 @@ fn text(number: u32, addresses: &[Addresses], cluster: &ClusterSpec, data_dir: &
          group.initial.rebalance.delay.ms=0\n\
          offsets.topic.replication.factor={rf}\n\
          offsets.topic.num.partitions=8\n\
+         transaction.state.log.num.partitions=8\n\
+         transaction.abort.timed.out.transaction.cleanup.interval.ms=500\n\
+         log.cleaner.backoff.ms=1000\n\
          transaction.state.log.replication.factor={rf}\n\
          transaction.state.log.min.isr={isr}\n",
         voters.collect::<Vec<_>>().join(","),

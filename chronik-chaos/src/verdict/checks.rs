@@ -107,6 +107,9 @@ enum Input {
     FinalReads,
     EndOffsets,
     Transactions,
+    Zombies,
+    StableOffsets,
+    CompactedKeys,
     Leaders,
     Assignments,
     GroupReads,
@@ -119,6 +122,8 @@ impl Input {
     /// Returns the unit in which it is counted, and why a run may have none.
     fn describe(self) -> (&'static str, &'static str) {
         const NO_GROUP: &str = "no consumer group got this far; `workload.group` adds one";
+        const NO_TRANSACTIONS: &str =
+            "no transaction got this far; `workload.transactions` adds them";
         match self {
             Input::Acks => ("acknowledged batches", "no batch was acknowledged"),
             Input::IdempotentSends => (
@@ -135,7 +140,10 @@ impl Input {
                 "reported offsets",
                 "no end offset or high watermark was reported",
             ),
-            Input::Transactions => ("transactions", "the workload has no transactions"),
+            Input::Transactions => ("transactions", NO_TRANSACTIONS),
+            Input::Zombies => ("fenced transactions", NO_TRANSACTIONS),
+            Input::StableOffsets => ("last stable offsets", NO_TRANSACTIONS),
+            Input::CompactedKeys => ("keys", NO_TRANSACTIONS),
             Input::Leaders => ("leader reports", "no node reported a leader"),
             Input::Assignments => ("assignments", NO_GROUP),
             Input::GroupReads => ("records read in a consumer group", NO_GROUP),
@@ -169,6 +177,9 @@ impl Coverage {
             Action::Final(_) => (Input::FinalReads, 1),
             Action::ListOffsetsEnd(end) => (Input::EndOffsets, end.latest.len() as u64),
             Action::TransactionInvoke(_) => (Input::Transactions, 1),
+            Action::Fenced { .. } => (Input::Zombies, 1),
+            Action::LastStable { .. } => (Input::StableOffsets, 1),
+            Action::CompactedState(keys) => (Input::CompactedKeys, keys.len() as u64),
             Action::RaftStatus(status) => (Input::Leaders, status.groups.len() as u64),
             Action::Assigned { .. } => (Input::Assignments, 1),
             Action::CommitEnd(end) if end.outcome == Outcome::Ok => (Input::Commits, 1),
@@ -219,8 +230,8 @@ impl Coverage {
 #[rustfmt::skip]
 fn rule(anomaly: Anomaly) -> (&'static str, &'static [Input]) {
     use Input::{
-        Acks, Assignments, Commits, EndOffsets, Epochs, FetchedCommits, FinalReads, GroupReads, IdempotentSends,
-        Leaders, Reads, ReplicaPairs, Transactions,
+        Acks, Assignments, Commits, CompactedKeys, EndOffsets, Epochs, FetchedCommits, FinalReads, GroupReads,
+        IdempotentSends, Leaders, Reads, ReplicaPairs, StableOffsets, Transactions, Zombies,
     };
     match anomaly {
         Anomaly::InconsistentOffset => ("every read of an offset returns the same record", &[Reads]),
@@ -228,7 +239,7 @@ fn rule(anomaly: Anomaly) -> (&'static str, &'static [Input]) {
         Anomaly::LostWrite => ("a consumer that passes the offset of an acknowledged record receives it", &[Acks, Reads]),
         Anomaly::FinalLost => ("every acknowledged record is in the log after the faults are healed", &[Acks, FinalReads]),
         Anomaly::Unseen => ("the final read reaches every acknowledged record", &[Acks, FinalReads]),
-        Anomaly::AbortedRead => ("no consumer receives a record whose send definitely failed", &[Reads]),
+        Anomaly::AbortedRead => ("no consumer receives a record whose send definitely failed or whose transaction was aborted", &[Reads]),
         Anomaly::DirtyThenLost => ("a record that a consumer has received stays in the log", &[Reads, FinalReads]),
         Anomaly::Phantom => ("every record that is read was sent in this run", &[Reads]),
         Anomaly::Corrupt => ("every record is read with the bytes that were sent", &[Reads]),
@@ -243,6 +254,11 @@ fn rule(anomaly: Anomaly) -> (&'static str, &'static [Input]) {
         Anomaly::PrecommittedRead => ("a read_committed consumer receives no record before its commit", &[Transactions, Reads]),
         Anomaly::TornTxn => ("a transaction is visible in full or not at all", &[Transactions, Reads]),
         Anomaly::CircularFlow => ("transactions do not read from each other in a cycle", &[Transactions, Reads]),
+        Anomaly::StuckLso => ("the last stable offset reaches the end once all transactions have timed out", &[StableOffsets]),
+        Anomaly::ZombieWrite => ("a transaction of a fenced producer takes no effect", &[Zombies]),
+        Anomaly::OffsetsTorn => ("an input's committed offset is where its visible output ends", &[Transactions, FetchedCommits]),
+        Anomaly::NotExactlyOnce => ("each input record is in the output once", &[Transactions, FinalReads]),
+        Anomaly::CompactedStateWrong => ("each key of a compacted topic has its last committed value", &[CompactedKeys]),
         Anomaly::EpochRegress => ("leader epochs do not decrease along the log", &[Epochs]),
         Anomaly::SplitBrainAck => ("a partition has at most one leader per epoch", &[Leaders]),
         Anomaly::StaleTail => ("a reported end offset or high watermark does not go back", &[EndOffsets]),
@@ -377,7 +393,9 @@ pub(super) fn liveness_checks(
             ColdStart | DuplicateId | ExpiredCert | Probe | Rollback | RotateCerts | Upgrade | Wipe
         )
     });
-    let has_group = coverage.basis(&[Input::Assignments]);
+    let has_group = coverage
+        .basis(&[Input::Transactions])
+        .or(coverage.basis(&[Input::Assignments]));
     let leaders = coverage.basis(&[Input::Leaders]);
     let leader_changes = match expect.leader_changes_max {
         None if facts.injections.is_empty() => Ok("no election storm without a fault".to_owned()),

@@ -37,7 +37,8 @@ impl Timeline {
     pub(crate) fn observe(&mut self, event: &Event) {
         self.end_ns = event.time_ns;
         match &event.action {
-            Action::SendInvoke(send) => {
+            // Transactions stall on purpose.
+            Action::SendInvoke(send) if send.transaction.is_none() => {
                 self.first_send_ns.get_or_insert(event.time_ns);
                 let partition = send.partition.to_string();
                 let producer = send.value.producer;

@@ -81,7 +81,7 @@ fn read_partition(clients: &Clients, partition: i32, deadline: Instant) -> Optio
                 return Some(read);
             }
         }
-        if farthest.is_none() && router.is_partition_unknown() {
+        if farthest.is_none() && router.is_partition_unknown(partition) {
             // A node responds but does not know this partition: treat it as an empty log.
             deadline = deadline.min(Instant::now() + SHORT_LOG_TIMEOUT);
             farthest = Some(FinalRead {

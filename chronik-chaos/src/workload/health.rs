@@ -163,7 +163,7 @@ impl Sweep {
             self.offset = 0;
         }
         let Some(connected) = self.router.connect() else {
-            let is_gone = self.router.is_partition_unknown();
+            let is_gone = self.router.is_partition_unknown(self.partition);
             return is_gone.then(|| "no node knows the partition".to_owned());
         };
         let (node, connection) = connected.ok()?;

@@ -14,8 +14,9 @@ use super::auditor::{FETCH_BYTES, FETCH_TIMEOUT, runs_of};
 use super::router::Router;
 use super::{Clients, GROUP, TOPIC, sleep_until};
 use crate::kafka::{
-    Connection, Joined, commit_offsets, committed_offsets, decode_assignment, encode_assignment,
-    error_code, fetch, find_coordinator, heartbeat, join_group, leave_group, sync_group,
+    Connection, CoordinatorKey, Joined, commit_offsets, committed_offsets, decode_assignment,
+    encode_assignment, error_code, fetch, find_coordinator, heartbeat, join_group, leave_group,
+    sync_group,
 };
 use crate::seed::Rng;
 
@@ -105,7 +106,9 @@ impl Member {
         self.rng.shuffle(&mut order);
         let found = order.into_iter().find_map(|node| {
             let mut connection = node.connect(CALL_TIMEOUT).ok()?;
-            let found = find_coordinator(&mut connection, GROUP, CALL_TIMEOUT).ok()??;
+            let found =
+                find_coordinator(&mut connection, &CoordinatorKey::Group(GROUP), CALL_TIMEOUT)
+                    .ok()??;
             Some(node.user.at(found.endpoint()))
         })?;
         let mut coordinator = found.connect(CALL_TIMEOUT).ok()?;

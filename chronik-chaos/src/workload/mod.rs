@@ -1,11 +1,13 @@
-//! The clients of a run: producers, readers and group members, each one thread with one connection at a time.
+//! The clients of a run: producers, readers, group members and transactional processors, each one thread.
 
 mod auditor;
 mod black_box;
+mod committed_reader;
 mod finals;
 mod health;
 mod member;
 mod offset_prober;
+mod processor;
 mod producer;
 mod replicas;
 mod router;
@@ -23,21 +25,25 @@ use chronik_check::history::Name;
 
 pub(crate) use auditor::{DAMAGE_SERVED, runs_of};
 pub(crate) use black_box::{FIRST_BLACK_BOX_PRODUCER, Library};
+pub(crate) use committed_reader::read_final_output;
 pub(crate) use finals::read_final;
 pub(crate) use health::{HEALTHY_BUT_UNREADABLE, ReadOutcome, read_at};
+pub(crate) use processor::{OUTPUT_TOPIC, STATE_TOPIC, TRANSACTIONAL_ID_PREFIX, transactional_id};
 pub(crate) use producer::{attempt_result, is_final};
 pub(crate) use replicas::read_replicas;
-pub(crate) use router::{cluster_view, replicas_on};
+pub(crate) use router::{cluster_view, coordinator_of, replicas_on};
 
 use self::black_box::BlackBox;
 use self::member::{Behavior, Member};
+use self::router::{Destination, Router};
 use crate::history::Journal;
 use crate::kafka::{Endpoint, delete_topic, error_code};
 use crate::net::Network;
 use crate::scenario::Workload;
+use crate::seed::Rng;
 use crate::target::admin::AdminEndpoint;
 
-/// The one topic of a run.
+/// The topic of a run; with transactions, their input.
 pub(crate) const TOPIC: &str = "chaos";
 /// Timeout for requests that change topics.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -96,6 +102,8 @@ pub(crate) struct PartitionProgress {
     pub(crate) acked_invoked_ns: AtomicU64,
     /// One past the highest acknowledged offset.
     pub(crate) acked_end: AtomicU64,
+    /// When the last committed transaction that consumed this partition began.
+    transformed_ns: AtomicU64,
 }
 
 impl PartitionProgress {
@@ -139,9 +147,12 @@ impl Progress {
         partitions.all(|partition| partition.acked_invoked_ns.load(Ordering::Relaxed) > time_ns)
     }
 
-    /// Whether the group has committed something since.
+    /// Whether the group has committed something since; with transactions, for every partition.
     pub(crate) fn has_committed_after(&self, time_ns: u64) -> bool {
-        self.committed_ns.load(Ordering::Relaxed) > time_ns
+        let is_after = |time: &AtomicU64| time.load(Ordering::Relaxed) > time_ns;
+        let mut partitions = self.partitions.iter();
+        is_after(&self.committed_ns)
+            || partitions.all(|partition| is_after(&partition.transformed_ns))
     }
 
     pub(crate) fn note_fault_change(&self) {
@@ -195,6 +206,9 @@ impl Load {
                 load.readers
                     .push(spawn("rereader", network, move || work.run())?);
             }
+            if workload.transactions.is_some() {
+                load.add_processor(partition, network)?;
+            }
         }
         load.add_black_boxes(&workload, network)?;
         let nodes = Arc::clone(&load.clients.bootstrap);
@@ -220,6 +234,19 @@ impl Load {
                 .push(spawn("member", network, move || work.run())?);
         }
         Ok(load)
+    }
+
+    /// Adds the processor of an input partition, and the readers of the output partition with that number.
+    fn add_processor(&mut self, partition: i32, network: Option<&Network>) -> io::Result<()> {
+        let work = processor::Processor::new(self.clients.clone(), partition);
+        self.producers
+            .push(spawn("processor", network, move || work.run())?);
+        for rereads in [false, true] {
+            let clients = self.clients.clone();
+            let work = move || committed_reader::follow_output(&clients, partition, rereads);
+            self.readers.push(spawn("output reader", network, work)?);
+        }
+        Ok(())
     }
 
     fn add_black_boxes(
@@ -287,6 +314,11 @@ pub(crate) fn spawn<T: Send + 'static>(
 impl Clients {
     pub(crate) fn name_of(&self, partition: i32) -> Name {
         Name::from(format!("{TOPIC}/{partition}").as_str())
+    }
+
+    fn router(&self, destination: Destination) -> Router {
+        let rng = Rng::new(self.seed, &format!("route {destination:?}"));
+        Router::to(Arc::clone(&self.bootstrap), destination, rng)
     }
 
     pub(crate) fn hash_of(&self, partition: i32) -> u32 {

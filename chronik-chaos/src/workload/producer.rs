@@ -267,7 +267,7 @@ pub(super) fn payload(
 }
 
 /// Records carry a fixed timestamp: nothing here uses time-based retention, and runs are more reproducible this way.
-const TIMESTAMP_MS: i64 = 1_700_000_000_000;
+pub(super) const TIMESTAMP_MS: i64 = 1_700_000_000_000;
 
 pub(crate) fn attempt_result(
     response: Result<&Produced, &ClientError>,

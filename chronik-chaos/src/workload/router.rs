@@ -1,4 +1,4 @@
-//! Finds the leader of a partition through Metadata requests, and keeps one connection to it.
+//! Finds the leader of a partition or a coordinator, and keeps one connection to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use chronik_client::{ClientError, Metadata, Partition};
 
 use super::TOPIC;
-use crate::kafka::{Connection, Endpoint, find_coordinator, metadata};
+use crate::kafka::{Connection, CoordinatorKey, Endpoint, find_coordinator, metadata};
 use crate::scenario::Cluster;
 use crate::seed::Rng;
 
@@ -17,11 +17,20 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 /// A leader's node id and a connection to it.
 pub(crate) type LeaderConnection<'a> = (i32, &'a mut Connection);
 
-/// One client's view of its partition's leader.
+/// The node that a router looks for.
+#[derive(Clone, Debug)]
+pub(crate) enum Destination {
+    Leader(&'static str, i32),
+    /// Any replica; each lookup chooses one at random.
+    Replica(&'static str, i32),
+    Coordinator(CoordinatorKey),
+}
+
+/// One client's view of its destination.
 #[derive(Debug)]
 pub(crate) struct Router {
     bootstrap: Arc<Vec<Endpoint>>,
-    partition: i32,
+    destination: Destination,
     rng: Rng,
     leader: Option<(i32, Endpoint)>,
     connection: Option<Connection>,
@@ -31,10 +40,14 @@ pub(crate) struct Router {
 
 impl Router {
     pub(crate) fn new(bootstrap: Arc<Vec<Endpoint>>, partition: i32, rng: Rng) -> Router {
+        Router::to(bootstrap, Destination::Leader(TOPIC, partition), rng)
+    }
+
+    pub(crate) fn to(bootstrap: Arc<Vec<Endpoint>>, destination: Destination, rng: Rng) -> Router {
         Router {
             lookups: bootstrap.iter().map(|_| None).collect(),
             bootstrap,
-            partition,
+            destination,
             rng,
             leader: None,
             connection: None,
@@ -68,10 +81,15 @@ impl Router {
         self.connection = None;
     }
 
-    /// Whether nodes respond and none of them knows the partition.
-    pub(crate) fn is_partition_unknown(&self) -> bool {
+    /// Gives up the connection without closing it; the next use opens another.
+    pub(crate) fn take_connection(&mut self) -> Option<Connection> {
+        self.connection.take()
+    }
+
+    /// Whether nodes respond and none of them knows this partition of the run's topic.
+    pub(crate) fn is_partition_unknown(&self, partition: i32) -> bool {
         let views: Vec<Metadata> = self.bootstrap.iter().filter_map(fetch_metadata).collect();
-        let knows = |view: &Metadata| view.partition(TOPIC, self.partition).is_some();
+        let knows = |view: &Metadata| view.partition(TOPIC, partition).is_some();
         !views.is_empty() && !views.iter().any(knows)
     }
 
@@ -80,8 +98,27 @@ impl Router {
         self.rng.shuffle(&mut order);
         order.into_iter().find_map(|index| {
             let endpoint = &self.bootstrap[index];
-            let view = fetch_metadata_reusing(&mut self.lookups[index], endpoint)?;
-            let broker = view.leader(TOPIC, self.partition)?;
+            let broker = call_reusing(&mut self.lookups[index], endpoint, |connection| {
+                Ok(match &self.destination {
+                    Destination::Leader(topic, partition) => {
+                        metadata(connection, topic, METADATA_TIMEOUT)?
+                            .leader(topic, *partition)
+                            .cloned()
+                    }
+                    Destination::Replica(topic, partition) => {
+                        let view = metadata(connection, topic, METADATA_TIMEOUT)?;
+                        let known = view.partition(topic, *partition);
+                        let node = known.and_then(|known| self.rng.pick(&known.replicas));
+                        view.brokers
+                            .iter()
+                            .find(|broker| Some(&broker.id) == node)
+                            .cloned()
+                    }
+                    Destination::Coordinator(key) => {
+                        find_coordinator(connection, key, METADATA_TIMEOUT)?
+                    }
+                })
+            })??;
             Some((broker.id, endpoint.user.at(broker.endpoint())))
         })
     }
@@ -91,18 +128,28 @@ fn fetch_metadata(endpoint: &Endpoint) -> Option<Metadata> {
     fetch_metadata_reusing(&mut None, endpoint)
 }
 
-/// Requests metadata over a connection that is reused as long as it works.
 pub(super) fn fetch_metadata_reusing(
     kept: &mut Option<Connection>,
     endpoint: &Endpoint,
 ) -> Option<Metadata> {
+    call_reusing(kept, endpoint, |connection| {
+        metadata(connection, TOPIC, METADATA_TIMEOUT)
+    })
+}
+
+/// Sends a request over a connection that is reused as long as it works.
+fn call_reusing<T>(
+    kept: &mut Option<Connection>,
+    endpoint: &Endpoint,
+    call: impl FnOnce(&mut Connection) -> Result<T, ClientError>,
+) -> Option<T> {
     let mut connection = match kept.take() {
         Some(connection) => connection,
         None => endpoint.connect(CONNECT_TIMEOUT).ok()?,
     };
-    let view = metadata(&mut connection, TOPIC, METADATA_TIMEOUT).ok()?;
+    let response = call(&mut connection).ok()?;
     *kept = Some(connection);
-    Some(view)
+    Some(response)
 }
 
 /// Number of the topic's replicas assigned to a node, according to the first node that responds.
@@ -117,7 +164,7 @@ pub(crate) fn replicas_on(bootstrap: &[Endpoint], node: u32) -> Option<usize> {
 pub(crate) fn cluster_view(
     bootstrap: &[Endpoint],
     partitions: u32,
-    group: Option<&str>,
+    group: Option<&'static str>,
 ) -> Cluster {
     let mut cluster = Cluster {
         nodes: u32::try_from(bootstrap.len()).expect("a cluster has few nodes"),
@@ -142,14 +189,18 @@ pub(crate) fn cluster_view(
             break;
         }
     }
-    if let Some(group) = group {
-        cluster.coordinator = bootstrap.iter().find_map(|endpoint| {
-            let mut connection = endpoint.connect(CONNECT_TIMEOUT).ok()?;
-            let found = find_coordinator(&mut connection, group, METADATA_TIMEOUT).ok()??;
-            u32::try_from(found.id).ok()
-        });
-    }
+    cluster.coordinator =
+        group.and_then(|group| coordinator_of(bootstrap, &CoordinatorKey::Group(group)));
     cluster
+}
+
+/// The coordinator, according to the first node that knows one.
+pub(crate) fn coordinator_of(bootstrap: &[Endpoint], key: &CoordinatorKey) -> Option<u32> {
+    bootstrap.iter().find_map(|endpoint| {
+        let mut connection = endpoint.connect(CONNECT_TIMEOUT).ok()?;
+        let found = find_coordinator(&mut connection, key, METADATA_TIMEOUT).ok()??;
+        u32::try_from(found.id).ok()
+    })
 }
 
 /// The nodes of a run are numbered from 1.

@@ -65,6 +65,7 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("chaos-nightly", 75, "{bin}/chronik-chaos run --suite nightly --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-single", 15, "{bin}/chronik-chaos run --suite single --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-failover", 30, "{bin}/chronik-chaos run --suite failover --sample {share} --server {server} --resume --out {out}"),
+    Step::released("chaos-transactions", 20, "{bin}/chronik-chaos run --suite transactions --sample {share} --server {server} --resume --out {out}"),
     Step::new("chaos-clock", 10, "{bin}/chronik-chaos run clock-jumps --server {target}/chaos/chronik-server --out {out}")
         .needing(&["build", "build-chaos"]),
     Step::new("chaos-storage", 20, "{bin}/chronik-chaos run --suite storage --sample {share} --server {target}/chaos/chronik-server --resume --out {out}")

@@ -78,5 +78,11 @@ mutant_cases! {
     "M25" Inside(RecycledBeforeRecorded), by ["cold-kill-one"] as "invariant-log";
     "M26" Inside(BlockSkippedAtFileEnd), by ["cold-files"] as "poll-skip";
     "M27" Inside(ChecksumNotChecked), by ["cold-files"] as "invariant-log";
+    "M28" Inside(LsoOffByOne), by ["transactions"] as "precommitted-read";
+    "M29" Inside(EnlistmentSkipped), by ["transactions"] as "precommitted-read";
+    "M30" Inside(AbortedSurveyed), by ["transactions"] as "compacted-state-wrong";
+    "M31" Inside(NoEpochRaiseOnTimeout), by ["transactions"] as "torn-txn";
+    "M32" Inside(MarkersNotResent), by ["txn-kill-all"] as "final-lost";
+    "M33" Inside(PendingOffsetsVisible), by ["transactions"] as "offsets-torn";
     "-" FlushLies, by ["single-missing-fsync"] as "final-lost";
 }
