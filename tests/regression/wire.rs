@@ -35,15 +35,6 @@ impl Wire {
         self.0.call(version, request, TIMEOUT).expect("a response")
     }
 
-    /// Returns `None` if the node closed the connection.
-    pub(crate) fn try_call<R: Request>(
-        &mut self,
-        version: i16,
-        request: &R,
-    ) -> Option<R::Response> {
-        self.0.call(version, request, TIMEOUT).ok()
-    }
-
     /// Whether a response arrives; false means that the node closed the connection.
     pub(crate) fn gets_response<R: Request>(&mut self, version: i16, request: &R) -> bool {
         self.0.call(version, request, TIMEOUT).is_ok()

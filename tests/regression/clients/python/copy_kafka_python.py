@@ -23,10 +23,18 @@ def begin(producer, records, skipped):
     producer.send_offsets_to_transaction(offsets, NAME)
 
 
+def exit_on_dropped_request(record):
+    """kafka-python 3.0.12 drops a transactional request whose coordinator cannot be reached, and then waits for ever."""
+    if "trying to find a node to send a transactional request" in record.msg:
+        print(record.getMessage(), flush=True)
+        os._exit(1)
+    return True
+
+
 def main():
     common = {"bootstrap_servers": sys.argv[1].split(","), "reconnect_backoff_max_ms": 1000}
     # The producer comes first: it ends the transaction of a previous instance, which makes the offsets stable.
-    producer = KafkaProducer(transactional_id=NAME, **common)
+    producer = KafkaProducer(transactional_id=NAME, request_timeout_ms=10000, **common)
     producer.init_transactions()
     consumer = KafkaConsumer(
         group_id=NAME,
@@ -46,6 +54,7 @@ def main():
 
 
 logging.basicConfig(level=logging.WARNING)
+logging.getLogger("kafka.producer.sender").addFilter(exit_on_dropped_request)
 try:
     main()
 except Exception:
