@@ -7,9 +7,9 @@ use crate::args::Global;
 use crate::commands::security::{self, acl, can_i, quota, role, token, user, whoami};
 use crate::commands::{
     CommandOutput, api, backup, bundle, cert, check, cluster, completions, config, consume,
-    context, doctor, events, explain, group, health, help_json, journal, leaders, man, node,
-    partition, produce, raft, rebalance, schema, snapshot, status, storage, topic, txn, upgrade,
-    version, wait,
+    context, doctor, events, explain, group, health, help_json, journal, leaders, man, migrate,
+    node, partition, produce, raft, rebalance, schema, snapshot, status, storage, topic, txn,
+    upgrade, version, wait,
 };
 use crate::exit::{Failure, Verdict};
 use crate::output::print;
@@ -129,6 +129,9 @@ pub(crate) enum Command {
     /// Shows and finalizes a rolling upgrade
     #[command(subcommand)]
     Upgrade(upgrade::Upgrade),
+    /// Checks a Kafka cluster before a migration, and verifies the copy after it
+    #[command(subcommand)]
+    Migrate(migrate::Migrate),
     /// Creates, lists and reloads TLS certificates
     #[command(subcommand, alias = "certs")]
     Cert(cert::Cert),
@@ -267,6 +270,9 @@ async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput,
         Command::Upgrade(upgrade) => upgrade::run(session, upgrade)
             .await
             .map(CommandOutput::from),
+        Command::Migrate(migrate) => migrate::run(session, migrate)
+            .await
+            .map(CommandOutput::from),
         Command::Context(context) => context::run(session, context)
             .await
             .map(CommandOutput::from),
@@ -302,7 +308,7 @@ async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput,
 pub(crate) fn is_read(command: &Command) -> bool {
     match command {
         Command::Status(_) | Command::Health(_) | Command::Check(_) => true,
-        Command::Explain(_) | Command::Doctor(_) => true,
+        Command::Explain(_) | Command::Doctor(_) | Command::Migrate(_) => true,
         Command::Config(config) => !matches!(config, config::Config::Set(_)),
         Command::Raft(raft) => matches!(raft, raft::Raft::Status(_) | raft::Raft::History(_)),
         Command::Node(node) => matches!(

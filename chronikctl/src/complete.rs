@@ -84,7 +84,9 @@ fn named(command: &str, arg: Arg) -> Arg {
 
 fn noun(command: &str, arg: &str) -> Option<ArgKind> {
     match (command, arg) {
-        (_, "context" | "confirm") | ("context", "name") => Some(ArgKind::Context),
+        (_, "context" | "confirm" | "source_context") | ("context", "name") => {
+            Some(ArgKind::Context)
+        }
         (_, "topic" | "topics") => Some(ArgKind::Topic),
         ("group" | "explain" | "consume" | "acl", "group" | "groups") => Some(ArgKind::Group),
         ("raft" | "wait", "group") | ("partition" | "explain" | "storage", "partition") => {

@@ -244,7 +244,7 @@ impl Settings {
         let mut known = read_contexts(&self.paths.contexts)?;
         let context = known.contexts.remove(name);
         let mut context =
-            context.ok_or_else(|| Failure::usage(format!("context {name} no longer exists")))?;
+            context.ok_or_else(|| Failure::usage(format!("there is no context {name:?}")))?;
         context.access.tls |= context.strip_schemes();
         Ok(Settings {
             login: Login::new(context.access.clone()),

@@ -8,6 +8,7 @@ use chronik_local::{Cluster, KafkaOptions, wait};
 
 use crate::cluster::try_append;
 use crate::connect::Worker;
+use crate::ctl;
 use crate::support::{is_kafka_the_target, test_dir, tolerant_options};
 use crate::topic_configs::{alter, create, describe, fetch_records, new_topic};
 use crate::validation::{batch, now_ms, record};
@@ -77,6 +78,13 @@ fn mirror_maker_copies_a_compacted_lz4_topic_with_its_configs_and_the_copy_survi
             .then_some(())
     })
     .unwrap_or_else(|late| panic!("{late}\n{}", mirror_maker.log()));
+
+    ctl::add_source(&dir, &kafka.bootstrap());
+    let mut verify = ctl::command(&dir);
+    verify.args(["migrate", "verify", "--from", "old", "--prefix", "kafka."]);
+    verify.args(["--server", &chronik.bootstrap(), "--timeout", "30s"]);
+    let verified = ctl::run(&mut verify, &dir);
+    assert_eq!(verified.code, 0, "{verified:?}");
 
     chronik.node_mut(3).kill().unwrap();
     produce_round(&kafka, 1);

@@ -5,8 +5,8 @@ use schemars::{JsonSchema, Schema};
 
 use super::{
     backup, bundle, cert, check, cluster, config, consume, context, doctor, explain, group,
-    journal, leaders, node, partition, produce, raft, rebalance, snapshot, status, storage, topic,
-    version,
+    journal, leaders, migrate, node, partition, produce, raft, rebalance, snapshot, status,
+    storage, topic, version,
 };
 use crate::exit::ErrorBody;
 use crate::mutate::Plan;
@@ -139,6 +139,8 @@ pub(crate) const COMMANDS: &[Entry] = &[
     bare("cluster logs", Needs::Nothing),
     read("upgrade status", "UpgradeStatus", Needs::Admin),
     destructive("upgrade finalize", "UpgradeFinalized", Needs::Admin),
+    read("migrate check", "MigrationReport", Needs::Kafka),
+    read("migrate verify", "MigrationReport", Needs::Kafka),
     write("cert create-ca", "CertificateCreated", Needs::Nothing),
     write("cert create-node", "CertificateCreated", Needs::Nothing),
     write("cert create-client", "CertificateCreated", Needs::Nothing),
@@ -230,6 +232,7 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("LocalCluster", schema::<cluster::LocalCluster>),
     ("LogLevel", schema::<chronik_admin::v1::LogLevel>),
     ("MemberChange", schema::<raft::MemberChange>),
+    ("MigrationReport", schema::<migrate::MigrationReport>),
     ("ModeChanged", schema::<chronik_admin::v1::ModeChanged>),
     ("Node", schema::<chronik_admin::v1::NodeRow>),
     ("NodeRemoved", schema::<chronik_admin::v1::NodeRemoved>),

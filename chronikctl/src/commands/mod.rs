@@ -21,6 +21,7 @@ pub(crate) mod help_json;
 pub(crate) mod journal;
 pub(crate) mod leaders;
 pub(crate) mod man;
+pub(crate) mod migrate;
 pub(crate) mod node;
 pub(crate) mod partition;
 pub(crate) mod position;

@@ -11,6 +11,7 @@ mod growth;
 mod http_api;
 mod lifecycle;
 mod local;
+mod migrate;
 mod operations;
 mod output;
 mod raft;
@@ -33,6 +34,7 @@ use tempfile::TempDir;
 use crate::support::{TestDir, chronikctl, server, test_dir, tolerant_options};
 
 pub(crate) use local::PORTS as LOCAL_PORTS;
+pub(crate) use migrate::add_source;
 
 const ALL: [usize; 3] = [1, 2, 3];
 /// Upper bound for any run of the tool, even one that waits for something on a busy machine.

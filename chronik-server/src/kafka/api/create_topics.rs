@@ -88,10 +88,7 @@ pub(in crate::kafka) async fn handle(
         let created = accepted.and_then(|()| {
             let (created, spec) = outcomes.next().expect("one result per specification");
             let topic = created?;
-            notice = context
-                .broker()
-                .topics()
-                .raised_factor_notice(spec, topic.replication_factor);
+            notice = notices(context.broker(), spec, &topic, request.validate_only);
             Ok(topic)
         });
         let may_describe = configs.allows(authorization::topic(&name));
@@ -256,6 +253,26 @@ fn configs(broker: &Broker, set: impl Fn(&str) -> Option<String>) -> Vec<Creatab
             .with_config_source(source.number())
     };
     KEYS.iter().map(entry).collect()
+}
+
+/// A dry run also names the configs without effect, which `chronikctl migrate check` relies on.
+fn notices(
+    broker: &Broker,
+    spec: &TopicSpec,
+    topic: &CreatedTopic,
+    is_dry_run: bool,
+) -> Option<String> {
+    let raised = broker
+        .topics()
+        .raised_factor_notice(spec, topic.replication_factor);
+    let is_set = |row: &&ConfigKey| spec.configs.iter().any(|(name, _)| name == row.name);
+    let ignored = KEYS
+        .iter()
+        .filter(|row| is_dry_run && !row.has_effect())
+        .filter(is_set);
+    let ignored = ignored.map(|row| format!("{}: {}", row.name, row.description));
+    let notices = Vec::from_iter(raised.into_iter().chain(ignored));
+    (!notices.is_empty()).then(|| notices.join("; "))
 }
 
 /// `notice` goes into the message field of a successful result.

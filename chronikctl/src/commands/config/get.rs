@@ -154,7 +154,7 @@ async fn node_settings(session: &Session, node: u64) -> Result<(String, Vec<Sett
 }
 
 /// Returns a broker's own settings through the Kafka protocol.
-pub(super) async fn broker_settings(kafka: &mut Kafka, node: i32) -> Result<Vec<Setting>, Failure> {
+pub(crate) async fn broker_settings(kafka: &mut Kafka, node: i32) -> Result<Vec<Setting>, Failure> {
     let name = node.to_string();
     let response = kafka
         .call(node, DESCRIBE_CONFIGS, &request(NODE, &name))

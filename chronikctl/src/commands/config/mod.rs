@@ -12,7 +12,8 @@ use crate::output::Report;
 use crate::session::Session;
 
 pub(crate) use get::{
-    Resource, Settings, cluster_defaults, render, topic_settings, topic_settings_at,
+    Resource, Settings, broker_settings, cluster_defaults, render, topic_settings,
+    topic_settings_at,
 };
 pub(crate) use units::{plain_value, readable_value};
 

@@ -8,7 +8,7 @@ use kafka_protocol::messages::fetch_response::AbortedTransaction;
 
 /// The values are those of the Kafka protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Isolation {
+pub(crate) enum Isolation {
     /// All records
     ReadUncommitted = 0,
     /// Not those of aborted transactions, and none from the oldest open transaction on
@@ -16,7 +16,7 @@ pub(super) enum Isolation {
 }
 
 /// The aborted transactions of one partition in one fetch response.
-pub(super) struct AbortedBatches {
+pub(crate) struct AbortedBatches {
     /// Those that no batch has reached yet, the next one last.
     upcoming: Vec<AbortedTransaction>,
     /// Producers that are inside an aborted transaction.
@@ -24,7 +24,7 @@ pub(super) struct AbortedBatches {
 }
 
 impl AbortedBatches {
-    pub(super) fn new(mut upcoming: Vec<AbortedTransaction>) -> Self {
+    pub(crate) fn new(mut upcoming: Vec<AbortedTransaction>) -> Self {
         upcoming.sort_by_key(|aborted| Reverse(aborted.first_offset));
         AbortedBatches {
             upcoming,
@@ -33,7 +33,7 @@ impl AbortedBatches {
     }
 
     /// Takes every batch of the response, in order.
-    pub(super) fn is_aborted(&mut self, batch: &BatchHeader) -> bool {
+    pub(crate) fn is_aborted(&mut self, batch: &BatchHeader) -> bool {
         let end = batch.base_offset.saturating_add(batch.offset_span().into());
         while let Some(aborted) = self.upcoming.pop_if(|next| next.first_offset < end) {
             self.producers.insert(aborted.producer_id.0);

@@ -31,8 +31,8 @@ pub(crate) struct GroupList {
 pub(crate) struct GroupSummary {
     pub(crate) group: String,
     state: String,
-    protocol_type: String,
-    coordinator: i32,
+    pub(crate) protocol_type: String,
+    pub(crate) coordinator: i32,
     /// Records after the committed offsets, in the partitions that have a leader. Absent if it could not be read.
     lag: Option<i64>,
 }

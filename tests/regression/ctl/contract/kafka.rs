@@ -129,6 +129,11 @@ fn handle_request(cluster: &FakeCluster, node: u64, frame: Bytes) -> BytesMut {
         ApiKey::OffsetFetch => request.reply(offset_fetch),
         ApiKey::OffsetCommit => request.reply(offset_commit),
         ApiKey::DeleteGroups => request.reply(delete_groups),
+        ApiKey::DescribeAcls => request.reply(nothing::<DescribeAclsRequest>),
+        ApiKey::DescribeClientQuotas => request.reply(nothing::<DescribeClientQuotasRequest>),
+        ApiKey::DescribeUserScramCredentials => {
+            request.reply(nothing::<DescribeUserScramCredentialsRequest>)
+        }
         other => panic!("{other:?} is not implemented by the fake cluster"),
     }
 }
@@ -162,6 +167,10 @@ impl KafkaRequest<'_> {
             .expect("an encodable response");
         out
     }
+}
+
+fn nothing<R: Request<Response: Default>>(_: &FakeCluster, _: u64, _: R) -> R::Response {
+    R::Response::default()
 }
 
 fn text(text: &str) -> StrBytes {

@@ -1,0 +1,223 @@
+//! Has the target validate the creation of each topic, and compares the topic that it would create with the source's.
+
+use std::collections::BTreeMap;
+
+use chronik_admin::Code;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::CreateTopicsRequest;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
+
+use crate::commands::config::readable_value;
+use crate::commands::migrate::findings::Severity::{Error, Info, Warning};
+use crate::commands::migrate::findings::{Findings, Rule};
+use crate::commands::migrate::{Cluster, Configs, Topic, is_same_value, value};
+use crate::commands::topic::CREATE_TOPICS;
+use crate::exit::Failure;
+use crate::kafka::{rejection, text, topic_name};
+use crate::output::plural;
+
+/// By config: whether it has an effect on the target.
+pub(super) type Effects = BTreeMap<String, bool>;
+
+/// Stands in for a name that the target already has.
+const PROBE: &str = "chronikctl-migrate-check";
+/// Follows the name of a config in the target's notices.
+const NO_EFFECT: &str = ": No effect: ";
+const MAX_BATCH_BYTES: i64 = 64 << 20;
+/// With another value for one of these, the copy would lose records or refuse them.
+const DATA_KEYS: [&str; 4] = [
+    "cleanup.policy",
+    "max.message.bytes",
+    "retention.bytes",
+    "retention.ms",
+];
+/// The configs without effect that change more than the layout of files.
+const NOTICEABLE_KEYS: [&str; 2] = ["compression.type", "unclean.leader.election.enable"];
+
+const TOPIC_REFUSED: Rule = Rule(
+    Error,
+    "TOPIC_REFUSED",
+    "add nodes or raise the limit, or create the topic yourself in a form that the target accepts",
+);
+const CONFIG_REFUSED: Rule = Rule(
+    Error,
+    "CONFIG_REFUSED",
+    "remove the config, or add it to MirrorMaker's config.properties.exclude",
+);
+const SET_DEFAULT: &str = "MirrorMaker copies no defaults: use chronikctl config set --cluster, or set it on the source's topics";
+const TOPIC_EXISTS: Rule = Rule(
+    Warning,
+    "TOPIC_EXISTS",
+    "unless it is the copy, delete it or copy with a prefix: MirrorMaker appends to it",
+);
+const RECORD_SIZE: Rule = Rule(
+    Warning,
+    "RECORD_SIZE",
+    "make sure that no producer sends larger batches",
+);
+const REPLICAS_RAISED: Rule = Rule(
+    Warning,
+    "REPLICATION_FACTOR",
+    "plan disk space for the additional replicas",
+);
+const MAJORITY: Rule = Rule(
+    Info,
+    "MAJORITY",
+    "use five replicas for a topic that must tolerate two failures",
+);
+
+pub(super) async fn check(
+    source: &mut Cluster,
+    target: &mut Cluster,
+    topic: &Topic,
+    effects: &mut Effects,
+    findings: &mut Findings,
+) -> Result<(), Failure> {
+    let configs = source.topic_configs(&topic.name).await?;
+    findings.count("topic", 1);
+    let limit = value(&configs, "max.message.bytes").parse::<i64>();
+    if limit.is_ok_and(|bytes| bytes > MAX_BATCH_BYTES) {
+        let message = "max.message.bytes is above 64 MiB, the largest batch that Chronik accepts";
+        findings.add(RECORD_SIZE, &topic.name, message);
+    }
+    let mut name = topic.copy.as_str();
+    if target.partition_count(name).is_some() {
+        let message = "the target already has this topic";
+        findings.add(TOPIC_EXISTS, name, message);
+        name = PROBE;
+    }
+    let Some(planned) = plan(target, name, topic, &configs, findings).await? else {
+        return Ok(());
+    };
+    check_replicas(topic, planned.replication_factor, findings);
+    let notices = planned.error_message.as_deref().unwrap_or_default();
+    for (key, why) in notices.split("; ").flat_map(|it| it.split_once(NO_EFFECT)) {
+        let severity = match NOTICEABLE_KEYS.contains(&key) {
+            true => Warning,
+            false => Info,
+        };
+        let next = "the config is accepted; make sure that nothing relies on it";
+        let rule = Rule(severity, "CONFIG_NO_EFFECT", next);
+        findings.add(rule, &topic.name, format!("{key} has no effect: {why}"));
+    }
+    for config in planned.configs.iter().flatten() {
+        let (key, new) = (&*config.name, config.value.as_deref().unwrap_or_default());
+        let Some(old) = configs.get(key).filter(|old| old.source != "topic") else {
+            continue;
+        };
+        if is_same_value(&old.value, new) || !has_effect(target, key, new, effects).await? {
+            continue;
+        }
+        let severity = match DATA_KEYS.contains(&key) {
+            true => Error,
+            false => Warning,
+        };
+        let [old, new] = [&old.value, new].map(|it| readable_value(key, it));
+        let message = format!("{key} defaults to {old} in the source and to {new} in the target");
+        let rule = Rule(severity, "DEFAULT_DIFFERS", SET_DEFAULT);
+        findings.add(rule, &topic.name, message);
+    }
+    Ok(())
+}
+
+/// Returns the topic that the target would create. A response names only one problem, so the request is repeated
+/// without each part that was refused.
+async fn plan(
+    target: &mut Cluster,
+    name: &str,
+    topic: &Topic,
+    configs: &Configs,
+    findings: &mut Findings,
+) -> Result<Option<CreatableTopicResult>, Failure> {
+    let own = configs.values().filter(|config| config.source == "topic");
+    let mut wanted = CreatableTopic::default()
+        .with_name(topic_name(name))
+        .with_num_partitions(topic.partitions)
+        .with_replication_factor(topic.replicas)
+        .with_configs(own.map(|it| config(&it.name, &it.value)).collect());
+    loop {
+        let result = validate(target, wanted.clone()).await?;
+        let Some(error) = ResponseError::try_from_code(result.error_code) else {
+            return Ok(Some(result));
+        };
+        let message = result.error_message.as_deref().unwrap_or_default();
+        let failure = rejection(result.error_code, "the target", Some(message));
+        if error.is_retriable() || failure.error.code == Code::PermissionDenied {
+            return Err(failure);
+        }
+        if error == ResponseError::InvalidConfig {
+            findings.add(CONFIG_REFUSED, &topic.name, message);
+            let count = wanted.configs.len();
+            wanted.configs.retain(|it| !names(message, &it.name));
+            if wanted.configs.len() == count {
+                return Ok(None);
+            }
+        } else {
+            findings.add(TOPIC_REFUSED, &topic.name, failure.error.message);
+            if error != ResponseError::InvalidReplicationFactor || wanted.replication_factor == 1 {
+                return Ok(None);
+            }
+            wanted.replication_factor = 1;
+        }
+    }
+}
+
+/// `retention.ms` is not named by a message about `local.retention.ms`.
+fn names(message: &str, key: &str) -> bool {
+    let mut words = message.split(|it: char| !it.is_alphanumeric() && !"._-".contains(it));
+    words.any(|word| word == key)
+}
+
+fn check_replicas(topic: &Topic, planned: i16, findings: &mut Findings) {
+    if planned > topic.replicas {
+        let message = format!("{} replicas become {planned}", topic.replicas);
+        findings.add(REPLICAS_RAISED, &topic.name, message);
+    }
+    if planned > 1 {
+        let failures = plural(u64::from(planned.unsigned_abs() - 1) / 2, "failure");
+        let message = format!("{planned} replicas tolerate {failures}, also for reading");
+        findings.add(MAJORITY, &topic.name, message);
+    }
+}
+
+async fn has_effect(
+    target: &mut Cluster,
+    key: &str,
+    value: &str,
+    effects: &mut Effects,
+) -> Result<bool, Failure> {
+    if !effects.contains_key(key) {
+        let probe = CreatableTopic::default()
+            .with_name(topic_name(PROBE))
+            .with_num_partitions(1)
+            .with_replication_factor(1)
+            .with_configs(vec![config(key, value)]);
+        let notice = validate(target, probe).await?.error_message;
+        let has_effect = notice.is_none_or(|notice| !notice.contains(NO_EFFECT));
+        effects.insert(key.to_owned(), has_effect);
+    }
+    Ok(effects[key])
+}
+
+async fn validate(
+    target: &mut Cluster,
+    topic: CreatableTopic,
+) -> Result<CreatableTopicResult, Failure> {
+    let request = CreateTopicsRequest::default()
+        .with_topics(vec![topic])
+        .with_timeout_ms(target.kafka.timeout_ms())
+        .with_validate_only(true);
+    let response = target
+        .kafka
+        .call_controller(CREATE_TOPICS, &request)
+        .await?;
+    let result = response.topics.into_iter().next();
+    result.ok_or_else(|| Failure::new(Code::Internal, "the target's response has no topic"))
+}
+
+fn config(key: &str, value: &str) -> CreatableTopicConfig {
+    CreatableTopicConfig::default()
+        .with_name(text(key))
+        .with_value(Some(text(value)))
+}

@@ -1,0 +1,183 @@
+//! `chronikctl migrate`: compares the cluster of another context, the source, with that of this one, the target.
+
+mod acls;
+mod check;
+mod findings;
+mod verify;
+
+use std::collections::BTreeMap;
+
+use chronik_admin::Code;
+use chronik_admin::v1::Setting;
+use clap::Subcommand;
+use kafka_protocol::messages::MetadataResponse;
+use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
+use regex_lite::Regex;
+
+use super::group::list::{self, GroupSummary};
+use crate::exit::Failure;
+use crate::kafka::Kafka;
+use crate::output::Report;
+use crate::session::Session;
+
+pub(crate) use findings::MigrationReport;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Migrate {
+    /// Lists what in a Kafka cluster would behave differently on this one; exits 10 if something cannot move as it is
+    #[command(
+        after_help = "Examples:\n  chronikctl migrate check --from old -c production\n  chronikctl migrate check --from old --regex '^orders'\n  chronikctl migrate check --from old -o json | jq -r '.data.findings[].next'"
+    )]
+    Check(Selection),
+    /// Compares topics, configs, ACLs, records and group offsets with those of the source; exits 10 if they differ
+    #[command(
+        after_help = "Examples:\n  chronikctl migrate verify --from old -c production\n  chronikctl migrate verify --from old --regex '^orders$' --prefix kafka.\n  chronikctl migrate verify --from old --skip-records    # quick, at the cut-over"
+    )]
+    Verify(verify::Args),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Selection {
+    /// The context of the source cluster; the target is the current context, or that of -c
+    #[arg(long = "from", value_name = "CONTEXT")]
+    source_context: String,
+    /// Only the topics whose names in the source match this regular expression
+    #[arg(long, value_name = "REGEX", value_parser = Regex::new)]
+    regex: Option<Regex>,
+    /// What MirrorMaker puts before the names of the copies, such as `kafka.`
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<String>,
+}
+
+/// One of the two clusters.
+struct Cluster {
+    context: String,
+    kafka: Kafka,
+    metadata: MetadataResponse,
+}
+
+/// A selected topic of the source.
+struct Topic {
+    name: String,
+    /// Its name in the target.
+    copy: String,
+    partitions: i32,
+    replicas: i16,
+}
+
+type Configs = BTreeMap<String, Setting>;
+
+pub(crate) async fn run(session: &Session, migrate: &Migrate) -> Result<Report, Failure> {
+    match migrate {
+        Migrate::Check(selection) => Box::pin(check::run(session, selection)).await,
+        Migrate::Verify(args) => Box::pin(verify::run(session, args)).await,
+    }
+}
+
+impl Selection {
+    /// Returns the source and the target.
+    async fn connect(&self, session: &Session) -> Result<(Cluster, Cluster), Failure> {
+        let (settings, name) = (&session.settings, &self.source_context);
+        let source = settings.with_context(name).map_err(|failure| {
+            failure.hint("chronikctl context add NAME --kafka --server HOST:PORT")
+        })?;
+        // A cluster always matches itself.
+        if settings.context.name == *name && !settings.context.is_ad_hoc {
+            let message = format!("context {name} is both the source and the target");
+            return Err(Failure::usage(message).hint("name the target with -c"));
+        }
+        let target = Cluster::connect(session).await?;
+        Ok((Cluster::connect(&Session::new(source)).await?, target))
+    }
+
+    fn includes(&self, topic: &str) -> bool {
+        self.regex.as_ref().is_none_or(|it| it.is_match(topic))
+    }
+
+    fn copy_name(&self, topic: &str) -> String {
+        format!("{}{topic}", self.prefix.as_deref().unwrap_or_default())
+    }
+
+    fn topics(&self, source: &Cluster) -> Result<Vec<Topic>, Failure> {
+        let topic = |topic: &MetadataResponseTopic| {
+            let name = topic.name.as_ref()?.to_string();
+            // A partition that is being reassigned lists more.
+            let replicas = topic.partitions.iter().map(|it| it.replica_nodes.len());
+            let replicas = replicas.min().and_then(|count| count.try_into().ok());
+            (!is_internal(&name) && self.includes(&name)).then(|| Topic {
+                copy: self.copy_name(&name),
+                name,
+                partitions: topic.partitions.len().try_into().unwrap_or(i32::MAX),
+                replicas: replicas.unwrap_or(1),
+            })
+        };
+        let mut topics = Vec::from_iter(source.metadata.topics.iter().filter_map(topic));
+        topics.sort_by(|one, other| one.name.cmp(&other.name));
+        if topics.is_empty() {
+            let context = &source.context;
+            let message = format!("context {context} has no topic to compare");
+            return Err(Failure::new(Code::NotFound, message)
+                .hint(format!("chronikctl -c {context} topic list")));
+        }
+        Ok(topics)
+    }
+}
+
+impl Cluster {
+    async fn connect(session: &Session) -> Result<Cluster, Failure> {
+        let mut kafka = Box::pin(session.verified_kafka()).await?;
+        Ok(Cluster {
+            context: session.settings.context.name.clone(),
+            metadata: kafka.metadata(None).await?,
+            kafka,
+        })
+    }
+
+    fn partition_count(&self, topic: &str) -> Option<usize> {
+        let mut topics = self.metadata.topics.iter();
+        let found = topics.find(|it| it.name.as_ref().is_some_and(|it| it.as_str() == topic));
+        found.map(|topic| topic.partitions.len())
+    }
+
+    async fn topic_configs(&mut self, topic: &str) -> Result<Configs, Failure> {
+        let settings = super::config::topic_settings(&mut self.kafka, topic).await?;
+        Ok(by_name(settings))
+    }
+
+    /// Fails unless every broker has listed its groups.
+    async fn groups(&mut self) -> Result<Vec<GroupSummary>, Failure> {
+        let (groups, warnings) = list::read(&mut self.kafka).await;
+        match warnings.into_iter().next() {
+            Some(warning) => Err(Failure::new(Code::Unreachable, warning.message)),
+            None => Ok(groups),
+        }
+    }
+}
+
+fn by_name(settings: Vec<Setting>) -> Configs {
+    let named = settings.into_iter().map(|it| (it.name.clone(), it));
+    named.collect()
+}
+
+/// Returns an empty text for a config that the cluster does not have.
+fn value<'a>(configs: &'a Configs, key: &str) -> &'a str {
+    configs.get(key).map_or("", |config| &config.value)
+}
+
+/// Ignores the order and the spacing of a list.
+fn is_same_value(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|list| {
+        let mut items = Vec::from_iter(list.split(',').map(str::trim));
+        items.sort_unstable();
+        items
+    });
+    one == other
+}
+
+/// The topics of the brokers and of MirrorMaker, which each cluster has for itself.
+fn is_internal(topic: &str) -> bool {
+    topic.starts_with("__")
+        || (topic.starts_with("mm2-") && topic.ends_with(".internal"))
+        || topic.ends_with(".checkpoints.internal")
+        || topic.rsplit('.').next() == Some("heartbeats")
+}
