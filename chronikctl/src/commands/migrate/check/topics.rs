@@ -25,13 +25,6 @@ const PROBE: &str = "chronikctl-migrate-check";
 /// Follows the name of a config in the target's notices.
 const NO_EFFECT: &str = ": No effect: ";
 const MAX_BATCH_BYTES: i64 = 64 << 20;
-/// With another value for one of these, the copy would lose records or refuse them.
-const DATA_KEYS: [&str; 4] = [
-    "cleanup.policy",
-    "max.message.bytes",
-    "retention.bytes",
-    "retention.ms",
-];
 /// The configs without effect that change more than the layout of files.
 const NOTICEABLE_KEYS: [&str; 2] = ["compression.type", "unclean.leader.election.enable"];
 
@@ -109,7 +102,7 @@ pub(super) async fn check(
         if is_same_value(&old.value, new) || !has_effect(target, key, new, effects).await? {
             continue;
         }
-        let severity = match DATA_KEYS.contains(&key) {
+        let severity = match loses_records(key, &old.value, new) {
             true => Error,
             false => Warning,
         };
@@ -119,6 +112,17 @@ pub(super) async fn check(
         findings.add(rule, &topic.name, message);
     }
     Ok(())
+}
+
+/// Whether the copy would delete or refuse records that the source keeps.
+fn loses_records(key: &str, old: &str, new: &str) -> bool {
+    // A negative limit is none.
+    let limit = |value: &str| value.parse().unwrap_or(u64::MAX);
+    match key {
+        "cleanup.policy" => true,
+        "max.message.bytes" | "retention.bytes" | "retention.ms" => limit(new) < limit(old),
+        _ => false,
+    }
 }
 
 /// Returns the topic that the target would create. A response names only one problem, so the request is repeated
