@@ -145,7 +145,7 @@ fn codes(ended: &Ended) -> (i32, BTreeSet<String>) {
 fn commit_offset(node: &Node, topic: &str, offset: i64) {
     let nodes = [node.kafka_address()];
     let find = FindCoordinatorRequest::default().with_key(text("billing"));
-    call_any(&nodes, 3, &find, |it| it.error_code);
+    call_any(&nodes, 3, &find, |it| it.error_code).unwrap();
     let partition = offset_commit_request::OffsetCommitRequestPartition::default();
     let topic = offset_commit_request::OffsetCommitRequestTopic::default()
         .with_name(topic_name(topic))
@@ -155,9 +155,10 @@ fn commit_offset(node: &Node, topic: &str, offset: i64) {
         .with_topics(vec![topic]);
     call_any(&nodes, 8, &request, |it| {
         it.topics[0].partitions[0].error_code
-    });
+    })
+    .unwrap();
     // Kafka's broker lists no groups while it loads any partition of their offsets.
-    call_any(&nodes, 4, &ListGroupsRequest::default(), |it| it.error_code);
+    call_any(&nodes, 4, &ListGroupsRequest::default(), |it| it.error_code).unwrap();
 }
 
 fn allow_reading(node: &Node, topic: &str) {
@@ -172,5 +173,6 @@ fn allow_reading(node: &Node, topic: &str) {
     let request = CreateAclsRequest::default().with_creations(vec![acl]);
     call_any(&[node.kafka_address()], 2, &request, |it| {
         it.results[0].error_code
-    });
+    })
+    .unwrap();
 }
