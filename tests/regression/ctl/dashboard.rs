@@ -318,13 +318,13 @@ fn the_browser_shows_any_record_safely_and_a_dead_cluster_is_not_healthy() {
         three.cluster.node_mut(id).kill().unwrap();
     }
     screen.keys(&["1"]);
-    let dead = screen.await_text("a stale overview", |text| {
-        text.starts_with(" UNREACHABLE ") && text.contains("Nodes")
+    // A frame arrives from the top down, so the header can be newer than the node table.
+    screen.await_text("a stale overview", |text| {
+        text.starts_with(" UNREACHABLE ")
+            && text.contains("nodes ?/3")
+            && text.contains("Nodes")
+            && !text.contains("ready")
     });
-    assert!(
-        dead.contains("nodes ?/3") && !dead.contains("ready"),
-        "{dead}"
-    );
     screen.keys(&["c", "j", "Enter"]);
     let switched = screen.await_shown(" UNREACHABLE  other");
     assert!(!switched.contains("odd"), "{switched}");
