@@ -29,25 +29,36 @@ impl Assignor {
         }
     }
 
-    /// Both slices and the result have one element per member.
-    pub(super) fn assign(self, members: &[Subscription], before: &[Partitions]) -> Vec<Partitions> {
+    /// Members with equal subscriptions form a class. `class_of`, `before` and the result have one element per member.
+    pub(super) fn assign(
+        self,
+        classes: &[Subscription],
+        class_of: &[usize],
+        before: &[Partitions],
+    ) -> Vec<Partitions> {
         match self {
-            Assignor::Uniform => assign_uniformly(members, before),
-            Assignor::Range => assign_ranges(members),
+            Assignor::Uniform => assign_uniformly(classes, class_of, before),
+            Assignor::Range => assign_ranges(classes, class_of),
         }
     }
 }
 
-fn assign_ranges(members: &[Subscription]) -> Vec<Partitions> {
+fn assign_ranges(classes: &[Subscription], class_of: &[usize]) -> Vec<Partitions> {
+    let mut members = vec![Vec::new(); classes.len()];
+    for (member, class) in class_of.iter().enumerate() {
+        members[*class].push(member);
+    }
     let mut subscribers: BTreeMap<(TopicId, i32), Vec<usize>> = BTreeMap::new();
-    for (member, subscription) in members.iter().enumerate() {
+    for (members, subscription) in members.iter().zip(classes) {
         for (topic, count) in subscription {
             let of_topic = subscribers.entry((*topic, *count)).or_default();
-            of_topic.push(member);
+            // Further members would get nothing.
+            of_topic.extend(members.iter().take(*count as usize));
         }
     }
-    let mut targets = vec![Partitions::new(); members.len()];
-    for ((topic, count), subscribers) in subscribers {
+    let mut targets = vec![Partitions::new(); class_of.len()];
+    for ((topic, count), mut subscribers) in subscribers {
+        subscribers.sort_unstable();
         let mut left = 0..count;
         for (position, member) in subscribers.iter().enumerate() {
             let share = left.len().div_ceil(subscribers.len() - position);
@@ -59,10 +70,15 @@ fn assign_ranges(members: &[Subscription]) -> Vec<Partitions> {
 
 /// Members keep what they had, the rest goes to the least loaded subscribers, and then single partitions move until no
 /// move improves the balance.
-fn assign_uniformly(members: &[Subscription], before: &[Partitions]) -> Vec<Partitions> {
-    let mut loads = Loads::new(members);
+fn assign_uniformly(
+    classes: &[Subscription],
+    class_of: &[usize],
+    before: &[Partitions],
+) -> Vec<Partitions> {
+    let mut loads = Loads::new(classes, class_of);
     let mut taken = Partitions::new();
-    for (member, (subscription, before)) in members.iter().zip(before).enumerate() {
+    for (member, (class, before)) in class_of.iter().zip(before).enumerate() {
+        let subscription = &classes[*class];
         for (topic, index) in before.iter().copied() {
             let exists = (0..subscription.get(&topic).copied().unwrap_or(0)).contains(&index);
             if exists && taken.insert((topic, index)) {
@@ -70,7 +86,7 @@ fn assign_uniformly(members: &[Subscription], before: &[Partitions]) -> Vec<Part
             }
         }
     }
-    let topics: BTreeMap<&TopicId, &i32> = members.iter().flatten().collect();
+    let topics: BTreeMap<&TopicId, &i32> = classes.iter().flatten().collect();
     for (topic, count) in topics {
         for index in (0..*count).filter(|index| !taken.contains(&(*topic, *index))) {
             let (_, member) = loads.least_loaded(*topic);
@@ -88,7 +104,7 @@ fn assign_uniformly(members: &[Subscription], before: &[Partitions]) -> Vec<Part
     loads.held.into_iter().map(flatten).collect()
 }
 
-/// Members by load. Those with equal subscriptions form a class, so that the usual group has one queue.
+/// Members by load. The usual group has one class, and so one queue.
 struct Loads {
     held: Vec<BTreeMap<TopicId, Vec<i32>>>,
     load: Vec<usize>,
@@ -99,27 +115,22 @@ struct Loads {
 }
 
 impl Loads {
-    fn new(members: &[Subscription]) -> Loads {
+    fn new(classes: &[Subscription], class_of: &[usize]) -> Loads {
         let mut loads = Loads {
-            held: vec![BTreeMap::new(); members.len()],
-            load: vec![0; members.len()],
-            class_of: Vec::new(),
-            queues: Vec::new(),
+            held: vec![BTreeMap::new(); class_of.len()],
+            load: vec![0; class_of.len()],
+            class_of: class_of.to_vec(),
+            queues: vec![BTreeSet::new(); classes.len()],
             classes_of_topic: BTreeMap::new(),
         };
-        let mut classes = BTreeMap::new();
-        for (member, subscription) in members.iter().enumerate() {
-            let class = *classes.entry(subscription).or_insert_with(|| {
-                let class = loads.queues.len();
-                loads.queues.push(BTreeSet::new());
-                for topic in subscription.keys() {
-                    let of_topic = loads.classes_of_topic.entry(*topic).or_default();
-                    of_topic.push(class);
-                }
-                class
-            });
-            loads.class_of.push(class);
-            loads.queues[class].insert((0, member));
+        for (class, subscription) in classes.iter().enumerate() {
+            for topic in subscription.keys() {
+                let of_topic = loads.classes_of_topic.entry(*topic).or_default();
+                of_topic.push(class);
+            }
+        }
+        for (member, class) in class_of.iter().enumerate() {
+            loads.queues[*class].insert((0, member));
         }
         loads
     }
@@ -177,6 +188,20 @@ mod tests {
         topics.collect()
     }
 
+    /// Also checks that classes do not change the result.
+    fn assign(
+        assignor: Assignor,
+        members: &[Subscription],
+        before: &[Partitions],
+    ) -> Vec<Partitions> {
+        let classes = Vec::from_iter(BTreeSet::from_iter(members.iter().cloned()));
+        let class_of = Vec::from_iter(members.iter().map(|it| classes.binary_search(it).unwrap()));
+        let targets = assignor.assign(&classes, &class_of, before);
+        let each_its_own = Vec::from_iter(0..members.len());
+        assert_eq!(targets, assignor.assign(members, &each_its_own, before));
+        targets
+    }
+
     proptest! {
         #[test]
         fn each_partition_goes_to_one_subscriber(
@@ -185,13 +210,13 @@ mod tests {
         ) {
             let (old, members): (Vec<_>, Vec<_>) =
                 masks.iter().map(|(old, new)| (subscription(*old, &[9; 4]), subscription(*new, &counts))).unzip();
-            let before = Assignor::Range.assign(&old, &[]);
+            let before = assign(Assignor::Range, &old, &[]);
             let all: Partitions = members.iter().flatten().flat_map(|(topic, count)| (0..*count).map(|index| (*topic, index))).collect();
             for assignor in [Assignor::Uniform, Assignor::Range] {
-                let targets = assignor.assign(&members, &before);
+                let targets = assign(assignor, &members, &before);
                 prop_assert_eq!(targets.iter().map(Partitions::len).sum::<usize>(), all.len());
                 prop_assert_eq!(&targets.iter().flatten().copied().collect::<Partitions>(), &all);
-                prop_assert_eq!(&assignor.assign(&members, &targets), &targets);
+                prop_assert_eq!(&assign(assignor, &members, &targets), &targets);
                 for (member, target) in members.iter().zip(&targets) {
                     for (topic, _) in target {
                         prop_assert!(member.contains_key(topic));
@@ -205,16 +230,16 @@ mod tests {
         #[test]
         fn a_join_moves_partitions_only_to_the_new_member(counts in prop::collection::vec(1..30, 3), size in 1..8_usize) {
             let members = vec![subscription(7, &counts); size + 1];
-            let mut before = Assignor::Uniform.assign(&members[1..], &vec![Partitions::new(); size]);
+            let mut before = assign(Assignor::Uniform, &members[1..], &vec![Partitions::new(); size]);
             before.push(Partitions::new());
-            let after = Assignor::Uniform.assign(&members, &before);
+            let after = assign(Assignor::Uniform, &members, &before);
             prop_assert!((0..size).all(|member| after[member].is_subset(&before[member])));
         }
     }
 
     #[test]
     fn ranges_keep_equal_partition_numbers_together() {
-        let targets = Assignor::Range.assign(&vec![subscription(3, &[3, 3]); 2], &[]);
+        let targets = assign(Assignor::Range, &vec![subscription(3, &[3, 3]); 2], &[]);
         let indexes = |member: usize| Vec::from_iter(targets[member].iter().map(|it| it.1));
         assert_eq!((indexes(0), indexes(1)), (vec![0, 1, 0, 1], vec![2, 2]));
     }

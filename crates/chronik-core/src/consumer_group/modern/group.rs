@@ -22,6 +22,10 @@ use crate::coordinator::Ticket;
 
 /// The epoch of a static member that has left and may return within its session.
 pub(super) const PAUSED_EPOCH: i32 = -2;
+/// How many members expire together, so that their tombstones fit one batch.
+const EXPIRED_MAX: usize = 100;
+/// How long no member expires after a failed append: a rebalance timeout of 0 would repeat that append at once.
+const RETRY_DELAY_MS: u64 = 100;
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::consumer_group) struct ModernGroup {
@@ -95,7 +99,8 @@ impl ModernGroup {
     }
 
     /// Keeps the sessions running after a failed append, which could otherwise renew them for ever.
-    pub(super) fn inherit_sessions(&mut self, failed: &ModernGroup) {
+    pub(super) fn inherit_sessions(&mut self, failed: &ModernGroup, now_ms: u64) {
+        self.due_ms = now_ms.saturating_add(RETRY_DELAY_MS);
         for (member_id, timers) in &mut self.timers {
             if let Some(before) = failed.timers.get(member_id) {
                 timers.heard_at_ms = before.heard_at_ms;
@@ -249,8 +254,10 @@ impl ModernGroup {
             let timeout_ms = self.session_timeout_ms(context, &self.state.members[member_id]);
             let ends_ms = timers.heard_at_ms.saturating_add(timeout_ms);
             match ends_ms.min(timers.rebalance_ends_ms.unwrap_or(u64::MAX)) {
-                ends_ms if ends_ms <= context.now_ms => expired.push(member_id.clone()),
-                ends_ms => due_ms = due_ms.min(ends_ms),
+                ends_ms if ends_ms <= context.now_ms && expired.len() < EXPIRED_MAX => {
+                    expired.push(member_id.clone())
+                }
+                ends_ms => due_ms = due_ms.min(ends_ms.max(context.now_ms.saturating_add(1))),
             }
         }
         self.due_ms = due_ms;
@@ -269,12 +276,8 @@ impl ModernGroup {
         let Some(pattern) = &self.state.members[member_id].pattern else {
             return;
         };
-        if !self.matchers.contains_key(pattern) {
-            let compiled = Matcher::compile(pattern).map(|matcher| (pattern.clone(), matcher));
-            self.matchers.extend(compiled);
-        }
-        let matcher = self.matchers.get_mut(pattern);
-        let Some(matched) = matcher.and_then(|matcher| matcher.refresh(context.catalog)) else {
+        let matcher = self.matchers.entry(pattern.clone()).or_default();
+        let Some(matched) = matcher.refresh(pattern, context.catalog) else {
             return;
         };
         let allowed = matched.iter().filter(|topic| may_describe.allows(topic));
@@ -429,7 +432,8 @@ impl ModernGroup {
         let image = context.image.group(&self.id);
         let logged = image.map_or(&blank, |image| &image.modern);
         records.extend(logged.records_to(&self.state, &self.id));
-        self.memory_bytes = self.state.memory_bytes();
+        let matchers = self.matchers.values().map(Matcher::memory_bytes);
+        self.memory_bytes = self.state.memory_bytes() + matchers.sum::<usize>();
         self.is_dirty = false;
         self.in_flight = Some(std::mem::take(&mut self.waiting));
         if records.is_empty() {
@@ -485,15 +489,23 @@ impl ModernGroup {
             let counted = topics.map(|topic| (topic.id, topic.partitions.len() as i32));
             counted.collect()
         };
-        let (subscriptions, before): (Vec<_>, Vec<_>) = (members.iter())
+        // Once for all members that subscribe alike: a short pattern can match every topic.
+        let (mut classes, mut subscriptions) = (BTreeMap::new(), Vec::new());
+        let (class_of, before): (Vec<_>, Vec<_>) = (members.iter())
             .map(|(id, member)| {
-                (
-                    subscription(member),
-                    targets.remove(*id).unwrap_or_default(),
-                )
+                let class = classes
+                    .entry((&member.topics, &member.pattern))
+                    .or_insert_with(|| {
+                        subscriptions.push(subscription(member));
+                        subscriptions.len() - 1
+                    });
+                (*class, targets.remove(*id).unwrap_or_default())
             })
             .unzip();
-        let after = self.state.assignor().assign(&subscriptions, &before);
+        let after = self
+            .state
+            .assignor()
+            .assign(&subscriptions, &class_of, &before);
         let ids = members.into_iter().map(|(id, _)| id.clone());
         self.state.targets = ids.zip(after).collect();
         self.state.target_epoch = Some(self.state.group_epoch());

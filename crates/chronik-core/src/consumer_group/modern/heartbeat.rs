@@ -5,7 +5,7 @@ use chronik_fault::Fault;
 use super::assignor::Assignor;
 use super::group::{ModernGroup, PAUSED_EPOCH};
 use super::migrate;
-use super::pattern::Matcher;
+use super::pattern::compile;
 use super::state::member_bytes;
 use crate::catalog::GroupKey;
 use crate::consumer_group::coordinator::Context;
@@ -222,7 +222,7 @@ pub(super) fn check_info(
 ) -> Result<(), GroupError> {
     let is_new = |pattern: &&String| before.is_none_or(|it| it.pattern.as_ref() != Some(pattern));
     let new_pattern = info.pattern.as_ref().filter(is_new);
-    if new_pattern.is_some_and(|pattern| Matcher::compile(pattern).is_none()) {
+    if new_pattern.is_some_and(|pattern| compile(pattern).is_none()) {
         return Err(GroupError::InvalidRegularExpression);
     }
     let used_bytes = before.map_or(0, |before| member_bytes(member_id, before));

@@ -203,6 +203,6 @@ pub(in crate::consumer_group) fn finish_append(
     let failed = std::mem::take(modern);
     group.load_members(context.image.group(&group.id), context.now_ms);
     if let Phase::Modern(modern) = &mut group.phase {
-        modern.inherit_sessions(&failed);
+        modern.inherit_sessions(&failed, context.now_ms);
     }
 }

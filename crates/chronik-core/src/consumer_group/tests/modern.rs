@@ -9,7 +9,7 @@ use crate::consumer_group::GroupError::*;
 use crate::consumer_group::coordinator::{Action, Event};
 use crate::consumer_group::message::*;
 use crate::consumer_group::{Config, Coordinator, GroupError, Image};
-use crate::coordinator::{StateMachine, Ticket};
+use crate::coordinator::{AppendError, StateMachine, Ticket};
 use crate::ids::{NodeId, TopicId};
 
 const REBALANCE_TIMEOUT_MS: u64 = 5_000;
@@ -146,6 +146,35 @@ fn a_member_that_does_not_revoke_is_removed() {
     harness.pass(1);
     assert_eq!(harness.send(heartbeat("a", 1)), Err(UnknownMemberId));
     assert_eq!(harness.send(heartbeat("b", 2)), Ok((3, Some(2))));
+}
+
+#[test]
+fn a_failed_removal_is_not_repeated_at_once() {
+    let mut harness = Harness::new();
+    harness.send(join("a")).unwrap();
+    harness.send(join("b")).unwrap();
+    assert_eq!(harness.send(heartbeat("a", 1)), Ok((1, Some(1))));
+    // A failed append restarts the member's timer, with this timeout.
+    let request = ConsumerHeartbeatRequest {
+        rebalance_timeout_ms: Some(0),
+        ..heartbeat("a", 1)
+    };
+    harness.send(request).unwrap();
+    harness.now_ms = REBALANCE_TIMEOUT_MS;
+    let mut actions = Vec::new();
+    (harness.coordinator).step(harness.now_ms, Event::Tick, &mut actions);
+    let Some(Action::Append { token, .. }) = actions.pop() else {
+        panic!("the member has expired");
+    };
+    let result = Err(AppendError::Unavailable);
+    (harness.coordinator).step(
+        harness.now_ms,
+        Event::Appended { token, result },
+        &mut actions,
+    );
+    assert!(actions.is_empty());
+    harness.pass(1_000);
+    assert_eq!(harness.send(heartbeat("a", 1)), Err(UnknownMemberId));
 }
 
 #[test]
