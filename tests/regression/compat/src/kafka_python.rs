@@ -19,8 +19,8 @@ use xtask::{output, step};
 
 const SUITE: &str = "kafka-python";
 const VERSION: &str = "3.0.12";
-/// The suite skips features that this broker version lacks.
-const BROKER_VERSION: &str = "3.9.0";
+/// The version that the client infers from ApiVersions. The suite skips features that it lacks.
+const BROKER_VERSION: &str = "4.1.0";
 const REQUIREMENTS: &str = "\
 cramjam==2.11.0
 lz4==4.4.4
