@@ -34,11 +34,11 @@ fn a_data_directory_of_format_2_serves_its_records_before_and_after_finalizing()
     let finalized = run_upgrade(&broker, &["finalize", "--yes"]);
     assert_eq!(finalized.code, 0, "{finalized:?}");
     wait::until("the level in meta.toml", Duration::from_secs(60), || {
-        identity().contains("feature_level = 6").then_some(())
+        identity().contains("feature_level = 7").then_some(())
     })
     .unwrap();
     broker.kill_and_restart();
-    assert_eq!(upgrade_status(&broker)["level"], 6);
+    assert_eq!(upgrade_status(&broker)["level"], 7);
     let lowered = run_upgrade(&broker, &["finalize", "--level", "1", "--yes"]);
     assert_eq!(lowered.code, 11, "{lowered:?}");
     assert_has_all_records(&broker);

@@ -16,7 +16,7 @@ use crate::support::{TestDir, chaos_server, server, test_dir};
 const ALL: [usize; 3] = [1, 2, 3];
 const BOUND: Duration = Duration::from_secs(120);
 const TOPIC_ALREADY_EXISTS: i16 = 36;
-const REFUSAL: &str = "the cluster is at feature level 6, and this program supports only level";
+const REFUSAL: &str = "the cluster is at feature level 7, and this program supports only level";
 
 #[derive(Clone, Copy, Debug)]
 enum Program {
@@ -175,7 +175,7 @@ fn create_topic(node: &Node, name: &str) {
 /// On a busy machine the first reason may be that another node was too slow to report.
 fn assert_finalize_is_blocked(cluster: &Cluster, reason: &str) {
     wait::until("the reason why finalizing is blocked", BOUND, || {
-        let arguments = ["finalize", "--level", "6", "--yes", "--checks", "warn"];
+        let arguments = ["finalize", "--level", "7", "--yes", "--checks", "warn"];
         let blocked = run_upgrade(cluster.node(1), &arguments);
         assert!(matches!(blocked.code, 3 | 11), "{blocked:?}");
         blocked.stdout.contains(reason).then_some(())
@@ -189,10 +189,10 @@ fn finalize(cluster: &Cluster) {
         (finalized.code == 0).then_some(())
     })
     .unwrap();
-    wait::until("level 6 in every data directory", BOUND, || {
+    wait::until("level 7 in every data directory", BOUND, || {
         let has_level = |id: usize| {
             let identity = fs::read_to_string(cluster.node(id).data_dir().join("meta.toml"));
-            identity.unwrap().contains("feature_level = 6")
+            identity.unwrap().contains("feature_level = 7")
         };
         ALL.into_iter().all(has_level).then_some(())
     })
@@ -204,7 +204,7 @@ fn assert_older_program_is_refused(cluster: &mut Cluster, level: &'static str) {
     cluster.node_mut(3).stop().unwrap();
     let absent = &upgrade_status(cluster.node(1))["nodes"][2];
     assert_eq!(absent["reachable"], false, "{absent}");
-    assert_eq!(absent["levels"]["max"], 6, "{absent}");
+    assert_eq!(absent["levels"]["max"], 7, "{absent}");
 
     let node = cluster.node_mut(3);
     let assert_refused = |node: &mut Node, shutdown: Shutdown, action: &str| {

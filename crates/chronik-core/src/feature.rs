@@ -26,11 +26,12 @@ impl FeatureLevel {
     pub const V4: FeatureLevel = FeatureLevel(4);
     pub const V5: FeatureLevel = FeatureLevel(5);
     pub const V6: FeatureLevel = FeatureLevel(6);
+    pub const V7: FeatureLevel = FeatureLevel(7);
 
     /// The highest level that this program supports, at which new clusters begin.
     pub fn newest() -> FeatureLevel {
         let cap = FeatureFaults::installed().max_level;
-        cap.map_or(FeatureLevel::V6, FeatureLevel)
+        cap.map_or(FeatureLevel::V7, FeatureLevel)
     }
 
     /// Reads a level, and rejects one that this program does not support.
@@ -161,6 +162,7 @@ features! {
     Transactions V6 "using transactions",
     TopicDefaults V6 "setting cluster-wide defaults for topic configs",
     ConsumerProtocol V6 "using the consumer group protocol of KIP-848",
+    Zones V7 "using observers and leader preference by zone",
 }
 
 /// A feature was used before the cluster reached its level.
@@ -220,6 +222,7 @@ mod tests {
             (FeatureLevel::V4, "02 40 0400", "00 00 00000000"),
             (FeatureLevel::V5, "02 40 0500", "00 00 00000000"),
             (FeatureLevel::V6, "02 40 0600", "00 00 00000000"),
+            (FeatureLevel::V7, "02 40 0700", "00 00 00000000"),
         ] {
             let bytes = bootstrap(level).encode();
             assert_eq!(
