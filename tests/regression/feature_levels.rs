@@ -38,7 +38,7 @@ fn assert_newest_level(broker: &Broker) {
     let response = Wire::connect_to(broker.kafka_address()).call(3, &request);
     let supported = &response.supported_features[0];
     assert_eq!(supported.name.as_str(), "chronik.version");
-    assert_eq!((supported.min_version, supported.max_version), (1, 6));
+    assert_eq!((supported.min_version, supported.max_version), (1, 7));
     assert_eq!(response.finalized_features[0].max_version_level, 7);
     wait::until("the metric", Duration::from_secs(60), || {
         (counter(broker, "chronik_feature_level") == 7).then_some(())
