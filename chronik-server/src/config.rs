@@ -11,6 +11,7 @@ mod file;
 pub(crate) mod layers;
 pub(crate) mod nearest;
 mod security;
+mod threads;
 pub(crate) mod value;
 
 use std::collections::BTreeMap;
@@ -33,6 +34,7 @@ pub use security::{
     ADMIN_PORT, AdminTls, FreeText, InitialAuthorization, JwksSource, KafkaListener, PEER_PORT,
     PeerIdentity, PeerTls, Principals, TlsMode, UnsecuredPort,
 };
+pub use threads::usable_cores;
 pub use value::{
     AutoRebalance, Bootstrap, CollectorUrl, DiscoveryMode, Endpoint, IoMode, LogFilter, LogFormat,
     PartitionSeries, Peer, Size, SnapshotCompression, ValueError,
