@@ -158,6 +158,7 @@ impl Shard {
         // In reverse order: a task waiting for several acks awaits the first one first, so it wakes only once.
         self.acks.drain(..).rev().for_each(PendingAck::complete);
         self.cache.evict_to_limit(&mut self.replicas);
+        self.replicas.publish_visits(&self.metrics);
     }
 
     fn time_to_next_deadline(&self) -> Duration {

@@ -21,7 +21,7 @@ use kafka_protocol::messages::ApiKey;
 pub use label::{
     AbortCause, BucketOperation, Closing, Direction, ErrorNumber, EventKind, FetchPhase, Label,
     Listener, Operation, PeerNode, PeerRefusal, ProducePhase, Queue, QuotaKind, SegmentState,
-    SeriesKind, TopicPhase, Version,
+    SeriesKind, TopicPhase, Version, Visit,
 };
 pub use sampled::{
     FollowerLabels, GroupLabels, LabelSet, ListenerLabels, PartitionLabels, Sampled,
@@ -411,6 +411,10 @@ metrics_table! {
         cycle: Seconds = "chronik_shard_cycle_seconds";
         /// Events handled, by kind.
         events: Family<EventKind, Counter> = "chronik_shard_events_total";
+        /// Times that a shard turned to one of its Raft groups, by cause.
+        visits: Family<Visit, Counter> = "chronik_shard_groups_visited_total";
+        /// The most Raft groups visited in one iteration of the event loop.
+        visits_peak: Peak = "chronik_shard_groups_visited_peak";
     }
 
     /// Bounded queues between components.

@@ -1,5 +1,6 @@
 //! All replicas of a shard, and the list of those that must be drained in this cycle.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use chronik_core::catalog::{Catalog, Topic};
@@ -10,12 +11,24 @@ use rustc_hash::FxHashMap;
 
 use super::{GroupName, MetadataReplica, PartitionReplica, Replica, ReplicaKey};
 use crate::shard::acks::Ticket;
+use crate::telemetry::metrics::{Label, Metrics, Visit};
 
 /// A replica that may have output must be touched: a cycle drains only those, so it costs nothing per idle partition.
 #[derive(Default)]
 pub(crate) struct ReplicaTable {
     replicas: FxHashMap<GroupUid, Replica>,
     touched: Vec<GroupUid>,
+    visits: Visits,
+}
+
+/// The visits that are not in the metrics yet, by cause.
+#[derive(Default)]
+struct Visits([Cell<u64>; Visit::COUNT]);
+
+impl Visits {
+    fn count(&self, cause: Visit) {
+        self.0[cause.position()].update(|visits| visits + 1);
+    }
 }
 
 /// Maximum number of partitions that one log line names.
@@ -53,11 +66,32 @@ impl ReplicaTable {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Replica> {
-        self.replicas.values()
+        let replicas = self.replicas.values();
+        replicas.inspect(|_| self.visits.count(Visit::Scan))
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Replica> {
-        self.replicas.values_mut()
+        let replicas = self.replicas.values_mut();
+        replicas.inspect(|_| self.visits.count(Visit::Scan))
+    }
+
+    /// Returns a replica to work that goes through a list of groups, and counts that.
+    pub(crate) fn visit(&self, group: GroupUid, cause: Visit) -> Option<&Replica> {
+        self.visits.count(cause);
+        self.get(group)
+    }
+
+    /// Adds the visits of a cycle to the metrics.
+    pub(crate) fn publish_visits(&self, metrics: &Metrics) {
+        let mut total = 0;
+        for cause in [Visit::Event, Visit::Tick, Visit::Maintenance, Visit::Scan] {
+            let visits = self.visits.0[cause.position()].take();
+            if visits > 0 {
+                metrics.shard.visits.at(cause).add(visits);
+                total += visits;
+            }
+        }
+        metrics.shard.visits_peak.observe(total);
     }
 
     pub(crate) fn partition_mut(&mut self, group: GroupUid) -> Option<&mut PartitionReplica> {
@@ -114,6 +148,7 @@ impl ReplicaTable {
         let replica = self.replicas.get_mut(&group)?;
         if !std::mem::replace(&mut replica.is_touched, true) {
             self.touched.push(group);
+            self.visits.count(Visit::Event);
         }
         Some(replica)
     }
@@ -121,6 +156,7 @@ impl ReplicaTable {
     /// Calls `update` for every replica, and touches those for which it returns true.
     pub(crate) fn update_all(&mut self, mut update: impl FnMut(&mut Replica) -> bool) {
         for (group, replica) in &mut self.replicas {
+            self.visits.count(Visit::Scan);
             if update(replica) && !std::mem::replace(&mut replica.is_touched, true) {
                 self.touched.push(*group);
             }

@@ -194,6 +194,18 @@ labels! {
         Delete = "delete",
     }
 
+    /// Why a shard turns to one of its Raft groups.
+    Visit = "cause" {
+        /// A request, a message, a completed write or an election; once per group and cycle.
+        Event = "event",
+        /// The Raft tick.
+        Tick = "tick",
+        /// Periodic work on a group that has changed, or whose turn it is in a slow pass.
+        Maintenance = "maintenance",
+        /// An iteration over all groups of the shard.
+        Scan = "scan",
+    }
+
     /// The kind of event that a shard handles.
     EventKind = "kind" {
         /// Batches to append.
