@@ -17,6 +17,7 @@
 //! - [`plan`]: replica placement, and the steps from a Raft group's current membership to its target.
 //! - [`repair`]: how a damaged replica is repaired, and which entries of its peers it may take.
 //! - [`security`]: users, ACLs, roles and quotas, and the decisions that follow from them.
+//! - [`shard`]: which shard owns a Raft group, and the order in which shards write to their common WAL.
 //! - [`throttle`]: token buckets, for reassignments and for the rate limits of clients.
 //! - [`tier`]: the manifest of a partition's objects in the bucket, and what its leader uploads and deletes.
 //! - [`transaction`]: the transaction coordinator, and what it exchanges with partitions.
@@ -36,6 +37,7 @@ pub mod plan;
 pub mod raft;
 pub mod repair;
 pub mod security;
+pub mod shard;
 pub mod throttle;
 pub mod tier;
 pub mod transaction;

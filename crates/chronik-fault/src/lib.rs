@@ -95,6 +95,8 @@ faults! {
     FailoverNotScheduled "failover-not-scheduled" "no campaign is scheduled when the leader's node is suspected",
     CampaignNotRetried "campaign-not-retried" "a campaign that gets no votes is not retried",
     SessionWakeUpLost "session-wake-up-lost" "a fetch session misses a change that happens while it reads other partitions",
+    CheckpointByFastestShard "checkpoint-by-fastest-shard" "a checkpoint is taken once the first shard has contributed its states",
+    DestroyBeforeCatalog "destroy-before-catalog" "a shard destroys a replica before the catalog entry that causes it is in the WAL",
     SessionNotRotated "session-not-rotated" "a partition that returned records keeps its turn in its fetch session",
     DamagedTailTruncated "damaged-tail-truncated" "a start cuts the log at a damaged frame although newer ones follow",
     AssignedBeforeRevoked "assigned-before-revoked" "a consumer gets a partition that another member has not revoked",
