@@ -34,7 +34,7 @@ pub use security::{
     ADMIN_PORT, AdminTls, FreeText, InitialAuthorization, JwksSource, KafkaListener, PEER_PORT,
     PeerIdentity, PeerTls, Principals, TlsMode, UnsecuredPort,
 };
-pub use threads::usable_cores;
+pub use threads::{ThreadCounts, usable_cores};
 pub use value::{
     AutoRebalance, Bootstrap, CollectorUrl, DiscoveryMode, Endpoint, IoMode, LogFilter, LogFormat,
     PartitionSeries, Peer, Size, SnapshotCompression, ValueError,
@@ -51,6 +51,22 @@ config_table! {
         data_dir: PathBuf = "./chronik-data", change Restart;
         /// Whether a small watchdog process monitors a node of a cluster: if the node freezes (stopped, traced, dumping core), the watchdog closes its client connections after `peer.failure_timeout`, so that clients move to the new leaders.
         watchdog: bool = "true", change Restart;
+    }
+
+    /// The number of threads for each kind of work. The log shows the result at start; see docs/tuning.md.
+    threads: Threads {
+        /// Number of cores from which all defaults are derived; empty means the lower of the process's CPU affinity and its cgroup's CPU limit. Set it if the node shares its host and has no such limit.
+        cores: Option<u32> = "", range "1" to "1024", change Restart;
+        /// Threads that serve Kafka and admin connections; empty means one per two cores, from 2 to 64.
+        workers: Option<u32> = "", range "1" to "1024", change Restart;
+        /// Threads that read files for consumers and do other blocking work; empty means one per core, from 4 to 64.
+        blocking: Option<u32> = "", range "4" to "1024", change Restart;
+        /// Threads that validate compressed batches of up to 2MiB; empty means one per two cores, from 2 to 32. For every eight there is one more for larger batches, which can take 128MiB of memory. ListOffsets has as many again.
+        decompression: Option<u32> = "", range "1" to "256", change Restart;
+        /// Threads that send and receive records between nodes; empty means one per four cores, from 1 to 16. Heartbeats and votes have a thread of their own.
+        replication: Option<u32> = "", range "1" to "256", change Restart;
+        /// Threads that read the log for lagging followers; empty means one per four cores, from 1 to 16. Throttled reads have as many again.
+        catch_up: Option<u32> = "", range "1" to "256", change Restart;
     }
 
     /// The listener for Kafka clients that is named `default`; `[listener.NAME]` adds others.
@@ -91,6 +107,14 @@ config_table! {
         heartbeat_interval: Duration = "200ms", range "10ms" to "10s", change Restart;
         /// Time without a heartbeat response from a node after which the Raft groups it leads elect another leader; at least three node heartbeats. A node whose disk stalls for that long transfers leadership by itself.
         failure_timeout: Duration = "1s", range "100ms" to "1m", change Restart;
+        /// Replaces `peer.failure_timeout` for nodes in another zone, which are those with another `node.rack`; empty means no difference. Raft's election timeout must be at least as long.
+        remote_failure_timeout: Option<Duration> = "", range "100ms" to "1m", change Restart;
+        /// Time allowed for connecting to another node, which takes up to four round trips. A node is suspected after two failed attempts.
+        connect_timeout: Duration = "1s", range "100ms" to "10s", change Restart;
+        /// Time allowed for a simple request to another node, such as a forwarded metadata change. Other requests have their own limits, which grow by as much as this exceeds one second.
+        rpc_timeout: Duration = "1s", range "1s" to "10s", change Restart;
+        /// Number of connections over which records are sent to each other node; a partition always uses the same one. Each carries at most 16MiB per round trip and queues up to 64MiB. Empty means one per four cores, from 1 to 4.
+        bulk_lanes: Option<u32> = "", range "1" to "8", change Restart;
     }
 
     /// The admin listener.
@@ -275,10 +299,12 @@ config_table! {
         snapshot_compression: SnapshotCompression = "zstd", change Restart;
     }
 
-    /// When a replica counts as in sync with its leader.
+    /// When a replica counts as in sync with its leader, and how fast it catches up.
     replica: Replica {
         /// A follower that has not caught up with its leader for this long leaves the ISR, like Kafka's `replica.lag.time.max.ms`.
         lag_max_time: Duration = "10s", range "100ms" to "1h", change Restart;
+        /// Bytes per second by which this node lets replicas outside the ISR catch up, as after a restart or a wipe, on top of what is written meanwhile; empty means no limit. It does not apply while a partition lacks an in-sync majority, or to a reassignment with a throttle of its own.
+        catch_up_throttle: Option<Size> = "128MiB", range "8MiB" to "64GiB", change Restart;
     }
 
     /// The write-ahead log, which is also the log that clients read.

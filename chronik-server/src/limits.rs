@@ -2,23 +2,10 @@
 
 use std::time::Duration;
 
-/// Threads that run connections.
-pub const RUNTIME_WORKERS: usize = 2;
-/// Threads for blocking file I/O.
-pub const RUNTIME_BLOCKING_THREADS: usize = 4;
-/// Threads that hash passwords, in addition to those.
-pub const PASSWORD_THREADS: usize = 2;
-
 /// Decompressed size up to which a batch counts as small. No client's default settings make larger ones.
 pub const SMALL_BATCH_BYTES: usize = 2 << 20;
 /// Decompressed size beyond which a batch is rejected.
 pub const LARGE_BATCH_BYTES: usize = 128 << 20;
-/// Threads that decompress small batches.
-pub const SMALL_BATCH_THREADS: usize = 2;
-/// Threads that decompress large batches.
-pub const LARGE_BATCH_THREADS: usize = 1;
-/// Produce and ListOffsets each have their own, in addition to the threads for blocking file I/O.
-pub const DECOMPRESSION_THREADS: usize = 2 * (SMALL_BATCH_THREADS + LARGE_BATCH_THREADS);
 
 /// Segment and index files that stay open for reads, however many the process may open.
 pub const OPEN_LOG_FILES_MAX: u64 = 4096;
@@ -60,6 +47,8 @@ pub const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 pub const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of `chronik-server probe`.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Connections from other nodes for each lane: those of 64 nodes, and as many again while they reconnect.
+pub const PEER_CONNECTIONS_PER_LANE: usize = 128;
 /// Maximum number of concurrent admin connections.
 pub const ADMIN_CONNECTIONS: usize = 64;
 /// Header lines of an admin request.
@@ -114,7 +103,5 @@ const _: () = assert!(ADMIN_CONNECTIONS * ADMIN_BUFFER_BYTES <= 4 << 20);
 const _: () = assert!(ADMIN_BUFFER_BYTES >= 8 << 10);
 // A connection lives long enough for its first request to arrive.
 const _: () = assert!(ADMIN_HEADER_TIMEOUT.as_secs() < ADMIN_CONNECTION_LIFETIME.as_secs());
-// File reads must not starve: one thread recovers the log while others serve requests.
-const _: () = assert!(RUNTIME_BLOCKING_THREADS > 1);
 // These limits also serve as zstd window sizes.
 const _: () = assert!(SMALL_BATCH_BYTES.is_power_of_two() && LARGE_BATCH_BYTES.is_power_of_two());

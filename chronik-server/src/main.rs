@@ -6,12 +6,15 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use chronik_server::admin;
 use chronik_server::backup::restore::{self, RestoreRequest};
 use chronik_server::backup::stored::{self, LocalFiles, Newest};
-use chronik_server::config::{self, Config, ConfigError, Environment, Loaded, Sources};
+use chronik_server::config::{
+    self, Config, ConfigError, Environment, Loaded, Sources, ThreadCounts,
+};
 use chronik_server::node::cli::{self, Document, Invocation, SnapshotAction};
 use chronik_server::node::recover::{self, RecoverRequest};
 use chronik_server::node::server::{self, Exit, ServerError};
@@ -20,7 +23,7 @@ use chronik_server::node::{probe, watchdog};
 use chronik_server::storage::data_dir::{self, DataDirError};
 use chronik_server::telemetry::logging;
 use chronik_server::telemetry::metrics::{self, Metrics};
-use chronik_server::{auth, chaos, limits, tls};
+use chronik_server::{auth, chaos, tls};
 use serde_json::json;
 use tokio::runtime::{Builder, Runtime};
 use tracing::{error, info, warn};
@@ -97,7 +100,7 @@ fn serve(
     for warning in &loaded.warnings {
         warn!("{warning}");
     }
-    let runtime = match runtime() {
+    let runtime = match runtime(ThreadCounts::of(&loaded.config)) {
         Ok(runtime) => runtime,
         Err(error) => {
             error!(%error, "cannot start the runtime's threads");
@@ -289,15 +292,27 @@ fn text_of(document: Document) -> String {
     }
 }
 
-fn runtime() -> io::Result<Runtime> {
+fn runtime(threads: ThreadCounts) -> io::Result<Runtime> {
+    info!(
+        cores = threads.cores,
+        workers = threads.workers,
+        blocking = threads.blocking,
+        decompression = threads.small_batches,
+        replication = threads.replication,
+        catch_up = threads.catch_up,
+        bulk_lanes = threads.bulk_lanes,
+        "thread counts"
+    );
+    // The runtime starts all its workers first, and later only threads for blocking work.
+    let started = AtomicUsize::new(0);
+    let name = move || match started.fetch_add(1, Ordering::Relaxed) < threads.workers {
+        true => "chronik-worker".to_owned(),
+        false => "blocking".to_owned(),
+    };
     Builder::new_multi_thread()
-        .worker_threads(limits::RUNTIME_WORKERS)
-        .max_blocking_threads(
-            limits::RUNTIME_BLOCKING_THREADS
-                + limits::DECOMPRESSION_THREADS
-                + limits::PASSWORD_THREADS,
-        )
-        .thread_name("chronik-worker")
+        .worker_threads(threads.workers)
+        .max_blocking_threads(threads.blocking_pool())
+        .thread_name_fn(name)
         .enable_all()
         .build()
 }

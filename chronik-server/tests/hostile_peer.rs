@@ -199,6 +199,7 @@ async fn connect(
             ..peer::Limits::default()
         },
         security: peer::Security::default(),
+        planted: chronik_fault::Planted::NOTHING,
         metrics: Arc::default(),
     });
     peers.set_members(vec![Member {

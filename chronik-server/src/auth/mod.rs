@@ -29,7 +29,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::audit::{Audit, Outcome};
 use crate::clock;
-use crate::config::{Config, TlsMode};
+use crate::config::{Config, ThreadCounts, TlsMode};
 use crate::metadata::View;
 use crate::telemetry::metrics::Metrics;
 use connections::Registry;
@@ -135,7 +135,7 @@ impl Auth {
             records_data_requests: config.audit.data_requests,
             view: OnceLock::new(),
             changes: watch::Sender::new(None),
-            passwords: Passwords::new(),
+            passwords: Passwords::new(ThreadCounts::of(config).passwords),
             failures: FailedLogins::new(config.limits.failed_logins_per_address),
             jwks: Jwks::start(&config.oauth, metrics.clone())?,
             connections: Arc::default(),

@@ -12,7 +12,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::MAX_WAIT;
-use crate::limits::PASSWORD_THREADS;
 
 /// On the admin port every request carries the password, and hashing it takes milliseconds.
 const CACHE_LIFETIME: Duration = Duration::from_secs(60);
@@ -26,9 +25,9 @@ pub(super) struct Passwords {
 }
 
 impl Passwords {
-    pub(super) fn new() -> Passwords {
+    pub(super) fn new(threads: usize) -> Passwords {
         Passwords {
-            threads: Arc::new(Semaphore::new(PASSWORD_THREADS)),
+            threads: Arc::new(Semaphore::new(threads)),
             verified: Mutex::default(),
             cache_key: random_bytes(),
         }

@@ -21,7 +21,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Semaphore, oneshot};
 use tracing::{info, warn};
 
-use crate::config::{BucketUrl, Config, ObjectStore};
+use crate::config::{BucketUrl, Config, ObjectStore, usable_cores};
 use crate::telemetry::metrics::{BucketOperation, Direction, Label, Metrics};
 
 use client::Client;
@@ -37,7 +37,7 @@ const MAX_WAITING: usize = 4096;
 /// Signing an upload hashes it in one step, so there are enough workers left for downloads meanwhile.
 static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     Builder::new_multi_thread()
-        .worker_threads(4)
+        .worker_threads((usable_cores() / 4).clamp(4, 16))
         .max_blocking_threads(16)
         .thread_name("chronik-bucket")
         .enable_all()

@@ -41,13 +41,14 @@ pub(crate) struct Discovery {
     state: watch::Receiver<BootstrapState>,
     peers: Peers,
     port: Port,
+    probe_timeout: Duration,
+    rack: Option<String>,
     data_dir: Arc<DataDir>,
 }
 
 /// An address, and the node that responded there or why none did.
 pub(crate) type Probed = (String, Result<NodeDescription, String>);
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between the probes of a member that lacks a metadata leader or a connection.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -84,6 +85,8 @@ impl Discovery {
             state,
             peers,
             port,
+            probe_timeout: config.peer.connect_timeout,
+            rack: config.node.rack.clone(),
             data_dir,
         };
         discovery.publish();
@@ -117,7 +120,7 @@ impl Discovery {
                         self.lookup_wanted.notify_one();
                         let mut addresses = self.seeds();
                         addresses.extend(self.book.candidates());
-                        round.spawn(probe(self.port.clone(), addresses));
+                        round.spawn(probe(self.port.clone(), self.probe_timeout, addresses));
                     }
                 }
             }
@@ -151,6 +154,13 @@ impl Discovery {
             description.catalog_version = catalog.version;
             description.members = self.book.registered_members();
         });
+        // A node without a rack counts as near.
+        let remote = catalog
+            .nodes
+            .values()
+            .filter(|node| self.rack.is_some() && node.rack.is_some() && node.rack != self.rack);
+        self.peers
+            .set_remote_nodes(remote.map(|node| node.id).collect());
         self.publish();
         Ok(())
     }
@@ -162,7 +172,7 @@ impl Discovery {
 
     /// Asks the nodes that the configuration and DNS name.
     pub(crate) async fn probe_seeds(&self) -> Vec<Probed> {
-        probe(self.port.clone(), self.seeds()).await
+        probe(self.port.clone(), self.probe_timeout, self.seeds()).await
     }
 
     /// Connects to the members that the seeds know, for a node that cannot read its catalog.
@@ -223,10 +233,10 @@ impl Discovery {
     }
 }
 
-async fn probe(port: Port, addresses: BTreeSet<String>) -> Vec<Probed> {
+async fn probe(port: Port, timeout: Duration, addresses: BTreeSet<String>) -> Vec<Probed> {
     let port = &port;
     let probe_one = |address: String| async move {
-        let response = peer::describe(port, &address, PROBE_TIMEOUT).await;
+        let response = peer::describe(port, &address, timeout).await;
         let node = response.and_then(|(bytes, certificate)| {
             let node = NodeDescription::decode(&bytes);
             let node = node.map_err(|error| format!("invalid response: {error}"))?;

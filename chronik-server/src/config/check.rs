@@ -15,6 +15,7 @@ pub(super) fn problems(config: &Config, layers: &Layers) -> Vec<Problem> {
         metadata_replicas(config),
         election_timeout(config),
         failure_timeout(config),
+        remote_failure_timeout(config),
         request_memory(config),
         segment_alignment(config),
         segment_size(config),
@@ -126,6 +127,25 @@ fn failure_timeout(config: &Config) -> Option<Violation> {
         );
         ("peer.failure_timeout", message)
     })
+}
+
+fn remote_failure_timeout(config: &Config) -> Option<Violation> {
+    let remote = config.peer.remote_failure_timeout?;
+    let local = config.peer.failure_timeout;
+    let election = config.raft.tick * config.raft.election_ticks;
+    let problem = if remote < local {
+        format!("is less than `peer.failure_timeout` = {local:?}: raise it, or leave it empty")
+    } else if remote > election {
+        format!(
+            "exceeds the election timeout of {election:?}, after which followers elect another leader anyway: \
+             raise `raft.election_ticks` to at least {}",
+            remote.as_micros().div_ceil(config.raft.tick.as_micros())
+        )
+    } else {
+        return None;
+    };
+    let message = format!("`peer.remote_failure_timeout` = {remote:?} {problem}");
+    Some(("peer.remote_failure_timeout", message))
 }
 
 fn request_memory(config: &Config) -> Option<Violation> {

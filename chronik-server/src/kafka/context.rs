@@ -45,6 +45,7 @@ impl KafkaContext {
         let request_budget = RequestBudget::new(limits.request_bytes, limits.frame.produce_bytes);
         let response_budget = Budget::new(limits.request_bytes);
         let session_budget = SessionBudget::new(limits.fetch_session_partitions);
+        let (small_threads, large_threads) = limits.decompression_threads;
         let quota_usage = Usage::new(
             broker.view_changes(),
             limits.metadata_changes_per_s,
@@ -62,8 +63,8 @@ impl KafkaContext {
             login_budget: Budget::new(LOGIN_BUDGET_BYTES),
             response_budget,
             session_budget,
-            produce_decompression: Decompression::new(),
-            lookup_decompression: Decompression::new(),
+            produce_decompression: Decompression::new(small_threads, large_threads),
+            lookup_decompression: Decompression::new(small_threads, large_threads),
             quota_usage: Arc::new(quota_usage),
             metrics,
         }

@@ -8,9 +8,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::limits::{
-    LARGE_BATCH_BYTES, LARGE_BATCH_THREADS, SMALL_BATCH_BYTES, SMALL_BATCH_THREADS,
-};
+use crate::limits::{LARGE_BATCH_BYTES, SMALL_BATCH_BYTES};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
@@ -44,10 +42,10 @@ impl Lane {
 }
 
 impl Decompression {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(small_threads: usize, large_threads: usize) -> Self {
         Decompression {
-            small: Arc::new(Semaphore::new(SMALL_BATCH_THREADS)),
-            large: Arc::new(Semaphore::new(LARGE_BATCH_THREADS)),
+            small: Arc::new(Semaphore::new(small_threads)),
+            large: Arc::new(Semaphore::new(large_threads)),
         }
     }
 
@@ -95,7 +93,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_that_is_no_longer_polled_does_not_block_its_lane() {
-        let decompression = Decompression::new();
+        let decompression = Decompression::new(1, 1);
         let (release, released) = sync_channel::<()>(0);
         let mut running = Box::pin(decompression.run(Lane::Large, move || released.recv()));
         let mut queued = Box::pin(decompression.run(Lane::Large, || ()));

@@ -55,6 +55,8 @@ pub struct Limits {
     pub request_bytes: u64,
     /// In all fetch sessions together.
     pub fetch_session_partitions: usize,
+    /// Threads that decompress small batches, and large ones.
+    pub decompression_threads: (usize, usize),
     pub frame: FrameLimits,
     pub connection: ConnectionLimits,
 }

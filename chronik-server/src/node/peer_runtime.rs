@@ -1,6 +1,6 @@
-//! A thread with its own runtime for liveness traffic: messages between nodes, and the heartbeat to the watchdog. They
-//! never wait behind client work, and an idle node wakes one thread for them instead of two. With TLS, the
-//! bulk lanes have a second such thread.
+//! A runtime apart from that of the clients. One, with a single thread, is for liveness traffic: the control lanes and
+//! the heartbeat to the watchdog. They never wait behind other work, and an idle node wakes one thread for them instead
+//! of two. Another is for the bulk lanes.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -10,18 +10,25 @@ use std::thread::{self, JoinHandle};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-use crate::limits;
+/// For name lookups, and the file reads that other nodes request.
+const BLOCKING_THREADS: usize = 4;
 
-/// Handle to the thread; dropping it stops the thread and all its tasks.
+/// Handle to the runtime; dropping it stops its threads and all its tasks.
 pub(crate) struct PeerRuntime {
     tasks: Handle,
     running: Option<(oneshot::Sender<Infallible>, JoinHandle<()>)>,
 }
 
 impl PeerRuntime {
-    pub(crate) fn start(name: &str) -> io::Result<PeerRuntime> {
-        let runtime = Builder::new_current_thread()
-            .max_blocking_threads(limits::RUNTIME_BLOCKING_THREADS)
+    pub(crate) fn start(name: &str, threads: usize) -> io::Result<PeerRuntime> {
+        let mut builder = match threads {
+            1 => Builder::new_current_thread(),
+            _ => Builder::new_multi_thread(),
+        };
+        let runtime = builder
+            .worker_threads(threads)
+            .max_blocking_threads(BLOCKING_THREADS)
+            .thread_name(name)
             .enable_all()
             .build()?;
         let tasks = runtime.handle().clone();

@@ -3,10 +3,10 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::{info, warn};
 
-use crate::config::Config;
+use crate::config::{Config, ThreadCounts};
 use crate::kafka::codec::frame::FrameLimits;
 use crate::kafka::connection::ConnectionLimits;
-use crate::{kafka, limits, peer};
+use crate::{kafka, limits};
 
 /// Segment and index files that stay open for reads: at most a quarter of the soft `RLIMIT_NOFILE`.
 pub(super) fn open_log_files() -> usize {
@@ -33,7 +33,8 @@ impl ConnectionCaps {
         }
         let open_files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let configured = config.limits.connections as usize;
-        let caps = ConnectionCaps::within(open_files, configured);
+        let bulk_lanes = ThreadCounts::of(config).bulk_lanes;
+        let caps = ConnectionCaps::within(open_files, configured, bulk_lanes);
         let ConnectionCaps { kafka, admin, peer } = caps;
         info!(open_files, kafka, admin, peer, "connection limits");
         if kafka < configured / 2 {
@@ -45,10 +46,12 @@ impl ConnectionCaps {
         caps
     }
 
-    fn within(open_files: u64, configured: usize) -> ConnectionCaps {
+    fn within(open_files: u64, configured: usize, bulk_lanes: usize) -> ConnectionCaps {
         let total = usize::try_from(open_files / 2).unwrap_or(usize::MAX);
         let admin = limits::ADMIN_CONNECTIONS.min(total / 8).max(1);
-        let peer = peer::Limits::default().connections.min(total / 8).max(1);
+        let peer = (limits::PEER_CONNECTIONS_PER_LANE * (1 + bulk_lanes))
+            .min(total / 8)
+            .max(1);
         let kafka = configured.min(total.saturating_sub(admin + peer)).max(1);
         ConnectionCaps { kafka, admin, peer }
     }
@@ -57,12 +60,14 @@ impl ConnectionCaps {
 /// Returns the limits of the Kafka listener, both configured and fixed.
 pub(super) fn kafka_limits(config: &Config, caps: ConnectionCaps) -> kafka::Limits {
     let configured = &config.limits;
+    let threads = ThreadCounts::of(config);
     kafka::Limits {
         connections: caps.kafka,
         connections_per_address: configured.connections_per_address as usize,
         metadata_changes_per_s: configured.metadata_changes,
         request_bytes: configured.queued_request_bytes.bytes(),
         fetch_session_partitions: configured.fetch_session_partitions as usize,
+        decompression_threads: (threads.small_batches, threads.large_batches),
         frame: FrameLimits {
             produce_bytes: configured.max_request_bytes.in_memory(),
             other_bytes: limits::CONTROL_FRAME_BYTES.min(configured.max_request_bytes.in_memory()),
@@ -86,7 +91,8 @@ mod tests {
     #[test]
     fn connections_take_at_most_half_of_the_descriptors() {
         let caps = |open_files| {
-            let ConnectionCaps { kafka, admin, peer } = ConnectionCaps::within(open_files, 10_000);
+            let ConnectionCaps { kafka, admin, peer } =
+                ConnectionCaps::within(open_files, 10_000, 1);
             (kafka, admin, peer)
         };
         assert_eq!(caps(256), (96, 16, 16));

@@ -33,7 +33,7 @@ use crate::cluster::registration::Registration;
 use crate::cluster::rejoin::{self, NoRejoin};
 use crate::cluster::request_handler::{AdminHandler, PeerRequestHandler, TransactionHandler};
 use crate::cluster::version;
-use crate::config::{Config, Endpoint, Loaded, PEER_PORT, Setting, TlsMode};
+use crate::config::{Config, Endpoint, Loaded, PEER_PORT, Setting, ThreadCounts};
 use crate::coordinator;
 use crate::coordinator::transport::TransactionReceiver;
 use crate::kafka::watchdog_link::WatchdogLink;
@@ -148,10 +148,10 @@ pub async fn run(
         false => background.spawn(tls.clone().keep_reloading(hangup)),
     };
     let peer_port = tls.port(PEER_PORT);
-    let bulk_runtime = (peer_port.mode() != TlsMode::Off).then(|| PeerRuntime::start("peers-bulk"));
-    let bulk_runtime = bulk_runtime.transpose().map_err(ServerError::System)?;
-    let peer_runtime = PeerRuntime::start("peers").map_err(ServerError::System)?;
-    let security = peer_security(peer_port.clone(), bulk_runtime.as_ref(), auth.clone());
+    let bulk_runtime = PeerRuntime::start("replication", ThreadCounts::of(&config).replication)
+        .map_err(ServerError::System)?;
+    let peer_runtime = PeerRuntime::start("peers", 1).map_err(ServerError::System)?;
+    let security = peer_security(peer_port.clone(), &bulk_runtime, auth.clone());
     let info = node_info(&config, settings, &listeners.addresses);
     let local_security = LocalSecurity::new(&config, auth.clone(), tls.clone(), metrics.clone());
     let node_settings = kafka::NodeSettings::new(&config, log.clone());
@@ -171,6 +171,7 @@ pub async fn run(
         &listeners.addresses,
         caps,
         security,
+        planted,
         &metrics,
     );
     let cluster = peer_context.cluster_identity.subscribe();
@@ -491,14 +492,14 @@ async fn report_hangups(mut hangup: tokio::signal::unix::Signal) {
     }
 }
 
-fn peer_security(port: Port, bulk_runtime: Option<&PeerRuntime>, auth: Auth) -> peer::Security {
+fn peer_security(port: Port, bulk_runtime: &PeerRuntime, auth: Auth) -> peer::Security {
     let track = move |address: IpAddr| -> Box<dyn Send> {
         let identity = auth::Identity::anonymous(PEER_PORT.into(), address.to_canonical());
         Box::new(auth.track_connection(&identity, false))
     };
     peer::Security {
         port,
-        bulk_runtime: bulk_runtime.map(PeerRuntime::handle),
+        bulk_runtime: Some(bulk_runtime.handle()),
         track_plaintext: Some(Arc::new(track)),
     }
 }
@@ -521,6 +522,7 @@ impl PeerContext {
         listening: &Addresses,
         caps: ConnectionCaps,
         security: peer::Security,
+        planted: Planted,
         metrics: &Arc<Metrics>,
     ) -> (Self, Transport) {
         // Unique for every start of the process.
@@ -543,9 +545,14 @@ impl PeerContext {
             failure_timeout: config.peer.failure_timeout,
             limits: peer::Limits {
                 connections: caps.peer,
+                bulk_lanes: ThreadCounts::of(config).bulk_lanes,
+                connect_timeout: config.peer.connect_timeout,
+                call_timeout: config.peer.rpc_timeout,
+                remote_failure_timeout: config.peer.remote_failure_timeout,
                 ..peer::Limits::default()
             },
             security,
+            planted,
             metrics: metrics.clone(),
         };
         let (peers, transport) = peer::new(options);
@@ -926,6 +933,11 @@ async fn recover(
         election_ticks: config.raft.election_ticks as usize,
         heartbeat_ticks: config.raft.heartbeat_ticks as usize,
         failure_timeout: config.peer.failure_timeout,
+        catch_up: shard::CatchUpOptions::new(
+            ThreadCounts::of(config).catch_up,
+            config.replica.catch_up_throttle.map(|rate| rate.bytes()),
+            metrics.clone(),
+        ),
         cache_bytes: config.cache.tail_bytes.bytes() as usize,
         retention_interval: config.retention.check_interval,
         producer_id_expiration: config.retention.producer_id_expiration,

@@ -22,7 +22,6 @@ use tonic::{Code, Request, Status, Streaming};
 use tower_service::Service;
 use tracing::{debug, error, info};
 
-use super::Lane;
 use super::backoff::Backoff;
 use super::codec::{FrameCodec, Received};
 use super::frame::{Hello, Identity, NodeHeartbeat, PeerFrame, RequestBody};
@@ -33,6 +32,7 @@ use super::link::Link;
 use super::liveness::{Liveness, LivenessSignal};
 use super::security::{Certificate, certified_id};
 use super::transport::Shared;
+use super::{Lane, LaneId};
 use crate::tls::{Port, Trust};
 
 /// The gRPC method of a lane.
@@ -77,17 +77,21 @@ enum DialError {
 }
 
 /// Connects, serves the connection until it ends, and begins again.
-pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: Lane) {
+pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: LaneId) {
     let mut backoff = Backoff::new(shared.options().limits.backoff_max);
     let mut log = ConnectionLog::default();
     loop {
         // Created before the attempt, so that a peer that appears during it is not missed.
-        let peer_appeared = link.next_contact(lane);
-        if lane == Lane::Control {
+        let peer_appeared = link.next_contact();
+        if !link.may_dial(lane) {
+            peer_appeared.await;
+            continue;
+        }
+        if lane == LaneId::CONTROL {
             link.signal(LivenessSignal::Dialing);
         }
         let connected = connect(shared, link, lane).await;
-        if lane == Lane::Control {
+        if lane == LaneId::CONTROL {
             record_tls_failure(shared, link, connected.as_ref().err());
         }
         match connected {
@@ -100,7 +104,7 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: Lane) {
             }
             Err(failed) => {
                 log.failed(link, lane, &failed);
-                if lane == Lane::Control {
+                if lane == LaneId::CONTROL {
                     link.signal(LivenessSignal::DialFailed);
                 }
             }
@@ -135,7 +139,7 @@ struct Socket {
     _driver: JoinSet<()>,
 }
 
-async fn connect(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection, DialError> {
+async fn connect(shared: &Shared, link: &Link, lane: LaneId) -> Result<Connection, DialError> {
     let (options, address) = (shared.options(), &link.member().peer_address);
     let (port, deadline) = (&options.security.port, options.limits.connect_timeout);
     attempt(port, address, deadline, Box::pin(open(shared, link, lane))).await
@@ -248,7 +252,7 @@ async fn open_client(
     Ok((client, socket))
 }
 
-async fn open(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection, DialError> {
+async fn open(shared: &Shared, link: &Link, lane: LaneId) -> Result<Connection, DialError> {
     let address = &link.member().peer_address;
     let port = &shared.options().security.port;
     let node = Some(certified_id(link.node()).map_err(DialError::Mismatch)?);
@@ -278,12 +282,18 @@ async fn open(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection, Di
         return Err(DialError::Mismatch(mismatch));
     }
     link.set_dialed_boot(hello.identity.boot);
+    link.set_version(hello.newest_version, shared);
     Ok(Connection { incoming, socket })
 }
 
 /// Sends pings and handles responses until the connection fails.
-async fn serve(shared: &Shared, link: &Link, lane: Lane, mut connection: Connection) -> DialError {
-    let (ping, response_timeout) = heartbeat_timing(shared, lane);
+async fn serve(
+    shared: &Shared,
+    link: &Link,
+    lane: LaneId,
+    mut connection: Connection,
+) -> DialError {
+    let (ping, _) = heartbeat_timing(shared, link, lane);
     let mut control_closed = link.subscribe_control_closed();
     let mut pings = interval(ping);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -305,24 +315,25 @@ async fn serve(shared: &Shared, link: &Link, lane: Lane, mut connection: Connect
                 }
             }
             _ = pings.tick() => {
+                // The peer's zone may become known after it has connected.
+                let (_, response_timeout) = heartbeat_timing(shared, link, lane);
                 if last_response.elapsed() >= response_timeout {
                     return DialError::HeartbeatTimeout(response_timeout);
                 }
                 link.outbox(lane).push_urgent(PeerFrame::Ping(shared.heartbeat(shared.now_us())));
             }
             error = connection.socket.trust.lost() => return DialError::Untrusted(error),
-            _ = control_closed.changed(), if lane == Lane::Bulk => return DialError::ControlLaneClosed,
+            _ = control_closed.changed(), if lane != LaneId::CONTROL => return DialError::ControlLaneClosed,
         }
     }
 }
 
 /// Returns the ping interval, and the timeout after which a silent connection is closed.
-fn heartbeat_timing(shared: &Shared, lane: Lane) -> (Duration, Duration) {
-    let options = shared.options();
-    match lane {
+fn heartbeat_timing(shared: &Shared, link: &Link, lane: LaneId) -> (Duration, Duration) {
+    match lane.kind() {
         Lane::Control => (
-            options.heartbeat_interval,
-            options.failure_timeout * CONTROL_TIMEOUT_FACTOR,
+            shared.options().heartbeat_interval,
+            shared.failure_timeout(link.node()) * CONTROL_TIMEOUT_FACTOR,
         ),
         Lane::Bulk => (BULK_PING, BULK_TIMEOUT),
     }
@@ -331,11 +342,11 @@ fn heartbeat_timing(shared: &Shared, lane: Lane) -> (Duration, Duration) {
 fn handle_pong(
     shared: &Shared,
     link: &Link,
-    lane: Lane,
+    lane: LaneId,
     heartbeat: &NodeHeartbeat,
 ) -> Result<(), DialError> {
     check_identity(&heartbeat.identity, link, shared).map_err(DialError::Mismatch)?;
-    if lane == Lane::Control {
+    if lane == LaneId::CONTROL {
         let round_trip_us = shared.now_us().saturating_sub(heartbeat.echo);
         let round_trips = shared.options().metrics.peer.round_trip.at(link.label());
         round_trips.observe(Duration::from_micros(round_trip_us));
@@ -361,10 +372,10 @@ fn check_identity(remote: &Identity, link: &Link, shared: &Shared) -> Result<(),
 }
 
 /// Drops everything in flight and notifies the components that depend on it.
-fn on_disconnect(shared: &Shared, link: &Link, lane: Lane) {
+fn on_disconnect(shared: &Shared, link: &Link, lane: LaneId) {
     link.outbox(lane).disconnect();
     link.drop_queued(lane, shared);
-    if lane == Lane::Control {
+    if lane == LaneId::CONTROL {
         link.signal(LivenessSignal::Broken);
         link.notify_control_closed();
     }
@@ -398,13 +409,13 @@ struct ConnectionLog {
 }
 
 impl ConnectionLog {
-    fn connected(&mut self, link: &Link, lane: Lane) {
+    fn connected(&mut self, link: &Link, lane: LaneId) {
         *self = Self::default();
         info!(peer = link.node().0, address = %link.member().peer_address, ?lane, "connected to peer");
     }
 
     /// The failure detector decides whether a broken connection matters.
-    fn on_disconnect(&mut self, link: &Link, lane: Lane, error: &DialError) {
+    fn on_disconnect(&mut self, link: &Link, lane: LaneId, error: &DialError) {
         match error {
             DialError::Mismatch(_) => self.failed(link, lane, error),
             _ => info!(
@@ -415,14 +426,14 @@ impl ConnectionLog {
         }
     }
 
-    fn failed(&mut self, link: &Link, lane: Lane, error: &DialError) {
+    fn failed(&mut self, link: &Link, lane: LaneId, error: &DialError) {
         let (peer, address) = (link.node().0, &link.member().peer_address);
         match error {
             DialError::Mismatch(text) | DialError::Tls(text) if *text != self.mismatch => {
                 self.mismatch.clone_from(text);
                 error!(peer, %address, "cannot connect to peer: {error}");
             }
-            error if lane == Lane::Control && !self.is_failing => {
+            error if lane == LaneId::CONTROL && !self.is_failing => {
                 info!(peer, %address, "peer is unreachable: {error}; retrying");
             }
             error => debug!(peer, %address, ?lane, "peer is unreachable: {error}"),

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use chronik_core::ids::NodeId;
 
-use super::Lane;
-use super::limits::{CALL_BYTES, FRAME_MESSAGES};
+use super::LaneId;
+use super::limits::{BULK_LANES_MAX, CALL_BYTES, FRAME_MESSAGES};
 use super::message::{GroupMessage, HEAD_BYTES};
 use super::wire::{Reader, WireError};
 
@@ -36,7 +36,7 @@ pub enum PeerFrame {
 pub struct Hello {
     pub oldest_version: u16,
     pub newest_version: u16,
-    pub lane: Lane,
+    pub lane: LaneId,
     /// The node that the sender intends to reach.
     pub to: NodeId,
     pub identity: Identity,
@@ -74,8 +74,10 @@ pub enum RequestBody {
 }
 
 /// The newest version that this program speaks, and the oldest one it understands.
-pub const NEWEST_VERSION: u16 = 1;
+pub const NEWEST_VERSION: u16 = 2;
 pub const OLDEST_VERSION: u16 = 1;
+/// The first version that accepts more than one bulk lane.
+pub(super) const SEVERAL_LANES_VERSION: u16 = 2;
 
 impl PeerFrame {
     /// How many bytes [`PeerFrame::encode`] writes.
@@ -110,7 +112,7 @@ impl PeerFrame {
                 out.put_slice(&MAGIC);
                 out.put_u16_le(hello.oldest_version);
                 out.put_u16_le(hello.newest_version);
-                out.put_u8(lane_number(hello.lane));
+                out.put_u8(hello.lane.0);
                 out.put_u64_le(hello.to.0);
                 hello.identity.encode(out);
             }
@@ -162,7 +164,7 @@ impl PeerFrame {
 
 impl Hello {
     /// Builds the first frame of a stream.
-    pub(super) fn new(lane: Lane, to: NodeId, identity: Identity) -> Self {
+    pub(super) fn new(lane: LaneId, to: NodeId, identity: Identity) -> Self {
         Self {
             oldest_version: OLDEST_VERSION,
             newest_version: NEWEST_VERSION,
@@ -374,17 +376,9 @@ fn call_body(reader: &mut Reader) -> Result<Bytes, WireError> {
     }
 }
 
-fn lane_number(lane: Lane) -> u8 {
-    match lane {
-        Lane::Control => 0,
-        Lane::Bulk => 1,
-    }
-}
-
-fn lane(reader: &mut Reader) -> Result<Lane, WireError> {
+fn lane(reader: &mut Reader) -> Result<LaneId, WireError> {
     match reader.u8()? {
-        0 => Ok(Lane::Control),
-        1 => Ok(Lane::Bulk),
+        number @ 0..=BULK_LANES_MAX => Ok(LaneId(number)),
         other => Err(reader.invalid("the lane of a stream", u64::from(other))),
     }
 }

@@ -7,13 +7,19 @@ use std::time::Duration;
 pub struct Limits {
     /// Maximum bytes queued for one peer on one lane; beyond that messages are rejected.
     pub lane_bytes: usize,
+    /// Number of bulk lanes to each peer, from 1 to 8.
+    pub bulk_lanes: usize,
     /// Maximum size of a received frame: the largest batch that clients may send, plus overhead.
     pub frame_bytes: usize,
     /// Timeout for connecting and the handshake.
     pub connect_timeout: Duration,
+    /// Timeout for a simple request. What it has above its default is added to the timeout of every request.
+    pub call_timeout: Duration,
+    /// Replaces the failure timeout for nodes in other zones.
+    pub remote_failure_timeout: Option<Duration>,
     /// Maximum backoff between two attempts to connect.
     pub backoff_max: Duration,
-    /// Maximum number of concurrent connections from other nodes: two for each, and as many again while they reconnect.
+    /// Maximum number of concurrent connections from other nodes.
     pub connections: usize,
 }
 
@@ -21,13 +27,19 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             lane_bytes: 64 << 20,
+            bulk_lanes: 1,
             frame_bytes: 128 << 20,
             connect_timeout: Duration::from_secs(1),
+            call_timeout: CALL_TIMEOUT,
+            remote_failure_timeout: None,
             backoff_max: Duration::from_secs(1),
             connections: 256,
         }
     }
 }
+
+/// Maximum number of bulk lanes of one peer.
+pub(super) const BULK_LANES_MAX: u8 = 8;
 
 /// Queued messages are split into frames of about this size.
 pub(super) const FRAME_BYTES: usize = 256 << 10;
@@ -48,6 +60,8 @@ pub(super) const REJECTION_FLUSH: Duration = Duration::from_millis(500);
 /// Idle time after which an incoming stream is closed; the sending node has abandoned it long before.
 pub(super) const STREAM_IDLE: Duration = Duration::from_secs(30);
 
+/// The timeout for a simple request, for which callers have chosen their timeouts.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of outstanding requests to one peer.
 pub(super) const CALLS: usize = 1024;
 /// Maximum number of requests of one peer that are handled concurrently.
@@ -63,7 +77,7 @@ pub(super) const LIVENESS_SIGNALS: usize = 256;
 pub(super) const BULK_PING: Duration = Duration::from_secs(1);
 /// Time without a response on the bulk lane after which it is reconnected.
 pub(super) const BULK_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time without a response on the control lane after which both lanes are reconnected, in units of `failure_timeout`. A
+/// Time without a response on the control lane after which all lanes are reconnected, in units of `failure_timeout`. A
 /// connection that survived a network partition retransmits with ever longer backoff; a new one does not.
 pub(super) const CONTROL_TIMEOUT_FACTOR: u32 = 2;
 /// The initial backoff between two attempts to connect.

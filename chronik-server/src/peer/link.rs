@@ -1,21 +1,23 @@
-//! All state of one peer: its two lanes, its circuit breaker, and its failure detector task.
+//! All state of one peer: its lanes, its circuit breaker, and its failure detector task.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
 use std::time::Instant;
 
 use chronik_core::ids::NodeId;
+use futures_util::future::join_all;
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, mpsc, watch};
 use tracing::{info, warn};
 
 use super::breaker::{Breaker, State};
 use super::call::Calls;
-use super::limits::LIVENESS_SIGNALS;
+use super::frame::SEVERAL_LANES_VERSION;
+use super::limits::{LIVENESS_SIGNALS, Limits};
 use super::liveness::{FailureDetector, Liveness, LivenessSignal, SuspectReason};
 use super::outbox::Outbox;
 use super::transport::Shared;
-use super::{Lane, Member, dial};
+use super::{Lane, LaneId, Member, dial};
 use crate::telemetry::metrics::PeerNode;
 
 /// The shared handle to a peer.
@@ -23,14 +25,16 @@ use crate::telemetry::metrics::PeerNode;
 pub(super) struct Link {
     member: Member,
     calls: Calls,
-    control: Arc<Outbox>,
-    bulk: Arc<Outbox>,
-    /// The breaker state of each lane, read by senders.
+    /// By lane.
+    outboxes: Vec<Arc<Outbox>>,
+    /// The newest protocol version in the peer's last response to a hello; 0 before the first.
+    version: AtomicU16,
+    /// The breaker state of each kind of lane, read by senders.
     breakers: [AtomicU8; 2],
     signals: mpsc::Sender<LivenessSignal>,
     /// Notified when the peer contacts this node, so that a reconnect skips its backoff.
-    appeared: [Notify; 2],
-    /// Counts closed control connections; each one also closes the bulk connection.
+    appeared: Notify,
+    /// Counts closed control connections; each one also closes the bulk connections.
     control_closed: watch::Sender<u64>,
     /// The cluster that the peer named in its last hello, if that is not this node's.
     foreign_cluster: watch::Sender<Option<Arc<str>>>,
@@ -43,17 +47,19 @@ pub(super) struct Link {
 impl Link {
     pub(super) fn new(
         member: Member,
-        lane_bytes: usize,
+        limits: &Limits,
     ) -> (Arc<Self>, mpsc::Receiver<LivenessSignal>) {
         let (signals, received_signals) = mpsc::channel(LIVENESS_SIGNALS);
         let link = Arc::new(Self {
             member,
             calls: Calls::default(),
-            control: Outbox::new(lane_bytes),
-            bulk: Outbox::new(lane_bytes),
+            outboxes: (0..=limits.bulk_lanes)
+                .map(|_| Outbox::new(limits.lane_bytes))
+                .collect(),
+            version: AtomicU16::new(0),
             breakers: [State::Closed; 2].map(|state| AtomicU8::new(state.number())),
             signals,
-            appeared: [Notify::new(), Notify::new()],
+            appeared: Notify::new(),
             control_closed: watch::Sender::new(0),
             foreign_cluster: watch::Sender::new(None),
             dialed_boot: watch::Sender::new(None),
@@ -99,8 +105,8 @@ impl Link {
     }
 
     /// Completes when the peer next contacts this node.
-    pub(super) fn next_contact(&self, lane: Lane) -> Notified<'_> {
-        self.appeared[lane as usize].notified()
+    pub(super) fn next_contact(&self) -> Notified<'_> {
+        self.appeared.notified()
     }
 
     pub(super) fn subscribe_control_closed(&self) -> watch::Receiver<u64> {
@@ -115,10 +121,47 @@ impl Link {
         PeerNode(self.member.node.0)
     }
 
-    pub(super) fn outbox(&self, lane: Lane) -> &Arc<Outbox> {
-        match lane {
-            Lane::Control => &self.control,
-            Lane::Bulk => &self.bulk,
+    pub(super) fn outbox(&self, lane: LaneId) -> &Arc<Outbox> {
+        &self.outboxes[lane.index()]
+    }
+
+    pub(super) fn lanes(&self) -> impl Iterator<Item = LaneId> + use<> {
+        (0..self.outboxes.len() as u8).map(LaneId)
+    }
+
+    fn bulk_lanes(&self) -> impl Iterator<Item = LaneId> + use<> {
+        self.lanes().skip(1)
+    }
+
+    /// The number of bulk lanes over which the Raft groups are spread. A peer counts as current until it has responded.
+    pub(super) fn usable_bulk_lanes(&self) -> usize {
+        self.bulk_lanes_at(self.version.load(Ordering::Relaxed))
+    }
+
+    fn bulk_lanes_at(&self, version: u16) -> usize {
+        match (1..SEVERAL_LANES_VERSION).contains(&version) {
+            true => 1,
+            false => self.outboxes.len() - 1,
+        }
+    }
+
+    /// Whether the peer is known to accept this lane.
+    pub(super) fn may_dial(&self, lane: LaneId) -> bool {
+        lane.index() <= LaneId::FIRST_BULK.index()
+            || self.version.load(Ordering::Relaxed) >= SEVERAL_LANES_VERSION
+    }
+
+    /// Records the peer's protocol version. If that moves groups to other lanes, which only an upgrade or an older peer
+    /// does, their queued messages are dropped: they would arrive late or never.
+    pub(super) fn set_version(&self, version: u16, shared: &Shared) {
+        let before = self.version.swap(version, Ordering::Relaxed);
+        if self.bulk_lanes_at(before) != self.bulk_lanes_at(version) {
+            self.bulk_lanes()
+                .for_each(|lane| self.drop_queued(lane, shared));
+            shared.inbox().liveness(Liveness::Unreachable(self.node()));
+        }
+        if before != version {
+            self.peer_appeared();
         }
     }
 
@@ -132,9 +175,9 @@ impl Link {
         let _ = self.signals.try_send(signal);
     }
 
-    /// The peer has just sent a hello: both lanes reconnect now if they were backing off.
+    /// The peer has just sent a hello: all lanes reconnect now if they were backing off.
     pub(super) fn peer_appeared(&self) {
-        self.appeared.iter().for_each(Notify::notify_waiters);
+        self.appeared.notify_waiters();
     }
 
     /// Closes the link: nothing that is queued will be sent.
@@ -142,8 +185,7 @@ impl Link {
         for breaker in &self.breakers {
             breaker.store(State::Open.number(), Ordering::Relaxed);
         }
-        self.drop_queued(Lane::Control, shared);
-        self.drop_queued(Lane::Bulk, shared);
+        self.lanes().for_each(|lane| self.drop_queued(lane, shared));
         // Otherwise a dead node that was decommissioned would be reported as failed for ever.
         let metrics = &shared.options().metrics.peer;
         metrics.breaker.at(self.label()).clear();
@@ -151,30 +193,34 @@ impl Link {
     }
 
     /// Drops the messages queued on a lane, and fails the requests that awaited a response on it.
-    pub(super) fn drop_queued(&self, lane: Lane, shared: &Shared) {
+    pub(super) fn drop_queued(&self, lane: LaneId, shared: &Shared) {
         let lost = self.outbox(lane).clear();
         let metrics = &shared.options().metrics.peer;
         metrics.dropped.at(self.label()).add(lost as u64);
-        if lane == Lane::Control {
+        if lane == LaneId::CONTROL {
             self.calls.fail_all();
         }
     }
 }
 
-/// Keeps both lanes connected and runs the failure detector; never returns.
+/// Keeps all lanes connected and runs the failure detector; never returns.
 pub(super) async fn run(
     shared: Arc<Shared>,
     link: Arc<Link>,
     received_signals: mpsc::Receiver<LivenessSignal>,
 ) {
-    let bulk = {
+    let bulk = link.bulk_lanes().map(|lane| {
+        let security = &shared.options().security;
         let (shared, link) = (shared.clone(), link.clone());
-        Box::pin(async move { dial::keep_connected(&shared, &link, Lane::Bulk).await })
-    };
+        security.run_bulk(Box::pin(async move {
+            dial::keep_connected(&shared, &link, lane).await
+        }))
+    });
+    let bulk = Vec::from_iter(bulk);
     tokio::join!(
         run_failure_detector(&shared, &link, received_signals),
-        dial::keep_connected(&shared, &link, Lane::Control),
-        shared.options().security.run_bulk(bulk),
+        dial::keep_connected(&shared, &link, LaneId::CONTROL),
+        join_all(bulk),
     );
 }
 
@@ -183,20 +229,21 @@ async fn run_failure_detector(
     link: &Link,
     mut received_signals: mpsc::Receiver<LivenessSignal>,
 ) {
-    let failure_timeout = shared.options().failure_timeout;
+    let failure_timeout = shared.failure_timeout(link.node());
     let mut detector = FailureDetector::new(link.node(), failure_timeout, Instant::now());
     let mut breaker = Breaker::new();
     let mut is_congested = false;
     shared.options().metrics.expose_peer(link.label());
     publish(shared, link, &breaker, is_congested);
     loop {
+        detector.set_timeout(shared.failure_timeout(link.node()));
         let deadline = detector.deadline();
         let change = tokio::select! {
             Some(signal) = received_signals.recv() => {
                 update_breaker(&mut breaker, signal);
                 is_congested = match signal {
                     LivenessSignal::Congested => true,
-                    _ => is_congested && !link.outbox(Lane::Bulk).is_half_empty(),
+                    _ => is_congested && !link.bulk_lanes().all(|lane| link.outbox(lane).is_half_empty()),
                 };
                 detector.on_signal(signal, Instant::now())
             }
@@ -233,7 +280,7 @@ fn update_breaker(breaker: &mut Breaker, signal: LivenessSignal) {
 }
 
 /// Publishes the breaker state to senders; messages queued behind an open breaker are dropped, because they would
-/// arrive too late. A node that is merely slow still gets its queued messages, but no more records until half of the
+/// arrive too late. A node that is merely slow still gets its queued messages, but no more records until half of each
 /// queue has drained.
 fn publish(shared: &Shared, link: &Link, breaker: &Breaker, is_congested: bool) {
     let control = breaker.state();
@@ -252,8 +299,7 @@ fn publish(shared: &Shared, link: &Link, breaker: &Breaker, is_congested: bool) 
     }
     let before = set(Lane::Control, control);
     if before == State::Closed.number() && control != State::Closed {
-        link.drop_queued(Lane::Control, shared);
-        link.drop_queued(Lane::Bulk, shared);
+        link.lanes().for_each(|lane| link.drop_queued(lane, shared));
     }
 }
 

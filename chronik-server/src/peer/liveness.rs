@@ -83,6 +83,10 @@ impl FailureDetector {
         }
     }
 
+    pub(super) fn set_timeout(&mut self, failure_timeout: Duration) {
+        self.failure_timeout = failure_timeout;
+    }
+
     /// Handles a liveness signal.
     pub(super) fn on_signal(&mut self, signal: LivenessSignal, now: Instant) -> Option<Liveness> {
         match signal {

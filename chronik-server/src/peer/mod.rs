@@ -1,4 +1,4 @@
-//! The transport between nodes: two lanes to each peer, a failure detector, and a circuit breaker that immediately
+//! The transport between nodes: several lanes to each peer, a failure detector, and a circuit breaker that immediately
 //! rejects what a dead or slow node could not accept.
 //!
 //! This component knows nodes but not the contents of their messages: Raft messages are sent by reference and received
@@ -14,6 +14,7 @@ mod limits;
 mod link;
 mod liveness;
 pub mod message;
+mod movable;
 mod outbox;
 mod peers;
 mod refusals;
@@ -22,12 +23,14 @@ mod serve;
 mod transport;
 mod wire;
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_core::ids::NodeId;
+use chronik_fault::Planted;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
@@ -45,13 +48,47 @@ pub(crate) use refusals::Refusals;
 pub use security::Security;
 pub use transport::Transport;
 
-/// The two connections to a node, so that a long append never delays a heartbeat.
+/// The kinds of connections to a node, so that a long append never delays a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
     /// Node heartbeats, votes, responses, Raft heartbeats and requests.
     Control,
-    /// Messages with entries or snapshots.
+    /// Messages with entries or snapshots. There may be several such lanes, of which a Raft group always uses the same.
     Bulk,
+}
+
+/// One connection to a node: 0 is the control lane, and the others are bulk lanes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct LaneId(u8);
+
+impl LaneId {
+    const CONTROL: LaneId = LaneId(0);
+    /// The only bulk lane of protocol version 1.
+    const FIRST_BULK: LaneId = LaneId(1);
+
+    fn bulk(number: usize) -> LaneId {
+        LaneId(1 + number as u8)
+    }
+
+    fn kind(self) -> Lane {
+        match self {
+            LaneId::CONTROL => Lane::Control,
+            _ => Lane::Bulk,
+        }
+    }
+
+    fn index(self) -> usize {
+        self.0.into()
+    }
+}
+
+impl fmt::Debug for LaneId {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.kind() {
+            Lane::Control => formatter.write_str("control"),
+            Lane::Bulk => write!(formatter, "bulk-{}", self.0),
+        }
+    }
 }
 
 /// A node and where it is reached.
@@ -96,10 +133,12 @@ pub struct Options {
     pub failure_timeout: Duration,
     pub limits: Limits,
     pub security: Security,
+    pub planted: Planted,
     pub metrics: Arc<Metrics>,
 }
 
-/// Where messages of other nodes arrive. Nothing here may block: it runs on the tasks that read the network.
+/// Where messages of other nodes arrive. Nothing here may block: it runs on the tasks that read the network, on
+/// several threads.
 pub trait Inbox: Send + Sync + 'static {
     /// Delivers messages in the order in which they were sent on their lane. The inbox drops what it cannot accept.
     fn messages(&self, from: Origin, messages: Vec<GroupMessage>);

@@ -1,24 +1,26 @@
 //! The sending half of the transport. Cheap to clone; every clone batches separately and preserves the order of what it
 //! sends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::ids::NodeId;
+use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::lane::choose_bulk_lane;
+use chronik_fault::Planted;
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 
 use super::call::CallError;
 use super::frame::{Identity, PeerFrame, RequestBody};
-use super::limits::BATCH_BYTES;
+use super::limits::{BATCH_BYTES, CALL_TIMEOUT};
 use super::link::Link;
 use super::liveness::LivenessSignal;
 use super::message::GroupMessage;
 use super::outbox::Batch;
 use super::transport::Links;
-use super::{Lane, Member};
+use super::{Lane, LaneId, Member, Options};
 use crate::telemetry::metrics::{Metrics, Operation, PeerNode};
 
 /// Why a message was rejected. It is lost; Raft resends what matters.
@@ -35,7 +37,11 @@ pub enum SendError {
 /// Sends messages to other nodes without blocking, and makes requests to them.
 pub struct Peers {
     members: watch::Sender<Vec<Member>>,
+    remote_nodes: watch::Sender<BTreeSet<NodeId>>,
     links: watch::Receiver<Arc<Links>>,
+    /// Added to the timeout of every request.
+    extra_call_time: Duration,
+    planted: Planted,
     metrics: Arc<Metrics>,
     /// The messages that this clone batched since its last flush, per peer.
     outgoing: Vec<Outgoing>,
@@ -43,24 +49,27 @@ pub struct Peers {
 
 struct Outgoing {
     link: Arc<Link>,
-    control: Batch,
-    bulk: Batch,
+    /// By lane.
+    batches: Vec<Batch>,
 }
 
 impl Peers {
     pub(super) fn new(
         members: watch::Sender<Vec<Member>>,
-        links: watch::Receiver<Arc<Links>>,
-        metrics: Arc<Metrics>,
+        remote_nodes: watch::Sender<BTreeSet<NodeId>>,
+        mut links: watch::Receiver<Arc<Links>>,
+        options: &Options,
     ) -> Self {
-        let mut peers = Self {
+        links.mark_changed();
+        Self {
             members,
+            remote_nodes,
             links,
-            metrics,
+            extra_call_time: options.limits.call_timeout.saturating_sub(CALL_TIMEOUT),
+            planted: options.planted,
+            metrics: options.metrics.clone(),
             outgoing: Vec::new(),
-        };
-        peers.links.mark_changed();
-        peers
+        }
     }
 
     /// Sets the current peers. New ones are connected to and missing ones are dropped; this node itself is skipped.
@@ -72,11 +81,28 @@ impl Peers {
         });
     }
 
+    /// Sets the nodes that are in other zones than this one.
+    pub fn set_remote_nodes(&self, nodes: BTreeSet<NodeId>) {
+        self.remote_nodes.send_replace(nodes);
+    }
+
     /// Buffers one Raft message, to be sent at the next flush or earlier.
     pub fn send(&mut self, to: NodeId, lane: Lane, message: GroupMessage) -> Result<(), SendError> {
         self.refresh_links();
         let Some(outgoing) = self.outgoing.iter_mut().find(|out| out.link.node() == to) else {
             return Err(SendError::NotMember);
+        };
+        let lane = match lane {
+            Lane::Control => LaneId::CONTROL,
+            Lane::Bulk => {
+                let (group, lanes) = (GroupUid(message.group), outgoing.link.usable_bulk_lanes());
+                LaneId::bulk(choose_bulk_lane(
+                    group,
+                    &message.message,
+                    lanes,
+                    self.planted,
+                ))
+            }
         };
         let len = message.encoded_len();
         let outcome = outgoing.push(lane, message, len);
@@ -89,8 +115,9 @@ impl Peers {
     /// Moves all buffered messages to the send queues; called at the end of a loop iteration.
     pub fn flush(&mut self) {
         for outgoing in &mut self.outgoing {
-            outgoing.flush(Lane::Control);
-            outgoing.flush(Lane::Bulk);
+            for lane in outgoing.link.lanes() {
+                outgoing.flush(lane);
+            }
         }
     }
 
@@ -140,7 +167,7 @@ impl Peers {
         self.links.borrow().get(&node)?.tls_failure()
     }
 
-    /// Nodes to which nothing is sent, because their breakers are open on both lanes.
+    /// Nodes to which nothing is sent, because their breakers are open on all lanes.
     pub fn open_breakers(&self) -> Vec<NodeId> {
         let links = self.links.borrow();
         let open = links
@@ -163,7 +190,7 @@ impl Peers {
         payload: RequestBody,
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
-        let deadline = (Instant::now() + deadline).into();
+        let deadline = (Instant::now() + deadline + self.extra_call_time).into();
         let link = timeout_at(deadline, self.link(to))
             .await
             .ok()
@@ -177,7 +204,7 @@ impl Peers {
             id: call.id,
             payload,
         };
-        let outbox = link.outbox(Lane::Control);
+        let outbox = link.outbox(LaneId::CONTROL);
         if !outbox.has_capacity(frame.encoded_len()) {
             return Err(CallError::Overloaded);
         }
@@ -209,8 +236,7 @@ impl Peers {
             if !self.outgoing.iter().any(|out| Arc::ptr_eq(link, &out.link)) {
                 self.outgoing.push(Outgoing {
                     link: link.clone(),
-                    control: Batch::default(),
-                    bulk: Batch::default(),
+                    batches: link.lanes().map(|_| Batch::default()).collect(),
                 });
             }
         }
@@ -220,27 +246,32 @@ impl Peers {
 impl Clone for Peers {
     /// The clone starts with empty batches.
     fn clone(&self) -> Self {
-        Self::new(
-            self.members.clone(),
-            self.links.clone(),
-            self.metrics.clone(),
-        )
+        let mut links = self.links.clone();
+        links.mark_changed();
+        Self {
+            members: self.members.clone(),
+            remote_nodes: self.remote_nodes.clone(),
+            links,
+            extra_call_time: self.extra_call_time,
+            planted: self.planted,
+            metrics: self.metrics.clone(),
+            outgoing: Vec::new(),
+        }
     }
 }
 
 impl Outgoing {
-    fn push(&mut self, lane: Lane, message: GroupMessage, len: usize) -> Result<(), SendError> {
-        if self.link.is_breaker_open(lane) {
+    fn push(&mut self, lane: LaneId, message: GroupMessage, len: usize) -> Result<(), SendError> {
+        if self.link.is_breaker_open(lane.kind()) {
             return Err(SendError::BreakerOpen);
         }
-        let collected = self.batch(lane).bytes;
-        if !self.link.outbox(lane).has_capacity(collected + len) {
-            if lane == Lane::Bulk {
+        let batch = &mut self.batches[lane.index()];
+        if !self.link.outbox(lane).has_capacity(batch.bytes + len) {
+            if lane.kind() == Lane::Bulk {
                 self.link.signal(LivenessSignal::Congested);
             }
             return Err(SendError::QueueFull);
         }
-        let batch = self.batch(lane);
         batch.push(message, len);
         if batch.bytes >= BATCH_BYTES {
             self.flush(lane);
@@ -248,20 +279,10 @@ impl Outgoing {
         Ok(())
     }
 
-    fn flush(&mut self, lane: Lane) {
-        let (outbox, batch) = match lane {
-            Lane::Control => (self.link.outbox(lane), &mut self.control),
-            Lane::Bulk => (self.link.outbox(lane), &mut self.bulk),
-        };
+    fn flush(&mut self, lane: LaneId) {
+        let batch = &mut self.batches[lane.index()];
         if !batch.messages.is_empty() {
-            outbox.push(batch);
-        }
-    }
-
-    fn batch(&mut self, lane: Lane) -> &mut Batch {
-        match lane {
-            Lane::Control => &mut self.control,
-            Lane::Bulk => &mut self.bulk,
+            self.link.outbox(lane).push(batch);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What TLS adds to the transport: a certificate that binds a connection to a node id, and a thread for encryption.
+//! The certificate that binds a connection to a node id, and the threads that copy and encrypt records.
 
 use std::net::IpAddr;
 use std::panic::resume_unwind;
@@ -18,7 +18,7 @@ type TrackPlaintext = Arc<dyn Fn(IpAddr) -> Box<dyn Send> + Send + Sync>;
 #[derive(Default)]
 pub struct Security {
     pub port: Port,
-    /// Where the bulk lanes run, so that their encryption delays no heartbeat. None for the transport's own runtime.
+    /// Where the bulk lanes run, so that records delay no heartbeat. None for the transport's own runtime.
     pub bulk_runtime: Option<Handle>,
     pub track_plaintext: Option<TrackPlaintext>,
 }

@@ -5,6 +5,7 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -36,9 +37,10 @@ use super::limits::{
     STREAM_IDLE, STREAM_WINDOW_BYTES,
 };
 use super::liveness::LivenessSignal;
+use super::movable::MovableStream;
 use super::security::Certificate;
 use super::transport::Shared;
-use super::{GroupMessage, Lane, Origin};
+use super::{GroupMessage, LaneId, Origin};
 use crate::accept::Activity;
 use crate::config::TlsMode;
 use crate::telemetry::metrics::{PeerNode, PeerRefusal};
@@ -70,12 +72,17 @@ pub(super) async fn connection(
         activity,
     });
     let (phase, mut phases) = watch::channel(Phase::Connected);
+    let (stream, has_moved) = MovableStream::new(stream);
     let mut serving = Box::pin(serve_http(shared.clone(), stream, trust, caller, phase));
     tokio::select! {
         () = &mut serving => return,
         _ = phases.wait_for(|phase| *phase == Phase::Bulk) => {}
     }
-    security.run_bulk(serving).await;
+    let moved = async move {
+        has_moved.store(true, Ordering::Relaxed);
+        serving.await;
+    };
+    security.run_bulk(moved).await;
 }
 
 /// Completes the TLS handshake, if there is one.
@@ -104,7 +111,7 @@ async fn accept_connection(
 
 async fn serve_http(
     shared: Arc<Shared>,
-    stream: AsyncStream,
+    stream: MovableStream,
     mut trust: Trust,
     caller: Arc<Caller>,
     phase: watch::Sender<Phase>,
@@ -276,7 +283,7 @@ async fn accept_stream(
     let track = security.track_plaintext.as_ref();
     let plaintext =
         (track.filter(|_| caller.certificate.is_missing())).map(|track| track(address.ip()));
-    let runtime = (security.bulk_runtime.clone()).filter(|_| hello.lane == Lane::Bulk);
+    let runtime = (security.bulk_runtime.clone()).filter(|_| hello.lane != LaneId::CONTROL);
     if let (Some(_), Some(EndOfStream(phase))) = (&runtime, &end) {
         phase.send_replace(Phase::Bulk);
     }
@@ -331,7 +338,7 @@ struct StreamReader {
     /// As of its last heartbeat.
     peer: Identity,
     address: SocketAddr,
-    lane: Lane,
+    lane: LaneId,
     responses: mpsc::Sender<Result<PeerFrame, Status>>,
     calls: FuturesUnordered<BoxFuture<'static, PeerFrame>>,
 }
@@ -410,7 +417,7 @@ impl StreamReader {
         // The id stays that of the hello, which was checked against the certificate.
         self.peer.cluster_id = heartbeat.identity.cluster_id;
         self.peer.incarnation = heartbeat.identity.incarnation;
-        if self.lane == Lane::Control
+        if self.lane == LaneId::CONTROL
             && !heartbeat.wal_ok
             && let Some(link) = self.shared.member_link(&self.peer)
         {

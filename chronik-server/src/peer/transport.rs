@@ -1,8 +1,8 @@
 //! The I/O half of the transport: accepts connections from other nodes and keeps a link to each member.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use chronik_core::ids::NodeId;
 use tokio::net::TcpListener;
@@ -13,7 +13,7 @@ use tracing::error;
 use super::frame::{Identity, NodeHeartbeat};
 use super::link::{self, Link};
 use super::peers::Peers;
-use super::{Inbox, Lane, Member, Options, Refusals, serve};
+use super::{Inbox, LaneId, Member, Options, Refusals, serve};
 use crate::accept::{Connections, WhenFull};
 use crate::telemetry::metrics::Listener;
 
@@ -24,6 +24,7 @@ pub(super) type Links = BTreeMap<NodeId, Arc<Link>>;
 pub struct Transport {
     options: Options,
     members: watch::Receiver<Vec<Member>>,
+    remote_nodes: watch::Receiver<BTreeSet<NodeId>>,
     links: watch::Sender<Arc<Links>>,
 }
 
@@ -32,6 +33,7 @@ pub(super) struct Shared {
     options: Options,
     inbox: Arc<dyn Inbox>,
     links: watch::Receiver<Arc<Links>>,
+    remote_nodes: watch::Receiver<BTreeSet<NodeId>>,
     started: Instant,
     refusals: Refusals,
     /// The streams that are read: a new one of the same peer and lane ends the last one.
@@ -40,7 +42,7 @@ pub(super) struct Shared {
 
 struct IncomingStream {
     peer: Identity,
-    lane: Lane,
+    lane: LaneId,
     /// Dropping it ends the stream.
     superseded: oneshot::Sender<()>,
 }
@@ -48,13 +50,15 @@ struct IncomingStream {
 pub(super) fn new(options: Options) -> (Peers, Transport) {
     let members = watch::Sender::new(Vec::new());
     let links = watch::Sender::new(Arc::default());
+    let remote_nodes = watch::Sender::new(BTreeSet::new());
     let transport = Transport {
+        remote_nodes: remote_nodes.subscribe(),
         members: members.subscribe(),
         links: links.clone(),
         options,
     };
-    let metrics = transport.options.metrics.clone();
-    (Peers::new(members, links.subscribe(), metrics), transport)
+    let peers = Peers::new(members, remote_nodes, links.subscribe(), &transport.options);
+    (peers, transport)
 }
 
 impl Transport {
@@ -70,6 +74,7 @@ impl Transport {
             options: self.options,
             inbox,
             links: self.links.subscribe(),
+            remote_nodes: self.remote_nodes,
             started: Instant::now(),
             streams: Mutex::default(),
         });
@@ -91,6 +96,13 @@ impl Transport {
 impl Shared {
     pub(super) fn options(&self) -> &Options {
         &self.options
+    }
+
+    /// Time without a heartbeat after which this node is suspected.
+    pub(super) fn failure_timeout(&self, node: NodeId) -> Duration {
+        let remote = self.options.limits.remote_failure_timeout;
+        let remote = remote.filter(|_| self.remote_nodes.borrow().contains(&node));
+        remote.unwrap_or(self.options.failure_timeout)
     }
 
     pub(super) fn inbox(&self) -> &dyn Inbox {
@@ -138,7 +150,7 @@ impl Shared {
     /// Registers an incoming stream of this peer. The returned receiver is notified when another stream replaces it.
     ///
     /// Neither a stranger nor a second process with an empty or outdated directory ends the member's streams.
-    pub(super) fn begin_stream(&self, peer: &Identity, lane: Lane) -> oneshot::Receiver<()> {
+    pub(super) fn begin_stream(&self, peer: &Identity, lane: LaneId) -> oneshot::Receiver<()> {
         let is_member = self.member_link(peer).is_some();
         let is_superseded = |stream: &IncomingStream| {
             let is_successor = is_member && peer.incarnation >= stream.peer.incarnation.max(1);
@@ -196,7 +208,7 @@ impl LinkManager {
         wanted.retain(|member| !links.contains_key(&member.node));
         for member in wanted {
             let node = member.node;
-            let (link, signals) = Link::new(member, self.shared.options.limits.lane_bytes);
+            let (link, signals) = Link::new(member, &self.shared.options.limits);
             links.insert(node, link.clone());
             let task = self
                 .tasks

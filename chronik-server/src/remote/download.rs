@@ -17,8 +17,6 @@ use crate::telemetry::metrics::Metrics;
 const MAX_ATTEMPTS: u32 = 3;
 /// A request that took this long to fail is not repeated: the caller should learn of the outage.
 const QUICK_FAILURE: Duration = Duration::from_secs(5);
-/// Decoding shares the blocking threads with local reads, and must leave them some.
-const MAX_DECODING: usize = 2;
 
 /// Downloads parts of objects for asynchronous code.
 pub(super) struct Downloader {
@@ -28,10 +26,11 @@ pub(super) struct Downloader {
 }
 
 impl Downloader {
-    pub(super) fn new(bucket: Bucket, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(bucket: Bucket, blocking_threads: usize, metrics: Arc<Metrics>) -> Self {
         Self {
             bucket,
-            decoding: Semaphore::new(MAX_DECODING),
+            // Decoding shares the blocking threads with local reads, and must leave them some.
+            decoding: Semaphore::new(blocking_threads / 2),
             metrics,
         }
     }

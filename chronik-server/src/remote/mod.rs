@@ -20,7 +20,7 @@ use tokio::sync::{Notify, Semaphore};
 use tracing::warn;
 
 use crate::bucket::{Bucket, BucketError};
-use crate::config::Config;
+use crate::config::{Config, ThreadCounts};
 use crate::telemetry::metrics::Metrics;
 
 use self::download::Downloader;
@@ -91,7 +91,11 @@ impl RemoteReader {
         let readers = Readers::new(config.object_store.cache_size.0);
         Self(Arc::new(Shared {
             readers: Mutex::new(readers),
-            downloader: Downloader::new(bucket, Arc::clone(&metrics)),
+            downloader: Downloader::new(
+                bucket,
+                ThreadCounts::of(config).blocking,
+                Arc::clone(&metrics),
+            ),
             searches: Semaphore::new(MAX_SEARCHES),
             metrics,
         }))

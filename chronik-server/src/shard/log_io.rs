@@ -28,7 +28,7 @@ use super::replica::{
 use super::snapshot_source::StateLog;
 use super::tail_cache::TailCache;
 use crate::telemetry::metrics::{Metrics, Operation};
-pub(crate) use catch_up_reader::CatchUpReader;
+pub(crate) use catch_up_reader::{CatchUpOptions, CatchUpReader};
 use record_budget::RecordBudget;
 pub(crate) use sync_watch::SyncWatch;
 
@@ -417,7 +417,10 @@ impl LogIo {
     pub(crate) fn close(self, inbox: &mut Inbox<Event>) -> Vec<(ReplicaKey, u64)> {
         // Closing waits for the log's thread, which may be blocked on a full inbox, so keep draining it.
         let writer = self.writer;
-        let closing = std::thread::spawn(move || writer.close());
+        let closing = std::thread::Builder::new()
+            .name("wal-close".to_owned())
+            .spawn(move || writer.close())
+            .expect("a thread can be started");
         let mut readies = Vec::new();
         loop {
             let is_closed = closing.is_finished();

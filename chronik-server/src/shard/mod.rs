@@ -46,7 +46,7 @@ pub(crate) use damage::DamagedFile;
 pub(crate) use event_loop::startup::{Start, StartError, Started, start};
 pub(crate) use health::Health;
 pub(crate) use leader_updates::NodeUpdate;
-pub(crate) use log_io::{CHANGES_MEMBERS, SyncWatch};
+pub(crate) use log_io::{CHANGES_MEMBERS, CatchUpOptions, SyncWatch};
 pub(crate) use maintenance::CompactorOptions;
 pub use maintenance::ProducerLimit;
 pub(crate) use metadata_service::{Membership, MetaBootstrap};

@@ -331,6 +331,8 @@ metrics_table! {
         invalid_messages: Counter = "chronik_raft_invalid_messages_total";
         /// Catch-up bytes sent to replicas that are being reassigned.
         catch_up_bytes: Counter = "chronik_raft_catch_up_bytes_total";
+        /// Bytes read under `replica.catch_up_throttle` for replicas that are outside the ISR.
+        throttled_read_bytes: Counter = "chronik_raft_throttled_read_bytes_total";
         /// Raft snapshots taken to replace log entries.
         snapshot_count: Counter = "chronik_raft_snapshot_count";
         /// Size of the newest Raft snapshot.

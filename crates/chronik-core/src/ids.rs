@@ -27,6 +27,13 @@ impl GroupUid {
     pub const META: GroupUid = GroupUid(1);
     /// The first uid used for partitions.
     pub const FIRST_PARTITION: GroupUid = GroupUid(1024);
+
+    /// Assigns the group to one of `count` queues. A plain remainder would fall into step with round-robin placement,
+    /// which gives a node the leaders of every n-th uid.
+    pub fn spread_over(self, count: usize) -> usize {
+        let fraction = self.0.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
+        ((fraction * count as u64) >> 32) as usize
+    }
 }
 
 /// Layout of a replica id, from the lowest bit: the node, its incarnation, the number of times that it rejoined the

@@ -32,6 +32,7 @@ pub mod election;
 pub mod feature;
 pub mod fetch_session;
 pub mod ids;
+pub mod lane;
 pub mod partition;
 pub mod plan;
 pub mod raft;

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::ids::GroupUid;
+
 /// A token bucket. A sender may overdraw it while any credit is left, and the next sender then waits longer: messages
 /// of any size pass, and the long-term throughput does not exceed the rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +29,29 @@ pub struct Buckets<K> {
     shared: BTreeMap<u64, Throttle>,
     next_sweep_ms: u64,
 }
+
+/// Limits how fast the followers of a node's Raft groups reduce their lag.
+///
+/// As many entries as a group appends during its catch-up pass for free. Otherwise a follower would never catch up with
+/// producers that write faster than the limit.
+#[derive(Debug)]
+pub struct CatchUpLimit {
+    bytes_per_second: u64,
+    throttle: Throttle,
+    groups: BTreeMap<GroupUid, Allowance>,
+    next_sweep_ms: u64,
+}
+
+/// The state of a group as of its last read.
+#[derive(Clone, Copy, Debug)]
+struct Allowance {
+    read_at_ms: u64,
+    last_index: u64,
+    free_entries: u64,
+}
+
+/// A catch-up is over after this long without a read.
+const CATCH_UP_EXPIRY_MS: u64 = 30_000;
 
 /// The lowest throttle of reassignments, in bytes per second; below it, a single message would take minutes.
 pub const MIN_REASSIGNMENT_RATE: u64 = 1024;
@@ -179,6 +204,51 @@ impl<K: Ord + Clone> Buckets<K> {
     }
 }
 
+impl CatchUpLimit {
+    pub fn new(bytes_per_second: u64) -> CatchUpLimit {
+        CatchUpLimit {
+            bytes_per_second: bytes_per_second.max(1),
+            throttle: Throttle::default(),
+            groups: BTreeMap::new(),
+            next_sweep_ms: 0,
+        }
+    }
+
+    /// Records a read of entries with these sizes from a log that ends at `last_index`. Returns the milliseconds that
+    /// the reader must pause.
+    pub fn charge(
+        &mut self,
+        group: GroupUid,
+        last_index: u64,
+        sizes: impl Iterator<Item = u64>,
+        now_ms: u64,
+    ) -> u64 {
+        let is_current = |known: &Allowance| now_ms < known.read_at_ms + CATCH_UP_EXPIRY_MS;
+        if now_ms >= self.next_sweep_ms {
+            self.next_sweep_ms = now_ms + CATCH_UP_EXPIRY_MS;
+            self.groups.retain(|_, known| is_current(known));
+        }
+        let known = self.groups.get(&group).copied().filter(is_current);
+        let mut free_entries = known.map_or(0, |known| {
+            known.free_entries + last_index.saturating_sub(known.last_index)
+        });
+        let mut bytes = 0;
+        for size in sizes {
+            match free_entries {
+                0 => bytes += size,
+                _ => free_entries -= 1,
+            }
+        }
+        let allowance = Allowance {
+            read_at_ms: now_ms,
+            last_index,
+            free_entries,
+        };
+        self.groups.insert(group, allowance);
+        self.throttle.charge(now_ms, self.bytes_per_second, bytes)
+    }
+}
+
 fn scale(value: f64) -> u64 {
     (value * SCALE).round() as u64
 }
@@ -242,6 +312,27 @@ mod tests {
         // The buckets that have filled up make room.
         assert_eq!(buckets.charge(&10_000, 1.0, 1.0, 1000), 0);
         assert_eq!(buckets.throttle_ms(&0, 1.0, 1000), 59_000);
+    }
+
+    #[test]
+    fn a_catch_up_pays_for_its_backlog_and_not_for_what_is_written_meanwhile() {
+        // Entries of 1,000 bytes: 1,000 of backlog, and nine new ones for every ten that are read.
+        let mut limit = CatchUpLimit::new(10_000);
+        let (mut now_ms, mut matched, mut last_index) = (0, 0, 1000);
+        while matched < last_index {
+            let count = (last_index - matched).min(10);
+            now_ms += limit.charge(GroupUid(7), last_index, (0..count).map(|_| 1000), now_ms);
+            matched += count;
+            last_index += if count == 10 { 9 } else { 0 };
+        }
+        assert_eq!(now_ms, 100_000);
+
+        // What was written after a catch-up is the backlog of the next one.
+        now_ms += CATCH_UP_EXPIRY_MS;
+        let pause_ms = limit.charge(GroupUid(7), last_index + 500, [11_000].into_iter(), now_ms);
+        assert_eq!(pause_ms, 1000);
+        limit.charge(GroupUid(8), 1, [1].into_iter(), now_ms + CATCH_UP_EXPIRY_MS);
+        assert_eq!(limit.groups.len(), 1);
     }
 
     proptest! {

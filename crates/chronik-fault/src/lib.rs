@@ -57,6 +57,7 @@ faults! {
     SyncErrorIgnored "sync-error-ignored" "disk errors are ignored",
     NotLeaderAfterPropose "not-leader-after-propose" "a leader that steps down rejects batches that the next leader may still commit",
     CatchUpDropsBatch "catch-up-drops-batch" "catch-up reads for a lagging follower omit their last batch",
+    GroupOnTwoLanes "group-on-two-lanes" "the appends of one Raft group travel on different connections and overtake each other",
     DedupLostOnRestart "dedup-lost-on-restart" "a restart loses the producer state, so a retried batch is appended again",
     NoPreVote "no-pre-vote" "a node that was partitioned starts an unnecessary election",
     TimersByWallClock "timers-by-wall-clock" "election and heartbeat timers use the wall clock",

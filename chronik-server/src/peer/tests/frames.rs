@@ -9,7 +9,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use crate::peer::frame::{Hello, Identity, NodeHeartbeat, PeerFrame, RequestBody};
-use crate::peer::{GroupMessage, Lane};
+use crate::peer::{GroupMessage, LaneId};
 
 fn encoded(frame: &PeerFrame) -> Bytes {
     let mut bytes = BytesMut::new();
@@ -98,17 +98,12 @@ proptest! {
 }
 
 fn any_frame() -> impl Strategy<Value = PeerFrame> {
-    let hello = (
-        any::<[u16; 2]>(),
-        any::<bool>(),
-        any::<u64>(),
-        any_identity(),
-    );
-    let hello = hello.prop_map(|(versions, is_bulk, to, identity)| {
+    let hello = (any::<[u16; 2]>(), 0..=8_u8, any::<u64>(), any_identity());
+    let hello = hello.prop_map(|(versions, lane, to, identity)| {
         PeerFrame::Hello(Hello {
             oldest_version: versions[0],
             newest_version: versions[1],
-            lane: if is_bulk { Lane::Bulk } else { Lane::Control },
+            lane: LaneId(lane),
             to: NodeId(to),
             identity,
         })

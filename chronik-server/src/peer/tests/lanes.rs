@@ -2,16 +2,18 @@
 
 use std::future;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_core::ids::NodeId;
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
+use chronik_fault::Planted;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
+use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -24,6 +26,8 @@ use crate::telemetry::metrics::{Metrics, PeerNode};
 
 /// Far more than anything here takes; a test that waits longer has failed.
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+static BULK_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
 
 #[derive(Debug, PartialEq)]
 enum Received {
@@ -104,7 +108,11 @@ impl Node {
             heartbeat_interval: Duration::from_millis(20),
             failure_timeout: Duration::from_secs(1),
             limits,
-            security: Security::default(),
+            security: Security {
+                bulk_runtime: Some(BULK_RUNTIME.handle().clone()),
+                ..Security::default()
+            },
+            planted: Planted::NOTHING,
             metrics: metrics.clone(),
         });
         let (recorder, events) = mpsc::channel(100_000);

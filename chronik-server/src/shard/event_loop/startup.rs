@@ -22,7 +22,7 @@ use crate::shard::elections::Elections;
 use crate::shard::event::LogEvent;
 use crate::shard::health::{Health, HealthMonitor};
 use crate::shard::leader_updates::{self, NodeUpdate, UpdateBroadcaster};
-use crate::shard::log_io::{CatchUpReader, LogIo, SyncWatch};
+use crate::shard::log_io::{CatchUpOptions, CatchUpReader, LogIo, SyncWatch};
 use crate::shard::maintenance::{
     Checkpointer, Compactor, CompactorOptions, ProducerLimit, Retention, Ticker, WindowMonitor,
 };
@@ -62,6 +62,7 @@ pub(crate) struct Start {
     pub(crate) heartbeat_ticks: usize,
     /// Failure timeout after which the other nodes suspect this one.
     pub(crate) failure_timeout: Duration,
+    pub(crate) catch_up: CatchUpOptions,
     pub(crate) lag_max: Duration,
     pub(crate) cache_bytes: usize,
     pub(crate) retention_interval: Duration,
@@ -188,7 +189,12 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     });
     let metrics = start.metrics;
     let cold_store = writer.cold_store();
-    let catch_up_reader = CatchUpReader::start(reader.clone(), sender.clone(), start.planted)?;
+    let catch_up_reader = CatchUpReader::start(
+        reader.clone(),
+        sender.clone(),
+        &start.catch_up,
+        start.planted,
+    )?;
     let scrubber = Scrubber::start(
         start.scrub,
         cold_store.clone(),

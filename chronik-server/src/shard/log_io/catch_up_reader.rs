@@ -1,10 +1,17 @@
-//! The thread that reads entries from disk for lagging followers, so that the event loop never blocks on a read.
+//! The threads that read entries from disk for lagging followers, so that the event loop never blocks on a read.
+//!
+//! Reads that `replica.catch_up_throttle` applies to have threads of their own, which pause after each. To Raft that is
+//! a slow disk.
 
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::io;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use chronik_core::ids::GroupUid;
 use chronik_core::raft::Fetch;
 use chronik_core::raft::eraftpb::Entry;
+use chronik_core::throttle::CatchUpLimit;
 use chronik_fault::{Fault, Planted};
 use chronik_inbox::Sender;
 use chronik_wal::{Plan, ReadError, Reader};
@@ -13,60 +20,143 @@ use tracing::warn;
 use super::stored_entry;
 use crate::shard::event::{Event, LogEvent};
 use crate::shard::replica::{GroupName, Replica};
+use crate::telemetry::metrics::Metrics;
 
+/// Clones share one limit, which is that of the node.
+#[derive(Clone)]
+pub(crate) struct CatchUpOptions {
+    threads: usize,
+    pacer: Option<Arc<Pacer>>,
+}
+
+/// One queue per thread.
 pub(crate) struct CatchUpReader {
-    jobs: SyncSender<Job>,
+    unthrottled: Vec<SyncSender<Job>>,
+    /// Empty without a limit.
+    throttled: Vec<SyncSender<Job>>,
+}
+
+struct Pacer {
+    started: Instant,
+    limit: Mutex<CatchUpLimit>,
+    metrics: Arc<Metrics>,
 }
 
 struct Job {
     group: GroupUid,
     name: GroupName,
+    last_index: u64,
     fetch: Fetch,
     plan: Plan,
 }
 
 const MAX_QUEUED_READS: usize = 256;
 
+impl CatchUpOptions {
+    pub(crate) fn new(
+        threads: usize,
+        bytes_per_second: Option<u64>,
+        metrics: Arc<Metrics>,
+    ) -> CatchUpOptions {
+        let pacer = bytes_per_second.map(|rate| Pacer {
+            started: Instant::now(),
+            limit: Mutex::new(CatchUpLimit::new(rate)),
+            metrics,
+        });
+        CatchUpOptions {
+            threads,
+            pacer: pacer.map(Arc::new),
+        }
+    }
+}
+
 impl CatchUpReader {
-    /// Starts the thread, which returns its results through the shard's inbox.
+    /// Starts the threads, which return their results through the shard's inbox.
     pub(crate) fn start(
         reader: Reader,
         inbox: Sender<Event>,
+        options: &CatchUpOptions,
         planted: Planted,
-    ) -> std::io::Result<CatchUpReader> {
-        let (jobs, queue) = sync_channel::<Job>(MAX_QUEUED_READS);
-        let run = move || {
-            for job in queue {
-                let entries = read_entries(&reader, &job, planted);
-                let Job { group, fetch, .. } = job;
-                let read = LogEvent::EntriesRead {
-                    group,
-                    fetch,
-                    entries,
-                };
-                // The shard has stopped, so the entries are no longer needed.
-                if inbox.send(read.into()).is_err() {
-                    return;
-                }
-            }
+    ) -> io::Result<CatchUpReader> {
+        let start_threads = |pacer: &Option<Arc<Pacer>>| {
+            let start_thread = |_| -> io::Result<SyncSender<Job>> {
+                let (jobs, queue) = sync_channel(MAX_QUEUED_READS);
+                let (reader, inbox, pacer) = (reader.clone(), inbox.clone(), pacer.clone());
+                std::thread::Builder::new()
+                    .name("catch-up".to_owned())
+                    .spawn(move || {
+                        serve_reads(queue, &reader, &inbox, pacer.as_deref(), planted)
+                    })?;
+                Ok(jobs)
+            };
+            (0..options.threads)
+                .map(start_thread)
+                .collect::<io::Result<Vec<_>>>()
         };
-        std::thread::Builder::new()
-            .name("catch-up".to_owned())
-            .spawn(run)?;
-        Ok(CatchUpReader { jobs })
+        Ok(CatchUpReader {
+            unthrottled: start_threads(&None)?,
+            throttled: match options.pacer {
+                Some(_) => start_threads(&options.pacer)?,
+                None => Vec::new(),
+            },
+        })
     }
 
     /// Returns false if the queue is full.
     pub(super) fn try_read(&self, replica: &Replica, fetch: Fetch, plan: Plan) -> bool {
-        let (group, name) = (replica.uid(), replica.name());
-        self.jobs
-            .try_send(Job {
-                group,
-                name,
-                fetch,
-                plan,
-            })
+        let queues = match !self.throttled.is_empty() && replica.group().may_throttle_fetch(&fetch)
+        {
+            true => &self.throttled,
+            false => &self.unthrottled,
+        };
+        let job = Job {
+            group: replica.uid(),
+            name: replica.name(),
+            last_index: replica.group().last_index(),
+            fetch,
+            plan,
+        };
+        queues[job.group.spread_over(queues.len())]
+            .try_send(job)
             .is_ok()
+    }
+}
+
+impl Pacer {
+    /// Returns how long the thread that read these entries must pause.
+    fn charge(&self, job: &Job, entries: &[Entry]) -> Duration {
+        let sizes = || entries.iter().map(|entry| entry.data.len() as u64);
+        self.metrics.raft.throttled_read_bytes.add(sizes().sum());
+        let now_ms = self.started.elapsed().as_millis() as u64;
+        let mut limit = self.limit.lock().unwrap_or_else(PoisonError::into_inner);
+        Duration::from_millis(limit.charge(job.group, job.last_index, sizes(), now_ms))
+    }
+}
+
+fn serve_reads(
+    queue: Receiver<Job>,
+    reader: &Reader,
+    inbox: &Sender<Event>,
+    pacer: Option<&Pacer>,
+    planted: Planted,
+) {
+    for job in queue {
+        let entries = read_entries(reader, &job, planted);
+        let pause = pacer.map(|pacer| pacer.charge(&job, &entries));
+        let read = LogEvent::EntriesRead {
+            group: job.group,
+            fetch: job.fetch,
+            entries,
+        };
+        // Its plan keeps segments from being recycled.
+        drop(job);
+        // The shard has stopped, so the entries are no longer needed.
+        if inbox.send(read.into()).is_err() {
+            return;
+        }
+        if let Some(pause) = pause {
+            std::thread::sleep(pause);
+        }
     }
 }
 

@@ -7,7 +7,8 @@ use std::collections::{BTreeSet, VecDeque};
 
 use raft::eraftpb::{Message, MessageType};
 
-use super::{MAX_IN_FLIGHT, RaftAction, RaftGroup};
+use super::{Fetch, MAX_IN_FLIGHT, RaftAction, RaftGroup};
+use crate::ids::GroupUid;
 
 #[derive(Default)]
 pub(super) struct CatchUp {
@@ -47,6 +48,24 @@ impl RaftGroup {
     pub fn is_learner(&self, peer: u64) -> bool {
         let progress = self.node.raft.prs();
         progress.get(peer).is_some() && !progress.conf().voters().contains(peer)
+    }
+
+    /// Whether the node's limit for catch-up applies to a read: no commit waits for it, and it is neither for an in-sync
+    /// follower nor for a learner whose messages are throttled already.
+    pub fn may_throttle_fetch(&self, fetch: &Fetch) -> bool {
+        let tracker = self.node.raft.prs();
+        let is_exempt = tracker.iter().any(|(peer, progress)| {
+            progress.next_idx == fetch.low && (self.is_in_sync(*peer) || self.is_throttled(*peer))
+        });
+        let members = self.members();
+        let is_majority_in_sync = |voters: &[u64]| {
+            let in_sync = voters.iter().filter(|voter| self.is_in_sync(**voter));
+            voters.is_empty() || 2 * in_sync.count() > voters.len()
+        };
+        self.uid() != GroupUid::META
+            && !is_exempt
+            && is_majority_in_sync(&members.voters)
+            && is_majority_in_sync(&members.voters_outgoing)
     }
 
     /// The message that has waited longest, to be sent now.

@@ -2,6 +2,7 @@
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::TcpStream;
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -147,6 +148,17 @@ impl AsyncStream {
             Self::Plain(tcp) => tcp,
             Self::Tls(tls) => tls.get_ref().0.get_ref(),
         }
+    }
+
+    /// Moves the socket to the I/O driver of the current runtime. Tasks that wait for it must poll it again.
+    pub fn register_here(&mut self) -> io::Result<()> {
+        let tcp = match self {
+            Self::Plain(tcp) => tcp,
+            Self::Tls(tls) => tls.get_mut().0.get_mut(),
+        };
+        let duplicate = tcp.as_fd().try_clone_to_owned()?;
+        *tcp = tokio::net::TcpStream::from_std(duplicate.into())?;
+        Ok(())
     }
 
     /// The verified chain of the other side, its own certificate first; empty if it presented none.
