@@ -12,13 +12,15 @@ use super::MetadataWatch;
 use crate::peer::Peers;
 use crate::rpc::{Quorum, Reply, Request};
 use crate::shard::ShardRouter;
-use crate::shard::event::Query;
+use crate::shard::event::{ControlEvent, Query};
 
 /// A leadership transfer takes two network hops and an fsync; a lagging target catches up first.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A request that waits for an election blocks all other requests on its connection.
 const MAX_ELECTION_WAIT: Duration = Duration::from_secs(1);
+/// A request that waits for more elections than this gives none of them priority: it cannot tell which are needed.
+const MAX_WANTED: usize = 256;
 
 /// Leadership of partitions and of the metadata log.
 #[derive(Clone)]
@@ -84,6 +86,12 @@ impl Leadership {
     /// clients request metadata right after losing a connection, and retry only after a second if the response names
     /// the old leader or none.
     pub async fn await_leaders(&self, mut partitions: Vec<&Partition>) {
+        let view = self.metadata.view();
+        partitions.retain(|partition| view.awaits_leader(partition));
+        if (1..=MAX_WANTED).contains(&partitions.len()) {
+            let groups = partitions.iter().map(|partition| partition.group);
+            self.shard.send(ControlEvent::WantLeaders(groups.collect()));
+        }
         let end = Instant::now() + MAX_ELECTION_WAIT;
         let mut leaders = self.metadata.leader_changes();
         while Instant::now() < end {

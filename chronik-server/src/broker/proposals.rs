@@ -201,6 +201,16 @@ impl Proposals {
                 Ok(()) = leaders.changed(), if !is_sent => {}
                 () = tokio::time::sleep(pause) => {}
             }
+            // A large creation waits for its leaders long after it was applied. Topic ids are unique to a proposal.
+            if let Command::CreateTopics { topics, .. } = &proposal.command {
+                let view = self.metadata.view();
+                if topics
+                    .iter()
+                    .any(|topic| view.catalog.topic_by_id(topic.id).is_some())
+                {
+                    return outcome.await.map_err(|_| ProposeError::Stopping);
+                }
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! Connects the replicas to the election policy in `chronik_core::election`: executes and logs its actions.
 
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use chronik_core::election::{
     Action, Cause, Command, Event, Host, Liveness, LocalReplica, Scheduler, Settings,
@@ -13,12 +14,18 @@ use super::damage::DamagedReplicas;
 use super::history::History;
 use super::inspect::NodeLiveness;
 use super::replica::{Replica, ReplicaTable};
+use crate::telemetry::metrics::{Metrics, Visit};
 
 pub(crate) struct Elections {
     scheduler: Scheduler<Instant>,
     history: History,
     /// The caller waiting for the leadership transfers of a shutdown to finish.
     handoff_reply: Option<oneshot::Sender<()>>,
+    /// A node's failure or return, and its actions so far. It is logged once all groups have been visited.
+    unlogged: Option<(Event, Vec<Action>)>,
+    /// When the event loop last began to handle an event or to drain a group.
+    progress_at: Instant,
+    metrics: Arc<Metrics>,
 }
 
 /// What the scheduler reads.
@@ -26,19 +33,30 @@ struct ElectionHost<'a> {
     replicas: &'a ReplicaTable,
     damaged: &'a DamagedReplicas,
     is_disk_full: bool,
+    /// Lookups count as visits, unless the event is about one group.
+    counts_visits: bool,
 }
 
 impl Elections {
-    pub(crate) fn new(settings: Settings) -> Elections {
+    pub(crate) fn new(settings: Settings, metrics: Arc<Metrics>) -> Elections {
         Elections {
             scheduler: Scheduler::new(settings),
             history: History::default(),
             handoff_reply: None,
+            unlogged: None,
+            progress_at: Instant::now(),
+            metrics,
         }
     }
 
-    pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.scheduler.next_deadline()
+    pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        self.scheduler.next_deadline(now)
+    }
+
+    /// Records that the event loop runs. Returns for how long it has not, although it had to run at `due`.
+    pub(crate) fn record_progress(&mut self, due: Instant) -> Duration {
+        let before = std::mem::replace(&mut self.progress_at, Instant::now());
+        self.progress_at.saturating_duration_since(before.max(due))
     }
 
     pub(crate) fn is_shutting_down(&self) -> bool {
@@ -75,19 +93,26 @@ impl Elections {
             replicas,
             damaged,
             is_disk_full,
+            counts_visits: !matches!(event, Event::Group(..)),
         };
         let actions = self.scheduler.step(Instant::now(), event, &host);
-        log_failover(event, &actions, replicas);
+        if !matches!(event, Event::Group(..)) {
+            self.report(event, &actions, replicas);
+        }
         for Action {
             group,
             command,
             cause,
         } in actions
         {
-            let replica = replicas
-                .touch(group)
-                .expect("actions are for local replicas");
-            command.apply(replica.group_mut());
+            let replica = match command {
+                Command::RequireConfirmation => replicas.get_mut(group),
+                _ => replicas.touch(group),
+            };
+            command.apply(replica.expect("actions are for local replicas").group_mut());
+            if command == Command::Campaign {
+                self.metrics.raft.campaigns.increment();
+            }
             match cause {
                 Some(Cause::Leaderless) => self.history.set_default_cause(group, Cause::Leaderless),
                 Some(cause) => self.history.set_cause(group, cause),
@@ -96,12 +121,45 @@ impl Elections {
         }
     }
 
+    fn report(&mut self, event: Event, actions: &[Action], replicas: &ReplicaTable) {
+        match event {
+            Event::NodeAlive { .. } | Event::NodeSuspected { .. } => {
+                if let Some((event, actions)) = self.unlogged.replace((event, Vec::new())) {
+                    log_failover(event, &actions, replicas);
+                }
+            }
+            Event::Stalled(stall) if !actions.is_empty() => {
+                let affected = replicas.summarize(actions.iter().map(|action| action.group));
+                let late_ms = stall.as_millis() as u64;
+                warn!(
+                    late_ms,
+                    affected, "event loop stalled; confirming leadership before serving"
+                );
+                self.metrics.shard.stalls.increment();
+            }
+            _ => {}
+        }
+        if let Some((_, earlier)) = &mut self.unlogged {
+            let is_logged = |action: &&Action| {
+                matches!(action.command, Command::ForgetLeader(_) | Command::StepDown)
+            };
+            earlier.extend(actions.iter().filter(is_logged));
+        }
+        if let Some((event, actions)) = self.unlogged.take_if(|_| !self.scheduler.is_failing_over())
+        {
+            log_failover(event, &actions, replicas);
+        }
+    }
+
+    pub(crate) fn publish_gauges(&self) {
+        let (waiting, in_flight) = self.scheduler.election_counts();
+        self.metrics.raft.elections_waiting.set_len(waiting);
+        self.metrics.raft.elections_in_flight.set_len(in_flight);
+    }
+
     /// Registers the caller that waits until this node has handed off its leadership.
     pub(crate) fn await_handoff(&mut self, reply: oneshot::Sender<()>, replicas: &ReplicaTable) {
-        let led = replicas
-            .iter()
-            .filter(|replica| replica.group().is_leader());
-        let affected = replicas.summarize(led.map(Replica::uid));
+        let affected = replicas.summarize(self.scheduler.led_groups());
         info!(
             affected,
             "shutting down; transferring leadership to other nodes where possible"
@@ -119,6 +177,7 @@ impl Elections {
             replicas,
             damaged,
             is_disk_full,
+            counts_visits: true,
         };
         let is_done = |_: &mut _| !self.scheduler.has_transferable_leadership(&host);
         if let Some(reply) = self.handoff_reply.take_if(is_done) {
@@ -129,11 +188,15 @@ impl Elections {
 
 impl Host for ElectionHost<'_> {
     fn replica(&self, group: GroupUid) -> Option<LocalReplica<'_>> {
-        self.replicas.get(group).map(local_replica)
+        let replica = match self.counts_visits {
+            true => self.replicas.visit(group, Visit::Scan),
+            false => self.replicas.get(group),
+        };
+        replica.map(local_replica)
     }
 
-    fn replicas(&self) -> impl Iterator<Item = LocalReplica<'_>> {
-        self.replicas.iter().map(local_replica)
+    fn groups(&self) -> impl Iterator<Item = GroupUid> {
+        self.replicas.groups()
     }
 
     fn is_current_incarnation(&self, replica: ReplicaId) -> bool {
@@ -186,16 +249,6 @@ fn log_failover(event: Event, actions: &[Action], replicas: &ReplicaTable) {
                 }
                 None => info!(%node, "node {cause}"),
             }
-        }
-        Event::TickDelayed(late) => {
-            if let Some(affected) = stepping_down() {
-                let late_ms = late.as_millis() as u64;
-                warn!(
-                    late_ms,
-                    affected, "event loop stalled; stepping down as leader"
-                );
-            }
-            return;
         }
         _ => return,
     }

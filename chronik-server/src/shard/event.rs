@@ -123,6 +123,8 @@ pub(crate) enum ControlEvent {
     TransferLeadership(Transfer),
     /// Transfers these groups to these nodes, if they are led here and can be transferred immediately.
     TransferToNodes(Vec<(GroupUid, NodeId)>),
+    /// Clients wait for these groups to have leaders, so their elections come first.
+    WantLeaders(Vec<GroupUid>),
     /// Transfers leadership away; responds once this node leads no group that another node could lead.
     HandOffLeadership {
         reply: oneshot::Sender<()>,
@@ -249,9 +251,9 @@ impl Event {
                 ControlEvent::TransferLeadership(_) | ControlEvent::PinLeader(_) => {
                     EventKind::Transfer
                 }
-                ControlEvent::HandOffLeadership { .. } | ControlEvent::TransferToNodes(_) => {
-                    EventKind::LeaderHandoff
-                }
+                ControlEvent::HandOffLeadership { .. }
+                | ControlEvent::TransferToNodes(_)
+                | ControlEvent::WantLeaders(_) => EventKind::LeaderHandoff,
                 ControlEvent::Repair(_) => EventKind::Repair,
                 ControlEvent::Tier(_) => EventKind::Tier,
                 ControlEvent::Enlisted(_) => EventKind::Enlisted,

@@ -108,6 +108,7 @@ impl Shard {
             }
             self.tick_if_due();
             self.step_elections(election::Event::Timer);
+            self.complete_handoff_if_done();
             self.commit_notifier.run(Instant::now(), &mut self.replicas);
             self.flush();
         };
@@ -121,7 +122,6 @@ impl Shard {
     /// one.
     fn run_cycle(&mut self, first: Event) -> Option<oneshot::Sender<()>> {
         let started = Instant::now();
-        self.step_down_if_stalled(started);
         self.poll_disk();
         let mut stop_reply = self.dispatch(first);
         let mut handled = 1;
@@ -147,6 +147,7 @@ impl Shard {
             replica.drain(&mut self.actions);
             self.execute_actions(group);
             self.after_drain(group);
+            self.check_for_stall();
         }
         self.catch_up.release(&mut self.replicas, &mut self.peers);
         self.peers.flush();
@@ -164,7 +165,7 @@ impl Shard {
     fn time_to_next_deadline(&self) -> Duration {
         let now = Instant::now();
         let deadlines = [
-            self.elections.next_deadline(),
+            self.elections.next_deadline(now),
             self.catch_up.next_deadline(now),
             self.commit_notifier.next_deadline(),
             self.log.next_deadline(now),
@@ -198,6 +199,7 @@ impl Shard {
 
     /// Returns the reply channel of a stop request.
     fn dispatch(&mut self, event: Event) -> Option<oneshot::Sender<()>> {
+        self.check_for_stall();
         self.metrics.shard.events.at(event.kind()).increment();
         match event {
             Event::Data(event) => self.on_data(event),
@@ -325,6 +327,11 @@ impl Shard {
             ControlEvent::TransferToNodes(targets) => {
                 for (group, node) in targets {
                     self.step_group_election(group, GroupEvent::LeaderRequested(node));
+                }
+            }
+            ControlEvent::WantLeaders(groups) => {
+                for group in groups {
+                    self.step_group_election(group, GroupEvent::Wanted);
                 }
             }
             ControlEvent::HandOffLeadership { reply } => {
@@ -551,7 +558,8 @@ impl Shard {
         if now < self.ticker.next_deadline() {
             return;
         }
-        self.step_down_if_stalled(now);
+        self.check_for_stall();
+        self.elections.publish_gauges();
         let liveness = self.elections.liveness();
         let tick = self
             .ticker
@@ -594,10 +602,11 @@ impl Shard {
         }
     }
 
-    fn step_down_if_stalled(&mut self, now: Instant) {
-        let late = now.saturating_duration_since(self.ticker.next_deadline());
-        if !late.is_zero() && !self.replicas.is_single_node() {
-            self.step_elections(election::Event::TickDelayed(late));
+    /// Runs between any two pieces of work, so that a long cycle is not mistaken for a stall.
+    fn check_for_stall(&mut self) {
+        let stall = self.elections.record_progress(self.ticker.next_deadline());
+        if stall >= self.settings.stall_timeout && !self.replicas.is_single_node() {
+            self.step_elections(election::Event::Stalled(stall));
         }
     }
 

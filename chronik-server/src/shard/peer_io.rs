@@ -1,6 +1,6 @@
 //! Raft messages between this node's replicas and those of other nodes: sending, and the checks on receipt.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -21,8 +21,12 @@ use crate::telemetry::metrics::Metrics;
 
 pub(crate) struct PeerIo {
     peers: Peers,
-    /// Messages from candidates and initial leaders for groups that this node is about to learn of, with their expiry.
-    early_messages: VecDeque<(Instant, GroupUid, Message)>,
+    /// Messages from candidates and initial leaders for groups that this node is about to learn of, by group and
+    /// number of arrival.
+    early_messages: BTreeMap<(GroupUid, u64), Message>,
+    /// Their expiries and keys, oldest first, also of those that were taken.
+    early_expiries: VecDeque<(Instant, (GroupUid, u64))>,
+    early_arrivals: u64,
     /// When an invalid message was last logged.
     logged_at: Option<Instant>,
     /// The latest report that this node acknowledged entries which are not in its log.
@@ -34,7 +38,8 @@ pub(crate) struct PeerIo {
 
 /// How long a message is held until its group is created.
 const EARLY_MESSAGE_TIMEOUT: Duration = Duration::from_secs(2);
-const MAX_EARLY_MESSAGES: usize = 16 * 1024;
+/// One for each partition of the largest cluster that the default configuration allows.
+const MAX_EARLY_MESSAGES: usize = 128 * 1024;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// A leader repeats a true report with every heartbeat.
 const REPORT_EXPIRES_AFTER: Duration = Duration::from_secs(5);
@@ -43,7 +48,9 @@ impl PeerIo {
     pub(crate) fn new(peers: Peers, metrics: Arc<Metrics>) -> PeerIo {
         PeerIo {
             peers,
-            early_messages: VecDeque::new(),
+            early_messages: BTreeMap::new(),
+            early_expiries: VecDeque::new(),
+            early_arrivals: 0,
             logged_at: None,
             lost_entries: None,
             unsupported: None,
@@ -142,14 +149,10 @@ impl PeerIo {
 
     /// Returns the messages that arrived before their group was created.
     pub(crate) fn take_early_messages(&mut self, group: GroupUid) -> Vec<Message> {
-        let mut messages = Vec::new();
-        self.early_messages.retain_mut(|(_, other, message)| {
-            if *other == group {
-                messages.push(std::mem::take(message));
-            }
-            *other != group
-        });
-        messages
+        let held = self
+            .early_messages
+            .extract_if((group, 0)..=(group, u64::MAX), |_, _| true);
+        held.map(|(_, message)| message).collect()
     }
 
     /// Counts and logs an invalid message, and remembers it if it suggests that this node has lost entries.
@@ -201,12 +204,17 @@ impl PeerIo {
 
     fn hold_early_message(&mut self, group: GroupUid, message: Message) {
         let now = Instant::now();
-        let held = &mut self.early_messages;
-        while held.pop_front_if(|(expiry, ..)| *expiry <= now).is_some() {}
+        let expiries = &mut self.early_expiries;
+        while let Some((_, key)) = expiries.pop_front_if(|(expiry, _)| *expiry <= now) {
+            self.early_messages.remove(&key);
+        }
         let is_first =
             is_vote_request(message.get_msg_type()) || announces_initial_leader(&message);
-        if is_first && held.len() < MAX_EARLY_MESSAGES {
-            held.push_back((now + EARLY_MESSAGE_TIMEOUT, group, message));
+        if is_first && expiries.len() < MAX_EARLY_MESSAGES {
+            self.early_arrivals += 1;
+            let key = (group, self.early_arrivals);
+            expiries.push_back((now + EARLY_MESSAGE_TIMEOUT, key));
+            self.early_messages.insert(key, message);
         }
     }
 }

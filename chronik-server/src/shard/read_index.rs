@@ -5,7 +5,8 @@
 //! waits until the leader, confirmed by a majority, has reported the commit index. An end offset query goes to the
 //! leader, which may have been deposed without knowing it yet, so it waits in the same way. Clients learn of a new
 //! leader before it has committed anything: until then it is treated like a follower. All reads of a partition that
-//! arrive while one ReadIndex request is in flight share the next one. Other reads need no confirmation.
+//! arrive while one ReadIndex request is in flight share the next one. Other reads need no confirmation, except on a
+//! leader whose event loop has stalled: there every read waits until one round has confirmed it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -57,6 +58,10 @@ impl ReadIndexQueue {
         mut request: ReadRequest,
         replicas: &mut ReplicaTable,
     ) -> Option<ReadRequest> {
+        let is_unconfirmed = |group: &GroupUid| {
+            let replica = replicas.get(*group);
+            replica.is_some_and(|replica| replica.group().awaits_confirmation())
+        };
         let groups: Vec<GroupUid> = match &mut request {
             ReadRequest::Records(read) if read.source == Source::AnyReplica => {
                 read.source = Source::Confirmed;
@@ -72,6 +77,11 @@ impl ReadIndexQueue {
                     .map(|read| read.group)
                     .collect()
             }
+            ReadRequest::Records(read) if read.source != Source::Own => {
+                let groups = read.partitions.iter().map(|read| read.group);
+                groups.filter(is_unconfirmed).collect()
+            }
+            ReadRequest::Offset(find) if is_unconfirmed(&find.group) => vec![find.group],
             ReadRequest::Offset(find)
                 if find.query == OffsetQuery::End
                     && !self.planted.is(Fault::ReadNotConfirmed)
@@ -159,7 +169,8 @@ fn may_be_stale(replica: &Replica, offset: i64, read_committed: bool) -> bool {
         true => offset >= partition.core().last_stable_offset(),
         false => offset >= partition.log().high_watermark(),
     };
-    !group.is_serving()
-        && replica.leader().is_some()
-        && (is_at_end() || !group.has_current_commit())
+    group.awaits_confirmation()
+        || (!group.is_serving()
+            && replica.leader().is_some()
+            && (is_at_end() || !group.has_current_commit()))
 }

@@ -294,7 +294,7 @@ fn check_readable(
     if !group.is_leader() && !serves_as_follower {
         return Err(ReadError::NotLeader(replica.leader_hint()));
     }
-    if source == Source::Leader && !group.is_serving() {
+    if group.awaits_confirmation() || (source == Source::Leader && !group.is_serving()) {
         return Err(ReadError::NotReady);
     }
     // After a restart the stored commit index may be below a high watermark that clients have seen.

@@ -76,7 +76,7 @@ pub(crate) struct ReplicaKey {
 impl Replica {
     /// `nodes` is the order of preference until the catalog provides one.
     pub(crate) fn new(state: State, nodes: Vec<NodeId>, status: Arc<GroupStatus>) -> Replica {
-        Replica {
+        let mut replica = Replica {
             state,
             status,
             assignment: Assignment::initial(nodes),
@@ -87,7 +87,9 @@ impl Replica {
             last_election: None,
             lag_history: LagHistory::default(),
             proposed: VecDeque::new(),
-        }
+        };
+        replica.group_mut().defer_campaigns();
+        replica
     }
 
     pub(crate) fn group(&self) -> &RaftGroup {

@@ -317,6 +317,12 @@ metrics_table! {
         follower_count: Gauge = "chronik_raft_follower_count";
         /// Elections won by replicas of this node.
         election_count: Counter = "chronik_raft_election_count";
+        /// Campaigns that replicas of this node began, retries and pre-votes that failed included.
+        campaigns: Counter = "chronik_raft_campaigns_total";
+        /// Raft groups in which this node has a campaign scheduled or queued.
+        elections_waiting: Gauge = "chronik_raft_elections_waiting";
+        /// Elections that this node has begun, and that have neither ended nor timed out.
+        elections_in_flight: Gauge = "chronik_raft_elections_in_flight";
         /// Time for which this node knew no leader before it won an election; the detection of the failure comes before that.
         election_latency: Milliseconds = "chronik_raft_election_latency_ms";
         /// Time from a request to another node until its response: forwarded proposals, leader and ISR updates, and admin requests. Raft messages have no response of their own; see `chronik_peer_round_trip_seconds`.
@@ -415,6 +421,8 @@ metrics_table! {
         events: Family<EventKind, Counter> = "chronik_shard_events_total";
         /// Times that a shard turned to one of its Raft groups, by cause.
         visits: Family<Visit, Counter> = "chronik_shard_groups_visited_total";
+        /// Times that an event loop stood still for so long that its leaders had to confirm their leadership.
+        stalls: Counter = "chronik_shard_stalls_total";
         /// The most Raft groups visited in one iteration of the event loop.
         visits_peak: Peak = "chronik_shard_groups_visited_peak";
     }

@@ -37,6 +37,7 @@ faults! {
     DedupLostOnFailover "dedup-lost-on-failover" "a new leader loses the producer state",
     ServeAboveCommit "serve-above-commit" "consumers see uncommitted records",
     ReadNotConfirmed "read-not-confirmed" "a leader that was stalled serves reads without confirming its leadership",
+    ElectionsUnbounded "elections-unbounded" "all groups that lost their leader campaign at once, and never back off",
     ReplacedRecordsKept "replaced-records-kept" "truncated entries are still served from the cache",
     NoopTakesOffset "noop-takes-offset" "the entry that begins a term takes an offset",
     CommitAckedEarly "commit-acked-early" "a group's offsets are acknowledged before they are in the log",

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use chronik_core::catalog::{Outcome, Topic, TopicOutcome};
-use chronik_core::election::GroupEvent;
+use chronik_core::election::{self, GroupEvent};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Action;
 use chronik_core::raft::eraftpb::Entry;
@@ -109,11 +109,15 @@ impl Shard {
         }
         replica.evict_if_unreplicated();
         self.transactions.watch_if_open(replica);
+        let is_timed_out = replica.group().is_timed_out();
         if replica.poll_started_serving() {
             self.metadata.stop_waiting_for_leader(group);
             if group == GroupUid::META {
                 self.metadata.bootstrap_if_new(&mut self.replicas);
             }
+        }
+        if is_timed_out {
+            self.step_group_election(group, GroupEvent::TimedOut);
         }
         // The leader may confirm its commit index without any entry being applied.
         if group == GroupUid::META && self.metadata.has_just_caught_up(&self.replicas) {
@@ -279,7 +283,6 @@ impl Shard {
             Some(_) => self.metadata.stop_waiting_for_leader(group),
             None => {}
         }
-        self.complete_handoff_if_done();
     }
 
     /// Applies committed proposals in order, publishes the result, and only then responds.
@@ -425,6 +428,7 @@ impl Shard {
             }
             if let Some(replica) = self.replicas.get_mut(group) {
                 replica.assign(topic, number);
+                self.step_group_election(group, GroupEvent::Assigned);
             }
             self.force_leadership_if_chosen(group);
         }
@@ -499,6 +503,7 @@ impl Shard {
         self.catch_up.remove_group(group);
         self.compactor.remove_group(group);
         self.tiering.remove_group(group);
+        self.step_elections(election::Event::Destroyed(group));
         self.log.write_destruction(group, &self.replicas);
         self.metadata.stop_waiting_for_leader(group);
     }

@@ -65,6 +65,11 @@ impl ReplicaTable {
         self.replicas.get_mut(&group)
     }
 
+    /// Lists the groups without looking at their replicas.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = GroupUid> {
+        self.replicas.keys().copied()
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Replica> {
         let replicas = self.replicas.values();
         replicas.inspect(|_| self.visits.count(Visit::Scan))

@@ -1,19 +1,24 @@
 //! Election policy: when a node campaigns, steps down, and transfers leadership.
 //!
 //! One [`Scheduler`] per node turns [`Event`]s into [`Action`]s on the node's Raft groups, which it reads through
-//! [`Host`]. Raft's own election timeouts remain as a fallback. A wrong decision here costs at most a rejected vote or
+//! [`Host`]. Raft's own election timeouts remain as a fallback, and pass through it too. A wrong decision here costs at most a rejected vote or
 //! an unnecessary election: safety comes from Raft.
+//!
+//! An event does a bounded amount of work, however many groups it concerns: [`Event::Timer`] continues it.
 
+mod campaigns;
 mod liveness;
 mod queue;
 mod scheduler;
 mod settings;
+mod slots;
+mod sweep;
 mod transfer_target;
 
 #[cfg(test)]
 mod tests;
 
-use std::ops::Add;
+use std::ops::{Add, Sub};
 use std::time::Duration;
 
 pub use liveness::Liveness;
@@ -24,16 +29,16 @@ use crate::ids::{GroupUid, NodeId, ReplicaId};
 use crate::raft::RaftGroup;
 
 /// A point in monotonic time: an `Instant` in the server, the time since the start in tests.
-pub trait Time: Copy + Ord + Add<Duration, Output = Self> {}
+pub trait Time: Copy + Ord + Add<Duration, Output = Self> + Sub<Output = Duration> {}
 
-impl<T: Copy + Ord + Add<Duration, Output = T>> Time for T {}
+impl<T: Copy + Ord + Add<Duration, Output = T> + Sub<Output = Duration>> Time for T {}
 
 /// Read access to the state of the node that runs the scheduler.
 pub trait Host {
     fn replica(&self, group: GroupUid) -> Option<LocalReplica<'_>>;
 
-    /// All local replicas. Only events that concern the whole node iterate over them.
-    fn replicas(&self) -> impl Iterator<Item = LocalReplica<'_>>;
+    /// The groups of all local replicas. Only events that concern the whole node list them.
+    fn groups(&self) -> impl Iterator<Item = GroupUid>;
 
     /// A wiped node responds, but not for the replicas of its earlier incarnation.
     fn is_current_incarnation(&self, replica: ReplicaId) -> bool;
@@ -59,8 +64,8 @@ pub enum Event {
     Started,
     /// Time has passed; see [`Scheduler::next_deadline`].
     Timer,
-    /// The event loop runs this much later than its tick was due.
-    TickDelayed(Duration),
+    /// The event loop has made no progress for this long, although work was due. Time spent on work does not count.
+    Stalled(Duration),
     /// The periodic check for groups to return to their preferred leaders.
     BalanceLeaders,
     /// This node is shutting down. Repeating the event retries the transfers that did not succeed.
@@ -82,6 +87,8 @@ pub enum Event {
     Group(GroupUid, GroupEvent),
     /// An operator wants this node to lead a group, which suspends leader balancing for it.
     LeaderPinned(GroupUid),
+    /// The local replica of a group was destroyed.
+    Destroyed(GroupUid),
 }
 
 /// An input that concerns one Raft group.
@@ -92,6 +99,12 @@ pub enum GroupEvent {
     /// The partition was created with the local replica as its initial leader. Only for a creation that this node
     /// cannot have seen before, not even in an earlier process, which might have led already.
     CreatedAsInitialLeader,
+    /// The group's assignment may have changed, and with it the preferred leader.
+    Assigned,
+    /// A client waits for the group to have a leader.
+    Wanted,
+    /// Raft's own election timeout has passed; see [`RaftGroup::is_timed_out`].
+    TimedOut,
     /// The local replica is the leader, and the last member that a reassignment has to remove.
     Leaving,
     /// The local replica cannot read the entry at this index, which is its highest damaged one.
@@ -126,6 +139,8 @@ pub enum Command {
     AssumeInitialLeadership,
     ForgetLeader(u64),
     StepDown,
+    /// The group need not be drained: the confirmation begins when it is next used.
+    RequireConfirmation,
     TransferLeadership(u64),
     PeerDead(u64),
     PeerUnreachable(u64),
@@ -133,7 +148,7 @@ pub enum Command {
 }
 
 /// The cause of a leader change: what this node did or observed before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
     /// An operator requested it.
     Operator,
@@ -157,6 +172,7 @@ impl Command {
             Command::Campaign => raft.campaign(),
             Command::AssumeInitialLeadership => raft.assume_initial_leadership(),
             Command::ForgetLeader(leader) => raft.forget_leader(leader),
+            Command::RequireConfirmation => raft.require_confirmation(),
             Command::StepDown => raft.step_down_without_quorum(),
             // A rejected transfer is retried when the periodic event that caused it repeats.
             Command::TransferLeadership(to) => _ = raft.transfer_leadership(to),

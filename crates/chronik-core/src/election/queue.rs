@@ -25,6 +25,14 @@ impl<T: Time> CampaignQueue<T> {
         self.heap.peek().map(|Reverse((at, _))| *at)
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.deadlines.len()
+    }
+
+    pub(super) fn contains(&self, group: GroupUid) -> bool {
+        self.deadlines.contains_key(&group)
+    }
+
     pub(super) fn schedule(&mut self, group: GroupUid, at: T) {
         if self.deadlines.get(&group).is_none_or(|before| at < *before) {
             self.deadlines.insert(group, at);

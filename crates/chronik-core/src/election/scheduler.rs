@@ -1,12 +1,14 @@
 //! The decisions: a node campaigns immediately if a group has no leader and the node has priority, later if other nodes
 //! do; it transfers leadership to preferred leaders, and away from itself when it cannot keep it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chronik_fault::Fault;
 
-use super::queue::CampaignQueue;
+use super::campaigns::Campaigns;
+use super::slots::Slots;
+use super::sweep::{Sweep, Sweeps};
 use super::transfer_target::TransferTargets;
 use super::{
     Action, Cause, Command, Event, GroupEvent, Host, Liveness, LocalReplica, Settings, Time,
@@ -18,11 +20,19 @@ use crate::plan::election_priority::{election_priority, position_in};
 pub struct Scheduler<T> {
     settings: Settings,
     liveness: Liveness<T>,
-    queue: CampaignQueue<T>,
-    /// This node's campaigns in groups that have had no leader since.
-    campaigns: BTreeMap<GroupUid, Campaign<T>>,
-    /// When this node started transferring each group's leadership to another node.
-    transfers: BTreeMap<GroupUid, T>,
+    campaigns: Campaigns<T>,
+    sweeps: Sweeps,
+    /// The groups that this node leads.
+    led: BTreeSet<GroupUid>,
+    /// Those of them that another node should lead, and that node.
+    misplaced: BTreeMap<GroupUid, NodeId>,
+    /// Those of them that an operator wants another node to lead, until a transfer can be started.
+    requested: BTreeMap<GroupUid, NodeId>,
+    /// The transfers that this node has started.
+    transfers: Slots<T>,
+    /// Nodes to which messages may have been lost since they last reported that they accept them.
+    interrupted: BTreeSet<NodeId>,
+    unwritable_until: Option<T>,
     /// Groups whose leader an operator chose, and until when leadership is not returned to the preferred leader.
     pinned: BTreeMap<GroupUid, T>,
     is_shutting_down: bool,
@@ -30,21 +40,19 @@ pub struct Scheduler<T> {
     actions: Vec<Action>,
 }
 
-/// When this node last campaigned, and how many of its candidacies had timed out by then.
-#[derive(Clone, Copy)]
-struct Campaign<T> {
-    at: T,
-    timeouts: u32,
-}
-
 impl<T: Time> Scheduler<T> {
     pub fn new(settings: Settings) -> Self {
         Scheduler {
+            campaigns: Campaigns::new(settings.clone()),
             settings,
             liveness: Liveness::new(),
-            queue: CampaignQueue::new(),
-            campaigns: BTreeMap::new(),
-            transfers: BTreeMap::new(),
+            sweeps: Sweeps::default(),
+            led: BTreeSet::new(),
+            misplaced: BTreeMap::new(),
+            requested: BTreeMap::new(),
+            transfers: Slots::new(),
+            interrupted: BTreeSet::new(),
+            unwritable_until: None,
             pinned: BTreeMap::new(),
             is_shutting_down: false,
             actions: Vec::new(),
@@ -55,44 +63,100 @@ impl<T: Time> Scheduler<T> {
         &self.liveness
     }
 
-    /// When the next [`Event::Timer`] is needed.
-    pub fn next_deadline(&self) -> Option<T> {
-        self.queue.next_deadline()
+    /// When the next [`Event::Timer`] is needed: `now`, if queued work can go on.
+    pub fn next_deadline(&self, now: T) -> Option<T> {
+        let sweeps = self
+            .sweeps
+            .pending()
+            .filter_map(|sweep| match self.can_advance(sweep) {
+                true => Some(now),
+                false => self.transfers.next_deadline(),
+            });
+        sweeps.chain(self.campaigns.next_deadline(now)).min()
+    }
+
+    /// The number of groups that wait to campaign, and that of elections in flight.
+    pub fn election_counts(&self) -> (usize, usize) {
+        (self.campaigns.waiting(), self.campaigns.in_flight())
+    }
+
+    /// Whether some groups have not learned yet that a node has failed.
+    pub fn is_failing_over(&self) -> bool {
+        let mut sweeps = self.sweeps.pending();
+        sweeps.any(|sweep| matches!(sweep, Sweep::Suspected(_) | Sweep::Restarted(_)))
+    }
+
+    pub fn led_groups(&self) -> impl Iterator<Item = GroupUid> {
+        self.led.iter().copied()
     }
 
     pub fn is_shutting_down(&self) -> bool {
         self.is_shutting_down
     }
 
-    /// Whether this node leads a group that another node could lead.
+    /// Whether this node may lead a group that another node could lead.
     pub fn has_transferable_leadership(&self, host: &impl Host) -> bool {
-        led_groups(host).any(|replica| self.targets(host).best_available(replica).is_some())
+        let mut sweeps = self.sweeps.pending();
+        if sweeps.any(|sweep| sweep == Sweep::HandOff(Cause::Stopping)) {
+            return true;
+        }
+        // The transfers come first, so that the groups that have to stay are looked at only after the last one.
+        let transferring = self
+            .transfers
+            .groups()
+            .filter(|group| self.led.contains(group));
+        (transferring.chain(self.led_groups()))
+            .filter_map(|group| host.replica(group))
+            .any(|replica| self.targets(host).best_available(replica).is_some())
     }
 
     /// Handles one event and returns the resulting actions.
     #[must_use]
     pub fn step(&mut self, now: T, event: Event, host: &impl Host) -> Vec<Action> {
+        self.transfers.expire(now);
         match event {
-            Event::Started => self.schedule_after_startup(now, host),
-            Event::Timer => self.run_due_campaigns(now, host),
-            Event::TickDelayed(delay) => self.step_down_if_stalled(delay, host),
-            Event::BalanceLeaders => self.balance_leaders(now, host),
+            Event::Started => self.start_sweep(now, Sweep::Startup, host),
+            Event::Timer => {
+                for sweep in self.sweeps.pending().collect::<Vec<_>>() {
+                    self.advance_sweep(now, sweep, host);
+                }
+                self.run_due_campaigns(now, host);
+            }
+            Event::Stalled(duration) => self.require_confirmation_if_absent(duration, host),
+            Event::BalanceLeaders => {
+                self.pinned.retain(|_, until| now < *until);
+                self.resume_sweep(now, Sweep::Balance, host);
+            }
             Event::ShuttingDown => {
                 self.is_shutting_down = true;
-                self.transfer_all(now, Cause::Stopping, host);
+                self.resume_sweep(now, Sweep::HandOff(Cause::Stopping), host);
             }
-            Event::StorageUnwritable => self.transfer_all(now, Cause::Storage, host),
-            Event::NodeAlive { node, boot } => self.on_node_alive(now, node, boot, host),
+            Event::StorageUnwritable => {
+                self.unwritable_until = Some(now + self.settings.unwritable_for);
+                self.resume_sweep(now, Sweep::HandOff(Cause::Storage), host);
+            }
+            Event::NodeAlive { node, boot } => {
+                self.interrupted.insert(node);
+                // The groups that were not visited yet keep their leader.
+                self.sweeps.cancel(Sweep::Suspected(node));
+                if self.liveness.mark_alive(node, boot, now) {
+                    // It restarted before it was suspected, and leads none of the groups that its previous process led.
+                    self.start_sweep(now, Sweep::Restarted(node), host);
+                }
+                self.start_sweep(now, Sweep::Leaderless, host);
+            }
             Event::NodeSuspected { node, is_stalled } => {
+                self.interrupted.insert(node);
                 self.liveness.mark_suspected(node, is_stalled, now);
                 let until = now + self.settings.failover_wait;
                 self.liveness.expect_failover(node, until);
                 // Also for a node that was already suspected: it may again lead the groups that it led before its log
                 // stalled.
-                self.fail_over(now, node, host);
+                self.start_sweep(now, Sweep::Suspected(node), host);
             }
             Event::ConnectionLost(node) => {
-                self.notify_leaders(node, Command::PeerUnreachable, host);
+                self.interrupted.insert(node);
+                self.start_sweep(now, Sweep::Unreachable(node), host);
                 // The node's clients lost their connections at the same time and immediately ask for the leader.
                 if self.liveness.is_alive(node) {
                     let until = now + self.settings.reconnect_wait;
@@ -100,11 +164,20 @@ impl<T: Time> Scheduler<T> {
                 }
             }
             Event::NodeEligibility { node, is_eligible } => {
+                let has_changed = self.liveness.is_eligible(node) != is_eligible;
                 self.liveness.set_eligible(node, is_eligible);
-                self.notify_leaders(node, Command::PeerRestarted, host);
+                // The report is also repeated periodically.
+                if self.interrupted.remove(&node) || has_changed {
+                    self.start_sweep(now, Sweep::Reachable(node), host);
+                }
             }
             Event::LeaderPinned(group) => {
                 self.pinned.insert(group, now + self.settings.pin_duration);
+            }
+            Event::Destroyed(group) => {
+                self.campaigns.remove(group);
+                self.transfers.release(group);
+                self.on_not_leading(group);
             }
             Event::Group(group, event) => {
                 if let Some(replica) = host.replica(group) {
@@ -130,6 +203,23 @@ impl<T: Time> Scheduler<T> {
                     self.emit(replica, Command::AssumeInitialLeadership, None);
                 }
             }
+            GroupEvent::Assigned => self.check_placement(replica),
+            GroupEvent::Wanted => {
+                // Ahead of the sweep, which may not have reached this group.
+                if let Some(node) = leader_node(replica)
+                    && self.liveness.is_suspected(node)
+                {
+                    self.fail_over(now, node, replica);
+                }
+                if self.campaigns.is_waiting(group) {
+                    self.campaigns.mark_wanted(group);
+                }
+            }
+            GroupEvent::TimedOut => {
+                if !self.campaigns.is_waiting(group) {
+                    self.campaigns.schedule(group, now);
+                }
+            }
             GroupEvent::Leaving => {
                 let to = self.targets(host).best_available(replica);
                 self.transfer(now, replica, to, Cause::Reassigned);
@@ -140,7 +230,7 @@ impl<T: Time> Scheduler<T> {
                     self.transfer(now, replica, to, Cause::Storage);
                 }
             }
-            GroupEvent::LeaderElected(leader) => self.on_leader_elected(group, leader),
+            GroupEvent::LeaderElected(leader) => self.on_leader_elected(now, replica, leader),
             GroupEvent::LeaderUnknown { is_new_term } => {
                 self.on_leader_unknown(now, replica, is_new_term)
             }
@@ -156,12 +246,19 @@ impl<T: Time> Scheduler<T> {
                 // The highest-priority node cannot win, so the second need not wait any longer.
                 if let Some(rank) = self.rank(replica) {
                     let delay = self.settings.rank_delay * rank.saturating_sub(1);
-                    self.queue.schedule(group, now + delay);
+                    self.campaigns.schedule(group, now + delay);
+                    if rank <= 1 {
+                        self.campaigns.promote(group);
+                    }
                 }
             }
             GroupEvent::LeaderRequested(node) => {
-                let to = self.targets(host).ready_on(replica, node);
-                self.transfer(now, replica, to, Cause::Operator);
+                if self.can_advance(Sweep::Requested) {
+                    self.transfer_as_requested(now, replica, node, host);
+                } else if self.led.contains(&group) {
+                    self.requested.insert(group, node);
+                    self.sweeps.start(Sweep::Requested);
+                }
             }
             GroupEvent::TransferRequested(to) => {
                 self.transfer(now, replica, Some(to.0), Cause::Operator);
@@ -169,43 +266,127 @@ impl<T: Time> Scheduler<T> {
         }
     }
 
-    fn schedule_after_startup(&mut self, now: T, host: &impl Host) {
-        for replica in host.replicas() {
-            let delay = match replica.raft.is_sole_member() {
-                true => Duration::ZERO,
-                // All nodes may start at once, and simultaneous campaigns would split the vote.
-                false => {
-                    let rank = self.rank_among(replica, |_| true);
-                    self.settings.startup_delay + self.settings.rank_delay * rank
-                }
-            };
-            self.queue.schedule(replica.raft.uid(), now + delay);
+    /// Visits the first groups at once, which in a small cluster are all of them.
+    fn start_sweep(&mut self, now: T, sweep: Sweep, host: &impl Host) {
+        self.sweeps.start(sweep);
+        self.advance_sweep(now, sweep, host);
+    }
+
+    /// For a periodic event, which needs no second pass if one is in progress.
+    fn resume_sweep(&mut self, now: T, sweep: Sweep, host: &impl Host) {
+        if self.sweeps.pending().all(|pending| pending != sweep) {
+            self.start_sweep(now, sweep, host);
         }
     }
 
-    fn on_node_alive(&mut self, now: T, node: NodeId, boot: u64, host: &impl Host) {
-        if self.liveness.mark_alive(node, boot, now) {
-            // It restarted before it was suspected, and leads none of the groups that its previous process led.
-            self.fail_over(now, node, host);
+    fn can_advance(&self, sweep: Sweep) -> bool {
+        !sweep.starts_transfers() || self.transfers.count() < self.settings.max_transfers
+    }
+
+    fn advance_sweep(&mut self, now: T, sweep: Sweep, host: &impl Host) {
+        let is_obsolete = match sweep {
+            Sweep::Balance => self.is_shutting_down,
+            Sweep::HandOff(Cause::Storage) => {
+                self.unwritable_until.is_none_or(|until| until <= now)
+            }
+            _ => false,
+        };
+        if is_obsolete {
+            return self.sweeps.cancel(sweep);
         }
-        for replica in host.replicas() {
-            if replica.raft.leadership().leader == 0 {
+        if self.sweeps.needs_groups(sweep) {
+            let groups = self.list_groups(now, sweep, host);
+            self.sweeps.set_groups(sweep, groups);
+        }
+        for _ in 0..self.settings.max_visits {
+            if !self.can_advance(sweep) {
+                return;
+            }
+            let Some(group) = self.sweeps.pop(sweep) else {
+                return;
+            };
+            if let Some(replica) = host.replica(group) {
+                self.visit(now, sweep, replica, host);
+            }
+        }
+    }
+
+    fn list_groups(&self, now: T, sweep: Sweep, host: &impl Host) -> Vec<GroupUid> {
+        match sweep {
+            Sweep::Startup | Sweep::Suspected(_) | Sweep::Restarted(_) | Sweep::Leaderless => {
+                host.groups().collect()
+            }
+            Sweep::Unreachable(_) | Sweep::Reachable(_) | Sweep::HandOff(_) => {
+                self.led_groups().collect()
+            }
+            Sweep::Requested => self.requested.keys().copied().collect(),
+            Sweep::Balance => {
+                let groups = self.misplaced.keys().copied();
+                groups
+                    .filter(|group| self.returns_to(now, *group).is_some())
+                    .collect()
+            }
+        }
+    }
+
+    fn visit(&mut self, now: T, sweep: Sweep, replica: LocalReplica<'_>, host: &impl Host) {
+        let (group, raft) = (replica.raft.uid(), replica.raft);
+        match sweep {
+            Sweep::Startup | Sweep::Leaderless if leader_node(replica).is_some() => {}
+            Sweep::Startup => {
+                let delay = match raft.is_sole_member() {
+                    true => Duration::ZERO,
+                    // All nodes may start at once, and simultaneous campaigns would split the vote.
+                    false => {
+                        let rank = self.rank_among(replica, |_| true);
+                        self.settings.startup_delay + self.settings.rank_delay * rank
+                    }
+                };
+                self.campaigns.schedule(group, now + delay);
+            }
+            Sweep::Leaderless => {
                 // A group that never had an entry has no leader to wait for.
-                let earliest = match replica.raft.last_index() {
+                let earliest = match raft.last_index() {
                     1 => now,
                     _ => now + self.settings.startup_delay,
                 };
                 self.schedule_by_rank(replica, earliest);
             }
+            Sweep::Suspected(node) | Sweep::Restarted(node) => {
+                self.fail_over(now, node, replica);
+                self.notify_leader(replica, node, Command::PeerDead);
+                self.step_down_without_quorum(replica);
+            }
+            Sweep::Unreachable(node) => self.notify_leader(replica, node, Command::PeerUnreachable),
+            Sweep::Reachable(node) => self.notify_leader(replica, node, Command::PeerRestarted),
+            Sweep::HandOff(cause) => {
+                let to = self.targets(host).best_available(replica);
+                self.transfer(now, replica, to, cause);
+            }
+            Sweep::Requested => {
+                if let Some(node) = self.requested.remove(&group) {
+                    self.transfer_as_requested(now, replica, node, host);
+                }
+            }
+            Sweep::Balance => {
+                if let Some(preferred) = self.returns_to(now, group).filter(|_| raft.is_serving()) {
+                    let to = self.targets(host).ready_on(replica, preferred);
+                    self.transfer(now, replica, to, Cause::Preferred);
+                }
+            }
         }
     }
 
-    fn on_leader_elected(&mut self, group: GroupUid, leader: NodeId) {
-        self.campaigns.remove(&group);
-        self.transfers.remove(&group);
-        // Otherwise a campaign of this node could disrupt a leadership transfer happening at that time.
-        self.queue.cancel(group);
-        if leader != self.settings.node {
+    fn on_leader_elected(&mut self, now: T, replica: LocalReplica<'_>, leader: NodeId) {
+        let (group, is_local) = (replica.raft.uid(), leader == self.settings.node);
+        // It also cancels the next campaign, which could disrupt a leadership transfer happening at that time.
+        self.campaigns.on_leader_elected(now, group, is_local);
+        self.transfers.release(group);
+        if is_local {
+            self.led.insert(group);
+            self.check_placement(replica);
+        } else {
+            self.on_not_leading(group);
             self.pinned.remove(&group);
         }
     }
@@ -213,99 +394,139 @@ impl<T: Time> Scheduler<T> {
     /// Schedules a campaign in case no leader is elected.
     fn on_leader_unknown(&mut self, now: T, replica: LocalReplica<'_>, is_new_term: bool) {
         let group = replica.raft.uid();
+        self.on_not_leading(group);
         if is_new_term && replica.raft.voted_for_other() {
             // Campaigning before that candidate could win would start yet another term.
-            self.queue.cancel(group);
+            self.campaigns.cancel(group);
         }
-        let transfer_timeout = self.settings.transfer_timeout;
-        let timeout = match self.transfers.get(&group) {
-            Some(started) if now < *started + transfer_timeout => transfer_timeout,
-            _ => self.settings.other_election_timeout,
+        let timeout = match self.transfers.contains(group) {
+            true => self.settings.transfer_timeout,
+            false => self.settings.other_election_timeout,
         };
-        self.schedule_by_rank(replica, now + timeout);
+        self.schedule_by_rank(replica, now + self.campaigns.stretch(timeout));
     }
 
-    /// Fails over the groups that a node leads: the highest-priority survivor campaigns.
-    fn fail_over(&mut self, now: T, node: NodeId, host: &impl Host) {
-        for replica in host.replicas() {
-            let leader = replica.raft.leadership().leader;
-            if leader != 0 && ReplicaId(leader).node() == node {
-                let cause = Some(Cause::Suspected(node));
-                self.emit(replica, Command::ForgetLeader(leader), cause);
-                if !self.settings.planted.is(Fault::FailoverNotScheduled) {
-                    self.schedule_by_rank(replica, now);
-                }
+    fn on_not_leading(&mut self, group: GroupUid) {
+        self.led.remove(&group);
+        self.misplaced.remove(&group);
+        self.requested.remove(&group);
+    }
+
+    /// Notes whether this node leads a group that another node should lead.
+    fn check_placement(&mut self, replica: LocalReplica<'_>) {
+        let group = replica.raft.uid();
+        match replica.assignment.first() {
+            Some(&preferred) if preferred != self.settings.node && self.led.contains(&group) => {
+                self.misplaced.insert(group, preferred)
+            }
+            _ => self.misplaced.remove(&group),
+        };
+    }
+
+    /// Returns the preferred leader of a group that this node leads, if leadership should return to it now.
+    fn returns_to(&self, now: T, group: GroupUid) -> Option<NodeId> {
+        let preferred = *self.misplaced.get(&group)?;
+        let is_stable = now >= self.liveness.alive_since(preferred)? + self.settings.stable_after;
+        (is_stable && !self.pinned.contains_key(&group)).then_some(preferred)
+    }
+
+    /// Fails over a group if the given node leads it: the highest-priority survivor campaigns.
+    fn fail_over(&mut self, now: T, node: NodeId, replica: LocalReplica<'_>) {
+        if leader_node(replica) == Some(node) {
+            let command = Command::ForgetLeader(replica.raft.leadership().leader);
+            self.emit(replica, command, Some(Cause::Suspected(node)));
+            if !self.settings.planted.is(Fault::FailoverNotScheduled) {
+                self.schedule_by_rank(replica, now);
             }
         }
-        self.notify_leaders(node, Command::PeerDead, host);
-        self.step_down_without_quorum(host);
     }
 
-    /// Steps down in groups with too few live nodes to commit anything. Otherwise clients would wait until Raft's own
+    /// Steps down in a group with too few live nodes to commit anything. Otherwise clients would wait until Raft's own
     /// quorum check expires, and another node may already be leader.
-    fn step_down_without_quorum(&mut self, host: &impl Host) {
-        for replica in led_groups(host) {
-            let has_quorum = replica.raft.members().is_majority(|voter| {
-                let node = ReplicaId(voter).node();
-                // A node that is only stalled on its disk recovers by itself, and no other node could lead without it.
-                self.is_available(node) || self.liveness.is_stalled(node)
-            });
-            if !has_quorum {
-                self.emit(replica, Command::StepDown, None);
-            }
+    fn step_down_without_quorum(&mut self, replica: LocalReplica<'_>) {
+        let counts = |voter| {
+            let node = ReplicaId(voter).node();
+            // A node that is only stalled on its disk recovers by itself, and no other node could lead without it.
+            self.is_available(node) || self.liveness.is_stalled(node)
+        };
+        if replica.raft.is_leader() && !replica.raft.members().is_majority(counts) {
+            self.emit(replica, Command::StepDown, None);
         }
     }
 
-    /// Steps down after a long stall of this process: it may have been deposed, and would serve stale data first.
-    fn step_down_if_stalled(&mut self, delay: Duration, host: &impl Host) {
-        if delay >= self.settings.max_stall && !self.settings.planted.is(Fault::ReadNotConfirmed) {
-            led_groups(host).for_each(|replica| self.emit(replica, Command::StepDown, None));
+    /// After a long stall this process may have been deposed, and would serve stale data first. This cannot be queued,
+    /// but only sets a flag in each group.
+    fn require_confirmation_if_absent(&mut self, stall: Duration, host: &impl Host) {
+        if stall >= self.settings.max_stall && !self.settings.planted.is(Fault::ReadNotConfirmed) {
+            let led = self
+                .led
+                .iter()
+                .filter(|group| host.replica(**group).is_some());
+            self.actions.extend(led.map(|group| Action {
+                group: *group,
+                command: Command::RequireConfirmation,
+                cause: None,
+            }));
         }
     }
 
-    /// Emits a command for each local leader that has a peer on the given node.
-    fn notify_leaders(&mut self, node: NodeId, command: fn(u64) -> Command, host: &impl Host) {
-        for replica in led_groups(host) {
-            let members = replica.raft.members();
-            let mut peers = members.voters.into_iter().chain(members.learners);
-            if let Some(peer) = peers.find(|peer| ReplicaId(*peer).node() == node) {
-                self.emit(replica, command(peer), None);
-            }
+    /// Emits a command if the replica is a leader that has a peer on the given node.
+    fn notify_leader(
+        &mut self,
+        replica: LocalReplica<'_>,
+        node: NodeId,
+        command: fn(u64) -> Command,
+    ) {
+        if !replica.raft.is_leader() {
+            return;
+        }
+        let members = replica.raft.members();
+        let mut peers = members.voters.into_iter().chain(members.learners);
+        if let Some(peer) = peers.find(|peer| ReplicaId(*peer).node() == node) {
+            self.emit(replica, command(peer), None);
         }
     }
 
     fn run_due_campaigns(&mut self, now: T, host: &impl Host) {
-        for _ in 0..self.settings.max_campaigns {
-            let Some(group) = self.queue.pop_due(now) else {
+        self.campaigns.update(now);
+        for _ in 0..self.settings.max_visits {
+            let Some(group) = self.campaigns.pop_scheduled(now) else {
                 break;
             };
-            if let Some(replica) = host.replica(group) {
-                self.campaign(now, replica);
+            match self.candidate(group, host) {
+                Some(replica) if self.campaigns.has_slot(group) => self.campaign(now, replica),
+                Some(replica) => self.campaigns.enqueue(group, self.rank(replica) == Some(0)),
+                None => self.campaigns.remove(group),
+            }
+        }
+        for _ in 0..self.settings.max_campaigns {
+            let Some(group) = self.campaigns.pop_admitted(now) else {
+                break;
+            };
+            match self.candidate(group, host) {
+                Some(replica) => self.campaign(now, replica),
+                None => self.campaigns.remove(group),
             }
         }
     }
 
+    /// Returns a group's replica if it has a reason to campaign. Raft's timeout does not rely on the failure detector.
+    fn candidate<'a>(&self, group: GroupUid, host: &'a impl Host) -> Option<LocalReplica<'a>> {
+        let replica = host.replica(group)?;
+        let can_lead = || !self.is_shutting_down && self.rank(replica).is_some();
+        (replica.raft.is_timed_out() || (leader_node(replica).is_none() && can_lead()))
+            .then_some(replica)
+    }
+
     fn campaign(&mut self, now: T, replica: LocalReplica<'_>) {
-        let (group, raft) = (replica.raft.uid(), replica.raft);
-        if raft.leadership().leader != 0 || self.is_shutting_down || self.rank(replica).is_none() {
-            return;
-        }
-        let previous = self.campaigns.get(&group).copied();
-        let awaits_votes = |previous: Campaign<T>| {
-            let doublings = previous
-                .timeouts
-                .min(self.settings.max_vote_timeout_doublings);
-            now < previous.at + self.settings.vote_timeout * 2_u32.pow(doublings)
-        };
-        if !(raft.is_candidate() && previous.is_some_and(awaits_votes)) {
+        let (group, is_candidate) = (replica.raft.uid(), replica.raft.is_candidate());
+        self.campaigns.cancel(group);
+        if !(is_candidate && self.campaigns.awaits_votes(now, group)) {
             self.emit(replica, Command::Campaign, Some(Cause::Leaderless));
-            // A failed pre-vote does not count: it makes the other nodes write nothing to disk.
-            let timed_out = u32::from(raft.is_candidate());
-            let timeouts = previous.map_or(0, |previous| previous.timeouts + timed_out);
-            self.campaigns.insert(group, Campaign { at: now, timeouts });
+            self.campaigns.record_campaign(now, group, is_candidate);
         }
         if !self.settings.planted.is(Fault::CampaignNotRetried) {
-            self.schedule_by_rank(replica, now + self.settings.retry_delay);
+            self.schedule_by_rank(replica, now + self.campaigns.retry_delay(group));
         }
     }
 
@@ -313,7 +534,7 @@ impl<T: Time> Scheduler<T> {
     fn schedule_by_rank(&mut self, replica: LocalReplica<'_>, earliest: T) {
         if let Some(rank) = self.rank(replica) {
             let at = earliest + self.settings.rank_delay * rank;
-            self.queue.schedule(replica.raft.uid(), at);
+            self.campaigns.schedule(replica.raft.uid(), at);
         }
     }
 
@@ -341,35 +562,15 @@ impl<T: Time> Scheduler<T> {
         node == self.settings.node || self.liveness.is_alive(node)
     }
 
-    /// Transfers leadership back to preferred leaders, a few groups at a time.
-    fn balance_leaders(&mut self, now: T, host: &impl Host) {
-        if self.is_shutting_down {
-            return;
-        }
-        self.pinned.retain(|_, until| now < *until);
-        for replica in host.replicas() {
-            if self.actions.len() == self.settings.max_transfers {
-                break;
-            }
-            if let Some(&preferred) = replica.assignment.first()
-                && preferred != self.settings.node
-                && let Some(since) = self.liveness.alive_since(preferred)
-                && now >= since + self.settings.stable_after
-                && !self.pinned.contains_key(&replica.raft.uid())
-                && replica.raft.is_serving()
-            {
-                let to = self.targets(host).ready_on(replica, preferred);
-                self.transfer(now, replica, to, Cause::Preferred);
-            }
-        }
-    }
-
-    /// Transfers leadership of every group that another node could lead.
-    fn transfer_all(&mut self, now: T, cause: Cause, host: &impl Host) {
-        for replica in led_groups(host) {
-            let to = self.targets(host).best_available(replica);
-            self.transfer(now, replica, to, cause);
-        }
+    fn transfer_as_requested(
+        &mut self,
+        now: T,
+        replica: LocalReplica<'_>,
+        node: NodeId,
+        host: &impl Host,
+    ) {
+        let to = self.targets(host).ready_on(replica, node);
+        self.transfer(now, replica, to, Cause::Operator);
     }
 
     fn transfer(&mut self, now: T, replica: LocalReplica<'_>, to: Option<u64>, cause: Cause) {
@@ -377,7 +578,8 @@ impl<T: Time> Scheduler<T> {
             return;
         };
         if replica.raft.check_transfer(to).is_ok() {
-            self.transfers.insert(replica.raft.uid(), now);
+            let until = now + self.settings.transfer_timeout;
+            self.transfers.occupy(replica.raft.uid(), until);
         }
         self.emit(replica, Command::TransferLeadership(to), Some(cause));
     }
@@ -399,6 +601,7 @@ impl<T: Time> Scheduler<T> {
     }
 }
 
-fn led_groups(host: &impl Host) -> impl Iterator<Item = LocalReplica<'_>> {
-    host.replicas().filter(|replica| replica.raft.is_leader())
+fn leader_node(replica: LocalReplica<'_>) -> Option<NodeId> {
+    let leader = replica.raft.leadership().leader;
+    (leader != 0).then(|| ReplicaId(leader).node())
 }

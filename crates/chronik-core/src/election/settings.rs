@@ -27,9 +27,15 @@ pub struct Settings {
     pub startup_delay: Duration,
     /// Time allowed for an election that another node started.
     pub other_election_timeout: Duration,
+    /// The longest time that a backlog of slow elections can stretch these timeouts to.
+    pub max_vote_timeout: Duration,
     /// Maximum campaigns per timer event, so that the failure of a node that led many groups does not stall everything
     /// else.
     pub max_campaigns: usize,
+    /// Maximum groups that one event visits for one purpose: a few milliseconds of work.
+    pub max_visits: usize,
+    /// Maximum elections in flight. Groups for which clients wait may exceed it by as many again.
+    pub max_elections: usize,
     /// Time until a node that came back counts as stable: it may be about to fail again.
     pub stable_after: Duration,
     /// How long an operator's choice of a leader lasts.
@@ -40,7 +46,10 @@ pub struct Settings {
     /// The same while it is unclear whether a node has failed: by then a broken connection has been re-established, or
     /// the node is suspected.
     pub reconnect_wait: Duration,
-    /// Maximum number of leadership transfers to preferred leaders at once.
+    /// A report of unwritable storage is repeated while it is true. Without a repetition the hand-off ends after this
+    /// long, so that one slow fsync does not move every leader.
+    pub unwritable_for: Duration,
+    /// Maximum leadership transfers in flight, beyond which only those of single groups are started.
     pub max_transfers: usize,
     /// Maximum number of entries that a transfer target may lack: writes wait until it has them.
     pub max_transfer_lag: u64,
@@ -60,12 +69,16 @@ impl Settings {
             transfer_timeout: Duration::from_secs(2),
             startup_delay: Duration::from_millis(600),
             other_election_timeout: Duration::from_millis(500),
+            max_vote_timeout: Duration::from_secs(8),
             max_campaigns: 200,
+            max_visits: 1024,
+            max_elections: 512,
             stable_after: Duration::from_secs(10),
             pin_duration: Duration::from_secs(600),
             failover_wait: Duration::from_millis(600),
             reconnect_wait: Duration::from_millis(250),
-            max_transfers: 50,
+            unwritable_for: Duration::from_secs(1),
+            max_transfers: 256,
             max_transfer_lag: 64,
             planted,
         }

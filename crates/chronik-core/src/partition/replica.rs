@@ -257,12 +257,15 @@ impl<T> Replica<T> {
         self.propose_queued(out);
         loop {
             let mut actions = std::mem::take(&mut self.actions);
+            let was_unconfirmed = self.group.awaits_confirmation();
             self.group.drain(&mut actions);
             let offers = actions
                 .iter()
                 .any(|action| matches!(action, RaftAction::SnapshotWanted));
             self.actions = self.forward_actions(actions, out);
-            if !offers {
+            if was_unconfirmed && !self.group.awaits_confirmation() {
+                self.propose_queued(out);
+            } else if !offers {
                 self.complete_proposed(out);
                 return;
             }

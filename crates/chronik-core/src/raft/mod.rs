@@ -129,7 +129,7 @@ pub struct Peer {
 pub enum ProposeRejected {
     #[error("this replica is not the leader")]
     NotLeader,
-    #[error("the leader has not committed an entry in its term yet")]
+    #[error("the leader has not been confirmed by a majority yet")]
     NotReady,
     #[error("a leadership transfer is in progress; retry when it has finished")]
     Transferring,
@@ -155,6 +155,10 @@ pub struct RaftGroup {
     reads: Reads,
     /// The first commit index that a current leader confirmed since this replica was built.
     confirmed_commit: Option<u64>,
+    /// The read round that has to show that this replica is still the leader.
+    awaited_confirmation: Option<u64>,
+    /// The owner starts the campaign after an election timeout.
+    defers_campaigns: bool,
     in_sync: InSync,
     catch_up: CatchUp,
     planted: Planted,
@@ -214,6 +218,8 @@ impl RaftGroup {
             installing: None,
             reads: Reads::new(settings.boot),
             confirmed_commit: None,
+            awaited_confirmation: None,
+            defers_campaigns: false,
             in_sync: InSync::new(settings.lag),
             catch_up: CatchUp::default(),
             planted: settings.planted,
@@ -408,7 +414,7 @@ impl RaftGroup {
         if self.node.raft.lead_transferee.is_some() {
             return Err(ProposeRejected::Transferring);
         }
-        match self.node.raft.commit_to_current_term() {
+        match self.node.raft.commit_to_current_term() && !self.awaits_confirmation() {
             true => Ok(()),
             false => Err(ProposeRejected::NotReady),
         }
@@ -517,7 +523,9 @@ impl RaftGroup {
 
     /// One tick of time.
     pub fn tick(&mut self) {
-        if self.is_leader() || self.may_campaign() {
+        if self.defers_campaigns && !self.is_leader() && self.node.raft.promotable() {
+            self.node.raft.election_elapsed += usize::from(self.may_campaign());
+        } else if self.is_leader() || self.may_campaign() {
             self.node.tick();
         }
         self.reads.tick();
@@ -555,8 +563,35 @@ impl RaftGroup {
         }
     }
 
+    /// From now on a tick starts no election. The owner polls [`RaftGroup::is_timed_out`], and campaigns when it can.
+    pub fn defer_campaigns(&mut self) {
+        self.defers_campaigns = true;
+    }
+
+    /// Whether this voter has neither heard from a leader nor campaigned for an election timeout.
+    pub fn is_timed_out(&self) -> bool {
+        let raft = &self.node.raft;
+        raft.pass_election_timeout() && raft.promotable() && !self.is_leader()
+    }
+
+    /// This leader may have been deposed without knowing it. It accepts no proposal until a majority has confirmed it in
+    /// a read round, which begins with the next drain.
+    pub fn require_confirmation(&mut self) {
+        if self.is_leader() && !self.is_sole_voter() {
+            self.awaited_confirmation = Some(self.reads.request());
+        }
+    }
+
+    /// Whether reads have to wait too; see [`RaftGroup::require_confirmation`].
+    pub fn awaits_confirmation(&self) -> bool {
+        self.awaited_confirmation.is_some()
+    }
+
     /// Starts an election if this replica is eligible.
     pub fn campaign(&mut self) {
+        if self.is_timed_out() {
+            self.node.raft.election_elapsed = 0;
+        }
         if self.node.raft.promotable() && !self.is_leader() && self.may_campaign() {
             // An error means that this replica cannot become leader now, which the next tick also detects.
             let _ = self.node.campaign();

@@ -47,6 +47,8 @@ impl RaftGroup {
         }
         if let Some((round, index)) = self.reads.take_confirmed(self.committed) {
             self.confirmed_commit.get_or_insert(index);
+            self.awaited_confirmation
+                .take_if(|awaited| *awaited <= round);
             out.push(RaftAction::ReadConfirmed { round, index });
         }
     }
@@ -215,6 +217,8 @@ impl RaftGroup {
             self.leadership = known;
             self.node.mut_store().clear_requests();
             self.reads.mark_lost();
+            // A new leader is confirmed by its first commit.
+            self.awaited_confirmation = None;
             self.drop_throttled();
             out.push(RaftAction::Leadership(known));
         }

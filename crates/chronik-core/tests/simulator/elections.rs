@@ -21,7 +21,7 @@ const REFUSED_AFTER_US: u64 = 2_000;
 const SHUTDOWN_TIMEOUT_US: u64 = 150_000;
 const RETRY_TRANSFERS_TICKS: u64 = 5;
 const BALANCE_TICKS: u64 = 20;
-/// An event loop that is this late makes its node step down.
+/// An event loop that is this late makes its leaders confirm their leadership.
 pub(crate) const MAX_STALL: Duration = Duration::from_secs(1);
 
 /// The election state of one process.
@@ -67,6 +67,11 @@ impl Elections {
         }
     }
 
+    /// The number of groups that wait to campaign, and that of elections in flight.
+    pub(crate) fn counts(&self) -> (usize, usize) {
+        self.scheduler.election_counts()
+    }
+
     pub(crate) fn is_shutting_down(&self) -> bool {
         self.scheduler.is_shutting_down()
     }
@@ -81,9 +86,8 @@ impl Host for NodeHost<'_> {
         })
     }
 
-    fn replicas(&self) -> impl Iterator<Item = LocalReplica<'_>> {
-        let groups = self.hosted.keys();
-        groups.filter_map(|group| self.replica(group_uid(*group)))
+    fn groups(&self) -> impl Iterator<Item = GroupUid> {
+        self.hosted.keys().copied().map(group_uid)
     }
 
     fn is_current_incarnation(&self, _: ReplicaId) -> bool {
@@ -234,7 +238,8 @@ impl World {
 
     fn arm_timer(&mut self, node: usize) {
         let elections = &mut self.nodes[node].elections;
-        let Some(deadline) = elections.scheduler.next_deadline() else {
+        let now = Duration::from_micros(self.now * TIME_SCALE);
+        let Some(deadline) = elections.scheduler.next_deadline(now) else {
             return;
         };
         let at = (deadline.as_micros() as u64).div_ceil(TIME_SCALE);
@@ -269,7 +274,13 @@ impl World {
             (Command::TransferLeadership(_), _) => {
                 ("transfers on request", &mut coverage.transfers_requested)
             }
-            (Command::PeerDead(_) | Command::PeerUnreachable(_) | Command::PeerRestarted(_), _) => {
+            (
+                Command::RequireConfirmation
+                | Command::PeerDead(_)
+                | Command::PeerUnreachable(_)
+                | Command::PeerRestarted(_),
+                _,
+            ) => {
                 return;
             }
         };

@@ -172,6 +172,9 @@ impl World {
                 .unwrap_or(usize::MAX)
         });
         self.assignments[group] = nodes;
+        for node in 0..self.nodes.len() {
+            self.step_group_election(node, group, GroupEvent::Assigned);
+        }
     }
 
     fn leadership(&mut self, node: usize, group: usize, leadership: Leadership) {

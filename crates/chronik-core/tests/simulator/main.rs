@@ -18,6 +18,7 @@ mod pinned_seeds;
 mod rng;
 mod run;
 mod script;
+mod storms;
 mod tiering;
 mod trace;
 mod transactions;

@@ -368,7 +368,7 @@ impl World {
         };
         if node == leader {
             if self.rng.below(8) == 0 {
-                self.step_scheduler(node, election::Event::TickDelayed(MAX_STALL));
+                self.step_scheduler(node, election::Event::Stalled(MAX_STALL));
             }
         } else if self.rng.below(4) == 0 {
             self.suspect_falsely(node, leader);

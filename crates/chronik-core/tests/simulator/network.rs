@@ -32,6 +32,11 @@ pub(crate) struct Network {
     cuts: BTreeSet<(usize, usize)>,
     /// When the newest message of a lane arrives.
     last_arrival: BTreeMap<(usize, usize, Lane), u64>,
+    /// The time that a node needs for one message, and the longest that a message waits in its inbox. A full inbox
+    /// drops messages.
+    pub(crate) load: Option<(u64, u64)>,
+    /// When each node will have handled the messages in its inbox.
+    busy_until: BTreeMap<usize, u64>,
 }
 
 impl Network {
@@ -61,6 +66,15 @@ impl Network {
             _ => Lane::Control,
         };
         let mut arrives = now + rng.within(profile.min_delay_us, profile.max_delay_us);
+        if let Some((cost_us, max_wait_us)) = self.load {
+            let busy_until = self.busy_until.entry(to).or_default();
+            if *busy_until > arrives + max_wait_us {
+                coverage.messages_lost += 1;
+                return Vec::new();
+            }
+            arrives = arrives.max(*busy_until) + cost_us;
+            *busy_until = arrives;
+        }
         let last = self.last_arrival.entry((from, to, lane)).or_default();
         if rng.per_mille(profile.reordered) {
             arrives += rng.within(3, 40) * profile.max_delay_us;

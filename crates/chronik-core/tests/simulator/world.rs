@@ -364,6 +364,7 @@ impl World {
         let hosted = self.nodes[node].hosted.remove(&group);
         let replica = hosted.expect("only what is hosted is destroyed").id;
         self.nodes[node].left.insert(group);
+        self.step_scheduler(node, election::Event::Destroyed(group_uid(group)));
         self.coverage.replicas_destroyed += 1;
         self.trace
             .step("destroy", [node as u64, group as u64, replica, 0]);
@@ -526,7 +527,10 @@ impl World {
         self.mutant.map_or(Planted::NOTHING, Mutant::planted)
     }
 
-    fn host(&mut self, node: usize, group: usize, id: u64, replica: Machine) {
+    fn host(&mut self, node: usize, group: usize, id: u64, mut replica: Machine) {
+        if self.plan.has_scheduler {
+            replica.group_mut().defer_campaigns();
+        }
         let hosted = HostedReplica {
             id,
             term: replica.group().term(),
@@ -568,6 +572,10 @@ impl World {
         }
         for group in 0..self.plan.groups {
             self.with_raft(node, group, RaftGroup::tick);
+            let hosted = self.nodes[node].hosted.get(&group);
+            if hosted.is_some_and(|hosted| hosted.replica.group().is_timed_out()) {
+                self.step_group_election(node, group, GroupEvent::TimedOut);
+            }
             let now_ms = self.now / 1000;
             while self.nodes[node].throttle.is_open(now_ms) && self.release_throttled(node, group) {
             }

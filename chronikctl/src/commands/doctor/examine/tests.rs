@@ -358,7 +358,7 @@ fn what_a_finished_restart_explains_is_only_a_note() {
 
 #[test]
 fn repeated_stalls_and_a_refused_internal_topic_are_not_past_events() {
-    let stall = "event loop stalled; stepping down as leader";
+    let stall = "event loop stalled; confirming leadership before serving";
     let topic = "cannot create the internal topic; clients find no coordinator and retry";
     for (message, count, fields, expected) in [
         (stall, 1, "", "PAST_EVENTS"),

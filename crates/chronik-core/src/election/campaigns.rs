@@ -1,0 +1,279 @@
+//! Which of a node's leaderless groups campaigns next, and how long each waits before it tries again.
+//!
+//! A campaign first waits for its deadline, then for a slot. While more groups wait than there are slots, the node has
+//! a *backlog*: it backs off with jitter, derives its timeouts from the elections that it won, and leaves other nodes'
+//! groups to them for as long as they make progress. Without a backlog none of this delays a campaign.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chronik_fault::Fault;
+
+use super::queue::CampaignQueue;
+use super::slots::Slots;
+use super::{Settings, Time};
+use crate::ids::GroupUid;
+
+pub(super) struct Campaigns<T> {
+    settings: Settings,
+    scheduled: CampaignQueue<T>,
+    /// Campaigns that are due, in the order in which they get a slot.
+    due: BTreeMap<(Priority, u64), GroupUid>,
+    in_flight: Slots<T>,
+    groups: BTreeMap<GroupUid, Election<T>>,
+    /// Orders the retries.
+    retries: u64,
+    has_backlog: bool,
+    /// A moving average of the time that this node needs to win an election.
+    latency: Duration,
+    /// When another node last won an election that this node was waiting for.
+    other_won_at: Option<T>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Priority {
+    /// The metadata group, and groups for which clients wait.
+    Urgent,
+    /// This node is the first candidate.
+    First,
+    Retry,
+    /// Another node is the first candidate.
+    Backup,
+}
+
+/// What this node did since a group last had a leader.
+#[derive(Clone, Copy)]
+struct Election<T> {
+    /// Its key among the campaigns that are due.
+    position: Option<(Priority, u64)>,
+    /// When this node first campaigned, and when it last did.
+    campaigned: Option<(T, T)>,
+    attempts: u32,
+    /// The candidacies that timed out. A failed pre-vote does not count: it makes the other nodes write nothing.
+    timeouts: u32,
+    is_wanted: bool,
+    /// The first candidate cannot win.
+    is_promoted: bool,
+}
+
+/// A backlog ends when this fraction of the slots would hold all waiting groups.
+const BACKLOG_END_DIVISOR: usize = 16;
+const MAX_RETRY_DOUBLINGS: u32 = 5;
+/// The weight of the past in the moving average.
+const LATENCY_SAMPLES: u32 = 16;
+
+impl<T: Time> Campaigns<T> {
+    pub(super) fn new(settings: Settings) -> Self {
+        Campaigns {
+            settings,
+            scheduled: CampaignQueue::new(),
+            due: BTreeMap::new(),
+            in_flight: Slots::new(),
+            groups: BTreeMap::new(),
+            retries: 0,
+            has_backlog: false,
+            latency: Duration::ZERO,
+            other_won_at: None,
+        }
+    }
+
+    /// The campaigns that are scheduled or due.
+    pub(super) fn waiting(&self) -> usize {
+        self.scheduled.count() + self.due.len()
+    }
+
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight.count()
+    }
+
+    pub(super) fn is_waiting(&self, group: GroupUid) -> bool {
+        let election = self.groups.get(&group);
+        self.scheduled.contains(group) || election.is_some_and(|it| it.position.is_some())
+    }
+
+    pub(super) fn next_deadline(&self, now: T) -> Option<T> {
+        let next_start = self.next_start(now).map(|(at, _)| at);
+        (self.scheduled.next_deadline().into_iter())
+            .chain(next_start)
+            .min()
+    }
+
+    pub(super) fn schedule(&mut self, group: GroupUid, at: T) {
+        self.scheduled.schedule(group, at);
+    }
+
+    /// Cancels a group's next campaign. Its backoff remains.
+    pub(super) fn cancel(&mut self, group: GroupUid) {
+        self.scheduled.cancel(group);
+        self.leave_due(group);
+    }
+
+    pub(super) fn remove(&mut self, group: GroupUid) {
+        self.cancel(group);
+        self.in_flight.release(group);
+        self.groups.remove(&group);
+    }
+
+    pub(super) fn on_leader_elected(&mut self, now: T, group: GroupUid, is_local: bool) {
+        let campaigned = self.groups.get(&group).and_then(|it| it.campaigned);
+        if !is_local && self.is_waiting(group) {
+            self.other_won_at = Some(now);
+        } else if let Some((first, _)) = campaigned.filter(|_| is_local) {
+            let sample = (now - first).min(self.settings.max_vote_timeout);
+            self.latency = (self.latency * (LATENCY_SAMPLES - 1) + sample) / LATENCY_SAMPLES;
+        }
+        self.remove(group);
+    }
+
+    pub(super) fn mark_wanted(&mut self, group: GroupUid) {
+        let election = self.election(group);
+        election.is_wanted = true;
+        if election.position.is_some() {
+            self.enqueue(group, true);
+        }
+    }
+
+    pub(super) fn promote(&mut self, group: GroupUid) {
+        self.election(group).is_promoted = true;
+    }
+
+    /// Frees the slots that have timed out, and notes whether there is a backlog.
+    pub(super) fn update(&mut self, now: T) {
+        self.in_flight.expire(now);
+        let limit = match self.has_backlog {
+            true => self.settings.max_elections / BACKLOG_END_DIVISOR,
+            false => self.settings.max_elections,
+        };
+        self.has_backlog =
+            self.waiting() > limit && !self.settings.planted.is(Fault::ElectionsUnbounded);
+    }
+
+    /// Returns a group whose deadline has passed.
+    pub(super) fn pop_scheduled(&mut self, now: T) -> Option<GroupUid> {
+        self.scheduled.pop_due(now)
+    }
+
+    pub(super) fn has_slot(&self, group: GroupUid) -> bool {
+        self.in_flight.contains(group)
+    }
+
+    /// Lets a group wait for a slot.
+    pub(super) fn enqueue(&mut self, group: GroupUid, is_first_candidate: bool) {
+        self.leave_due(group);
+        let election = *self.election(group);
+        self.retries += 1;
+        let position = if election.is_wanted || group == GroupUid::META {
+            (Priority::Urgent, group.0)
+        } else if election.attempts > 0 {
+            (Priority::Retry, self.retries)
+        } else if is_first_candidate || election.is_promoted {
+            (Priority::First, group.0)
+        } else {
+            // From the other end than the first candidate, so that both rarely campaign in the same group.
+            (Priority::Backup, u64::MAX - group.0)
+        };
+        self.election(group).position = Some(position);
+        self.due.insert(position, group);
+    }
+
+    /// Returns the next group that may campaign now.
+    pub(super) fn pop_admitted(&mut self, now: T) -> Option<GroupUid> {
+        let (_, group) = self.next_start(now).filter(|(at, _)| *at <= now)?;
+        self.leave_due(group);
+        Some(group)
+    }
+
+    /// Whether the votes that this node requested may still arrive. Campaigning again would start another term.
+    pub(super) fn awaits_votes(&self, now: T, group: GroupUid) -> bool {
+        self.groups.get(&group).is_some_and(|election| {
+            let doublings = (election.timeouts).min(self.settings.max_vote_timeout_doublings);
+            let timeout = self.stretch(self.settings.vote_timeout) * 2_u32.pow(doublings);
+            let timeout = self.add_jitter(timeout, group, election.timeouts);
+            (election.campaigned).is_some_and(|(_, last)| now < last + timeout)
+        })
+    }
+
+    pub(super) fn record_campaign(&mut self, now: T, group: GroupUid, was_candidate: bool) {
+        let election = self.election(group);
+        let first = election.campaigned.map(|(first, _)| first);
+        election.timeouts += u32::from(was_candidate && first.is_some());
+        election.attempts = election.attempts.saturating_add(1);
+        election.campaigned = Some((first.unwrap_or(now), now));
+        // Retries do not renew the slot, or groups that cannot be won would keep all others waiting.
+        if !self.has_slot(group) {
+            let timeout = self.stretch(self.settings.vote_timeout);
+            self.in_flight.occupy(group, now + timeout);
+        }
+    }
+
+    pub(super) fn retry_delay(&self, group: GroupUid) -> Duration {
+        let attempts = self.groups.get(&group).map_or(0, |it| it.attempts);
+        let doublings = match self.has_backlog {
+            true => attempts.min(MAX_RETRY_DOUBLINGS),
+            false => 0,
+        };
+        let delay = self.settings.retry_delay * 2_u32.pow(doublings);
+        self.add_jitter(delay, group, attempts)
+    }
+
+    /// Under a backlog, lengthens a timeout to twice the time that elections take.
+    pub(super) fn stretch(&self, timeout: Duration) -> Duration {
+        match self.has_backlog {
+            true => (2 * self.latency)
+                .min(self.settings.max_vote_timeout)
+                .max(timeout),
+            false => timeout,
+        }
+    }
+
+    /// Returns the first of the campaigns that are due, and when it can start at the earliest.
+    fn next_start(&self, now: T) -> Option<(T, GroupUid)> {
+        let (&(priority, _), &group) = self.due.first_key_value()?;
+        let slots = match priority {
+            _ if self.settings.planted.is(Fault::ElectionsUnbounded) => usize::MAX,
+            Priority::Urgent => 2 * self.settings.max_elections,
+            _ => self.settings.max_elections,
+        };
+        let slot_at = match self.in_flight.count() < slots {
+            true => now,
+            false => self.in_flight.next_deadline()?,
+        };
+        let other_won_at =
+            (self.other_won_at).filter(|_| priority == Priority::Backup && self.has_backlog);
+        let timeout = self.stretch(self.settings.other_election_timeout);
+        let at = other_won_at.map_or(slot_at, |won_at| slot_at.max(won_at + timeout));
+        Some((at, group))
+    }
+
+    /// Under a backlog, adds up to half of a delay: a part that differs between nodes, groups and attempts.
+    fn add_jitter(&self, delay: Duration, group: GroupUid, attempt: u32) -> Duration {
+        if !self.has_backlog {
+            return delay;
+        }
+        let mix = |hash: u64, value: u64| {
+            (hash.rotate_left(32) ^ value).wrapping_mul(0x9E37_79B9_7F4A_7C15)
+        };
+        let hash = [self.settings.node.0, group.0, attempt.into()]
+            .into_iter()
+            .fold(0, mix);
+        delay + delay * (hash >> 56) as u32 / 512
+    }
+
+    fn election(&mut self, group: GroupUid) -> &mut Election<T> {
+        self.groups.entry(group).or_insert(Election {
+            position: None,
+            campaigned: None,
+            attempts: 0,
+            timeouts: 0,
+            is_wanted: false,
+            is_promoted: false,
+        })
+    }
+
+    fn leave_due(&mut self, group: GroupUid) {
+        let election = self.groups.get_mut(&group);
+        if let Some(position) = election.and_then(|it| it.position.take()) {
+            self.due.remove(&position);
+        }
+    }
+}
