@@ -19,15 +19,7 @@ compare() {
 }
 
 measure first
-python3 - "$out"/first/results > "$out/figures.json" <<'END'
-import json, pathlib, statistics, sys
-runs = [json.loads(path.read_text()) for path in pathlib.Path(sys.argv[1]).glob("*/result.json")]
-latencies = [run["latency_us"] for run in runs]
-print(json.dumps({
-    "operations per second": statistics.median(run["throughput"]["headline_per_second"] for run in runs),
-    "p99, ms": statistics.median(latency["by_tag"][latency["headline"]]["p99"] for latency in latencies) / 1000,
-}))
-END
+cp "$out/first/results/figures.json" "$out"
 if [ ! -d "$baseline" ]; then
     # `baseline save` refuses runs that are unfit as a baseline; `compare` reads only result directories.
     "$bench" baseline save "$workload" "$out/first/results" --baselines "$out/first/check" || exit $inconclusive

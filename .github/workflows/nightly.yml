@@ -27,6 +27,7 @@ jobs:
           - { name: librdkafka, only: "librdkafka-1,librdkafka-3,librdkafka-consumer,schemathesis" }
           - { name: packages, only: "dist,verify-image,verify-package,verify-systemd,cargo-install" }
           - { name: deployment, only: "verify-compose,verify-helm,verify-workflows,verify-site" }
+          - { name: sustained, only: sustained }
           - { name: coverage, only: coverage }
     runs-on: ubuntu-24.04
     timeout-minutes: 350

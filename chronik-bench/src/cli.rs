@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::builder::ArgPredicate;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use crate::leak::LeakLimits;
 use crate::pacer::{Arrival, ProfileText};
 use crate::units::{self, Rate};
 use crate::workload::{KeySpec, SizeSpec};
@@ -171,6 +172,9 @@ pub(crate) struct LoadArguments {
     /// Replication factor if the topic has to be created; default min(3, brokers)
     #[arg(long)]
     pub(crate) replication_factor: Option<u32>,
+    /// A config of the topic if it has to be created, for example retention.bytes=1000000000
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub(crate) topic_config: Vec<String>,
     /// Fail if the topic does not exist
     #[arg(long)]
     pub(crate) no_create: bool,
@@ -439,10 +443,10 @@ pub(crate) struct SoakArguments {
     #[arg(long, value_name = "DIR")]
     pub(crate) resume: Option<PathBuf>,
     /// Maximum allowed growth of resident memory, in MB per minute
-    #[arg(long, default_value_t = 1.0)]
+    #[arg(long, default_value_t = LeakLimits::DEFAULT.bytes_per_minute / 1e6)]
     pub(crate) leak_mb_per_minute: f64,
     /// Maximum allowed growth in open files and threads, per minute
-    #[arg(long, default_value_t = 0.5)]
+    #[arg(long, default_value_t = LeakLimits::DEFAULT.handles_per_minute)]
     pub(crate) leak_handles_per_minute: f64,
     #[command(flatten)]
     pub(crate) output: OutputArguments,
@@ -450,8 +454,8 @@ pub(crate) struct SoakArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct SuiteArguments {
-    /// A TOML file or one of builtin:smoke, modes, baseline, single, cluster, side-by-side, builds, topics, clients,
-    /// cluster-vs-standalone, fanout, cold-read, txn and 10k-partitions
+    /// A TOML file or one of builtin:scoreboard, sustained, smoke, modes, baseline, single, cluster, builds, topics,
+    /// clients, fanout and 10k-partitions
     #[arg(required_unless_present = "resume")]
     pub(crate) suite: Option<String>,
     /// Resume an interrupted or killed suite; completed runs are kept

@@ -28,6 +28,13 @@ pub(crate) struct LeakLimits {
     pub(crate) handles_per_minute: f64,
 }
 
+impl LeakLimits {
+    pub(crate) const DEFAULT: Self = Self {
+        bytes_per_minute: 1e6,
+        handles_per_minute: 0.5,
+    };
+}
+
 /// One resource of one process over time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub(crate) struct Leak {
@@ -180,10 +187,7 @@ mod tests {
             .collect()
     }
 
-    const LIMITS: LeakLimits = LeakLimits {
-        bytes_per_minute: 1e6,
-        handles_per_minute: 0.5,
-    };
+    const LIMITS: LeakLimits = LeakLimits::DEFAULT;
 
     #[test]
     fn five_megabytes_a_minute_are_found_in_half_an_hour() {

@@ -33,6 +33,7 @@ mod statistics;
 mod stats;
 mod store;
 mod summary;
+mod threads;
 mod topic;
 mod units;
 mod workload;

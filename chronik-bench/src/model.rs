@@ -10,6 +10,7 @@ use crate::exit::Exit;
 use crate::leak::Leak;
 use crate::sampling::GENERATOR;
 use crate::statistics::Spread;
+use crate::threads::ThreadCost;
 use crate::units::grouped;
 
 /// End reason of a window that the user interrupted.
@@ -258,8 +259,14 @@ pub(crate) struct Resource {
     /// Mean time of a write including its fsync, if the broker's metrics report it.
     #[serde(default)]
     pub(crate) sync_mean_us: Option<f64>,
+    /// Fsyncs of the WAL per 10^9 payload bytes, if the broker's metrics report them.
+    #[serde(default)]
+    pub(crate) syncs_per_gb: Option<f64>,
     pub(crate) open_files_max: f64,
     pub(crate) threads_max: f64,
+    /// CPU time by thread name, for a local broker.
+    #[serde(default)]
+    pub(crate) thread_costs: Vec<ThreadCost>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -357,6 +364,11 @@ impl BenchResult {
         self.resources
             .iter()
             .filter(|resource| resource.subject != GENERATOR)
+    }
+
+    /// Returns the CPU time by thread name, for one broker after the other.
+    pub(crate) fn thread_costs(&self) -> impl Iterator<Item = &ThreadCost> {
+        self.brokers().flat_map(|broker| &broker.thread_costs)
     }
 
     pub(crate) fn generator(&self) -> Option<&Resource> {

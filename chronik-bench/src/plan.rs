@@ -28,6 +28,7 @@ pub(crate) struct Plan {
     pub(crate) topics: Vec<String>,
     pub(crate) partitions: u32,
     pub(crate) replication_factor: Option<u32>,
+    pub(crate) topic_configs: Vec<(String, String)>,
     pub(crate) creates_topics: bool,
     pub(crate) mode: Mode,
     pub(crate) drive: Drive,
@@ -143,6 +144,7 @@ impl Plan {
             topics: topic_names(&arguments.topic, arguments.topics),
             partitions: arguments.partitions,
             replication_factor: arguments.replication_factor,
+            topic_configs: topic_configs(&arguments.topic_config)?,
             creates_topics: !arguments.no_create,
             mode: arguments.mode,
             drive,
@@ -176,6 +178,16 @@ impl Plan {
             checkpoint: CHECKPOINT,
             start_barrier: None,
         })
+    }
+
+    /// Returns another run of this open loop, at a constant rate.
+    pub(crate) fn at_rate(&self, rate: f64) -> Self {
+        let mut plan = self.clone();
+        plan.run = run_id();
+        if let Drive::Open { profile, .. } = &mut plan.drive {
+            *profile = Profile::constant(rate);
+        }
+        plan
     }
 
     /// Whether acknowledged records must be in the log.
@@ -271,6 +283,15 @@ fn topic_names(topic: &str, count: u32) -> Vec<String> {
             .map(|number| format!("{topic}-{number}"))
             .collect(),
     }
+}
+
+fn topic_configs(texts: &[String]) -> Result<Vec<(String, String)>, BenchError> {
+    let pairs = texts.iter().map(|text| {
+        let (key, value) = text.split_once('=')?;
+        Some((key.to_owned(), value.to_owned()))
+    });
+    let pairs: Option<Vec<_>> = pairs.collect();
+    pairs.ok_or_else(|| usage("--topic-config takes KEY=VALUE"))
 }
 
 fn warmup(arguments: &LoadArguments) -> Result<Warmup, BenchError> {

@@ -9,7 +9,7 @@ use std::sync::mpsc::SyncSender;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use chronik_local::Sample;
+use chronik_local::{Sample, thread_cpu_seconds};
 use chronik_security::credentials::Connector;
 use rustix::fs::statvfs;
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,9 @@ use crate::topic::BrokerAddress;
 pub(crate) const GENERATOR: &str = "generator";
 const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
+/// After this many samples, threads are read only for one in `THREADS_EVERY`: a soak keeps all samples in memory.
+const THREADS_FIRST: u64 = 120;
+const THREADS_EVERY: u64 = 30;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Prefixes of the metrics that are kept; a page may have thousands.
 const KEPT_PREFIXES: [&str; 4] = [
@@ -33,6 +36,7 @@ const KEPT_PREFIXES: [&str; 4] = [
 ];
 const KEPT_MAX: usize = 200;
 const SYNC_LATENCY: &str = "chronik_wal_sync_latency_seconds";
+const SYNCS: &str = "chronik_wal_syncs_total";
 /// State of a listening socket in `/proc/net/tcp`.
 const LISTENING: &str = "0A";
 
@@ -51,6 +55,9 @@ pub(crate) struct HostRow {
     pub(crate) disk_free_bytes: Option<f64>,
     pub(crate) open_files: Option<f64>,
     pub(crate) threads: Option<f64>,
+    /// CPU seconds of each thread of a local broker, by thread name and thread id; not in every sample of a long load.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) thread_cpu_seconds: BTreeMap<String, BTreeMap<u32, f64>>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) metrics: BTreeMap<String, f64>,
 }
@@ -102,10 +109,11 @@ impl Subjects {
     pub(crate) fn watch(&self, shared: &Shared, rows: &SyncSender<HostRow>) {
         let clock = shared.clock();
         let mut next = Instant::now();
-        loop {
+        for number in 0u64.. {
             let is_last = shared.is_finished();
             let at_s = clock.now_ns() as f64 / 1e9;
-            for row in self.sample(at_s, std::process::id()) {
+            let with_threads = number < THREADS_FIRST || number.is_multiple_of(THREADS_EVERY);
+            for row in self.sample(at_s, std::process::id(), with_threads) {
                 // Sampling is best effort: a full channel drops a row and never blocks the load.
                 let _ = rows.try_send(row);
             }
@@ -120,7 +128,7 @@ impl Subjects {
     }
 
     /// Samples the brokers and the process that generates the load.
-    pub(crate) fn sample(&self, at_s: f64, generator_pid: u32) -> Vec<HostRow> {
+    pub(crate) fn sample(&self, at_s: f64, generator_pid: u32, with_threads: bool) -> Vec<HostRow> {
         let own = std::iter::once((generator_pid, GENERATOR));
         let brokers = self.brokers.iter().map(|(pid, name)| (*pid, name.as_str()));
         let mut rows: Vec<HostRow> = own
@@ -131,6 +139,10 @@ impl Subjects {
                 Some(HostRow {
                     disk_used_bytes: disk.map(|(used, _)| used),
                     disk_free_bytes: disk.map(|(_, free)| free),
+                    thread_cpu_seconds: match with_threads && name != GENERATOR {
+                        true => thread_cpu_seconds(pid),
+                        false => BTreeMap::new(),
+                    },
                     ..HostRow::of_sample(at_s, name.to_owned(), &sample)
                 })
             })
@@ -161,7 +173,7 @@ impl HostRow {
     /// Drops the metrics that the result does not need; a day of whole pages would be gigabytes.
     pub(crate) fn without_page(mut self) -> Self {
         self.metrics
-            .retain(|name, _| name.starts_with(SYNC_LATENCY));
+            .retain(|name, _| name.starts_with(SYNC_LATENCY) || name == SYNCS);
         self
     }
 
@@ -170,6 +182,11 @@ impl HostRow {
     pub(crate) fn syncs(&self) -> Option<(f64, f64)> {
         let value = |part: &str| self.metrics.get(&format!("{SYNC_LATENCY}_{part}")).copied();
         Some((value("sum")?, value("count")?))
+    }
+
+    /// Returns the number of fsyncs of a Chronik broker's WAL since it started.
+    pub(crate) fn sync_count(&self) -> Option<f64> {
+        self.metrics.get(SYNCS).copied()
     }
 
     fn of_page(at_s: f64, url: &str, secured: &Connector) -> Option<Self> {
@@ -192,6 +209,11 @@ impl HostRow {
             ..Self::default()
         })
     }
+}
+
+/// Like [`HostRow::sync_count`], from a whole metrics page.
+pub(crate) fn sync_count_in(page: &str) -> Option<f64> {
+    parse_metrics(page).get(SYNCS).copied()
 }
 
 /// Parses samples in the Prometheus text format: `name{labels} value`.
@@ -353,7 +375,7 @@ mod tests {
 
     #[test]
     fn the_own_process_can_be_sampled() {
-        let rows = Subjects::default().sample(0.0, std::process::id());
+        let rows = Subjects::default().sample(0.0, std::process::id(), true);
         assert_eq!(rows[0].subject, GENERATOR);
         assert!(rows[0].resident_bytes.unwrap() > 0.0);
     }

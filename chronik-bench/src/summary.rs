@@ -19,8 +19,8 @@ use crate::model::{
 use crate::plan::{Drive, Plan};
 use crate::recorder::Tag;
 use crate::sampling::HostRow;
-use crate::stats;
 use crate::topic::TopicLayout;
+use crate::{stats, threads};
 
 const GIGABYTE: f64 = 1e9;
 const MEGABYTE: f64 = 1e6;
@@ -493,15 +493,20 @@ fn resource(subject: &str, rows: &[&HostRow], throughput: &Throughput) -> Resour
     let msgs_per_second = throughput
         .msgs_per_second
         .max(throughput.consumed_msgs_per_second);
+    let per_gb = |per_second: f64| {
+        (bytes_per_second > 0.0).then(|| per_second / bytes_per_second * GIGABYTE)
+    };
     Resource {
         subject: subject.to_owned(),
         cores_used,
-        cpu_s_per_gb: (bytes_per_second > 0.0).then(|| cores_used / bytes_per_second * GIGABYTE),
+        cpu_s_per_gb: per_gb(cores_used),
         cpu_s_per_million_msgs: (msgs_per_second > 0.0).then(|| cores_used / msgs_per_second * 1e6),
         resident_max_bytes: max(|row| row.resident_bytes),
         disk_written_mb_per_second: rate(|row| row.disk_written_bytes)
             .map(|bytes| bytes / MEGABYTE),
         sync_mean_us: sync_mean_us(first, last),
+        syncs_per_gb: rate(HostRow::sync_count).and_then(per_gb),
+        thread_costs: threads::costs(rows, per_gb(cores_used)),
         open_files_max: max(|row| row.open_files),
         threads_max: max(|row| row.threads),
     }

@@ -19,6 +19,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT_PROPERTY: &str = "socket.connection.setup.timeout.ms";
 /// A metadata request for a topic that does not exist returns only the brokers.
 const NO_TOPIC: &str = "__chronik_bench_none";
+const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A client for metadata and admin requests; clones share it.
@@ -164,6 +165,7 @@ impl Cluster {
         name: &str,
         partitions: u32,
         replication_factor: Option<u32>,
+        configs: &[(String, String)],
         creates: bool,
     ) -> Result<TopicLayout, BenchError> {
         if !creates {
@@ -174,7 +176,7 @@ impl Cluster {
         }
         let brokers = self.brokers()?.len() as u32;
         let replicas = replication_factor.unwrap_or(brokers.clamp(1, 3));
-        self.create_topic(name, partitions, replicas)?;
+        self.create_topic(name, partitions, replicas, configs)?;
         let begin = Instant::now();
         loop {
             let layout = self.layout(name)?;
@@ -201,14 +203,18 @@ impl Cluster {
         name: &str,
         partitions: u32,
         replicas: u32,
+        configs: &[(String, String)],
     ) -> Result<(), BenchError> {
         let mut topic = NewTopic::new(
             name,
             i32::try_from(partitions).unwrap_or(i32::MAX),
             TopicReplication::Fixed(i32::try_from(replicas).unwrap_or(i32::MAX)),
         );
-        if replicas >= 3 {
-            topic = topic.set("min.insync.replicas", "2");
+        if replicas >= 3 && configs.iter().all(|(key, _)| key != MIN_INSYNC_REPLICAS) {
+            topic = topic.set(MIN_INSYNC_REPLICAS, "2");
+        }
+        for (key, value) in configs {
+            topic = topic.set(key, value);
         }
         let results = block_on(self.admin.create_topics([&topic], &options()))
             .map_err(BenchError::cluster("creating a topic", &self.bootstrap))?;

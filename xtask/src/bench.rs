@@ -17,16 +17,14 @@ pub(crate) struct Options {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Benchmark {
+    /// Three nodes against three warmed nodes of Apache Kafka and against one node; draws the charts of the README
+    Scoreboard,
+    /// An hour on three nodes near the highest rate that they sustain
+    Sustained,
     /// Three nodes against three nodes of Apache Kafka, loaded by Kafka's own tools
     Cluster,
-    /// The same with TLS on every port
-    Tls,
     /// One node against one node of Apache Kafka, loaded by Kafka's own tools
     Single,
-    /// Every kind of load against Apache Kafka, on one node and on three
-    SideBySide,
-    /// Transactions over 1, 10 and 100 partitions against Apache Kafka, on three nodes
-    Transactions,
     /// Two server builds or settings on three nodes: `--server base=PATH`, `--set candidate:KEY=VALUE`
     Builds,
     /// Topic creation time and the cost of 1,500 idle partitions
@@ -51,11 +49,10 @@ pub(crate) fn run(options: &Options) -> Outcome {
         release_tool("chronik-bench", &arguments.collect::<Vec<_>>(), extra)
     };
     let mut command = match options.benchmark {
+        Benchmark::Scoreboard => suite("scoreboard")?,
+        Benchmark::Sustained => suite("sustained")?,
         Benchmark::Cluster => suite("cluster")?,
-        Benchmark::Tls => suite("tls")?,
         Benchmark::Single => suite("single")?,
-        Benchmark::SideBySide => suite("side-by-side")?,
-        Benchmark::Transactions => suite("txn")?,
         Benchmark::Builds => suite("builds")?,
         Benchmark::Topics => suite("topics")?,
         Benchmark::Clients => suite("clients")?,

@@ -1,6 +1,7 @@
 //! `find-max`: finds the highest rate that meets a goal. Searches exponentially, then bisects, then confirms the rate.
 
 use std::fs;
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -11,19 +12,19 @@ use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::model::BenchResult;
 use crate::output;
-use crate::plan::{Plan, Warmup};
+use crate::plan::{Drive, Plan, Warmup};
 use crate::report::{Chart, Series, Table, sheet};
 use crate::signals::Signals;
 use crate::slo::Slo;
 use crate::store::write_json;
-use crate::units::{Rate, grouped, latency};
+use crate::units::{grouped, latency};
 
 /// Relative precision of the result.
 const PRECISION: f64 = 0.03;
 const GROWTH_FACTOR: f64 = 2.0;
 const CONFIRMATIONS: u32 = 3;
 /// Minimum share of its target rate that a step must achieve.
-const ACHIEVED_MIN: f64 = 0.99;
+pub(crate) const ACHIEVED_MIN: f64 = 0.99;
 const STEPS_MAX: usize = 40;
 /// Ratio of the p99 at the knee to the p99 at the lowest rate.
 const KNEE: f64 = 2.0;
@@ -63,7 +64,9 @@ enum Purpose {
 
 /// A search in progress.
 struct Searcher<'a> {
-    arguments: &'a FindMaxArguments,
+    plan: &'a Plan,
+    step: Duration,
+    output: &'a OutputArguments,
     signals: &'a Signals,
     slo: Slo,
     search: Search,
@@ -71,12 +74,38 @@ struct Searcher<'a> {
 }
 
 pub(crate) fn run(arguments: &FindMaxArguments, signals: &Signals) -> Result<Exit, BenchError> {
-    let mut searcher = Searcher {
-        arguments,
+    let plan = Plan::of(&LoadArguments {
+        rate: Some(arguments.start),
+        rate_profile: None,
+        messages: None,
+        ..arguments.load.clone()
+    })?;
+    let (_, exit) = search(
+        &plan,
+        &arguments.slo,
+        arguments.step,
+        &arguments.output,
         signals,
-        slo: arguments.slo.parse()?,
+    )?;
+    Ok(exit)
+}
+
+/// Searches from the rate of an open loop, and writes a report. Returns the confirmed maximum and the verdict.
+pub(crate) fn search(
+    plan: &Plan,
+    goal: &str,
+    step: Duration,
+    output: &OutputArguments,
+    signals: &Signals,
+) -> Result<(Option<f64>, Exit), BenchError> {
+    let mut searcher = Searcher {
+        plan,
+        step,
+        output,
+        signals,
+        slo: goal.parse()?,
         search: Search {
-            goal: arguments.slo.clone(),
+            goal: goal.to_owned(),
             ..Search::default()
         },
         exit: Exit::Pass,
@@ -90,18 +119,22 @@ pub(crate) fn run(arguments: &FindMaxArguments, signals: &Signals) -> Result<Exi
         mut search, exit, ..
     } = searcher;
     search.knee_per_second = knee(&search.steps);
-    conclude(&search, &arguments.output)?;
-    Ok(match search.maximum_per_second {
+    conclude(&search, output)?;
+    let exit = match search.maximum_per_second {
         Some(_) if !search.is_generator_bound => exit,
         _ => exit.worst(Exit::Inconclusive),
-    })
+    };
+    Ok((search.maximum_per_second, exit))
 }
 
 impl Searcher<'_> {
     fn find_maximum(&mut self) -> Result<(), BenchError> {
-        let message_bytes = self.arguments.load.message_size.mean_bytes();
-        let start = self.arguments.start.messages_per_second(message_bytes);
-        let (mut good, mut bad) = self.exponential_search(start)?;
+        let Drive::Open { profile, .. } = &self.plan.drive else {
+            return Err(BenchError::Usage(
+                "a search needs a rate to start with".to_owned(),
+            ));
+        };
+        let (mut good, mut bad) = self.exponential_search(profile.rate_at(0))?;
         while bad - good > good * PRECISION && self.has_steps_left() {
             let middle = f64::midpoint(good, bad);
             match self.meets_goal_at(middle, Purpose::Search)? {
@@ -149,7 +182,7 @@ impl Searcher<'_> {
     }
 
     fn meets_goal_at(&mut self, rate: f64, purpose: Purpose) -> Result<bool, BenchError> {
-        let result = run_step(self.arguments, rate, self.signals)?;
+        let result = self.run_step(rate)?;
         if result.is_interrupted() {
             self.exit = self.exit.worst(Exit::Interrupted);
             return Err(BenchError::Interrupted);
@@ -169,29 +202,21 @@ impl Searcher<'_> {
     fn has_steps_left(&self) -> bool {
         self.search.steps.len() < STEPS_MAX
     }
+
+    fn run_step(&self, rate: f64) -> Result<BenchResult, BenchError> {
+        let mut plan = self.plan.at_rate(rate);
+        plan.duration = self.step;
+        plan.warmup = Warmup::Fixed(self.step / 4);
+        let output = OutputArguments {
+            name: format!("{}-{rate:.0}", self.output.name),
+            ..self.output.clone()
+        };
+        Ok(run_plan(&plan, &output, None, self.signals)?.result)
+    }
 }
 
-fn run_step(
-    arguments: &FindMaxArguments,
-    rate: f64,
-    signals: &Signals,
-) -> Result<BenchResult, BenchError> {
-    let mut plan = Plan::of(&LoadArguments {
-        rate: Some(Rate::Messages(rate)),
-        rate_profile: None,
-        messages: None,
-        ..arguments.load.clone()
-    })?;
-    plan.duration = arguments.step;
-    plan.warmup = Warmup::Fixed(arguments.step / 4);
-    let output = OutputArguments {
-        name: format!("{}-{rate:.0}", arguments.output.name),
-        ..arguments.output.clone()
-    };
-    Ok(run_plan(&plan, &output, None, signals)?.result)
-}
-
-fn step(result: &BenchResult, slo: &Slo, rate: f64, purpose: Purpose) -> Step {
+/// Returns the conditions of the goal that a run at this rate missed, and whether it fell short of the rate.
+pub(crate) fn missed_goals(result: &BenchResult, slo: &Slo, rate: f64) -> Vec<String> {
     let mut reasons = slo.missed(result);
     let achieved = result.throughput.headline_per_second;
     if achieved < rate * ACHIEVED_MIN {
@@ -201,6 +226,11 @@ fn step(result: &BenchResult, slo: &Slo, rate: f64, purpose: Purpose) -> Step {
             grouped(rate)
         ));
     }
+    reasons
+}
+
+fn step(result: &BenchResult, slo: &Slo, rate: f64, purpose: Purpose) -> Step {
+    let mut reasons = missed_goals(result, slo, rate);
     // Latency is measured from the intended send time, so a late generator cannot invalidate a goal that was met.
     let is_met = reasons.is_empty();
     let lateness = format!("audit: {SEND_LATENESS}");
@@ -214,7 +244,7 @@ fn step(result: &BenchResult, slo: &Slo, rate: f64, purpose: Purpose) -> Step {
     let found = found.unwrap_or_default();
     Step {
         target_per_second: rate,
-        achieved_per_second: achieved,
+        achieved_per_second: result.throughput.headline_per_second,
         p50_us: found.p50,
         p99_us: found.p99,
         max_us: found.max,

@@ -274,6 +274,14 @@ pub(crate) struct FinishedRun {
     pub(crate) dir: PathBuf,
 }
 
+impl FinishedRun {
+    /// Stores the result and its reports again, after a change.
+    pub(crate) fn save(&self) -> Result<(), BenchError> {
+        store::write_result(&self.dir.join("result.json"), &self.result)?;
+        report::write(&self.dir, &[])
+    }
+}
+
 /// Records a missed goal in the verdict.
 fn apply_slo(slo: &Slo, done: &mut FinishedRun) -> Result<(), BenchError> {
     let missed = slo.missed(&done.result);
@@ -287,8 +295,7 @@ fn apply_slo(slo: &Slo, done: &mut FinishedRun) -> Result<(), BenchError> {
     verdict
         .reasons
         .extend(missed.into_iter().map(|reason| format!("goal: {reason}")));
-    store::write_result(&done.dir.join("result.json"), &done.result)?;
-    report::write(&done.dir, &[])
+    done.save()
 }
 
 /// Runs one load and stores its result.
@@ -425,6 +432,7 @@ pub(crate) fn topics(plan: &Plan, cluster: &Cluster) -> Result<Vec<TopicLayout>,
                 name,
                 plan.partitions,
                 plan.replication_factor,
+                &plan.topic_configs,
                 plan.creates_topics,
             )
         })

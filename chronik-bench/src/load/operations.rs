@@ -196,7 +196,7 @@ impl TopicWorker {
             let phase = self.shared.window.phase_of(clock.now_ns());
             let (partitions, replicas) = (self.partitions, self.replicas);
             self.time(Tag::TopicCreate, |cluster| {
-                cluster.create_topic(&name, partitions, replicas)
+                cluster.create_topic(&name, partitions, replicas, &[])
             });
             self.time(Tag::Metadata, |cluster| cluster.layout(&name).map(drop));
             self.time(Tag::TopicDelete, |cluster| cluster.delete_topic(&name));

@@ -125,7 +125,7 @@ fn execute_on(
     let plan = plan(&bootstrap, arguments);
     let cluster = Cluster::connect(&bootstrap, &plan.client).expect("a connection");
     let topics = [cluster
-        .ensure_topic(TOPIC, 3, None, false)
+        .ensure_topic(TOPIC, 3, None, &[], false)
         .expect("the topic of the mock cluster")];
     let running = Running::default();
     let context = LoadContext {

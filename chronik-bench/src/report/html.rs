@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use super::svg::{Chart, escape};
+use super::bars::BarChart;
+use super::svg::{self, Chart, escape};
 use super::table::Table;
 use super::{RunData, charts, tables};
 use crate::audit::Light;
@@ -10,8 +11,6 @@ use crate::exit::Exit;
 use crate::model::BenchResult;
 
 const STYLE: &str = "\
-:root{--ink:#1a1a1a;--paper:#fff;--soft:#666;--line:#ddd;--shade:#f3f6fa;--good:#0a7d33;--bad:#c00;--doubt:#b36b00}\
-@media(prefers-color-scheme:dark){:root{--ink:#e6e6e6;--paper:#16181c;--soft:#a0a0a0;--line:#3a3d44;--shade:#20242c;--good:#5fd38a;--bad:#ff7b72;--doubt:#e3b341}}\
 body{font:15px/1.5 system-ui,sans-serif;color:var(--ink);background:var(--paper);max-width:1500px;margin:2rem auto;padding:0 1rem}\
 h1{font-size:1.5rem;margin-bottom:.3rem}h2{font-size:1.15rem;margin-top:2.2rem;border-bottom:1px solid var(--line)}\
 .wide{overflow-x:auto}table{border-collapse:collapse;font-variant-numeric:tabular-nums;margin:.6rem 0}\
@@ -20,8 +19,6 @@ td:first-child,th:first-child,td.text{text-align:left}td.detail{text-align:left;
 .charts{display:grid;grid-template-columns:repeat(auto-fit,minmax(min(560px,100%),1fr));gap:1rem 1.5rem;margin:1rem 0}\
 .charts svg:not(.key){width:100%;height:auto}.key{width:26px;height:8px}\
 .legend{font-size:.8rem;color:var(--soft);margin:.2rem 0 0;padding-left:4.5rem}.legend span{margin-right:.8rem;white-space:nowrap}\
-text{fill:var(--ink);font:11px system-ui,sans-serif}text.title{font-size:13px;font-weight:600}\
-text.tick{fill:var(--soft)}.grid{stroke:var(--line)}.axis{stroke:var(--soft)}.window{fill:var(--shade)}\
 .chip{display:inline-block;padding:.05rem .6rem;border-radius:.3rem;color:var(--paper);font-weight:600;margin-right:.5rem}\
 .chip.good{background:var(--good)}.chip.bad{background:var(--bad)}.chip.doubt{background:var(--doubt)}\
 td.good{color:var(--good);font-weight:600}td.bad{color:var(--bad);font-weight:600}td.doubt{color:var(--doubt);font-weight:600}.empty,.soft{color:var(--soft)}\
@@ -33,6 +30,7 @@ pub(crate) struct Section<'a> {
     pub(crate) name: &'a str,
     pub(crate) command: &'a str,
     pub(crate) table: Table,
+    pub(crate) threads: Table,
     pub(crate) runs: Vec<RunData>,
 }
 
@@ -50,6 +48,8 @@ pub(crate) fn page(title: &str, runs: &[&RunData]) -> String {
     body.push_str(&tables::decomposition(&results).html());
     heading(&mut body, "Cost within the window");
     body.push_str(&tables::costs(&results).html());
+    let subjects = Vec::from_iter(results.iter().map(|result| vec![*result]));
+    optional_table(&mut body, &tables::threads(&subjects));
     for data in runs.iter().filter(|data| !data.result.leaks.is_empty()) {
         heading(&mut body, "Growth");
         body.push_str(&tables::leaks(&data.result.leaks).html());
@@ -66,6 +66,7 @@ pub(crate) fn page(title: &str, runs: &[&RunData]) -> String {
 pub(crate) fn comparison(
     title: &str,
     lead: &[String],
+    bar_charts: &[&BarChart],
     overview: &Table,
     sections: &[Section<'_>],
     remarks: &[String],
@@ -74,6 +75,7 @@ pub(crate) fn comparison(
     for paragraph in lead {
         let _ = writeln!(body, "<p>{}</p>", escape(paragraph));
     }
+    figures(&mut body, bar_charts.iter().map(|chart| chart.render()));
     body.push_str(&overview.html());
     list(&mut body, remarks);
     for section in sections {
@@ -84,6 +86,7 @@ pub(crate) fn comparison(
             escape(section.command)
         );
         body.push_str(&section.table.html());
+        optional_table(&mut body, &section.threads);
         let runs: Vec<&RunData> = section.runs.iter().collect();
         if !runs.is_empty() {
             plots(&mut body, charts::core(&runs));
@@ -104,8 +107,9 @@ fn document(title: &str, body: &str) -> String {
     format!(
         "<!DOCTYPE html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width,initial-scale=1\">\
-         <link rel=\"icon\" href=\"data:,\"><title>{0}</title><style>{STYLE}</style></head><body>\n<h1>{0}</h1>\n{body}</body></html>\n",
-        escape(title)
+         <link rel=\"icon\" href=\"data:,\"><title>{0}</title><style>{1}{STYLE}</style></head><body>\n<h1>{0}</h1>\n{body}</body></html>\n",
+        escape(title),
+        svg::STYLE
     )
 }
 
@@ -124,10 +128,20 @@ fn list(html: &mut String, items: &[String]) {
     html.push_str("</ul>\n");
 }
 
+fn optional_table(html: &mut String, table: &Table) {
+    if !table.is_empty() {
+        html.push_str(&table.html());
+    }
+}
+
 fn plots(html: &mut String, charts: Vec<Chart>) {
+    figures(html, charts.iter().map(Chart::render));
+}
+
+fn figures(html: &mut String, charts: impl Iterator<Item = String>) {
     html.push_str("<div class=\"charts\">\n");
     for chart in charts {
-        let _ = writeln!(html, "<div>{}</div>", chart.render());
+        let _ = writeln!(html, "<div>{chart}</div>");
     }
     html.push_str("</div>\n");
 }

@@ -86,6 +86,10 @@ fn latencies(text: &mut String, result: &BenchResult) {
 
 fn costs(text: &mut String, result: &BenchResult) {
     let _ = write!(text, "\n## Cost\n\n{}", tables::costs(&[result]).markdown());
+    let threads = tables::threads(&[vec![result]]);
+    if !threads.is_empty() {
+        let _ = write!(text, "\n{}", threads.markdown());
+    }
 }
 
 fn audit(text: &mut String, result: &BenchResult) {

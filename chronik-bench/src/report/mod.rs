@@ -1,5 +1,6 @@
 //! Human-readable reports: Markdown to paste, and one self-contained HTML page.
 
+mod bars;
 mod charts;
 mod csv;
 mod html;
@@ -8,10 +9,12 @@ mod svg;
 mod table;
 mod tables;
 
+pub(crate) use bars::{Bar, BarChart};
 pub(crate) use html::{Section, comparison, page, sheet};
 pub(crate) use markdown::text;
 pub(crate) use svg::{Chart, Series};
 pub(crate) use table::Table;
+pub(crate) use tables::threads;
 
 use std::fs;
 use std::path::Path;

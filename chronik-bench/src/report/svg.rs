@@ -2,7 +2,14 @@
 
 use std::fmt::Write as _;
 
-const WIDTH: f64 = 720.0;
+/// The colours for light and dark pages, and the styles of all charts.
+pub(super) const STYLE: &str = "\
+:root{--ink:#1a1a1a;--paper:#fff;--soft:#666;--line:#ddd;--shade:#f3f6fa;--good:#0a7d33;--bad:#c00;--doubt:#b36b00}\
+@media(prefers-color-scheme:dark){:root{--ink:#e6e6e6;--paper:#16181c;--soft:#a0a0a0;--line:#3a3d44;--shade:#20242c;--good:#5fd38a;--bad:#ff7b72;--doubt:#e3b341}}\
+text{fill:var(--ink);font:11px system-ui,sans-serif}text.title{font-size:13px;font-weight:600}\
+text.tick{fill:var(--soft)}.grid{stroke:var(--line)}.axis{stroke:var(--soft)}.window{fill:var(--shade)}\
+.paper{fill:var(--paper)}text.end{text-anchor:end}";
+pub(super) const WIDTH: f64 = 720.0;
 const HEIGHT: f64 = 260.0;
 const LEFT: f64 = 74.0;
 const RIGHT: f64 = 16.0;
@@ -12,7 +19,7 @@ const TICKS: usize = 5;
 const X_TICKS: f64 = 8.0;
 const COLUMNS: usize = 600;
 /// Distinguishable also by people who see colours differently, and in print.
-const COLOURS: [&str; 8] = [
+pub(super) const COLOURS: [&str; 8] = [
     "#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#7f7f7f", "#000000",
 ];
 const DASHES: [&str; 4] = ["", "6 3", "2 2", "8 3 2 3"];

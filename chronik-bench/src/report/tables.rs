@@ -1,10 +1,17 @@
 //! The tables that both reports of a result have.
 
+use std::collections::BTreeSet;
+
 use super::table::Table;
 use crate::leak::Leak;
 use crate::model::{BenchResult, Latency};
 use crate::statistics::Spread;
+use crate::stats;
+use crate::threads::{ThreadCost, describe_busiest};
 use crate::units::{grouped, latency};
+
+/// Threads below this share of a broker's CPU time are left out of the reports.
+const THREAD_SHARE_MIN: f64 = 0.01;
 
 /// A line for each result.
 pub(super) fn overview(results: &[&BenchResult]) -> Table {
@@ -138,8 +145,10 @@ pub(super) fn costs(results: &[&BenchResult]) -> Table {
         "resident MB",
         "disk MB/s",
         "write + fsync",
+        "fsyncs/GB",
         "files",
         "threads",
+        "busiest thread",
     ]);
     let number = |value: Option<f64>| value.map_or("-".to_owned(), |value| format!("{value:.2}"));
     for result in results {
@@ -156,8 +165,50 @@ pub(super) fn costs(results: &[&BenchResult]) -> Table {
                 format!("{:.0}", resource.resident_max_bytes / 1e6),
                 number(resource.disk_written_mb_per_second),
                 resource.sync_mean_us.map_or("-".to_owned(), latency),
+                resource.syncs_per_gb.map_or("-".to_owned(), grouped),
                 grouped(resource.open_files_max),
                 grouped(resource.threads_max),
+                describe_busiest(&resource.thread_costs),
+            ]);
+        }
+    }
+    table
+}
+
+/// A line for each thread name of each subject, which is one result or several rounds of it. Figures are medians over the
+/// rounds.
+pub(crate) fn threads(subjects: &[Vec<&BenchResult>]) -> Table {
+    let mut table = Table::new([
+        "threads of",
+        "name",
+        "most per broker",
+        "CPU s/GB of all brokers",
+        "busiest one, % of its broker's CPU",
+    ]);
+    for rounds in subjects {
+        let all = rounds.iter().flat_map(|result| result.thread_costs());
+        let shown = all.filter(|cost| cost.share >= THREAD_SHARE_MIN);
+        for name in BTreeSet::from_iter(shown.map(|cost| &cost.name)) {
+            let median = |of: fn(&ThreadCost) -> f64, combine: fn(f64, f64) -> f64| {
+                let values = rounds.iter().map(|result| {
+                    let costs = result.thread_costs().filter(|cost| cost.name == *name);
+                    costs.map(of).fold(0.0, combine)
+                });
+                stats::median(&values.collect::<Vec<_>>())
+            };
+            let cpu_s_per_gb = median(
+                |cost| cost.cpu_s_per_gb.unwrap_or(0.0),
+                |sum, one| sum + one,
+            );
+            table.row([
+                rounds[0].label().to_owned(),
+                name.clone(),
+                grouped(median(|cost| f64::from(cost.threads), f64::max)),
+                match cpu_s_per_gb > 0.0 {
+                    true => format!("{cpu_s_per_gb:.2}"),
+                    false => "-".to_owned(),
+                },
+                grouped(median(|cost| cost.busiest_share * 100.0, f64::max)),
             ]);
         }
     }

@@ -27,6 +27,6 @@ pub use kafka::KafkaOptions;
 pub use node::Node;
 pub use paths::{checkout_commit, target_dir, workspace_dir};
 pub use ports::free_port;
-pub use process::{Launch, Process, Sample, pause, process_exists, terminate};
+pub use process::{Launch, Process, Sample, pause, process_exists, terminate, thread_cpu_seconds};
 pub use security::{Security, SecurityLevel};
 pub use store::Store;

@@ -1,5 +1,6 @@
 //! One child process: its command line, its lifecycle and its `/proc` statistics.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -191,6 +192,24 @@ impl Sample {
     }
 }
 
+/// Returns the CPU seconds that each thread of a process has used, by thread name and thread id. Linux cuts names after
+/// 15 bytes. Threads that exit meanwhile are left out.
+pub fn thread_cpu_seconds(pid: u32) -> BTreeMap<String, BTreeMap<u32, f64>> {
+    let read = |task: fs::DirEntry| -> Option<(String, u32, f64)> {
+        let stat = fs::read(task.path().join("stat")).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        let (id, rest) = stat.split_once(" (")?;
+        let (name, _) = rest.rsplit_once(')')?;
+        Some((name.to_owned(), id.parse().ok()?, cpu_seconds(&stat).ok()?))
+    };
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter();
+    let mut threads: BTreeMap<String, BTreeMap<u32, f64>> = BTreeMap::new();
+    for (name, id, seconds) in tasks.flatten().flatten().filter_map(read) {
+        threads.entry(name).or_default().insert(id, seconds);
+    }
+    threads
+}
+
 /// Whether a process with this id exists; an unreaped zombie does not count.
 pub fn process_exists(pid: u32) -> bool {
     let is_zombie = proc_file(pid, "stat").is_ok_and(|stat| {
@@ -310,6 +329,14 @@ mod tests {
         process.resume().unwrap();
         let status = process.stop(Duration::from_secs(10)).unwrap();
         assert_eq!(status.signal(), Some(15));
+    }
+
+    #[test]
+    fn threads_are_found_by_name() {
+        let thread = std::thread::Builder::new().name("a (b) c".to_owned());
+        let sample = || thread_cpu_seconds(std::process::id());
+        let threads = thread.spawn(sample).unwrap().join().unwrap();
+        assert_eq!(threads["a (b) c"].len(), 1);
     }
 
     #[test]

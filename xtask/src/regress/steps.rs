@@ -101,6 +101,8 @@ pub(super) const STEPS: &[Step] = &[
     // The script confirms a regression with a rerun of its own.
     Step::released("performance-produce", 20, "sh xtask/performance.sh {bin} {server} {out} baseline produce-5k").without_rerun(),
     Step::released("performance-topics", 20, "sh xtask/performance.sh {bin} {server} {out} topics create-3-partitions").without_rerun(),
+    Step::released("sustained", 100, "{bin}/chronik-bench suite builtin:sustained --scale {share} --server {server} --out {out}; status=$?; \
+        for figures in {out}/*/figures.json; do cp \"$figures\" {out}; done; exit $status").without_rerun(),
 
     Step::new("coverage", 90, "cargo xtask coverage --out {out}").without_rerun(),
 

@@ -9,11 +9,13 @@ use chronik_local::contender::Kind;
 use clap::Parser;
 use serde::{Deserialize, Serialize};
 
+use super::charts::ChartDefinition;
 use crate::cli::{Cli, LoadArguments, Mode, SuiteArguments};
 use crate::commands::run::{Part, parts};
 use crate::error::BenchError;
 use crate::plan::Plan;
 use crate::secrets;
+use crate::slo::Slo;
 use crate::workload::SizeSpec;
 
 const BUILTIN: &str = "builtin:";
@@ -25,11 +27,11 @@ macro_rules! builtins {
 }
 
 builtins! {
-    "smoke", "modes", "baseline", "single", "cluster", "tls", "side-by-side", "builds", "topics", "clients",
-    "cluster-vs-standalone", "fanout", "cold-read", "txn", "10k-partitions",
+    "scoreboard", "sustained", "smoke", "modes", "baseline", "single", "cluster", "builds", "topics", "clients",
+    "fanout", "10k-partitions",
 }
 
-/// Targets take turns; each of them runs all workloads.
+/// Targets take turns; each of them runs its workloads in order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Suite {
@@ -40,6 +42,12 @@ pub(super) struct Suite {
     pub(super) rounds: Option<u32>,
     pub(super) targets: Vec<Target>,
     pub(super) workloads: Vec<Workload>,
+    /// The targets that the report divides, each with its divisor. By default each target is divided by the first one with
+    /// as many nodes.
+    #[serde(default)]
+    ratios: Vec<[String; 2]>,
+    #[serde(default)]
+    pub(super) charts: Vec<ChartDefinition>,
 }
 
 /// A cluster to start, or an existing one.
@@ -61,6 +69,8 @@ pub(super) struct Target {
     pub(super) tls: bool,
     /// Bootstrap address of an existing cluster.
     pub(super) bootstrap: Option<String>,
+    /// The workloads and warm-ups that it runs; by default all.
+    workloads: Option<Vec<String>>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -74,6 +84,11 @@ pub(super) struct Workload {
     pub(super) warms_up: bool,
     #[serde(default)]
     pub(super) source: Source,
+    /// Evicts the files of a cluster that the suite started from the page cache before the load.
+    #[serde(default)]
+    pub(super) cold: bool,
+    /// A goal as for `find-max`: the load runs near the highest rate that meets it, which is searched from `--rate`.
+    pub(super) sustain: Option<String>,
 }
 
 /// The program that generates a workload's load.
@@ -194,9 +209,63 @@ impl Suite {
             // The definition is stored next to the results, for --resume.
             let words = workload.arguments.split_whitespace().map(str::to_owned);
             secrets::refuse_in_arguments(&words.collect::<Vec<_>>())?;
-            workload.parts("localhost:1", 0)?;
+            let parts = workload.parts("localhost:1", 0)?;
+            if let Some(goal) = &workload.sustain {
+                goal.parse::<Slo>()?;
+                if !parts
+                    .iter()
+                    .all(|part| part.plan.is_open_loop() && part.plan.messages.is_none())
+                {
+                    return usage(format!(
+                        "workload {}: `sustain` needs --rate and --duration",
+                        workload.name
+                    ));
+                }
+            }
         }
+        self.check_references()?;
         Ok(self)
+    }
+
+    fn check_references(&self) -> Result<(), BenchError> {
+        let groups = || self.charts.iter().flat_map(|chart| &chart.groups);
+        let compared = self
+            .ratios
+            .iter()
+            .flatten()
+            .chain(groups().flat_map(|group| &group.targets));
+        check_known(
+            "target",
+            compared,
+            self.targets.iter().map(|target| &target.name),
+        )?;
+        let selected = self
+            .targets
+            .iter()
+            .flat_map(|target| target.workloads.iter().flatten());
+        check_known(
+            "workload",
+            selected,
+            self.workloads.iter().map(|workload| &workload.name),
+        )?;
+        let reported = self.reported()?;
+        let drawn = groups().map(|group| &group.workload);
+        check_known("workload", drawn, reported.iter().map(|(name, _)| name))
+    }
+
+    /// Returns the names of each target and of the one that it is divided by.
+    pub(super) fn ratios(&self) -> Vec<[String; 2]> {
+        if !self.ratios.is_empty() {
+            return self.ratios.clone();
+        }
+        let pairs = self.targets.iter().filter_map(|target| {
+            let base = self
+                .targets
+                .iter()
+                .find(|base| base.nodes == target.nodes)?;
+            (base.name != target.name).then(|| [target.name.clone(), base.name.clone()])
+        });
+        pairs.collect()
     }
 
     /// Returns the reported workloads in order; a load with several parts has a name for each.
@@ -208,6 +277,13 @@ impl Suite {
             }
         }
         Ok(names)
+    }
+}
+
+impl Target {
+    pub(super) fn runs(&self, workload: &Workload) -> bool {
+        let names = self.workloads.as_ref();
+        names.is_none_or(|names| names.contains(&workload.name))
     }
 }
 
@@ -264,6 +340,18 @@ impl Workload {
     }
 }
 
+fn check_known<'a>(
+    what: &str,
+    mut names: impl Iterator<Item = &'a String>,
+    known: impl Iterator<Item = &'a String>,
+) -> Result<(), BenchError> {
+    let known: Vec<&str> = known.map(String::as_str).collect();
+    match names.find(|name| !known.contains(&name.as_str())) {
+        Some(name) => Err(unknown(what, name, &known)),
+        None => Ok(()),
+    }
+}
+
 fn unknown(what: &str, name: &str, known: &[impl Borrow<str>]) -> BenchError {
     BenchError::Usage(format!(
         "unknown {what} {name}; choose one of {}",
@@ -290,7 +378,7 @@ mod tests {
 
     #[test]
     fn a_load_of_several_parts_is_reported_in_parts() {
-        let suite = Suite::read("builtin:cold-read").unwrap();
+        let suite = Suite::read("builtin:modes").unwrap();
         let names = suite.reported().unwrap();
         assert!(names.iter().any(|(name, _)| name.ends_with("-drain")));
     }
@@ -339,6 +427,8 @@ mod tests {
                 arguments: arguments.to_owned(),
                 warms_up: false,
                 source: Source::KafkaTools,
+                cold: false,
+                sustain: None,
             };
             workload.parts("localhost:1", 0)
         };
@@ -353,8 +443,24 @@ mod tests {
     }
 
     #[test]
+    fn a_misspelled_name_is_refused_before_anything_runs() {
+        let text = BUILTINS[0].1;
+        for (right, wrong) in [
+            (r#"["Chronik x3", "Chronik x1"]"#, r#"["Chronik x3", "x1"]"#),
+            (
+                r#"workloads = ["warm-up-requests""#,
+                r#"workloads = ["warm-up""#,
+            ),
+            (r#"workload = "rate-10k""#, r#"workload = "warm-up-bulk""#),
+        ] {
+            let suite: Suite = toml::from_str(&text.replace(right, wrong)).unwrap();
+            assert!(suite.checked().is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
     fn an_unknown_suite_lists_the_known_ones() {
         let rejected = Suite::read("builtin:fast").unwrap_err().to_string();
-        assert!(rejected.contains("builtin:side-by-side"), "{rejected}");
+        assert!(rejected.contains("builtin:scoreboard"), "{rejected}");
     }
 }

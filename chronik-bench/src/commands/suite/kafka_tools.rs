@@ -187,7 +187,7 @@ fn execute(
         let at_s = begin.elapsed().as_secs_f64();
         if at_s >= next_sample_s || status.is_some() {
             next_sample_s = at_s + SAMPLE_INTERVAL_S;
-            hosts.extend(subjects.sample(at_s, child.id()));
+            hosts.extend(subjects.sample(at_s, child.id(), true));
         }
         match status {
             Some(status) => break status,

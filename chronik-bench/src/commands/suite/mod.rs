@@ -1,28 +1,33 @@
 //! `suite`: runs several workloads against several targets, interleaved, with one combined report; can be resumed.
 
+mod charts;
 mod definition;
 mod kafka_tools;
 mod report;
 mod results;
+mod sustain;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use chronik_local::contender::Contender;
 use chronik_local::{Cluster, Security, SecurityLevel, checkout_commit, probe, target_dir};
+use rustix::fs::{Advice, fadvise};
 use serde::{Deserialize, Serialize};
 
 use self::definition::{Source, Suite, Target, Workload};
 use self::results::{Key, Results};
 use crate::cli::{OutputArguments, SuiteArguments};
 use crate::clock::{utc, utc_compact, wall_now};
-use crate::commands::run::run_plan;
+use crate::commands::run::{FinishedRun, run_plan};
 use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::output;
 use crate::plan::Plan;
+use crate::sampling::sync_count_in;
 use crate::signals::Signals;
 use crate::store::{read_json, write_json};
 
@@ -147,27 +152,28 @@ impl Session<'_> {
         };
         let mut exit = Exit::Pass;
         let workloads = self.state.suite.workloads.clone();
-        for (number, workload) in workloads.iter().enumerate() {
+        let numbered = workloads.iter().enumerate();
+        for (number, workload) in numbered.filter(|(_, workload)| target.runs(workload)) {
             for mut part in workload.parts(&running.bootstrap, number)? {
                 part.plan.client = part.plan.client.with_user(running.properties.clone());
                 let key = Key::new(&part.name(&workload.name), &target.name, round);
                 let has_failed = self.state.failures.contains_key(&key.to_string());
                 if exit == Exit::Pass && !has_failed {
-                    if running.cluster.is_some() {
-                        // Dirty pages left by a build or an earlier load would stall this load's fsyncs.
-                        rustix::fs::sync();
-                    }
-                    exit = self.run_load(&key, workload, part.plan)?;
+                    running.prepare_for(workload)?;
+                    exit = self.run_load(&key, workload, part.plan, &running)?;
                 }
             }
         }
-        running.end()?;
+        running.end(&self.dir.join("logs"))?;
         Ok(exit)
     }
 
     fn has_all(&self, target: &Target, round: u32) -> Result<bool, BenchError> {
         let reported = self.state.suite.reported()?;
-        Ok(reported.iter().all(|(name, _)| {
+        let mut own = reported
+            .iter()
+            .filter(|(_, workload)| target.runs(workload));
+        Ok(own.all(|(name, _)| {
             let key = Key::new(name, &target.name, round);
             self.results.has(&key) || self.state.failures.contains_key(&key.to_string())
         }))
@@ -179,6 +185,7 @@ impl Session<'_> {
         key: &Key,
         workload: &Workload,
         mut plan: Plan,
+        running: &RunningTarget,
     ) -> Result<Exit, BenchError> {
         let warms_up = workload.warms_up;
         output::note(&format!("-- {key}"));
@@ -191,12 +198,18 @@ impl Session<'_> {
             out: self.dir.join(if warms_up { "warm-ups" } else { "" }),
             ..self.arguments.output.clone()
         };
-        let outcome = match workload.source {
-            Source::ChronikBench => run_plan(&plan, &output, Some(&key.target), self.signals),
-            Source::KafkaTools => kafka_tools::run(&plan, &output, &key.target, self.signals),
+        let syncs_before = running.sync_counts();
+        let outcome = match (&workload.sustain, workload.source) {
+            (Some(goal), _) => sustain::run(&plan, goal, &output, &key.target, self.signals),
+            (None, Source::ChronikBench) => {
+                run_plan(&plan, &output, Some(&key.target), self.signals)
+            }
+            (None, Source::KafkaTools) => {
+                kafka_tools::run(&plan, &output, &key.target, self.signals)
+            }
         };
         match outcome {
-            Ok(done) => {
+            Ok(mut done) => {
                 if done.result.is_interrupted() {
                     return Ok(Exit::Interrupted);
                 }
@@ -205,6 +218,10 @@ impl Session<'_> {
                 }
                 // The run's other verdict reasons appear in the report.
                 if !warms_up {
+                    // The fsyncs of a search do not belong to its result.
+                    if workload.sustain.is_none() {
+                        add_syncs(&mut done, &syncs_before, &running.sync_counts())?;
+                    }
                     self.results.add(done.result, done.dir);
                 }
                 Ok(Exit::Pass)
@@ -292,11 +309,82 @@ impl Session<'_> {
 }
 
 impl RunningTarget {
-    fn end(self) -> Result<(), BenchError> {
+    fn prepare_for(&self, workload: &Workload) -> Result<(), BenchError> {
+        let Some((_, data)) = &self.cluster else {
+            return Ok(());
+        };
+        // Dirty pages left by a build or an earlier load would stall this load's fsyncs, and cannot be evicted.
+        rustix::fs::sync();
+        match workload.cold {
+            true => evict(data).map_err(BenchError::file("evict from the page cache", data)),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns the fsyncs so far of each Chronik node, by its name in results. The pages are read only between loads,
+    /// because rendering them delays requests, and Kafka has no such work to do.
+    fn sync_counts(&self) -> BTreeMap<String, f64> {
+        let Some((cluster, _)) = &self.cluster else {
+            return BTreeMap::new();
+        };
+        let counts = cluster.ids().into_iter().filter_map(|id| {
+            let page = probe::http_ok(cluster.node(id).admin_endpoint()?, "/metrics")?;
+            Some((format!("broker {id}"), sync_count_in(&page)?))
+        });
+        counts.collect()
+    }
+
+    /// Stops the cluster and removes its data. The logs of its nodes are kept in `logs`.
+    fn end(self, logs: &Path) -> Result<(), BenchError> {
         let Some((mut cluster, data)) = self.cluster else {
             return Ok(());
         };
         cluster.stop()?;
+        fs::create_dir_all(logs).map_err(BenchError::file("create the directory", logs))?;
+        let name = data.file_name().unwrap_or_default().to_string_lossy();
+        for id in cluster.ids() {
+            let log = cluster.node(id).log();
+            let copy = logs.join(format!("{name}-node-{id}.log"));
+            fs::copy(log, copy).map_err(BenchError::file("copy", log))?;
+        }
         fs::remove_dir_all(&data).map_err(BenchError::file("remove", &data))
+    }
+}
+
+/// Divides the fsyncs of a load by all that it wrote, its warm-up included.
+fn add_syncs(
+    done: &mut FinishedRun,
+    before: &BTreeMap<String, f64>,
+    after: &BTreeMap<String, f64>,
+) -> Result<(), BenchError> {
+    let result = &mut done.result;
+    let gigabytes = result.integrity.acked as f64 * result.workload.message_bytes_mean / 1e9;
+    if after.is_empty() || gigabytes <= 0.0 {
+        return Ok(());
+    }
+    for broker in &mut result.resources {
+        if let (Some(before), Some(after)) =
+            (before.get(&broker.subject), after.get(&broker.subject))
+        {
+            broker.syncs_per_gb = Some((after - before) / gigabytes);
+        }
+    }
+    done.save()
+}
+
+/// Drops the clean pages of all files below a path from the page cache, which needs no privileges.
+fn evict(path: &Path) -> io::Result<()> {
+    let outcome = if path.is_dir() {
+        fs::read_dir(path)
+            .and_then(|mut entries| entries.try_for_each(|entry| evict(&entry?.path())))
+    } else if path.is_file() {
+        fs::File::open(path).and_then(|file| Ok(fadvise(file, 0, None, Advice::DontNeed)?))
+    } else {
+        Ok(())
+    };
+    match outcome {
+        // A running broker renames and deletes files.
+        Err(failed) if failed.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
     }
 }

@@ -1,6 +1,7 @@
 //! The combined report of a suite: every target under every workload, as medians over rounds, showing losses as well as
 //! wins.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
@@ -9,14 +10,17 @@ use chronik_local::contender::Kind;
 use chronik_local::kafka;
 
 use super::State;
+use super::charts::Measure;
 use super::definition::{Suite, Target};
 use super::results::Results;
 use crate::error::BenchError;
 use crate::model::{BenchResult, Latency};
 use crate::output;
 use crate::recorder::Tag;
-use crate::report::{Section, Table, comparison};
+use crate::report::{BarChart, Section, Table, comparison, threads};
 use crate::stats;
+use crate::store::{plain, write_json};
+use crate::threads::describe_busiest;
 use crate::units::{grouped, latency};
 
 /// Two rounds are too few to estimate a spread.
@@ -68,15 +72,22 @@ const METRICS: [Metric; 5] = [
 /// The content of the report, shared by the Markdown and HTML forms.
 struct ReportContent<'a> {
     lead: Vec<String>,
+    /// Each with the name of its file.
+    charts: Vec<(String, BarChart)>,
     overview: Table,
     sections: Vec<Section<'a>>,
     problems: Vec<String>,
 }
 
-/// Writes `report.md` and `report.html` and shows the former.
+/// Writes `report.md`, `report.html`, the bar charts and `figures.json`, and shows the first.
 pub(super) fn write(dir: &Path, state: &State, results: &Results) -> Result<(), BenchError> {
     let reported = state.suite.reported()?;
+    let charts = state.suite.charts.iter().filter_map(|chart| {
+        let file = format!("{}.svg", plain(&chart.name));
+        Some((file, chart.fill(state, results)?))
+    });
     let content = ReportContent {
+        charts: charts.collect(),
         lead: lead(state, results),
         overview: overview(state, results, &reported),
         sections: reported
@@ -85,6 +96,7 @@ pub(super) fn write(dir: &Path, state: &State, results: &Results) -> Result<(), 
                 name,
                 command: &workload.arguments,
                 table: table(state, results, name),
+                threads: threads(&rounds_by_target(state, results, name)),
                 runs: runs(state, results, name),
             })
             .collect(),
@@ -94,6 +106,7 @@ pub(super) fn write(dir: &Path, state: &State, results: &Results) -> Result<(), 
     let page = comparison(
         &state.suite.name,
         &content.lead,
+        &Vec::from_iter(content.charts.iter().map(|(_, chart)| chart)),
         &content.overview,
         &content.sections,
         &content.problems,
@@ -102,6 +115,14 @@ pub(super) fn write(dir: &Path, state: &State, results: &Results) -> Result<(), 
         let path = dir.join(name);
         fs::write(&path, text).map_err(BenchError::file("write", &path))?;
     }
+    for (file, chart) in &content.charts {
+        let path = dir.join(file);
+        fs::write(&path, chart.render()).map_err(BenchError::file("write", &path))?;
+    }
+    write_json(
+        &dir.join("figures.json"),
+        &figures(state, results, &reported),
+    )?;
     output::line(&markdown);
     output::line(&format!("wrote {}", dir.join("report.html").display()));
     Ok(())
@@ -111,6 +132,9 @@ fn markdown(suite: &Suite, content: &ReportContent<'_>) -> String {
     let mut text = format!("# {}\n\n", suite.name);
     for paragraph in &content.lead {
         let _ = writeln!(text, "{paragraph}\n");
+    }
+    for (file, chart) in &content.charts {
+        let _ = writeln!(text, "![{}]({file})\n", chart.title);
     }
     if !content.overview.is_empty() {
         let _ = writeln!(text, "{}", content.overview.markdown());
@@ -123,6 +147,9 @@ fn markdown(suite: &Suite, content: &ReportContent<'_>) -> String {
             section.command,
             section.table.markdown()
         );
+        if !section.threads.is_empty() {
+            let _ = writeln!(text, "{}", section.threads.markdown());
+        }
     }
     match content.problems.is_empty() {
         true => text.push_str("No audit failed and no integrity violation was found.\n"),
@@ -170,7 +197,7 @@ fn lead(state: &State, results: &Results) -> Vec<String> {
         state.suite.about.clone(),
         format!("{}.{scale}", facts.join("; ")),
         format!(
-            "Medians over {} rounds. CPU, memory and disk figures are sums over all brokers; a GB is 10^9 payload bytes.",
+            "Medians over {} rounds. CPU, memory and disk figures are sums over all brokers; a GB is 10^9 payload bytes. The busiest thread is the one with the largest share of its broker's CPU time in any round.",
             state.rounds
         ),
     ];
@@ -187,7 +214,28 @@ fn lead(state: &State, results: &Results) -> Vec<String> {
     lead
 }
 
-/// Ratios of each target to the first target with the same number of nodes.
+/// The medians that `cargo xtask regress` follows from run to run.
+fn figures(
+    state: &State,
+    results: &Results,
+    reported: &[(String, &super::definition::Workload)],
+) -> BTreeMap<String, f64> {
+    let mut figures = BTreeMap::new();
+    for (workload, _) in reported {
+        for target in &state.suite.targets {
+            let rounds = results.of(workload, &target.name, state.rounds);
+            let rates = rounds
+                .iter()
+                .map(|result| result.throughput.headline_per_second);
+            let name = |unit: &str| format!("{workload}, {}, {unit}", target.name);
+            figures.insert(name("per second"), stats::median(&Vec::from_iter(rates)));
+            figures.insert(name("p99 ms"), Measure::P99.median(&rounds) / 1e3);
+        }
+    }
+    figures.retain(|_, value| value.is_finite());
+    figures
+}
+
 fn overview(
     state: &State,
     results: &Results,
@@ -196,27 +244,19 @@ fn overview(
     let [rate, p99, cpu, relative_cpu, memory] = METRICS.map(|metric| metric.name);
     let mut table = Table::new(["ratios", "", rate, p99, cpu, relative_cpu, memory]);
     for (workload, _) in reported {
-        for (target, base) in pairs(&state.suite.targets) {
-            let base_results = results.of(workload, &base.name, state.rounds);
-            let results = results.of(workload, &target.name, state.rounds);
+        for [target, base] in state.suite.ratios() {
+            let base_results = results.of(workload, &base, state.rounds);
+            let results = results.of(workload, &target, state.rounds);
             if base_results.is_empty() || results.is_empty() {
                 continue;
             }
             let [rate, p99, cpu, relative_cpu, memory] =
                 METRICS.map(|metric| metric.ratio(&base_results, &results));
-            let who = format!("{} over {}", target.name, base.name);
+            let who = format!("{target} over {base}");
             table.row([workload.clone(), who, rate, p99, cpu, relative_cpu, memory]);
         }
     }
     table
-}
-
-/// Pairs each target with the one it is compared with.
-fn pairs(targets: &[Target]) -> impl Iterator<Item = (&Target, &Target)> {
-    targets.iter().filter_map(|target| {
-        let base = targets.iter().find(|base| base.nodes == target.nodes)?;
-        (base.name != target.name).then_some((target, base))
-    })
 }
 
 impl Metric {
@@ -270,6 +310,8 @@ fn table(state: &State, results: &Results, workload: &str) -> Table {
         "RSS MB",
         "disk MB/s",
         "disk / payload",
+        "fsyncs/GB",
+        "busiest thread",
         "failed",
     ]);
     let mut commits = Vec::new();
@@ -294,18 +336,13 @@ fn table(state: &State, results: &Results, workload: &str) -> Table {
         let resident =
             median(&|result| Some(sum(result, |broker| Some(broker.resident_max_bytes)) / 1e6));
         let resident = (resident > 0.0).then_some(resident);
-        let commit = |of: fn(&BenchResult, &Latency) -> f64| {
-            median(&|result| {
-                Some(of(
-                    result,
-                    result.latency_us.by_tag.get(&Tag::Commit.name())?,
-                ))
-            })
+        let commit = |of: fn(&Latency) -> f64| {
+            median(&|result| result.latency_us.by_tag.get(&Tag::Commit.name()).map(of))
         };
         commits.push((
-            commit(|result, found| found.count as f64 / result.time.window_s),
-            commit(|_, found| found.p50),
-            commit(|_, found| found.p99),
+            Measure::Commits.median(&results),
+            commit(|found| found.p50),
+            commit(|found| found.p99),
         ));
         let failed: u64 = results.iter().map(|result| result.errors.failed).sum();
         table.row([
@@ -315,14 +352,7 @@ fn table(state: &State, results: &Results, workload: &str) -> Table {
             grouped(median(&|result| {
                 Some(result.throughput.consumed_msgs_per_second)
             })),
-            number(median(&|result| {
-                let throughput = &result.throughput;
-                Some(
-                    throughput
-                        .payload_mb_per_second
-                        .max(throughput.consumed_mb_per_second),
-                )
-            })),
+            number(Measure::Megabytes.median(&results)),
             timed(|found| found.p50),
             timed(|found| found.p99),
             timed(|found| found.p999),
@@ -342,6 +372,10 @@ fn table(state: &State, results: &Results, workload: &str) -> Table {
                 let disk = sum(result, |broker| broker.disk_written_mb_per_second);
                 Some(disk / result.throughput.payload_mb_per_second)
             })),
+            grouped(median(&|result| {
+                Some(sum(result, |broker| broker.syncs_per_gb)).filter(|sum| *sum > 0.0)
+            })),
+            describe_busiest(results.iter().flat_map(|result| result.thread_costs())),
             failed.to_string(),
         ]);
     }
@@ -351,6 +385,17 @@ fn table(state: &State, results: &Results, workload: &str) -> Table {
         table.column("commit p99", commits.iter().map(|row| latency(row.2)));
     }
     table
+}
+
+fn rounds_by_target<'a>(
+    state: &State,
+    results: &'a Results,
+    workload: &str,
+) -> Vec<Vec<&'a BenchResult>> {
+    let targets = state.suite.targets.iter();
+    targets
+        .map(|target| results.of(workload, &target.name, state.rounds))
+        .collect()
 }
 
 fn runs(state: &State, results: &Results, workload: &str) -> Vec<crate::report::RunData> {
