@@ -9,7 +9,7 @@ const TOP: f64 = 54.0;
 const NAMES_END: f64 = 270.0;
 const BARS_START: f64 = 278.0;
 /// Leaves room for the text behind the longest bar.
-const BAR_MAX: f64 = 330.0;
+const BAR_MAX: f64 = 300.0;
 const BAR_HEIGHT: f64 = 14.0;
 const LINE_HEIGHT: f64 = 18.0;
 const GROUP_GAP: f64 = 12.0;
@@ -106,8 +106,8 @@ mod tests {
         };
         let svg = chart.render();
         for part in [
-            "width=\"110.0\"",
-            "width=\"330.0\"",
+            "width=\"100.0\"",
+            "width=\"300.0\"",
             "width=\"0.0\"",
             "a &amp; b",
             "&lt;title&gt;",

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::browser;
 use super::cluster::TestCluster;
 use super::load::{Load, assert_valid, count, folders, number};
-use crate::support::{bench, test_dir};
+use crate::support::{bench, server, test_dir};
 
 const USAGE: i32 = 2;
 const COULD_NOT_RUN: i32 = 3;
@@ -151,6 +151,56 @@ fn a_killed_soak_resumes_and_verifies_both_incarnations() {
             .contains("2 incarnations")
     );
     cluster.finish();
+}
+
+#[test]
+fn a_suite_reports_threads_and_fsyncs_and_draws_its_chart() {
+    const SUITE: &str = r#"
+        name = "small"
+        about = ""
+        rounds = 1
+        targets = [
+            { name = "one", kind = "chronik", settings = { "wal.segment_size" = "8MiB" } },
+            { name = "idle", bootstrap = "127.0.0.1:1", workloads = [] },
+        ]
+        workloads = [
+            { name = "write", arguments = "--topic t --topic-config retention.ms=-1 --rate 500 --warmup 0s --duration 3s" },
+            { name = "replay", arguments = "--topic t --mode consume", cold = true },
+        ]
+        [[charts]]
+        name = "speed"
+        title = "Speed"
+        measure = "megabytes"
+        groups = [{ label = "cold", workload = "replay", targets = ["one", "idle"] }]
+    "#;
+    let dir = test_dir();
+    let suite = dir.path().join("suite.toml");
+    fs::write(&suite, SUITE).expect("a file");
+    let line = format!("suite {} --server {}", suite.display(), server().display());
+    let mut load = Load::subcommand(dir.path(), &line);
+    let code = load.end();
+    assert!([0, 6].contains(&code), "{code}: {}", load.log());
+
+    let results = folders(&load.dir().expect("a folder of results"));
+    let written = results
+        .iter()
+        .find(|path| path.to_string_lossy().contains("-write-"));
+    let text = fs::read_to_string(written.expect("a result").join("result.json")).expect("a file");
+    let result: Value = serde_json::from_str(&text).expect("a JSON document");
+    assert_valid(&result);
+    assert_eq!(result["resources"][0]["subject"], "broker 1");
+    assert!(number(&result, "/resources/0/syncs_per_gb") > 0.0);
+    assert!(number(&result, "/resources/0/thread_costs/0/busiest_share") > 0.0);
+    assert!(load.read("report.md").contains("| threads of |"));
+    let chart = load.read("speed.svg");
+    assert!(
+        chart.contains(" MB/s") && chart.contains("no result"),
+        "{chart}"
+    );
+    assert!(
+        load.read("figures.json")
+            .contains("replay, one, per second")
+    );
 }
 
 #[test]

@@ -36,7 +36,7 @@ pub(super) fn run(
         ..output.clone()
     };
     let (maximum, exit) = find_max::search(plan, goal, step, &of_search, signals)?;
-    if signals.is_over() {
+    if signals.is_interrupted() {
         return Err(BenchError::Interrupted);
     }
     let (Some(maximum), false) = (maximum, exit == Exit::Integrity) else {
