@@ -18,7 +18,7 @@ use kafka_protocol::protocol::StrBytes;
 use serde_json::Value;
 
 use crate::pipelining::{batch, batch_of};
-use crate::support::{TestDir, is_kafka_the_target, server, test_dir};
+use crate::support::{TestDir, counter, is_kafka_the_target, server, test_dir};
 use crate::wire::Wire;
 
 const TOPIC: &str = "three";
@@ -318,6 +318,41 @@ fn a_wiped_node_recovers_all_its_replicas() {
     three.await_records(0, &["before", "after"]);
     three.node_mut(3).start().unwrap();
     three.await_same_metadata();
+    three.finish();
+}
+
+#[test]
+fn nodes_sized_for_different_machines_replicate_and_throttle_a_wiped_one() {
+    if is_kafka_the_target() {
+        return;
+    }
+    let mut three = ThreeNodes::new();
+    for (id, cores) in [(1, "16"), (2, "8"), (3, "1")] {
+        three.node_mut(id).set("threads.cores", cores);
+    }
+    three.start().unwrap();
+    three.create_topic(1);
+    (0..PARTITIONS).for_each(|partition| three.produce(1, partition, "before"));
+    let tasks = std::fs::read_dir(format!("/proc/{}/task", three.node(1).pid().unwrap()));
+    let name = |task: std::fs::DirEntry| std::fs::read_to_string(task.path().join("comm")).ok();
+    let names: Vec<String> = tasks.unwrap().flatten().filter_map(name).collect();
+    let count = |wanted| names.iter().filter(|name| name.trim() == wanted).count();
+    assert_eq!(count("chronik-worker"), 8, "{names:?}");
+    assert!(count("replication") >= 4, "{names:?}");
+
+    three.await_settled();
+    three.node_mut(2).kill().unwrap();
+    three.node_mut(2).wipe().unwrap();
+    three.node_mut(2).start().unwrap();
+    let throttled = |id| counter(three.node(id), "chronik_raft_throttled_read_bytes_total");
+    assert!(throttled(1) + throttled(3) > 0);
+    ALL.into_iter().for_each(|id| three.await_in_sync(id));
+    three.node_mut(3).kill().unwrap();
+    for partition in 0..PARTITIONS {
+        three.produce(1, partition, "after");
+        three.await_records(partition, &["before", "after"]);
+    }
+    three.node_mut(3).start().unwrap();
     three.finish();
 }
 

@@ -221,6 +221,14 @@ fn cross_key_errors_suggest_a_value() {
             "line 2: `peer.failure_timeout` = 200ms is less than three times `peer.heartbeat_interval` = 200ms: \
              one late heartbeat would trigger a failover; write at least 600ms",
         ),
+        (
+            "[peer]\nremote_failure_timeout = \"500ms\"\n",
+            "is less than `peer.failure_timeout`",
+        ),
+        (
+            "[peer]\nremote_failure_timeout = \"3s\"\n",
+            "raise `raft.election_ticks` to at least 12",
+        ),
         ("[wal]\nsegment_size = \"8388609B\"\n", "write 8196KiB"),
         (
             "[wal]\nframe_max = \"64MiB\"\nsegment_size = \"64MiB\"\n",

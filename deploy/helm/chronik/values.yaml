@@ -44,6 +44,7 @@ storage:
   size: 100Gi
   className: "" # empty means the default class
 
+# Thread counts follow limits.cpu, and without it the cores of the host; the setting threads.cores overrides both.
 resources:
   requests: { cpu: "1", memory: 2Gi }
   limits: { memory: 2Gi }

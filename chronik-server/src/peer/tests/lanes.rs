@@ -1,5 +1,6 @@
 //! Real transports over the loopback: ordering, requests, failure detection, rejection, recovery.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::future;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +13,9 @@ use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
 use chronik_fault::Planted;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -272,6 +275,109 @@ async fn messages_arrive_whole_and_in_order() {
     assert_eq!(one.metrics.peer.breaker.at(PeerNode(2)).get(), 0);
 }
 
+/// Forwards one direction of a connection, and lets `edit` see a hello from its newest version on.
+async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, edit: impl Fn(&mut [u8])) {
+    let mut buffer = vec![0; 64 << 10];
+    while let Ok(len @ 1..) = from.read(&mut buffer).await {
+        if let Some(at) = buffer[..len].windows(4).position(|bytes| bytes == b"CHRK") {
+            edit(&mut buffer[at + 6..len]);
+        }
+        if to.write_all(&buffer[..len]).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Sends appends of many groups from a node with four bulk lanes to one that claims this version, checks their order, and
+/// returns the lanes that were opened.
+async fn replicate_to_version(version: u8) -> BTreeSet<u8> {
+    const GROUPS: u64 = 32;
+    const APPENDS: u64 = 50;
+    let limits = Limits {
+        bulk_lanes: 4,
+        ..Limits::default()
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut one = Node::start_on(1, Some("c"), listener, limits);
+    let mut two = Node::start(2, Some("c")).await;
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let peer_address = proxy.local_addr().unwrap().to_string();
+    let (opened, lanes) = watch::channel(BTreeSet::new());
+    let target = two.address;
+    tokio::spawn(async move {
+        while let Ok((dialer, _)) = proxy.accept().await {
+            let (requests, to_dialer) = dialer.into_split();
+            let (responses, to_target) = TcpStream::connect(target).await.unwrap().into_split();
+            let opened = opened.clone();
+            let record =
+                move |hello: &mut [u8]| opened.send_modify(|lanes| _ = lanes.insert(hello[2]));
+            tokio::spawn(forward(requests, to_target, record));
+            tokio::spawn(forward(responses, to_dialer, move |hello| {
+                hello[0] = version
+            }));
+        }
+    });
+    one.peers.set_members(vec![Member {
+        node: two.id,
+        peer_address,
+    }]);
+    one.await_alive().await;
+    for index in 0..APPENDS {
+        for group in 0..GROUPS {
+            let message = append(group, index, (index * group * 7) as usize);
+            one.peers.send(two.id, Lane::Bulk, message).unwrap();
+        }
+        one.peers.flush();
+    }
+    let mut indexes = BTreeMap::<u64, Vec<u64>>::new();
+    for received in two.await_messages((GROUPS * APPENDS) as usize).await {
+        let index = received.message.entries[0].index;
+        indexes.entry(received.group).or_default().push(index);
+    }
+    let in_order = Vec::from_iter(0..APPENDS);
+    assert!(indexes.values().all(|indexes| *indexes == in_order));
+    lanes.borrow().clone()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_group_keeps_its_order_on_several_bulk_lanes() {
+    assert_eq!(
+        replicate_to_version(2).await,
+        BTreeSet::from([0, 1, 2, 3, 4])
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_of_the_previous_version_gets_all_groups_on_one_bulk_lane() {
+    assert_eq!(replicate_to_version(1).await, BTreeSet::from([0, 1]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_in_another_zone_has_its_own_failure_timeout() {
+    let hour = Duration::from_secs(3_600);
+    let limits = Limits {
+        connect_timeout: hour,
+        remote_failure_timeout: Some(hour),
+        ..Limits::default()
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut one = Node::start_on(1, Some("c"), listener, limits);
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let member = |id| Member {
+        node: NodeId(id),
+        peer_address: silent.local_addr().unwrap().to_string(),
+    };
+    one.peers.set_remote_nodes([NodeId(2)].into());
+    // The second near node is added only when a whole local timeout has passed for the remote one.
+    for near in [3, 4] {
+        one.peers.set_members((2..=near).map(member).collect());
+        let Received::Liveness(Liveness::Suspect { node, .. }) = one.next().await else {
+            panic!("no node responds");
+        };
+        assert_eq!(node, NodeId(near));
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_larger_than_a_lane_goes_alone() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -474,10 +580,9 @@ async fn a_removed_member_is_unknown() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn garbage_closes_the_connection() {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let one = Node::start(1, None).await;
     for bytes in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0xff; 64], b""] {
-        let mut tcp = tokio::net::TcpStream::connect(one.address).await.unwrap();
+        let mut tcp = TcpStream::connect(one.address).await.unwrap();
         tcp.write_all(bytes).await.unwrap();
         let mut response = Vec::new();
         // A reset also counts as a close.
@@ -499,7 +604,7 @@ async fn idle_connections_do_not_lock_a_member_out() {
     let mut two = Node::start_on(2, Some("c"), listener, limits);
     let mut idle_clients = Vec::new();
     for _ in 0..2 * limits.connections {
-        idle_clients.push(tokio::net::TcpStream::connect(two.address).await.unwrap());
+        idle_clients.push(TcpStream::connect(two.address).await.unwrap());
     }
     let mut one = Node::start(1, Some("c")).await;
     connect_nodes(&one, &two);
@@ -510,7 +615,6 @@ async fn idle_connections_do_not_lock_a_member_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flood_from_one_address_evicts_only_itself() {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let limits = Limits {
         connect_timeout: Duration::from_secs(3_600),
@@ -518,7 +622,7 @@ async fn a_flood_from_one_address_evicts_only_itself() {
         ..Limits::default()
     };
     let node = Node::start_on(1, Some("c"), listener, limits);
-    let mut slow = tokio::net::TcpStream::connect(node.address).await.unwrap();
+    let mut slow = TcpStream::connect(node.address).await.unwrap();
     let mut flood = Vec::new();
     for _ in 0..2 * limits.connections {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();

@@ -55,7 +55,11 @@ impl RaftGroup {
     pub fn may_throttle_fetch(&self, fetch: &Fetch) -> bool {
         let tracker = self.node.raft.prs();
         let is_exempt = tracker.iter().any(|(peer, progress)| {
-            progress.next_idx == fetch.low && (self.is_in_sync(*peer) || self.is_throttled(*peer))
+            progress.next_idx == fetch.low
+                && match self.is_learner(*peer) {
+                    true => self.is_throttled(*peer),
+                    false => self.is_in_sync(*peer),
+                }
         });
         let members = self.members();
         let is_majority_in_sync = |voters: &[u64]| {

@@ -393,6 +393,52 @@ fn the_initial_leader_needs_no_votes() {
     assert!(!follower.is_leader(), "there is one initial leader");
 }
 
+#[test]
+fn a_read_is_throttled_only_if_no_commit_waits_for_it() {
+    let mut stored = Stored::new(vec![1, 2, 3]);
+    stored.members.learners = vec![4];
+    let mut group = RaftGroup::new(&SETTINGS, stored);
+    group.assume_initial_leadership();
+    sent(&mut group);
+    group.propose([payload("new")]).unwrap();
+    sent(&mut group);
+    let acknowledge = |group: &mut RaftGroup, from| {
+        let mut response = message(MessageType::MsgAppendResponse, from, 1);
+        response.index = group.last_index();
+        group.step(response).unwrap();
+    };
+    let run = |group: &mut RaftGroup| {
+        for _ in 0..2 * SETTINGS.lag.max_ticks {
+            for from in [2, 3] {
+                group
+                    .step(message(MessageType::MsgHeartbeatResponse, from, 1))
+                    .unwrap();
+            }
+            group.tick();
+            sent(group);
+        }
+    };
+    // All peers that have acknowledged nothing need this entry.
+    let low = group.node.raft.prs().get(4).unwrap().next_idx;
+    let fetch = Fetch {
+        id: 1,
+        low,
+        high: low + 1,
+        max_bytes: 1,
+    };
+    assert!(!group.may_throttle_fetch(&fetch), "the voters are in sync");
+    run(&mut group);
+    assert!(!group.may_throttle_fetch(&fetch), "no majority is in sync");
+    acknowledge(&mut group, 2);
+    run(&mut group);
+    assert!(group.may_throttle_fetch(&fetch));
+    acknowledge(&mut group, 3);
+    run(&mut group);
+    assert!(group.may_throttle_fetch(&fetch), "a learner is not in sync");
+    group.throttle_learners(&[4]);
+    assert!(!group.may_throttle_fetch(&fetch), "it has its own throttle");
+}
+
 fn message(kind: MessageType, from: u64, term: u64) -> Message {
     let mut message = Message::default();
     message.set_msg_type(kind);
