@@ -282,7 +282,9 @@ async fn open(shared: &Shared, link: &Link, lane: LaneId) -> Result<Connection, 
         return Err(DialError::Mismatch(mismatch));
     }
     link.set_dialed_boot(hello.identity.boot);
-    link.set_version(hello.newest_version, shared);
+    if lane == LaneId::CONTROL {
+        link.set_version(hello.newest_version, shared);
+    }
     Ok(Connection { incoming, socket })
 }
 

@@ -27,7 +27,7 @@ pub(super) struct Link {
     calls: Calls,
     /// By lane.
     outboxes: Vec<Arc<Outbox>>,
-    /// The newest protocol version in the peer's last response to a hello; 0 before the first.
+    /// The newest protocol version of the peer, as of the last control connection; 0 before the first.
     version: AtomicU16,
     /// The breaker state of each kind of lane, read by senders.
     breakers: [AtomicU8; 2],
