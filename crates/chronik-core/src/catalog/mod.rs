@@ -12,6 +12,7 @@ mod reassignment;
 mod recovery;
 mod restore_cluster;
 pub mod topic_config;
+mod totals;
 mod upgrade;
 
 #[cfg(test)]
@@ -38,6 +39,8 @@ use configs::{read_configs, write_configs};
 pub use group_config::{GroupChanges, GroupConfigs, GroupKey};
 pub use listener::{DEFAULT_LISTENER, Listener, Listeners, SecurityProtocol};
 pub use recovery::{ForcedLeader, PartitionRecovery, Recoveries, RecoveryEvent};
+pub(crate) use totals::Load;
+use totals::Totals;
 pub use upgrade::{NodeVersion, UpgradeError};
 
 /// The cluster metadata. `version` increases with every applied command.
@@ -53,8 +56,8 @@ pub struct Catalog {
     pub versions: OrdMap<NodeId, NodeVersion>,
     pub topics: OrdMap<Arc<str>, Arc<Topic>>,
     names: OrdMap<TopicId, Arc<str>>,
-    /// Partitions of all topics that are not internal. Derived from `topics`, so that creating a topic scans none.
-    user_partitions: usize,
+    /// Follows `topics`, so partitions change only through [`Catalog::put`] and [`Catalog::put_partition`].
+    totals: Totals,
     /// The voters of the metadata group.
     pub meta_voters: Vec<NodeId>,
     /// Nodes that are drained of their replicas and receive no new ones.
@@ -262,7 +265,7 @@ impl Default for Catalog {
             versions: OrdMap::new(),
             topics: OrdMap::new(),
             names: OrdMap::new(),
-            user_partitions: 0,
+            totals: Totals::default(),
             meta_voters: Vec::new(),
             drained: OrdSet::new(),
             throttle: None,
@@ -303,20 +306,16 @@ impl Catalog {
 
     /// The topic that makes `name` unusable because both would have the same metric name.
     pub fn collision(&self, name: &str) -> Option<&Arc<str>> {
-        if !name.contains(['.', '_']) {
-            return None;
-        }
-        let flat = name.replace('.', "_");
-        self.topics
-            .keys()
-            .find(|other| &***other != name && other.replace('.', "_") == flat)
+        let other = self.totals.metric_names.get(&totals::metric_name(name)?)?;
+        (&**other != name).then_some(other)
     }
 
     pub fn partition_count(&self) -> usize {
-        self.topics
-            .values()
-            .map(|topic| topic.partitions.len())
-            .sum()
+        self.totals.partitions
+    }
+
+    pub(crate) fn load(&self, node: NodeId) -> Load {
+        self.totals.loads.get(&node).copied().unwrap_or_default()
     }
 
     /// Checks whether `added` more partitions fit under the cluster's cap. Internal topics neither count nor are
@@ -327,7 +326,7 @@ impl Catalog {
         added: usize,
         max: u32,
     ) -> Result<(), CatalogError> {
-        let present = self.user_partitions;
+        let present = self.totals.user_partitions;
         match is_internal || present + added <= max as usize {
             true => Ok(()),
             false => Err(CatalogError::TooManyPartitions {
@@ -395,11 +394,10 @@ impl Catalog {
 
     /// Returns the partitions that are being reassigned.
     pub fn reassigning(&self) -> impl Iterator<Item = (&Arc<Topic>, usize, &Partition)> {
-        let partitions = self.topics.values().flat_map(|topic| {
-            let numbered = topic.partitions.iter().enumerate();
-            numbered.map(move |(number, partition)| (topic, number, partition))
-        });
-        partitions.filter(|(_, _, partition)| partition.is_reassigning())
+        self.totals.reassigning.iter().filter_map(|(name, number)| {
+            let topic = self.topics.get(name)?;
+            Some((topic, *number, topic.partitions.get(*number)?))
+        })
     }
 
     /// Applies one committed command. The only way to change a catalog.
@@ -581,7 +579,6 @@ impl Catalog {
         let mut nodes = command::read_all(&mut input, 16, command::read_node)?;
         for _ in 0..input.count(24)? {
             let topic = Arc::new(read_topic(&mut input, version)?);
-            catalog.user_partitions += topic.user_partitions();
             catalog.names.insert(topic.id, topic.name.clone());
             catalog.topics.insert(topic.name.clone(), topic);
         }
@@ -620,6 +617,7 @@ impl Catalog {
             catalog.nodes.insert(node.id, Arc::new(node));
         }
         input.end()?;
+        catalog.totals = Totals::of(&catalog.topics);
         Ok(catalog)
     }
 
@@ -729,7 +727,7 @@ impl Catalog {
                 false => self.topic_defaults.clone(),
             },
         });
-        self.user_partitions += topic.user_partitions();
+        self.totals.add_topic(&topic);
         self.names.insert(new.id, name.clone());
         self.topics.insert(name, topic.clone());
         TopicOutcome::Created(topic)
@@ -742,7 +740,7 @@ impl Catalog {
             .and_then(|name| self.topics.remove(&name))
         {
             Some(topic) => {
-                self.user_partitions -= topic.user_partitions();
+                self.totals.remove_topic(&topic);
                 self.clear_finished_pauses();
                 self.bucket.on_topic_deleted(id);
                 for partition in &topic.partitions {
@@ -778,16 +776,33 @@ impl Catalog {
         {
             return TopicOutcome::Rejected(error);
         }
-        self.user_partitions -= topic.user_partitions();
         let mut topic = (*topic).clone();
         for nodes in replicas {
             let partition = self.place(nodes);
             topic.partitions.push(partition);
         }
-        self.user_partitions += topic.user_partitions();
-        let topic = Arc::new(topic);
-        self.topics.insert(topic.name.clone(), topic.clone());
+        let topic = self.put(topic);
         TopicOutcome::Extended { topic, first }
+    }
+
+    /// Replaces a topic whose partitions have changed.
+    pub(crate) fn put(&mut self, topic: Topic) -> Arc<Topic> {
+        let topic = Arc::new(topic);
+        if let Some(before) = self.topics.insert(topic.name.clone(), topic.clone()) {
+            self.totals.remove_topic(&before);
+        }
+        self.totals.add_topic(&topic);
+        topic
+    }
+
+    /// Replaces a partition that exists. Its topic is copied only if it is shared, so at most once per command.
+    fn put_partition(&mut self, name: &Arc<str>, number: usize, partition: Partition) {
+        if let Some(topic) = self.topics.get_mut(name) {
+            let place = &mut Arc::make_mut(topic).partitions[number];
+            self.totals.remove_partition(name, number, place);
+            self.totals.add_partition(name, number, &partition);
+            *place = partition;
+        }
     }
 
     fn place(&mut self, replicas: Vec<NodeId>) -> Partition {

@@ -111,7 +111,10 @@ impl Catalog {
         let started = moves
             .into_iter()
             .map(|wanted| self.start_reassignment(wanted, is_legacy));
-        let outcomes: Vec<TopicOutcome> = started.collect();
+        let started: Vec<_> = started.collect();
+        // Only now, because a topic that an outcome shares would be copied for each further partition.
+        let outcomes: Vec<TopicOutcome> =
+            started.into_iter().map(|it| self.outcome_of(it)).collect();
         let rejection = outcomes.iter().find_map(|outcome| match outcome {
             TopicOutcome::Rejected(error) => Some(error.clone()),
             _ => None,
@@ -128,17 +131,16 @@ impl Catalog {
         }
     }
 
-    fn start_reassignment(&mut self, wanted: Reassignment, is_legacy: bool) -> TopicOutcome {
+    /// Returns the name of the topic.
+    fn start_reassignment(
+        &mut self,
+        wanted: Reassignment,
+        is_legacy: bool,
+    ) -> Result<Arc<str>, CatalogError> {
         let at = wanted.partition as usize;
-        let Some(mut topic) = self.topic_with(wanted.topic, at) else {
-            return TopicOutcome::Rejected(CatalogError::UnknownPartition);
-        };
-        let replicas = match self.destination(&topic, wanted) {
-            Ok(replicas) => replicas,
-            Err(error) => return TopicOutcome::Rejected(error),
-        };
-        let version = self.version;
-        let partition = &mut topic.partitions[at];
+        let topic = self.topic_with(wanted.topic, at)?;
+        let replicas = self.destination(topic, wanted)?;
+        let (name, mut partition) = (topic.name.clone(), topic.partitions[at].clone());
         if is_legacy {
             partition.stable_replicas.clear();
         } else if !partition.is_reassigning() {
@@ -150,8 +152,14 @@ impl Catalog {
         before.extend(added);
         partition.original_replicas = before;
         partition.replicas = replicas;
-        partition.reassigned_at = version;
-        TopicOutcome::Reassigned(self.put(topic))
+        partition.reassigned_at = self.version;
+        self.put_partition(&name, at, partition);
+        Ok(name)
+    }
+
+    fn outcome_of(&self, changed: Result<Arc<str>, CatalogError>) -> TopicOutcome {
+        let topic = |name: Arc<str>| self.topic(&name).cloned().ok_or(CatalogError::UnknownTopic);
+        (changed.and_then(topic)).map_or_else(TopicOutcome::Rejected, TopicOutcome::Reassigned)
     }
 
     /// Starts the reassignment that removes a replica; finishing it starts the one that adds a new replica there. The old
@@ -181,11 +189,11 @@ impl Catalog {
             to: Destination::Nodes(without(&partition.replicas, &[node])),
             expected: Precondition::At(partition.replicas.clone()),
         };
-        let outcome = self.start_reassignment(removal, false);
-        if matches!(outcome, TopicOutcome::Reassigned(_)) {
+        let started = self.start_reassignment(removal, false);
+        if started.is_ok() {
             self.rebuilds.insert(self.version);
         }
-        outcome
+        self.outcome_of(started)
     }
 
     pub(super) fn set_throttle(
@@ -236,10 +244,10 @@ impl Catalog {
         reassigned_at: u64,
     ) -> TopicOutcome {
         let at = number as usize;
-        let Some(mut topic) = self.topic_with(id, at) else {
-            return TopicOutcome::Rejected(CatalogError::UnknownPartition);
+        let (name, mut partition) = match self.topic_with(id, at) {
+            Ok(topic) => (topic.name.clone(), topic.partitions[at].clone()),
+            Err(error) => return TopicOutcome::Rejected(error),
         };
-        let partition = &mut topic.partitions[at];
         if !partition.is_reassigning() || partition.reassigned_at != reassigned_at {
             return TopicOutcome::Rejected(CatalogError::NotReassigning);
         }
@@ -252,9 +260,9 @@ impl Catalog {
             partition.original_replicas = std::mem::replace(&mut partition.replicas, all);
             partition.reassigned_at = self.version;
         }
-        let moved = self.put(topic);
+        self.put_partition(&name, at, partition);
         self.clear_finished_pauses();
-        TopicOutcome::Reassigned(moved)
+        self.outcome_of(Ok(name))
     }
 
     /// Removes a node permanently. If it is a voter of the metadata group, another node replaces it.
@@ -366,15 +374,11 @@ impl Catalog {
             && replicas.iter().all(|node| self.nodes.contains_key(node))
     }
 
-    fn topic_with(&self, id: TopicId, partition: usize) -> Option<Topic> {
-        let topic = self.topic_by_id(id)?;
-        (partition < topic.partitions.len()).then(|| (**topic).clone())
-    }
-
-    fn put(&mut self, topic: Topic) -> Arc<Topic> {
-        let topic = Arc::new(topic);
-        self.topics.insert(topic.name.clone(), topic.clone());
-        topic
+    fn topic_with(&self, id: TopicId, partition: usize) -> Result<&Arc<Topic>, CatalogError> {
+        let topic = self
+            .topic_by_id(id)
+            .filter(|topic| partition < topic.partitions.len());
+        topic.ok_or(CatalogError::UnknownPartition)
     }
 }
 

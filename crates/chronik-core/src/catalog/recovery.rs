@@ -5,7 +5,6 @@
 //! committed entries, never meets it.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use imbl::{OrdMap, Vector};
 
@@ -289,9 +288,7 @@ impl Catalog {
             partition.reassigned_at = self.version;
         }
         self.recoveries.leaders.insert(partition.group, leader);
-        if let Some(topic) = self.topics.get_mut(&name) {
-            Arc::make_mut(topic).partitions[number] = partition;
-        }
+        self.put_partition(&name, number, partition);
         Ok(())
     }
 }

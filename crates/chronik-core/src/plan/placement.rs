@@ -2,15 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Load};
 use crate::ids::NodeId;
-
-/// A node's current load.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Load {
-    leads: usize,
-    holds: usize,
-}
 
 /// Places `partitions` with `factor` replicas each, the preferred leader first. Leaders and replicas are spread evenly
 /// over the nodes, counting existing partitions, and replicas of one partition over as many racks as possible.
@@ -26,7 +19,7 @@ pub fn place(
     Placer::new(catalog).place(is_unreachable, partitions, factor)
 }
 
-/// Places the topics of one request: it counts the catalog's load once, and each placed topic adds to the load for the
+/// Places the topics of one request: it starts from the catalog's load, and each placed topic adds to the load for the
 /// next.
 pub struct Placer<'catalog> {
     catalog: &'catalog Catalog,
@@ -36,9 +29,7 @@ pub struct Placer<'catalog> {
 impl<'catalog> Placer<'catalog> {
     pub fn new(catalog: &'catalog Catalog) -> Self {
         let nodes = eligible_nodes(catalog);
-        let mut loads = nodes.map(|node| (*node, Load::default())).collect();
-        let present = catalog.topics.values().flat_map(|topic| &topic.partitions);
-        present.for_each(|partition| count(&mut loads, &partition.replicas));
+        let loads = nodes.map(|node| (*node, catalog.load(*node))).collect();
         Placer { catalog, loads }
     }
 
