@@ -59,6 +59,7 @@ mod soak;
 mod state_limits;
 mod steady_state;
 mod storage;
+mod storms;
 mod supervision;
 mod tiered_storage;
 mod topic_configs;

@@ -52,7 +52,7 @@ use crate::storage::data_dir::{DataDir, DataDirError, Identity};
 use crate::storage::snapshot::Restored;
 use crate::storage::snapshot::format::Cause;
 use crate::telemetry::logging::{self, LogControl};
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::{Metrics, Visit};
 use crate::telemetry::traces::Exporter;
 use crate::tier::{StoredSnapshots, TierService};
 use crate::tls::{self, Port, Tls};
@@ -112,6 +112,9 @@ pub enum Exit {
 
 /// Timeout for transferring this node's leadership to other nodes at shutdown.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// It grows by this much for each partition of the cluster, up to the second value.
+const TRANSFER_TIMEOUT_PER_PARTITION: Duration = Duration::from_millis(1);
+const MAX_LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long clients are still served after the leadership transfer, so that they learn the new leaders over their
 /// existing connection. A client that loses all its connections at once in a fast rolling restart has to bootstrap
 /// again.
@@ -324,6 +327,7 @@ pub async fn run(
         waiting_for,
         stop_clients: stop_clients.clone(),
     };
+    let draining_broker = broker.clone();
     let has_clients_to_redirect = {
         let (broker, metrics) = (broker.clone(), metrics.clone());
         move || {
@@ -401,7 +405,7 @@ pub async fn run(
     }
     readiness.send_replace(Readiness::stopping());
     let drain = async {
-        _ = tokio::time::timeout(LEADERSHIP_TRANSFER_TIMEOUT, shard.hand_off_leadership()).await;
+        hand_off_leadership(&shard, &draining_broker).await;
         if has_clients_to_redirect() {
             tokio::time::sleep(CLIENT_REDIRECT_GRACE).await;
         }
@@ -427,6 +431,29 @@ pub async fn run(
         }
     }
     outcome
+}
+
+/// Transfers this node's leadership to other nodes, for a bounded time.
+async fn hand_off_leadership(shard: &shard::ShardRouter, broker: &Broker) {
+    let partitions = u32::try_from(broker.view().catalog.partition_count()).unwrap_or(u32::MAX);
+    let timeout = LEADERSHIP_TRANSFER_TIMEOUT + TRANSFER_TIMEOUT_PER_PARTITION * partitions;
+    let timeout = timeout.min(MAX_LEADERSHIP_TRANSFER_TIMEOUT);
+    let visits = || -> u64 {
+        let causes = [Visit::Event, Visit::Tick, Visit::Maintenance, Visit::Scan];
+        causes
+            .map(|cause| broker.metrics().shard.visits.at(cause).get())
+            .iter()
+            .sum()
+    };
+    let before = visits();
+    let is_complete = tokio::time::timeout(timeout, shard.hand_off_leadership())
+        .await
+        .is_ok();
+    info!(
+        is_complete,
+        groups_visited = visits() - before,
+        "leadership transfers have ended"
+    );
 }
 
 /// Reads the files of the security settings, so that a bad one refuses the start before a port is bound.

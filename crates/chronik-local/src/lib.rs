@@ -3,6 +3,7 @@
 //! Chronik and Apache Kafka are both a [`Node`]: the same handle over a different command line, so a driver that
 //! is proven against one of them runs unchanged against the other.
 
+pub mod cgroup;
 mod chronik;
 mod cluster;
 pub mod contender;

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chronik_local::wait;
+use crate::wait;
 
 /// Maximum time to unthrottle, kill and tear down a throttled writer.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -14,7 +14,7 @@ const PREFIX: &str = "chronik-chaos-";
 
 /// The resource that a cgroup limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Controller {
+pub enum Controller {
     Cpu,
     Memory,
     Disk,
@@ -22,7 +22,7 @@ pub(crate) enum Controller {
 
 /// One cgroup of one controller.
 #[derive(Clone, Debug)]
-pub(crate) struct Cgroup {
+pub struct Cgroup {
     path: PathBuf,
     is_v2: bool,
 }
@@ -44,7 +44,7 @@ impl Controller {
     }
 
     /// Returns where cgroups of this controller can be created, and whether that is cgroup v2.
-    pub(crate) fn find(self) -> Option<(PathBuf, bool)> {
+    pub fn find(self) -> Option<(PathBuf, bool)> {
         let mounts = fs::read_to_string("/proc/mounts").ok()?;
         let rows = mounts.lines().filter_map(|line| {
             let mut fields = line.split(' ');
@@ -78,7 +78,7 @@ impl Controller {
 
 impl Cgroup {
     /// Returns the cgroup of this name without creating it, so that its removal can be registered first.
-    pub(crate) fn plan(controller: Controller, name: &str) -> Option<Cgroup> {
+    pub fn plan(controller: Controller, name: &str) -> Option<Cgroup> {
         let (root, is_v2) = controller.find()?;
         Some(Cgroup {
             path: root.join(format!("{PREFIX}{name}")),
@@ -86,23 +86,23 @@ impl Cgroup {
         })
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         &self.path
     }
 
-    pub(crate) fn create(&self) -> io::Result<()> {
+    pub fn create(&self) -> io::Result<()> {
         match fs::create_dir(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             other => other,
         }
     }
 
-    pub(crate) fn add_process(&self, pid: u32) -> io::Result<()> {
+    pub fn add_process(&self, pid: u32) -> io::Result<()> {
         fs::write(self.path.join("cgroup.procs"), pid.to_string())
     }
 
     /// Puts only the calling thread under the limits, if the cgroup version allows it.
-    pub(crate) fn add_this_thread(&self) -> io::Result<()> {
+    pub fn add_this_thread(&self) -> io::Result<()> {
         let name = if self.is_v2 {
             "cgroup.threads"
         } else {
@@ -111,7 +111,7 @@ impl Cgroup {
         fs::write(self.path.join(name), "0")
     }
 
-    pub(crate) fn limit_cpu(&self, percent: f64) -> io::Result<()> {
+    pub fn limit_cpu(&self, percent: f64) -> io::Result<()> {
         const PERIOD_US: u64 = 100_000;
         let quota_us = (PERIOD_US as f64 * percent / 100.0).max(1_000.0) as u64;
         if self.is_v2 {
@@ -120,7 +120,7 @@ impl Cgroup {
         fs::write(self.path.join("cpu.cfs_quota_us"), quota_us.to_string())
     }
 
-    pub(crate) fn limit_memory(&self, bytes: u64) -> io::Result<()> {
+    pub fn limit_memory(&self, bytes: u64) -> io::Result<()> {
         let name = if self.is_v2 {
             "memory.max"
         } else {
@@ -130,7 +130,7 @@ impl Cgroup {
     }
 
     /// Number of times its processes hit the memory limit.
-    pub(crate) fn memory_limit_hits(&self) -> u64 {
+    pub fn memory_limit_hits(&self) -> u64 {
         let name = if self.is_v2 {
             "memory.events"
         } else {
@@ -147,11 +147,7 @@ impl Cgroup {
             .unwrap_or(0)
     }
 
-    pub(crate) fn limit_writes(
-        &self,
-        (major, minor): (u32, u32),
-        operations: u64,
-    ) -> io::Result<()> {
+    pub fn limit_writes(&self, (major, minor): (u32, u32), operations: u64) -> io::Result<()> {
         if self.is_v2 {
             return fs::write(
                 self.path.join("io.max"),
@@ -163,7 +159,7 @@ impl Cgroup {
     }
 
     /// Limits reads, and separately writes, to this many bytes per second.
-    pub(crate) fn limit_bandwidth(&self, (major, minor): (u32, u32), bytes: u64) -> io::Result<()> {
+    pub fn limit_bandwidth(&self, (major, minor): (u32, u32), bytes: u64) -> io::Result<()> {
         if self.is_v2 {
             let limit = format!("{major}:{minor} rbps={bytes} wbps={bytes}");
             return fs::write(self.path.join("io.max"), limit);
@@ -176,7 +172,7 @@ impl Cgroup {
     }
 
     /// Lifts all limits and moves the processes back to the parent cgroup.
-    pub(crate) fn release(&self) -> io::Result<()> {
+    pub fn release(&self) -> io::Result<()> {
         lift(&self.path);
         let parent = self
             .path
@@ -192,7 +188,7 @@ impl Cgroup {
 }
 
 /// Lifts the limits of one of this program's cgroups, kills its processes and removes it.
-pub(crate) fn remove(path: &Path) -> io::Result<()> {
+pub fn remove(path: &Path) -> io::Result<()> {
     let is_managed = path
         .file_name()
         .is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
