@@ -263,6 +263,8 @@ mod tests {
             stable_replicas: Vec::new(),
             reassigned_at: 0,
             removal_counts: Vec::new(),
+            observers: Vec::new(),
+            is_ranked: false,
         };
         (view, partition)
     }

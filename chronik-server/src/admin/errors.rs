@@ -86,9 +86,9 @@ pub(super) fn catalog_error(error: CatalogError) -> AdminError {
             SecurityError::AlreadyApplied => with_code(Code::Deadline),
             _ => with_code(Code::InvalidArgument),
         },
-        CatalogError::Tiering(_) | CatalogError::DefaultConflicts(..) => {
-            with_code(Code::InvalidArgument)
-        }
+        CatalogError::Tiering(_)
+        | CatalogError::DefaultConflicts(..)
+        | CatalogError::NoObserverZone(_) => with_code(Code::InvalidArgument),
         CatalogError::UnknownNode(_) => with_code(Code::NotFound).hint("chronikctl node list"),
         CatalogError::UnknownTopic => with_code(Code::NotFound).hint("chronikctl topic list"),
         CatalogError::UnknownPartition

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_core::catalog::zones::Zoning;
 use chronik_core::catalog::{
     CatalogError, Command, Outcome, PartitionRecovery, Reassignment, ReassignmentPlan, Topic,
     TopicOutcome,
 };
-use chronik_core::ids::NodeId;
+use chronik_core::ids::{NodeId, TopicId};
 
 use super::{Proposals, ProposeError};
 use crate::clock;
@@ -94,6 +95,17 @@ impl Reassignments {
             Outcome::Rejected(error) => Ok(Err(error)),
             other => unreachable!("unexpected result for moves: {other:?}"),
         }
+    }
+
+    /// Sets the observers and the election order of a topic's partitions. A rejection means that the topic is gone.
+    pub async fn set_zoning(
+        &self,
+        topic: TopicId,
+        changes: Vec<Zoning>,
+        timeout: Duration,
+    ) -> Result<(), ProposeError> {
+        let command = Command::SetZoning { topic, changes };
+        self.proposals.propose(command, timeout).await.map(drop)
     }
 
     /// Sets the voters of the metadata group, provided that the current voters are `present`.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chronik_core::catalog::name::{self, InvalidTopicName};
 use chronik_core::catalog::topic_config::{self, ConfigKey, InvalidConfig};
+use chronik_core::catalog::zones::LEADER_ZONES;
 use chronik_core::catalog::{CatalogError, Command, NewTopic, Outcome, Topic, TopicOutcome};
 use chronik_core::ids::{NodeId, TopicId};
 use chronik_core::plan::growth;
@@ -291,7 +292,9 @@ impl Topics {
                 .first()
                 .map_or(1, |partition| partition.replicas.len());
             let is_unreachable = |node: &NodeId| view.unreachable.contains_key(node);
-            let placed = placement::place(&view.catalog, is_unreachable, added, factor);
+            let placed = Placer::new(&view.catalog)
+                .prefer_zones(topic.config(LEADER_ZONES))
+                .place(is_unreachable, added, factor);
             return placed.ok_or(AddPartitionsError::Assignment);
         }
         let placed = check_assignments(&view, assignments).filter(|placed| placed.len() == added);
@@ -421,8 +424,10 @@ impl Topics {
             return Err(ProposeError::NotLeader(None).into());
         }
         let is_unreachable = |node: &NodeId| view.unreachable.contains_key(node);
+        let zones = spec.configs.iter().find(|(key, _)| key == LEADER_ZONES);
+        placer.prefer_zones(zones.map(|(_, value)| value.as_str()));
         let placed = placer.place(is_unreachable, count as usize, factor as usize);
-        let is_eligible = |node: &&NodeId| !catalog.drained.contains(*node);
+        let is_eligible = |node: &&NodeId| catalog.takes_voters(**node);
         placed.ok_or_else(|| CreateTopicError::ReplicationFactor {
             wanted: factor,
             nodes: catalog.nodes.keys().filter(is_eligible).count(),

@@ -280,9 +280,9 @@ impl From<&CatalogError> for ErrorCode {
                 ErrorCode::UnsupportedVersion
             }
             CatalogError::Security(error) => error.into(),
-            CatalogError::Tiering(_) | CatalogError::DefaultConflicts(..) => {
-                ErrorCode::InvalidConfig
-            }
+            CatalogError::Tiering(_)
+            | CatalogError::DefaultConflicts(..)
+            | CatalogError::NoObserverZone(_) => ErrorCode::InvalidConfig,
             CatalogError::TopicExists(_) => ErrorCode::TopicAlreadyExists,
             CatalogError::NameCollides(_) => ErrorCode::InvalidTopic,
             CatalogError::UnknownTopic => ErrorCode::UnknownTopicOrPartition,

@@ -29,7 +29,11 @@ use crate::storage::data_dir::{DataDir, DataDirError, Identity};
 #[derive(Clone, Debug)]
 pub enum RecoverRequest {
     /// Add this node to the plan file, and print the plan.
-    Plan(PathBuf),
+    Plan {
+        file: PathBuf,
+        /// The observer zone to promote; once the file names one, it stays.
+        promoted_zone: Option<String>,
+    },
     Apply {
         file: PathBuf,
         /// The nodes whose loss the operator accepts; none without `--accept-data-loss`.
@@ -94,8 +98,10 @@ Examples:
       on each surviving node in turn, stopped, passing the file on: adds the node and prints what may be lost
   chronik-server --config chronik.toml recover apply recovery.plan --accept-data-loss --lost-nodes 1,2
       on each surviving node, with the final file; it can be repeated
+  chronik-server --config chronik.toml recover plan recovery.plan --promote-zone west
+      after the loss of the zone with the voters: plans to continue in the observer zone west
 
-See docs/runbooks/lost-majority.md.";
+See docs/runbooks/lost-majority.md and docs/runbooks/lost-zone.md.";
 
 pub(super) fn command() -> Command {
     let file = Arg::new("file")
@@ -114,6 +120,10 @@ pub(super) fn command() -> Command {
         .value_delimiter(',')
         .action(ArgAction::Append)
         .value_parser(value_parser!(u64));
+    let promote_zone = Arg::new("promote-zone")
+        .long("promote-zone")
+        .value_name("ZONE")
+        .help("Make this observer zone take over the voters of the lost nodes");
     Command::new("recover")
         .about("Restart a cluster from its surviving nodes after a majority has lost its data")
         .after_help(EXAMPLES)
@@ -123,7 +133,7 @@ pub(super) fn command() -> Command {
         .subcommand(
             Command::new("plan")
                 .about("Add this stopped node to a plan file, and print what may be lost")
-                .arg(file.clone()),
+                .args([file.clone(), promote_zone]),
         )
         .subcommand(
             Command::new("apply")
@@ -144,7 +154,10 @@ pub(super) fn request(matches: &ArgMatches) -> RecoverRequest {
                 nodes.copied().map(NodeId).collect()
             }),
         },
-        _ => RecoverRequest::Plan(file),
+        _ => RecoverRequest::Plan {
+            file,
+            promoted_zone: chosen.get_one::<String>("promote-zone").cloned(),
+        },
     }
 }
 
@@ -154,11 +167,14 @@ pub fn run(config: &Config, request: &RecoverRequest) -> Result<String, RecoverE
     let options = || log_options(config, Planted::NOTHING, &identity);
     let log = StoppedLog::open(options()).map_err(Cause::from)?;
     Ok(match request {
-        RecoverRequest::Plan(file) => {
+        RecoverRequest::Plan {
+            file,
+            promoted_zone,
+        } => {
             let mut survivor = log.survivor().clone();
             drop(log);
             mark_damaged_replicas(&options(), &mut survivor)?;
-            add_to_plan(file, survivor)?
+            add_to_plan(file, survivor, promoted_zone.clone())?
         }
         RecoverRequest::Apply {
             file,
@@ -191,11 +207,20 @@ fn mark_damaged_replicas(
     Ok(())
 }
 
-fn add_to_plan(file: &Path, survivor: Survivor) -> Result<String, Cause> {
+fn add_to_plan(
+    file: &Path,
+    survivor: Survivor,
+    promoted_zone: Option<String>,
+) -> Result<String, Cause> {
     let earlier = file.exists().then(|| read_plan(file)).transpose()?;
+    let promoted_zone = promoted_zone.or_else(|| earlier.as_ref()?.promoted_zone.clone());
     let survey = match earlier {
         // It may have been applied elsewhere, so reading it again must not make it another plan.
-        Some(survey) if survey.survivors.contains(&survivor) => survey,
+        Some(survey)
+            if survey.survivors.contains(&survivor) && survey.promoted_zone == promoted_zone =>
+        {
+            survey
+        }
         earlier => {
             let mut survivors = earlier.map_or(Vec::new(), |survey| survey.survivors);
             // An entry of another cluster stays, so that the planner refuses the mix.
@@ -208,6 +233,7 @@ fn add_to_plan(file: &Path, survivor: Survivor) -> Result<String, Cause> {
                 plan_id: uuid::Uuid::new_v4().as_u64_pair().1,
                 at_ms: clock::wall_ms(),
                 survivors,
+                promoted_zone,
             }
         }
     };
@@ -277,10 +303,14 @@ fn apply_plan(
         true => "was already applied",
         false => "is applied",
     };
+    let next = match survey.promoted_zone {
+        Some(_) => "Keep the lost nodes and their clients stopped: see docs/runbooks/lost-zone.md.",
+        None => "Then start the lost nodes one by one, with empty data directories.",
+    };
     Ok(format!(
         "{text}\nThe plan {outcome} on node {node}. Once it is applied on every survivor, start them.\n\
          Before producers resume, run `chronikctl doctor`: it reports committed offsets beyond the new ends.\n\
-         Then start the lost nodes one by one, with empty data directories.\n"
+         {next}\n"
     ))
 }
 
@@ -347,6 +377,21 @@ fn describe(survey: &Survey, plan: &ClusterPlan) -> String {
         plan.metadata_source,
         catalog.topics.len(),
     );
+    let is_observer = |node: &&NodeId| catalog.is_in_observer_zone(**node);
+    if let Some(zone) = &survey.promoted_zone {
+        _ = writeln!(
+            text,
+            "zone {zone} is promoted: the metadata log gets its voters on nodes {}, and the lost nodes are drained\n\
+             observers copy asynchronously: acknowledged records and consumer offsets that had not reached them are lost",
+            list(&catalog.meta_voters)
+        );
+    } else if let Some(node) = catalog.meta_voters.iter().find(is_observer) {
+        _ = writeln!(
+            text,
+            "node {node} is in an observer zone; to move the lost nodes' voters there, plan with --promote-zone {}",
+            catalog.zone_of(*node).unwrap_or_default()
+        );
+    }
     let is_raised = |one: &Survivor| one.catalog.feature_level < catalog.feature_level;
     if survey.survivors.iter().any(is_raised) {
         let level = catalog.feature_level;
@@ -441,7 +486,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_change_to_a_plan_file_is_refused(at: prop::sample::Index, flip in 1..=u8::MAX) {
-            let survey = Survey { plan_id: 1, at_ms: 2, survivors: Vec::new() };
+            let survey = Survey { plan_id: 1, at_ms: 2, survivors: Vec::new(), promoted_zone: Some("west".to_owned()) };
             let mut bytes = encode_plan(&survey);
             prop_assert_eq!(decode_plan(&bytes), Ok(survey));
             let at = at.index(bytes.len());

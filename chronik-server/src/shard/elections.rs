@@ -216,6 +216,7 @@ fn local_replica(replica: &Replica) -> LocalReplica<'_> {
     LocalReplica {
         raft: replica.group(),
         assignment: replica.assignment().nodes(),
+        is_ranked: replica.assignment().is_ranked(),
     }
 }
 

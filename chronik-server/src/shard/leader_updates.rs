@@ -137,7 +137,11 @@ fn leader_and_isr(replica: &Replica, catalog: &Catalog, damaged: &DamagedReplica
         group: group.uid(),
         epoch: replica.epoch(),
         is_leader: true,
-        lagging: staying.chain(departing).copied().collect(),
+        lagging: staying
+            .chain(departing)
+            .copied()
+            .chain(replica.lagging_observers(catalog))
+            .collect(),
         completed_reassignment: reassignment
             .filter(|_| membership::has_target_members(replica, catalog))
             .unwrap_or(0),

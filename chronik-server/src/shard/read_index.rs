@@ -166,6 +166,8 @@ fn may_be_stale(replica: &Replica, offset: i64, read_committed: bool) -> bool {
     };
     let group = replica.group();
     let is_at_end = || match read_committed {
+        // An observer may lag, and its leader is far away: it asks only before it calls an offset out of range.
+        _ if replica.is_observer() => offset > partition.log().end_offset(),
         true => offset >= partition.core().last_stable_offset(),
         false => offset >= partition.log().high_watermark(),
     };

@@ -45,12 +45,15 @@ pub(crate) fn read_records(
     };
     let read_one = |request: &ReadPartition| {
         let is_damaged = damaged.local(request.group).is_some();
-        let partition = check_readable(
-            replicas.get(request.group),
-            request.expected_epoch,
-            read.source,
-            is_damaged,
-        )?;
+        let replica = replicas.get(request.group);
+        let partition = check_readable(replica, request.expected_epoch, read.source, is_damaged)?;
+        // An observer that is cut off cannot tell whether the leader has this offset, and must not reset the consumer.
+        if let Some(replica) = replica.filter(|it| it.is_observer() && it.leader().is_none())
+            && read.source != Source::Own
+            && request.offset > partition.log().end_offset()
+        {
+            return Err(ReadError::NotLeader(replica.leader_hint()));
+        }
         let request = (request, read.read_committed);
         read_partition(request, partition, &mut budget, replicas, index, metrics)
     };
@@ -290,7 +293,12 @@ fn check_readable(
         return Ok(partition);
     }
     let group = replica.group();
-    let serves_as_follower = source != Source::Leader && replica.leader().is_some() && !is_damaged;
+    // An observer that is cut off serves what it knows to be committed: its readers cannot reach the leader either.
+    let is_cut_off = replica.is_observer() && replica.leader().is_none() && group.last_index() > 0;
+    let own = ReplicaId(group.replica()).node();
+    let is_lagging = replica.is_observer() && !replica.status().is_in_sync(own);
+    let is_current = is_cut_off || (replica.leader().is_some() && !is_lagging);
+    let serves_as_follower = source != Source::Leader && is_current && !is_damaged;
     if !group.is_leader() && !serves_as_follower {
         return Err(ReadError::NotLeader(replica.leader_hint()));
     }
@@ -298,7 +306,7 @@ fn check_readable(
         return Err(ReadError::NotReady);
     }
     // After a restart the stored commit index may be below a high watermark that clients have seen.
-    if !group.has_current_commit() {
+    if !group.has_current_commit() && !is_cut_off {
         return Err(ReadError::NotLeader(replica.leader_hint()));
     }
     let epoch = replica.epoch();

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::catalog::Topic;
+use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Action;
 use chronik_core::raft::eraftpb::Message;
@@ -158,6 +158,31 @@ impl Replica {
     /// Updates the assignment from the catalog entry of a topic's partition.
     pub(crate) fn assign(&mut self, topic: &Topic, number: usize) {
         self.assignment.update(topic, number);
+    }
+
+    /// Whether this replica is one of its partition's observers.
+    pub(crate) fn is_observer(&self) -> bool {
+        (self.assignment.observers()).contains(&ReplicaId(self.group().replica()).node())
+    }
+
+    /// On a leader, the observers that are no members yet, or are further behind than their topic allows.
+    pub(crate) fn lagging_observers(&self, catalog: &Catalog) -> Vec<NodeId> {
+        let mut lagging = self.assignment.observers().to_vec();
+        if lagging.is_empty() {
+            return lagging;
+        }
+        let name = self.name();
+        let topic = (name.topic_partition()).and_then(|(topic, _)| catalog.topic(topic));
+        let max_lag = Duration::from_millis(topic.map_or(0, |topic| topic.observer_max_lag_ms()));
+        let now = Instant::now();
+        for peer in self.group().peers() {
+            let lag = self.follower_lag(now, &peer);
+            let is_current = peer.replica == self.assignment.replica_on(lag.node, catalog).0;
+            if is_current && peer.matched > 0 && lag.age <= max_lag {
+                lagging.retain(|node| *node != lag.node);
+            }
+        }
+        lagging
     }
 
     pub(crate) fn status(&self) -> &GroupStatus {

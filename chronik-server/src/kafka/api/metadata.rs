@@ -322,7 +322,9 @@ pub(super) fn describe_partition(
 ) -> MetadataResponsePartition {
     let leader = view.reachable_leader(partition.group);
     let nodes = partition.all_replicas();
-    let replicas: Vec<_> = nodes.iter().map(|node| broker_id(*node)).collect();
+    // The Java consumer reads only from a listed replica. Observers are never in the ISR.
+    let replicas = nodes.iter().chain(&partition.observers);
+    let replicas: Vec<_> = replicas.map(|node| broker_id(*node)).collect();
     let listed = leader
         .node
         .filter(|node| !context.lacks_listener(view, *node));

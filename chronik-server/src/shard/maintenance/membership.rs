@@ -16,6 +16,8 @@ type Target = (Vec<u64>, Vec<u64>);
 /// Maximum number of groups led by one node that have a replica catching up: reassignments wait for each other so that
 /// clients do not wait for reassignments.
 const CATCH_UP_SLOTS: usize = 16;
+/// Maximum number of observers added in one round. They use no catch-up slot, which a slow link would never free.
+const MAX_NEW_OBSERVERS: usize = 256;
 
 /// Returns the next membership change of each group that needs one and may make it now.
 pub(crate) fn plan_changes(
@@ -28,6 +30,7 @@ pub(crate) fn plan_changes(
     let is_available = |replica: u64| is_available(replica, replicas, is_alive);
     let mut used_slots = used_slots(replicas, is_alive);
     let mut steps = Vec::new();
+    let mut new_observers = 0;
     for replica in replicas
         .iter()
         .filter(|replica| replica.group().is_serving())
@@ -37,7 +40,14 @@ pub(crate) fn plan_changes(
             continue;
         }
         let group = replica.group();
-        let (mut voters, learners) = target;
+        let (mut voters, mut learners) = target;
+        // An observer that cannot be added now must not block the other changes.
+        let members = group.members();
+        learners.retain(|learner| {
+            !is_observer(replica, *learner)
+                || members.contains(*learner)
+                || (is_available(*learner) && new_observers < MAX_NEW_OBSERVERS)
+        });
         // An unavailable replica must not block the others from catching up.
         voters.sort_by_key(|voter| !is_available(*voter));
         // The metadata log has no record of its earlier voters; after a recovery, its target omits the lost nodes.
@@ -47,7 +57,7 @@ pub(crate) fn plan_changes(
             false => membership::next_step,
         };
         let Some(changes) = next_step(
-            &group.members(),
+            &members,
             &voters,
             &learners,
             &group.peers(),
@@ -63,7 +73,9 @@ pub(crate) fn plan_changes(
         let adds_learner = changes
             .iter()
             .any(|change| matches!(change, Change::Learner(_)));
-        if adds_learner && group.uid() != GroupUid::META {
+        if matches!(changes[..], [Change::Learner(learner)] if is_observer(replica, learner)) {
+            new_observers += 1;
+        } else if adds_learner && group.uid() != GroupUid::META {
             let adds_unavailable = |change: &Change| matches!(change, Change::Learner(learner) if !is_available(*learner));
             // A group keeps its catch-up slot, even if another replica is to become the learner now.
             let needs_slot = !uses_slot(replica, replicas, is_alive);
@@ -106,9 +118,18 @@ pub(crate) fn has_free_slot(replicas: &ReplicaTable, is_alive: &impl Fn(NodeId) 
     used_slots(replicas, is_alive) < CATCH_UP_SLOTS
 }
 
-/// Whether the group has exactly the members that it should have once its reassignment is complete.
+/// Whether the group has exactly the members that it should have once its reassignment is complete. That does not wait
+/// for observers.
 pub(crate) fn has_target_members(replica: &Replica, catalog: &Catalog) -> bool {
-    has_members(replica, &final_target(replica, catalog))
+    let (voters, mut learners) = final_target(replica, catalog);
+    let members = replica.group().members();
+    learners.retain(|learner| !is_observer(replica, *learner) || members.contains(*learner));
+    has_members(replica, &(voters, learners))
+}
+
+fn is_observer(replica: &Replica, member: u64) -> bool {
+    let observers = replica.assignment().observers();
+    observers.contains(&ReplicaId(member).node())
 }
 
 fn describe(change: &Change) -> String {
@@ -145,7 +166,11 @@ fn uses_slot(
     };
     let mut learners = group.members().learners.into_iter();
     !is_paused
-        && learners.any(|learner| is_available(learner, replicas, is_alive) && !is_waiting(learner))
+        && learners.any(|learner| {
+            !is_observer(replica, learner)
+                && is_available(learner, replicas, is_alive)
+                && !is_waiting(learner)
+        })
 }
 
 /// Whether a replica's node is alive and the replica belongs to its current incarnation.
@@ -176,7 +201,7 @@ fn final_target(replica: &Replica, catalog: &Catalog) -> Target {
             let learners = catalog.meta_learners().filter(may_join);
             (voters.map(id).collect(), learners.map(id).collect())
         }
-        _ => (ids(assignment.nodes()), Vec::new()),
+        _ => (ids(assignment.nodes()), ids(assignment.observers())),
     }
 }
 

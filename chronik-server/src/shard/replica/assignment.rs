@@ -19,6 +19,8 @@ pub(crate) struct Assignment {
     adding: Vec<NodeId>,
     removing: Vec<NodeId>,
     grows_from_one: bool,
+    observers: Vec<NodeId>,
+    is_ranked: bool,
 }
 
 /// A Raft group as log lines and errors name it.
@@ -47,6 +49,8 @@ impl Assignment {
         self.reassignment = partition
             .is_reassigning()
             .then_some(partition.reassigned_at);
+        self.observers.clone_from(&partition.observers);
+        self.is_ranked = partition.is_ranked;
         self.adding = partition.adding();
         self.removing = partition.removing();
         self.grows_from_one = partition.replication_factor() == 1 && partition.replicas.len() > 1;
@@ -67,6 +71,16 @@ impl Assignment {
     /// The nodes assigned to the group, preferred leader first.
     pub(crate) fn nodes(&self) -> &[NodeId] {
         &self.nodes
+    }
+
+    /// Whether `nodes` is the whole election order.
+    pub(crate) fn is_ranked(&self) -> bool {
+        self.is_ranked
+    }
+
+    /// The nodes of the group's permanent learners.
+    pub(crate) fn observers(&self) -> &[NodeId] {
+        &self.observers
     }
 
     /// The catalog version in which the ongoing reassignment started.

@@ -44,8 +44,9 @@ impl ReplicaCreation {
         let partition = &topic.partitions[number];
         let replica = me.with_removal_count(partition.removal_count(me.node()));
         let is_initial_voter = partition.initial_voters.contains(&replica);
-        let is_hosted =
-            partition.replicas.contains(&me.node()) || (is_initial_voter && is_restored);
+        let is_hosted = partition.replicas.contains(&me.node())
+            || partition.observers.contains(&me.node())
+            || (is_initial_voter && is_restored);
         is_hosted.then(|| ReplicaCreation {
             topic: topic.id,
             partition: number as u32,

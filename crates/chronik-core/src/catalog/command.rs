@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::group_config::{self, GroupChanges};
+use super::zones::Zoning;
 use super::{BucketChange, Listeners, Node, NodeVersion, PartitionRecovery};
 use crate::feature::{Feature, FeatureLevel};
 use crate::ids::{NodeId, ReplicaId, TopicId};
@@ -66,6 +67,11 @@ pub enum Command {
         count: u32,
     },
     Reassign(ReassignmentPlan),
+    /// Proposed by the leader of the metadata group when partitions differ from their topic's zone configs.
+    SetZoning {
+        topic: TopicId,
+        changes: Vec<Zoning>,
+    },
     /// Proposed by the leader of the metadata group once the partition's leader has completed the membership change.
     FinishReassignment {
         topic: TopicId,
@@ -217,6 +223,7 @@ impl Command {
             Command::SetGroupConfigs { .. } => Some(Feature::ConsumerProtocol),
             Command::ChangeSecurity { .. } => Some(Feature::Security),
             Command::ChangeBucket(_) => Some(Feature::ObjectStore),
+            Command::SetZoning { .. } => Some(Feature::Zones),
             Command::SetTopicDefaults(_) => Some(Feature::TopicDefaults),
             Command::RegisterNode(node) if node.listeners != Listeners::default() => {
                 Some(Feature::NamedListeners)
@@ -302,6 +309,9 @@ impl Command {
             }
             Command::SetConfigs { topic, changes } => {
                 write_config_changes(out.u8(6).raw(&topic.0), changes);
+            }
+            Command::SetZoning { topic, changes } => {
+                Zoning::write_all(changes, out.u8(170).raw(&topic.0));
             }
             Command::SetTopicDefaults(changes) => write_config_changes(out.u8(148), changes),
             Command::SetGroupConfigs { group, changes } => {
@@ -405,6 +415,10 @@ impl Command {
             6 => Command::SetConfigs {
                 topic: TopicId(input.array()?),
                 changes: read_all(&mut input, 5, read_config_change)?,
+            },
+            170 => Command::SetZoning {
+                topic: TopicId(input.array()?),
+                changes: Zoning::read_all(&mut input)?,
             },
             148 => Command::SetTopicDefaults(read_all(&mut input, 5, read_config_change)?),
             144 => Command::SetGroupConfigs {

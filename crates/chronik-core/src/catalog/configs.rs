@@ -17,7 +17,9 @@ impl Catalog {
     ) -> Result<Configs, CatalogError> {
         let defaults = topic.map_or(&self.topic_defaults, |topic| &topic.defaults);
         let before: Configs = topic.map(|topic| topic.configs.clone()).unwrap_or_default();
-        let after = with_changes(&before, changes);
+        let changes = Vec::from_iter(changes);
+        (changes.iter()).try_for_each(|change| self.check_topic_zones(*change))?;
+        let after = with_changes(&before, changes.into_iter());
         if self.require(Feature::ObjectStore).is_ok() {
             check_configs(&inherit(&before, defaults), &inherit(&after, defaults))?;
         }
@@ -30,6 +32,7 @@ impl Catalog {
         changes: &[(String, Option<String>)],
     ) -> Result<Configs, CatalogError> {
         self.require(Feature::TopicDefaults)?;
+        borrow_changes(changes).try_for_each(|change| self.check_zone_key(change))?;
         let defaults = with_changes(&self.topic_defaults, borrow_changes(changes));
         let is_tiered = |topic: &&Arc<Topic>| !topic.internal && is_enabled(&topic.configs);
         for topic in self.topics.values().filter(is_tiered) {

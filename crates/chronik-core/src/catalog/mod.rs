@@ -14,6 +14,7 @@ mod restore_cluster;
 pub mod topic_config;
 mod totals;
 mod upgrade;
+pub mod zones;
 
 #[cfg(test)]
 mod tests;
@@ -147,6 +148,10 @@ pub struct Partition {
     pub reassigned_at: u64,
     /// Nodes whose replicas of this group were destroyed, and how often.
     pub removal_counts: Vec<(NodeId, u32)>,
+    /// The nodes of its permanent learners. Empty below feature level 7.
+    pub observers: Vec<NodeId>,
+    /// `replicas` is the whole election order, by the topic's preferred zones.
+    pub is_ranked: bool,
 }
 
 /// The result of a command. It names the Raft groups to create or destroy, so that callers need not diff catalogs.
@@ -175,7 +180,7 @@ pub enum TopicOutcome {
         first: usize,
     },
     Deleted(Arc<Topic>),
-    /// A reassignment of one of its partitions has started or finished.
+    /// A reassignment of one of its partitions has started or finished, or its observers or election order have changed.
     Reassigned(Arc<Topic>),
     Rejected(CatalogError),
 }
@@ -192,6 +197,10 @@ pub enum CatalogError {
     Tiering(#[from] InvalidTiering),
     #[error("topic {0} would inherit a default that conflicts with its tiering: {1}")]
     DefaultConflicts(Arc<str>, InvalidTiering),
+    #[error(
+        "{0} is not an observer zone; first name it in the cluster's `observer.zones`, as {0}:0 if other topics need no observers there"
+    )]
+    NoObserverZone(Arc<str>),
     #[error("topic {0} already exists")]
     TopicExists(Arc<str>),
     #[error(
@@ -450,6 +459,7 @@ impl Catalog {
             Command::SetGroupConfigs { group, changes } => {
                 self.group_configs.apply(&group, changes)
             }
+            Command::SetZoning { topic, changes } => self.set_zoning(topic, changes),
             Command::Reassign(plan) => self.start_reassignments(plan),
             Command::FinishReassignment {
                 topic,
@@ -545,6 +555,9 @@ impl Catalog {
             write_configs(&mut out, &self.topic_defaults);
             self.group_configs.encode(&mut out);
         }
+        if self.feature_level >= FeatureLevel::V7 {
+            self.write_zoning(&mut out);
+        }
         out.finish()
     }
 
@@ -612,6 +625,9 @@ impl Catalog {
         if catalog.feature_level >= FeatureLevel::V6 {
             catalog.replace_topic_defaults(read_configs(&mut input)?);
             catalog.group_configs = GroupConfigs::decode(&mut input)?;
+        }
+        if catalog.feature_level >= FeatureLevel::V7 {
+            catalog.read_zoning(&mut input)?;
         }
         for node in nodes {
             catalog.nodes.insert(node.id, Arc::new(node));
@@ -821,6 +837,8 @@ impl Catalog {
             stable_replicas: Vec::new(),
             reassigned_at: 0,
             removal_counts: Vec::new(),
+            observers: Vec::new(),
+            is_ranked: false,
         }
     }
 }
@@ -880,6 +898,8 @@ fn read_topic(input: &mut Reader<'_>, version: u8) -> Result<Topic, WireError> {
             stable_replicas: Vec::new(),
             reassigned_at: 0,
             removal_counts: Vec::new(),
+            observers: Vec::new(),
+            is_ranked: false,
         };
         if version > SNAPSHOT_WITHOUT_REASSIGNMENTS {
             partition.original_replicas = command::read_replicas(input)?;

@@ -151,6 +151,8 @@ impl Catalog {
         let added = without(&partition.replicas, &before);
         before.extend(added);
         partition.original_replicas = before;
+        // An observer on a target node becomes the new replica there, with its log.
+        partition.observers.retain(|node| !replicas.contains(node));
         partition.replicas = replicas;
         partition.reassigned_at = self.version;
         self.put_partition(&name, at, partition);
@@ -257,6 +259,7 @@ impl Catalog {
         partition.original_replicas.clear();
         if self.rebuilds.contains(&reassigned_at) {
             let all = partition.stable_replicas.clone();
+            partition.observers.retain(|node| !all.contains(node));
             partition.original_replicas = std::mem::replace(&mut partition.replicas, all);
             partition.reassigned_at = self.version;
         }
@@ -272,7 +275,12 @@ impl Catalog {
         }
         let topics = self.topics.values();
         let holds = |partition: &&Partition| {
-            partition.replicas.contains(&node) || partition.original_replicas.contains(&node)
+            let sets = [
+                &partition.replicas,
+                &partition.original_replicas,
+                &partition.observers,
+            ];
+            sets.iter().any(|nodes| nodes.contains(&node))
         };
         let partitions = topics
             .flat_map(|topic| &topic.partitions)
@@ -288,8 +296,10 @@ impl Catalog {
             latest.has_ended = true;
         }
         if let Some(place) = self.meta_voters.iter().position(|voter| *voter == node) {
-            let votes = |other: &&NodeId| self.meta_voters.contains(other);
-            match self.nodes.keys().find(|other| !votes(other)).copied() {
+            let is_free = |other: &&NodeId| {
+                !self.meta_voters.contains(other) && !self.is_in_observer_zone(**other)
+            };
+            match self.nodes.keys().find(is_free).copied() {
                 Some(other) => self.meta_voters[place] = other,
                 None => _ = self.meta_voters.remove(place),
             }

@@ -305,6 +305,8 @@ fn discard_other_replicas(
         true => discarded.contains(&leader),
         false => partition.replicas.contains(&leader),
     };
+    // An observer's log may have diverged too. The kept one becomes a replica below, and the others are planned again.
+    discarded.append(&mut partition.observers);
     discarded.retain(|node| *node != leader);
     discarded.extend((!keeps_log).then_some(leader));
     for node in discarded {

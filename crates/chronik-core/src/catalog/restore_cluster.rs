@@ -42,6 +42,8 @@ impl Catalog {
                 original_replicas,
                 reassigned_at: if needs_reassignment { version } else { 0 },
                 removal_counts: Vec::new(),
+                observers: Vec::new(),
+                is_ranked: false,
             }
         };
         let topics = self.topics.iter().map(|(name, topic)| {

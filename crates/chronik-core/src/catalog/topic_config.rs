@@ -1,9 +1,9 @@
 //! The settable topic configs, by Kafka's names: one row per key, and the typed values that the log uses.
 //!
-//! The keys are those of Apache Kafka 4.3. A key is either honored, or accepted without effect, in which case its row
+//! The keys are those of Apache Kafka 4.3, and three for zones. A key is either honored, or accepted without effect, in which case its row
 //! says why: rejecting the value would stop MirrorMaker or an operator's manifest from creating the topic at all.
 
-use super::Topic;
+use super::{Topic, zones};
 use crate::compaction::CompactionConfig;
 
 /// The type of a key's value.
@@ -189,6 +189,13 @@ pub const KEYS: &[ConfigKey] = &[
         description: "No effect: the reassignment throttle applies to every replica that is being added.",
     },
     ConfigKey {
+        name: zones::LEADER_ZONES,
+        kind: Kind::List,
+        default: "",
+        allowed: Allowed::Any,
+        description: "Not in Kafka. The zones (node.rack) whose voters should lead, the most preferred first; any voter leads if those cannot. From feature level 7 on.",
+    },
+    ConfigKey {
         name: "local.retention.bytes",
         kind: Kind::Long,
         default: "-2",
@@ -281,6 +288,23 @@ pub const KEYS: &[ConfigKey] = &[
             max: i32::MAX as i64,
         },
         description: "How many replicas must hold a record before a produce request with acks=all is acknowledged.",
+    },
+    ConfigKey {
+        name: zones::OBSERVER_MAX_LAG,
+        kind: Kind::Long,
+        default: "30000",
+        allowed: Allowed::Range {
+            min: 1000,
+            max: i64::MAX,
+        },
+        description: "Not in Kafka. Consumers read from the leader instead of an observer that is further behind than this.",
+    },
+    ConfigKey {
+        name: zones::OBSERVER_ZONES,
+        kind: Kind::List,
+        default: "",
+        allowed: Allowed::Any,
+        description: "Not in Kafka. The non-voting replicas of each partition, as ZONE:COUNT. The zones in the cluster's value take no voters, and a topic may name only those. From feature level 7 on.",
     },
     ConfigKey {
         name: "preallocate",
@@ -392,6 +416,7 @@ const BROKER_NAMES: &[(&str, &str)] = &[
     ("flush.messages", "log.flush.interval.messages"),
     ("flush.ms", "log.flush.interval.ms"),
     ("index.interval.bytes", "log.index.interval.bytes"),
+    (zones::LEADER_ZONES, zones::LEADER_ZONES),
     ("local.retention.bytes", "log.local.retention.bytes"),
     ("local.retention.ms", "log.local.retention.ms"),
     ("max.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"),
@@ -402,6 +427,8 @@ const BROKER_NAMES: &[(&str, &str)] = &[
     ("min.cleanable.dirty.ratio", "log.cleaner.min.cleanable.ratio"),
     ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms"),
     ("min.insync.replicas", "min.insync.replicas"),
+    (zones::OBSERVER_MAX_LAG, zones::OBSERVER_MAX_LAG),
+    (zones::OBSERVER_ZONES, zones::OBSERVER_ZONES),
     ("preallocate", "log.preallocate"),
     ("retention.bytes", "log.retention.bytes"),
     ("retention.ms", "log.retention.ms"),
@@ -519,6 +546,10 @@ fn check_kind(key: &'static ConfigKey, value: &str) -> Result<(), InvalidConfig>
         Kind::Double => (
             value.parse::<f64>().is_ok_and(|v| (0.0..=1.0).contains(&v)),
             "a number from 0 to 1",
+        ),
+        Kind::List if key.name == zones::OBSERVER_ZONES => (
+            zones::parse_observers(value).is_some(),
+            "a list of ZONE:COUNT with each zone once",
         ),
         Kind::Text | Kind::List => (true, "text"),
     };

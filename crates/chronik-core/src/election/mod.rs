@@ -26,6 +26,7 @@ pub use scheduler::Scheduler;
 pub use settings::Settings;
 
 use crate::ids::{GroupUid, NodeId, ReplicaId};
+use crate::plan::election_priority::election_priority;
 use crate::raft::RaftGroup;
 
 /// A point in monotonic time: an `Instant` in the server, the time since the start in tests.
@@ -55,6 +56,18 @@ pub struct LocalReplica<'a> {
     pub raft: &'a RaftGroup,
     /// The nodes assigned to the group, preferred leader first.
     pub assignment: &'a [NodeId],
+    /// The assignment is the whole election order, because the topic prefers zones.
+    pub is_ranked: bool,
+}
+
+impl LocalReplica<'_> {
+    /// The assigned nodes in the order in which they should lead.
+    fn priority(&self) -> Vec<NodeId> {
+        match self.is_ranked {
+            true => self.assignment.to_vec(),
+            false => election_priority(self.raft.uid(), self.assignment),
+        }
+    }
 }
 
 /// An input of the scheduler.

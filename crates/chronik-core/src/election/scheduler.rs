@@ -14,7 +14,7 @@ use super::{
     Action, Cause, Command, Event, GroupEvent, Host, Liveness, LocalReplica, Settings, Time,
 };
 use crate::ids::{GroupUid, NodeId, ReplicaId};
-use crate::plan::election_priority::{election_priority, position_in};
+use crate::plan::election_priority::position_in;
 
 /// The election policy of one node, for all its Raft groups.
 pub struct Scheduler<T> {
@@ -549,7 +549,7 @@ impl<T: Time> Scheduler<T> {
 
     /// Returns the number of a group's voters that satisfy `counts` and have higher priority than this node.
     fn rank_among(&self, replica: LocalReplica<'_>, counts: impl Fn(NodeId) -> bool) -> u32 {
-        let order = election_priority(replica.raft.uid(), replica.assignment);
+        let order = replica.priority();
         let position = |node: NodeId| (position_in(&order, node), node);
         let own = position(self.settings.node);
         let voters = replica.raft.members().voters.into_iter();

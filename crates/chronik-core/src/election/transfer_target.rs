@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use super::{Host, Liveness, LocalReplica, Time};
 use crate::ids::{NodeId, ReplicaId};
-use crate::plan::election_priority::{election_priority, position_in};
+use crate::plan::election_priority::position_in;
 use crate::raft::Peer;
 
 /// The state on which the choice depends.
@@ -40,7 +40,8 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
             let mut peers = peers.iter();
             peers.any(|peer| peer.replica == *to && peer.matched >= index)
         };
-        election_priority(replica.raft.uid(), replica.assignment)
+        replica
+            .priority()
             .into_iter()
             .filter_map(|node| self.ready_on(replica, node))
             .find(has_entry)
@@ -50,7 +51,7 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
     /// only if there is no other.
     pub(super) fn best_available(&self, replica: LocalReplica<'_>) -> Option<u64> {
         let raft = replica.raft;
-        let order = election_priority(raft.uid(), replica.assignment);
+        let order = replica.priority();
         let voters = raft.members().voters;
         let node = |peer: &Peer| ReplicaId(peer.replica).node();
         let can_write = |peer: &Peer| self.liveness.is_eligible(node(peer));

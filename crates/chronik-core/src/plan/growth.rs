@@ -29,7 +29,7 @@ pub fn target_replicas(catalog: &Catalog, max: usize) -> usize {
 /// The nodes that may get replicas.
 pub(super) fn eligible_nodes(catalog: &Catalog) -> impl Iterator<Item = NodeId> {
     let members = catalog.members();
-    members.filter(|node| !catalog.drained.contains(node))
+    members.filter(|node| catalog.takes_voters(*node))
 }
 
 /// Whether anything is below its target, even if too few nodes are reachable to change that now.
@@ -66,7 +66,7 @@ pub fn plan_voters(
     while voters.len() < target {
         let racks: BTreeSet<&str> = voters.iter().filter_map(rack).collect();
         let is_free = |node: &&NodeId| {
-            !voters.contains(node) && !catalog.drained.contains(*node) && is_alive(**node)
+            !voters.contains(node) && catalog.takes_voters(**node) && is_alive(**node)
         };
         let free = catalog.nodes.keys().filter(is_free);
         match free.min_by_key(|node| rack(node).is_some_and(|rack| racks.contains(rack))) {

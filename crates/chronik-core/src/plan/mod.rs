@@ -7,6 +7,7 @@ pub mod membership;
 pub mod placement;
 pub mod rebalance;
 pub mod recovery;
+pub mod zones;
 
 #[cfg(test)]
 mod tests;

@@ -8,8 +8,8 @@ use crate::ids::NodeId;
 /// Places `partitions` with `factor` replicas each, the preferred leader first. Leaders and replicas are spread evenly
 /// over the nodes, counting existing partitions, and replicas of one partition over as many racks as possible.
 /// Unreachable nodes, and bootstrap voters that were never seen, get replicas only if there are too few other nodes,
-/// and lead nothing: they discover their replicas when they come up. Drained nodes get nothing. Returns none if there
-/// are fewer nodes than replicas.
+/// and lead nothing: they discover their replicas when they come up. Drained nodes and those of observer zones get nothing.
+/// Returns none if there are fewer nodes than replicas.
 pub fn place(
     catalog: &Catalog,
     is_unreachable: impl Fn(&NodeId) -> bool,
@@ -24,13 +24,28 @@ pub fn place(
 pub struct Placer<'catalog> {
     catalog: &'catalog Catalog,
     loads: BTreeMap<NodeId, Load>,
+    /// Each node's position in the preferred zones of the topic that is placed; empty without a preference.
+    zone_ranks: BTreeMap<NodeId, usize>,
 }
 
 impl<'catalog> Placer<'catalog> {
     pub fn new(catalog: &'catalog Catalog) -> Self {
         let nodes = eligible_nodes(catalog);
         let loads = nodes.map(|node| (*node, catalog.load(*node))).collect();
-        Placer { catalog, loads }
+        Placer {
+            catalog,
+            loads,
+            zone_ranks: BTreeMap::new(),
+        }
+    }
+
+    /// Makes the next topic's leaders follow `leader.zones`: this value of its own, or else the cluster's.
+    pub fn prefer_zones(&mut self, own: Option<&str>) -> &mut Self {
+        let zones = self.catalog.leader_zones(own);
+        let nodes = self.loads.keys().filter(|_| !zones.is_empty());
+        let rank = |node: &NodeId| (*node, self.catalog.zone_rank(&zones, *node));
+        self.zone_ranks = nodes.map(rank).collect();
+        self
     }
 
     /// As [`place`].
@@ -44,7 +59,13 @@ impl<'catalog> Placer<'catalog> {
             return None;
         }
         let place_one = |_| {
-            let replicas = choose(self.catalog, &is_unreachable, &self.loads, factor);
+            let replicas = choose(
+                self.catalog,
+                &is_unreachable,
+                &self.loads,
+                &self.zone_ranks,
+                factor,
+            );
             count(&mut self.loads, &replicas);
             replicas
         };
@@ -64,19 +85,20 @@ pub fn fault_tolerant_factor(catalog: &Catalog, requested: u32) -> u32 {
 /// The nodes that may get replicas, some of them twice.
 fn eligible_nodes(catalog: &Catalog) -> impl Iterator<Item = &NodeId> {
     let nodes = catalog.nodes.keys().chain(&catalog.meta_voters);
-    nodes.filter(|node| !catalog.drained.contains(*node))
+    nodes.filter(|node| catalog.takes_voters(**node))
 }
 
 fn choose(
     catalog: &Catalog,
     is_unreachable: impl Fn(&NodeId) -> bool,
     loads: &BTreeMap<NodeId, Load>,
+    zone_ranks: &BTreeMap<NodeId, usize>,
     factor: usize,
 ) -> Vec<NodeId> {
     let is_absent = |node: &NodeId| !catalog.nodes.contains_key(node) || is_unreachable(node);
     let leader = loads
         .iter()
-        .min_by_key(|(node, load)| (is_absent(node), **load, **node));
+        .min_by_key(|(node, load)| (is_absent(node), zone_ranks.get(*node), **load, **node));
     let mut replicas = vec![*leader.expect("there are nodes").0];
     let rack = |node: &NodeId| {
         catalog
@@ -87,9 +109,11 @@ fn choose(
     while replicas.len() < factor {
         let free = loads.iter().filter(|(node, _)| !replicas.contains(node));
         let next = free.min_by_key(|(node, load)| {
-            let is_shared = rack(node)
-                .is_some_and(|name| replicas.iter().any(|other| rack(other) == Some(name)));
-            (is_absent(node), is_shared, load.holds, **node)
+            let is_beside = |other: &&NodeId| rack(node).is_some() && rack(other) == rack(node);
+            let shared = replicas.iter().filter(is_beside).count();
+            // The preferred zones get the first voters, and the spread over zones decides on the others.
+            let rank = zone_ranks.get(*node).filter(|_| shared == 0);
+            (is_absent(node), shared, rank, load.holds, **node)
         });
         replicas.push(*next.expect("there are as many nodes as replicas").0);
     }

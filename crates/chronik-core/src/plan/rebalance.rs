@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use crate::catalog::zones::LEADER_ZONES;
 use crate::catalog::{Catalog, Partition, Topic};
 use crate::ids::{GroupUid, NodeId};
 
@@ -35,6 +36,8 @@ pub struct Layout {
     /// Nodes that may get replicas, with their racks.
     pub nodes: BTreeMap<NodeId, Option<String>>,
     pub partitions: Vec<Assignment>,
+    /// For the topics that prefer zones, each node's position in them. No leader moves to a later one.
+    pub zone_ranks: BTreeMap<(usize, NodeId), usize>,
 }
 
 /// A partition and the nodes that hold it, the preferred leader first.
@@ -93,9 +96,18 @@ impl Change {
 }
 
 impl Layout {
-    /// Builds the layout from the catalog, with the nodes that may receive replicas.
+    /// Builds the layout from the catalog, with the nodes that may receive replicas. Those of observer zones never may.
     pub fn from_catalog(catalog: &Catalog, is_eligible: impl Fn(NodeId) -> bool) -> Layout {
-        let nodes = catalog.nodes.values().filter(|node| is_eligible(node.id));
+        let nodes = catalog
+            .nodes
+            .values()
+            .filter(|node| is_eligible(node.id) && !catalog.is_in_observer_zone(node.id));
+        let mut zone_ranks = BTreeMap::new();
+        for (at, topic) in catalog.topics.values().enumerate() {
+            let zones = catalog.leader_zones(topic.config(LEADER_ZONES));
+            let ranked = catalog.nodes.keys().filter(|_| !zones.is_empty());
+            zone_ranks.extend(ranked.map(|node| ((at, *node), catalog.zone_rank(&zones, *node))));
+        }
         let topics = catalog.topics.values().enumerate();
         let partitions = topics.flat_map(|(topic, known)| {
             known.partitions.iter().map(move |partition| Assignment {
@@ -110,6 +122,7 @@ impl Layout {
         Layout {
             nodes: nodes.map(|node| (node.id, node.rack.clone())).collect(),
             partitions: partitions.collect(),
+            zone_ranks,
         }
     }
 
@@ -219,6 +232,7 @@ pub fn plan(layout: &Layout, goal: Goal) -> Result<Vec<Change>, PlanError> {
 /// A layout being modified, with the counts that decide the next move.
 struct Draft<'a> {
     nodes: &'a BTreeMap<NodeId, Option<String>>,
+    zone_ranks: &'a BTreeMap<(usize, NodeId), usize>,
     partitions: Vec<Assignment>,
     replica_counts: BTreeMap<NodeId, usize>,
     /// Replicas of a topic on a node.
@@ -229,6 +243,7 @@ impl<'a> Draft<'a> {
     fn new(layout: &'a Layout) -> Draft<'a> {
         let mut draft = Draft {
             nodes: &layout.nodes,
+            zone_ranks: &layout.zone_ranks,
             partitions: layout.partitions.clone(),
             replica_counts: layout.nodes.keys().map(|node| (*node, 0)).collect(),
             of_topic: BTreeMap::new(),
@@ -525,7 +540,10 @@ impl<'a> Draft<'a> {
             let Some((leader, others)) = assignment.replicas.split_first() else {
                 continue;
             };
-            let others = others.iter().filter(|node| self.is_eligible(**node));
+            let rank = |node: NodeId| self.zone_ranks.get(&(assignment.topic, node));
+            let others = others
+                .iter()
+                .filter(|node| self.is_eligible(**node) && rank(**node) <= rank(*leader));
             for other in others.filter(|_| assignment.is_movable()) {
                 let from = edges.entry(*leader).or_default();
                 from.entry(*other).or_insert(at);

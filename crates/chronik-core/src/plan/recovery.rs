@@ -63,6 +63,8 @@ pub struct Survey {
     pub plan_id: u64,
     pub at_ms: i64,
     pub survivors: Vec<Survivor>,
+    /// The observer zone that takes over the voters of the lost nodes.
+    pub promoted_zone: Option<String>,
 }
 
 /// The recovery of a cluster whose metadata group has lost its majority.
@@ -97,6 +99,10 @@ pub enum PlanError {
         "these nodes are a majority of the metadata log's voters, so the cluster needs no offline recovery; start them, and use `chronikctl partition recover` for partitions that stay without a leader"
     )]
     HasMajority,
+    #[error("{0} is not an observer zone of this cluster, so it cannot be promoted")]
+    NoObserverZone(String),
+    #[error("no node in the plan is in zone {0} and not drained; begin the plan on such a node")]
+    NoSurvivorInZone(String),
     #[error(transparent)]
     Unsupported(#[from] FeatureDisabled),
     #[error(transparent)]
@@ -110,6 +116,8 @@ const SKIPPED_TERMS: u64 = 1000;
 /// replaces one catalog by the other, instead of taking them for equal because their index and term are.
 const MAX_SKIPPED_METADATA_ENTRIES: u64 = 1_000_000;
 const SURVEY_VERSION: u8 = 1;
+/// The promoted zone follows the survivors.
+const SURVEY_WITH_PROMOTION: u8 = 2;
 
 /// Whether these replicas of one Raft group can elect a leader, and keep one through the membership changes in its log.
 pub fn has_majority(logs: &[ReplicaLog]) -> bool {
@@ -147,6 +155,7 @@ pub fn plan_partition(
         None => *assigned().or_else(|| pick_node(catalog, partition.group, available))?,
     };
     let mut discarded = partition.all_replicas();
+    discarded.extend(&partition.observers);
     discarded.retain(|other| *other != node);
     Some(PartitionPlan {
         name: format!("{}/{number}", topic.name),
@@ -177,6 +186,18 @@ fn pick_node<'a>(
     let start = group.0 as usize % available.len().max(1);
     let rotated = available.iter().cycle().skip(start).take(available.len());
     rotated.min_by_key(|node| catalog.drained.contains(*node))
+}
+
+fn check_promotion(catalog: &Catalog, zone: &str, survivors: &[NodeId]) -> Result<(), PlanError> {
+    if !catalog.observer_zones().contains_key(zone) {
+        return Err(PlanError::NoObserverZone(zone.to_owned()));
+    }
+    let takes_voters =
+        |node: &NodeId| catalog.zone_of(*node) == Some(zone) && !catalog.drained.contains(node);
+    match survivors.iter().any(takes_voters) {
+        true => Ok(()),
+        false => Err(PlanError::NoSurvivorInZone(zone.to_owned())),
+    }
 }
 
 fn next_term(highest: u64) -> u64 {
@@ -281,7 +302,11 @@ impl Survey {
         let partitions = self.plan_partitions(&source.catalog, &nodes);
         let recoveries: Vec<_> = partitions.iter().map(|plan| plan.recovery).collect();
         let event = (self.plan_id, self.at_ms);
-        let catalog = source.catalog.recover_cluster(event, &nodes, &recoveries)?;
+        let mut catalog = source.catalog.recover_cluster(event, &nodes, &recoveries)?;
+        if let Some(zone) = &self.promoted_zone {
+            check_promotion(&catalog, zone, &nodes)?;
+            catalog.promote_zone(zone, &nodes, &recoveries);
+        }
         let last_index = logs.iter().map(|log| log.last_index).fold(0, u64::max);
         let trim = Trim {
             index: last_index + 1 + self.plan_id % MAX_SKIPPED_METADATA_ENTRIES,
@@ -311,7 +336,11 @@ impl Survey {
 
     pub fn encode(&self) -> Bytes {
         let mut out = Writer::new();
-        out.u8(SURVEY_VERSION).u64(self.plan_id).i64(self.at_ms);
+        let version = match self.promoted_zone {
+            Some(_) => SURVEY_WITH_PROMOTION,
+            None => SURVEY_VERSION,
+        };
+        out.u8(version).u64(self.plan_id).i64(self.at_ms);
         out.count(self.survivors.len());
         for survivor in &self.survivors {
             out.raw(&survivor.directory)
@@ -322,19 +351,24 @@ impl Survey {
                 log.encode(out.u64(group.0));
             }
         }
+        if let Some(zone) = &self.promoted_zone {
+            out.text(zone);
+        }
         out.finish()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Survey, WireError> {
         let mut input = Reader::new(bytes);
-        match input.u8()? {
-            SURVEY_VERSION => {}
+        let has_promotion = match input.u8()? {
+            SURVEY_VERSION => false,
+            SURVEY_WITH_PROMOTION => true,
             other => return Err(input.unknown("plan version", other.into())),
-        }
+        };
         let mut survey = Survey {
             plan_id: input.u64()?,
             at_ms: input.i64()?,
             survivors: Vec::new(),
+            promoted_zone: None,
         };
         for _ in 0..input.count(64)? {
             let mut survivor = Survivor {
@@ -350,6 +384,7 @@ impl Survey {
             }
             survey.survivors.push(survivor);
         }
+        survey.promoted_zone = has_promotion.then(|| input.text()).transpose()?;
         input.end()?;
         Ok(survey)
     }

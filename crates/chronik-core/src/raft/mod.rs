@@ -510,6 +510,7 @@ impl RaftGroup {
         // An error means that the sender is not a member, or that there is no leader to forward to.
         let _ = self.node.step(message);
         self.clamp_progress(from);
+        self.plant_observer_commit(from);
         Ok(())
     }
 
@@ -529,6 +530,13 @@ impl RaftGroup {
             self.node.tick();
         }
         self.reads.tick();
+        if self.planted.is(Fault::ObserverCampaigns)
+            && self.is_learner(self.replica())
+            && self.node.raft.pass_election_timeout()
+            && self.installing.is_none()
+        {
+            let _ = self.node.campaign();
+        }
         let raft = &mut self.node.raft;
         // A learner never campaigns, so raft-rs would let it report a lost leader forever.
         if !raft.promotable() && raft.pass_election_timeout() {
@@ -551,7 +559,9 @@ impl RaftGroup {
                 let last_index = self.last_index();
                 let is_caught_up = |(replica, progress): (&u64, &Progress)| {
                     let is_responsive = progress.recent_active && is_alive(*replica);
-                    progress.matched == last_index && (is_responsive || *replica == raft.id)
+                    let is_absent_learner = || !is_alive(*replica) && self.is_learner(*replica);
+                    (progress.matched == last_index && (is_responsive || *replica == raft.id))
+                        || is_absent_learner()
                 };
                 raft.raft_log.committed == last_index
                     && raft.lead_transferee.is_none()
@@ -815,6 +825,22 @@ impl RaftGroup {
             }
         };
         self.in_sync.tick(term, last_index, voters.iter().map(peer));
+    }
+
+    /// The planted faults that commit an entry because a learner has it.
+    fn plant_observer_commit(&mut self, from: u64) {
+        let index = if self.planted.is(Fault::ObserverCountsForQuorum) && self.is_learner(from) {
+            let progress = self.node.raft.prs().get(from).filter(|_| self.is_leader());
+            progress.map_or(0, |it| it.matched.min(self.persisted_index()))
+        } else if self.planted.is(Fault::ObserverServesUncommitted)
+            && self.is_learner(self.replica())
+        {
+            self.persisted_index()
+        } else {
+            return;
+        };
+        let term = self.term();
+        self.node.raft.raft_log.maybe_commit(index, term);
     }
 
     /// Returns whether this replica's own vote is a majority.

@@ -81,6 +81,7 @@ impl Host for NodeHost<'_> {
     fn replica(&self, group: GroupUid) -> Option<LocalReplica<'_>> {
         let group = group_index(group);
         Some(LocalReplica {
+            is_ranked: false,
             raft: self.hosted.get(&group)?.replica.group(),
             assignment: &self.assignments[group],
         })

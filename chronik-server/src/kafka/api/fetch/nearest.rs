@@ -19,7 +19,15 @@ pub(super) fn replica(
     let serves = |node: &&NodeId| {
         **node != own && is_in(view, **node, rack) && view.is_in_sync(partition.group, **node)
     };
-    partition.replicas.iter().find(serves).copied()
+    // An idle observer does not lag when its node is down.
+    let observers = partition.observers.iter();
+    let observers = observers.filter(|node| !view.unreachable.contains_key(node));
+    partition
+        .replicas
+        .iter()
+        .chain(observers)
+        .find(serves)
+        .copied()
 }
 
 /// Returns the leader to which `own` sends back a client of its own rack that it cannot serve.

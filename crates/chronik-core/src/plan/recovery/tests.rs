@@ -71,6 +71,7 @@ fn survivor(node: u64, end: (u64, u64)) -> Survivor {
 
 fn survey(survivors: Vec<Survivor>) -> Survey {
     Survey {
+        promoted_zone: None,
         plan_id: 7,
         at_ms: 1,
         survivors,

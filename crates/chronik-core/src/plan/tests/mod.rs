@@ -263,6 +263,7 @@ mod rebalance {
                 Layout {
                     nodes: nodes(used + more, racks),
                     partitions: placed.collect(),
+                    zone_ranks: BTreeMap::new(),
                 }
             })
         })
@@ -411,6 +412,7 @@ mod rebalance {
         Layout {
             nodes: nodes(initial_nodes, 0),
             partitions: (0..partitions).map(placed).collect(),
+            zone_ranks: BTreeMap::new(),
         }
     }
 
@@ -439,6 +441,7 @@ mod rebalance {
             Layout {
                 nodes: nodes(2, 0),
                 partitions: (0..8).map(placed).collect(),
+                zone_ranks: BTreeMap::new(),
             }
         };
         assert_eq!(plan(&layout(2 << 20), Goal::Balance).unwrap(), vec![]);
