@@ -76,6 +76,13 @@ impl View {
         status.is_none_or(|status| status.is_in_sync(node))
     }
 
+    /// Returns the observers to which readers may be sent. An idle one does not lag when its node is down.
+    pub fn serving_observers(&self, partition: &Partition) -> impl Iterator<Item = NodeId> {
+        partition.observers.iter().copied().filter(move |node| {
+            !self.unreachable.contains_key(node) && self.is_in_sync(partition.group, *node)
+        })
+    }
+
     /// Returns the leader of a partition; no leader if its group does not exist on this node yet.
     pub fn leader(&self, group: GroupUid) -> Leader {
         self.groups.get(&group).map_or(

@@ -6,6 +6,7 @@ mod lost_majority;
 mod only_copy;
 mod replication;
 mod tiering;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +24,7 @@ pub(super) use lost_majority::{LeaderlessLogs, find_node_that_reaches, log_end_t
 pub(super) use only_copy::{find_only_copy, find_other_cluster};
 pub(super) use replication::check_replication;
 pub(super) use tiering::check_tiering;
+pub(super) use zones::check_zones;
 
 /// The report of every member, or an error message where there is none.
 pub(super) type Reports<'a> = BTreeMap<NodeId, Result<&'a NodeReport, &'a str>>;
@@ -221,7 +223,10 @@ fn assess_group(
                 Some(max) => peer.lag_entries > max,
                 None => peer.lag_ms > MAX_LAG_MS,
             };
-            let mut members = leader.progress.iter();
+            // An observer that lags is a warning.
+            let is_observer =
+                |peer: &&Progress| assignment.observers.contains(&NodeId(peer.node_id));
+            let mut members = leader.progress.iter().filter(|peer| !is_observer(peer));
             if members.any(|peer| !is_catching_up(peer.node_id) && lags(&peer)) {
                 problems.push("LAGGING");
             }

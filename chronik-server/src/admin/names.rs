@@ -19,6 +19,7 @@ pub(super) struct Assignment {
     /// The replicas that a reassignment is adding (these are among `nodes`), and those that it is removing.
     pub(super) adding: Vec<NodeId>,
     pub(super) removing: Vec<NodeId>,
+    pub(super) observers: Vec<NodeId>,
 }
 
 /// Returns every partition with its name.
@@ -36,6 +37,7 @@ pub(super) fn assignments(catalog: &Catalog) -> BTreeMap<GroupUid, Assignment> {
         nodes: catalog.meta_voters.clone(),
         adding: Vec::new(),
         removing: Vec::new(),
+        observers: Vec::new(),
     };
     let partitions = partitions(catalog).map(|(name, partition)| {
         let assignment = Assignment {
@@ -43,6 +45,7 @@ pub(super) fn assignments(catalog: &Catalog) -> BTreeMap<GroupUid, Assignment> {
             nodes: partition.replicas.clone(),
             adding: partition.adding(),
             removing: partition.removing(),
+            observers: partition.observers.clone(),
         };
         (partition.group, assignment)
     });

@@ -101,7 +101,7 @@ Examples:
   chronik-server --config chronik.toml recover plan recovery.plan --promote-zone west
       after the loss of the zone with the voters: plans to continue in the observer zone west
 
-See docs/runbooks/lost-majority.md and docs/runbooks/lost-zone.md.";
+See docs/runbooks/lost-majority.md and docs/lost-zone.md.";
 
 pub(super) fn command() -> Command {
     let file = Arg::new("file")
@@ -304,7 +304,7 @@ fn apply_plan(
         false => "is applied",
     };
     let next = match survey.promoted_zone {
-        Some(_) => "Keep the lost nodes and their clients stopped: see docs/runbooks/lost-zone.md.",
+        Some(_) => "Keep the lost nodes and their clients stopped: see docs/lost-zone.md.",
         None => "Then start the lost nodes one by one, with empty data directories.",
     };
     Ok(format!(

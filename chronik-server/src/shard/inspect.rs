@@ -292,7 +292,10 @@ fn view(replica: &Replica, now: Instant) -> GroupView {
             lag_entries: lag.entries,
             lag: lag.age,
             is_active: peer.is_active,
-            is_in_sync: group.is_in_sync(peer.replica),
+            is_in_sync: match replica.assignment().observers().contains(&lag.node) {
+                true => replica.status().is_in_sync(lag.node),
+                false => group.is_in_sync(peer.replica),
+            },
         }
     });
     let ids = |replicas: &[u64]| replicas.iter().map(|id| ReplicaId(*id)).collect();

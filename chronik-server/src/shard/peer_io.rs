@@ -78,6 +78,9 @@ impl PeerIo {
         } else {
             0
         };
+        if assignment.observers().contains(&node) {
+            (self.metrics.zone.observer_bytes).add(payload_bytes(&message));
+        }
         let group = replica.uid().0;
         let is_sent = self
             .peers

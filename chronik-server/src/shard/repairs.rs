@@ -317,6 +317,7 @@ fn find_peers(
         is_reachable: is_alive(node),
         is_in_sync: voters.contains(&node) && replica.status().is_in_sync(node),
         is_damaged: damaged.is_damaged_on(node, replica.uid()),
+        is_observer: replica.assignment().observers().contains(&node),
     };
     let mut peers: Vec<Peer> = nodes.into_iter().map(peer).collect();
     peers.sort_by_key(|peer| peer.is_damaged);

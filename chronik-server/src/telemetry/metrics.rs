@@ -281,6 +281,18 @@ metrics_table! {
         follower_lag_ms: SampledGauge<FollowerLabels> = "chronik_raft_follower_lag_ms";
     }
 
+    /// Zones and observers.
+    zone: ZoneMetrics {
+        /// Observers of the partitions led by this node. Aggregate with `sum`.
+        observers: Gauge = "chronik_observers";
+        /// Those of them that are unreachable, or further behind than `observer.max.lag.ms`. Aggregate with `sum`.
+        lagging_observers: Gauge = "chronik_lagging_observers";
+        /// Bytes of entries that this node has sent to observers.
+        observer_bytes: Counter = "chronik_observer_sent_bytes_total";
+        /// Partitions led by this node although it is not in the first of their `leader.zones`. Aggregate with `sum`.
+        outside_leaders: Gauge = "chronik_leaders_outside_preferred_zone";
+    }
+
     /// The metadata log.
     metadata: MetadataMetrics {
         /// 1 on the metadata leader, 0 on the other nodes.

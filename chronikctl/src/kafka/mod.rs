@@ -9,11 +9,12 @@ mod records;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chronik_admin::Code;
 use chronik_admin::client::Timeouts;
+use chronik_admin::{Code, OBSERVERS_TAG};
 use chronik_client::{metadata_request, millis};
 use chronik_security::tls::names_refusal;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
 use kafka_protocol::protocol::Request;
 use tokio::time::sleep;
@@ -115,7 +116,7 @@ impl Kafka {
             .call_any(versions::METADATA, &metadata_request(topics))
             .await?;
         self.update_brokers(&metadata);
-        Ok(metadata)
+        Ok(without_observers(metadata))
     }
 
     /// Fetches topic metadata from one specific broker.
@@ -126,6 +127,7 @@ impl Kafka {
     ) -> Result<MetadataResponse, Failure> {
         self.call(broker, versions::METADATA, &metadata_request(topics))
             .await
+            .map(without_observers)
     }
 
     /// Sends a request to any broker.
@@ -235,4 +237,20 @@ impl Kafka {
         let id = metadata.cluster_id.as_ref();
         self.cluster_id = id.map(ToString::to_string).unwrap_or_default();
     }
+}
+
+/// The nodes of a partition's observers.
+pub(crate) fn observers(partition: &MetadataResponsePartition) -> Vec<i32> {
+    let field = partition.unknown_tagged_fields.get(&OBSERVERS_TAG);
+    let (ids, _) = field.map_or(&[][..], |field| &field[..]).as_chunks::<4>();
+    ids.iter().copied().map(i32::from_be_bytes).collect()
+}
+
+/// A node lists observers as replicas for the sake of consumers; to the commands, replicas are the voters.
+fn without_observers(mut metadata: MetadataResponse) -> MetadataResponse {
+    for partition in (metadata.topics.iter_mut()).flat_map(|topic| &mut topic.partitions) {
+        let observers = observers(partition);
+        (partition.replica_nodes).retain(|node| !observers.contains(&node.0));
+    }
+    metadata
 }

@@ -95,3 +95,7 @@ pub const EVENT_KINDS: [&str; 20] = [
 
 /// The encoded protobuf descriptor set, for tools that read it at run time.
 pub const DESCRIPTOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/admin.bin"));
+
+/// The tagged field of a partition in Kafka's Metadata response that says which of its replicas are observers: their node
+/// ids, as big-endian 32-bit numbers. Other clients ignore it.
+pub const OBSERVERS_TAG: i32 = 12_000;

@@ -12,6 +12,7 @@ fn assignments() -> BTreeMap<GroupUid, Assignment> {
         nodes: [1, 2, 3].map(NodeId).to_vec(),
         adding: Vec::new(),
         removing: Vec::new(),
+        observers: Vec::new(),
     };
     BTreeMap::from([(GROUP, assignment)])
 }

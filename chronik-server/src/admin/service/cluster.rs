@@ -122,6 +122,7 @@ impl ClusterService {
         let mut health = health::assess_cluster(request, &cluster_id, &nodes, &groups);
         health::check_replication(catalog, &mut health);
         health.warnings.extend(health::check_cold_files(catalog));
+        health.warnings.extend(health::check_zones(&view));
         health::check_bucket(&reports, catalog, &mut health);
         health::check_tiering(&nodes, &mut health);
         let foreign = self.peers.foreign_clusters();

@@ -20,6 +20,7 @@ mod storage;
 mod topics;
 mod transactions;
 mod upgrade;
+mod zones;
 
 use std::sync::Arc;
 

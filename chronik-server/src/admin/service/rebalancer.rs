@@ -20,6 +20,7 @@ use tracing::{debug, info};
 
 use super::AdminServices;
 use super::placement::submit_reassignments;
+use super::zones::follow_zone_configs;
 use crate::admin::errors::{PROPOSE_TIMEOUT, catalog_error, propose_error};
 use crate::admin::health::DISK_FULL_PERCENT;
 use crate::admin::names::replica_list;
@@ -61,8 +62,10 @@ impl Rebalancer {
     }
 
     pub(crate) async fn run(mut self, mut stopping: watch::Receiver<bool>) {
+        let zones = follow_zone_configs(self.broker.clone());
         tokio::select! {
             _ = stopping.wait_for(|stopping| *stopping) => {}
+            () = zones => {}
             () = self.follow_catalog() => {}
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use chronik_admin::v1::{GroupOffset, TopicUsage};
 use chronik_core::catalog::Topic;
+use chronik_core::catalog::zones::LEADER_ZONES;
 use chronik_core::ids::GroupUid;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
@@ -178,7 +179,17 @@ impl MetricSampler {
         let (me, metrics) = (self.broker.settings().node, self.broker.metrics());
         let mut led = Vec::new();
         let min_isr = self.broker.topics().default_min_insync_replicas();
+        let (mut observers, mut serving, mut outside) = (0, 0, 0);
         let counts = statistics::count_partitions(view, min_isr, |topic, number, state| {
+            let partition = &topic.partitions[number];
+            if state.leader == me {
+                observers += partition.observers.len();
+                serving += view.serving_observers(partition).count();
+            }
+            if state.leader == me && partition.is_ranked {
+                let zones = view.catalog.leader_zones(topic.config(LEADER_ZONES));
+                outside += usize::from(view.catalog.zone_rank(&zones, me) > 0);
+            }
             let has_series = match self.limits.partitions {
                 PartitionSeries::Problems => state.missing > 0,
                 PartitionSeries::All => true,
@@ -191,6 +202,9 @@ impl MetricSampler {
             }
             state.leader == me
         });
+        metrics.zone.observers.set_len(observers);
+        metrics.zone.lagging_observers.set_len(observers - serving);
+        metrics.zone.outside_leaders.set_len(outside);
         let gauges = &metrics.replication;
         gauges.offline.set_unsigned(counts.offline);
         (gauges.under_replicated).set_unsigned(counts.under_replicated);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_admin::OBSERVERS_TAG;
 use chronik_core::catalog::{CatalogError, Node, Partition, Topic, name};
 use chronik_core::ids::{GroupUid, TopicId};
 use chronik_core::security::Resource;
@@ -337,7 +338,15 @@ pub(super) fn describe_partition(
         .iter()
         .filter(|node| view.is_in_sync(partition.group, **node))
         .map(|node| broker_id(*node));
-    MetadataResponsePartition::default()
+    let mut described = MetadataResponsePartition::default();
+    if !partition.observers.is_empty() {
+        let ids = partition.observers.iter();
+        let ids = Vec::from_iter(ids.flat_map(|node| broker_id(*node).0.to_be_bytes()));
+        described
+            .unknown_tagged_fields
+            .insert(OBSERVERS_TAG, ids.into());
+    }
+    described
         .with_error_code(error.number())
         .with_partition_index(index as i32)
         .with_leader_id(listed.map_or(NO_NODE, broker_id))

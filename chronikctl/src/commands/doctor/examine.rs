@@ -102,6 +102,10 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         "UPLOADS_FAILING",
         "DELETIONS_ON_HOLD",
         "OBJECTS_LOST",
+        "ZONE_LOSS_NOT_TOLERATED",
+        "VOTERS_IN_OBSERVER_ZONE",
+        "OBSERVERS_MISSING",
+        "OBSERVERS_LAGGING",
     ];
     for reason in all.filter(|reason| from_health.contains(&&*reason.code)) {
         causes.push(Cause::from(reason).with(reason.items.clone()));

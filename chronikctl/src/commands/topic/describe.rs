@@ -17,7 +17,7 @@ use super::{lag, trim};
 use crate::commands::config::{readable_value, topic_settings};
 use crate::commands::explain::MAX_LAG_MS;
 use crate::exit::Failure;
-use crate::kafka::{Kafka, check, topic_name};
+use crate::kafka::{Kafka, check, observers, topic_name};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes, duration_ms};
 use crate::session::Session;
 
@@ -61,6 +61,9 @@ struct Partition {
     leader_epoch: i32,
     replicas: Vec<i32>,
     in_sync: Vec<i32>,
+    /// The nodes of its non-voting replicas; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    observers: Vec<i32>,
     /// Absent while the partition has no leader.
     start_offset: Option<i64>,
     end_offset: Option<i64>,
@@ -132,6 +135,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             leader_epoch: partition.leader_epoch,
             replicas: nodes(&partition.replica_nodes),
             in_sync: nodes(&partition.isr_nodes),
+            observers: observers(partition),
             start_offset: start.get(&index).copied(),
             end_offset: end.get(&index).copied(),
             size_bytes: sizes.get(&index).copied(),
@@ -347,12 +351,16 @@ fn table(topic: &TopicDescription) -> Table {
             true => Cell::toned(Tone::Bad, list(&partition.in_sync)),
             false => Cell::from(list(&partition.in_sync)),
         };
+        let mut replicas = list(&partition.replicas);
+        if !partition.observers.is_empty() {
+            replicas = format!("{replicas} (observers {})", list(&partition.observers));
+        }
         let records = partition.start_offset.zip(partition.end_offset);
         table.row(vec![
             partition.partition.into(),
             leader,
             partition.leader_epoch.into(),
-            list(&partition.replicas).into(),
+            replicas.into(),
             in_sync,
             Cell::maybe(partition.start_offset),
             Cell::maybe(partition.end_offset),

@@ -459,7 +459,9 @@ impl Catalog {
             Command::SetGroupConfigs { group, changes } => {
                 self.group_configs.apply(&group, changes)
             }
-            Command::SetZoning { topic, changes } => self.set_zoning(topic, changes),
+            Command::SetZoning { topic, changes } => {
+                Outcome::Topics(vec![self.set_zoning(topic, changes)])
+            }
             Command::Reassign(plan) => self.start_reassignments(plan),
             Command::FinishReassignment {
                 topic,

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use super::zones::Zoning;
 use super::{
     Catalog, CatalogError, Destination, Outcome, Partition, Precondition, Reassignment,
     ReassignmentPlan, Topic, TopicOutcome,
@@ -178,6 +179,16 @@ impl Catalog {
             return TopicOutcome::Rejected(CatalogError::UnknownPartition);
         };
         let node = replica.node();
+        if partition.observers.contains(&node) && self.replica_in(partition, node) == replica {
+            // The planner of observers adds a new one.
+            let removal = Zoning {
+                partition: number,
+                replicas: partition.replicas.clone(),
+                is_ranked: partition.is_ranked,
+                observers: without(&partition.observers, &[node]),
+            };
+            return self.set_zoning(id, vec![removal]);
+        }
         // A retried proposal may be committed twice.
         if !partition.replicas.contains(&node)
             || self.replica_in(partition, node) != replica
@@ -259,7 +270,6 @@ impl Catalog {
         partition.original_replicas.clear();
         if self.rebuilds.contains(&reassigned_at) {
             let all = partition.stable_replicas.clone();
-            partition.observers.retain(|node| !all.contains(node));
             partition.original_replicas = std::mem::replace(&mut partition.replicas, all);
             partition.reassigned_at = self.version;
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::command::{read_all, read_replicas, write_replicas};
-use super::{Catalog, CatalogError, Outcome, Partition, PartitionRecovery, Topic, TopicOutcome};
+use super::{Catalog, CatalogError, Partition, PartitionRecovery, Topic, TopicOutcome};
 use crate::feature::Feature;
 use crate::ids::{NodeId, ReplicaId, TopicId};
 use crate::wire::{Reader, WireError, Writer};
@@ -125,9 +125,9 @@ impl Catalog {
     }
 
     /// Applies the changes that still fit their partitions; the planner makes new ones for the others.
-    pub(super) fn set_zoning(&mut self, id: TopicId, changes: Vec<Zoning>) -> Outcome {
+    pub(super) fn set_zoning(&mut self, id: TopicId, changes: Vec<Zoning>) -> TopicOutcome {
         let Some(topic) = self.topic_by_id(id) else {
-            return Outcome::Rejected(CatalogError::UnknownTopic);
+            return TopicOutcome::Rejected(CatalogError::UnknownTopic);
         };
         let mut topic = Topic::clone(topic);
         for change in changes {
@@ -147,7 +147,7 @@ impl Catalog {
         }
         let topic = Arc::new(topic);
         self.topics.insert(topic.name.clone(), topic.clone());
-        Outcome::Topics(vec![TopicOutcome::Reassigned(topic)])
+        TopicOutcome::Reassigned(topic)
     }
 
     fn is_valid_zoning(&self, partition: &Partition, change: &Zoning) -> bool {

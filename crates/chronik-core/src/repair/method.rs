@@ -24,6 +24,7 @@ pub struct Peer {
     /// It is a voter and in the ISR.
     pub is_in_sync: bool,
     pub is_damaged: bool,
+    pub is_observer: bool,
 }
 
 /// A damaged replica of a compacted partition.
@@ -50,8 +51,8 @@ impl CompactedReplica<'_> {
         if self.is_reassigning {
             return delay("the partition is being reassigned");
         }
-        let reachable = self.peers.iter().filter(|peer| peer.is_reachable).count();
-        if 2 * reachable <= self.peers.len() {
+        let others = || self.peers.iter().filter(|peer| !peer.is_observer);
+        if 2 * others().filter(|peer| peer.is_reachable).count() <= others().count() {
             return delay("too few of the other replicas are reachable to go on without this one");
         }
         match intact.find(|peer| Some(peer.node) == self.leader) {

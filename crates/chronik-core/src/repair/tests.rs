@@ -128,6 +128,7 @@ fn peer(node: usize) -> Peer {
         node: NodeId(node as u64),
         is_reachable: true,
         is_in_sync: true,
+        is_observer: false,
         is_damaged: false,
     }
 }

@@ -4,7 +4,7 @@ use chronik_core::election::GroupEvent;
 use chronik_core::ids::{NodeId, ReplicaId};
 use chronik_core::partition::{Action, Log, Outcome};
 use chronik_core::raft::eraftpb::{Message, MessageType};
-use chronik_core::raft::{Leadership, Persist, RaftAction};
+use chronik_core::raft::{Leadership, Persist, RaftAction, is_vote_request};
 
 use crate::clients::Ticket;
 
@@ -108,6 +108,9 @@ impl World {
             RaftAction::Send(messages) => {
                 for message in messages {
                     self.check_message_is_durable(node, group, &message);
+                    if is_vote_request(message.get_msg_type()) {
+                        self.histories[group].campaigns(message.from);
+                    }
                     self.send(node, group, message);
                 }
             }

@@ -1,6 +1,6 @@
 //! The invariants, checked at every step against one history that all replicas share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use chronik_core::partition::Control;
@@ -31,6 +31,8 @@ pub(crate) struct History {
     /// The latest committed membership and its index.
     pub(crate) members: (u64, Members),
     pub(crate) removed: Vec<u64>,
+    /// Every replica that is or was a voter.
+    voters: BTreeSet<u64>,
     /// The log start offset set by control commands, and the latest state that replaces older records.
     pub(crate) start_offset: i64,
     pub(crate) kept: Option<(i64, Bytes)>,
@@ -56,6 +58,7 @@ impl History {
     pub(crate) fn new(voters: Vec<u64>, is_state: bool) -> History {
         History {
             is_state,
+            voters: voters.iter().copied().collect(),
             members: (1, Members::of_voters(voters)),
             ..History::default()
         }
@@ -118,6 +121,14 @@ impl History {
         assert!(
             last_index >= index && term_of(index).is_none_or(|t| t == self.committed[last].term),
             "leader completeness: leader {replica} of term {term} lacks entry {index}"
+        );
+    }
+
+    /// A learner asks for no votes. One that was demoted may not know it yet.
+    pub(crate) fn campaigns(&self, replica: u64) {
+        assert!(
+            self.voters.contains(&replica),
+            "an observer never campaigns: replica {replica} asks for votes"
         );
     }
 
@@ -192,6 +203,7 @@ impl History {
     }
 
     pub(crate) fn members_changed(&mut self, as_of: u64, members: &Members) {
+        self.voters.extend(&members.voters);
         if as_of <= self.members.0 {
             return;
         }

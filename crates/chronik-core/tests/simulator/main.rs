@@ -14,6 +14,7 @@ mod machine;
 mod mutants;
 mod nemesis;
 mod network;
+mod observers;
 mod pinned_seeds;
 mod rng;
 mod run;

@@ -43,7 +43,7 @@ pub(crate) fn check(script: &str) {
     assert!(actual == script, "the output differs:\n{actual}");
 }
 
-fn run_command(world: &mut World, verb: &str, args: &[&str]) {
+pub(crate) fn run_command(world: &mut World, verb: &str, args: &[&str]) {
     let first = args.first().copied();
     match verb {
         "run" => {

@@ -19,15 +19,16 @@ pub(super) fn replica(
     let serves = |node: &&NodeId| {
         **node != own && is_in(view, **node, rack) && view.is_in_sync(partition.group, **node)
     };
-    // An idle observer does not lag when its node is down.
-    let observers = partition.observers.iter();
-    let observers = observers.filter(|node| !view.unreachable.contains_key(node));
+    let observer = || {
+        view.serving_observers(partition)
+            .find(|node| is_in(view, *node, rack))
+    };
     partition
         .replicas
         .iter()
-        .chain(observers)
         .find(serves)
         .copied()
+        .or_else(observer)
 }
 
 /// Returns the leader to which `own` sends back a client of its own rack that it cannot serve.
