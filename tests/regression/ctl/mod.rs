@@ -22,6 +22,7 @@ mod rolling_restart;
 mod round_trip;
 mod snapshots;
 mod transactions;
+mod zones;
 
 use std::fs::{self, File};
 use std::process::{Command, Stdio};

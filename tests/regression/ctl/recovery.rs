@@ -459,7 +459,7 @@ fn dump(three: &Three, id: usize, partition: usize) -> Vec<String> {
 }
 
 /// Asserts that a partition holds exactly these records, and accepts more.
-fn assert_continues(three: &Three, topic: &str, partition: usize, held: &[String]) {
+pub(super) fn assert_continues(three: &Three, topic: &str, partition: usize, held: &[String]) {
     produce(three, topic, partition, "next");
     let mut records = read(three, topic, partition);
     // The producer is not idempotent, and may have retried.
@@ -489,7 +489,7 @@ fn await_recoveries(three: &Three, id: usize, expected: u64) {
 }
 
 /// Waits until each of these nodes has exited, refused for the `times`th time.
-fn await_refusals(three: &mut Three, nodes: &[usize], times: usize) {
+pub(super) fn await_refusals(three: &mut Three, nodes: &[usize], times: usize) {
     for id in nodes {
         let node = three.cluster.node_mut(*id);
         let exited = wait::until("an exit", CHANGE_BOUND, || {
@@ -508,7 +508,7 @@ fn await_healthy(three: &Three) {
     assert_eq!(health.code, 0, "{health:?}");
 }
 
-fn await_output(three: &Three, arguments: &[&str], text: &str) {
+pub(super) fn await_output(three: &Three, arguments: &[&str], text: &str) {
     let mut last = None;
     let found = wait::until("the diagnosis", CHANGE_BOUND, || {
         let ended = last.insert(three.run(arguments));
@@ -524,18 +524,18 @@ fn assert_refused(ended: &Ended, reason: &str) {
     );
 }
 
-fn recover(three: &Three, id: usize, verb: &str, plan: &Path) -> Ended {
+pub(super) fn recover(three: &Three, id: usize, verb: &str, plan: &Path) -> Ended {
     let arguments = [verb, plan.to_str().unwrap()];
     recover_in(three, three.cluster.node(id).data_dir(), &arguments)
 }
 
-fn apply(three: &Three, id: usize, plan: &Path, lost: &str) -> Ended {
+pub(super) fn apply(three: &Three, id: usize, plan: &Path, lost: &str) -> Ended {
     let plan = plan.to_str().unwrap();
     let arguments = ["apply", plan, "--accept-data-loss", "--lost-nodes", lost];
     recover_in(three, three.cluster.node(id).data_dir(), &arguments)
 }
 
-fn recover_in(three: &Three, data_dir: &Path, arguments: &[&str]) -> Ended {
+pub(super) fn recover_in(three: &Three, data_dir: &Path, arguments: &[&str]) -> Ended {
     let mut command = Command::new(server());
     command
         .env_clear()
@@ -565,7 +565,7 @@ fn read_with_kcat(three: &Three, partition: usize) -> Vec<String> {
     ended.stdout.lines().map(str::to_owned).collect()
 }
 
-fn create(three: &Three, topic: &str, partitions: usize, replicas: usize) {
+pub(super) fn create(three: &Three, topic: &str, partitions: usize, replicas: usize) {
     let (partitions, replicas) = (partitions.to_string(), replicas.to_string());
     let sizes = [
         "-p",
@@ -617,13 +617,13 @@ fn try_produce(nodes: &[SocketAddr], topic: &str, partition: usize, value: &str)
     (placed.error_code == 0).then_some(placed.base_offset as usize)
 }
 
-fn produce(three: &Three, topic: &str, partition: usize, value: &str) -> usize {
+pub(super) fn produce(three: &Three, topic: &str, partition: usize, value: &str) -> usize {
     let attempt = || try_produce(&addresses(three), topic, partition, value);
     wait::until("an acknowledged record", CHANGE_BOUND, attempt).unwrap()
 }
 
 /// Reads a partition from its start to its high watermark.
-fn read(three: &Three, topic: &str, partition: usize) -> Vec<String> {
+pub(super) fn read(three: &Three, topic: &str, partition: usize) -> Vec<String> {
     let mut read = Vec::new();
     let attempt = || {
         let wanted = FetchPartition::default()

@@ -145,9 +145,7 @@ impl Catalog {
             partition.is_ranked = change.is_ranked;
             partition.observers = change.observers;
         }
-        let topic = Arc::new(topic);
-        self.topics.insert(topic.name.clone(), topic.clone());
-        TopicOutcome::Reassigned(topic)
+        TopicOutcome::Reassigned(self.put(topic))
     }
 
     fn is_valid_zoning(&self, partition: &Partition, change: &Zoning) -> bool {
@@ -187,11 +185,11 @@ impl Catalog {
         nodes.retain(|node| self.takes_voters(*node));
         self.meta_voters = Vec::from_iter(nodes.iter().copied().take(self.meta_voters.len()));
         for (rotation, recovery) in recovered.iter().enumerate() {
-            let name = self.names.get(&recovery.topic);
-            let Some(topic) = name.and_then(|name| self.topics.get_mut(name)) else {
+            let Some(topic) = self.topic_by_id(recovery.topic) else {
                 continue;
             };
-            let partition = &mut Arc::make_mut(topic).partitions[recovery.partition as usize];
+            let (name, number) = (topic.name.clone(), recovery.partition as usize);
+            let mut partition = topic.partitions[number].clone();
             let leader = recovery.replica.node();
             let others = nodes.iter().cycle().skip(rotation % nodes.len().max(1));
             let others = others.take(nodes.len()).filter(|node| **node != leader);
@@ -200,6 +198,7 @@ impl Catalog {
             partition.replicas = replicas.take(partition.replicas.len()).collect();
             partition.original_replicas.clear();
             partition.stable_replicas.clear();
+            self.put_partition(&name, number, partition);
         }
         self.clear_finished_pauses();
     }
