@@ -51,6 +51,8 @@ config_table! {
         data_dir: PathBuf = "./chronik-data", change Restart;
         /// Whether a small watchdog process monitors a node of a cluster: if the node freezes (stopped, traced, dumping core), the watchdog closes its client connections after `peer.failure_timeout`, so that clients move to the new leaders.
         watchdog: bool = "true", change Restart;
+        /// Threads that run the partitions, each its own share of them; empty means one up to seven cores, then one per four cores, at most 16. Nothing on disk depends on it, and nodes may differ.
+        shards: Option<u32> = "", range "1" to "16", change Restart;
     }
 
     /// The number of threads for each kind of work. The log shows the result at start; see docs/tuning.md.
@@ -387,7 +389,7 @@ config_table! {
         check_interval: Duration = "15s", range "100ms" to "1h", change Restart;
         /// Number of partitions that are compacted at once, at low priority.
         threads: u32 = "2", range "1" to "64", change Restart;
-        /// Memory for keys, divided among `compaction.threads`. A pass takes one key per 32 bytes; a partition with more new keys needs several passes, each of which rewrites it.
+        /// Memory for keys, divided among the compaction threads. A pass takes one key per 32 bytes; a partition with more new keys needs several passes, each of which rewrites it.
         dedupe_buffer_bytes: Size = "64MiB", range "1MiB" to "64GiB", change Restart;
     }
 

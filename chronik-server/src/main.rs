@@ -295,6 +295,7 @@ fn text_of(document: Document) -> String {
 fn runtime(threads: ThreadCounts) -> io::Result<Runtime> {
     info!(
         cores = threads.cores,
+        shards = threads.shards,
         workers = threads.workers,
         blocking = threads.blocking,
         decompression = threads.small_batches,

@@ -56,7 +56,7 @@ pub(crate) fn start(
             unpaced_bytes: Cell::new(0),
         };
         while let Some(job) = jobs.blocking_recv() {
-            let finished = RepairEvent::Finished(repairer.run(&job));
+            let finished = RepairEvent::Finished(job.group, repairer.run(&job));
             repairer.shard.send_blocking(ControlEvent::Repair(finished));
         }
     };

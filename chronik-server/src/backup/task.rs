@@ -304,7 +304,8 @@ impl SnapshotBuilder<'_> {
         self.write(vec![meta]).await
     }
 
-    async fn add(&mut self, groups: Vec<GroupUid>) -> Result<(), CreateError> {
+    async fn add(&mut self, mut groups: Vec<GroupUid>) -> Result<(), CreateError> {
+        groups.sort_by_key(|group| self.task.sources.shard.shard_of(*group));
         let offsets = self.offsets_partitions();
         let mut rest = groups.as_slice();
         while !rest.is_empty() {

@@ -9,13 +9,13 @@ use chronik_core::partition::{Aborted, AbortedList};
 use chronik_fault::{Fault, Planted};
 use chronik_records::batch;
 use chronik_wal::{Plan, StoredEntry};
-use tokio::sync::oneshot;
+
 use tokio::time::Instant;
 
 use super::remote_reads::{Downloads, RemoteReads};
 use super::{Bounds, ReadError, ReadPartition, ReadSession, Source};
 use crate::remote::Progress;
-use crate::shard::event::{Data, DataEvent, Found, Read, Waiter};
+use crate::shard::event::{Data, Found, Read, Waiter};
 use crate::shard::{RemoteLog, SessionMarks, ShardRouter};
 use crate::telemetry::metrics::{FetchPhase, Metrics, Operation};
 use crate::telemetry::traces::Span;
@@ -216,7 +216,6 @@ impl Fetcher {
         waiter: Option<Arc<Waiter>>,
         session: Option<Arc<SessionMarks>>,
     ) -> Vec<Result<Found, ReadError>> {
-        let (reply, response) = oneshot::channel();
         let read = Read {
             partitions: partitions.to_vec(),
             source: limits.source,
@@ -224,13 +223,12 @@ impl Fetcher {
             max_bytes: limits.max_bytes,
             waiter,
             session,
-            reply,
+            read_number: None,
         };
         let requested_at = Instant::now();
-        self.shard.send(DataEvent::Read(Box::new(read)));
-        let response = response.await;
+        let response = self.shard.read(read).await;
         self.observe_phase(FetchPhase::Plan, requested_at);
-        response.unwrap_or_else(|_| {
+        response.unwrap_or_else(|| {
             partitions
                 .iter()
                 .map(|_| Err(ReadError::Stopping))

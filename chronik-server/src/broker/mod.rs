@@ -53,7 +53,7 @@ pub(crate) use transactions::{TransactionCall, TransactionQueue};
 
 use crate::peer::Peers;
 use crate::shard::ShardRouter;
-use crate::shard::event::DataEvent;
+
 use crate::telemetry::metrics::Metrics;
 
 /// Broker settings, fixed at startup.
@@ -160,10 +160,7 @@ impl Broker {
 
     /// Submits a request's batches immediately and in order: the order of calls is the order in the log.
     pub fn append(&self, appends: Appends) {
-        let batches = appends.into_batches();
-        if !batches.is_empty() {
-            self.shard.send(DataEvent::Append(batches));
-        }
+        self.shard.append(appends.into_batches());
     }
 
     /// The rate to which producers must be slowed while the WAL is far beyond its window.

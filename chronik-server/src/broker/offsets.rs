@@ -149,10 +149,9 @@ impl Offsets {
 
     /// Describes each group, in order; `None` for groups that this node does not host.
     pub async fn describe(&self, groups: Vec<GroupUid>) -> Vec<Option<Description>> {
-        let (reply, response) = oneshot::channel();
         let count = groups.len();
-        self.shard.send(Query::Describe { groups, reply });
-        response.await.unwrap_or_else(|_| vec![None; count])
+        let descriptions = self.shard.describe(groups).await;
+        descriptions.unwrap_or_else(|| vec![None; count])
     }
 
     /// Returns, in order, the newest record timestamp in the log entry at each offset, where there is one. It reads only
@@ -162,9 +161,7 @@ impl Offsets {
         if count == 0 {
             return Vec::new();
         }
-        let (reply, response) = oneshot::channel();
-        self.shard.send(Query::Locate { positions, reply });
-        let Ok(plans) = response.await else {
+        let Some(plans) = self.shard.locate(positions).await else {
             return vec![None; count];
         };
         let deadline = Instant::now() + TIMESTAMP_SEARCH_TIME;

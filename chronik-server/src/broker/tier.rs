@@ -21,14 +21,17 @@ impl Tier {
     /// Asks these partitions, or all, to upload everything that is committed now. Returns those that this node leads.
     /// A request ends with the leadership.
     pub async fn request_backup(&self, groups: Option<Vec<GroupUid>>) -> Option<Vec<GroupUid>> {
-        let request = |reply| TierEvent::RequestBackup { groups, reply };
-        self.shard.call_tiering(request).await
+        let request = |reply| TierEvent::RequestBackup {
+            groups: groups.clone(),
+            reply,
+        };
+        Some(self.shard.call_tiering(request).await?.concat())
     }
 
     /// Waits at most `wait` until no backup is pending, and then describes every partition that this node leads.
     pub async fn uploads(&self, wait: Duration) -> Option<Vec<UploadState>> {
         let backups = self.shard.call_tiering(TierEvent::AwaitBackups);
         _ = tokio::time::timeout(wait, backups).await;
-        self.shard.call_tiering(TierEvent::Uploads).await
+        Some(self.shard.call_tiering(TierEvent::Uploads).await?.concat())
     }
 }

@@ -1,5 +1,7 @@
 //! The number of threads for each kind of work: a setting, or else derived from the usable cores.
 
+use chronik_core::shard::default_shards;
+
 use std::sync::LazyLock;
 
 use super::Config;
@@ -8,6 +10,7 @@ use super::Config;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ThreadCounts {
     pub cores: usize,
+    pub shards: usize,
     pub workers: usize,
     pub blocking: usize,
     pub small_batches: usize,
@@ -28,6 +31,7 @@ impl ThreadCounts {
         let small_batches = count(threads.decompression, 2, 2, 32);
         ThreadCounts {
             cores,
+            shards: (config.node.shards).map_or(default_shards(cores), |count| count as usize),
             workers: count(threads.workers, 2, 2, 64),
             blocking: count(threads.blocking, 1, 4, 64),
             small_batches,

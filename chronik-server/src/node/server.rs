@@ -948,6 +948,7 @@ async fn recover(
     metrics: Arc<Metrics>,
 ) -> Result<shard::Started, shard::StartError> {
     let start = shard::Start {
+        shards: ThreadCounts::of(config).shards,
         log: log_options(config, planted, identity),
         has_cold_files: identity.feature_level >= Feature::ColdFiles.level(),
         planted,

@@ -5,7 +5,7 @@
 //! traffic uses that queue. A paused group is not queued.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use chronik_core::catalog::Catalog;
@@ -19,13 +19,35 @@ use super::replica::{Assignment, Replica, ReplicaTable};
 use crate::telemetry::metrics::Metrics;
 
 pub(crate) struct CatchUpThrottle {
-    started: Instant,
-    throttle: Throttle,
+    throttle: Arc<NodeThrottle>,
     /// Groups with held-back messages to release; `queued` keeps each from being listed twice.
     queue: VecDeque<GroupUid>,
     queued: FxHashSet<GroupUid>,
     rates: FxHashMap<GroupUid, RateMeter>,
     metrics: Arc<Metrics>,
+}
+
+/// The throttle of all shards, so that a single partition can move at the full rate.
+pub(crate) struct NodeThrottle {
+    started: Instant,
+    throttle: Mutex<Throttle>,
+}
+
+impl Default for NodeThrottle {
+    fn default() -> Self {
+        NodeThrottle {
+            started: Instant::now(),
+            throttle: Mutex::default(),
+        }
+    }
+}
+
+impl NodeThrottle {
+    /// Calls `update` with the throttle and its current time.
+    fn with<T>(&self, update: impl FnOnce(&mut Throttle, u64) -> T) -> T {
+        let mut throttle = self.throttle.lock().unwrap_or_else(PoisonError::into_inner);
+        update(&mut throttle, self.started.elapsed().as_millis() as u64)
+    }
 }
 
 /// Measures a recent transfer rate.
@@ -43,10 +65,9 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 const MIN_SPAN: Duration = Duration::from_secs(1);
 
 impl CatchUpThrottle {
-    pub(crate) fn new(metrics: Arc<Metrics>) -> CatchUpThrottle {
+    pub(crate) fn new(throttle: Arc<NodeThrottle>, metrics: Arc<Metrics>) -> CatchUpThrottle {
         CatchUpThrottle {
-            started: Instant::now(),
-            throttle: Throttle::default(),
+            throttle,
             queue: VecDeque::new(),
             queued: FxHashSet::default(),
             rates: FxHashMap::default(),
@@ -56,10 +77,8 @@ impl CatchUpThrottle {
 
     /// Returns when the next queued group may send, or `None` if the queue is empty.
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let opens_in = self
-            .throttle
-            .opens_in_ms()
-            .filter(|_| !self.queue.is_empty());
+        self.queue.front()?;
+        let opens_in = self.throttle.with(|throttle, _| throttle.opens_in_ms());
         opens_in.map(|ms| now + Duration::from_millis(ms))
     }
 
@@ -68,7 +87,10 @@ impl CatchUpThrottle {
         let Some(catalog) = replicas.catalog().cloned() else {
             return;
         };
-        self.throttle.limit(self.now_ms(), catalog.throttle);
+        if replicas.shard().is_first() {
+            self.throttle
+                .with(|throttle, now_ms| throttle.limit(now_ms, catalog.throttle));
+        }
         replicas.update_all(|replica| {
             let throttled = throttled_replicas(replica.assignment(), &catalog);
             replica.group_mut().throttle_learners(&throttled);
@@ -89,8 +111,8 @@ impl CatchUpThrottle {
 
     /// Sends held-back messages one at a time while the throttle is open.
     pub(crate) fn release(&mut self, replicas: &mut ReplicaTable, peer_io: &mut PeerIo) {
-        let now_ms = self.now_ms();
-        while self.throttle.is_open(now_ms)
+        while !self.queue.is_empty()
+            && self.throttle.with(Throttle::is_open)
             && let Some(group) = self.queue.pop_front()
         {
             self.queued.remove(&group);
@@ -98,7 +120,8 @@ impl CatchUpThrottle {
                 && let Some(replica) = replicas.get_mut(group)
                 && let Some(message) = replica.group_mut().release_throttled()
             {
-                self.throttle.spend(payload_bytes(&message));
+                self.throttle
+                    .with(|throttle, _| throttle.spend(payload_bytes(&message)));
                 self.record_sent(group, peer_io.send(replica, message));
                 self.enqueue(group, replicas);
             }
@@ -123,10 +146,6 @@ impl CatchUpThrottle {
     pub(crate) fn remove_group(&mut self, group: GroupUid) {
         self.queued.remove(&group);
         self.rates.remove(&group);
-    }
-
-    fn now_ms(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 }
 

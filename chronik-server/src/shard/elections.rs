@@ -237,7 +237,8 @@ fn log_failover(event: Event, actions: &[Action], replicas: &ReplicaTable) {
             Some(affected) => {
                 info!(%node, affected, "node has restarted; electing new leaders for the Raft groups it led")
             }
-            None => info!(%node, "node is reachable"),
+            None if replicas.shard().is_first() => info!(%node, "node is reachable"),
+            None => {}
         },
         Event::NodeSuspected { node, is_stalled } => {
             let cause = match is_stalled {
@@ -248,7 +249,8 @@ fn log_failover(event: Event, actions: &[Action], replicas: &ReplicaTable) {
                 Some(affected) => {
                     warn!(%node, affected, "node {cause}; electing new leaders for the Raft groups it led")
                 }
-                None => info!(%node, "node {cause}"),
+                None if replicas.shard().is_first() => info!(%node, "node {cause}"),
+                None => {}
             }
         }
         _ => return,

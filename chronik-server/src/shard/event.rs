@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::{Bytes, BytesMut};
 use chronik_core::catalog::{Outcome, Proposal};
 use chronik_core::feature::FeatureDisabled;
+use chronik_core::fetch_session::ReadNumber;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::partition::producers::{Producer, SequenceError};
 use chronik_core::partition::{AbortedList, Acks, Admission, Open, TransactionError};
@@ -16,6 +17,7 @@ use chronik_core::transaction::End;
 use chronik_records::BatchHeader;
 use tokio::sync::{Notify, oneshot};
 
+use super::catalog_publisher::CatalogUpdate;
 use super::history::Change;
 use super::inspect::{Inspection, NodeLiveness, Transfer};
 use super::leader_updates::NodeUpdate;
@@ -27,7 +29,7 @@ use super::snapshot_source::Captured;
 use super::tiering::{RemoteLog, TierEvent};
 use super::transactions::Enlisted;
 use crate::peer::{GroupMessage, Liveness};
-use crate::rpc::Quorum;
+use crate::rpc::{LeaderAndIsr, Quorum};
 use crate::telemetry::metrics::EventKind;
 use crate::telemetry::traces::PhaseStart;
 
@@ -46,7 +48,7 @@ pub(crate) enum Event {
 pub(crate) enum DataEvent {
     /// All batches of one produce request.
     Append(Vec<Append>),
-    Read(Box<Read>),
+    Read(Box<Read>, ReadReply),
     FindOffset(Find),
     /// Deletes the records below `offset`; -1 means the high watermark.
     DeleteRecords {
@@ -99,6 +101,10 @@ pub(crate) enum LogEvent {
 pub(crate) enum ControlEvent {
     /// This node is now a member of a cluster.
     SetMembership(Box<Membership>),
+    /// From the first shard to the others.
+    Catalog(Vec<CatalogUpdate>),
+    /// From another shard to the first: groups that have the members that their reassignment is to give them.
+    FinishReassignments(Vec<LeaderAndIsr>),
     /// The data directory durably names a feature level that allows cold files.
     EnableColdFiles,
     /// Registers the caller waiting for a proposal of this node, before the proposal is sent anywhere.
@@ -218,12 +224,73 @@ impl From<Query> for Event {
 }
 
 impl Event {
+    /// Returns the Raft group whose shard handles the event; `None` means the first shard. A list must have been split by
+    /// shard.
+    pub(super) fn group(&self) -> Option<GroupUid> {
+        match self {
+            Event::Data(
+                DataEvent::FindOffset(Find { group, .. })
+                | DataEvent::DeleteRecords { group, .. }
+                | DataEvent::KeepState { group, .. },
+            )
+            | Event::Control(
+                ControlEvent::PinLeader(group)
+                | ControlEvent::TransferLeadership(Transfer { group, .. })
+                | ControlEvent::Repair(
+                    RepairEvent::Finished(group, _) | RepairEvent::Skip { group, .. },
+                )
+                | ControlEvent::Tier(TierEvent::DamagedObject { group, .. }),
+            )
+            | Event::Query(
+                Query::StoredLog { group, .. }
+                | Query::Producers { group, .. }
+                | Query::KeptState { group, .. },
+            ) => Some(*group),
+            Event::Log(LogEvent::Wal(chronik_wal::WalEvent::Damaged { group, .. })) => {
+                Some(GroupUid(*group))
+            }
+            Event::Control(ControlEvent::Tier(TierEvent::Finished { replica, .. })) => {
+                Some(replica.group)
+            }
+            Event::Control(ControlEvent::Enlisted(answers)) => Some(answers.first()?.replica.group),
+            Event::Query(Query::Capture { groups, .. }) => groups.first().copied(),
+            // The router's own methods choose the inboxes of these.
+            Event::Data(DataEvent::Append(_) | DataEvent::Read(..))
+            | Event::Peer(_)
+            | Event::Log(_)
+            | Event::Control(
+                ControlEvent::TransferToNodes(_)
+                | ControlEvent::HandOffLeadership { .. }
+                | ControlEvent::Tier(_)
+                | ControlEvent::Catalog(_),
+            )
+            | Event::Query(
+                Query::Describe { .. }
+                | Query::Locate { .. }
+                | Query::Inspect { .. }
+                | Query::History { .. },
+            ) => None,
+            Event::Control(
+                ControlEvent::SetMembership(_)
+                | ControlEvent::EnableColdFiles
+                | ControlEvent::AwaitProposal { .. }
+                | ControlEvent::Propose { .. }
+                | ControlEvent::FinishReassignments(_)
+                | ControlEvent::NextProducerId { .. }
+                | ControlEvent::AddProducerIds(_)
+                | ControlEvent::Repair(RepairEvent::AwaitCheckpoint(_))
+                | ControlEvent::Stop { .. },
+            )
+            | Event::Query(Query::Liveness { .. } | Query::Quorum { .. }) => Some(GroupUid::META),
+        }
+    }
+
     /// Returns the kind under which the event is counted in metrics.
     pub(crate) fn kind(&self) -> EventKind {
         match self {
             Event::Data(event) => match event {
                 DataEvent::Append(_) => EventKind::Append,
-                DataEvent::Read(_) => EventKind::Read,
+                DataEvent::Read(..) => EventKind::Read,
                 DataEvent::FindOffset(_) => EventKind::Find,
                 DataEvent::DeleteRecords { .. } => EventKind::Trim,
                 DataEvent::KeepState { .. } => EventKind::KeepState,
@@ -239,12 +306,12 @@ impl Event {
             Event::Log(LogEvent::EntriesRead { .. }) => EventKind::Fetched,
             Event::Log(LogEvent::PassFinished(_)) => EventKind::CompactionPass,
             Event::Control(event) => match event {
-                ControlEvent::SetMembership(_) | ControlEvent::EnableColdFiles => {
-                    EventKind::Membership
-                }
-                ControlEvent::AwaitProposal { .. } | ControlEvent::Propose { .. } => {
-                    EventKind::Propose
-                }
+                ControlEvent::SetMembership(_)
+                | ControlEvent::Catalog(_)
+                | ControlEvent::EnableColdFiles => EventKind::Membership,
+                ControlEvent::AwaitProposal { .. }
+                | ControlEvent::Propose { .. }
+                | ControlEvent::FinishReassignments(_) => EventKind::Propose,
                 ControlEvent::NextProducerId { .. } | ControlEvent::AddProducerIds(_) => {
                     EventKind::ProducerId
                 }
@@ -311,7 +378,7 @@ pub struct Appended {
 }
 
 /// A read from several partitions at once.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Read {
     pub(crate) partitions: Vec<ReadPartition>,
     pub(crate) source: Source,
@@ -323,7 +390,19 @@ pub(crate) struct Read {
     pub(crate) waiter: Option<Arc<Waiter>>,
     /// The fetch session to register with the partitions.
     pub(crate) session: Option<Arc<SessionMarks>>,
-    pub(crate) reply: oneshot::Sender<Vec<Result<Found, ReadError>>>,
+    /// Set once the session knows of this read.
+    pub(crate) read_number: Option<ReadNumber>,
+}
+
+pub(crate) type ReadReply = oneshot::Sender<Vec<Result<Found, ReadError>>>;
+
+impl Read {
+    /// Tells the session of this read, once for all the shards that serve it, and before any of them does.
+    pub(super) fn record_in_session(&mut self) {
+        if let Some(session) = self.session.as_ref().filter(|_| self.read_number.is_none()) {
+            self.read_number = Some(session.record_read(&self.partitions, self.waiter.as_ref()));
+        }
+    }
 }
 
 /// Which replicas may answer a read.
@@ -534,11 +613,15 @@ pub enum GroupError {
     Stopping,
 }
 
-/// A fetch that waits for bytes. The shard counts what becomes visible and wakes it once there is enough.
+/// A fetch that waits for bytes. The shards count what becomes visible and wake it once there is enough.
 #[derive(Debug)]
 pub(crate) struct Waiter {
     read_committed: bool,
-    missing_bytes: AtomicU64,
+    min_bytes: u64,
+    /// In the responses to the initial read.
+    present_bytes: AtomicU64,
+    /// Those, and the bytes that have become visible since.
+    counted_bytes: AtomicU64,
     /// The response to the initial read had enough bytes, so the fetch does not wait.
     satisfied: AtomicBool,
     done: AtomicBool,
@@ -549,7 +632,9 @@ impl Waiter {
     pub(crate) fn new(min_bytes: u64, read_committed: bool) -> Arc<Waiter> {
         Arc::new(Waiter {
             read_committed,
-            missing_bytes: AtomicU64::new(min_bytes),
+            min_bytes,
+            present_bytes: AtomicU64::new(0),
+            counted_bytes: AtomicU64::new(0),
             satisfied: AtomicBool::new(false),
             done: AtomicBool::new(false),
             woken: Notify::new(),
@@ -571,24 +656,19 @@ impl Waiter {
         self.satisfied.load(Ordering::Acquire)
     }
 
-    /// Whether `present` bytes satisfy the fetch; subtracts them from the bytes still missing.
+    /// Counts the bytes of one shard's response, and returns whether the responses so far satisfy the fetch.
     pub(crate) fn has_enough(&self, present: u64) -> bool {
-        let missing = self
-            .missing_bytes
-            .load(Ordering::Relaxed)
-            .saturating_sub(present);
-        self.missing_bytes.store(missing, Ordering::Relaxed);
-        missing == 0
+        let has_enough =
+            self.present_bytes.fetch_add(present, Ordering::Relaxed) + present >= self.min_bytes;
+        if !has_enough {
+            self.add(present);
+        }
+        has_enough
     }
 
-    /// Counts newly visible bytes. Only the shard calls this, hence no read-modify-write race.
+    /// Counts newly visible bytes.
     pub(crate) fn add(&self, bytes: u64) {
-        let missing = self
-            .missing_bytes
-            .load(Ordering::Relaxed)
-            .saturating_sub(bytes);
-        self.missing_bytes.store(missing, Ordering::Relaxed);
-        if missing == 0 {
+        if self.counted_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes >= self.min_bytes {
             self.wake();
         }
     }

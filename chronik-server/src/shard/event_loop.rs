@@ -1,4 +1,4 @@
-//! The thread that owns every Raft group of this node: one inbox, one cycle, no lock.
+//! The thread of a shard, which owns its Raft groups: one inbox, one cycle.
 //!
 //! A cycle passes the events that have arrived to the parts of the shard, drains each touched group, and submits all
 //! their entries to the log at once, so that one fsync serves many groups. This file has the loop, the dispatch and the
@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 use super::acks::{PendingAck, Ticket};
+use super::catalog_publisher::{CatalogPublisher, CatalogUpdate};
 use super::catch_up::CatchUpThrottle;
 use super::commit_notifier::CommitNotifier;
 use super::damage::DamagedReplicas;
@@ -50,7 +51,7 @@ use super::transactions::OpenTransactions;
 use super::{reads, snapshot_source};
 use crate::clock;
 use crate::peer::{Liveness, SuspectReason};
-use crate::telemetry::metrics::{Metrics, Queue};
+use crate::telemetry::metrics::{Metrics, Queue, ShardNumber};
 
 /// The inbox, the replicas, and the parts that each own one concern. No part can reach the shard: it receives what it
 /// needs as arguments.
@@ -70,6 +71,7 @@ struct Shard {
     catch_up: CatchUpThrottle,
     elections: Elections,
     metadata: MetadataService,
+    publisher: CatalogPublisher,
     broadcaster: UpdateBroadcaster,
     health: HealthMonitor,
     ticker: Ticker,
@@ -135,7 +137,8 @@ impl Shard {
         self.flush();
         self.metrics.queue.record_depth(Queue::Shard, handled);
         let spent = started.elapsed();
-        self.metrics.shard.busy.add(spent);
+        let shard = ShardNumber(self.replicas.shard().number());
+        self.metrics.shard.busy.at(shard).add(spent);
         self.metrics.shard.cycle.observe(spent);
         stop_reply
     }
@@ -156,8 +159,11 @@ impl Shard {
             true => self.log.submit_and_await_sync(),
             false => self.log.submit(),
         }
+        self.publisher.release(self.log.has_unsubmitted());
         // In reverse order: a task waiting for several acks awaits the first one first, so it wakes only once.
         self.acks.drain(..).rev().for_each(PendingAck::complete);
+        self.checkpointer
+            .contribute(&mut self.replicas, &mut self.log);
         self.cache.evict_to_limit(&mut self.replicas);
         self.replicas.publish_visits(&self.metrics);
     }
@@ -181,8 +187,10 @@ impl Shard {
     /// without any other replica.
     fn stop(mut self) {
         self.log.submit_all();
-        self.checkpointer.run_final(&mut self.replicas, &self.log);
-        for (key, number) in self.log.close(&mut self.inbox) {
+        self.publisher.release(self.log.has_unsubmitted());
+        self.publisher.stop_others();
+        let states = maintenance::take_dirty_states(&mut self.replicas);
+        for (key, number) in self.log.close(states, &mut self.inbox) {
             let replica = self.replicas.get_mut(key.group);
             let Some(replica) = replica.filter(|replica| replica.key() == key) else {
                 continue;
@@ -216,7 +224,7 @@ impl Shard {
             DataEvent::Append(appends) => {
                 appends.into_iter().for_each(|append| self.append(append))
             }
-            DataEvent::Read(read) => self.read(ReadRequest::Records(read)),
+            DataEvent::Read(read, reply) => self.read(ReadRequest::Records(read, reply)),
             DataEvent::FindOffset(find) => self.read(ReadRequest::Offset(find)),
             DataEvent::DeleteRecords {
                 group,
@@ -300,6 +308,12 @@ impl Shard {
     fn on_control(&mut self, event: ControlEvent) -> Option<oneshot::Sender<()>> {
         match event {
             ControlEvent::SetMembership(membership) => self.set_membership(*membership),
+            ControlEvent::Catalog(updates) => {
+                updates.into_iter().for_each(|it| self.follow_catalog(it))
+            }
+            ControlEvent::FinishReassignments(updates) => self
+                .metadata
+                .finish_reassignments(&updates, &mut self.replicas),
             ControlEvent::EnableColdFiles => self.log.writer().enable_cold_files(),
             ControlEvent::AwaitProposal { number, reply } => {
                 self.metadata.await_proposal(number, reply)
@@ -354,7 +368,7 @@ impl Shard {
 
     fn on_repair(&mut self, event: RepairEvent) {
         match event {
-            RepairEvent::Finished(report) => {
+            RepairEvent::Finished(_, report) => {
                 self.repairs
                     .on_finished(report, &self.replicas, &mut self.log, &mut self.damaged);
                 self.continue_repairs();
@@ -415,6 +429,8 @@ impl Shard {
                     tier: self.tiering.status(),
                 });
             }
+            // The caller tries again: the other shards may lack groups that this catalog lists.
+            Query::Capture { .. } if !self.publisher.is_released() => {}
             Query::Capture { groups, reply } => {
                 _ = reply.send(snapshot_source::capture(&groups, replicas))
             }
@@ -474,8 +490,8 @@ impl Shard {
     fn serve_read(&mut self, request: ReadRequest) {
         let (replicas, index) = (&mut self.replicas, self.log.index());
         match request {
-            ReadRequest::Records(read) => {
-                reads::read_records(*read, replicas, index, &self.damaged, &self.metrics)
+            ReadRequest::Records(read, reply) => {
+                reads::read_records(*read, reply, replicas, index, &self.damaged, &self.metrics)
             }
             ReadRequest::Offset(find) => reads::find_offset(find, replicas, index),
         }
@@ -571,9 +587,18 @@ impl Shard {
         self.poll_disk();
         let stats = self.log.writer().stats();
         gauges::update(&self.metrics, &self.replicas, &stats);
-        self.window.update(now, &stats, &self.replicas);
-        if now >= self.checkpointer.next_deadline() {
-            self.checkpointer.run(now, &mut self.replicas, &self.log);
+        self.window
+            .update(now, &stats, &self.replicas, &self.metrics);
+        self.publish_metadata_state();
+        self.publisher.renew_state(self.state_expiry());
+        self.checkpointer.retry_if_failed(&self.log);
+        if now >= self.checkpointer.next_deadline()
+            && let Some(round) = self
+                .checkpointer
+                .run(now, &mut self.replicas, &mut self.log)
+        {
+            self.publisher.push(|| CatalogUpdate::Checkpoint(round));
+            self.publisher.release(self.log.has_unsubmitted());
         }
         if now >= self.retention.next_deadline(self.log.is_disk_full()) {
             self.retention.run(now, &mut self.replicas, &mut self.log);
@@ -593,8 +618,9 @@ impl Shard {
             self.shed_leadership();
             self.broadcast_updates();
             gauges::publish_replicas(&self.replicas, self.log.index());
-            if let Some(catalog) = self.replicas.catalog() {
-                self.reassignment_ages.update(&self.metrics, catalog);
+            if let Some(metadata) = self.replicas.metadata() {
+                self.reassignment_ages
+                    .update(&self.metrics, metadata.catalog());
             }
         }
         if tick.balance {
@@ -612,7 +638,7 @@ impl Shard {
 
     /// The remaining space is reserved for trimming, so no records may be accepted once the disk is known to be full.
     fn poll_disk(&mut self) {
-        if !self.log.poll_disk() {
+        if !self.log.poll_disk() || !self.replicas.shard().is_first() {
             return;
         }
         if self.log.is_disk_full() {
@@ -682,10 +708,13 @@ impl Shard {
     /// Announces to the other nodes whether they may transfer leadership to this node.
     fn announce_eligibility(&self) {
         let is_ineligible = self.log.is_disk_full() || self.elections.is_shutting_down();
+        let shard = self.replicas.shard();
+        if shard.is_first() {
+            self.broadcaster
+                .send(NodeUpdate::LeaderIneligible(is_ineligible));
+        }
         self.broadcaster
-            .send(NodeUpdate::LeaderIneligible(is_ineligible));
-        self.broadcaster
-            .send(NodeUpdate::Damaged(self.damaged.local_groups()));
+            .announce_damage(shard, self.damaged.local_groups());
     }
 
     fn publish_view(&self) {

@@ -1,9 +1,11 @@
 //! Whether this node can serve, and if not, why: for operators, and for the nodes that would otherwise rely on it.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::shard::ShardId;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -23,9 +25,40 @@ pub(crate) struct Health {
     pub(crate) lost_entries: Option<LostEntries>,
 }
 
+/// Combines the health of the shards: the node is ready once all are.
+pub(crate) struct NodeHealth {
+    shards: Mutex<Vec<Health>>,
+    health: watch::Sender<Health>,
+}
+
+impl NodeHealth {
+    pub(crate) fn new(shards: usize) -> (Arc<NodeHealth>, watch::Receiver<Health>) {
+        let reason = "the node is starting: it is looking for the leaders of its partitions";
+        let starting = Health {
+            not_ready: Some(reason.to_owned()),
+            ..Health::default()
+        };
+        let shards = Mutex::new(vec![starting.clone(); shards]);
+        let (health, receiver) = watch::channel(starting);
+        (Arc::new(NodeHealth { shards, health }), receiver)
+    }
+
+    fn publish(&self, shard: ShardId, health: Health) {
+        let mut shards = self.shards.lock().unwrap_or_else(PoisonError::into_inner);
+        shards[shard.number()] = health;
+        let health = Health {
+            not_ready: shards.iter().find_map(|it| it.not_ready.clone()),
+            has_metadata_leader: shards[0].has_metadata_leader,
+            lost_entries: shards.iter().find_map(|it| it.lost_entries),
+        };
+        self.health
+            .send_if_modified(|published| std::mem::replace(published, health.clone()) != health);
+    }
+}
+
 /// Publishes [`Health`], and warns of partitions that stay leaderless.
 pub(crate) struct HealthMonitor {
-    health: watch::Sender<Health>,
+    node: Arc<NodeHealth>,
     readiness: Readiness,
     leaderless_warning_due: Option<Instant>,
 }
@@ -37,20 +70,12 @@ const WARN_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const STORAGE_FAILED_AFTER: Duration = Duration::from_secs(30);
 
 impl HealthMonitor {
-    pub(crate) fn new(readiness: Readiness) -> (HealthMonitor, watch::Receiver<Health>) {
-        let reason = "the node is starting: it is looking for the leaders of its partitions";
-        let (health, receiver) = watch::channel(Health {
-            not_ready: Some(reason.to_owned()),
-            ..Health::default()
-        });
-        (
-            HealthMonitor {
-                health,
-                readiness,
-                leaderless_warning_due: None,
-            },
-            receiver,
-        )
+    pub(crate) fn new(node: Arc<NodeHealth>, readiness: Readiness) -> HealthMonitor {
+        HealthMonitor {
+            node,
+            readiness,
+            leaderless_warning_due: None,
+        }
     }
 
     pub(crate) fn readiness(&mut self) -> &mut Readiness {
@@ -87,8 +112,7 @@ impl HealthMonitor {
                 .is_some(),
             lost_entries: peers.lost_entries(),
         };
-        self.health
-            .send_if_modified(|published| std::mem::replace(published, health.clone()) != health);
+        self.node.publish(replicas.shard(), health);
     }
 
     /// Warns when replicas of a ready node stay without a leader for longer than a failover takes.
@@ -114,8 +138,10 @@ impl HealthMonitor {
 /// Lists the cluster members that are not known to be alive, as the end of a sentence.
 fn describe_unreachable(replicas: &ReplicaTable, is_alive: impl Fn(NodeId) -> bool) -> String {
     let mut nodes = BTreeSet::new();
+    if let Some(catalog) = replicas.catalog() {
+        nodes.extend(catalog.nodes.keys().copied());
+    }
     if let Some(metadata) = replicas.metadata() {
-        nodes.extend(metadata.catalog().nodes.keys().copied());
         let voters = metadata.group().members().voters;
         nodes.extend(voters.into_iter().map(|voter| ReplicaId(voter).node()));
     }

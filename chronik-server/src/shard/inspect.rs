@@ -13,7 +13,7 @@ use super::damage::{DamagedFile, DamagedReplicas};
 use super::history::Change;
 use super::replica::{Replica, ReplicaTable};
 
-/// Everything this node knows of its groups, at one moment.
+/// Everything this node knows of its groups; those of one shard as of one moment.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inspection {
     pub(crate) groups: Vec<GroupView>,
@@ -23,6 +23,23 @@ pub(crate) struct Inspection {
     /// Partitions that are due for compaction and wait for a thread.
     pub(crate) compaction_backlog: u64,
     pub(crate) tier: TierStatus,
+}
+
+impl Inspection {
+    /// Adds the groups of another shard.
+    pub(super) fn merge(mut self, other: Inspection) -> Inspection {
+        self.groups.extend(other.groups);
+        self.groups.sort_by_key(|view| view.group);
+        let (tier, more) = (&mut self.tier, other.tier);
+        tier.remote_bytes += more.remote_bytes;
+        tier.objects += more.objects;
+        tier.backlog_bytes += more.backlog_bytes;
+        tier.growth_bytes_per_second += more.growth_bytes_per_second;
+        tier.lost_objects.extend(more.lost_objects);
+        let failures = tier.failure.take().into_iter().chain(more.failure);
+        tier.failure = failures.max_by_key(|(_, lasted)| *lasted);
+        self
+    }
 }
 
 /// What the partitions that this node leads have in the bucket, and what they have yet to upload.

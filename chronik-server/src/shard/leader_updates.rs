@@ -4,10 +4,12 @@
 //! replicas lag.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use chronik_core::catalog::Catalog;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::shard::{MAX_SHARDS, ShardId};
 use tokio::sync::mpsc;
 
 use super::damage::DamagedReplicas;
@@ -31,9 +33,13 @@ pub(crate) enum NodeUpdate {
 pub(crate) struct UpdateBroadcaster {
     /// Channel to the task that sends updates to other nodes.
     updates: mpsc::Sender<NodeUpdate>,
+    damaged: Arc<DamagedGroups>,
     last_sent: BTreeMap<GroupUid, LeaderAndIsr>,
     rounds: u32,
 }
+
+/// The damaged replicas of each shard, because [`NodeUpdate::Damaged`] lists those of the whole node.
+pub(crate) type DamagedGroups = Mutex<[Vec<GroupUid>; MAX_SHARDS]>;
 
 /// What a round of leader and ISR updates leaves to do.
 #[derive(Default)]
@@ -53,9 +59,13 @@ pub(crate) fn full_round_interval(tick: Duration) -> Duration {
 }
 
 impl UpdateBroadcaster {
-    pub(crate) fn new(updates: mpsc::Sender<NodeUpdate>) -> UpdateBroadcaster {
+    pub(crate) fn new(
+        updates: mpsc::Sender<NodeUpdate>,
+        damaged: Arc<DamagedGroups>,
+    ) -> UpdateBroadcaster {
         UpdateBroadcaster {
             updates,
+            damaged,
             last_sent: BTreeMap::new(),
             rounds: 0,
         }
@@ -64,6 +74,15 @@ impl UpdateBroadcaster {
     /// If the sending task is busy, the update is dropped; the next full round repeats it.
     pub(crate) fn send(&self, update: NodeUpdate) {
         let _ = self.updates.try_send(update);
+    }
+
+    /// Announces the damaged replicas of all shards. Only the first shard repeats a list that has not changed.
+    pub(crate) fn announce_damage(&self, shard: ShardId, groups: Vec<GroupUid>) {
+        let mut damaged = self.damaged.lock().unwrap_or_else(PoisonError::into_inner);
+        if shard.is_first() || damaged[shard.number()] != groups {
+            damaged[shard.number()] = groups;
+            self.send(NodeUpdate::Damaged(damaged.concat()));
+        }
     }
 
     /// Publishes the ISR of the partitions that this node leads, and broadcasts what changed.

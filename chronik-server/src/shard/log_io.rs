@@ -3,9 +3,11 @@
 
 mod catch_up_reader;
 mod record_budget;
+mod shared_log;
 mod sync_watch;
 
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,37 +15,41 @@ use chronik_core::ids::GroupUid;
 use chronik_core::partition::Log;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_core::raft::{Fetch, HardState, Install, Members, Persist, Trim, changes_members};
+use chronik_core::shard::{Round, ShardId};
 use chronik_core::wire;
 use chronik_fault::Fault;
 use chronik_inbox::Inbox;
 use chronik_wal::{
-    ColdChange, Durable, From, Index, Kind, Record, RejectReason, Retention, SegmentChange, Task,
-    WalEvent, Writer,
+    ColdChange, Durable, From, Index, Kind, MovePolicy, Record, RejectReason, Retention,
+    SegmentChange, Task, WalEvent, Writer,
 };
 
 use super::event::{Event, LogEvent};
 use super::replica::{
-    PartitionReplica, Replica, ReplicaCreation, ReplicaKey, ReplicaTable, batches_of, header_of,
+    MetadataReplica, PartitionReplica, Replica, ReplicaCreation, ReplicaKey, ReplicaTable,
+    batches_of, header_of,
 };
-use super::snapshot_source::StateLog;
+
 use super::tail_cache::TailCache;
-use crate::telemetry::metrics::{Metrics, Operation};
+use crate::telemetry::metrics::{Metrics, ShardNumber};
 pub(crate) use catch_up_reader::{CatchUpOptions, CatchUpReader};
 use record_budget::RecordBudget;
+pub(crate) use shared_log::SharedLog;
 pub(crate) use sync_watch::SyncWatch;
 
 pub(crate) struct LogIo {
-    writer: Writer<Token>,
+    shard: ShardId,
+    /// The last shard to let go of it closes it.
+    writer: Arc<Writer<Token>>,
+    shared: Arc<SharedLog>,
     index: Index,
     /// Tasks not yet submitted to the writer, in order.
     tasks: Vec<Task<Token>>,
-    /// Number of submitted tasks that are not durable yet.
-    unsynced: usize,
-    sync_watch: Arc<SyncWatch>,
+    /// The checkpoint to which this shard has contributed, and for which other shards may not be ready.
+    held_by: Option<Round>,
     is_disk_full: bool,
     record_budget: RecordBudget,
     catch_up_reader: CatchUpReader,
-    state_log: Arc<StateLog>,
     metrics: Arc<Metrics>,
 }
 
@@ -63,7 +69,16 @@ pub(crate) enum Token {
         offset: i64,
     },
     /// No action is needed on completion.
-    Unawaited,
+    Unawaited(GroupUid),
+}
+
+impl Token {
+    pub(super) fn group(&self) -> GroupUid {
+        match self {
+            Token::Ready { of, .. } | Token::Trimmed { of, .. } => of.group,
+            Token::Unawaited(group) => *group,
+        }
+    }
 }
 
 /// A snapshot from another node that is being written to the log.
@@ -84,25 +99,29 @@ const MAX_CATCH_UP_READ_BYTES: u64 = 1 << 20;
 
 impl LogIo {
     pub(crate) fn new(
-        writer: Writer<Token>,
+        shard: ShardId,
+        writer: Arc<Writer<Token>>,
+        shared: Arc<SharedLog>,
         index: Index,
         catch_up_reader: CatchUpReader,
-        sync_watch: Arc<SyncWatch>,
-        state_log: Arc<StateLog>,
         metrics: Arc<Metrics>,
     ) -> LogIo {
         LogIo {
+            shard,
             writer,
+            record_budget: RecordBudget::new(shared.claims.clone()),
+            shared,
             index,
             tasks: Vec::new(),
-            unsynced: 0,
-            sync_watch,
+            held_by: None,
             is_disk_full: false,
-            record_budget: RecordBudget::default(),
             catch_up_reader,
-            state_log,
             metrics,
         }
+    }
+
+    pub(crate) fn shared(&self) -> &SharedLog {
+        &self.shared
     }
 
     pub(crate) fn index(&self) -> &Index {
@@ -115,7 +134,7 @@ impl LogIo {
     }
 
     pub(crate) fn sync_watch(&self) -> &SyncWatch {
-        &self.sync_watch
+        &self.shared.sync_watch
     }
 
     pub(crate) fn record_budget(&mut self) -> &mut RecordBudget {
@@ -126,7 +145,7 @@ impl LogIo {
         !self.tasks.is_empty()
     }
 
-    /// When to submit the tasks again that the writer rejected.
+    /// When to submit the tasks again that the writer rejected, or that wait for a checkpoint.
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         self.has_unsubmitted().then(|| now + RESUBMIT_AFTER)
     }
@@ -138,8 +157,7 @@ impl LogIo {
 
     /// Renews the record budget. Returns whether the disk became full, or stopped being full.
     pub(crate) fn poll_disk(&mut self) -> bool {
-        self.record_budget
-            .renew(self.writer.writable_bytes(), !self.tasks.is_empty());
+        self.record_budget.renew(|| self.writer.writable_bytes());
         let is_full = self.writer.is_disk_full();
         std::mem::replace(&mut self.is_disk_full, is_full) != is_full
     }
@@ -164,21 +182,34 @@ impl LogIo {
         };
         self.queue(
             std::iter::once(created).chain(following).collect(),
-            Token::Unawaited,
+            Token::Unawaited(group),
         );
         self.index.reset(group.0, start);
     }
 
     /// Queues a replica's destruction record after the metadata commit that caused it: otherwise recovery with an older
-    /// catalog would recreate the replica empty, under an id that has already voted.
+    /// catalog would recreate the replica empty, under an id that has already voted. The other shards learn of that commit
+    /// only after [`LogIo::write_catalog_commit`].
     pub(crate) fn write_destruction(&mut self, group: GroupUid, replicas: &ReplicaTable) {
         self.index.remove(group.0);
         let commit = metadata_commit_record(replicas);
         let destroyed = Record::new(Kind::GroupDestroy, group.0, Bytes::new());
         self.queue(
             commit.into_iter().chain([destroyed]).collect(),
-            Token::Unawaited,
+            Token::Unawaited(group),
         );
+    }
+
+    /// Queues a record of the metadata entries that are applied, and submits it at once if it can, so that the other shards
+    /// may act on them. The commit index itself may cover entries that are not queued yet.
+    pub(crate) fn write_catalog_commit(&mut self, metadata: &MetadataReplica) {
+        let state = HardState {
+            commit: metadata.applied(),
+            ..metadata.group().hard_state()
+        };
+        let record = Record::new(Kind::HardState, GroupUid::META.0, state.encode());
+        self.queue(vec![record], Token::Unawaited(GroupUid::META));
+        self.submit_tasks();
     }
 
     /// Queues, as one frame, the records of a replica that has made itself the only voter. They follow the metadata
@@ -202,7 +233,7 @@ impl LogIo {
         let commit = metadata_commit_record(replicas);
         self.queue(
             commit.into_iter().chain([term, entry, members]).collect(),
-            Token::Unawaited,
+            Token::Unawaited(group),
         );
     }
 
@@ -216,7 +247,7 @@ impl LogIo {
         let group = replica.uid();
         replica.mark_dirty();
         if replica.is_stateful() {
-            self.state_log.record(&persist.entries);
+            self.shared.state_log.record(&persist.entries);
         }
         let mut records = Vec::with_capacity(persist.entries.len() + 2);
         let mut installed = None;
@@ -246,6 +277,13 @@ impl LogIo {
                     .map(|entry| entry_record(group, entry)),
             ),
         }
+        let batches = records.iter().filter(|it| it.record_count > 0).count();
+        (self
+            .metrics
+            .shard
+            .batches
+            .at(ShardNumber(self.shard.number())))
+        .add(batches as u64);
         let token = Token::Ready {
             of: replica.key(),
             number: persist.number,
@@ -257,7 +295,7 @@ impl LogIo {
     pub(crate) fn write_members(&mut self, replica: &mut Replica, as_of: u64, members: &Members) {
         replica.mark_dirty();
         let record = members_record(replica.uid(), as_of, members);
-        self.queue(vec![record], Token::Unawaited);
+        self.queue(vec![record], Token::Unawaited(replica.uid()));
     }
 
     pub(crate) fn write_trim(&mut self, replica: &Replica, trim: Trim, offset: i64) {
@@ -293,25 +331,45 @@ impl LogIo {
         }
     }
 
-    /// Submits all tasks at once. If the writer's queue is full, they stay here, in order, for the next cycle.
+    /// Submits the tasks of a cycle at once. While the writer's queue is full or a checkpoint waits for other shards, they
+    /// stay here, in order.
     pub(crate) fn submit(&mut self) {
+        self.submit_tasks();
+        if self.tasks.is_empty() {
+            self.record_budget.settle();
+        }
+    }
+
+    /// Adds this shard's part to a checkpoint. All tasks must be submitted, because the states reflect them.
+    pub(crate) fn contribute_to_checkpoint(
+        &mut self,
+        round: Round,
+        states: Vec<(u64, Bytes)>,
+        policies: Vec<(u64, MovePolicy)>,
+    ) {
+        self.shared.contribute(states, policies, &self.writer);
+        self.held_by = Some(round);
+    }
+
+    fn submit_tasks(&mut self) {
         if self.tasks.is_empty() {
             return;
         }
+        self.held_by = self.held_by.filter(|round| self.shared.holds(*round));
+        if self.held_by.is_some() {
+            return;
+        }
         let count = self.tasks.len();
+        self.shared.sync_watch.on_submitting(count);
         match self.writer.submit(std::mem::take(&mut self.tasks)) {
-            Ok(()) => {
-                if self.unsynced == 0 {
-                    self.sync_watch.restart(true);
-                }
-                self.unsynced += count;
-            }
+            Ok(()) => {}
             Err(rejected) => {
                 assert_ne!(
                     rejected.reason,
                     RejectReason::TooLarge,
                     "batch sizes are checked on arrival"
                 );
+                self.shared.sync_watch.on_rejected(count);
                 self.tasks = rejected.returned;
             }
         }
@@ -325,17 +383,6 @@ impl LogIo {
         while self.tasks.is_empty() && self.writer.stats().records < total {
             std::thread::sleep(RESUBMIT_AFTER);
         }
-    }
-
-    /// Counts tasks as durable. The wait of any remaining tasks for their own fsync starts now.
-    pub(crate) fn on_synced(&mut self, tasks: usize) {
-        let io = &self.metrics.io;
-        match self.sync_watch.is_ok() {
-            true => (io.duration.at(Operation::WalSync)).observe(self.sync_watch.waited()),
-            false => io.timeouts.at(Operation::WalSync).increment(),
-        }
-        self.unsynced -= tasks;
-        self.sync_watch.restart(self.unsynced > 0);
     }
 
     /// Updates the index with a durable task. Returns the group and the number of the Raft ready that it completes.
@@ -378,7 +425,7 @@ impl LogIo {
                     self.index.trim(of.group.0, start);
                 }
             }
-            Token::Unawaited => {}
+            Token::Unawaited(_) => {}
         }
         None
     }
@@ -413,22 +460,33 @@ impl LogIo {
         }
     }
 
-    /// Closes the log. Returns the Raft readies that became durable meanwhile; all other events are dropped.
-    pub(crate) fn close(self, inbox: &mut Inbox<Event>) -> Vec<(ReplicaKey, u64)> {
+    /// Contributes to the final checkpoint, and waits until all shards have and the log is closed. Returns the Raft readies
+    /// that became durable meanwhile; all other events are dropped.
+    pub(crate) fn close(
+        self,
+        states: Vec<(u64, Bytes)>,
+        inbox: &mut Inbox<Event>,
+    ) -> Vec<(ReplicaKey, u64)> {
+        self.shared.contribute_final(states, self.has_unsubmitted());
         // Closing waits for the log's thread, which may be blocked on a full inbox, so keep draining it.
-        let writer = self.writer;
-        let closing = std::thread::Builder::new()
-            .name("wal-close".to_owned())
-            .spawn(move || writer.close())
-            .expect("a thread can be started");
+        let closing = Arc::into_inner(self.writer).map(|writer| {
+            let (shared, thread) = (
+                self.shared.clone(),
+                std::thread::Builder::new().name("wal-close".to_owned()),
+            );
+            thread
+                .spawn(move || shared.close(writer))
+                .expect("a thread can be started")
+        });
         let mut readies = Vec::new();
         loop {
-            let is_closed = closing.is_finished();
+            let is_closed =
+                self.shared.is_closed() || closing.as_ref().is_some_and(JoinHandle::is_finished);
             while let Ok(event) = inbox.try_recv() {
                 if let Event::Log(LogEvent::Wal(WalEvent::Durable(tasks))) = event {
                     readies.extend(tasks.into_iter().filter_map(|task| match task.token {
                         Token::Ready { of, number, .. } => Some((of, number)),
-                        Token::Trimmed { .. } | Token::Unawaited => None,
+                        Token::Trimmed { .. } | Token::Unawaited(_) => None,
                     }));
                 }
             }

@@ -6,14 +6,16 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
-use chronik_core::catalog::{Command, Listeners, Origin, Outcome, Proposal, TopicOutcome};
+use chronik_core::catalog::{Catalog, Command, Listeners, Origin, Outcome, Proposal, TopicOutcome};
 use chronik_core::feature::FeatureLevel;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::security::Founding;
+use chronik_inbox::Sender;
 use imbl::OrdMap;
 use tokio::sync::{oneshot, watch};
 
-use super::event::ProposeError;
+use super::catalog_publisher::CatalogCopy;
+use super::event::{ControlEvent, Event, ProposeError};
 use super::readiness::Readiness;
 use super::replica::{MetadataReplica, Replica, ReplicaTable};
 use crate::metadata::{GroupStatus, View};
@@ -39,6 +41,8 @@ pub(crate) struct MetadataService {
     view: watch::Sender<Arc<View>>,
     /// Counts leader changes, for tasks that wait for one.
     leader_changes: watch::Sender<u64>,
+    /// The inbox of the shard that has the metadata replica.
+    first_shard: Sender<Event>,
     metrics: Arc<Metrics>,
 }
 
@@ -77,8 +81,14 @@ struct Caller {
 
 struct PendingCreation {
     leaderless: BTreeSet<GroupUid>,
-    outcome: Outcome,
-    caller: Caller,
+    creation: Arc<TopicCreation>,
+}
+
+/// An applied creation of topics or partitions. Its caller gets the response when the last shard lets go of it.
+pub(crate) struct TopicCreation {
+    groups: Vec<GroupUid>,
+    response: Option<(Caller, Outcome)>,
+    metrics: Arc<Metrics>,
 }
 
 impl MetadataService {
@@ -86,6 +96,7 @@ impl MetadataService {
         boot: u64,
         view: watch::Sender<Arc<View>>,
         leader_changes: watch::Sender<u64>,
+        first_shard: Sender<Event>,
         metrics: Arc<Metrics>,
     ) -> MetadataService {
         MetadataService {
@@ -98,6 +109,7 @@ impl MetadataService {
             statuses: OrdMap::new(),
             view,
             leader_changes,
+            first_shard,
             metrics,
         }
     }
@@ -195,6 +207,13 @@ impl MetadataService {
         {
             return;
         }
+        if !replicas.shard().is_first() {
+            let completed = updates.iter().filter(|it| it.completed_reassignment != 0);
+            // If this is lost, the leader's next full round repeats it.
+            let event = ControlEvent::FinishReassignments(completed.cloned().collect());
+            _ = self.first_shard.try_send(event.into());
+            return;
+        }
         let Some(metadata) = replicas
             .metadata()
             .filter(|metadata| metadata.group().is_serving())
@@ -222,61 +241,88 @@ impl MetadataService {
         }
     }
 
-    /// Responds to the caller of an applied proposal. A topic creation first waits until its partitions have leaders.
-    pub(crate) fn respond(&mut self, origin: Origin, outcome: Outcome, replicas: &ReplicaTable) {
+    /// Responds to the caller of an applied proposal, unless it has created partitions: every shard must then await their
+    /// leaders.
+    pub(crate) fn respond(
+        &mut self,
+        origin: Origin,
+        outcome: Outcome,
+    ) -> Option<Arc<TopicCreation>> {
         if origin.boot != self.boot {
-            return;
+            return None;
         }
-        let Some(caller) = self.callers.remove(&origin.number) else {
-            return;
-        };
-        let mut leaderless: BTreeSet<GroupUid> = match &outcome {
+        let caller = self.callers.remove(&origin.number)?;
+        let groups: Vec<GroupUid> = match &outcome {
             Outcome::Topics(topics) => topics.iter().flat_map(created_groups).collect(),
-            _ => BTreeSet::new(),
+            _ => Vec::new(),
         };
-        if leaderless.is_empty() {
+        if groups.is_empty() {
             let _ = caller.reply.send(outcome);
-            return;
+            return None;
         }
         let phases = &self.metrics.catalog.topic_creation;
         phases
             .at(TopicPhase::Commit)
             .observe(caller.since.elapsed());
-        leaderless.retain(|group| {
+        Some(Arc::new(TopicCreation {
+            groups,
+            response: Some((caller, outcome)),
+            metrics: self.metrics.clone(),
+        }))
+    }
+
+    /// Delays the response to a creation until its replicas on this shard know their leaders.
+    pub(crate) fn await_leaders(&mut self, creation: Arc<TopicCreation>, replicas: &ReplicaTable) {
+        let is_leaderless = |group: &GroupUid| {
             replicas
                 .get(*group)
                 .is_some_and(|replica| !has_usable_leader(replica))
-        });
-        let creation = PendingCreation {
-            leaderless,
-            outcome,
-            caller,
         };
-        match creation.leaderless.is_empty() {
-            true => creation.complete(&self.metrics),
-            false => self.creations.push(creation),
+        let leaderless: BTreeSet<GroupUid> = creation
+            .groups
+            .iter()
+            .copied()
+            .filter(is_leaderless)
+            .collect();
+        if !leaderless.is_empty() {
+            self.creations.push(PendingCreation {
+                leaderless,
+                creation,
+            });
         }
     }
 
     /// A group has a leader, or is gone: completes the topic creations that were waiting only for it.
     pub(crate) fn stop_waiting_for_leader(&mut self, group: GroupUid) {
-        let complete = self.creations.extract_if(.., |creation| {
-            creation.leaderless.remove(&group);
-            creation.leaderless.is_empty()
+        self.creations.retain_mut(|pending| {
+            pending.leaderless.remove(&group);
+            !pending.leaderless.is_empty()
         });
-        complete.for_each(|creation| creation.complete(&self.metrics));
     }
 
     /// Drops the callers that have stopped waiting.
     pub(crate) fn drop_abandoned_callers(&mut self) {
         self.callers.retain(|_, caller| !caller.reply.is_closed());
         self.creations
-            .retain(|creation| !creation.caller.reply.is_closed());
+            .retain(|pending| pending.creation.is_awaited());
     }
 
     /// Returns a group's shared status, which is part of the next published view.
     pub(crate) fn register_group(&mut self, group: GroupUid) -> Arc<GroupStatus> {
         self.statuses.entry(group).or_default().clone()
+    }
+
+    /// Returns what the other shards need in order to follow this catalog.
+    pub(crate) fn copy(&self, catalog: &Catalog) -> CatalogCopy {
+        CatalogCopy {
+            catalog: catalog.clone(),
+            statuses: self.statuses.clone(),
+        }
+    }
+
+    /// Takes over the statuses that the first shard has registered.
+    pub(crate) fn follow(&mut self, copy: &CatalogCopy) {
+        self.statuses = copy.statuses.clone();
     }
 
     pub(crate) fn unregister_group(&mut self, group: GroupUid) {
@@ -321,7 +367,9 @@ impl MetadataService {
             .flat_map(|catalog| catalog.topics.values());
         let partitions = topics.flat_map(|topic| &topic.partitions);
         for partition in partitions.filter(|partition| partition.replicas.contains(&node)) {
-            if let Some(status) = self.statuses.get(&partition.group) {
+            if replicas.shard().owns(partition.group)
+                && let Some(status) = self.statuses.get(&partition.group)
+            {
                 status.add_lagging(node);
                 let known = status.leader();
                 if known.node == Some(node) && !replicas.contains(partition.group) {
@@ -400,13 +448,27 @@ impl MetadataService {
     }
 }
 
-impl PendingCreation {
-    fn complete(self, metrics: &Metrics) {
-        let phases = &metrics.catalog.topic_creation;
-        phases
-            .at(TopicPhase::Total)
-            .observe(self.caller.since.elapsed());
-        let _ = self.caller.reply.send(self.outcome);
+impl TopicCreation {
+    fn is_awaited(&self) -> bool {
+        (self.response.as_ref()).is_some_and(|(caller, _)| !caller.reply.is_closed())
+    }
+}
+
+impl Drop for TopicCreation {
+    fn drop(&mut self) {
+        if let Some((caller, outcome)) = self.response.take()
+            && !caller.reply.is_closed()
+        {
+            let phases = &self.metrics.catalog.topic_creation;
+            phases.at(TopicPhase::Total).observe(caller.since.elapsed());
+            let _ = caller.reply.send(outcome);
+        }
+    }
+}
+
+impl std::fmt::Debug for TopicCreation {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.groups.fmt(formatter)
     }
 }
 

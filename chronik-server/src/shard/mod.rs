@@ -1,5 +1,6 @@
-//! The I/O shell around `chronik_core::raft`: one thread owns all Raft groups, executes their actions and responds to
-//! waiting callers.
+//! The I/O shell around `chronik_core::raft`: each shard is a thread that owns some of the node's Raft groups,
+//! executes their actions and responds to waiting callers. All shards write to one WAL. The first also owns the metadata
+//! group, and passes its changes on ([`catalog_publisher`]).
 //!
 //! The path of an append: [`router`] puts it into the shard's bounded inbox; [`event_loop`] passes it to its
 //! [`replica`], which assigns an offset and proposes it with the rest of the cycle's batches; [`peer_io`] sends it to
@@ -15,12 +16,14 @@ pub(crate) mod scrubber;
 pub(crate) mod transactions;
 
 mod acks;
+mod catalog_publisher;
 mod catch_up;
 mod commit_notifier;
 mod damage;
 mod elections;
 mod event_loop;
 mod health;
+mod inboxes;
 mod leader_updates;
 mod log_io;
 mod maintenance;

@@ -15,7 +15,7 @@ use chronik_core::ids::GroupUid;
 use chronik_fault::{Fault, Planted};
 use rustc_hash::FxHashMap;
 
-use super::event::{Find, OffsetQuery, Read, ReadError, ReadPartition, Source};
+use super::event::{Find, OffsetQuery, Read, ReadError, ReadPartition, ReadReply, Source};
 use super::replica::{Replica, ReplicaTable};
 
 /// Reads that wait to be confirmed. Each connection has one at most.
@@ -30,7 +30,7 @@ pub(crate) struct ReadIndexQueue {
 }
 
 pub(crate) enum ReadRequest {
-    Records(Box<Read>),
+    Records(Box<Read>, ReadReply),
     Offset(Find),
 }
 
@@ -63,7 +63,7 @@ impl ReadIndexQueue {
             replica.is_some_and(|replica| replica.group().awaits_confirmation())
         };
         let groups: Vec<GroupUid> = match &mut request {
-            ReadRequest::Records(read) if read.source == Source::AnyReplica => {
+            ReadRequest::Records(read, _) if read.source == Source::AnyReplica => {
                 read.source = Source::Confirmed;
                 let read_committed = read.read_committed;
                 let may_be_stale = |read: &&ReadPartition| {
@@ -139,9 +139,9 @@ impl ReadIndexQueue {
             .waiting
             .extract_if(.., |_, waiting| waiting.deadline <= now);
         let to_serve = expired.filter_map(|(_, waiting)| match waiting.request {
-            ReadRequest::Records(mut read) => {
+            ReadRequest::Records(mut read, reply) => {
                 read.source = Source::Leader;
-                Some(ReadRequest::Records(read))
+                Some(ReadRequest::Records(read, reply))
             }
             ReadRequest::Offset(find) if replicas.is_leader(find.group) => {
                 let _ = find.reply.send(Err(ReadError::NotReady));

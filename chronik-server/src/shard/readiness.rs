@@ -25,6 +25,8 @@ pub(crate) struct Readiness {
     is_ready: bool,
 }
 
+const NOT_JOINED: &str = "it has not joined a cluster yet";
+
 impl Readiness {
     pub(crate) fn new(leaderless_timeout: Duration) -> Readiness {
         Readiness {
@@ -135,6 +137,17 @@ impl Readiness {
         self.is_ready
     }
 
+    /// Returns what the metadata replica lacks for the node to be ready.
+    pub(crate) fn missing_in_metadata(
+        &self,
+        me: Option<ReplicaId>,
+        replicas: &ReplicaTable,
+    ) -> Option<&'static str> {
+        me.map_or(Some(NOT_JOINED), |me| {
+            missing_in_metadata(me, &self.listeners, replicas)
+        })
+    }
+
     /// Returns what the node is waiting for; `None` once it is ready.
     pub(crate) fn missing(&self, me: ReplicaId, replicas: &ReplicaTable) -> Option<String> {
         if self.is_ready {
@@ -151,16 +164,16 @@ impl Readiness {
 
     /// Partitions that are being moved to or from this node and may still count on data that it lost in a wipe.
     fn may_have_old_voter(&self, me: ReplicaId, replicas: &ReplicaTable) -> FxHashSet<GroupUid> {
-        let meta = replicas.metadata().filter(|_| me.incarnation() > 1);
-        let moving = meta
+        let catalog = replicas.catalog().filter(|_| me.incarnation() > 1);
+        let moving = catalog
             .into_iter()
-            .flat_map(|meta| meta.catalog().reassigning());
+            .flat_map(|catalog| catalog.reassigning());
         let here = moving.filter(|(_, _, partition)| partition.all_replicas().contains(&me.node()));
         let is_open = |group: &GroupUid| {
             let votes = replicas
                 .get(*group)
                 .is_some_and(|own| is_voter(own.group()));
-            !votes && !self.without_old_voter.contains(group)
+            replicas.shard().owns(*group) && !votes && !self.without_old_voter.contains(group)
         };
         let groups = here.map(|(_, _, partition)| partition.group);
         groups.filter(is_open).collect()
@@ -173,7 +186,7 @@ fn missing_in_metadata(
     replicas: &ReplicaTable,
 ) -> Option<&'static str> {
     let Some(meta) = replicas.metadata() else {
-        return Some("it has not joined a cluster yet");
+        return (replicas.metadata_state()).map_or(Some(NOT_JOINED), |state| state.missing);
     };
     let registered = meta.catalog().nodes.get(&me.node());
     let is_own = |node: &Node| {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::producers::Producer;
 use chronik_core::raft::Peer;
@@ -11,7 +12,7 @@ use chronik_wal::{From, Index, Plan};
 use super::damage::DamagedReplicas;
 use super::event::{
     Data, Description, Find, Found, GroupError, KeptState, OffsetQuery, Position, ProducerState,
-    Read, ReadError, ReadPartition, Source,
+    Read, ReadError, ReadPartition, ReadReply, Source,
 };
 use super::replica::{PartitionReplica, Replica, ReplicaTable};
 use super::tiering::{Location, RemoteLog};
@@ -33,7 +34,8 @@ impl ResponseBudget {
 
 /// Responds to a read. Registers its session, and its waiter if there is neither an error nor enough data.
 pub(crate) fn read_records(
-    read: Read,
+    mut read: Read,
+    reply: ReadReply,
     replicas: &mut ReplicaTable,
     index: &Index,
     damaged: &DamagedReplicas,
@@ -59,8 +61,8 @@ pub(crate) fn read_records(
     };
     let results: Vec<_> = read.partitions.iter().map(read_one).collect();
     (metrics.fetch.partitions_visited).add(results.len() as u64);
-    if let Some(session) = &read.session {
-        let number = session.record_read(&read.partitions, read.waiter.as_ref());
+    read.record_in_session();
+    if let Some((session, number)) = read.session.as_ref().zip(read.read_number) {
         for request in &read.partitions {
             if let Some(partition) = replicas.partition_mut(request.group) {
                 partition.register_session(session, number);
@@ -79,7 +81,36 @@ pub(crate) fn read_records(
             }
         }
     }
-    let _ = read.reply.send(results);
+    let _ = reply.send(results);
+}
+
+/// Applies a response's limit to the joined results of several shards, each of which has allowed itself all of it. No
+/// bytes have been copied or read from disk yet.
+pub(crate) fn limit_response(results: &mut [Result<Found, ReadError>], max_bytes: usize) {
+    let mut budget = ResponseBudget {
+        bytes: max_bytes,
+        is_empty: true,
+    };
+    for found in results.iter_mut().flatten() {
+        match &mut found.data {
+            Data::Cached(batches) => {
+                let fits = |batch: &&Bytes| {
+                    let fits = batch.len() <= budget.bytes || budget.is_empty;
+                    if fits {
+                        budget.spend(batch.len());
+                    }
+                    fits
+                };
+                let count = batches.iter().take_while(fits).count();
+                batches.truncate(count);
+            }
+            Data::Stored(plan) => match plan.limit_bytes(budget.bytes) {
+                0 if !budget.is_empty => found.data = Data::Cached(Vec::new()),
+                bytes => budget.spend(bytes.max(1)),
+            },
+            Data::Remote(_) => {}
+        }
+    }
 }
 
 pub(crate) fn find_offset(find: Find, replicas: &ReplicaTable, index: &Index) {
@@ -314,5 +345,46 @@ fn check_readable(
         Some(expected) if expected < epoch => Err(ReadError::FencedEpoch(epoch)),
         Some(expected) if expected > epoch => Err(ReadError::UnknownEpoch(epoch)),
         _ => Ok(partition),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::event::Bounds;
+
+    /// The sizes of the batches that remain of each partition.
+    fn limited(partitions: &[&[usize]], max_bytes: usize) -> Vec<Vec<usize>> {
+        let found = |sizes: &&[usize]| {
+            Ok(Found {
+                bounds: Bounds {
+                    start_offset: 0,
+                    local_start_offset: 0,
+                    last_remote_offset: None,
+                    last_stable_offset: 9,
+                    high_watermark: 9,
+                    end_offset: 9,
+                    epoch: 1,
+                },
+                data: Data::Cached(sizes.iter().map(|size| vec![0; *size].into()).collect()),
+                aborted: None,
+            })
+        };
+        let mut results: Vec<_> = partitions.iter().map(found).collect();
+        limit_response(&mut results, max_bytes);
+        let sizes = |found: Found| match found.data {
+            Data::Cached(batches) => batches.iter().map(Bytes::len).collect(),
+            other => panic!("{other:?}"),
+        };
+        results.into_iter().flatten().map(sizes).collect()
+    }
+
+    #[test]
+    fn only_the_first_batch_of_a_joined_response_may_exceed_its_limit() {
+        assert_eq!(
+            limited(&[&[], &[50], &[50]], 10),
+            [vec![], vec![50], vec![]]
+        );
+        assert_eq!(limited(&[&[4], &[4, 4, 1], &[2]], 10), [[4], [4], [2]]);
     }
 }

@@ -1,6 +1,7 @@
 //! Schedules the repairs of damaged replicas, one at a time, and gives the repair thread what it must know of each.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_core::catalog::topic_config::LogConfig;
@@ -9,7 +10,7 @@ use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::raft::Trim;
 use chronik_core::repair::{CompactedReplica, LocalLog, Method, Peer, RepairState, SkipConsent};
 use chronik_wal::{FileId, From, Index, Plan};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::damage::{DamagedFile, DamagedReplicas};
 use super::log_io::LogIo;
@@ -42,7 +43,7 @@ pub(crate) struct RepairReport {
 
 #[derive(Debug)]
 pub(crate) enum RepairEvent {
-    Finished(RepairReport),
+    Finished(GroupUid, RepairReport),
     /// Responds once everything that the log has accepted so far is in a checkpoint on disk.
     AwaitCheckpoint(oneshot::Sender<()>),
     /// An operator accepts the loss of these offsets.
@@ -66,6 +67,8 @@ pub(crate) struct StoredLog {
 
 pub(crate) struct RepairQueue {
     jobs: mpsc::Sender<RepairJob>,
+    /// One permit for all shards: a job that waited for the repair thread would be out of date.
+    turn: Arc<Semaphore>,
     running: Option<Running>,
     /// A damaged replica that is not listed is due.
     retries: BTreeMap<GroupUid, Retry>,
@@ -75,6 +78,7 @@ pub(crate) struct RepairQueue {
 }
 
 struct Running {
+    _turn: OwnedSemaphorePermit,
     group: GroupUid,
     consent: Option<SkipConsent>,
 }
@@ -91,16 +95,15 @@ const MAX_RETRY: Duration = Duration::from_secs(60);
 const LOST_RETRY: Duration = Duration::from_secs(600);
 
 impl RepairQueue {
-    pub(crate) fn new() -> (RepairQueue, mpsc::Receiver<RepairJob>) {
-        let (jobs, receiver) = mpsc::channel(1);
-        let queue = RepairQueue {
+    pub(crate) fn new(jobs: mpsc::Sender<RepairJob>, turn: Arc<Semaphore>) -> RepairQueue {
+        RepairQueue {
             jobs,
+            turn,
             running: None,
             retries: BTreeMap::new(),
             consents: BTreeMap::new(),
             checkpoint_waiter: None,
-        };
-        (queue, receiver)
+        }
     }
 
     pub(crate) fn running(&self) -> Option<GroupUid> {
@@ -157,6 +160,9 @@ impl RepairQueue {
         let Some(replica) = next.and_then(|(_, group)| replicas.get(group)) else {
             return;
         };
+        let Ok(_turn) = self.turn.clone().try_acquire_owned() else {
+            return;
+        };
         let group = replica.uid();
         let delay = self.retries.get(&group).map(|retry| retry.delay * 2);
         let delay = delay.map_or(FIRST_RETRY, |delay| delay.min(MAX_RETRY));
@@ -173,7 +179,11 @@ impl RepairQueue {
             _ = (log.writer()).move_to_cold(vec![(group.0, job.log.committed)]);
         }
         if self.jobs.try_send(job).is_ok() {
-            self.running = Some(Running { group, consent });
+            self.running = Some(Running {
+                _turn,
+                group,
+                consent,
+            });
         }
     }
 
@@ -184,7 +194,7 @@ impl RepairQueue {
         log: &mut LogIo,
         damaged: &mut DamagedReplicas,
     ) {
-        let Some(Running { group, consent }) = self.running.take() else {
+        let Some(Running { group, consent, .. }) = self.running.take() else {
             return;
         };
         let states = || report.states.iter().map(|(_, state)| state);

@@ -26,7 +26,7 @@ use crate::metadata::{FollowerLag, GroupStatus};
 pub(crate) use assignment::{Assignment, GroupName};
 pub(crate) use creation::{InitialState, ReplicaCreation};
 use lag_history::LagHistory;
-pub(crate) use metadata::MetadataReplica;
+pub(crate) use metadata::{Applied, MetadataReplica};
 pub(crate) use partition::{PartitionReplica, batches_of, header_of};
 pub(crate) use restored_state::{RestoredState, RestoredStateError};
 pub(crate) use table::ReplicaTable;

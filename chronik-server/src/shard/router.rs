@@ -1,4 +1,7 @@
-//! The only way to reach a shard: a bounded inbox that rejects events when it is full.
+//! The only way to reach the shards: bounded inboxes that reject events when they are full.
+//!
+//! A request for several Raft groups is split once, and the responses are joined in its order. All events of one group go
+//! through one inbox, so they keep their order.
 
 use std::sync::Arc;
 use std::sync::mpsc::TrySendError;
@@ -9,37 +12,41 @@ use chronik_inbox::Sender;
 use tokio::sync::oneshot;
 
 use super::event::{
-    AppendError, ControlEvent, DataEvent, Event, Hint, PeerEvent, Query, ReadError,
+    Append, AppendError, ControlEvent, DataEvent, Description, Event, Found, Hint, PeerEvent,
+    Query, Read, ReadError, ReadPartition,
 };
 use super::history::Change;
+use super::inboxes::Inboxes;
 use super::inspect::{Inspection, NodeLiveness, Transfer, TransferError, Transferring};
 use super::leader_updates::NodeUpdate;
 use super::maintenance::ProducerLimit;
 use super::metadata_service::Membership;
+use super::reads::limit_response;
 use super::repairs::{RepairEvent, StoredLog};
 use super::snapshot_source::Captured;
 use super::tiering::TierEvent;
+use super::transactions::Enlisted;
 use crate::peer::{GroupMessage, Liveness};
 use crate::telemetry::metrics::{Metrics, Queue};
 
-/// Routes events to the shard that owns their Raft group, without blocking. A node has one shard.
+/// Routes events to the shard that owns their Raft group, without blocking.
 ///
-/// The methods that return an `Option` return `None` if the shard is stopping or overloaded.
+/// The methods that return an `Option` return `None` if a shard is stopping or overloaded.
 #[derive(Clone)]
 pub(crate) struct ShardRouter {
-    inbox: Sender<Event>,
+    inboxes: Inboxes,
     producer_limit: ProducerLimit,
     metrics: Arc<Metrics>,
 }
 
 impl ShardRouter {
     pub(super) fn new(
-        inbox: Sender<Event>,
+        inboxes: Inboxes,
         producer_limit: ProducerLimit,
         metrics: Arc<Metrics>,
     ) -> ShardRouter {
         ShardRouter {
-            inbox,
+            inboxes,
             producer_limit,
             metrics,
         }
@@ -49,38 +56,111 @@ impl ShardRouter {
         self.producer_limit.clone()
     }
 
-    /// Queues an event. If the inbox is full or the shard has stopped, the caller learns it immediately: a dropped
-    /// reply means "stopping", and appends and reads get a retriable error.
+    pub(crate) fn shard_of(&self, group: GroupUid) -> usize {
+        self.inboxes.shard_of(group)
+    }
+
+    /// Queues an event for one Raft group or for the node. If the inbox is full or the shard has stopped, the caller learns
+    /// it immediately: a dropped reply means "stopping", and appends and reads get a retriable error.
     pub(crate) fn send(&self, event: impl Into<Event>) {
-        self.try_send(event.into());
+        let event = event.into();
+        self.try_send(self.inbox_for(&event), event);
     }
 
     /// Queues an event that must not be lost, and waits for room. Only for threads that may block.
     pub(crate) fn send_blocking(&self, event: impl Into<Event>) {
+        let event = event.into();
         // Sending fails only after the shard has stopped.
-        _ = self.inbox.send(event.into());
+        _ = self.inbox_for(&event).send(event);
+    }
+
+    /// Queues the batches of one request.
+    pub(crate) fn append(&self, appends: Vec<Append>) {
+        self.send_split(appends, |append| append.group, DataEvent::Append);
+    }
+
+    /// Reads partitions, in order, up to the request's limit.
+    pub(crate) async fn read(&self, mut read: Read) -> Option<Vec<Result<Found, ReadError>>> {
+        let groups = read.partitions.iter().map(|partition| partition.group);
+        if let Some(inbox) = self.inboxes.of_all(groups) {
+            let (reply, response) = oneshot::channel();
+            self.try_send(inbox, DataEvent::Read(Box::new(read), reply));
+            return response.await.ok();
+        }
+        read.record_in_session();
+        let partitions = std::mem::take(&mut read.partitions);
+        let request = |partitions, reply| {
+            let part = Read {
+                partitions,
+                ..read.clone()
+            };
+            DataEvent::Read(Box::new(part), reply)
+        };
+        let group_of = |partition: &ReadPartition| partition.group;
+        let mut found = self.call_split(partitions, group_of, request).await?;
+        limit_response(&mut found, read.max_bytes);
+        Some(found)
+    }
+
+    /// Describes each group, in order; `None` for groups that this node does not host.
+    pub(crate) async fn describe(&self, groups: Vec<GroupUid>) -> Option<Vec<Option<Description>>> {
+        let request = |groups, reply| Query::Describe { groups, reply };
+        self.call_split(groups, |group| *group, request).await
+    }
+
+    /// Returns a read plan for the entry at each of these offsets.
+    pub(crate) async fn locate(
+        &self,
+        positions: Vec<(GroupUid, u64)>,
+    ) -> Option<Vec<chronik_wal::Plan>> {
+        let request = |positions, reply| Query::Locate { positions, reply };
+        self.call_split(positions, |position| position.0, request)
+            .await
     }
 
     /// Queues another node's messages, unless they are corrupt or the inbox is full: Raft retransmits what is needed.
     pub(crate) fn deliver_messages(&self, from: NodeId, messages: &mut Vec<GroupMessage>) {
         super::peer_io::drop_corrupt(from, messages, &self.metrics);
-        if !messages.is_empty() {
-            let messages = std::mem::take(messages);
-            self.send(PeerEvent::Messages { from, messages });
-        }
+        let event = |messages| PeerEvent::Messages { from, messages };
+        self.send_split(std::mem::take(messages), |it| GroupUid(it.group), event);
     }
 
     /// Queues an update that another node broadcast.
     pub(crate) fn deliver_update(&self, from: NodeId, update: NodeUpdate) {
-        self.send(PeerEvent::Update { from, update });
+        let event = |update| PeerEvent::Update { from, update };
+        match update {
+            NodeUpdate::LeaderAndIsr(updates) => {
+                let part = |part| event(NodeUpdate::LeaderAndIsr(part));
+                self.send_split(updates, |update| update.group, part)
+            }
+            NodeUpdate::CleanOffsets(logs) => {
+                let part = |part| event(NodeUpdate::CleanOffsets(part));
+                self.send_split(logs, |log| log.group, part)
+            }
+            // The others concern the whole node.
+            update => {
+                for inbox in self.inboxes.all() {
+                    self.try_send(inbox, event(update.clone()));
+                }
+            }
+        }
     }
 
-    /// Reports a change in another node's liveness. Returns whether it was queued.
+    /// Reports a change in another node's liveness. Returns whether all shards have it queued. A failure or recovery may
+    /// use the reserve of the inboxes, so that one overloaded shard does not make the caller repeat it to all.
     pub(crate) fn report_liveness(&self, change: Liveness) -> bool {
-        self.try_send(PeerEvent::Liveness(change).into())
+        let mut is_queued = true;
+        for inbox in self.inboxes.all() {
+            let event = PeerEvent::Liveness(change);
+            is_queued &= match change {
+                Liveness::Unreachable(_) => self.try_send(inbox, event),
+                _ => inbox.try_send_reserved(event.into()).is_ok(),
+            };
+        }
+        is_queued
     }
 
-    /// Notifies the shard that this node is now a member of a cluster.
+    /// Notifies the shards that this node is now a member of a cluster.
     pub(crate) fn set_membership(&self, membership: Membership) {
         self.send(ControlEvent::SetMembership(Box::new(membership)));
     }
@@ -92,7 +172,7 @@ impl ShardRouter {
 
     /// Transfers leadership of these groups to these nodes, where that is possible immediately.
     pub(crate) fn transfer_to_nodes(&self, targets: Vec<(GroupUid, NodeId)>) {
-        self.send(ControlEvent::TransferToNodes(targets));
+        self.send_split(targets, |target| target.0, ControlEvent::TransferToNodes);
     }
 
     /// Notifies the shard that this node is about to lead a group at an operator's request.
@@ -100,13 +180,25 @@ impl ShardRouter {
         self.send(ControlEvent::PinLeader(group));
     }
 
-    /// Returns all state that is visible to operators.
-    pub(crate) async fn inspect(&self) -> Option<Inspection> {
-        self.call(|reply| Query::Inspect { reply }).await
+    /// Passes on the responses of transaction coordinators, and waits for room.
+    pub(crate) async fn deliver_enlisted(&self, answers: Vec<Enlisted>) {
+        let mut parts = Vec::new();
+        (self.inboxes).split(answers, |it| it.replica.group, |_, part| parts.push(part));
+        for part in parts {
+            self.send_reliably(ControlEvent::Enlisted(part)).await;
+        }
     }
 
-    /// Captures the current state of the first few of these groups.
+    /// Returns all state that is visible to operators.
+    pub(crate) async fn inspect(&self) -> Option<Inspection> {
+        let parts = self.call_all(|reply| Query::Inspect { reply }).await?;
+        parts.into_iter().reduce(Inspection::merge)
+    }
+
+    /// Captures the current state of the first few of these groups. It takes more at once if they are sorted by shard.
     pub(crate) async fn capture(&self, groups: &[GroupUid]) -> Option<Captured> {
+        let is_same_shard = |a: &GroupUid, b: &GroupUid| self.shard_of(*a) == self.shard_of(*b);
+        let groups = groups.chunk_by(is_same_shard).next().unwrap_or_default();
         let groups = groups.to_vec();
         self.call(|reply| Query::Capture { groups, reply }).await
     }
@@ -145,12 +237,13 @@ impl ShardRouter {
         .await
     }
 
-    /// Sends a request to the part that schedules uploads.
+    /// Sends a request to the part of each shard that schedules uploads.
     pub(crate) async fn call_tiering<T>(
         &self,
-        request: impl FnOnce(oneshot::Sender<T>) -> TierEvent,
-    ) -> Option<T> {
-        self.call(|reply| ControlEvent::Tier(request(reply))).await
+        request: impl Fn(oneshot::Sender<T>) -> TierEvent,
+    ) -> Option<Vec<T>> {
+        self.call_all(move |reply| ControlEvent::Tier(request(reply)))
+            .await
     }
 
     /// Returns the liveness of the other nodes.
@@ -158,9 +251,14 @@ impl ShardRouter {
         self.call(|reply| Query::Liveness { reply }).await
     }
 
-    /// Returns the history of leader changes.
+    /// Returns the history of leader changes, oldest first.
     pub(crate) async fn history(&self) -> Option<Vec<Change>> {
-        self.call(|reply| Query::History { reply }).await
+        let parts = self.call_all(|reply| Query::History { reply }).await?;
+        parts.into_iter().reduce(|mut changes, more| {
+            changes.extend(more);
+            changes.sort_by_key(|change| change.at_ms);
+            changes
+        })
     }
 
     /// Transfers leadership of a group, if this node leads it.
@@ -185,11 +283,11 @@ impl ShardRouter {
 
     /// Transfers this node's leadership to other nodes, and returns when that is done or cannot be requested.
     pub(crate) async fn hand_off_leadership(&self) {
-        self.call(|reply| ControlEvent::HandOffLeadership { reply })
+        self.call_all(|reply| ControlEvent::HandOffLeadership { reply })
             .await;
     }
 
-    /// Makes the shard flush its pending writes, and returns when it has stopped.
+    /// Makes the shards flush their pending writes, and returns when the WAL is closed.
     pub(crate) async fn stop(&self) {
         let (reply, stopped) = oneshot::channel();
         if self.send_reliably(ControlEvent::Stop { reply }).await {
@@ -199,11 +297,13 @@ impl ShardRouter {
 
     /// Waits for room in the inbox, for an event that must not be lost. Returns false if the shard has stopped.
     pub(crate) async fn send_reliably(&self, event: ControlEvent) -> bool {
-        let event = match self.inbox.try_send(event.into()) {
+        let event = Event::from(event);
+        let inbox = self.inbox_for(&event);
+        let event = match inbox.try_send(event) {
             Err(TrySendError::Full(event)) => event,
             sent => return sent.is_ok(),
         };
-        let inbox = self.inbox.clone();
+        let inbox = inbox.clone();
         let send = move || inbox.send(event).is_ok();
         matches!(tokio::task::spawn_blocking(send).await, Ok(true))
     }
@@ -217,9 +317,65 @@ impl ShardRouter {
         response.await.ok()
     }
 
+    /// Waits for every shard that responds at all, even if another one does not.
+    async fn call_all<T, E: Into<Event>>(
+        &self,
+        request: impl Fn(oneshot::Sender<T>) -> E,
+    ) -> Option<Vec<T>> {
+        let mut responses = Vec::new();
+        for inbox in self.inboxes.all() {
+            let (reply, response) = oneshot::channel();
+            self.try_send(inbox, request(reply));
+            responses.push(response);
+        }
+        let mut results = Vec::new();
+        for response in responses {
+            results.push(response.await.ok());
+        }
+        results.into_iter().collect()
+    }
+
+    /// Sends each shard its items, and returns one result for each item, in their order.
+    async fn call_split<I, T, E: Into<Event>>(
+        &self,
+        items: Vec<I>,
+        group_of: impl Fn(&I) -> GroupUid,
+        request: impl Fn(Vec<I>, oneshot::Sender<Vec<T>>) -> E,
+    ) -> Option<Vec<T>> {
+        let shard_of = |item: &I| self.shard_of(group_of(item));
+        let shards: Vec<usize> = items.iter().map(shard_of).collect();
+        let mut responses = Vec::new();
+        self.inboxes.split(items, &group_of, |inbox, part| {
+            let (reply, response) = oneshot::channel();
+            responses.push((self.shard_of(group_of(&part[0])), response));
+            self.try_send(inbox, request(part, reply));
+        });
+        let mut results = Vec::new();
+        results.resize_with(self.inboxes.all().len(), || Vec::new().into_iter());
+        for (shard, response) in responses {
+            results[shard] = response.await.ok()?.into_iter();
+        }
+        (shards.into_iter().map(|shard| results[shard].next())).collect()
+    }
+
+    fn send_split<I, E: Into<Event>>(
+        &self,
+        items: Vec<I>,
+        group_of: impl Fn(&I) -> GroupUid,
+        event: impl Fn(Vec<I>) -> E,
+    ) {
+        (self.inboxes).split(items, group_of, |inbox, part| {
+            self.try_send(inbox, event(part));
+        });
+    }
+
+    fn inbox_for(&self, event: &Event) -> &Sender<Event> {
+        self.inboxes.of(event.group().unwrap_or(GroupUid::META))
+    }
+
     /// Returns whether the event was queued.
-    fn try_send(&self, event: Event) -> bool {
-        match self.inbox.try_send(event) {
+    fn try_send(&self, inbox: &Sender<Event>, event: impl Into<Event>) -> bool {
+        match inbox.try_send(event.into()) {
             Ok(()) => return true,
             Err(TrySendError::Full(event)) => {
                 self.metrics.queue.rejected.at(Queue::Shard).increment();
@@ -238,13 +394,13 @@ fn reject(event: Event) {
                 let _ = append.reply.send(Err(AppendError::Overloaded));
             }
         }
-        Event::Data(DataEvent::Read(read)) => {
+        Event::Data(DataEvent::Read(read, reply)) => {
             let error = ReadError::NotLeader(Hint {
                 leader: None,
                 epoch: -1,
             });
             let errors = read.partitions.iter().map(|_| Err(error.clone()));
-            let _ = read.reply.send(errors.collect());
+            let _ = reply.send(errors.collect());
         }
         other => drop(other),
     }

@@ -25,7 +25,7 @@ use super::acks::Ticket;
 use super::damage::DamagedReplicas;
 use super::inspect::TierStatus;
 use super::log_io::LogIo;
-use super::replica::{MetadataReplica, Replica, ReplicaKey, ReplicaTable};
+use super::replica::{Replica, ReplicaKey, ReplicaTable};
 use crate::clock;
 use crate::telemetry::metrics::Metrics;
 pub use types::{Backup, UploadState};
@@ -77,10 +77,10 @@ const MAX_LOST_OBJECTS: usize = 64;
 impl Tiering {
     pub(crate) fn new(
         options: TierOptions,
+        jobs: mpsc::Sender<TierJob>,
         metrics: Arc<Metrics>,
-    ) -> (Tiering, mpsc::Receiver<TierJob>) {
-        let (jobs, receiver) = mpsc::channel(options.threads);
-        let tiering = Tiering {
+    ) -> Tiering {
+        Tiering {
             options,
             deadline: Instant::now(),
             partitions: FxHashMap::default(),
@@ -95,8 +95,7 @@ impl Tiering {
             lost: BTreeMap::new(),
             status: TierStatus::default(),
             metrics,
-        };
-        (tiering, receiver)
+        }
     }
 
     /// As of the last check.
@@ -111,7 +110,7 @@ impl Tiering {
         log: &mut LogIo,
         damaged: &DamagedReplicas,
     ) {
-        if now >= self.deadline && has_current_catalog(replicas) {
+        if now >= self.deadline && replicas.is_catalog_current() {
             self.deadline = now + self.options.check_interval;
             self.check_partitions(replicas, log, damaged);
             self.publish_status(replicas, log.index());
@@ -238,7 +237,7 @@ impl Tiering {
 
     fn start_steps(&mut self, replicas: &mut ReplicaTable, index: &Index) {
         while self.running < self.options.threads
-            && has_current_catalog(replicas)
+            && replicas.is_catalog_current()
             && let Some(group) = self.queue.pop_front()
         {
             if let Some(proposal) = self.start_step(group, replicas, index) {
@@ -515,11 +514,6 @@ impl<'a> Inputs<'a> {
             now_ms: clock::wall_ms(),
         }
     }
-}
-
-/// An outdated catalog may name settings or a hold that no longer apply.
-fn has_current_catalog(replicas: &ReplicaTable) -> bool {
-    replicas.metadata().is_some_and(MetadataReplica::is_current)
 }
 
 fn log_of(replica: &Replica) -> Option<&Log> {

@@ -20,7 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A transaction is asked about each time that it has been open for this much longer.
 const ASK_AFTER_MS: i64 = 10_000;
 /// Maximum number of cycles whose questions are queued.
-const QUEUED_CYCLES: usize = 1024;
+pub(super) const QUEUED_CYCLES: usize = 1024;
 
 #[derive(Debug)]
 pub(crate) enum Question {
@@ -58,15 +58,13 @@ pub(super) struct OpenTransactions {
 }
 
 impl OpenTransactions {
-    pub(super) fn new() -> (OpenTransactions, Questions) {
-        let (questions, receiver) = mpsc::channel(QUEUED_CYCLES);
-        let transactions = OpenTransactions {
+    pub(super) fn new(questions: mpsc::Sender<Vec<Question>>) -> OpenTransactions {
+        OpenTransactions {
             watched: FxHashSet::default(),
             deadline: Instant::now(),
             unsent: Vec::new(),
             questions,
-        };
-        (transactions, receiver)
+        }
     }
 
     pub(super) fn enlist(

@@ -21,7 +21,7 @@ use kafka_protocol::messages::ApiKey;
 pub use label::{
     AbortCause, BucketOperation, Closing, Direction, ErrorNumber, EventKind, FetchPhase, Label,
     Listener, Operation, PeerNode, PeerRefusal, ProducePhase, Queue, QuotaKind, SegmentState,
-    SeriesKind, TopicPhase, Version, Visit,
+    SeriesKind, ShardNumber, TopicPhase, Version, Visit,
 };
 pub use sampled::{
     FollowerLabels, GroupLabels, LabelSet, ListenerLabels, PartitionLabels, Sampled,
@@ -29,7 +29,7 @@ pub use sampled::{
 };
 pub use series::{
     Counter, Family, Gauge, GaugeGuard, Milliseconds, Peak, Seconds, SecondsCounter,
-    SecondsSummary, State, WallClock,
+    SecondsSummary, ShardGauge, ShardMax, ShardSum, State, WallClock, set_thread_shard,
 };
 
 use table::metrics_table;
@@ -182,11 +182,11 @@ metrics_table! {
     /// Transactions in the partitions that this node leads.
     partition_transaction: PartitionTransactionMetrics {
         /// Transactions without a committed marker; one counts once in each of its partitions.
-        open: Gauge = "chronik_partition_open_transactions";
+        open: ShardSum = "chronik_partition_open_transactions";
         /// Time for which this node has seen the oldest of them open, as the partition's leader.
-        oldest_open: Gauge = "chronik_partition_oldest_open_transaction_seconds";
+        oldest_open: ShardMax = "chronik_partition_oldest_open_transaction_seconds";
         /// The largest distance of a partition's last stable offset from its high watermark: offsets that `read_committed` consumers cannot read yet.
-        lso_lag: Gauge = "chronik_partition_lso_lag_max_records";
+        lso_lag: ShardMax = "chronik_partition_lso_lag_max_records";
         /// Transactions that a partition's leader aborted because their coordinator no longer knew them. Expected only after a recovery from a lost majority.
         hanging: Counter = "chronik_partition_hanging_transactions_total";
         /// Enlistments, inquiries and markers that this node sent and that got no response, or reached a node that does not lead. They are repeated.
@@ -322,11 +322,11 @@ metrics_table! {
     /// Consensus.
     raft: RaftMetrics {
         /// Raft groups with a replica on this node.
-        groups: Gauge = "chronik_raft_groups";
+        groups: ShardSum = "chronik_raft_groups";
         /// Raft groups that this node leads.
-        leader_count: Gauge = "chronik_raft_leader_count";
+        leader_count: ShardSum = "chronik_raft_leader_count";
         /// Raft groups in which this node is a follower.
-        follower_count: Gauge = "chronik_raft_follower_count";
+        follower_count: ShardSum = "chronik_raft_follower_count";
         /// Elections won by replicas of this node.
         election_count: Counter = "chronik_raft_election_count";
         /// Campaigns that replicas of this node began, retries and pre-votes that failed included.
@@ -384,7 +384,7 @@ metrics_table! {
         /// Compaction passes that failed, or ended at a batch that fails its checksum; the log names the partition.
         failures: Counter = "chronik_compaction_failures_total";
         /// Partitions that are due for compaction and wait for one of `compaction.threads`.
-        waiting: Gauge = "chronik_compaction_waiting_partitions";
+        waiting: ShardSum = "chronik_compaction_waiting_partitions";
     }
 
     /// Other nodes, by node id.
@@ -425,8 +425,12 @@ metrics_table! {
 
     /// The shard threads, which own the Raft groups.
     shard: ShardMetrics {
-        /// Time the shards spent working; a rate near 1 per thread means that they are the bottleneck.
-        busy: SecondsCounter = "chronik_shard_busy_seconds_total";
+        /// Number of shards: `node.shards`, or its default for this machine.
+        count: Gauge = "chronik_shards";
+        /// Time each shard spent working; a rate near 1 means that it is the bottleneck.
+        busy: Family<ShardNumber, SecondsCounter> = "chronik_shard_busy_seconds_total";
+        /// Record batches that each shard has written to the WAL, as leader or follower.
+        batches: Family<ShardNumber, Counter> = "chronik_shard_batches_total";
         /// Duration of one iteration of the event loop.
         cycle: Seconds = "chronik_shard_cycle_seconds";
         /// Events handled, by kind.
@@ -496,7 +500,7 @@ metrics_table! {
         /// Damaged index files, segment headers and copies of the checkpoint that were rebuilt from other files of this node.
         files_healed: Counter = "chronik_wal_files_healed_total";
         /// Replicas on this node that are known to have damaged data on disk.
-        damaged_replicas: Gauge = "chronik_wal_damaged_replicas";
+        damaged_replicas: ShardSum = "chronik_wal_damaged_replicas";
     }
 
     /// Cold files, which hold the records that have left the WAL.
@@ -566,21 +570,21 @@ metrics_table! {
         /// Uploads, merges, deletions and listings that failed; they are retried.
         failures: Counter = "chronik_tier_failures_total";
         /// 1 while they fail.
-        failing: Gauge = "chronik_tier_failing";
+        failing: ShardMax = "chronik_tier_failing";
         /// Times that objects were replaced from the local log, after a compaction pass or because one was missing or damaged.
         reuploads: Counter = "chronik_tier_reuploads_total";
         /// Missing or damaged objects whose entries this node no longer has.
-        lost_objects: Gauge = "chronik_tier_lost_objects";
+        lost_objects: ShardSum = "chronik_tier_lost_objects";
         /// Objects that the manifests name.
-        objects: Gauge = "chronik_tier_objects";
+        objects: ShardSum = "chronik_tier_objects";
         /// Size of those objects.
-        remote_size: Gauge = "chronik_tier_remote_size_bytes";
+        remote_size: ShardSum = "chronik_tier_remote_size_bytes";
         /// Obsolete objects that wait for their deletion.
-        obsolete_objects: Gauge = "chronik_tier_obsolete_objects";
+        obsolete_objects: ShardSum = "chronik_tier_obsolete_objects";
         /// Local bytes of tiered topics that the bucket does not hold yet.
-        backlog: Gauge = "chronik_tier_backlog_bytes";
+        backlog: ShardSum = "chronik_tier_backlog_bytes";
         /// How long the oldest of those bytes have waited. It exceeds `tier.upload_after` only if uploads fail or fall behind.
-        backlog_age: Gauge = "chronik_tier_backlog_age_seconds";
+        backlog_age: ShardMax = "chronik_tier_backlog_age_seconds";
     }
 
     /// The scrubber, which reads all stored data once per `scrub.interval`.
@@ -608,7 +612,7 @@ metrics_table! {
         /// Damaged files whose lost records an operator skipped.
         skipped: Counter = "chronik_repair_skipped_total";
         /// Damage that no replica can repair; a replica counts once for each such file.
-        unrepairable: Gauge = "chronik_repair_unrepairable_ranges";
+        unrepairable: ShardSum = "chronik_repair_unrepairable_ranges";
     }
 
     /// The export of traces.

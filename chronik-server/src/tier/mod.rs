@@ -129,7 +129,8 @@ impl TierService {
             }
             let taken_at_ms = self.snapshot_ms(snapshots);
             let stored = |reply| TierEvent::SnapshotStored { taken_at_ms, reply };
-            let for_partitions = self.shard.call_tiering(stored).await == Some(true);
+            let shards_want = self.shard.call_tiering(stored).await;
+            let for_partitions = shards_want.is_some_and(|it| it.contains(&true));
             let is_wanted = wanted.try_recv().is_ok() || for_partitions;
             // During an outage, one snapshot after another would only push out the older ones.
             let is_due = requested_at.is_none_or(|at| at.elapsed() >= pause);

@@ -64,21 +64,39 @@ struct Queue<T> {
 impl<T> Sender<T> {
     /// Enqueues an item if there is capacity; never blocks.
     pub fn try_send(&self, item: T) -> Result<(), TrySendError<T>> {
+        self.try_send_within(item, self.shared.capacity)
+    }
+
+    /// Enqueues an item, blocking while the queue is full.
+    pub fn send(&self, item: T) -> Result<(), SendError<T>> {
+        self.send_within(item, self.shared.capacity)
+    }
+
+    /// Like [`Sender::try_send`], but a full queue has a reserve of the same size again for these items.
+    pub fn try_send_reserved(&self, item: T) -> Result<(), TrySendError<T>> {
+        self.try_send_within(item, 2 * self.shared.capacity)
+    }
+
+    /// Like [`Sender::send`], but blocks only once the reserve is full too.
+    pub fn send_reserved(&self, item: T) -> Result<(), SendError<T>> {
+        self.send_within(item, 2 * self.shared.capacity)
+    }
+
+    fn try_send_within(&self, item: T, limit: usize) -> Result<(), TrySendError<T>> {
         let queue = self.shared.lock();
         if queue.is_closed {
             return Err(TrySendError::Disconnected(item));
         }
-        if queue.waiting.len() >= self.shared.capacity {
+        if queue.waiting.len() >= limit {
             return Err(TrySendError::Full(item));
         }
         push(queue, item);
         Ok(())
     }
 
-    /// Enqueues an item, blocking while the queue is full.
-    pub fn send(&self, item: T) -> Result<(), SendError<T>> {
+    fn send_within(&self, item: T, limit: usize) -> Result<(), SendError<T>> {
         let mut queue = self.shared.lock();
-        while !queue.is_closed && queue.waiting.len() >= self.shared.capacity {
+        while !queue.is_closed && queue.waiting.len() >= limit {
             queue = self.shared.not_full.wait(queue).expect(NOT_POISONED);
         }
         if queue.is_closed {

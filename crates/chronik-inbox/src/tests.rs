@@ -131,3 +131,18 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_full_queue_has_a_bounded_reserve_that_keeps_the_order() {
+    let (sender, mut inbox) = inbox(2);
+    assert_eq!(
+        [1, 2, 0].map(|it| sender.try_send(it).is_ok()),
+        [true, true, false]
+    );
+    sender.send_reserved(3).expect("the receiver exists");
+    assert_eq!(
+        [4, 0].map(|it| sender.try_send_reserved(it).is_ok()),
+        [true, false]
+    );
+    assert!(std::iter::from_fn(|| inbox.try_recv().ok()).eq(1..=4));
+}

@@ -35,7 +35,7 @@ pub enum WalEvent<T> {
 }
 
 /// See [`WalEvent::Segment`].
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum SegmentChange {
     /// Rows may now point into this segment.
     Opened(Arc<Segment>),

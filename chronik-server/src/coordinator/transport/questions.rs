@@ -9,7 +9,7 @@ use tracing::warn;
 use crate::broker::Broker;
 use crate::rpc::{TransactionReply, TransactionRequest};
 use crate::shard::ShardRouter;
-use crate::shard::event::ControlEvent;
+
 use crate::shard::transactions::{Enlisted, Question, Questions};
 use futures_util::FutureExt;
 
@@ -25,9 +25,7 @@ pub(super) async fn ask_all(broker: &Broker, shard: &ShardRouter, mut questions:
             Some(first) = in_flight.next() => {
                 let ready = std::iter::from_fn(|| in_flight.next().now_or_never().flatten());
                 let answers: Vec<Enlisted> = std::iter::once(first).chain(ready).flatten().collect();
-                if !answers.is_empty() {
-                    shard.send_reliably(ControlEvent::Enlisted(answers)).await;
-                }
+                shard.deliver_enlisted(answers).await;
             }
         }
     }

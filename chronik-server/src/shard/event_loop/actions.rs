@@ -2,8 +2,10 @@
 //! that create and destroy replicas.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Instant;
 
-use chronik_core::catalog::{Outcome, Topic, TopicOutcome};
+use chronik_core::catalog::{Catalog, Outcome, Topic, TopicOutcome};
 use chronik_core::election::{self, GroupEvent};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Action;
@@ -15,9 +17,10 @@ use tracing::{error, info, warn};
 use super::Shard;
 use crate::clock;
 use crate::shard::acks::{PendingAck, Ticket};
+use crate::shard::catalog_publisher::{CatalogCopy, CatalogUpdate, MetadataState};
 use crate::shard::log_io::Token;
 use crate::shard::metadata_service::{Membership, MetaBootstrap};
-use crate::shard::replica::{Replica, ReplicaCreation, RestoredState};
+use crate::shard::replica::{Applied, Replica, ReplicaCreation, RestoredState};
 use crate::shard::transactions::{Enlisted, report_if_full};
 use crate::telemetry::metrics::ProducePhase;
 
@@ -123,6 +126,9 @@ impl Shard {
         if group == GroupUid::META && self.metadata.has_just_caught_up(&self.replicas) {
             self.publish_view();
         }
+        if group == GroupUid::META {
+            self.publish_metadata_state();
+        }
         self.check_readiness(group);
         if let Some(replica) = self.replicas.get(group) {
             self.commit_notifier.schedule(replica);
@@ -151,7 +157,6 @@ impl Shard {
     pub(super) fn on_wal_event(&mut self, event: WalEvent<Token>) {
         match event {
             WalEvent::Durable(tasks) => {
-                self.log.on_synced(tasks.len());
                 for task in tasks {
                     if let Some((group, number)) = self.log.on_durable(task, &mut self.replicas)
                         && let Some(replica) = self.replicas.get_mut(group)
@@ -219,7 +224,7 @@ impl Shard {
         };
         let listeners = membership.listeners.clone();
         self.health.readiness().set_listeners(listeners);
-        self.metadata.set_membership(membership);
+        self.metadata.set_membership(membership.clone());
         if !self.replicas.contains(GroupUid::META) {
             // Restore the partitions first, so that the snapshot is no longer needed if a restart finds the metadata
             // group.
@@ -228,24 +233,114 @@ impl Shard {
                     version = catalog.version,
                     "restoring this node from a snapshot"
                 );
-                catalog
-                    .topics
-                    .values()
-                    .for_each(|topic| self.host_partitions(topic, 0));
+                self.restore_partitions(&catalog);
+                self.publisher
+                    .restore(self.metadata.copy(&catalog), membership.clone());
             }
             self.create_replica(
                 GroupUid::META,
                 &ReplicaCreation::of_metadata(me, &voters),
                 voters,
             );
-            self.restored = RestoredState::default();
         }
-        // Apply the catalog before any request arrives. It is not older than any destruction record in the log; groups
-        // that it does not list were created after it.
-        self.host_all_partitions();
+        self.on_joined();
+        self.publish_catalog(|copy| CatalogUpdate::Joined(copy, Arc::new(membership)));
+        self.publish_metadata_state();
+        self.publisher.release(self.log.has_unsubmitted());
         self.publish_view();
         self.announce_eligibility();
         self.check_readiness(GroupUid::META);
+    }
+
+    fn restore_partitions(&mut self, catalog: &Catalog) {
+        catalog
+            .topics
+            .values()
+            .for_each(|topic| self.host_partitions(topic, 0));
+    }
+
+    /// Applies the catalog before any request arrives. It is not older than any destruction record in the log. A group that
+    /// it does not list was created after it, or a crash came between the catalog's record and the group's destruction.
+    fn on_joined(&mut self) {
+        self.restored = RestoredState::default();
+        if let Some(next_group) = self.replicas.catalog().map(Catalog::next_group) {
+            self.destroy_unlisted(next_group);
+        }
+        self.host_all_partitions();
+    }
+
+    /// Does on another shard what the first one has done for its own groups.
+    pub(super) fn follow_catalog(&mut self, update: CatalogUpdate) {
+        match update {
+            CatalogUpdate::Restore(copy, membership, _done) => {
+                self.metadata.follow(&copy);
+                self.metadata.set_membership(Membership::clone(&membership));
+                self.restore_partitions(&copy.catalog);
+                self.log.submit_all();
+            }
+            CatalogUpdate::Joined(copy, membership) => {
+                self.take_catalog(&copy);
+                self.metadata.set_membership(Membership::clone(&membership));
+                self.on_joined();
+            }
+            CatalogUpdate::Applied(copy, applied) => {
+                self.take_catalog(&copy);
+                self.on_catalog_entry(&applied);
+            }
+            CatalogUpdate::Changed => self.on_catalog_changed(),
+            CatalogUpdate::Replaced(copy) => {
+                self.take_catalog(&copy);
+                self.on_catalog_replaced();
+            }
+            CatalogUpdate::AwaitLeaders(creation) => {
+                self.metadata.await_leaders(creation, &self.replicas)
+            }
+            CatalogUpdate::State(state, expiry) => {
+                let has_changed = self.replicas.metadata_state() != Some(state);
+                self.replicas.set_metadata_state(state, expiry);
+                if has_changed {
+                    self.check_readiness(GroupUid::META);
+                }
+            }
+            CatalogUpdate::Checkpoint(round) => self.checkpointer.owe(round),
+        }
+    }
+
+    pub(super) fn take_catalog(&mut self, copy: &CatalogCopy) {
+        self.metadata.follow(copy);
+        self.replicas.set_catalog(copy.catalog.clone());
+    }
+
+    /// Queues the catalog as it is now for the other shards.
+    fn publish_catalog(&mut self, update: impl FnOnce(Arc<CatalogCopy>) -> CatalogUpdate) {
+        if let Some(catalog) = self.replicas.catalog() {
+            self.publisher
+                .push(|| update(Arc::new(self.metadata.copy(catalog))));
+        }
+    }
+
+    pub(super) fn publish_metadata_state(&mut self) {
+        if self.publisher.has_followers() {
+            let state = self.metadata_state();
+            self.publisher.set_state(state, self.state_expiry());
+        }
+    }
+
+    pub(super) fn metadata_state(&mut self) -> MetadataState {
+        let me = self.metadata.identity();
+        MetadataState {
+            is_current: self.replicas.is_catalog_current(),
+            is_single_node: self.replicas.is_single_node(),
+            missing: self
+                .health
+                .readiness()
+                .missing_in_metadata(me, &self.replicas),
+        }
+    }
+
+    /// Once the first shard is this late, its catalog may be outdated.
+    pub(super) fn state_expiry(&self) -> Instant {
+        self.ticker.next_deadline() + self.settings.stall_timeout
     }
 
     fn check_readiness(&mut self, group: GroupUid) {
@@ -300,27 +395,51 @@ impl Shard {
             else {
                 continue;
             };
-            if let Outcome::Topics(topics) = &applied.outcome {
-                topics
-                    .iter()
-                    .for_each(|topic| self.on_topic_change(topic, applied.is_first_time));
-            }
-            if let Some((node, is_new_incarnation)) = applied.registered {
-                if is_new_incarnation {
-                    self.metadata.on_new_incarnation(node, &self.replicas);
-                }
-                if node == self.settings.node {
-                    // A new incarnation starts without replicas.
-                    self.host_all_partitions();
-                }
-            }
+            self.on_catalog_entry(&applied);
+            self.publish_catalog(|copy| CatalogUpdate::Applied(copy, Arc::new(applied.clone())));
             outcomes.push((applied.origin, applied.outcome));
         }
-        self.catch_up.apply_catalog(&mut self.replicas);
+        self.on_catalog_changed();
+        if self.publisher.has_followers()
+            && !outcomes.is_empty()
+            && let Some(metadata) = self.replicas.metadata()
+        {
+            self.log.write_catalog_commit(metadata);
+            self.publisher.push(|| CatalogUpdate::Changed);
+            // Before the view, so that a request that follows from it usually finds the other shards up to date.
+            self.publisher.release(self.log.has_unsubmitted());
+        }
         self.publish_view();
         for (origin, outcome) in outcomes {
-            self.metadata.respond(origin, outcome, &self.replicas);
+            if let Some(creation) = self.metadata.respond(origin, outcome) {
+                self.publisher
+                    .push(|| CatalogUpdate::AwaitLeaders(creation.clone()));
+                self.metadata.await_leaders(creation, &self.replicas);
+            }
         }
+    }
+
+    /// Every shard does this for each entry, with the catalog that results from it.
+    fn on_catalog_entry(&mut self, applied: &Applied) {
+        if let Outcome::Topics(topics) = &applied.outcome {
+            topics
+                .iter()
+                .for_each(|topic| self.on_topic_change(topic, applied.is_first_time));
+        }
+        if let Some((node, is_new_incarnation)) = applied.registered {
+            if is_new_incarnation {
+                self.metadata.on_new_incarnation(node, &self.replicas);
+            }
+            if node == self.settings.node {
+                // A new incarnation starts without replicas.
+                self.host_all_partitions();
+            }
+        }
+    }
+
+    /// Every shard does this after the entries that were applied together.
+    fn on_catalog_changed(&mut self) {
+        self.catch_up.apply_catalog(&mut self.replicas);
     }
 
     fn on_topic_change(&mut self, outcome: &TopicOutcome, is_first_time: bool) {
@@ -330,7 +449,9 @@ impl Shard {
                 self.on_partitions_created(topic, *first, is_first_time)
             }
             TopicOutcome::Deleted(topic) => {
-                info!(topic = &*topic.name, "topic deleted");
+                if self.replicas.shard().is_first() {
+                    info!(topic = &*topic.name, "topic deleted");
+                }
                 for partition in &topic.partitions {
                     self.destroy_replica(partition.group);
                     self.metadata.unregister_group(partition.group);
@@ -343,10 +464,12 @@ impl Shard {
 
     fn on_partitions_created(&mut self, topic: &Topic, first: usize, is_first_time: bool) {
         let partitions = topic.partitions.len();
-        info!(
-            topic = &*topic.name,
-            partitions, first, "topic partitions created"
-        );
+        if self.replicas.shard().is_first() {
+            info!(
+                topic = &*topic.name,
+                partitions, first, "topic partitions created"
+            );
+        }
         self.host_partitions(topic, first);
         // An earlier process that saw this creation might have led already.
         for partition in topic.partitions[first..].iter().filter(|_| is_first_time) {
@@ -358,6 +481,14 @@ impl Shard {
 
     /// After a snapshot replaced the catalog, creates and destroys local replicas to match it.
     fn on_catalog_replaced(&mut self) {
+        self.destroy_unlisted(GroupUid(u64::MAX));
+        self.host_all_partitions();
+        self.publish_catalog(CatalogUpdate::Replaced);
+        self.publish_view();
+    }
+
+    /// Destroys the replicas of the partitions below `end` that the catalog does not list.
+    fn destroy_unlisted(&mut self, end: GroupUid) {
         let topics = self
             .replicas
             .catalog()
@@ -365,7 +496,8 @@ impl Shard {
             .flat_map(|catalog| catalog.topics.values());
         let partitions = topics.flat_map(|topic| &topic.partitions);
         let known: BTreeSet<GroupUid> = partitions.map(|partition| partition.group).collect();
-        let is_deleted = |group: &GroupUid| *group != GroupUid::META && !known.contains(group);
+        let is_deleted =
+            |group: &GroupUid| *group != GroupUid::META && *group < end && !known.contains(group);
         let deleted: Vec<GroupUid> = self
             .replicas
             .iter()
@@ -375,8 +507,6 @@ impl Shard {
         deleted
             .into_iter()
             .for_each(|group| self.destroy_replica(group));
-        self.host_all_partitions();
-        self.publish_view();
     }
 
     fn host_all_partitions(&mut self) {
@@ -399,6 +529,11 @@ impl Shard {
         };
         for (number, partition) in topic.partitions.iter().enumerate().skip(first) {
             let group = partition.group;
+            if !self.replicas.shard().owns(group) {
+                // The first shard registers the statuses for all.
+                self.metadata.register_group(group);
+                continue;
+            }
             // A replica that left the group must no longer take part in it. This catalog may be older than the replica,
             // as after a restart, so a replica is destroyed only if the catalog records that it left.
             let has_left = |replica: &Replica| {

@@ -1,4 +1,4 @@
-//! Opens the node's log, assembles a shard from its parts, and starts its thread.
+//! Opens the node's log, assembles the shards from their parts, and starts their threads.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -6,23 +6,25 @@ use std::time::Duration;
 
 use chronik_core::election;
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::shard::{ShardId, shard_of};
 use chronik_core::wire::WireError;
 use chronik_fault::Planted;
 use chronik_wal::{LostEntries, RecoveredGroup, WalEvent};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::{info, warn};
 
 use super::Shard;
 use crate::metadata::View;
 use crate::peer::Peers;
+use crate::shard::catalog_publisher::CatalogPublisher;
 use crate::shard::catch_up::CatchUpThrottle;
 use crate::shard::commit_notifier::CommitNotifier;
 use crate::shard::damage::DamagedReplicas;
 use crate::shard::elections::Elections;
-use crate::shard::event::LogEvent;
-use crate::shard::health::{Health, HealthMonitor};
+use crate::shard::health::{Health, HealthMonitor, NodeHealth};
+use crate::shard::inboxes::Inboxes;
 use crate::shard::leader_updates::{self, NodeUpdate, UpdateBroadcaster};
-use crate::shard::log_io::{CatchUpOptions, CatchUpReader, LogIo, SyncWatch};
+use crate::shard::log_io::{CatchUpOptions, CatchUpReader, LogIo, SharedLog, SyncWatch, Token};
 use crate::shard::maintenance::{
     Checkpointer, Compactor, CompactorOptions, ProducerLimit, Retention, Ticker, WindowMonitor,
 };
@@ -41,13 +43,14 @@ use crate::shard::settings::Settings;
 use crate::shard::snapshot_source::StateLog;
 use crate::shard::tail_cache::TailCache;
 use crate::shard::tiering::{TierJob, TierOptions, Tiering};
-use crate::shard::transactions::{OpenTransactions, Questions};
+use crate::shard::transactions::{OpenTransactions, QUEUED_CYCLES, Questions};
 use crate::storage::snapshot::{Restored, RestoredError};
 use crate::telemetry::logging;
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::{Metrics, ShardNumber, set_thread_shard};
 
-/// Everything that a shard needs to start.
+/// Everything that the shards need to start.
 pub(crate) struct Start {
+    pub(crate) shards: usize,
     pub(crate) log: chronik_wal::Options,
     /// The data directory names a feature level that allows cold files.
     pub(crate) has_cold_files: bool,
@@ -77,7 +80,7 @@ pub(crate) struct Start {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// A running shard.
+/// The running shards.
 pub(crate) struct Started {
     pub(crate) shard: ShardRouter,
     pub(crate) view: watch::Receiver<Arc<View>>,
@@ -92,6 +95,7 @@ pub(crate) struct Started {
     pub(crate) tier_jobs: mpsc::Receiver<TierJob>,
     /// For transaction coordinators.
     pub(crate) questions: Questions,
+    /// Ends after all shards.
     pub(crate) thread: JoinHandle<()>,
     pub(crate) state_log: Arc<StateLog>,
     pub(crate) scrubber: Scrubber,
@@ -140,7 +144,7 @@ const QUEUED_UPDATES: usize = 8;
 /// How long a replica must stay in sync before it rejoins the ISR.
 const ISR_REJOIN_AFTER: Duration = Duration::from_secs(2);
 
-/// Recovers the log and starts the shard's thread. Returns before groups have leaders.
+/// Recovers the log and starts the shards' threads. Returns before groups have leaders.
 pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let mut replay = Replay::default();
     let mut recovered = chronik_wal::open(start.log.clone(), &mut replay)?;
@@ -159,7 +163,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         "log recovered"
     );
     let settings = settings(&start);
-    let (health, health_receiver) = HealthMonitor::new(Readiness::new(leaderless_timeout(&start)));
+
     // Before the writer starts: the log of a newer version must stay as it is.
     let mut states = Vec::new();
     for group in &recovered.groups {
@@ -172,122 +176,184 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         check_committed(&state, &lost)?;
         states.push((uid, state, nodes));
     }
-    let restored = restored_state(&start, &recovered.groups)?;
-    let (sender, inbox) = chronik_inbox::inbox(INBOX_EVENTS);
-    let wal_events = sender.clone();
-    let (writer, reader, index) = recovered.start(move |event| {
-        // Sending fails only after the shard has stopped, and then no caller is waiting.
-        let _ = wal_events.send(LogEvent::Wal(event).into());
-    })?;
+    let mut restored = restored_state(&start, &recovered.groups)?;
+    let (count, metrics) = (start.shards, &start.metrics);
+    let (senders, receivers): (Vec<_>, Vec<_>) = (0..count)
+        .map(|_| chronik_inbox::inbox(INBOX_EVENTS))
+        .unzip();
+    let inboxes = Inboxes::new(senders);
+    let (writer, reader, mut index) = recovered.start(wal_sink(&start, inboxes.clone()))?;
+    let writer = Arc::new(writer);
     if start.has_cold_files {
         writer.enable_cold_files();
     }
-    let damage_reports = sender.clone();
-    let reader = reader.on_damage(move |group, damage| {
-        // Queued before the client gets its error, so a `health` that follows the error shows the damage.
-        let _ = damage_reports.send(LogEvent::Wal(WalEvent::Damaged { group, damage }).into());
-    });
-    let metrics = start.metrics;
+    let damage_reports = inboxes.clone();
+    // Queued before the client gets its error, so a `health` that follows the error shows the damage.
+    let reader = reader.on_damage(move |group, damage| damage_reports.report_damage(group, damage));
     let cold_store = writer.cold_store();
-    let catch_up_reader = CatchUpReader::start(
-        reader.clone(),
-        sender.clone(),
-        &start.catch_up,
-        start.planted,
-    )?;
     let scrubber = Scrubber::start(
-        start.scrub,
+        start.scrub.clone(),
         cold_store.clone(),
-        sender.clone(),
+        inboxes.clone(),
         metrics.clone(),
     )?;
-    let (repairs, repair_jobs) = RepairQueue::new();
-    let for_repairs = (repair_jobs, writer.cold_store());
-    let (tiering, tier_jobs) = Tiering::new(start.tier, metrics.clone());
-    let (transactions, questions) = OpenTransactions::new();
     let state_log = Arc::new(StateLog::default());
+    let shared_log = Arc::new(SharedLog::new(
+        count,
+        start.sync_watch.clone(),
+        state_log.clone(),
+        start.planted,
+    ));
+    // Every shard has at least one thread of each kind.
+    let tier = TierOptions {
+        threads: start.tier.threads.div_ceil(count),
+        ..start.tier
+    };
+    let compaction = CompactorOptions {
+        threads: start.compaction.threads.div_ceil(count),
+        dedupe_buffer_bytes: start.compaction.dedupe_buffer_bytes / count,
+        ..start.compaction
+    };
+    let (repair_jobs, repair_receiver) = mpsc::channel(1);
+    let repair_turn = Arc::new(Semaphore::new(1));
+    let (tier_jobs, tier_receiver) = mpsc::channel(tier.threads * count);
+    let (questions, question_receiver) = mpsc::channel(QUEUED_CYCLES * count);
+    let (health, health_receiver) = NodeHealth::new(count);
     let (view, view_receiver) = watch::channel(Arc::new(View::default()));
     let (leader_changes, leader_receiver) = watch::channel(0);
-    let (updates, update_receiver) = mpsc::channel(QUEUED_UPDATES);
+    let (updates, update_receiver) = mpsc::channel(QUEUED_UPDATES * count);
+    let (throttle, damaged_groups) = (Arc::default(), Arc::default());
     let producer_limit = ProducerLimit::default();
-    let mut shard = Shard {
-        inbox,
-        replicas: ReplicaTable::default(),
-        restored,
-        damaged: DamagedReplicas::default(),
-        repairs,
-        log: LogIo::new(
-            writer,
-            index,
-            catch_up_reader,
-            start.sync_watch,
-            state_log.clone(),
-            metrics.clone(),
-        ),
-        peers: PeerIo::new(start.peers, metrics.clone()),
-        cache: TailCache::new(start.cache_bytes),
-        read_index: ReadIndexQueue::new(settings.stall_timeout, start.planted),
-        commit_notifier: CommitNotifier::default(),
-        catch_up: CatchUpThrottle::new(metrics.clone()),
-        elections: Elections::new(
-            election::Settings::new(start.node, settings.stall_timeout, start.planted),
-            metrics.clone(),
-        ),
-        metadata: MetadataService::new(start.boot, view, leader_changes, metrics.clone()),
-        broadcaster: UpdateBroadcaster::new(updates),
-        health,
-        ticker: Ticker::new(start.tick),
-        checkpointer: Checkpointer::new(start.snapshot_log_entries, start.log.segment_bytes),
-        window: WindowMonitor::new(producer_limit.clone()),
-        retention: Retention::new(
-            start.retention_interval,
-            start.producer_id_expiration,
-            start.min_insync_replicas,
-        ),
-        compactor: Compactor::start(
-            start.compaction,
+    let mut shards = Vec::new();
+    for (id, inbox) in ShardId::all(count).zip(receivers) {
+        let sender = &inboxes.all()[id.number()];
+        let others = inboxes.all()[1..].iter().filter(|_| id.is_first());
+        let catch_up_reader = CatchUpReader::start(
             reader.clone(),
-            cold_store,
             sender.clone(),
-            metrics.clone(),
-        )?,
-        tiering,
-        transactions,
-        scrubber: scrubber.clone(),
-        reassignment_ages: Default::default(),
-        actions: Vec::new(),
-        acks: Vec::new(),
-        metrics: metrics.clone(),
-        settings,
-    };
-    for (uid, state, nodes) in states {
-        let mut replica = Replica::new(state, nodes, shard.metadata.register_group(uid));
-        shard.health.readiness().add_replica(&mut replica);
-        shard.replicas.insert(replica);
+            &start.catch_up.of_shard(id),
+            start.planted,
+        )?;
+        let mut shard = Shard {
+            inbox,
+            replicas: ReplicaTable::default(),
+            restored: restored.split_off(id),
+            damaged: DamagedReplicas::default(),
+            repairs: RepairQueue::new(repair_jobs.clone(), repair_turn.clone()),
+            log: LogIo::new(
+                id,
+                writer.clone(),
+                shared_log.clone(),
+                index.split_off(|group| id.owns(GroupUid(group))),
+                catch_up_reader,
+                metrics.clone(),
+            ),
+            peers: PeerIo::new(start.peers.clone(), metrics.clone()),
+            cache: TailCache::new(start.cache_bytes / count),
+            read_index: ReadIndexQueue::new(settings.stall_timeout, start.planted),
+            commit_notifier: CommitNotifier::default(),
+            catch_up: CatchUpThrottle::new(Arc::clone(&throttle), metrics.clone()),
+            elections: Elections::new(election::Settings::new(
+                start.node,
+                settings.stall_timeout,
+                start.planted,
+            )),
+            metadata: MetadataService::new(
+                start.boot,
+                view.clone(),
+                leader_changes.clone(),
+                inboxes.of(GroupUid::META).clone(),
+                metrics.clone(),
+            ),
+            publisher: CatalogPublisher::new(others.cloned().collect(), start.planted),
+            broadcaster: UpdateBroadcaster::new(updates.clone(), Arc::clone(&damaged_groups)),
+            health: HealthMonitor::new(health.clone(), Readiness::new(leaderless_timeout(&start))),
+            ticker: Ticker::new(start.tick),
+            checkpointer: Checkpointer::new(start.snapshot_log_entries, start.log.segment_bytes),
+            window: WindowMonitor::new(producer_limit.clone()),
+            retention: Retention::new(
+                start.retention_interval,
+                start.producer_id_expiration,
+                start.min_insync_replicas,
+            ),
+            compactor: Compactor::start(
+                compaction,
+                reader.clone(),
+                cold_store.clone(),
+                sender.clone(),
+                metrics.clone(),
+            )?,
+            tiering: Tiering::new(tier, tier_jobs.clone(), metrics.clone()),
+            transactions: OpenTransactions::new(questions.clone()),
+            scrubber: scrubber.clone(),
+            reassignment_ages: Default::default(),
+            actions: Vec::new(),
+            acks: Vec::new(),
+            metrics: metrics.clone(),
+            settings: settings.clone(),
+        };
+        shard.replicas.set_shard(id);
+        shards.push(shard);
     }
-    // Apply the entries known to be committed before any replica is created from the catalog.
-    shard.replicas.touch(GroupUid::META);
-    shard.step_elections(election::Event::Started);
-    // Before any peer can ask whether it is still a member.
-    shard.publish_view();
-    let thread = spawn(shard)?;
+    // From here on only the shards hold it, so that the last of them can close it.
+    drop(writer);
+    add_replicas(&mut shards, states);
+    let thread = spawn_all(shards, metrics)?;
     for LostEntries { group, damage } in lost {
-        let _ = sender.send(LogEvent::Wal(WalEvent::Damaged { group, damage }).into());
+        inboxes.report_damage(group, damage);
     }
     Ok(Started {
         thread,
-        shard: ShardRouter::new(sender, producer_limit, metrics),
+        shard: ShardRouter::new(inboxes, producer_limit, metrics.clone()),
         view: view_receiver,
         reader,
         leader_changes: leader_receiver,
         updates: update_receiver,
-        repairs: for_repairs,
-        tier_jobs,
-        questions,
+        repairs: (repair_receiver, cold_store),
+        tier_jobs: tier_receiver,
+        questions: question_receiver,
         health: health_receiver,
         state_log,
         scrubber,
     })
+}
+
+/// Returns what the WAL thread calls for each of its events.
+fn wal_sink(start: &Start, inboxes: Inboxes) -> impl FnMut(WalEvent<Token>) + use<> {
+    let (sync_watch, metrics) = (start.sync_watch.clone(), start.metrics.clone());
+    move |event| {
+        if let WalEvent::Durable(tasks) = &event {
+            sync_watch.on_synced(tasks.len(), &metrics);
+        }
+        inboxes.deliver_wal_event(event);
+    }
+}
+
+/// Gives each shard its recovered replicas, and the catalog as it was stored.
+fn add_replicas(shards: &mut [Shard], states: Vec<(GroupUid, State, Vec<NodeId>)>) {
+    for (uid, state, nodes) in states {
+        let mut replica = Replica::new(state, nodes, shards[0].metadata.register_group(uid));
+        let owner = &mut shards[shard_of(uid, shards.len())];
+        owner.health.readiness().add_replica(&mut replica);
+        owner.replicas.insert(replica);
+    }
+    let (first, others) = shards.split_first_mut().expect("a node has a shard");
+    let state = first.metadata_state();
+    let copy = first.replicas.catalog().map(|it| first.metadata.copy(it));
+    for shard in others.iter_mut() {
+        shard
+            .replicas
+            .set_metadata_state(state, first.state_expiry());
+        if let Some(copy) = &copy {
+            shard.take_catalog(copy);
+        }
+        shard.step_elections(election::Event::Started);
+    }
+    // Apply the entries known to be committed before any replica is created from the catalog.
+    first.replicas.touch(GroupUid::META);
+    first.step_elections(election::Event::Started);
+    // Before any peer can ask whether it is still a member.
+    first.publish_view();
 }
 
 /// Only committed entries can be fetched from a peer. Others may exist nowhere else, although this replica's
@@ -344,15 +410,30 @@ fn leaderless_timeout(start: &Start) -> Duration {
     (3 * election_timeout).max(leader_updates::full_round_interval(start.tick) * 5 / 2)
 }
 
-/// Spawns the shard thread. It owns all groups, so a panic leaves no trustworthy state and aborts the process.
-fn spawn(shard: Shard) -> std::io::Result<JoinHandle<()>> {
+/// Returns the thread of the first shard, which waits for the others before it ends.
+fn spawn_all(mut shards: Vec<Shard>, metrics: &Metrics) -> std::io::Result<JoinHandle<()>> {
+    metrics.shard.count.set_len(shards.len());
+    for shard in (0..shards.len()).map(ShardNumber) {
+        metrics.shard.busy.expose(shard);
+        metrics.shard.batches.expose(shard);
+    }
+    let others = shards.drain(1..).map(|shard| spawn(shard, Vec::new()));
+    let others = others.collect::<std::io::Result<_>>()?;
+    spawn(shards.remove(0), others)
+}
+
+/// Spawns a shard's thread. A panic leaves no trustworthy state of its groups, and aborts the process.
+fn spawn(shard: Shard, others: Vec<JoinHandle<()>>) -> std::io::Result<JoinHandle<()>> {
+    let number = shard.replicas.shard().number();
     let run = move || {
+        set_thread_shard(number);
         let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| shard.run()));
         if ran.is_err() {
             std::process::abort();
         }
+        others.into_iter().for_each(|thread| _ = thread.join());
     };
     std::thread::Builder::new()
-        .name("shard".to_owned())
+        .name(format!("shard-{number}"))
         .spawn(run)
 }

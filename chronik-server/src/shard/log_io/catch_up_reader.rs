@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use chronik_core::ids::GroupUid;
 use chronik_core::raft::Fetch;
 use chronik_core::raft::eraftpb::Entry;
+use chronik_core::shard::ShardId;
 use chronik_core::throttle::CatchUpLimit;
 use chronik_fault::{Fault, Planted};
 use chronik_inbox::Sender;
@@ -53,6 +54,14 @@ struct Job {
 const MAX_QUEUED_READS: usize = 256;
 
 impl CatchUpOptions {
+    /// The options of one shard's threads.
+    pub(crate) fn of_shard(&self, shard: ShardId) -> CatchUpOptions {
+        CatchUpOptions {
+            threads: shard.share(self.threads),
+            pacer: self.pacer.clone(),
+        }
+    }
+
     pub(crate) fn new(
         threads: usize,
         bytes_per_second: Option<u64>,

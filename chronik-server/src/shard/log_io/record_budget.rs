@@ -4,6 +4,9 @@
 //! behind them for ever. So records are counted before Raft sees them, whether a producer or a leader sends them.
 //! Transaction markers are not: they are small, and only transactions that have begun need one.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use chronik_core::ids::GroupUid;
 use chronik_core::raft::RaftGroup;
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
@@ -11,26 +14,57 @@ use chronik_records::BatchHeader;
 
 use crate::shard::replica::batches_of;
 
-/// Bytes of records that this node may still accept in the current cycle.
+/// Running totals over all shards.
 #[derive(Debug, Default)]
+pub(super) struct Claims {
+    admitted: AtomicU64,
+    /// Admitted bytes that have been submitted, or dropped.
+    settled: AtomicU64,
+}
+
+/// One shard's access to the bytes of records that the node may still accept.
+#[derive(Debug)]
 pub(crate) struct RecordBudget {
-    bytes: u64,
+    claims: Arc<Claims>,
+    /// The total that may be admitted, as of the start of this cycle.
+    limit: u64,
+    /// Admitted by this shard, and not yet submitted.
+    unsettled: u64,
 }
 
 impl RecordBudget {
-    /// `writable` is what the log has left for records. It does not yet count those that wait to be submitted.
-    pub(super) fn renew(&mut self, writable: u64, has_unsubmitted: bool) {
-        self.bytes = match has_unsubmitted {
-            true => self.bytes.min(writable),
-            false => writable,
-        };
+    pub(super) fn new(claims: Arc<Claims>) -> RecordBudget {
+        RecordBudget {
+            claims,
+            limit: 0,
+            unsettled: 0,
+        }
+    }
+
+    /// `writable` is what the log has left for records. It is read second, so a concurrent submission counts twice rather
+    /// than not at all.
+    pub(super) fn renew(&mut self, writable: impl FnOnce() -> u64) {
+        let settled = self.claims.settled.load(Ordering::Acquire);
+        self.limit = settled.saturating_add(writable());
+    }
+
+    /// All that this shard has admitted is submitted, so the log counts it.
+    pub(super) fn settle(&mut self) {
+        if self.unsettled > 0 {
+            let bytes = std::mem::take(&mut self.unsettled);
+            self.claims.settled.fetch_add(bytes, Ordering::Release);
+        }
     }
 
     /// Charges a batch to the budget, unless it does not fit.
     pub(crate) fn admit_batch(&mut self, bytes: usize) -> bool {
-        let left = self.bytes.checked_sub(bytes as u64);
-        self.bytes = left.unwrap_or(self.bytes);
-        left.is_some()
+        let (bytes, admitted) = (bytes as u64, &self.claims.admitted);
+        if admitted.fetch_add(bytes, Ordering::Relaxed) + bytes > self.limit && bytes > 0 {
+            admitted.fetch_sub(bytes, Ordering::Relaxed);
+            return false;
+        }
+        self.unsettled += bytes;
+        true
     }
 
     /// Cuts a leader's append before the first new batch that does not fit. To Raft this is a shorter append: the

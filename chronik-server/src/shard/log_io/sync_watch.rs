@@ -1,15 +1,20 @@
 //! Detects a stalled disk.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Tracks how long the log has been waiting for an fsync. Written by the shard, read by the tasks that report to other
-/// nodes.
+use crate::telemetry::metrics::{Metrics, Operation};
+
+/// Tracks how long the log has been waiting for an fsync, for the tasks that report to other nodes. The WAL thread itself
+/// ends a wait, so a busy shard does not look like a stalled disk.
 #[derive(Debug)]
 pub(crate) struct SyncWatch {
     started: Instant,
     /// The log counts as stalled once an fsync is outstanding for this long.
     stall: Duration,
+    /// Number of submitted tasks that are not durable yet.
+    unsynced: Mutex<usize>,
     /// When the wait began, in microseconds since startup; 0 while no write is waiting.
     waiting_since_us: AtomicU64,
 }
@@ -19,6 +24,7 @@ impl SyncWatch {
         SyncWatch {
             started: Instant::now(),
             stall,
+            unsynced: Mutex::new(0),
             waiting_since_us: AtomicU64::new(0),
         }
     }
@@ -36,10 +42,34 @@ impl SyncWatch {
         }
     }
 
-    /// Restarts the wait timer if a write is waiting, and clears it otherwise.
-    pub(super) fn restart(&self, is_waiting: bool) {
-        let since_us = if is_waiting { self.now_us().max(1) } else { 0 };
-        self.waiting_since_us.store(since_us, Ordering::Relaxed);
+    /// Call it before the tasks are submitted, so that they are never counted as durable first.
+    pub(super) fn on_submitting(&self, tasks: usize) {
+        self.update(|unsynced| unsynced + tasks, false);
+    }
+
+    pub(super) fn on_rejected(&self, tasks: usize) {
+        self.update(|unsynced| unsynced - tasks, false);
+    }
+
+    /// Counts tasks as durable. The wait of any remaining tasks for their own fsync starts now.
+    pub(crate) fn on_synced(&self, tasks: usize, metrics: &Metrics) {
+        let (io, waited) = (&metrics.io, self.waited());
+        match waited < self.stall {
+            true => io.duration.at(Operation::WalSync).observe(waited),
+            false => io.timeouts.at(Operation::WalSync).increment(),
+        }
+        self.update(|unsynced| unsynced - tasks, true);
+    }
+
+    fn update(&self, count: impl FnOnce(usize) -> usize, restarts: bool) {
+        let mut unsynced = self.unsynced.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = *unsynced;
+        *unsynced = count(before);
+        if *unsynced == 0 {
+            self.waiting_since_us.store(0, Ordering::Relaxed);
+        } else if before == 0 || restarts {
+            (self.waiting_since_us).store(self.now_us().max(1), Ordering::Relaxed);
+        }
     }
 
     fn now_us(&self) -> u64 {

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::ids::GroupUid;
 use chronik_core::raft::Trim;
+use chronik_core::shard::Round;
 use chronik_core::tier::{Limits, TierConfig};
 use chronik_wal::MovePolicy;
-use tracing::warn;
 
 use crate::shard::log_io::LogIo;
 use crate::shard::replica::{MetadataReplica, Replica, ReplicaTable};
@@ -27,6 +27,8 @@ pub(crate) struct Checkpointer {
     /// A checkpoint is needed at the next tick, even if no replica has changed.
     is_requested: bool,
     is_running: bool,
+    /// The checkpoint that waits for this shard.
+    owed: Option<Round>,
     /// The applied index of the catalog in the latest checkpoint.
     catalog_index: u64,
     /// The metadata log is trimmed once a checkpoint covers this many of its entries.
@@ -52,6 +54,7 @@ impl Checkpointer {
             written_bytes: 0,
             is_requested: false,
             is_running: false,
+            owed: None,
             catalog_index: 0,
             snapshot_log_entries,
             segment_bytes,
@@ -69,48 +72,58 @@ impl Checkpointer {
         self.is_requested = true;
     }
 
-    /// Starts a checkpoint, if one is needed and possible.
-    pub(crate) fn run(&mut self, now: Instant, replicas: &mut ReplicaTable, log: &LogIo) {
+    /// On the first shard, begins a checkpoint if one is needed and possible. The other shards must then be asked for
+    /// their parts.
+    pub(crate) fn run(
+        &mut self,
+        now: Instant,
+        replicas: &mut ReplicaTable,
+        log: &mut LogIo,
+    ) -> Option<Round> {
         self.last_attempt = now;
+        let is_dirty = || replicas.iter().any(Replica::is_dirty);
+        if !replicas.shard().is_first() {
+            if is_dirty() {
+                log.shared().note_changes();
+            }
+            return None;
+        }
         let catalog_index = replicas.metadata().map_or(0, MetadataReplica::applied);
         let is_old = now.saturating_duration_since(self.last_started) >= self.max_age;
         // After a crash a node dials its peers by the catalog of its checkpoint, so that must be recent.
         self.is_requested |= log.writer().wants_checkpoint()
             || catalog_index != self.catalog_index
-            || (is_old && replicas.iter().any(Replica::is_dirty));
-        // The states reflect all tasks so far, so a task not yet submitted would be missing from the log.
+            || (is_old && (log.shared().has_changes() || is_dirty()));
         if !self.is_requested || self.is_running || log.has_unsubmitted() {
-            return;
+            return None;
         }
-        let policies = move_policies(replicas, self.segment_bytes);
-        match log
-            .writer()
-            .checkpoint(take_dirty_states(replicas), policies)
-        {
-            Ok(()) => {
-                self.is_requested = false;
-                self.is_running = true;
-                self.last_started = now;
-                self.catalog_index = catalog_index;
-            }
-            Err(rejected) => {
-                for (group, _) in rejected.returned {
-                    replicas
-                        .get_mut(GroupUid(group))
-                        .expect("it was just encoded")
-                        .mark_dirty();
-                }
-            }
+        let round = log.shared().begin_checkpoint(now)?;
+        self.is_requested = false;
+        self.is_running = true;
+        self.last_started = now;
+        self.catalog_index = catalog_index;
+        self.owe(round);
+        self.contribute(replicas, log);
+        Some(round)
+    }
+
+    /// Asks again for a checkpoint that was abandoned for a slow shard, or that the WAL rejected.
+    pub(crate) fn retry_if_failed(&mut self, log: &LogIo) {
+        if self.is_running && log.shared().has_checkpoint_failed() {
+            (self.is_running, self.is_requested) = (false, true);
         }
     }
 
-    /// Takes a final checkpoint, so that the next start has nothing to replay.
-    pub(crate) fn run_final(self, replicas: &mut ReplicaTable, log: &LogIo) {
-        if let Err(rejected) = log
-            .writer()
-            .checkpoint(take_dirty_states(replicas), Vec::new())
-        {
-            warn!(reason = %rejected, "cannot take a final checkpoint; the next start replays the end of the WAL");
+    pub(crate) fn owe(&mut self, round: Round) {
+        self.owed = Some(round);
+    }
+
+    /// Contributes to a checkpoint that waits for this shard. The states reflect all tasks so far, so a task not yet
+    /// submitted would be missing from the log.
+    pub(crate) fn contribute(&mut self, replicas: &mut ReplicaTable, log: &mut LogIo) {
+        if let Some(round) = self.owed.take_if(|_| !log.has_unsubmitted()) {
+            let policies = move_policies(replicas, self.segment_bytes);
+            log.contribute_to_checkpoint(round, take_dirty_states(replicas), policies);
         }
     }
 
@@ -139,7 +152,7 @@ impl Checkpointer {
     }
 }
 
-fn take_dirty_states(replicas: &mut ReplicaTable) -> Vec<(u64, Bytes)> {
+pub(crate) fn take_dirty_states(replicas: &mut ReplicaTable) -> Vec<(u64, Bytes)> {
     let state = |replica: &mut Replica| Some((replica.uid().0, replica.take_dirty_state()?));
     replicas.iter_mut().filter_map(state).collect()
 }

@@ -30,7 +30,7 @@ use crate::shard::acks::Ticket;
 use crate::shard::damage::DamagedReplicas;
 use crate::shard::event::Event;
 use crate::shard::log_io::LogIo;
-use crate::shard::replica::{MetadataReplica, Replica, ReplicaTable};
+use crate::shard::replica::{Replica, ReplicaTable};
 use crate::telemetry::metrics::Metrics;
 pub(crate) use pass::FinishedPass;
 use pass::{Job, PassError, Worker};
@@ -114,7 +114,7 @@ impl Compactor {
         }
         self.deadline = now + self.interval;
         // An outdated catalog may name a topic that is no longer compacted.
-        let is_current = replicas.metadata().is_some_and(MetadataReplica::is_current);
+        let is_current = replicas.is_catalog_current();
         if !is_current || !log.writer().has_cold_files_enabled() {
             return;
         }

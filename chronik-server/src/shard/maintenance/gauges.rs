@@ -76,6 +76,9 @@ pub(crate) fn update(metrics: &Metrics, replicas: &ReplicaTable, stats: &Stats) 
         .raft
         .follower_count
         .set_len(replicas.count() - leaders);
+    if !replicas.shard().is_first() {
+        return;
+    }
     if let Some(catalog) = replicas.catalog() {
         let level = catalog.feature_level.0;
         metrics.catalog.feature_level.set(level.into());

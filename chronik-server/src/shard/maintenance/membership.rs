@@ -14,7 +14,7 @@ use crate::shard::replica::{Replica, ReplicaTable};
 type Target = (Vec<u64>, Vec<u64>);
 
 /// Maximum number of groups led by one node that have a replica catching up: reassignments wait for each other so that
-/// clients do not wait for reassignments.
+/// clients do not wait for reassignments. Each shard has its share.
 const CATCH_UP_SLOTS: usize = 16;
 /// Maximum number of observers added in one round. They use no catch-up slot, which a slow link would never free.
 const MAX_NEW_OBSERVERS: usize = 256;
@@ -79,7 +79,8 @@ pub(crate) fn plan_changes(
             let adds_unavailable = |change: &Change| matches!(change, Change::Learner(learner) if !is_available(*learner));
             // A group keeps its catch-up slot, even if another replica is to become the learner now.
             let needs_slot = !uses_slot(replica, replicas, is_alive);
-            if (needs_slot && used_slots >= CATCH_UP_SLOTS) || changes.iter().any(adds_unavailable)
+            if (needs_slot && used_slots >= replicas.shard().share(CATCH_UP_SLOTS))
+                || changes.iter().any(adds_unavailable)
             {
                 continue;
             }
@@ -115,7 +116,7 @@ pub(crate) fn propose_changes(
 
 /// Whether this node may start copying one more group.
 pub(crate) fn has_free_slot(replicas: &ReplicaTable, is_alive: &impl Fn(NodeId) -> bool) -> bool {
-    used_slots(replicas, is_alive) < CATCH_UP_SLOTS
+    used_slots(replicas, is_alive) < replicas.shard().share(CATCH_UP_SLOTS)
 }
 
 /// Whether the group has exactly the members that it should have once its reassignment is complete. That does not wait

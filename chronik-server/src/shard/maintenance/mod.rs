@@ -8,7 +8,7 @@ mod retention;
 mod ticker;
 mod window;
 
-pub(crate) use checkpointer::Checkpointer;
+pub(crate) use checkpointer::{Checkpointer, take_dirty_states};
 pub(crate) use compactor::{Compactor, CompactorOptions, FinishedPass};
 pub(crate) use retention::{Retention, delete_records, keep_state};
 pub(crate) use ticker::{RECONCILE_INTERVAL, Ticker};

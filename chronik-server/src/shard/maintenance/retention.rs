@@ -14,7 +14,7 @@ use crate::shard::acks::Ticket;
 use crate::shard::event::{Source, TrimError};
 use crate::shard::log_io::LogIo;
 use crate::shard::reads::find_partition;
-use crate::shard::replica::{MetadataReplica, ReplicaTable};
+use crate::shard::replica::ReplicaTable;
 use crate::telemetry::metrics::Metrics;
 
 pub(crate) struct Retention {
@@ -111,8 +111,7 @@ fn trim_partition(
 ) {
     // On a full disk every replica trims its own log: the leader's trim entry may be behind records for which followers
     // have no space. The topic's config must be current, though.
-    let trims_locally =
-        log.is_disk_full() && replicas.metadata().is_some_and(MetadataReplica::is_current);
+    let trims_locally = log.is_disk_full() && replicas.is_catalog_current();
     let Some(replica) = replicas.get(group) else {
         return;
     };

@@ -9,6 +9,7 @@ use chronik_wal::{Stats, WalError};
 use tracing::warn;
 
 use crate::shard::replica::ReplicaTable;
+use crate::telemetry::metrics::Metrics;
 
 /// The rate to which all producers of this node together are slowed. The shard sets it, and connections read it.
 #[derive(Clone, Debug, Default)]
@@ -51,24 +52,32 @@ impl WindowMonitor {
         }
     }
 
-    pub(crate) fn update(&mut self, now: Instant, stats: &Stats, replicas: &ReplicaTable) {
-        self.limit.set(stats.rate_limit.map(|rate| {
-            let led = replicas
-                .iter()
-                .filter(|replica| replica.group().is_leader());
-            producers_share(rate, led.count(), replicas.count())
-        }));
+    pub(crate) fn update(
+        &mut self,
+        now: Instant,
+        stats: &Stats,
+        replicas: &ReplicaTable,
+        metrics: &Metrics,
+    ) {
+        let shard = replicas.shard();
+        if shard.is_first() {
+            let (led, all) = (metrics.raft.leader_count.get(), metrics.raft.groups.get());
+            let share = |rate| producers_share(rate, led as usize, all as usize);
+            self.limit.set(stats.rate_limit.map(share));
+        }
         if now < self.next_warning {
             return;
         }
         let (wal_bytes, keep_bytes) = (stats.wal_bytes, stats.keep_bytes);
-        if stats.rate_limit.is_some() {
+        let is_pinned_here =
+            |group: &u64| wal_bytes / 2 > keep_bytes && shard.owns(GroupUid(*group));
+        if stats.rate_limit.is_some() && shard.is_first() {
             warn!(
                 wal_bytes,
                 keep_bytes,
                 "the WAL grows faster than its records move to cold files; slowing producers until the disk keeps up"
             );
-        } else if let Some(group) = stats.pinned_by.filter(|_| wal_bytes / 2 > keep_bytes) {
+        } else if let Some(group) = stats.pinned_by.filter(is_pinned_here) {
             let partition = replicas.name(GroupUid(group));
             warn!(%partition, segments = stats.pinned_segments, "uncommitted or damaged entries keep WAL segments from being freed; see `chronikctl doctor`");
         } else {

@@ -21,6 +21,7 @@ pub(crate) struct MetadataReplica {
 }
 
 /// The effect of one committed proposal.
+#[derive(Clone, Debug)]
 pub(crate) struct Applied {
     pub(crate) origin: Origin,
     pub(crate) outcome: Outcome,

@@ -6,6 +6,7 @@ use chronik_core::catalog::Catalog;
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::{Log, Restore};
 use chronik_core::raft::{HardState, RaftGroup, Settings as GroupSettings, Stored};
+use chronik_core::shard::ShardId;
 use chronik_core::wire::WireError;
 use chronik_wal::{Kind, Record};
 
@@ -48,6 +49,14 @@ impl RestoredState {
         }
         let parts = parts.into_iter().map(|part| (part.group, part)).collect();
         Ok(RestoredState { parts })
+    }
+
+    /// Takes the parts of one shard's groups.
+    pub(crate) fn split_off(&mut self, shard: ShardId) -> RestoredState {
+        let parts = self.parts.extract_if(.., |group, _| shard.owns(*group));
+        RestoredState {
+            parts: parts.collect(),
+        }
     }
 
     pub(crate) fn contains(&self, group: GroupUid) -> bool {

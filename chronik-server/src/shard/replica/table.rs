@@ -2,20 +2,27 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::time::Instant;
 
 use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::{GroupUid, ReplicaId};
 use chronik_core::partition::Control;
 use chronik_core::raft::RaftGroup;
+use chronik_core::shard::ShardId;
 use rustc_hash::FxHashMap;
 
 use super::{GroupName, MetadataReplica, PartitionReplica, Replica, ReplicaKey};
 use crate::shard::acks::Ticket;
+use crate::shard::catalog_publisher::MetadataState;
 use crate::telemetry::metrics::{Label, Metrics, Visit};
 
 /// A replica that may have output must be touched: a cycle drains only those, so it costs nothing per idle partition.
 #[derive(Default)]
 pub(crate) struct ReplicaTable {
+    shard: ShardId,
+    /// On all shards but the first: what that one has published of the metadata replica.
+    published_catalog: Option<Catalog>,
+    published_state: Option<(MetadataState, Instant)>,
     replicas: FxHashMap<GroupUid, Replica>,
     touched: Vec<GroupUid>,
     visits: Visits,
@@ -35,6 +42,35 @@ impl Visits {
 const MAX_NAMES: usize = 3;
 
 impl ReplicaTable {
+    pub(crate) fn set_shard(&mut self, shard: ShardId) {
+        self.shard = shard;
+    }
+
+    pub(crate) fn shard(&self) -> ShardId {
+        self.shard
+    }
+
+    pub(crate) fn set_catalog(&mut self, catalog: Catalog) {
+        self.published_catalog = Some(catalog);
+    }
+
+    pub(crate) fn set_metadata_state(&mut self, state: MetadataState, expiry: Instant) {
+        self.published_state = Some((state, expiry));
+    }
+
+    /// `None` on the first shard, which has the metadata replica itself.
+    pub(crate) fn metadata_state(&self) -> Option<MetadataState> {
+        self.published_state.map(|(state, _)| state)
+    }
+
+    /// Whether nothing suggests that the catalog is outdated, and names settings or a hold that no longer apply.
+    pub(crate) fn is_catalog_current(&self) -> bool {
+        match self.published_state {
+            Some((state, expiry)) => state.is_current && Instant::now() < expiry,
+            None => self.metadata().is_some_and(MetadataReplica::is_current),
+        }
+    }
+
     pub(crate) fn insert(&mut self, replica: Replica) {
         self.replicas.insert(replica.uid(), replica);
     }
@@ -103,12 +139,13 @@ impl ReplicaTable {
         self.get_mut(group)?.partition_mut()
     }
 
+    /// Only on the first shard.
     pub(crate) fn metadata(&self) -> Option<&MetadataReplica> {
         self.get(GroupUid::META)?.metadata()
     }
 
     pub(crate) fn catalog(&self) -> Option<&Catalog> {
-        self.metadata().map(MetadataReplica::catalog)
+        (self.published_catalog.as_ref()).or_else(|| self.metadata().map(MetadataReplica::catalog))
     }
 
     /// Returns the topic of a partition's replica, and the partition's number.
@@ -206,6 +243,9 @@ impl ReplicaTable {
     /// Whether there is no other node to hold replicas or receive updates. The last node removed from the catalog may
     /// still be a voter.
     pub(crate) fn is_single_node(&self) -> bool {
+        if let Some(state) = self.metadata_state() {
+            return state.is_single_node;
+        }
         self.metadata().is_none_or(|metadata| {
             let catalog = metadata.catalog();
             catalog.nodes.len().max(catalog.meta_voters.len()) <= 1

@@ -12,11 +12,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
-use chronik_inbox::Sender;
 use chronik_wal::{ColdStore, FileId};
 use tokio::sync::{oneshot, watch};
 
-use super::event::Event;
+use super::inboxes::Inboxes;
 use crate::telemetry::metrics::Metrics;
 use worker::Worker;
 
@@ -47,7 +46,7 @@ impl Scrubber {
     pub(super) fn start(
         settings: Settings,
         store: ColdStore,
-        shard: Sender<Event>,
+        shard: Inboxes,
         metrics: Arc<Metrics>,
     ) -> io::Result<Scrubber> {
         let (commands, inbox) = sync_channel(state::MAX_DAMAGED_FILES);

@@ -7,15 +7,14 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use chronik_inbox::Sender;
-use chronik_wal::{ColdStore, FileId, ReadError, ReplaceError, Scrub, WalEvent};
+use chronik_wal::{ColdStore, FileId, ReadError, ReplaceError, Scrub};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::state::{Action, State, Status};
 use super::{Command, Settings};
 use crate::clock;
-use crate::shard::event::{Event, LogEvent};
+use crate::shard::inboxes::Inboxes;
 use crate::storage::data_dir::{SCRUB_FILE, replace_file};
 use crate::telemetry::metrics::Metrics;
 
@@ -34,7 +33,7 @@ pub(super) struct Worker {
     settings: Settings,
     store: ColdStore,
     commands: Receiver<Command>,
-    shard: Sender<Event>,
+    shard: Inboxes,
     status: watch::Sender<Status>,
     metrics: Arc<Metrics>,
     state: State,
@@ -66,7 +65,7 @@ impl Worker {
         settings: Settings,
         store: ColdStore,
         commands: Receiver<Command>,
-        shard: Sender<Event>,
+        shard: Inboxes,
         metrics: Arc<Metrics>,
     ) -> (Worker, watch::Receiver<Status>) {
         let state = load_state(&settings.data_dir.join(SCRUB_FILE));
@@ -201,9 +200,7 @@ impl Worker {
         self.metrics.scrub.bytes.add(step.bytes);
         for (group, damage) in step.damage {
             reading.has_damaged_entries = true;
-            let report = LogEvent::Wal(WalEvent::Damaged { group, damage });
-            // Sending fails only after the shard has stopped.
-            _ = self.shard.send(report.into());
+            self.shard.report_damage(group, damage);
         }
         if let Some(damage) = step.file_damage {
             reading.has_damaged_structure = true;

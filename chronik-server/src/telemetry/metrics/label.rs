@@ -319,6 +319,10 @@ pub struct ErrorNumber(pub i16);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerNode(pub u64);
 
+/// One of the shards of this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardNumber(pub usize);
+
 /// The version of this program, the only one it knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version;
@@ -355,6 +359,20 @@ impl Label for ErrorNumber {
             None | Some(ResponseError::Unknown(_)) => code.to_string(),
             Some(error) => ErrorName(&error).to_string(),
         }
+    }
+}
+
+impl Label for ShardNumber {
+    const NAME: &'static str = "shard";
+    const COUNT: usize = chronik_core::shard::MAX_SHARDS;
+    const IS_SPARSE: bool = true;
+
+    fn position(self) -> usize {
+        self.0
+    }
+
+    fn text(position: usize) -> String {
+        position.to_string()
     }
 }
 

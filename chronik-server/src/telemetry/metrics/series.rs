@@ -1,5 +1,8 @@
 //! The kinds of metrics: numbers that many threads change without waiting for each other.
 
+use chronik_core::shard::MAX_SHARDS;
+
+use std::cell::Cell;
 use std::fmt::Write as _;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
@@ -33,6 +36,25 @@ pub struct Counter(AtomicU64);
 /// A number that goes up and down.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicI64);
+
+/// The sum of what the shards have set, each for its own Raft groups.
+pub type ShardSum = ShardGauge<true>;
+
+/// The highest of the values that the shards have set; at least 0.
+pub type ShardMax = ShardGauge<false>;
+
+/// A gauge with one part per shard. A thread sets the part that [`set_thread_shard`] has given it.
+#[derive(Debug, Default)]
+pub struct ShardGauge<const IS_SUM: bool>([Gauge; MAX_SHARDS]);
+
+thread_local! {
+    static THREAD_SHARD: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Makes the calling thread that of this shard.
+pub fn set_thread_shard(number: usize) {
+    THREAD_SHARD.set(number);
+}
 
 /// One of a few numbered states, also zero; not shown before it is first set.
 #[derive(Debug)]
@@ -139,6 +161,33 @@ impl Gauge {
     /// The number.
     pub fn get(&self) -> i64 {
         self.0.load(RELAXED)
+    }
+}
+
+impl<const IS_SUM: bool> ShardGauge<IS_SUM> {
+    /// Sets this shard's value.
+    pub fn set(&self, value: i64) {
+        self.0[THREAD_SHARD.get()].set(value);
+    }
+
+    /// Sets this shard's value to a size or count.
+    pub fn set_len(&self, len: usize) {
+        self.0[THREAD_SHARD.get()].set_len(len);
+    }
+
+    /// Sets this shard's value to an unsigned number.
+    pub fn set_unsigned(&self, value: u64) {
+        self.0[THREAD_SHARD.get()].set_unsigned(value);
+    }
+
+    /// The number for the whole node.
+    pub fn get(&self) -> i64 {
+        let combine = if IS_SUM {
+            i64::saturating_add
+        } else {
+            i64::max
+        };
+        self.0.iter().map(Gauge::get).fold(0, combine)
     }
 }
 
@@ -270,6 +319,20 @@ impl Series for Counter {
 }
 
 impl Series for Gauge {
+    fn kind(&self) -> &'static str {
+        "gauge"
+    }
+
+    fn is_untouched(&self) -> bool {
+        self.get() == 0
+    }
+
+    fn render(&self, name: &str, labels: &str, text: &mut String) {
+        sample(text, name, labels, self.get());
+    }
+}
+
+impl<const IS_SUM: bool> Series for ShardGauge<IS_SUM> {
     fn kind(&self) -> &'static str {
         "gauge"
     }

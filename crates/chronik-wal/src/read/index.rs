@@ -140,6 +140,15 @@ impl Index {
         }
     }
 
+    /// Moves some groups to an index of their own. From then on both need every [`SegmentChange`].
+    #[must_use]
+    pub fn split_off(&mut self, is_moved: impl Fn(GroupUid) -> bool) -> Index {
+        Index {
+            groups: self.groups.extract_if(|uid, _| is_moved(*uid)).collect(),
+            segments: self.segments.clone(),
+        }
+    }
+
     /// Forgets a destroyed group.
     pub fn remove(&mut self, group: GroupUid) {
         self.groups.remove(&group);

@@ -86,6 +86,15 @@ impl Plan {
         self.cold.is_empty() && self.parts.is_empty()
     }
 
+    /// Lowers the limit of a plan from [`crate::Index::plan`] to at most `limit`, and returns it.
+    pub fn limit_bytes(&mut self, limit: usize) -> usize {
+        let Pick::Bytes { max_bytes, .. } = &mut self.pick else {
+            return 0;
+        };
+        *max_bytes = limit.min(*max_bytes);
+        *max_bytes
+    }
+
     /// Returns the newest record timestamp of the first entry that a read would return, without reading an entry of the
     /// WAL. It may read other files, so call it where blocking is allowed.
     pub fn first_timestamp(&self) -> Option<i64> {
