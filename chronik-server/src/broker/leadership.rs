@@ -12,7 +12,7 @@ use super::MetadataWatch;
 use crate::peer::Peers;
 use crate::rpc::{Quorum, Reply, Request};
 use crate::shard::ShardRouter;
-use crate::shard::event::{ControlEvent, Query};
+use crate::shard::event::Query;
 
 /// A leadership transfer takes two network hops and an fsync; a lagging target catches up first.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -90,7 +90,7 @@ impl Leadership {
         partitions.retain(|partition| view.awaits_leader(partition));
         if (1..=MAX_WANTED).contains(&partitions.len()) {
             let groups = partitions.iter().map(|partition| partition.group);
-            self.shard.send(ControlEvent::WantLeaders(groups.collect()));
+            self.shard.want_leaders(groups.collect());
         }
         let end = Instant::now() + MAX_ELECTION_WAIT;
         let mut leaders = self.metadata.leader_changes();

@@ -260,6 +260,7 @@ impl Event {
             | Event::Log(_)
             | Event::Control(
                 ControlEvent::TransferToNodes(_)
+                | ControlEvent::WantLeaders(_)
                 | ControlEvent::HandOffLeadership { .. }
                 | ControlEvent::Tier(_)
                 | ControlEvent::Catalog(_),

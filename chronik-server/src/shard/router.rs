@@ -175,6 +175,11 @@ impl ShardRouter {
         self.send_split(targets, |target| target.0, ControlEvent::TransferToNodes);
     }
 
+    /// Gives the elections of these groups priority, because clients wait for them.
+    pub(crate) fn want_leaders(&self, groups: Vec<GroupUid>) {
+        self.send_split(groups, |group| *group, ControlEvent::WantLeaders);
+    }
+
     /// Notifies the shard that this node is about to lead a group at an operator's request.
     pub(crate) fn pin_leader(&self, group: GroupUid) {
         self.send(ControlEvent::PinLeader(group));

@@ -332,9 +332,9 @@ metrics_table! {
         /// Campaigns that replicas of this node began, retries and pre-votes that failed included.
         campaigns: Counter = "chronik_raft_campaigns_total";
         /// Raft groups in which this node has a campaign scheduled or queued.
-        elections_waiting: Gauge = "chronik_raft_elections_waiting";
+        elections_waiting: ShardSum = "chronik_raft_elections_waiting";
         /// Elections that this node has begun, and that have neither ended nor timed out.
-        elections_in_flight: Gauge = "chronik_raft_elections_in_flight";
+        elections_in_flight: ShardSum = "chronik_raft_elections_in_flight";
         /// Time for which this node knew no leader before it won an election; the detection of the failure comes before that.
         election_latency: Milliseconds = "chronik_raft_election_latency_ms";
         /// Time from a request to another node until its response: forwarded proposals, leader and ISR updates, and admin requests. Raft messages have no response of their own; see `chronik_peer_round_trip_seconds`.

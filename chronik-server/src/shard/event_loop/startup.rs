@@ -253,11 +253,10 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             read_index: ReadIndexQueue::new(settings.stall_timeout, start.planted),
             commit_notifier: CommitNotifier::default(),
             catch_up: CatchUpThrottle::new(Arc::clone(&throttle), metrics.clone()),
-            elections: Elections::new(election::Settings::new(
-                start.node,
-                settings.stall_timeout,
-                start.planted,
-            )),
+            elections: Elections::new(
+                election::Settings::new(start.node, settings.stall_timeout, start.planted),
+                metrics.clone(),
+            ),
             metadata: MetadataService::new(
                 start.boot,
                 view.clone(),
