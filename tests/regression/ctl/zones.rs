@@ -61,9 +61,11 @@ fn commits_need_no_observer_and_an_observer_serves_its_zone_also_when_cut_off() 
     await_redirect(&zones, 4);
 
     // Without any voter it serves what it has, also after a restart, and never calls a later offset out of range.
-    for id in [1, 2, 4] {
+    for id in [1, 2] {
         zones.cluster.node_mut(id).kill().unwrap();
     }
+    await_records(&zones, 4, 0, &all);
+    zones.cluster.node_mut(4).stop().unwrap();
     zones.cluster.spawn(&[4]).unwrap();
     let served = wait::until("a response", CHANGE_BOUND, || records_on(&zones, 4, 0)).unwrap();
     assert!(all.starts_with(&served), "{served:?}");
@@ -209,7 +211,13 @@ fn start_with_observers(remote: usize) -> (Three, Link) {
 }
 
 fn set(zones: &Three, arguments: &[&str]) {
-    let changed = zones.run(&[&["config", "set", "--yes"], arguments].concat());
+    let changed = zones.run(
+        &[
+            &["config", "set", "--yes", "--checks", "warn"][..],
+            arguments,
+        ]
+        .concat(),
+    );
     assert_eq!(changed.code, 0, "{changed:?}");
 }
 

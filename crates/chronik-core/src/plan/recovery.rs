@@ -174,7 +174,11 @@ pub fn plan_partition(
 
 fn most_up_to_date<'a>(logs: impl IntoIterator<Item = &'a ReplicaLog>) -> Option<&'a ReplicaLog> {
     let logs = logs.into_iter().filter(|log| log.last_index > 0);
-    logs.max_by_key(|log| (log.last_term, log.last_index, !log.is_damaged, log.replica))
+    logs.max_by_key(|log| {
+        // Of equal logs, an observer's is kept last: its zone is not meant to have voters.
+        let quality = (!log.is_damaged, log.members.is_voter(log.replica.0));
+        (log.last_term, log.last_index, quality, log.replica)
+    })
 }
 
 /// Spreads partitions over the available nodes, drained ones only if there are no others.
