@@ -237,6 +237,9 @@ pub(crate) struct RunOptions {
     /// run is secured too.
     #[arg(long)]
     pub(crate) secure: bool,
+    /// Shards of each Chronik node: 1 to 16, or `vary` for another number at each start. A replay keeps it.
+    #[arg(long, value_name = "COUNT", value_parser = parse_shards)]
+    pub(crate) shards: Option<String>,
     /// Credentials for `attach`: a file with librdkafka's `security.protocol`, `ssl.*.location` and `sasl.*` properties.
     #[arg(long, value_name = "FILE", conflicts_with = "secure")]
     pub(crate) client_config: Option<PathBuf>,
@@ -298,4 +301,11 @@ pub(crate) enum Profile {
     Liveness,
     /// A random subset of all faults for each schedule.
     Swarm,
+}
+
+fn parse_shards(text: &str) -> Result<String, &'static str> {
+    match text == chronik_local::VARYING_SHARDS || matches!(text.parse::<u8>(), Ok(1..=16)) {
+        true => Ok(text.to_owned()),
+        false => Err("expected 1 to 16, or `vary`"),
+    }
 }

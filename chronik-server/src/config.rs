@@ -614,10 +614,11 @@ impl Default for Config {
 /// The smallest factor that survives the loss of a replica without stopping.
 const REPLICATION_FACTOR: u16 = 3;
 
-/// The load generator, the fault injector and the build use the same prefix for their own keys.
+/// The load generator, the fault injector, the tests and the build use the same prefix for their own keys.
 fn belongs_to_another_program(name: &str) -> bool {
     name.starts_with("CHRONIK_BENCH_")
         || name.starts_with("CHRONIK_CHAOS_")
+        || name.starts_with("CHRONIK_TEST_")
         || name == "CHRONIK_COMMIT"
 }
 

@@ -41,11 +41,12 @@ tests:
   - name: ChronikShardStuck
     interval: 15s
     input_series:
-      - { series: 'chronik_shard_cycle_seconds_count{cluster="a", instance="a1"}', values: 0+9x4 36+0x40 }
+      - { series: 'chronik_shard_busy_seconds_total{cluster="a", instance="a1", shard="0"}', values: 0+9x4 36+0x40 }
+      - { series: 'chronik_shard_busy_seconds_total{cluster="a", instance="a1", shard="1"}', values: 0+9x40 }
       - { series: 'chronik_ready{cluster="a", instance="a1"}', values: 1+0x40 }
-      - { series: 'chronik_shard_cycle_seconds_count{cluster="a", instance="a2"}', values: 0+9x40 }
+      - { series: 'chronik_shard_busy_seconds_total{cluster="a", instance="a2", shard="0"}', values: 0+9x40 }
       - { series: 'chronik_ready{cluster="a", instance="a2"}', values: 1+0x40 }
-      - { series: 'chronik_shard_cycle_seconds_count{cluster="b", instance="b1"}', values: 0+0x40 }
+      - { series: 'chronik_shard_busy_seconds_total{cluster="b", instance="b1", shard="0"}', values: 0+0x40 }
       - { series: 'chronik_ready{cluster="b", instance="b1"}', values: 0+0x40 }
     promql_expr_test:
       - expr: &ShardStuck sum without (alertname, alertstate) (ALERTS{alertname="ChronikShardStuck", alertstate="firing"})

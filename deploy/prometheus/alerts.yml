@@ -32,7 +32,7 @@ groups:
       - alert: ChronikShardStuck
         # Scrapes and heartbeats do not pass through the event loop, and its gauges keep their last values.
         expr: |
-          sum by (cluster, instance) (rate(chronik_shard_cycle_seconds_count[2m])) == 0
+          min by (cluster, instance) (rate(chronik_shard_busy_seconds_total[2m])) == 0
           and on (cluster, instance) chronik_ready == 1
         for: 1m
         labels:

@@ -55,6 +55,7 @@ mod s3;
 mod scrub;
 mod secrets;
 mod security;
+mod shards;
 mod soak;
 mod state_limits;
 mod steady_state;

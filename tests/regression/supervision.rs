@@ -171,7 +171,7 @@ fn read_log(node: &Node) -> String {
 fn probe(node: &Launch, flags: &[&str]) -> (i32, String) {
     let mut command = Command::new(&node.program);
     command.arg("probe").args(&node.args).args(flags);
-    let output = command.envs(node.environment.clone()).output().unwrap();
+    let output = command.envs(node.next_environment()).output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat());
     (output.status.code().unwrap(), text.unwrap())
 }

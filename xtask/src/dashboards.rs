@@ -56,7 +56,7 @@ const DASHBOARDS: [(&str, &str, &[Panel]); 5] = [
         Panel("Replication traffic", "Bps", "Raft messages, by the receiving node.", &[("node {{peer}}", "sum by (peer) (rate(chronik_peer_bytes_sent_total{}[]))")]),
         Panel("Partitions being reassigned", "short", "See chronikctl rebalance status.", &[("partitions", "max(chronik_reassigning_partitions{})")]),
         Panel("Reassignment traffic", "Bps", "Catch-up of new replicas, which the throttle limits.", &[("{{instance}}", "rate(chronik_raft_catch_up_bytes_total{}[])")]),
-        Panel("Event loop busy", "percentunit", "Near 100 % the shard thread is the bottleneck.", &[("{{instance}}", "rate(chronik_shard_busy_seconds_total{}[])")]),
+        Panel("Event loop busy", "percentunit", "Near 100 % a shard's thread is the bottleneck.", &[("{{instance}} shard {{shard}}", "rate(chronik_shard_busy_seconds_total{}[])")]),
         Panel("Queue depth", "short", "The deepest queue of each kind.", &[("{{queue}}", "max by (queue) (chronik_queue_depth{})")]),
         Panel("Queue rejections", "ops", "Work refused because a queue was full.", &[("{{queue}}", "sum by (queue) (rate(chronik_queue_rejected_total{}[]))")]),
     ]),

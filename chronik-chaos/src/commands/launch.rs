@@ -60,12 +60,16 @@ pub(crate) fn plan(
             plan.scenario.name
         )));
     }
-    decide_security(plan, options)
+    apply_options(plan, options)
 }
 
-/// Secures the cluster if the options, the scenario or one of its faults asks for that, or says why it cannot be.
-pub(super) fn decide_security(mut plan: Plan, options: &RunOptions) -> Result<Plan, CommandError> {
+/// Sets the number of shards, and secures the cluster if the options, the scenario or one of its faults asks for that,
+/// or says why it cannot be.
+pub(super) fn apply_options(mut plan: Plan, options: &RunOptions) -> Result<Plan, CommandError> {
     let scenario = &mut plan.scenario;
+    if let (Some(shards), TargetKind::Chronik { .. }) = (&options.shards, &plan.target) {
+        (scenario.cluster.settings).insert("node.shards".to_owned(), shards.clone());
+    }
     let is_needed = scenario.faults().any(Fault::needs_security);
     scenario.cluster.secure |= options.secure || is_needed;
     let obstacle = match plan.target {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::launch::{decide_security, launch, plan, show, worst};
+use super::launch::{apply_options, launch, plan, show, worst};
 use super::{CommandError, CommandResult};
 use crate::cli::{RunOptions, TargetName};
 use crate::output;
@@ -58,7 +58,7 @@ pub(crate) fn again(
         is_quiet: options.quiet,
         ..same
     };
-    decide_security(again, options)
+    apply_options(again, options)
 }
 
 /// The classes of errors that were found.

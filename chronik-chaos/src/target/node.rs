@@ -147,7 +147,7 @@ impl Node {
             ("CHRONIK_ADMIN_LISTEN", self.admin.address.to_string()),
         ];
         let own = own.map(|(name, value)| (name.to_owned(), value));
-        launch.environment.iter().cloned().chain(own).collect()
+        launch.next_environment().into_iter().chain(own).collect()
     }
 
     /// A node with the same id and settings on the same host, with an empty directory and ports of its own.

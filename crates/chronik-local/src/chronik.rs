@@ -8,6 +8,7 @@ use std::time::Duration;
 use chronik_security::credentials::{Connector, Credentials};
 
 use crate::cluster::Cluster;
+use crate::config::test_shards;
 use crate::error::LocalError;
 use crate::node::Node;
 use crate::ports::free_port;
@@ -57,9 +58,13 @@ impl Listeners {
 
 impl ChronikOptions {
     /// Options for a test: automatic rebalancing does not compete with its operations, however slow the machine is. `dir`
-    /// holds the data directory and the log file; it must exist.
+    /// holds the data directory and the log file; it must exist. `CHRONIK_TEST_SHARDS` sets `node.shards`.
     pub fn new(program: impl Into<PathBuf>, dir: impl Into<PathBuf>) -> Self {
-        Self::with_server_defaults(program, dir).with("rebalance.interval", "1d")
+        let options = Self::with_server_defaults(program, dir).with("rebalance.interval", "1d");
+        match test_shards() {
+            Some(shards) => options.with("node.shards", &shards),
+            None => options,
+        }
     }
 
     /// As [`Self::new`], with no setting changed.

@@ -6,6 +6,7 @@
 pub mod cgroup;
 mod chronik;
 mod cluster;
+mod config;
 pub mod contender;
 pub mod cpu_steal;
 mod error;
@@ -23,6 +24,7 @@ pub mod wait;
 
 pub use chronik::{ChronikOptions, Listeners};
 pub use cluster::Cluster;
+pub use config::VARYING_SHARDS;
 pub use error::LocalError;
 pub use kafka::KafkaOptions;
 pub use node::Node;

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
+use crate::chronik::environment_name;
+use crate::config::{TEST_SHARDS, VARYING_SHARDS, next_shards};
 use crate::error::LocalError;
 use crate::wait;
 
@@ -68,6 +70,17 @@ impl Launch {
         Ok(child.id())
     }
 
+    /// The environment for one start: [`VARYING_SHARDS`] is replaced by a number.
+    pub fn next_environment(&self) -> Vec<(String, String)> {
+        let mut environment = self.environment.clone();
+        for (name, value) in &mut environment {
+            if *name == environment_name("node.shards") && value == VARYING_SHARDS {
+                *value = next_shards(&self.working_dir).to_string();
+            }
+        }
+        environment
+    }
+
     /// The last lines of the log, for error messages.
     pub fn log_tail(&self) -> String {
         const LINES_MAX: usize = 30;
@@ -85,11 +98,12 @@ impl Launch {
         let mut command = Command::new(&self.program);
         command
             .args(&self.args)
-            .envs(self.environment.iter().cloned())
+            .envs(self.next_environment())
             .current_dir(&self.working_dir)
             .stdin(Stdio::null())
             .stdout(log)
-            .stderr(log_clone);
+            .stderr(log_clone)
+            .env_remove(TEST_SHARDS);
         Ok(command)
     }
 

@@ -51,6 +51,8 @@ pub(super) const STEPS: &[Step] = &[
         .building(&["chaos/chronik-server"]),
 
     Step::new("test-full", 180, "cargo xtask test --full"),
+    Step::new("test-4-shards", 180, "CHRONIK_TEST_SHARDS=4 cargo xtask test --full"),
+    Step::new("test-vary-shards", 180, "CHRONIK_TEST_SHARDS=vary cargo xtask test --full"),
     Step::new("applications", 90, "cargo xtask test applications::"),
     Step::new("simulator", 20, "cargo xtask sim --seeds {n}").scaled(2000, 30),
     Step::new("simulator-mutants", 45, "cargo xtask sim --mutants"),
@@ -62,6 +64,8 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("topic-creation", 10, "{bin}/chronik-chaos run topic-creation --server {server} --resume --out {out}"),
     Step::released("chaos-pr", 45, "{bin}/chronik-chaos run --suite pr --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-pr-secure", 45, "{bin}/chronik-chaos run --suite pr --secure --sample {share} --server {server} --resume --out {out}"),
+    Step::released("chaos-pr-4-shards", 45, "{bin}/chronik-chaos run --suite pr --shards 4 --sample {share} --server {server} --resume --out {out}"),
+    Step::released("chaos-pr-vary-shards", 45, "{bin}/chronik-chaos run --suite pr --shards vary --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-nightly", 75, "{bin}/chronik-chaos run --suite nightly --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-single", 15, "{bin}/chronik-chaos run --suite single --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-failover", 30, "{bin}/chronik-chaos run --suite failover --sample {share} --server {server} --resume --out {out}"),
