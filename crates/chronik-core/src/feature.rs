@@ -162,6 +162,7 @@ features! {
     Transactions V6 "using transactions",
     TopicDefaults V6 "setting cluster-wide defaults for topic configs",
     ConsumerProtocol V6 "using the consumer group protocol of KIP-848",
+    Hibernation V7 "ticking idle partitions more slowly, and exchanging digests of their leaders",
     Zones V7 "using observers and leader preference by zone",
 }
 

@@ -6,6 +6,7 @@
 //! - [`ids`]: identifiers of nodes, Raft groups, topics and partitions.
 //! - [`raft`]: one Raft group: `step(event) -> actions`.
 //! - [`election`]: when a node campaigns, steps down and transfers leadership.
+//! - [`hibernation`]: which Raft groups a tick visits, and the digests of their leaders that nodes compare.
 //! - [`partition`]: what a Kafka partition adds to a Raft group: offsets, epochs, producers, transactions.
 //! - [`catalog`]: the replicated state of the metadata group: topics, placement, configs, producer ids.
 //! - [`feature`]: feature levels, and what each one adds.
@@ -31,6 +32,7 @@ pub mod discovery;
 pub mod election;
 pub mod feature;
 pub mod fetch_session;
+pub mod hibernation;
 pub mod ids;
 pub mod lane;
 pub mod partition;

@@ -1,10 +1,11 @@
 //! The state of the other nodes, as reported by the failure detector and by the nodes themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::Time;
-use crate::ids::{GroupUid, NodeId, ReplicaId};
-use crate::raft::RaftGroup;
+use crate::hibernation::PeerHealth;
+use crate::ids::NodeId;
 
 /// Which other nodes are alive, suspected, or ineligible to lead. A node that was never seen is none of these.
 pub struct Liveness<T> {
@@ -38,11 +39,15 @@ impl<T: Time> Liveness<T> {
         self.alive.contains_key(&node)
     }
 
-    /// Whether a group may be quiescent and tick more slowly. The metadata group never is: every startup and every new
-    /// member waits for it.
-    pub fn may_quiesce(&self, group: &RaftGroup) -> bool {
-        group.uid() != GroupUid::META
-            && group.is_quiescent(|replica| self.is_alive(ReplicaId(replica).node()))
+    /// A node counts as lost once it has been unreachable for `max_lag`.
+    pub fn health(&self, node: NodeId, now: T, max_lag: Duration) -> PeerHealth {
+        match self.suspected.get(&node) {
+            None if self.is_alive(node) => PeerHealth::Alive,
+            None => PeerHealth::Unknown,
+            Some(suspicion) if suspicion.is_stalled => PeerHealth::Stalled,
+            Some(suspicion) if now < suspicion.since + max_lag => PeerHealth::Down,
+            Some(_) => PeerHealth::Lost,
+        }
     }
 
     /// Returns every node ever seen, whether it is alive, and since when it is in that state.

@@ -29,7 +29,8 @@ pub(super) struct InSync {
 
 #[derive(Clone, Copy, Debug)]
 struct Follower {
-    last_response: u64,
+    /// None if the peer is lost.
+    last_response: Option<u64>,
     is_in_sync: bool,
     caught_up_since: u64,
 }
@@ -69,16 +70,16 @@ impl InSync {
         let mut peers = BTreeMap::new();
         for peer in voters {
             let fresh = Follower {
-                last_response: tick,
+                last_response: Some(tick),
                 is_in_sync: true,
                 caught_up_since: tick,
             };
             let mut follower = self.peers.get(&peer.replica).copied().unwrap_or(fresh);
             if peer.is_active {
-                follower.last_response = tick;
+                follower.last_response = Some(tick);
             }
-            let is_caught_up =
-                tick - follower.last_response < lag.max_ticks && peer.matched >= floor;
+            let is_recent = |response| tick - response < lag.max_ticks;
+            let is_caught_up = follower.last_response.is_some_and(is_recent) && peer.matched >= floor;
             if !is_caught_up {
                 follower.caught_up_since = tick;
                 follower.is_in_sync = false;
@@ -89,9 +90,12 @@ impl InSync {
         self.peers = peers;
     }
 
-    /// Returns whether all voters are in sync, with none lagging or waiting to rejoin the ISR.
-    pub(super) fn is_complete(&self) -> bool {
-        self.peers.values().all(|peer| peer.is_in_sync)
+    /// Takes a peer out of the ISR until it responds and keeps up again. Returns whether it was in sync.
+    pub(super) fn remove(&mut self, replica: u64) -> bool {
+        self.peers.get_mut(&replica).is_some_and(|peer| {
+            peer.last_response = None;
+            std::mem::take(&mut peer.is_in_sync)
+        })
     }
 
     /// A voter is in sync until a tick finds otherwise: after an election, and after its promotion.

@@ -9,6 +9,7 @@ mod in_sync;
 mod initial_leader;
 mod install;
 mod members;
+mod quiescence;
 mod reads;
 mod ready;
 mod storage;
@@ -24,7 +25,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use chronik_fault::{Fault, Planted};
 use raft::eraftpb::{Entry, Message, MessageType};
-use raft::{Config, Progress, ProgressState, RawNode, SnapshotStatus, StateRole};
+use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 
 use crate::ids::GroupUid;
 use crate::wire::{Reader, WireError, Writer};
@@ -161,6 +162,8 @@ pub struct RaftGroup {
     defers_campaigns: bool,
     in_sync: InSync,
     catch_up: CatchUp,
+    /// It is ticked by the slow clock.
+    is_hibernating: bool,
     planted: Planted,
 }
 
@@ -222,6 +225,7 @@ impl RaftGroup {
             defers_campaigns: false,
             in_sync: InSync::new(settings.lag),
             catch_up: CatchUp::default(),
+            is_hibernating: false,
             planted: settings.planted,
         }
     }
@@ -507,6 +511,10 @@ impl RaftGroup {
             // A replica that requests votes is no longer the leader, so its own lease must not block it.
             self.forget_leader(from);
         }
+        if self.is_hibernating && is_vote_request(message.get_msg_type()) {
+            // A leader ignores the request, and its next heartbeat is far away.
+            self.announce_leadership();
+        }
         // An error means that the sender is not a member, or that there is no leader to forward to.
         let _ = self.node.step(message);
         self.clamp_progress(from);
@@ -544,32 +552,6 @@ impl RaftGroup {
         }
         if self.is_leader() {
             self.update_isr();
-        }
-    }
-
-    /// Returns whether the group is quiescent: it is idle and the failure detector reports its peers alive. That is a
-    /// leader whose members all have every entry, or a follower that has a leader. It may then be ticked less often.
-    pub fn is_quiescent(&self, is_alive: impl Fn(u64) -> bool) -> bool {
-        let raft = &self.node.raft;
-        if !self.reads.is_idle() {
-            return false;
-        }
-        match raft.state {
-            StateRole::Leader => {
-                let last_index = self.last_index();
-                let is_caught_up = |(replica, progress): (&u64, &Progress)| {
-                    let is_responsive = progress.recent_active && is_alive(*replica);
-                    let is_absent_learner = || !is_alive(*replica) && self.is_learner(*replica);
-                    (progress.matched == last_index && (is_responsive || *replica == raft.id))
-                        || is_absent_learner()
-                };
-                raft.raft_log.committed == last_index
-                    && raft.lead_transferee.is_none()
-                    && self.in_sync.is_complete()
-                    && raft.prs().iter().all(is_caught_up)
-            }
-            StateRole::Follower => raft.leader_id != 0 && is_alive(raft.leader_id),
-            StateRole::Candidate | StateRole::PreCandidate => false,
         }
     }
 

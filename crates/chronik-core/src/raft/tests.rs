@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
+use crate::hibernation::PeerHealth::{Alive, Down};
 
 const SETTINGS: Settings = Settings {
     uid: GroupUid(9),
@@ -313,16 +314,16 @@ fn a_stale_candidate_is_recognized() {
 #[test]
 fn a_follower_is_quiescent_while_its_leader_is_alive() {
     let mut group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
-    assert!(!group.is_quiescent(|_| true), "no leader");
+    assert!(!group.is_quiescent(|_| Alive), "no leader");
     group
         .step(message(MessageType::MsgHeartbeat, 2, 5))
         .unwrap();
-    assert!(group.is_quiescent(|replica| replica == 2));
-    assert!(!group.is_quiescent(|replica| replica != 2));
+    assert!(group.is_quiescent(|replica| if replica == 2 { Alive } else { Down }));
+    assert!(!group.is_quiescent(|replica| if replica == 2 { Down } else { Alive }));
     sent(&mut group);
     group.read_index();
     assert_eq!(sent(&mut group), [], "its leader has committed nothing yet");
-    assert!(group.is_quiescent(|_| true));
+    assert!(group.is_quiescent(|_| Alive));
     let mut first = message(MessageType::MsgAppend, 2, 5);
     first.commit = 2;
     first.entries.push(raft::prelude::Entry {
@@ -333,7 +334,7 @@ fn a_follower_is_quiescent_while_its_leader_is_alive() {
     group.step(first).unwrap();
     let answers = [MessageType::MsgAppendResponse, MessageType::MsgReadIndex];
     assert_eq!(sent(&mut group), answers);
-    assert!(!group.is_quiescent(|_| true), "a read may need a retry");
+    assert!(!group.is_quiescent(|_| Alive), "a read may need a retry");
 }
 
 #[test]

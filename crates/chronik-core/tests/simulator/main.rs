@@ -9,6 +9,7 @@ mod coverage;
 mod disk;
 mod elections;
 mod execute;
+mod hibernation;
 mod history;
 mod machine;
 mod mutants;
