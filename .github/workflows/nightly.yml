@@ -20,6 +20,7 @@ jobs:
           - { name: tests, only: test-full }
           - { name: 4-shards, only: "test-4-shards,chaos-pr-4-shards" }
           - { name: varying-shards, only: "test-vary-shards,chaos-pr-vary-shards" }
+          - { name: partitions, only: many-partitions }
           - { name: applications, only: applications }
           - { name: simulator, only: "simulator,simulator-mutants,storage-mutants,fuzz" }
           - { name: chaos, only: "cold-start,slow-disk,topic-creation,chaos-pr,chaos-pr-secure,chaos-single" }

@@ -283,7 +283,7 @@ config_table! {
 
     /// Consensus.
     raft: Raft {
-        /// Tick interval, the unit of all Raft timers; idle partitions tick four times more slowly.
+        /// Tick interval, the unit of all Raft timers; idle partitions tick 4 to 64 times more slowly, by the number of partitions in the cluster.
         tick: Duration = "250ms", range "10ms" to "10s", change Restart;
         /// Ticks between two heartbeats of a leader.
         heartbeat_ticks: u32 = "2", range "1" to "1000", change Restart;

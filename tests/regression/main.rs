@@ -39,6 +39,7 @@ mod follower_fetch;
 mod full_disk;
 mod hostile_clients;
 mod idempotent_producers;
+mod many_partitions;
 mod many_topics;
 mod metrics;
 mod mirror_maker;

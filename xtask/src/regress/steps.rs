@@ -62,6 +62,8 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("cold-start", 10, "{bin}/chronik-chaos run cold-start --server {server} --resume --out {out}"),
     Step::released("slow-disk", 10, "{bin}/chronik-chaos run hung-disk-requests --server {server} --resume --out {out}"),
     Step::released("topic-creation", 10, "{bin}/chronik-chaos run topic-creation --server {server} --resume --out {out}"),
+    Step::released("many-partitions", 60, "CHRONIK_TEST_PARTITIONS=100000 CHRONIK_TEST_SERVER={server} CHRONIK_TEST_FIGURES={out}/figures.json \
+        cargo xtask test many_partitions::"),
     Step::released("chaos-pr", 45, "{bin}/chronik-chaos run --suite pr --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-pr-secure", 45, "{bin}/chronik-chaos run --suite pr --secure --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-pr-4-shards", 45, "{bin}/chronik-chaos run --suite pr --shards 4 --sample {share} --server {server} --resume --out {out}"),

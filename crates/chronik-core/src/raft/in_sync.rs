@@ -79,7 +79,8 @@ impl InSync {
                 follower.last_response = Some(tick);
             }
             let is_recent = |response| tick - response < lag.max_ticks;
-            let is_caught_up = follower.last_response.is_some_and(is_recent) && peer.matched >= floor;
+            let is_caught_up =
+                follower.last_response.is_some_and(is_recent) && peer.matched >= floor;
             if !is_caught_up {
                 follower.caught_up_since = tick;
                 follower.is_in_sync = false;

@@ -1,0 +1,270 @@
+//! Three nodes with many partitions: created, written to, idle, failed over and restarted.
+//!
+//! `CHRONIK_TEST_PARTITIONS` sets their number, `CHRONIK_TEST_SERVER` the program, and `CHRONIK_TEST_FIGURES` a file for
+//! the measured times and sizes, which are never asserted. The nightly step `many-partitions` runs 100,000.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use chronik_client::topic_name;
+use chronik_local::{ChronikOptions, Cluster, Node, probe, wait};
+use kafka_protocol::messages::BrokerId;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
+use kafka_protocol::messages::produce_request::{
+    PartitionProduceData, ProduceRequest, TopicProduceData,
+};
+
+use crate::cluster::values;
+use crate::pipelining::batch;
+use crate::support::{choice, server, test_dir, tolerant_options};
+use crate::wire::Wire;
+
+const ALL: [usize; 3] = [1, 2, 3];
+const DEFAULT_PARTITIONS: usize = 300;
+const TOPICS: usize = 10;
+const PARTITIONS_PER_REQUEST: usize = 1000;
+/// Upper bound for each phase, even on a busy machine.
+const BOUND: Duration = Duration::from_mins(10);
+
+const VISITS: &str = "chronik_shard_groups_visited_total";
+const SCANS: &str = "chronik_shard_groups_visited_total{cause=\"scan\"}";
+/// What a node may count per idle second.
+const IDLE_LIMITS: [(&str, &str, f64); 3] = [
+    ("groups_visited", VISITS, 12_000.0),
+    ("messages_sent", "chronik_peer_messages_sent_total", 5000.0),
+    (
+        "messages_received",
+        "chronik_peer_messages_received_total",
+        5000.0,
+    ),
+];
+
+/// The acknowledged offset of one record in each partition, by topic and partition.
+type Offsets = BTreeMap<(usize, i32), i64>;
+
+struct Run {
+    cluster: Cluster,
+    partitions: usize,
+    figures: BTreeMap<String, f64>,
+}
+
+#[test]
+fn many_partitions_idle_cheaply_fail_over_and_restart() {
+    let dir = test_dir();
+    let partitions =
+        choice("CHRONIK_TEST_PARTITIONS").map(|count| count.parse().expect("a number"));
+    let options = match partitions {
+        Some(_) => {
+            let program = choice("CHRONIK_TEST_SERVER").map_or_else(server, PathBuf::from);
+            ChronikOptions::with_server_defaults(program, dir.path())
+        }
+        None => tolerant_options(&dir),
+    };
+    let mut run = Run {
+        cluster: options.cluster(ALL.len()).unwrap(),
+        partitions: partitions.unwrap_or(DEFAULT_PARTITIONS),
+        figures: BTreeMap::new(),
+    };
+    assert!(run.partitions.is_multiple_of(TOPICS));
+    run.cluster.start().unwrap();
+    run.time("creation_s", Run::create_topics);
+    let first = run.time("first_write_s", |run| run.write_to_all("first"));
+    run.measure_idle();
+
+    run.cluster.node_mut(1).kill().unwrap();
+    run.time("failover_s", Run::await_leaders);
+    let second = run.write_to_all("second");
+    run.time("node_restart_s", |run| run.restart(&[1]));
+
+    for id in ALL {
+        run.cluster.node_mut(id).kill().unwrap();
+    }
+    run.time("cluster_restart_s", |run| {
+        run.restart(&ALL);
+        run.await_leaders();
+    });
+    run.read_from_all("first", &first);
+    run.read_from_all("second", &second);
+    assert_eq!(run.cluster.unexpected_errors(&[]).unwrap(), [""; 0]);
+}
+
+impl Run {
+    fn record(&mut self, name: String, value: f64) {
+        println!("{} partitions: {name} = {value:.1}", self.partitions);
+        self.figures.insert(name, value);
+        if let Some(path) = choice("CHRONIK_TEST_FIGURES") {
+            std::fs::write(path, serde_json::to_string(&self.figures).unwrap()).unwrap();
+        }
+    }
+
+    fn time<T>(&mut self, name: &str, phase: impl FnOnce(&mut Run) -> T) -> T {
+        let started = Instant::now();
+        let result = phase(self);
+        self.record(name.to_owned(), started.elapsed().as_secs_f64());
+        result
+    }
+
+    fn create_topics(&mut self) {
+        let mut wire = Wire::connect_to(self.cluster.node(1).kafka_address());
+        for topic in 0..TOPICS {
+            let topic = CreatableTopic::default()
+                .with_name(topic_name(&name_of(topic)))
+                .with_num_partitions((self.partitions / TOPICS) as i32)
+                .with_replication_factor(3);
+            let request = CreateTopicsRequest::default()
+                .with_topics(vec![topic])
+                .with_timeout_ms(50_000);
+            assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
+        }
+        self.await_leaders();
+    }
+
+    fn await_leaders(&mut self) {
+        self.for_all_partitions("leaders", |_, _, partitions| partitions.to_vec());
+    }
+
+    fn restart(&mut self, ids: &[usize]) {
+        self.cluster.spawn(ids).unwrap();
+        for id in ids {
+            let readiness = || self.cluster.node(*id).readiness();
+            wait::until("readiness", BOUND, || {
+                readiness().filter(|(ready, _)| *ready)
+            })
+            .unwrap();
+        }
+    }
+
+    /// Passes each partition to its leader, as node 2 knows it, until `call` returns the partition as done.
+    fn for_all_partitions(
+        &self,
+        condition: &'static str,
+        mut call: impl FnMut(&mut Wire, usize, &[i32]) -> Vec<i32>,
+    ) {
+        for topic in 0..TOPICS {
+            let name = name_of(topic);
+            let mut is_done = vec![false; self.partitions / TOPICS];
+            let attempt = || {
+                let metadata = self.cluster.metadata(2, Some(&[name.as_str()]))?;
+                for id in ALL {
+                    let node = self.cluster.node(id);
+                    let led = metadata.partitions(&name).iter();
+                    let led = led.filter(|it| it.leader == Some(id as i32) && node.pid().is_some());
+                    let mut left: Vec<i32> = led.map(|partition| partition.index).collect();
+                    left.retain(|index| !is_done[*index as usize]);
+                    for chunk in left.chunks(PARTITIONS_PER_REQUEST) {
+                        let mut wire = Wire::connect_to(node.kafka_address());
+                        for index in call(&mut wire, topic, chunk) {
+                            is_done[index as usize] = true;
+                        }
+                    }
+                }
+                (!is_done.contains(&false)).then_some(())
+            };
+            wait::until(condition, BOUND, attempt).unwrap();
+        }
+    }
+
+    fn write_to_all(&self, value: &str) -> Offsets {
+        let mut offsets = Offsets::new();
+        self.for_all_partitions("acknowledgements", |wire, topic, partitions| {
+            let data = partitions.iter().map(|index| {
+                PartitionProduceData::default()
+                    .with_index(*index)
+                    .with_records(Some(batch(value.as_bytes()).into()))
+            });
+            let data = TopicProduceData::default()
+                .with_name(topic_name(&name_of(topic)))
+                .with_partition_data(data.collect());
+            let request = ProduceRequest::default()
+                .with_acks(-1)
+                .with_timeout_ms(30_000)
+                .with_topic_data(vec![data]);
+            let mut done = Vec::new();
+            for placed in &wire.call(9, &request).responses[0].partition_responses {
+                if placed.error_code == 0 {
+                    offsets.insert((topic, placed.index), placed.base_offset);
+                    done.push(placed.index);
+                }
+            }
+            done
+        });
+        offsets
+    }
+
+    fn read_from_all(&self, value: &str, offsets: &Offsets) {
+        self.for_all_partitions("the acknowledged records", |wire, topic, partitions| {
+            let wanted = partitions.iter().map(|index| {
+                FetchPartition::default()
+                    .with_partition(*index)
+                    .with_fetch_offset(offsets[&(topic, *index)])
+                    .with_partition_max_bytes(1 << 10)
+            });
+            let wanted = FetchTopic::default()
+                .with_topic(topic_name(&name_of(topic)))
+                .with_partitions(wanted.collect());
+            let request = FetchRequest::default()
+                .with_replica_id(BrokerId(-1))
+                .with_max_bytes(8 << 20)
+                .with_min_bytes(0)
+                .with_topics(vec![wanted]);
+            let mut done = Vec::new();
+            for found in &wire.call(4, &request).responses[0].partitions {
+                let records = found.records.as_deref().unwrap_or_default();
+                if let Some(first) = values(records).first() {
+                    assert_eq!(first, value, "{topic}/{}", found.partition_index);
+                    done.push(found.partition_index);
+                }
+            }
+            done
+        });
+    }
+
+    /// The window covers one rotation of the slow clock.
+    fn measure_idle(&mut self) {
+        let awake = |id: &usize| sum(&scrape(self.cluster.node(*id)), "chronik_raft_awake_groups");
+        let few = (self.partitions / 10) as f64;
+        let is_idle = || ALL.iter().all(|id| awake(id) <= few).then_some(());
+        wait::until("hibernation", BOUND, is_idle).unwrap();
+        let observe = |cluster: &Cluster| {
+            ALL.map(|id| {
+                let node = cluster.node(id);
+                (scrape(node), node.sample().unwrap(), Instant::now())
+            })
+        };
+        let before = observe(&self.cluster);
+        std::thread::sleep(Duration::from_secs((self.partitions as u64 / 3000).max(2)));
+        let after = observe(&self.cluster);
+        for (id, (before, after)) in ALL.into_iter().zip(before.iter().zip(&after)) {
+            let seconds = (after.2 - before.2).as_secs_f64();
+            let rate = |series| (sum(&after.0, series) - sum(&before.0, series)) / seconds;
+            let cpu = (after.1.cpu_seconds - before.1.cpu_seconds) / seconds;
+            self.record(format!("node_{id}_idle_cpu_percent"), cpu * 100.0);
+            let resident = (after.1.resident_bytes >> 20) as f64;
+            self.record(format!("node_{id}_idle_resident_mib"), resident);
+            for (name, series, limit) in IDLE_LIMITS {
+                let rate = rate(series);
+                self.record(format!("node_{id}_idle_{name}_per_s"), rate);
+                assert!(rate > 0.0 && rate < limit, "node {id}: {rate} {name}");
+            }
+            assert_eq!(rate(SCANS), 0.0, "node {id} iterates over all its groups");
+        }
+    }
+}
+
+fn name_of(topic: usize) -> String {
+    format!("many-{topic}")
+}
+
+fn scrape(node: &Node) -> String {
+    let admin = node.admin_endpoint().expect("an admin listener");
+    probe::http_ok(admin, "/metrics").expect("metrics")
+}
+
+/// Adds the values of all series that begin with `prefix`.
+fn sum(page: &str, prefix: &str) -> f64 {
+    let lines = page.lines().filter(|line| line.starts_with(prefix));
+    let values = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+    values.sum()
+}
