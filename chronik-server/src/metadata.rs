@@ -1,12 +1,14 @@
 //! The cluster state shared by all components: the catalog and the leader of each group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use chronik_core::catalog::{Catalog, Node, Partition};
+use chronik_core::hibernation::{Claim, Digest, Digests};
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_fault::Planted;
 use imbl::OrdMap;
 
 use crate::telemetry::metrics::Counter;
@@ -22,6 +24,7 @@ pub struct View {
     /// Until then it may lack a user or a revocation. It never becomes false again.
     pub is_caught_up: bool,
     pub groups: OrdMap<GroupUid, Arc<GroupStatus>>,
+    pub(crate) tracker: Arc<StatusTracker>,
     /// Nodes that clients cannot reach, as seen from this node, and since when.
     pub unreachable: BTreeMap<NodeId, Instant>,
     /// Nodes that just failed or are suspected, with the time by which failover is expected to finish.
@@ -31,6 +34,7 @@ pub struct View {
 /// The leader and term of a group as one value, so that the term never decreases and both are read consistently.
 #[derive(Debug, Default)]
 pub struct GroupStatus {
+    tracker: Option<(GroupUid, Arc<StatusTracker>)>,
     /// The term in the upper half; the leader's id plus one in the lower half, or 0 for no leader.
     packed: AtomicU64,
     /// Nodes that the leader reports as out of sync. Almost always empty, and locked only briefly.
@@ -44,6 +48,13 @@ pub struct GroupStatus {
     /// Client traffic on this node. It outlives the local replica, so the totals of a topic never decrease.
     produced: Traffic,
     fetched: Traffic,
+}
+
+/// Follows the leaders and ISRs of all groups on this node, so that no reader has to visit them all.
+#[derive(Debug, Default)]
+pub(crate) struct StatusTracker {
+    digests: Mutex<Digests>,
+    changed: Mutex<BTreeSet<GroupUid>>,
 }
 
 /// How far a follower is behind its leader.
@@ -151,7 +162,32 @@ impl View {
     }
 }
 
+impl StatusTracker {
+    pub(crate) fn new(planted: Planted) -> StatusTracker {
+        StatusTracker {
+            digests: Mutex::new(Digests::new(planted)),
+            changed: Mutex::default(),
+        }
+    }
+
+    /// The digest of the partitions that this node believes `leader` to lead.
+    pub(crate) fn digest(&self, leader: NodeId) -> Digest {
+        lock(&self.digests).led_by(leader)
+    }
+
+    /// Returns the groups whose leader or ISR has changed since the last call.
+    pub(crate) fn take_changed(&self) -> BTreeSet<GroupUid> {
+        std::mem::take(&mut *lock(&self.changed))
+    }
+}
+
 impl GroupStatus {
+    pub(crate) fn tracked(group: GroupUid, tracker: Arc<StatusTracker>) -> GroupStatus {
+        let mut status = GroupStatus::default();
+        status.tracker = Some((group, tracker));
+        status
+    }
+
     pub fn leader(&self) -> Leader {
         let packed = self.packed.load(Ordering::Acquire);
         let node = packed & u64::from(u32::MAX);
@@ -167,23 +203,15 @@ impl GroupStatus {
         !lagging.contains(&node)
     }
 
-    /// Whether all replicas of the group are in sync.
-    pub(crate) fn is_fully_replicated(&self) -> bool {
-        let lagging = self.lagging.lock().unwrap_or_else(PoisonError::into_inner);
-        lagging.is_empty()
-    }
-
     pub(crate) fn set_lagging(&self, nodes: &[NodeId]) {
-        let mut lagging = self.lagging.lock().unwrap_or_else(PoisonError::into_inner);
-        if *lagging != nodes {
-            *lagging = nodes.to_vec();
+        if *lock(&self.lagging) != nodes {
+            self.change(|lagging| *lagging = nodes.to_vec());
         }
     }
 
     pub(crate) fn add_lagging(&self, node: NodeId) {
-        let mut lagging = self.lagging.lock().unwrap_or_else(PoisonError::into_inner);
-        if !lagging.contains(&node) {
-            lagging.push(node);
+        if self.is_in_sync(node) {
+            self.change(|lagging| lagging.push(node));
         }
     }
 
@@ -225,8 +253,46 @@ impl GroupStatus {
         let node = node.map_or(0, |node| node.0 + 1);
         let packed = (u64::from(epoch as u32) << 32)
             | u64::from(u32::try_from(node).expect("node ids fit 32 bits"));
-        self.packed.store(packed, Ordering::Release);
+        if self.packed.load(Ordering::Acquire) != packed {
+            self.change(|_| self.packed.store(packed, Ordering::Release));
+        }
     }
+
+    /// Every change of the leader or the ISR goes through here, which keeps the digests exact.
+    fn change(&self, change: impl FnOnce(&mut Vec<NodeId>)) {
+        let mut lagging = lock(&self.lagging);
+        self.toggle_claim(&lagging);
+        change(&mut lagging);
+        self.toggle_claim(&lagging);
+        if let Some((group, tracker)) = &self.tracker {
+            lock(&tracker.changed).insert(*group);
+        }
+    }
+
+    /// The metadata group is in no digest: it never hibernates, and its ISR is not broadcast.
+    fn toggle_claim(&self, lagging: &[NodeId]) {
+        let Leader { node, epoch } = self.leader();
+        if let Some(((group, tracker), leader)) = self.tracker.as_ref().zip(node)
+            && *group != GroupUid::META
+        {
+            lock(&tracker.digests).toggle(Claim {
+                group: *group,
+                leader,
+                epoch,
+                lagging,
+            });
+        }
+    }
+}
+
+impl Drop for GroupStatus {
+    fn drop(&mut self) {
+        self.toggle_claim(&lock(&self.lagging));
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Traffic {
@@ -274,6 +340,23 @@ mod tests {
             is_ranked: false,
         };
         (view, partition)
+    }
+
+    #[test]
+    fn the_digest_follows_a_status_until_it_is_dropped() {
+        let (tracker, leader) = (Arc::new(StatusTracker::default()), NodeId(1));
+        let status = GroupStatus::tracked(GROUP, tracker.clone());
+        status.publish(1, Some(leader));
+        let in_sync = tracker.digest(leader);
+        status.add_lagging(NodeId(2));
+        assert_ne!(tracker.digest(leader), in_sync);
+        status.set_lagging(&[]);
+        assert_eq!(tracker.digest(leader), in_sync);
+        assert_eq!(tracker.take_changed(), BTreeSet::from([GROUP]));
+        status.publish(1, Some(leader));
+        assert!(tracker.take_changed().is_empty());
+        drop(status);
+        assert_eq!(tracker.digest(leader), Digest::default());
     }
 
     #[test]

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_core::catalog::{Command, Proposal};
 use chronik_core::feature::{FeatureLevel, LevelRange};
+use chronik_core::hibernation::Digest;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::repair::Offer;
 use chronik_core::wire::{Reader, WireError, Writer};
@@ -81,6 +82,10 @@ pub(crate) enum Request {
     LeaderIneligible(bool),
     /// All groups whose replica on the sender is damaged.
     Damaged(Vec<GroupUid>),
+    /// Of the partitions that the sender believes the receiver to lead. Needs `Feature::Hibernation`.
+    Digest(Digest),
+    /// The sender is not ready, and asks for all leader and ISR updates. Needs `Feature::Hibernation`.
+    Starting,
     /// Asks the receiver to transfer leadership of these groups to these nodes.
     TransferLeadership(Vec<(GroupUid, NodeId)>),
     /// Asks the metadata leader for the quorum status.
@@ -231,6 +236,11 @@ impl Request {
                 &mut out
             }
             Request::LeaderIneligible(is_ineligible) => out.u8(9).u8((*is_ineligible).into()),
+            Request::Digest(digest) => {
+                digest.write(out.u8(174));
+                &mut out
+            }
+            Request::Starting => out.u8(175),
             Request::Damaged(groups) => {
                 out.u8(10).count(groups.len());
                 groups.iter().for_each(|group| _ = out.u64(group.0));
@@ -310,6 +320,8 @@ impl Request {
                     .collect::<Result<_, _>>()?,
             ),
             9 => Request::LeaderIneligible(input.u8()? != 0),
+            174 => Request::Digest(Digest::read(&mut input)?),
+            175 => Request::Starting,
             10 => Request::Damaged(
                 (0..input.count(8)?)
                     .map(|_| input.u64().map(GroupUid))

@@ -32,14 +32,22 @@ struct Ring {
     first: u64,
     events: VecDeque<ClusterEvent>,
     last: Option<Observation>,
+    groups: Groups,
 }
 
 /// The cluster at one moment, as this node knows it.
 #[derive(Clone, Debug, Default)]
 struct Observation {
     catalog: Catalog,
-    groups: BTreeMap<GroupUid, LeaderAndLag>,
     peers: PeerState,
+}
+
+/// The Raft groups as last observed.
+#[derive(Debug, Default)]
+struct Groups {
+    states: BTreeMap<GroupUid, LeaderAndLag>,
+    /// The topic and the number of each partition.
+    partitions: BTreeMap<GroupUid, (Arc<Topic>, usize)>,
 }
 
 /// This node's observations of the other nodes.
@@ -64,19 +72,21 @@ impl EventLog {
         let peers = peers.or_else(known).unwrap_or_default();
         // Read the view under the lock: of two concurrent polls, the one that compares later must also observe later.
         let view = broker.view();
-        if ring
-            .last
-            .as_ref()
-            .is_some_and(|last| last.is_unchanged(&view, &peers))
-        {
-            return;
-        }
-        let last = Observation::of(&view, peers);
-        let before = ring.last.replace(last);
-        let (Some(before), Some(last)) = (before, &ring.last) else {
+        let catalog = view.catalog.clone();
+        let after = Observation { catalog, peers };
+        let before = ring.last.replace(after.clone());
+        let mut changed = view.tracker.take_changed();
+        let known = before.as_ref().map(|before| &before.catalog);
+        ring.groups
+            .follow_catalog(known, &view.catalog, &mut changed);
+        let of_groups = ring.groups.update(&view, changed);
+        // Learning of the cluster, for the first time or after a restart, produces no events.
+        let Some(before) = before.filter(|it| it.catalog.cluster_id == after.catalog.cluster_id)
+        else {
             return;
         };
-        let mut events = diff(&before, last);
+        let mut events = diff(&before, &after);
+        events.extend(of_groups);
         if events.is_empty() {
             return;
         }
@@ -157,42 +167,65 @@ impl Ring {
     }
 }
 
-impl Observation {
-    /// Cheap check that nothing has changed; returns false whenever a replica is out of sync.
-    fn is_unchanged(&self, view: &View, peers: &PeerState) -> bool {
-        let is_as_before = |(uid, group): (&GroupUid, &LeaderAndLag)| {
-            let status = view.groups.get(uid);
-            let is_in_sync = status.is_none_or(|status| status.is_fully_replicated());
-            is_in_sync && group.lagging.is_empty() && group.leader == view.leader(*uid)
-        };
-        self.peers == *peers
-            && self.catalog.version == view.catalog.version
-            && self.catalog.cluster_id == view.catalog.cluster_id
-            && self.groups.iter().all(is_as_before)
+impl Groups {
+    /// Adds the partitions of new and altered topics to `changed`, and forgets those of deleted topics.
+    fn follow_catalog(
+        &mut self,
+        before: Option<&Catalog>,
+        after: &Catalog,
+        changed: &mut BTreeSet<GroupUid>,
+    ) {
+        if before.is_some_and(|before| before.version == after.version) {
+            return;
+        }
+        changed.insert(GroupUid::META);
+        for topic in before.into_iter().flat_map(|before| before.topics.values()) {
+            if after.topic_by_id(topic.id).is_none() {
+                for partition in &topic.partitions {
+                    self.partitions.remove(&partition.group);
+                    self.states.remove(&partition.group);
+                }
+            }
+        }
+        for topic in after.topics.values() {
+            let known = before.and_then(|before| before.topic_by_id(topic.id));
+            if known.is_none_or(|known| !Arc::ptr_eq(known, topic)) {
+                for (number, partition) in topic.partitions.iter().enumerate() {
+                    self.partitions
+                        .insert(partition.group, (topic.clone(), number));
+                    changed.insert(partition.group);
+                }
+            }
+        }
     }
 
-    fn of(view: &View, peers: PeerState) -> Observation {
-        let topics = view.catalog.topics.values();
-        let partitions = topics.flat_map(|topic| &topic.partitions);
-        let groups = partitions.map(|partition| {
-            let replicas = partition.replicas.iter().copied();
-            let group = LeaderAndLag {
-                leader: view.leader(partition.group),
-                lagging: replicas
-                    .filter(|node| !view.is_in_sync(partition.group, *node))
-                    .collect(),
+    /// Returns the events of the groups that were known before.
+    fn update(&mut self, view: &View, changed: BTreeSet<GroupUid>) -> Vec<ClusterEvent> {
+        let mut events = Vec::new();
+        for group in changed {
+            let partition = self.partitions.get(&group);
+            if partition.is_none() && group != GroupUid::META {
+                continue;
+            }
+            let replicas =
+                (partition.iter()).flat_map(|(topic, number)| &topic.partitions[*number].replicas);
+            let lagging = replicas
+                .copied()
+                .filter(|node| !view.is_in_sync(group, *node));
+            let state = LeaderAndLag {
+                leader: view.leader(group),
+                lagging: lagging.collect(),
             };
-            (partition.group, group)
-        });
-        let meta = LeaderAndLag {
-            leader: view.leader(GroupUid::META),
-            lagging: Vec::new(),
-        };
-        Observation {
-            catalog: view.catalog.clone(),
-            groups: groups.chain([(GroupUid::META, meta)]).collect(),
-            peers,
+            if let Some(known) = self.states.get(&group).filter(|known| **known != state) {
+                let name = match partition {
+                    Some((topic, number)) => format!("{}/{number}", topic.name),
+                    None => names::META.to_owned(),
+                };
+                events.extend(group_events(&name, known, &state));
+            }
+            self.states.insert(group, state);
         }
+        events
     }
 }
 
@@ -207,26 +240,9 @@ impl PeerState {
 }
 
 fn diff(before: &Observation, after: &Observation) -> Vec<ClusterEvent> {
-    // Learning of the cluster, for the first time or after a restart, produces no events.
-    if before.catalog.cluster_id != after.catalog.cluster_id {
-        return Vec::new();
-    }
     let mut events = node_events(before, after);
     if before.catalog.version != after.catalog.version {
         events.extend(catalog_events(&before.catalog, &after.catalog));
-    }
-    let changed = after.groups.iter().filter_map(|(uid, group)| {
-        let known = before.groups.get(uid)?;
-        (known != group).then_some((uid, known, group))
-    });
-    let mut changed = changed.peekable();
-    if changed.peek().is_some() {
-        let names = names::assignments(&after.catalog);
-        for (uid, known, group) in changed {
-            if let Some(assignment) = names.get(uid) {
-                events.extend(group_events(&assignment.name, known, group));
-            }
-        }
     }
     events
 }
@@ -448,19 +464,13 @@ mod tests {
 
     use super::*;
 
-    const GROUP: GroupUid = GroupUid::META;
-
-    fn observation(node: Option<u64>, epoch: i32, lagging: &[u64]) -> Observation {
-        let group = LeaderAndLag {
+    fn state(node: Option<u64>, epoch: i32, lagging: &[u64]) -> LeaderAndLag {
+        LeaderAndLag {
             leader: Leader {
                 node: node.map(NodeId),
                 epoch,
             },
             lagging: lagging.iter().copied().map(NodeId).collect(),
-        };
-        Observation {
-            groups: BTreeMap::from([(GROUP, group)]),
-            ..Observation::default()
         }
     }
 
@@ -471,24 +481,22 @@ mod tests {
 
     #[test]
     fn every_difference_is_one_event() {
-        let before = observation(Some(1), 3, &[2]);
+        let before = Observation::default();
         assert_eq!(kinds(&before, &before), Vec::<String>::new());
-        let mut after = observation(None, 4, &[3]);
+        let mut after = before.clone();
         after.peers.unreachable.insert(NodeId(1));
         after.peers.breaker_open.insert(NodeId(1));
-        let expected = [
-            "NODE_UNREACHABLE",
-            "BREAKER_OPENED",
-            "LEADER_LOST",
-            "ISR_SHRUNK",
-            "ISR_EXPANDED",
-        ];
-        assert_eq!(kinds(&before, &after), expected);
         assert_eq!(
-            kinds(&after, &observation(Some(2), 5, &[3])),
-            ["NODE_REACHABLE", "BREAKER_CLOSED", "LEADER_CHANGED"]
+            kinds(&before, &after),
+            ["NODE_UNREACHABLE", "BREAKER_OPENED"]
         );
-        let again = diff(&before, &observation(Some(1), 4, &[2]));
+        assert_eq!(kinds(&after, &before), ["NODE_REACHABLE", "BREAKER_CLOSED"]);
+
+        let before = state(Some(1), 3, &[2]);
+        let lost = group_events("meta", &before, &state(None, 4, &[3]));
+        let lost = Vec::from_iter(lost.into_iter().map(|event| event.kind));
+        assert_eq!(lost, ["LEADER_LOST", "ISR_SHRUNK", "ISR_EXPANDED"]);
+        let again = group_events("meta", &before, &state(Some(1), 4, &[2]));
         assert_eq!(
             again[0].message,
             "meta: node 1 is leader in term 4 (previously node 1)"

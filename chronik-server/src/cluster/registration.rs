@@ -7,6 +7,7 @@ use chronik_core::catalog::{BucketChange, Command, Hold, Node, Outcome};
 use chronik_core::feature::Feature;
 use chronik_core::ids::NodeId;
 use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until};
 use tracing::{error, info};
 
 use crate::broker::{Broker, View};
@@ -34,6 +35,7 @@ pub(crate) struct Registration {
 
 const BROADCAST_TIMEOUT: Duration = Duration::from_millis(500);
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
+const DIGEST_INTERVAL: Duration = Duration::from_millis(2500);
 /// Delay between registration attempts while there is no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -74,6 +76,7 @@ impl Registration {
         mut stopping: watch::Receiver<bool>,
     ) {
         let mut changes = self.broker.view_changes();
+        let mut next_digests = Instant::now() + DIGEST_INTERVAL;
         loop {
             let view = changes.borrow_and_update().clone();
             self.on_view_change(&view).await;
@@ -96,6 +99,11 @@ impl Registration {
                     Ok(()) => None,
                     Err(_) => return,
                 },
+                () = sleep_until(next_digests) => {
+                    self.send_digests(&view).await;
+                    next_digests = Instant::now() + DIGEST_INTERVAL;
+                    None
+                }
                 update = updates.recv() => update,
                 () = hold_deletions(&self.broker), if must_hold => None,
                 () = register(&self.broker, &self.peers, &node), if must_register && !must_hold => None,
@@ -135,13 +143,15 @@ impl Registration {
         }
     }
 
-    /// Broadcasts to all nodes concurrently. An unreachable node catches up with the next full broadcast.
+    /// Broadcasts to all nodes concurrently. An unreachable node catches up through digests or a repetition.
     async fn broadcast(&self, view: &View, update: NodeUpdate) {
         let update = match update {
             NodeUpdate::LeaderAndIsr(leaders) => Request::LeaderAndIsr(leaders),
             NodeUpdate::CleanOffsets(logs) => Request::CleanOffsets(logs),
             NodeUpdate::LeaderIneligible(is_ineligible) => Request::LeaderIneligible(is_ineligible),
             NodeUpdate::Damaged(groups) => Request::Damaged(groups),
+            NodeUpdate::Digest(digest) => Request::Digest(digest),
+            NodeUpdate::Starting => Request::Starting,
         };
         let update = update.encode();
         let others = view
@@ -150,6 +160,21 @@ impl Registration {
             .keys()
             .filter(|node| **node != self.node.id);
         let send = |node: &NodeId| self.peers.call(*node, update.clone(), BROADCAST_TIMEOUT);
+        futures_util::future::join_all(others.map(send)).await;
+    }
+
+    /// Tells each reachable node what this one believes it to lead.
+    async fn send_digests(&self, view: &View) {
+        if view.catalog.feature_level < Feature::Hibernation.level() {
+            return;
+        }
+        let nodes = view.catalog.nodes.keys().copied();
+        let others =
+            nodes.filter(|node| *node != self.node.id && !view.unreachable.contains_key(node));
+        let send = |node: NodeId| {
+            let request = Request::Digest(view.tracker.digest(node));
+            self.peers.call(node, request.encode(), BROADCAST_TIMEOUT)
+        };
         futures_util::future::join_all(others.map(send)).await;
     }
 

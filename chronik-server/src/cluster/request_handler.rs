@@ -186,6 +186,14 @@ impl Inbox for PeerRequestHandler {
                     shard.deliver_update(from, NodeUpdate::LeaderIneligible(is_ineligible));
                     Reply::Accepted
                 }
+                Request::Digest(digest) => {
+                    shard.deliver_update(from, NodeUpdate::Digest(digest));
+                    Reply::Accepted
+                }
+                Request::Starting => {
+                    shard.deliver_update(from, NodeUpdate::Starting);
+                    Reply::Accepted
+                }
                 Request::Damaged(groups) => {
                     shard.deliver_update(from, NodeUpdate::Damaged(groups));
                     Reply::Accepted

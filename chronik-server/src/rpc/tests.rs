@@ -64,6 +64,8 @@ fn requests_and_replies_round_trip() {
             first_index: 4,
         },
         Request::LeaderIneligible(true),
+        Request::Digest(Digest::default()),
+        Request::Starting,
         Request::Damaged(vec![GroupUid(1030)]),
         Request::CleanOffsets(vec![CleanLog {
             group: GroupUid(1030),

@@ -23,6 +23,8 @@ pub(crate) struct CatchUpThrottle {
     /// Groups with held-back messages to release; `queued` keeps each from being listed twice.
     queue: VecDeque<GroupUid>,
     queued: FxHashSet<GroupUid>,
+    /// The groups that have been told to hold back messages.
+    throttled: FxHashSet<GroupUid>,
     rates: FxHashMap<GroupUid, RateMeter>,
     metrics: Arc<Metrics>,
 }
@@ -70,6 +72,7 @@ impl CatchUpThrottle {
             throttle,
             queue: VecDeque::new(),
             queued: FxHashSet::default(),
+            throttled: FxHashSet::default(),
             rates: FxHashMap::default(),
             metrics,
         }
@@ -91,11 +94,27 @@ impl CatchUpThrottle {
             self.throttle
                 .with(|throttle, now_ms| throttle.limit(now_ms, catalog.throttle));
         }
-        replicas.update_all(|replica| {
+        let mut groups = std::mem::take(&mut self.throttled);
+        if catalog.throttle.is_some() || !catalog.paused.is_empty() {
+            groups.extend(
+                catalog
+                    .reassigning()
+                    .map(|(_, _, partition)| partition.group),
+            );
+        }
+        for group in groups {
+            let Some(replica) = replicas.visit_mut(group) else {
+                continue;
+            };
             let throttled = throttled_replicas(replica.assignment(), &catalog);
             replica.group_mut().throttle_learners(&throttled);
-            replica.group().has_throttled_messages()
-        });
+            if !throttled.is_empty() {
+                self.throttled.insert(group);
+            }
+            if replica.group().has_throttled_messages() {
+                replicas.touch(group);
+            }
+        }
     }
 
     /// Queues a group that has held-back messages, unless its reassignment is paused.

@@ -299,7 +299,9 @@ impl Event {
             Event::Peer(PeerEvent::Messages { .. }) => EventKind::Peer,
             Event::Peer(PeerEvent::Liveness(_)) => EventKind::Liveness,
             Event::Peer(PeerEvent::Update { update, .. }) => match update {
-                NodeUpdate::LeaderAndIsr(_) => EventKind::LeaderAndIsr,
+                NodeUpdate::LeaderAndIsr(_) | NodeUpdate::Digest(_) | NodeUpdate::Starting => {
+                    EventKind::LeaderAndIsr
+                }
                 NodeUpdate::CleanOffsets(_) => EventKind::Clean,
                 NodeUpdate::LeaderIneligible(_) | NodeUpdate::Damaged(_) => EventKind::Liveness,
             },

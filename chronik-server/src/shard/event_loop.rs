@@ -7,6 +7,7 @@
 mod actions;
 pub(crate) mod startup;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
@@ -36,7 +37,7 @@ use super::inspect::{self, Inspection, Transfer, TransferError, Transferring};
 use super::leader_updates::{NodeUpdate, UpdateBroadcaster};
 use super::log_io::LogIo;
 use super::maintenance::{
-    self, Checkpointer, Compactor, Retention, Ticker, WindowMonitor, gauges, membership,
+    self, Checkpointer, Compactor, Retention, Review, Ticker, WindowMonitor, gauges, membership,
 };
 use super::metadata_service::MetadataService;
 use super::peer_io::PeerIo;
@@ -75,6 +76,9 @@ struct Shard {
     broadcaster: UpdateBroadcaster,
     health: HealthMonitor,
     ticker: Ticker,
+    review: Review,
+    /// The groups led here whose members have to change.
+    unsettled: BTreeSet<GroupUid>,
     checkpointer: Checkpointer,
     window: WindowMonitor,
     retention: Retention,
@@ -108,6 +112,7 @@ impl Shard {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break None,
             }
+            self.review_replicas();
             self.tick_if_due();
             self.step_elections(election::Event::Timer);
             self.complete_handoff_if_done();
@@ -175,6 +180,7 @@ impl Shard {
             self.catch_up.next_deadline(now),
             self.commit_notifier.next_deadline(),
             self.log.next_deadline(now),
+            self.review.is_running().then_some(now),
         ];
         let next = deadlines
             .into_iter()
@@ -189,7 +195,7 @@ impl Shard {
         self.log.submit_all();
         self.publisher.release(self.log.has_unsubmitted());
         self.publisher.stop_others();
-        let states = maintenance::take_dirty_states(&mut self.replicas);
+        let states = self.replicas.take_dirty_states();
         for (key, number) in self.log.close(states, &mut self.inbox) {
             let replica = self.replicas.get_mut(key.group);
             let Some(replica) = replica.filter(|replica| replica.key() == key) else {
@@ -277,8 +283,15 @@ impl Shard {
                 NodeUpdate::Damaged(groups) => {
                     for group in self.damaged.set_remote(from, groups) {
                         self.repairs.make_due(group);
+                        self.replicas.mark_changed(group);
                     }
                 }
+                NodeUpdate::Digest(received) => {
+                    let own = self.metadata.tracker().digest(self.settings.node);
+                    self.broadcaster
+                        .on_digest(from, &received, &own, &mut self.replicas);
+                }
+                NodeUpdate::Starting => self.broadcaster.on_node_starting(),
             },
         }
     }
@@ -416,7 +429,8 @@ impl Shard {
                 _ = reply.send(replicas.get(group).map(stored));
             }
             Query::Inspect { reply } => {
-                let has_slot = membership::has_free_slot(replicas, &self.is_alive());
+                let has_slot =
+                    membership::has_free_slot(&self.unsettled, replicas, &self.is_alive());
                 let groups =
                     inspect::inspect(replicas, index, &self.damaged, &self.catch_up, has_slot);
                 let liveness = self.elections.describe_liveness();
@@ -577,9 +591,7 @@ impl Shard {
         self.check_for_stall();
         self.elections.publish_gauges();
         let liveness = self.elections.liveness();
-        let tick = self
-            .ticker
-            .tick(now, &mut self.replicas, |group| liveness.may_quiesce(group));
+        let tick = self.ticker.tick(now, &mut self.replicas, liveness);
         for request in self.read_index.expire(Instant::now(), &self.replicas) {
             self.serve_read(request);
         }
@@ -612,12 +624,13 @@ impl Shard {
         self.transactions
             .tick(now, &mut self.replicas, &self.metrics);
         if tick.reconcile {
+            self.review.begin_round(&mut self.replicas);
+            self.review_replicas();
             self.reconcile_members();
             self.metadata.drop_abandoned_callers();
             self.continue_repairs();
             self.shed_leadership();
             self.broadcast_updates();
-            gauges::publish_replicas(&self.replicas, self.log.index());
             if let Some(metadata) = self.replicas.metadata() {
                 self.reassignment_ages
                     .update(&self.metrics, metadata.catalog());
@@ -653,6 +666,23 @@ impl Shard {
         self.announce_eligibility();
     }
 
+    /// Updates what follows from the state of the next replicas that may have changed.
+    fn review_replicas(&mut self) {
+        for group in self.review.step() {
+            self.replicas.mark_reviewed(group);
+            self.broadcaster
+                .review(group, &self.replicas, &self.damaged);
+            self.unsettled.remove(&group);
+            if let Some(replica) = self.replicas.get(group) {
+                gauges::publish_replica(replica, &self.replicas, self.log.index());
+                self.tiering.review(replica);
+                if membership::is_unsettled(replica, &self.replicas, &self.is_alive()) {
+                    self.unsettled.insert(group);
+                }
+            }
+        }
+    }
+
     /// Moves every group that this node leads one step towards its target membership.
     fn reconcile_members(&mut self) {
         let catalog = self.replicas.catalog().into_iter();
@@ -664,7 +694,7 @@ impl Shard {
             return;
         }
         self.catch_up.apply_catalog(&mut self.replicas);
-        let steps = membership::plan_changes(&self.replicas, &self.is_alive());
+        let steps = membership::plan_changes(&self.unsettled, &self.replicas, &self.is_alive());
         for (group, changes) in steps {
             if !membership::propose_changes(group, changes, &mut self.replicas) {
                 self.step_group_election(group, GroupEvent::Leaving);
@@ -691,14 +721,15 @@ impl Shard {
     }
 
     fn broadcast_updates(&mut self) {
-        let round = self.broadcaster.run_round(&self.replicas, &self.damaged);
+        let is_ready = self.health.readiness().is_ready();
+        let round = self.broadcaster.run_round(&self.replicas, is_ready);
         self.metadata
             .finish_reassignments(&round.reassigned, &mut self.replicas);
         if round.is_full {
             self.announce_eligibility();
             let offsets = self
                 .compactor
-                .clean_offsets(&self.replicas, self.log.index());
+                .take_clean_offsets(&self.replicas, self.log.index());
             if !offsets.is_empty() {
                 self.broadcaster.send(NodeUpdate::CleanOffsets(offsets));
             }

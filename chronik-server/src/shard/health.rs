@@ -91,7 +91,7 @@ impl HealthMonitor {
         peers: &PeerIo,
         is_alive: impl Fn(NodeId) -> bool,
     ) {
-        self.readiness.check_all(me, replicas);
+        self.readiness.check_all_if_due(me, replicas);
         let unreachable =
             || describe_unreachable(replicas, |node| node == me.node() || is_alive(node));
         self.warn_if_leaderless(replicas, unreachable);
@@ -118,7 +118,7 @@ impl HealthMonitor {
     /// Warns when replicas of a ready node stay without a leader for longer than a failover takes.
     fn warn_if_leaderless(&mut self, replicas: &ReplicaTable, unreachable: impl Fn() -> String) {
         let leaderless = || replicas.iter().filter(|replica| replica.leader().is_none());
-        if !self.readiness.is_ready() || leaderless().next().is_none() {
+        if !self.readiness.is_ready() || replicas.leaderless_count() == 0 {
             self.leaderless_warning_due = None;
             return;
         }

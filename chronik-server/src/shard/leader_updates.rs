@@ -1,15 +1,17 @@
 //! Leader and ISR updates that leaders broadcast to all nodes.
 //!
 //! Nodes with a replica learn the leader through Raft. The other nodes learn it here, and all nodes learn here which
-//! replicas lag.
+//! replicas lag. An update that is lost is found by digests (`chronik_core::hibernation`) and sent again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use chronik_core::catalog::Catalog;
+use chronik_core::feature::Feature;
+use chronik_core::hibernation::{Comparison, Digest};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
-use chronik_core::shard::{MAX_SHARDS, ShardId};
+use chronik_core::shard::{MAX_SHARDS, ShardId, slot_of};
 use tokio::sync::mpsc;
 
 use super::damage::DamagedReplicas;
@@ -27,14 +29,26 @@ pub(crate) enum NodeUpdate {
     LeaderIneligible(bool),
     /// All groups whose replica on the sender is damaged.
     Damaged(Vec<GroupUid>),
+    /// Of the partitions that the sender believes the receiver to lead.
+    Digest(Digest),
+    /// The sender is not ready yet, and needs to hear which partitions have a leader.
+    Starting,
 }
 
-/// Sends this node's updates in rounds: the changes in each round, and everything in every few.
+/// Sends this node's updates in rounds: the changes in each round, and what may be repeated in every few.
 pub(crate) struct UpdateBroadcaster {
     /// Channel to the task that sends updates to other nodes.
     updates: mpsc::Sender<NodeUpdate>,
     damaged: Arc<DamagedGroups>,
-    last_sent: BTreeMap<GroupUid, LeaderAndIsr>,
+    /// What this node has to say about each group that it leads, or that has no leader; by slot.
+    current: BTreeMap<(usize, GroupUid), LeaderAndIsr>,
+    unsent: BTreeSet<GroupUid>,
+    /// The groups led here that are being reassigned. Digests do not cover their progress, so each full round repeats it.
+    reassigning: BTreeSet<GroupUid>,
+    is_any_node_starting: bool,
+    comparison: Comparison,
+    /// The first slot whose leaders did not get to send their heartbeats after the last digest.
+    next_slot: usize,
     rounds: u32,
 }
 
@@ -50,10 +64,14 @@ pub(crate) struct Round {
     pub(crate) is_full: bool,
 }
 
-/// Number of rounds between full resends, since a node may have missed an update.
+/// Number of rounds between two that repeat updates.
 const FULL_ROUND_EVERY: u32 = 10;
+/// Rounds between two reports that this node is starting, so that every full round of another node follows one.
+const STARTING_EVERY: u32 = FULL_ROUND_EVERY / 2;
+/// Maximum leaders of a node that send a heartbeat because of one digest.
+const MAX_HEARTBEATS: usize = 2048;
 
-/// The time between two rounds in which a leader announces all its partitions.
+/// The time between two rounds in which a leader announces all its partitions to a starting node.
 pub(crate) fn full_round_interval(tick: Duration) -> Duration {
     tick.max(RECONCILE_INTERVAL) * FULL_ROUND_EVERY
 }
@@ -66,12 +84,17 @@ impl UpdateBroadcaster {
         UpdateBroadcaster {
             updates,
             damaged,
-            last_sent: BTreeMap::new(),
+            current: BTreeMap::new(),
+            unsent: BTreeSet::new(),
+            reassigning: BTreeSet::new(),
+            is_any_node_starting: false,
+            comparison: Comparison::default(),
+            next_slot: 0,
             rounds: 0,
         }
     }
 
-    /// If the sending task is busy, the update is dropped; the next full round repeats it.
+    /// If the sending task is busy, the update is dropped; a full round or a digest makes up for it.
     pub(crate) fn send(&self, update: NodeUpdate) {
         let _ = self.updates.try_send(update);
     }
@@ -85,43 +108,107 @@ impl UpdateBroadcaster {
         }
     }
 
-    /// Publishes the ISR of the partitions that this node leads, and broadcasts what changed.
-    pub(crate) fn run_round(
+    /// Publishes the ISR of a partition that this node leads, and queues the group's update if it has changed.
+    pub(crate) fn review(
         &mut self,
+        group: GroupUid,
         replicas: &ReplicaTable,
         damaged: &DamagedReplicas,
-    ) -> Round {
+    ) {
+        let update = match replicas.get(group).zip(replicas.catalog()) {
+            Some((replica, catalog)) if replica.group().is_serving() && group != GroupUid::META => {
+                let update = leader_and_isr(replica, catalog, damaged);
+                replica.status().set_lagging(&update.lagging);
+                Some(update)
+            }
+            Some((replica, _)) if replica.leader().is_none() && !replica.group().is_candidate() => {
+                Some(LeaderAndIsr::leaderless(group, replica.epoch()))
+            }
+            _ => None,
+        };
+        let key = (slot_of(group), group);
+        if self.current.get(&key) == update.as_ref() {
+            return;
+        }
+        self.reassigning.remove(&group);
+        let Some(update) = update else {
+            self.current.remove(&key);
+            self.unsent.remove(&group);
+            return;
+        };
+        if !update.voters.is_empty() {
+            self.reassigning.insert(group);
+        }
+        self.current.insert(key, update);
+        self.unsent.insert(group);
+    }
+
+    /// Broadcasts the queued updates.
+    pub(crate) fn run_round(&mut self, replicas: &ReplicaTable, is_ready: bool) -> Round {
         let Some(catalog) = replicas.catalog().filter(|_| !replicas.is_single_node()) else {
             return Round::default();
         };
         self.rounds += 1;
+        let has_digests = catalog.feature_level >= Feature::Hibernation.level();
+        if has_digests && !is_ready && self.rounds.is_multiple_of(STARTING_EVERY) {
+            self.send(NodeUpdate::Starting);
+        }
         let is_full = self.rounds.is_multiple_of(FULL_ROUND_EVERY);
-        let mut current = BTreeMap::new();
-        for replica in replicas.iter() {
-            let (uid, group) = (replica.uid(), replica.group());
-            if group.is_serving() && uid != GroupUid::META {
-                let update = leader_and_isr(replica, catalog, damaged);
-                replica.status().set_lagging(&update.lagging);
-                current.insert(uid, update);
-            } else if replica.leader().is_none() && !group.is_candidate() {
-                current.insert(uid, LeaderAndIsr::leaderless(uid, replica.epoch()));
+        if is_full {
+            match std::mem::take(&mut self.is_any_node_starting) || !has_digests {
+                true => self.unsent.extend(self.current.keys().map(|key| key.1)),
+                false => self.unsent.extend(&self.reassigning),
             }
         }
-        let is_due =
-            |update: &&LeaderAndIsr| is_full || self.last_sent.get(&update.group) != Some(update);
-        let due: Vec<LeaderAndIsr> = current.values().filter(is_due).cloned().collect();
-        if !due.is_empty() {
-            self.send(NodeUpdate::LeaderAndIsr(due));
+        let current = |group: &GroupUid| self.current.get(&(slot_of(*group), *group));
+        if !self.unsent.is_empty()
+            && let Ok(permit) = self.updates.try_reserve()
+        {
+            let unsent = std::mem::take(&mut self.unsent);
+            let updates = unsent.iter().filter_map(current).cloned();
+            permit.send(NodeUpdate::LeaderAndIsr(updates.collect()));
         }
-        let reassigned = current
-            .values()
-            .filter(|update| update.completed_reassignment != 0)
-            .cloned()
-            .collect();
-        self.last_sent = current;
+        let reassigning = self.reassigning.iter().filter_map(current);
+        let reassigned = reassigning.filter(|update| update.completed_reassignment != 0);
         Round {
-            reassigned,
+            reassigned: reassigned.cloned().collect(),
             is_full,
+        }
+    }
+
+    pub(crate) fn on_node_starting(&mut self) {
+        self.is_any_node_starting = true;
+    }
+
+    /// Repeats the updates of the slots about which another node stays wrong. Their leaders also send a heartbeat, because
+    /// a replica learns its leader only through Raft.
+    pub(crate) fn on_digest(
+        &mut self,
+        from: NodeId,
+        received: &Digest,
+        own: &Digest,
+        replicas: &mut ReplicaTable,
+    ) {
+        let mut slots = self.comparison.compare(from, received, own);
+        let first = slots.partition_point(|slot| *slot < self.next_slot);
+        slots.rotate_left(first);
+        let mut heartbeats = replicas.shard().share(MAX_HEARTBEATS);
+        for slot in slots {
+            let range = (slot, GroupUid(0))..(slot + 1, GroupUid(0));
+            let may_send = heartbeats > 0;
+            if may_send {
+                self.next_slot = slot + 1;
+            }
+            for update in self.current.range(range).map(|(_, update)| update) {
+                self.unsent.insert(update.group);
+                if may_send
+                    && update.is_leader
+                    && let Some(replica) = replicas.touch(update.group)
+                {
+                    replica.group_mut().announce_leadership();
+                    heartbeats = heartbeats.saturating_sub(1);
+                }
+            }
         }
     }
 }

@@ -18,7 +18,7 @@ use super::catalog_publisher::CatalogCopy;
 use super::event::{ControlEvent, Event, ProposeError};
 use super::readiness::Readiness;
 use super::replica::{MetadataReplica, Replica, ReplicaTable};
-use crate::metadata::{GroupStatus, View};
+use crate::metadata::{GroupStatus, StatusTracker, View};
 use crate::rpc::LeaderAndIsr;
 use crate::storage::DirectoryId;
 use crate::telemetry::metrics::{Metrics, TopicPhase};
@@ -38,6 +38,7 @@ pub(crate) struct MetadataService {
     producer_ids: Range<i64>,
     /// The leader and ISR of each group, shared with the published views.
     statuses: OrdMap<GroupUid, Arc<GroupStatus>>,
+    tracker: Arc<StatusTracker>,
     view: watch::Sender<Arc<View>>,
     /// Counts leader changes, for tasks that wait for one.
     leader_changes: watch::Sender<u64>,
@@ -99,6 +100,7 @@ impl MetadataService {
         first_shard: Sender<Event>,
         metrics: Arc<Metrics>,
     ) -> MetadataService {
+        let tracker = view.borrow().tracker.clone();
         MetadataService {
             boot,
             membership: None,
@@ -107,6 +109,7 @@ impl MetadataService {
             creations: Vec::new(),
             producer_ids: 0..0,
             statuses: OrdMap::new(),
+            tracker,
             view,
             leader_changes,
             first_shard,
@@ -309,7 +312,20 @@ impl MetadataService {
 
     /// Returns a group's shared status, which is part of the next published view.
     pub(crate) fn register_group(&mut self, group: GroupUid) -> Arc<GroupStatus> {
-        self.statuses.entry(group).or_default().clone()
+        let new = || Arc::new(GroupStatus::tracked(group, self.tracker.clone()));
+        self.statuses.entry(group).or_insert_with(new).clone()
+    }
+
+    pub(crate) fn tracker(&self) -> &StatusTracker {
+        &self.tracker
+    }
+
+    /// Forgets the statuses of partitions that were deleted unseen.
+    pub(crate) fn unregister_groups(&mut self, is_deleted: impl Fn(&GroupUid) -> bool) {
+        let deleted: Vec<GroupUid> = self.statuses.keys().copied().filter(is_deleted).collect();
+        deleted
+            .into_iter()
+            .for_each(|group| self.unregister_group(group));
     }
 
     /// Returns what the other shards need in order to follow this catalog.
@@ -341,6 +357,7 @@ impl MetadataService {
                 catalog: metadata.catalog().clone(),
                 is_caught_up,
                 groups: self.statuses.clone(),
+                tracker: self.tracker.clone(),
                 unreachable,
                 failover_pending,
             }));

@@ -8,6 +8,7 @@ use chronik_core::raft::RaftGroup;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::replica::{Replica, ReplicaTable};
+use crate::telemetry::metrics::Visit;
 
 /// A node is ready once it is a caught-up voter in the metadata group and in each of its partitions that has a leader.
 pub(crate) struct Readiness {
@@ -22,8 +23,13 @@ pub(crate) struct Readiness {
     metadata_current_since: Option<Instant>,
     /// This node's Kafka listeners. A new node registers without them first, because it does not know the feature level.
     listeners: Listeners,
+    next_check: Instant,
     is_ready: bool,
 }
+
+/// The pause between two periodic checks grows with the partitions that they visit.
+const PAUSE_PER_PARTITION: Duration = Duration::from_micros(50);
+const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 const NOT_JOINED: &str = "it has not joined a cluster yet";
 
@@ -35,6 +41,7 @@ impl Readiness {
             without_old_voter: FxHashSet::default(),
             metadata_current_since: None,
             listeners: Listeners::default(),
+            next_check: Instant::now(),
             is_ready: false,
         }
     }
@@ -102,8 +109,17 @@ impl Readiness {
         self.pending.is_empty() && self.check_all(me, replicas)
     }
 
+    pub(crate) fn check_all_if_due(&mut self, me: ReplicaId, replicas: &ReplicaTable) {
+        let now = Instant::now();
+        if now >= self.next_check {
+            self.check_all(me, replicas);
+            let pause = PAUSE_PER_PARTITION * self.pending.len() as u32;
+            self.next_check = now + pause.min(MAX_PAUSE);
+        }
+    }
+
     /// Checks every pending partition. Returns whether the node became ready.
-    pub(crate) fn check_all(&mut self, me: ReplicaId, replicas: &ReplicaTable) -> bool {
+    fn check_all(&mut self, me: ReplicaId, replicas: &ReplicaTable) -> bool {
         if self.is_ready {
             return false;
         }
@@ -118,7 +134,7 @@ impl Readiness {
             self.pending.entry(*group).or_insert(now);
         }
         self.pending.retain(|group, led_at| {
-            let Some(replica) = replicas.get(*group) else {
+            let Some(replica) = replicas.visit(*group, Visit::Maintenance) else {
                 return reassigned.contains(group);
             };
             // A voter relies on the leader's reports, which only a leader that can commit sends.

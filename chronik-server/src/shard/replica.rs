@@ -1,6 +1,7 @@
 //! The local replica of one Raft group: the metadata group or a partition.
 
 mod assignment;
+mod changes;
 mod creation;
 mod lag_history;
 mod metadata;
@@ -24,6 +25,7 @@ use super::event::Hint;
 use super::history::Change;
 use crate::metadata::{FollowerLag, GroupStatus};
 pub(crate) use assignment::{Assignment, GroupName};
+use changes::ChangeFlag;
 pub(crate) use creation::{InitialState, ReplicaCreation};
 use lag_history::LagHistory;
 pub(crate) use metadata::{Applied, MetadataReplica};
@@ -38,7 +40,11 @@ pub(crate) struct Replica {
     status: Arc<GroupStatus>,
     assignment: Assignment,
     /// Changed since the last checkpoint.
-    is_dirty: bool,
+    dirty: ChangeFlag,
+    /// Changed since its last review.
+    changed: ChangeFlag,
+    /// As the table has counted it.
+    role: Role,
     /// Listed among the groups to drain in this cycle. Only the table uses it.
     is_touched: bool,
     was_serving: bool,
@@ -49,6 +55,13 @@ pub(crate) struct Replica {
     lag_history: LagHistory,
     /// The last index of each proposal in flight, and when it was proposed.
     proposed: VecDeque<(u64, Instant)>,
+}
+
+#[derive(Clone, Copy)]
+enum Role {
+    Leader,
+    Follower,
+    Leaderless,
 }
 
 pub(crate) enum State {
@@ -80,7 +93,9 @@ impl Replica {
             state,
             status,
             assignment: Assignment::initial(nodes),
-            is_dirty: true,
+            dirty: ChangeFlag::detached(),
+            changed: ChangeFlag::detached(),
+            role: Role::Leaderless,
             is_touched: false,
             was_serving: false,
             leader_since: Instant::now(),
@@ -96,7 +111,7 @@ impl Replica {
         self.state.group()
     }
 
-    /// Messages, ticks, trims and output must go through this replica instead, which keeps its state in step.
+    /// Messages, trims and output must go through this replica instead, which keeps its state in step.
     pub(crate) fn group_mut(&mut self) -> &mut RaftGroup {
         match &mut self.state {
             State::Metadata(metadata) => metadata.group_mut(),
@@ -158,6 +173,7 @@ impl Replica {
     /// Updates the assignment from the catalog entry of a topic's partition.
     pub(crate) fn assign(&mut self, topic: &Topic, number: usize) {
         self.assignment.update(topic, number);
+        self.mark_changed();
     }
 
     /// Whether this replica is one of its partition's observers.
@@ -234,17 +250,18 @@ impl Replica {
         }
     }
 
-    pub(crate) fn is_dirty(&self) -> bool {
-        self.is_dirty
+    pub(crate) fn mark_dirty(&mut self) {
+        self.dirty.set(self.uid());
+        self.mark_changed();
     }
 
-    pub(crate) fn mark_dirty(&mut self) {
-        self.is_dirty = true;
+    fn mark_changed(&mut self) {
+        self.changed.set(self.uid());
     }
 
     /// Encodes the group's state for a checkpoint, if it changed since the last one.
-    pub(crate) fn take_dirty_state(&mut self) -> Option<Bytes> {
-        std::mem::take(&mut self.is_dirty).then(|| self.encode())
+    fn take_dirty_state(&mut self) -> Option<Bytes> {
+        self.dirty.clear().then(|| self.encode())
     }
 
     /// Encodes the group's state, exactly as of the appended log.
@@ -262,8 +279,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn tick(&mut self) {
-        self.group_mut().tick();
+    fn record_lag(&mut self) {
         match self.group().is_leader() {
             true => self
                 .lag_history
@@ -290,6 +306,7 @@ impl Replica {
 
     /// The Raft ready with this number is durable.
     pub(crate) fn persisted(&mut self, number: u64, out: &mut Vec<Action<Ticket>>) {
+        self.mark_changed();
         match &mut self.state {
             State::Metadata(metadata) => metadata.persisted(number, out),
             State::Partition(partition) => partition.core_mut().persisted(number, out),
@@ -301,7 +318,7 @@ impl Replica {
         if trim.index <= self.group().trim().index {
             return false;
         }
-        self.is_dirty = true;
+        self.mark_dirty();
         match &mut self.state {
             State::Metadata(metadata) => metadata.group_mut().trimmed(trim),
             State::Partition(partition) => partition.core_mut().trimmed(trim, offset),
@@ -312,7 +329,7 @@ impl Replica {
     /// Publishes a new term or leader, and wakes the waiting fetches so that they retry here or on another node.
     pub(crate) fn on_leader_change(&mut self, change: Change) {
         self.status.publish(self.epoch(), change.leader);
-        self.is_dirty = true;
+        self.mark_dirty();
         self.leader_since = Instant::now();
         if change.leader.is_some() {
             self.last_election = Some(change);
@@ -325,7 +342,11 @@ impl Replica {
     /// Whether it has started to serve as leader since the last call.
     pub(crate) fn poll_started_serving(&mut self) -> bool {
         let is_serving = self.group().is_serving();
-        !std::mem::replace(&mut self.was_serving, is_serving) && is_serving
+        let has_started = !std::mem::replace(&mut self.was_serving, is_serving) && is_serving;
+        if has_started {
+            self.mark_changed();
+        }
+        has_started
     }
 
     /// Returns the commit latency of each newly committed proposal.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chronik_core::catalog::Catalog;
+use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::Log;
 use chronik_core::raft::Trim;
@@ -25,15 +25,17 @@ use super::acks::Ticket;
 use super::damage::DamagedReplicas;
 use super::inspect::TierStatus;
 use super::log_io::LogIo;
+use super::maintenance::TopicPass;
 use super::replica::{Replica, ReplicaKey, ReplicaTable};
 use crate::clock;
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::{Metrics, Visit};
 pub use types::{Backup, UploadState};
 pub(crate) use types::{Location, RemoteLog, TierEvent, TierJob, TierOptions};
 
 pub(crate) struct Tiering {
     options: TierOptions,
     deadline: Instant,
+    check: TopicPass,
     /// The local replicas that upload, have a manifest, or were asked for a backup.
     partitions: FxHashMap<GroupUid, TieredLog>,
     /// Holds each partition at most once.
@@ -83,6 +85,7 @@ impl Tiering {
         Tiering {
             options,
             deadline: Instant::now(),
+            check: TopicPass::default(),
             partitions: FxHashMap::default(),
             queue: VecDeque::new(),
             jobs,
@@ -110,10 +113,15 @@ impl Tiering {
         log: &mut LogIo,
         damaged: &DamagedReplicas,
     ) {
-        if now >= self.deadline && replicas.is_catalog_current() {
-            self.deadline = now + self.options.check_interval;
+        if (now >= self.deadline || self.check.is_running()) && replicas.is_catalog_current() {
+            if !self.check.is_running() {
+                self.deadline = now + self.options.check_interval;
+                self.begin_check(replicas);
+            }
             self.check_partitions(replicas, log, damaged);
-            self.publish_status(replicas, log.index());
+            if !self.check.is_running() {
+                self.publish_status(replicas, log.index());
+            }
         }
         self.start_steps(replicas, log.index());
     }
@@ -177,9 +185,24 @@ impl Tiering {
         self.pending_backups.remove(&group);
     }
 
+    /// Includes a partition in the checks if it has objects, also when its topic does not upload.
+    pub(crate) fn review(&mut self, replica: &Replica) {
+        if log_of(replica).is_some_and(|log| !log.manifest().is_unused()) {
+            self.partitions.entry(replica.uid()).or_default();
+        }
+    }
+
     pub(crate) fn remove_group(&mut self, group: GroupUid) {
         self.partitions.remove(&group);
         self.pending_backups.remove(&group);
+    }
+
+    fn begin_check(&mut self, replicas: &ReplicaTable) {
+        if let Some(catalog) = replicas.catalog().filter(|it| it.bucket.is_used()) {
+            let uploads = |topic: &Topic| TierConfig::of(topic, catalog.feature_level).uploads;
+            self.check
+                .begin(replicas, uploads, self.partitions.keys().copied());
+        }
     }
 
     fn check_partitions(
@@ -188,30 +211,28 @@ impl Tiering {
         log: &mut LogIo,
         damaged: &DamagedReplicas,
     ) {
-        let catalog = replicas.catalog();
-        let Some(catalog) = catalog.filter(|it| it.bucket.is_used()).cloned() else {
-            return;
-        };
         let now_ms = clock::wall_ms();
-        for topic in catalog.topics.values() {
+        for group in self.check.step(replicas) {
+            let replica = replicas.visit(group, Visit::Maintenance);
+            let topic = replica.and_then(|replica| replicas.topic_of(replica));
+            let Some(((topic, _), catalog)) = topic.zip(replicas.catalog()) else {
+                continue;
+            };
             let config = TierConfig::of(topic, catalog.feature_level);
-            let trims_locally = config.trims_locally() && self.is_readable_by_all(&catalog);
-            for group in topic.partitions.iter().map(|partition| partition.group) {
-                let Some(partition) = replicas.partition_mut(group) else {
-                    continue;
-                };
+            let trims_locally = config.trims_locally() && self.is_readable_by_all(catalog);
+            if let Some(partition) = replicas.partition_mut(group) {
                 partition.core_mut().set_tiered(trims_locally);
-                if config.uploads || !partition.log().manifest().is_unused() {
-                    self.partitions.entry(group).or_default();
-                }
-                self.enqueue(group);
-                if let Some(replica) = replicas.get(group).filter(|_| trims_locally)
-                    && !self.must_upload_again(replica)
-                    && let Some((trim, offset)) =
-                        plan_trim(replica, &config, log.index(), damaged, now_ms)
-                {
-                    log.write_trim(replica, trim, offset);
-                }
+            }
+            if config.uploads {
+                self.partitions.entry(group).or_default();
+            }
+            self.enqueue(group);
+            if let Some(replica) = replicas.get(group).filter(|_| trims_locally)
+                && !self.must_upload_again(replica)
+                && let Some((trim, offset)) =
+                    plan_trim(replica, &config, log.index(), damaged, now_ms)
+            {
+                log.write_trim(replica, trim, offset);
             }
         }
     }
@@ -399,7 +420,7 @@ impl Tiering {
         let (mut status, now_ms) = (TierStatus::default(), clock::wall_ms());
         let (mut all_backlog, mut obsolete, mut oldest_ms, mut error) = (0, 0, now_ms, None);
         for (group, tiered) in &self.partitions {
-            let replica = replicas.get(*group);
+            let replica = replicas.visit(*group, Visit::Maintenance);
             let inputs = replica.and_then(|it| Inputs::of(it, replicas, self.options, 0));
             let Some(inputs) = inputs else {
                 continue;

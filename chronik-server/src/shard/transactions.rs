@@ -116,7 +116,7 @@ impl OpenTransactions {
         let (mut open, mut oldest_ms, mut lso_lag) = (0, now_ms, 0);
         self.watched.retain(|&group| {
             let name = replicas.name(group);
-            let Some(partition) = replicas.partition_mut(group) else {
+            let Some(partition) = replicas.visit_mut(group).and_then(Replica::partition_mut) else {
                 return false;
             };
             let core = partition.core_mut();

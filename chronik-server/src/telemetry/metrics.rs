@@ -323,6 +323,8 @@ metrics_table! {
     raft: RaftMetrics {
         /// Raft groups with a replica on this node.
         groups: ShardSum = "chronik_raft_groups";
+        /// Raft groups on this node that tick at full speed; the others hibernate.
+        awake_groups: ShardSum = "chronik_raft_awake_groups";
         /// Raft groups that this node leads.
         leader_count: ShardSum = "chronik_raft_leader_count";
         /// Raft groups in which this node is a follower.

@@ -134,6 +134,8 @@ impl Shard {
             self.commit_notifier.schedule(replica);
         }
         self.catch_up.enqueue(group, &self.replicas);
+        self.replicas
+            .after_drain(group, |peer| self.ticker.health(peer));
     }
 
     /// Passes the responses of transaction coordinators to the replicas that asked.
@@ -174,6 +176,9 @@ impl Shard {
                     .map(|change| GroupUid(change.group))
                     .collect();
                 self.log.on_cold_changes(changes);
+                groups
+                    .iter()
+                    .for_each(|group| self.replicas.mark_changed(*group));
                 self.compactor.on_cold_changes(
                     &groups,
                     &mut self.replicas,
@@ -507,6 +512,7 @@ impl Shard {
         deleted
             .into_iter()
             .for_each(|group| self.destroy_replica(group));
+        self.metadata.unregister_groups(is_deleted);
     }
 
     fn host_all_partitions(&mut self) {

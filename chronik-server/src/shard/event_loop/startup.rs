@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::{info, warn};
 
 use super::Shard;
-use crate::metadata::View;
+use crate::metadata::{StatusTracker, View};
 use crate::peer::Peers;
 use crate::shard::catalog_publisher::CatalogPublisher;
 use crate::shard::catch_up::CatchUpThrottle;
@@ -219,7 +219,10 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let (tier_jobs, tier_receiver) = mpsc::channel(tier.threads * count);
     let (questions, question_receiver) = mpsc::channel(QUEUED_CYCLES * count);
     let (health, health_receiver) = NodeHealth::new(count);
-    let (view, view_receiver) = watch::channel(Arc::new(View::default()));
+    let (view, view_receiver) = watch::channel(Arc::new(View {
+        tracker: Arc::new(StatusTracker::new(start.planted)),
+        ..View::default()
+    }));
     let (leader_changes, leader_receiver) = watch::channel(0);
     let (updates, update_receiver) = mpsc::channel(QUEUED_UPDATES * count);
     let (throttle, damaged_groups) = (Arc::default(), Arc::default());
@@ -267,7 +270,9 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             publisher: CatalogPublisher::new(others.cloned().collect(), start.planted),
             broadcaster: UpdateBroadcaster::new(updates.clone(), Arc::clone(&damaged_groups)),
             health: HealthMonitor::new(health.clone(), Readiness::new(leaderless_timeout(&start))),
-            ticker: Ticker::new(start.tick),
+            ticker: Ticker::new(start.tick, start.heartbeat_ticks, start.lag_max),
+            review: Default::default(),
+            unsettled: Default::default(),
             checkpointer: Checkpointer::new(start.snapshot_log_entries, start.log.segment_bytes),
             window: WindowMonitor::new(producer_limit.clone()),
             retention: Retention::new(

@@ -3,19 +3,22 @@
 //! A checkpoint is a whole file, so most follow the bytes of the log: the WAL asks for those. This file adds the ones
 //! that follow time and the catalog.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_core::catalog::topic_config::LogConfig;
+use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::GroupUid;
 use chronik_core::raft::Trim;
 use chronik_core::shard::Round;
 use chronik_core::tier::{Limits, TierConfig};
 use chronik_wal::MovePolicy;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::shard::log_io::LogIo;
-use crate::shard::replica::{MetadataReplica, Replica, ReplicaTable};
-use crate::telemetry::metrics::Metrics;
+use crate::shard::replica::{MetadataReplica, ReplicaTable};
+use crate::telemetry::metrics::{Metrics, Visit};
 
 pub(crate) struct Checkpointer {
     last_attempt: Instant,
@@ -34,6 +37,10 @@ pub(crate) struct Checkpointer {
     /// The metadata log is trimmed once a checkpoint covers this many of its entries.
     snapshot_log_entries: u64,
     segment_bytes: u64,
+    /// The catalog from which the latest move policies were taken.
+    policy_catalog: Catalog,
+    /// Groups whose move policy can change although their state does not: they have uncommitted entries, or no topic yet.
+    open_policies: FxHashSet<GroupUid>,
 }
 
 /// How often the need for a checkpoint is examined.
@@ -58,6 +65,8 @@ impl Checkpointer {
             catalog_index: 0,
             snapshot_log_entries,
             segment_bytes,
+            policy_catalog: Catalog::default(),
+            open_policies: FxHashSet::default(),
         }
     }
 
@@ -81,9 +90,9 @@ impl Checkpointer {
         log: &mut LogIo,
     ) -> Option<Round> {
         self.last_attempt = now;
-        let is_dirty = || replicas.iter().any(Replica::is_dirty);
+        let is_dirty = replicas.has_dirty_states();
         if !replicas.shard().is_first() {
-            if is_dirty() {
+            if is_dirty {
                 log.shared().note_changes();
             }
             return None;
@@ -93,7 +102,7 @@ impl Checkpointer {
         // After a crash a node dials its peers by the catalog of its checkpoint, so that must be recent.
         self.is_requested |= log.writer().wants_checkpoint()
             || catalog_index != self.catalog_index
-            || (is_old && (log.shared().has_changes() || is_dirty()));
+            || (is_old && (log.shared().has_changes() || is_dirty));
         if !self.is_requested || self.is_running || log.has_unsubmitted() {
             return None;
         }
@@ -122,8 +131,9 @@ impl Checkpointer {
     /// submitted would be missing from the log.
     pub(crate) fn contribute(&mut self, replicas: &mut ReplicaTable, log: &mut LogIo) {
         if let Some(round) = self.owed.take_if(|_| !log.has_unsubmitted()) {
-            let policies = move_policies(replicas, self.segment_bytes);
-            log.contribute_to_checkpoint(round, take_dirty_states(replicas), policies);
+            let states = replicas.take_dirty_states();
+            let policies = self.move_policies(&states, replicas);
+            log.contribute_to_checkpoint(round, states, policies);
         }
     }
 
@@ -150,42 +160,76 @@ impl Checkpointer {
             log.write_trim(replica, Trim { index, term }, 0);
         }
     }
-}
 
-pub(crate) fn take_dirty_states(replicas: &mut ReplicaTable) -> Vec<(u64, Bytes)> {
-    let state = |replica: &mut Replica| Some((replica.uid().0, replica.take_dirty_state()?));
-    replicas.iter_mut().filter_map(state).collect()
-}
-
-/// Tells the WAL which entries may move to cold files, and where to cut the files. A file is never longer than a
-/// segment, so that a retention that is shortened later still frees a small disk.
-fn move_policies(replicas: &ReplicaTable, segment_bytes: u64) -> Vec<(u64, MovePolicy)> {
-    let policy = |group: GroupUid, limits: Limits| {
-        let part = |retention: Option<u64>| Some(retention? / FILES_PER_RETENTION);
-        let bytes = part(limits.bytes);
-        let policy = MovePolicy {
-            committed: replicas.get(group)?.group().trimmable(),
-            file_span_ms: part(limits.ms),
-            file_bytes: Some(bytes.unwrap_or(u64::MAX).min(segment_bytes)),
-        };
-        Some((group.0, policy))
-    };
-    let mut policies = Vec::from_iter(policy(GroupUid::META, Limits::default()));
-    let Some(catalog) = replicas.catalog() else {
-        return policies;
-    };
-    for topic in catalog.topics.values() {
-        let config = LogConfig::of(topic, 1);
-        let tier = TierConfig::of(topic, catalog.feature_level);
-        let limits = match tier.trims_locally() {
-            true => tier.local_retention,
-            false => Limits {
-                ms: config.retention_ms.filter(|_| config.deletes),
-                bytes: config.retention_bytes.filter(|_| config.deletes),
-            },
-        };
-        let partitions = topic.partitions.iter();
-        policies.extend(partitions.filter_map(|partition| policy(partition.group, limits)));
+    /// Tells the WAL which entries may move to cold files, and where to cut the files; it keeps the policies that have not
+    /// changed. A file is never longer than a segment, so that a retention that is shortened later still frees a small disk.
+    fn move_policies(
+        &mut self,
+        states: &[(u64, Bytes)],
+        replicas: &ReplicaTable,
+    ) -> Vec<(u64, MovePolicy)> {
+        let mut groups = std::mem::take(&mut self.open_policies);
+        groups.extend(states.iter().map(|(group, _)| GroupUid(*group)));
+        if let Some(catalog) = replicas.catalog() {
+            let before = std::mem::replace(&mut self.policy_catalog, catalog.clone());
+            groups.extend(reconfigured(&before, catalog).filter(|it| replicas.contains(*it)));
+        }
+        let (mut policies, mut topics) = (Vec::new(), FxHashMap::default());
+        for group in groups {
+            let Some(replica) = replicas.visit(group, Visit::Maintenance) else {
+                continue;
+            };
+            let limits = match replicas.topic_of(replica) {
+                Some((topic, _)) => {
+                    let known = topics.entry(topic.id);
+                    Some(*known.or_insert_with(|| local_limits(topic, &self.policy_catalog)))
+                }
+                None => (group == GroupUid::META).then(Limits::default),
+            };
+            let committed = replica.group().trimmable();
+            if limits.is_none() || committed < replica.group().last_index() {
+                self.open_policies.insert(group);
+            }
+            if let Some(limits) = limits {
+                let part = |retention: Option<u64>| Some(retention? / FILES_PER_RETENTION);
+                let bytes = part(limits.bytes).unwrap_or(u64::MAX);
+                let policy = MovePolicy {
+                    committed,
+                    file_span_ms: part(limits.ms),
+                    file_bytes: Some(bytes.min(self.segment_bytes)),
+                };
+                policies.push((group.0, policy));
+            }
+        }
+        policies
     }
-    policies
+}
+
+/// The partitions of the topics whose settings may differ between two catalogs.
+fn reconfigured(before: &Catalog, after: &Catalog) -> impl Iterator<Item = GroupUid> {
+    let has_changed = move |topic: &&Arc<Topic>| {
+        before.topics.get(&topic.name).is_some_and(|old| {
+            before.feature_level != after.feature_level
+                || old.configs != topic.configs
+                || old.defaults != topic.defaults
+        })
+    };
+    let topics = (before.version != after.version).then(|| after.topics.values());
+    let changed = topics.into_iter().flatten().filter(has_changed);
+    changed
+        .flat_map(|topic| &topic.partitions)
+        .map(|partition| partition.group)
+}
+
+/// What a topic retains on this disk.
+fn local_limits(topic: &Topic, catalog: &Catalog) -> Limits {
+    let config = LogConfig::of(topic, 1);
+    let tier = TierConfig::of(topic, catalog.feature_level);
+    match tier.trims_locally() {
+        true => tier.local_retention,
+        false => Limits {
+            ms: config.retention_ms.filter(|_| config.deletes),
+            bytes: config.retention_bytes.filter(|_| config.deletes),
+        },
+    }
 }

@@ -24,6 +24,7 @@ use chronik_inbox::Sender;
 use chronik_wal::{ColdPiece, ColdStore, From, Index, Reader};
 use tracing::{info, warn};
 
+use super::passes::TopicPass;
 use crate::clock;
 use crate::rpc::CleanLog;
 use crate::shard::acks::Ticket;
@@ -31,7 +32,7 @@ use crate::shard::damage::DamagedReplicas;
 use crate::shard::event::Event;
 use crate::shard::log_io::LogIo;
 use crate::shard::replica::{Replica, ReplicaTable};
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::{Metrics, Visit};
 pub(crate) use pass::FinishedPass;
 use pass::{Job, PassError, Worker};
 
@@ -46,8 +47,13 @@ pub(crate) struct CompactorOptions {
 
 /// The compacted logs, the passes that wait or run, and the progress reported by other nodes.
 pub(crate) struct Compactor {
-    deadline: Instant,
+    last_check: Instant,
     interval: Duration,
+    check: TopicPass,
+    /// The logs that this check has found to wait for a move.
+    moving: Vec<GroupUid>,
+    /// The logs that were checked or compacted since the last report to other nodes.
+    unreported: HashSet<GroupUid>,
     logs: HashMap<GroupUid, CompactedLog>,
     /// Holds each log at most once.
     queue: VecDeque<GroupUid>,
@@ -85,8 +91,11 @@ impl Compactor {
         let worker = Worker::new(reader, store, options.dedupe_buffer_bytes / options.threads);
         let threads = (0..options.threads).map(|_| worker.clone().spawn(inbox.clone()));
         Ok(Compactor {
-            deadline: Instant::now() + options.check_interval,
+            last_check: Instant::now(),
             interval: options.check_interval,
+            check: TopicPass::default(),
+            moving: Vec::new(),
+            unreported: HashSet::new(),
             logs: HashMap::new(),
             queue: VecDeque::new(),
             idle_threads: threads.collect::<Result<_, _>>()?,
@@ -97,10 +106,13 @@ impl Compactor {
     }
 
     pub(crate) fn next_deadline(&self) -> Instant {
-        self.deadline
+        match self.check.is_running() {
+            true => self.last_check,
+            false => self.last_check + self.interval,
+        }
     }
 
-    /// Checks all compacted logs. Their moves are requested together, so that a check ends at most one WAL segment.
+    /// Checks the next compacted logs. Moves are requested after the last one, so that a check ends at most one WAL segment.
     pub(crate) fn run(
         &mut self,
         now: Instant,
@@ -112,18 +124,32 @@ impl Compactor {
         if log.has_unsubmitted() {
             return;
         }
-        self.deadline = now + self.interval;
+        let is_new = !self.check.is_running();
+        if is_new {
+            self.last_check = now;
+        }
         // An outdated catalog may name a topic that is no longer compacted.
         let is_current = replicas.is_catalog_current();
         if !is_current || !log.writer().has_cold_files_enabled() {
             return;
         }
         let now_ms = clock::wall_ms();
-        let mut before = std::mem::take(&mut self.logs);
-        let (mut moves, mut settled) = (Vec::new(), Vec::new());
-        for (replica, config) in compacted_replicas(replicas) {
-            let group = replica.uid();
-            let mut compacted = before.remove(&group).unwrap_or_else(|| CompactedLog {
+        if is_new {
+            let is_compacted = |topic: &Topic| compaction_config(topic).is_some();
+            self.check
+                .begin(replicas, is_compacted, self.logs.keys().copied());
+        }
+        let mut settled = Vec::new();
+        for group in self.check.step(replicas) {
+            let known = self.logs.remove(&group);
+            let replica = replicas.visit(group, Visit::Maintenance);
+            let config = replica.and_then(|it| compaction_config(replicas.topic_of(it)?.0));
+            let Some((replica, config)) = replica.zip(config) else {
+                self.queue.retain(|queued| *queued != group);
+                continue;
+            };
+            self.unreported.insert(group);
+            let mut compacted = known.unwrap_or_else(|| CompactedLog {
                 schedule: Schedule::new(&config, now_ms),
                 awaited_index: None,
                 is_queued: false,
@@ -143,7 +169,7 @@ impl Compactor {
                     None => {}
                 }
                 is_due |= compacted.take_finished_move(group, log.index());
-                moves.extend(compacted.awaited_index.map(|index| (group.0, index)));
+                self.moving.extend(compacted.awaited_index.map(|_| group));
             }
             if replica.group().is_serving()
                 && let Some(partition) = replica.partition()
@@ -159,8 +185,9 @@ impl Compactor {
         for (group, control) in settled {
             replicas.propose_control(group, Ticket::Unawaited, control, None);
         }
-        self.queue.retain(|group| self.logs.contains_key(group));
-        if !moves.is_empty() {
+        if !self.check.is_running() && !self.moving.is_empty() {
+            let awaited = |group: GroupUid| Some((group.0, self.logs.get(&group)?.awaited_index?));
+            let moves = self.moving.drain(..).filter_map(awaited).collect();
             // The next check repeats a request that was rejected.
             _ = log.writer().move_to_cold(moves);
         }
@@ -198,13 +225,19 @@ impl Compactor {
         if !running.is_cancelled.load(Ordering::SeqCst) {
             self.record_result(group, result, &running, replicas);
         }
+        self.unreported.insert(group);
         self.idle_threads.push(running.thread);
         self.start_passes(replicas, index, damaged);
     }
 
-    /// Returns the durable clean offsets of the local compacted logs, to report to other nodes.
-    pub(crate) fn clean_offsets(&self, replicas: &ReplicaTable, index: &Index) -> Vec<CleanLog> {
-        let compacted = self.logs.keys().filter_map(|group| replicas.get(*group));
+    /// Returns the durable clean offsets that are due to be reported to other nodes. Each check repeats them.
+    pub(crate) fn take_clean_offsets(
+        &mut self,
+        replicas: &ReplicaTable,
+        index: &Index,
+    ) -> Vec<CleanLog> {
+        let visit = |group| replicas.visit(group, Visit::Maintenance);
+        let compacted = self.unreported.drain().filter_map(visit);
         compacted.map(|replica| clean_log(replica, index)).collect()
     }
 
@@ -229,6 +262,7 @@ impl Compactor {
     pub(crate) fn on_damage(&mut self, group: GroupUid) {
         if let Some(compacted) = self.logs.get_mut(&group) {
             compacted.schedule.on_damage();
+            self.unreported.insert(group);
         }
         self.cancel_pass(group);
     }
@@ -404,18 +438,6 @@ impl CompactedLog {
         let is_moved = |awaited: &mut u64| *awaited <= index.cold_index(group.0);
         self.awaited_index.take_if(is_moved).is_some()
     }
-}
-
-/// The local replicas of compacted topics.
-fn compacted_replicas(
-    replicas: &ReplicaTable,
-) -> impl Iterator<Item = (&Replica, CompactionConfig)> {
-    let topics = (replicas.catalog().into_iter()).flat_map(|catalog| catalog.topics.values());
-    let compacted = topics.filter_map(|topic| Some((topic, compaction_config(topic)?)));
-    compacted.flat_map(move |(topic, config)| {
-        let partitions = topic.partitions.iter();
-        partitions.filter_map(move |partition| Some((replicas.get(partition.group)?, config)))
-    })
 }
 
 /// A coordinator trims its internal topic itself.

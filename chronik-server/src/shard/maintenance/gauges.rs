@@ -34,19 +34,15 @@ impl ReassignmentAges {
     }
 }
 
-/// Publishes the size of every replica, the lag of the followers of those that lead, and the ISR of the metadata log.
-pub(crate) fn publish_replicas(replicas: &ReplicaTable, index: &Index) {
-    let now = Instant::now();
-    for replica in replicas.iter() {
-        let peers = replica.group().peers();
-        let lags = peers.iter().map(|peer| replica.follower_lag(now, peer));
-        let status = replica.status();
-        status.set_follower_lags(lags.filter(|lag| lag.entries > 0).collect());
-        status.set_size_bytes(index.bytes(replica.uid().0));
-    }
-    if let Some(replica) = replicas.get(GroupUid::META) {
-        let lagging = lagging_metadata_voters(replica, replicas);
-        replica.status().set_lagging(&lagging);
+/// Publishes the size of a replica, the lag of its followers if it leads, and the ISR of the metadata log.
+pub(crate) fn publish_replica(replica: &Replica, replicas: &ReplicaTable, index: &Index) {
+    let (now, status) = (Instant::now(), replica.status());
+    let peers = replica.group().peers();
+    let lags = peers.iter().map(|peer| replica.follower_lag(now, peer));
+    status.set_follower_lags(lags.filter(|lag| lag.entries > 0).collect());
+    status.set_size_bytes(index.bytes(replica.uid().0));
+    if replica.uid() == GroupUid::META {
+        status.set_lagging(&lagging_metadata_voters(replica, replicas));
     }
 }
 
@@ -66,10 +62,8 @@ fn lagging_metadata_voters(metadata: &Replica, replicas: &ReplicaTable) -> Vec<N
 }
 
 pub(crate) fn update(metrics: &Metrics, replicas: &ReplicaTable, stats: &Stats) {
-    let leaders = replicas
-        .iter()
-        .filter(|replica| replica.group().is_leader())
-        .count();
+    let leaders = replicas.leader_count();
+    metrics.raft.awake_groups.set_len(replicas.awake_count());
     metrics.raft.groups.set_len(replicas.count());
     metrics.raft.leader_count.set_len(leaders);
     metrics

@@ -2,6 +2,8 @@
 //!
 //! `is_alive` must be true for this node.
 
+use std::collections::BTreeSet;
+
 use chronik_core::catalog::Catalog;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::plan::membership;
@@ -9,6 +11,7 @@ use chronik_core::raft::Change;
 use tracing::info;
 
 use crate::shard::replica::{Replica, ReplicaTable};
+use crate::telemetry::metrics::Visit;
 
 /// The ids of the replicas that should be voters, and of those that should be learners.
 type Target = (Vec<u64>, Vec<u64>);
@@ -19,8 +22,28 @@ const CATCH_UP_SLOTS: usize = 16;
 /// Maximum number of observers added in one round. They use no catch-up slot, which a slow link would never free.
 const MAX_NEW_OBSERVERS: usize = 256;
 
-/// Returns the next membership change of each group that needs one and may make it now.
+/// Whether this node leads the group and has to change its members. An observer that is away is added when it returns.
+pub(crate) fn is_unsettled(
+    replica: &Replica,
+    replicas: &ReplicaTable,
+    is_alive: &impl Fn(NodeId) -> bool,
+) -> bool {
+    let Some(catalog) = replicas.catalog().filter(|_| replica.group().is_serving()) else {
+        return false;
+    };
+    let (voters, mut learners) = current_target(replica, catalog);
+    learners.retain(|learner| {
+        !is_observer(replica, *learner)
+            || is_available(*learner, replicas, is_alive)
+            || replica.group().members().contains(*learner)
+    });
+    // Resuming a reassignment changes the target, but not the replica.
+    replica.assignment().reassignment().is_some() || !has_members(replica, &(voters, learners))
+}
+
+/// Returns the next membership change of each of these groups that needs one and may make it now.
 pub(crate) fn plan_changes(
+    unsettled: &BTreeSet<GroupUid>,
     replicas: &ReplicaTable,
     is_alive: &impl Fn(NodeId) -> bool,
 ) -> Vec<(GroupUid, Vec<Change>)> {
@@ -28,13 +51,10 @@ pub(crate) fn plan_changes(
         return Vec::new();
     };
     let is_available = |replica: u64| is_available(replica, replicas, is_alive);
-    let mut used_slots = used_slots(replicas, is_alive);
+    let mut used_slots = used_slots(unsettled, replicas, is_alive);
     let mut steps = Vec::new();
     let mut new_observers = 0;
-    for replica in replicas
-        .iter()
-        .filter(|replica| replica.group().is_serving())
-    {
+    for replica in led(unsettled, replicas) {
         let target = current_target(replica, catalog);
         if has_members(replica, &target) {
             continue;
@@ -115,8 +135,12 @@ pub(crate) fn propose_changes(
 }
 
 /// Whether this node may start copying one more group.
-pub(crate) fn has_free_slot(replicas: &ReplicaTable, is_alive: &impl Fn(NodeId) -> bool) -> bool {
-    used_slots(replicas, is_alive) < replicas.shard().share(CATCH_UP_SLOTS)
+pub(crate) fn has_free_slot(
+    unsettled: &BTreeSet<GroupUid>,
+    replicas: &ReplicaTable,
+    is_alive: &impl Fn(NodeId) -> bool,
+) -> bool {
+    used_slots(unsettled, replicas, is_alive) < replicas.shard().share(CATCH_UP_SLOTS)
 }
 
 /// Whether the group has exactly the members that it should have once its reassignment is complete. That does not wait
@@ -142,11 +166,22 @@ fn describe(change: &Change) -> String {
     }
 }
 
-fn used_slots(replicas: &ReplicaTable, is_alive: &impl Fn(NodeId) -> bool) -> usize {
-    let led = replicas
-        .iter()
-        .filter(|replica| replica.group().is_serving());
-    led.filter(|replica| uses_slot(replica, replicas, is_alive))
+fn led<'a>(
+    groups: &BTreeSet<GroupUid>,
+    replicas: &'a ReplicaTable,
+) -> impl Iterator<Item = &'a Replica> {
+    let visit = move |group: &GroupUid| replicas.visit(*group, Visit::Maintenance);
+    let local = groups.iter().filter_map(visit);
+    local.filter(|replica| replica.group().is_serving())
+}
+
+fn used_slots(
+    unsettled: &BTreeSet<GroupUid>,
+    replicas: &ReplicaTable,
+    is_alive: &impl Fn(NodeId) -> bool,
+) -> usize {
+    led(unsettled, replicas)
+        .filter(|replica| uses_slot(replica, replicas, is_alive))
         .count()
 }
 

@@ -4,13 +4,17 @@ mod checkpointer;
 mod compactor;
 pub(crate) mod gauges;
 pub(crate) mod membership;
+mod passes;
 mod retention;
+mod review;
 mod ticker;
 mod window;
 
-pub(crate) use checkpointer::{Checkpointer, take_dirty_states};
+pub(crate) use checkpointer::Checkpointer;
 pub(crate) use compactor::{Compactor, CompactorOptions, FinishedPass};
+pub(crate) use passes::TopicPass;
 pub(crate) use retention::{Retention, delete_records, keep_state};
+pub(crate) use review::Review;
 pub(crate) use ticker::{RECONCILE_INTERVAL, Ticker};
 pub use window::ProducerLimit;
 pub(crate) use window::WindowMonitor;

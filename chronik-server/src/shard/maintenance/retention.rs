@@ -9,22 +9,27 @@ use chronik_core::partition::Control;
 use tokio::sync::oneshot;
 use tracing::warn;
 
+use super::passes::FullPass;
 use crate::clock;
 use crate::shard::acks::Ticket;
 use crate::shard::event::{Source, TrimError};
 use crate::shard::log_io::LogIo;
 use crate::shard::reads::find_partition;
 use crate::shard::replica::ReplicaTable;
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::{Metrics, Visit};
 
 pub(crate) struct Retention {
     last_run: Instant,
+    pass: FullPass,
     interval: Duration,
     producer_id_expiration: Duration,
     min_insync_replicas: u32,
 }
 
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(2);
+/// Replicas of a node that are checked in one tick.
+const STEP: usize = 128;
+const FULL_DISK_STEP: usize = 2048;
 
 impl Retention {
     pub(crate) fn new(
@@ -34,6 +39,7 @@ impl Retention {
     ) -> Retention {
         Retention {
             last_run: Instant::now(),
+            pass: FullPass::default(),
             interval,
             producer_id_expiration,
             min_insync_replicas,
@@ -42,63 +48,54 @@ impl Retention {
 
     pub(crate) fn next_deadline(&self, is_disk_full: bool) -> Instant {
         match is_disk_full {
+            _ if self.pass.is_running() => self.last_run,
             true => self.last_run + self.interval.min(FULL_DISK_INTERVAL),
             false => self.last_run + self.interval,
         }
     }
 
+    /// Checks the next replicas.
     pub(crate) fn run(&mut self, now: Instant, replicas: &mut ReplicaTable, log: &mut LogIo) {
-        self.last_run = now;
-        self.trim_topics(replicas, log);
-        // The reserve of a full disk is for entries that free space.
-        if !log.is_disk_full() {
-            self.expire_producers(replicas);
+        if !self.pass.is_running() {
+            self.last_run = now;
         }
-    }
-
-    fn trim_topics(&self, replicas: &mut ReplicaTable, log: &mut LogIo) {
-        let Some(topics) = replicas.catalog().map(|catalog| catalog.topics.clone()) else {
-            return;
+        let count = match log.is_disk_full() {
+            true => FULL_DISK_STEP,
+            false => STEP,
         };
         let now_ms = clock::wall_ms();
-        for topic in topics.values().filter(|topic| !topic.internal) {
-            let config = LogConfig::of(topic, self.min_insync_replicas);
-            let is_unlimited = config.retention_ms.is_none() && config.retention_bytes.is_none();
-            if is_unlimited || !config.deletes {
-                continue;
+        for group in self.pass.step(replicas, count) {
+            let replica = replicas.visit(group, Visit::Maintenance);
+            let topic = replica.and_then(|replica| replicas.topic_of(replica));
+            if let Some((topic, _)) = topic.filter(|(topic, _)| !topic.internal) {
+                let config = LogConfig::of(topic, self.min_insync_replicas);
+                let (bytes, ms) = (config.retention_bytes, config.retention_ms);
+                if config.deletes && (bytes.is_some() || ms.is_some()) {
+                    let oldest_ts = ms.map(|ms| now_ms.saturating_sub_unsigned(ms));
+                    trim_partition(group, bytes, oldest_ts, replicas, log);
+                }
             }
-            let oldest_ts = config
-                .retention_ms
-                .map(|ms| now_ms.saturating_sub_unsigned(ms));
-            for partition in &topic.partitions {
-                trim_partition(
-                    partition.group,
-                    config.retention_bytes,
-                    oldest_ts,
-                    replicas,
-                    log,
-                );
+            // The reserve of a full disk is for entries that free space.
+            if !log.is_disk_full()
+                && let Some(control) = self.plan_expiry(group, replicas, now_ms)
+            {
+                replicas.propose_control(group, Ticket::Unawaited, control, None);
             }
         }
     }
 
-    /// Proposes an expiry entry in each partition led here that needs one.
-    fn expire_producers(&self, replicas: &mut ReplicaTable) {
-        let now_ms = clock::wall_ms();
+    /// Returns the entry that expires producers, if the partition is led here and needs one.
+    fn plan_expiry(
+        &self,
+        group: GroupUid,
+        replicas: &ReplicaTable,
+        now_ms: i64,
+    ) -> Option<Control> {
+        let replica = replicas.get(group).filter(|it| it.group().is_serving())?;
+        let log = replica.partition()?.log();
         let expiration_ms = self.producer_id_expiration.as_millis() as i64;
-        let led = replicas
-            .iter()
-            .filter(|replica| replica.group().is_serving());
-        let due = led.filter_map(|replica| {
-            let log = replica.partition()?.log();
-            let expiry =
-                log.producers()
-                    .plan_expiry(log.high_watermark(), now_ms, expiration_ms)?;
-            Some((replica.uid(), Control::ExpireProducers(expiry)))
-        });
-        for (group, control) in due.collect::<Vec<_>>() {
-            replicas.propose_control(group, Ticket::Unawaited, control, None);
-        }
+        let expiry = (log.producers()).plan_expiry(log.high_watermark(), now_ms, expiration_ms)?;
+        Some(Control::ExpireProducers(expiry))
     }
 }
 

@@ -1,8 +1,12 @@
 //! The Raft tick, and the slower periods that are counted on it.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use chronik_core::raft::RaftGroup;
+use chronik_core::election::Liveness;
+use chronik_core::feature::FeatureLevel;
+use chronik_core::hibernation::{PeerHealth, slowdown};
+use chronik_core::ids::{NodeId, ReplicaId};
 
 use crate::shard::replica::ReplicaTable;
 
@@ -10,7 +14,11 @@ pub(crate) struct Ticker {
     tick: Interval,
     reconcile: Interval,
     balance: Interval,
-    ticks: u64,
+    heartbeat_ticks: usize,
+    /// A node that is unreachable for this long leaves the ISR.
+    max_lag: Duration,
+    /// The health and the incarnation of the other nodes, as of the last tick.
+    nodes: BTreeMap<NodeId, (PeerHealth, u64)>,
 }
 
 /// The slower work that is due in a tick.
@@ -28,13 +36,9 @@ struct Interval {
 
 pub(crate) const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 const BALANCE_INTERVAL: Duration = Duration::from_secs(2);
-/// A quiescent group gets one in this many ticks.
-const QUIESCENT_TICKS: u64 = 4;
-/// Number of quiescent groups that tick together: a few messages carry all their heartbeats, and no tick takes long.
-const QUIESCENT_BATCH: u64 = 512;
 
 impl Ticker {
-    pub(crate) fn new(tick: Duration) -> Ticker {
+    pub(crate) fn new(tick: Duration, heartbeat_ticks: usize, max_lag: Duration) -> Ticker {
         let now = Instant::now();
         let interval = |period| Interval {
             period,
@@ -44,7 +48,9 @@ impl Ticker {
             tick: interval(tick),
             reconcile: interval(RECONCILE_INTERVAL),
             balance: interval(BALANCE_INTERVAL),
-            ticks: 0,
+            heartbeat_ticks,
+            max_lag,
+            nodes: BTreeMap::new(),
         }
     }
 
@@ -52,29 +58,48 @@ impl Ticker {
         self.tick.deadline
     }
 
-    /// Ticks every group except those whose only member is this voter. Quiescent groups tick in rotation, because
-    /// failures are detected per node.
+    pub(crate) fn health(&self, replica: u64) -> PeerHealth {
+        let replica = ReplicaId(replica);
+        match self.nodes.get(&replica.node()) {
+            Some((_, incarnation)) if replica.incarnation() < *incarnation => PeerHealth::Lost,
+            Some((health, _)) => *health,
+            None => PeerHealth::Unknown,
+        }
+    }
+
+    /// Ticks the groups that are awake, and some of those that hibernate.
     pub(crate) fn tick(
         &mut self,
         now: Instant,
         replicas: &mut ReplicaTable,
-        may_quiesce: impl Fn(&RaftGroup) -> bool,
+        liveness: &Liveness<Instant>,
     ) -> Tick {
         self.tick.fire(now);
-        self.ticks += 1;
-        replicas.update_all(|replica| {
-            let is_in_rotation =
-                (self.ticks + replica.uid().0 / QUIESCENT_BATCH).is_multiple_of(QUIESCENT_TICKS);
-            let ticks = (is_in_rotation || !may_quiesce(replica.group()))
-                && !replica.group().is_sole_member();
-            if ticks {
-                replica.tick();
-            }
-            ticks
-        });
+        self.update_nodes(replicas, liveness);
+        let (partitions, level) = (replicas.catalog())
+            .map(|catalog| (catalog.partition_count(), catalog.feature_level))
+            .unwrap_or((0, FeatureLevel::V1));
+        let period = slowdown(partitions, level) * self.heartbeat_ticks;
+        replicas.tick(period, |replica| self.health(replica));
         Tick {
             reconcile: self.reconcile.fire(now),
             balance: self.balance.fire(now),
+        }
+    }
+
+    /// Any change may end the quiescence of any group, except that a node which was down is now lost.
+    fn update_nodes(&mut self, replicas: &mut ReplicaTable, liveness: &Liveness<Instant>) {
+        let mut has_changed = false;
+        for (node, ..) in liveness.nodes() {
+            let health = liveness.health(node, Instant::now(), self.max_lag);
+            let incarnation = replicas.catalog().map_or(1, |it| it.incarnation(node));
+            let before = self.nodes.insert(node, (health, incarnation));
+            has_changed |= before.is_none_or(|(was, previous)| {
+                previous != incarnation || (was != health && !(was.is_down() && health.is_down()))
+            });
+        }
+        if has_changed {
+            replicas.wake_all();
         }
     }
 }

@@ -4,14 +4,17 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Instant;
 
+use bytes::Bytes;
 use chronik_core::catalog::{Catalog, Topic};
+use chronik_core::hibernation::{Clock, PeerHealth};
 use chronik_core::ids::{GroupUid, ReplicaId};
 use chronik_core::partition::Control;
 use chronik_core::raft::RaftGroup;
 use chronik_core::shard::ShardId;
 use rustc_hash::FxHashMap;
 
-use super::{GroupName, MetadataReplica, PartitionReplica, Replica, ReplicaKey};
+use super::changes::ChangeList;
+use super::{GroupName, MetadataReplica, PartitionReplica, Replica, ReplicaKey, Role};
 use crate::shard::acks::Ticket;
 use crate::shard::catalog_publisher::MetadataState;
 use crate::telemetry::metrics::{Label, Metrics, Visit};
@@ -25,6 +28,11 @@ pub(crate) struct ReplicaTable {
     published_state: Option<(MetadataState, Instant)>,
     replicas: FxHashMap<GroupUid, Replica>,
     touched: Vec<GroupUid>,
+    clock: Clock,
+    dirty: ChangeList,
+    changed: ChangeList,
+    /// The number of replicas in each [`Role`].
+    roles: [usize; 3],
     visits: Visits,
 }
 
@@ -71,12 +79,34 @@ impl ReplicaTable {
         }
     }
 
-    pub(crate) fn insert(&mut self, replica: Replica) {
-        self.replicas.insert(replica.uid(), replica);
+    /// The group must have no replica yet.
+    pub(crate) fn insert(&mut self, mut replica: Replica) {
+        let group = replica.uid();
+        replica.dirty.attach(group, &self.dirty);
+        replica.changed.attach(group, &self.changed);
+        self.roles[replica.role as usize] += 1;
+        self.clock.add(group);
+        self.replicas.insert(group, replica);
     }
 
     pub(crate) fn remove(&mut self, group: GroupUid) -> Option<Replica> {
-        self.replicas.remove(&group)
+        let mut replica = self.replicas.remove(&group)?;
+        replica.mark_changed();
+        self.roles[replica.role as usize] -= 1;
+        self.clock.remove(group);
+        Some(replica)
+    }
+
+    pub(crate) fn leader_count(&self) -> usize {
+        self.roles[Role::Leader as usize]
+    }
+
+    pub(crate) fn leaderless_count(&self) -> usize {
+        self.roles[Role::Leaderless as usize]
+    }
+
+    pub(crate) fn awake_count(&self) -> usize {
+        self.clock.awake_count()
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -111,15 +141,54 @@ impl ReplicaTable {
         replicas.inspect(|_| self.visits.count(Visit::Scan))
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Replica> {
-        let replicas = self.replicas.values_mut();
-        replicas.inspect(|_| self.visits.count(Visit::Scan))
+    /// Lists the groups in a fixed order, from the first or from the one after `previous`.
+    pub(crate) fn groups_after(
+        &self,
+        previous: Option<GroupUid>,
+    ) -> impl Iterator<Item = GroupUid> {
+        self.clock.groups_after(previous)
+    }
+
+    /// Has a replica reviewed in the next round.
+    pub(crate) fn mark_changed(&mut self, group: GroupUid) {
+        if let Some(replica) = self.replicas.get_mut(&group) {
+            replica.mark_changed();
+        }
+    }
+
+    /// Returns the groups to pass to [`ReplicaTable::mark_reviewed`], destroyed ones included.
+    pub(crate) fn take_changed(&mut self) -> Vec<GroupUid> {
+        self.changed.take()
+    }
+
+    pub(crate) fn mark_reviewed(&mut self, group: GroupUid) {
+        if let Some(replica) = self.visit_mut(group) {
+            replica.changed.clear();
+        }
+    }
+
+    pub(crate) fn has_dirty_states(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
+    /// Encodes the replicas that have changed since the last checkpoint.
+    pub(crate) fn take_dirty_states(&mut self) -> Vec<(u64, Bytes)> {
+        let groups = self.dirty.take();
+        let state = |group: GroupUid| Some((group.0, self.visit_mut(group)?.take_dirty_state()?));
+        groups.into_iter().filter_map(state).collect()
     }
 
     /// Returns a replica to work that goes through a list of groups, and counts that.
     pub(crate) fn visit(&self, group: GroupUid, cause: Visit) -> Option<&Replica> {
         self.visits.count(cause);
         self.get(group)
+    }
+
+    /// The same for periodic work that changes the replica.
+    pub(crate) fn visit_mut(&mut self, group: GroupUid) -> Option<&mut Replica> {
+        let replica = self.replicas.get_mut(&group)?;
+        self.visits.count(Visit::Maintenance);
+        Some(replica)
     }
 
     /// Adds the visits of a cycle to the metrics.
@@ -195,14 +264,40 @@ impl ReplicaTable {
         Some(replica)
     }
 
-    /// Calls `update` for every replica, and touches those for which it returns true.
-    pub(crate) fn update_all(&mut self, mut update: impl FnMut(&mut Replica) -> bool) {
-        for (group, replica) in &mut self.replicas {
-            self.visits.count(Visit::Scan);
-            if update(replica) && !std::mem::replace(&mut replica.is_touched, true) {
-                self.touched.push(*group);
+    /// Ticks the replicas that are awake or have their turn; see [`Clock::advance`].
+    pub(crate) fn tick(&mut self, period: usize, health: impl Fn(u64) -> PeerHealth) {
+        for due in self.clock.advance(period) {
+            let replica = self.replicas.get_mut(&due.group);
+            let replica = replica.expect("the clock has the groups of the table");
+            self.visits.count(Visit::Tick);
+            let ticked = self.clock.tick(due, replica.group_mut(), &health);
+            if ticked.has_changed {
+                replica.record_lag();
+                replica.mark_changed();
+            }
+            if ticked.has_output && !std::mem::replace(&mut replica.is_touched, true) {
+                self.touched.push(due.group);
             }
         }
+    }
+
+    pub(crate) fn wake_all(&mut self) {
+        self.clock.wake_all();
+    }
+
+    /// Counts a replica's role, and wakes it unless it is quiescent.
+    pub(crate) fn after_drain(&mut self, group: GroupUid, health: impl Fn(u64) -> PeerHealth) {
+        let Some(replica) = self.replicas.get_mut(&group) else {
+            return;
+        };
+        let role = match replica.leader() {
+            None => Role::Leaderless,
+            Some(_) if replica.group().is_leader() => Role::Leader,
+            Some(_) => Role::Follower,
+        };
+        self.roles[std::mem::replace(&mut replica.role, role) as usize] -= 1;
+        self.roles[role as usize] += 1;
+        self.clock.observe(replica.group_mut(), health);
     }
 
     /// Returns the next replica to drain.
