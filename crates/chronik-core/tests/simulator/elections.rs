@@ -243,7 +243,7 @@ impl World {
         let Some(deadline) = elections.scheduler.next_deadline(now) else {
             return;
         };
-        let at = (deadline.as_micros() as u64).div_ceil(TIME_SCALE);
+        let at = (deadline.as_nanos() as u64).div_ceil(1000 * TIME_SCALE);
         let at = at.max(self.now);
         if elections.timer_at.is_none_or(|armed| at < armed) {
             elections.timer_at = Some(at);
