@@ -26,6 +26,7 @@ use super::acks::{PendingAck, Ticket};
 use super::catalog_publisher::{CatalogPublisher, CatalogUpdate};
 use super::catch_up::CatchUpThrottle;
 use super::commit_notifier::CommitNotifier;
+use super::creations::{CREATIONS_PER_CYCLE, CreationQueue};
 use super::damage::DamagedReplicas;
 use super::elections::Elections;
 use super::event::{
@@ -62,6 +63,7 @@ struct Shard {
     replicas: ReplicaTable,
     /// On a restored node, the initial state of the replicas that have not been created yet.
     restored: RestoredState,
+    creations: CreationQueue,
     damaged: DamagedReplicas,
     repairs: RepairQueue,
     log: LogIo,
@@ -113,6 +115,7 @@ impl Shard {
                 Err(RecvTimeoutError::Disconnected) => break None,
             }
             self.review_replicas();
+            self.create_queued(CREATIONS_PER_CYCLE);
             self.tick_if_due();
             self.step_elections(election::Event::Timer);
             self.complete_handoff_if_done();
@@ -180,6 +183,7 @@ impl Shard {
             self.catch_up.next_deadline(now),
             self.commit_notifier.next_deadline(),
             self.log.next_deadline(now),
+            self.creations.next_group().map(|_| now),
             self.review.is_running().then_some(now),
         ];
         let next = deadlines

@@ -274,12 +274,19 @@ impl MetadataService {
         }))
     }
 
-    /// Delays the response to a creation until its replicas on this shard know their leaders.
-    pub(crate) fn await_leaders(&mut self, creation: Arc<TopicCreation>, replicas: &ReplicaTable) {
+    /// Delays the response to a creation until its replicas on this shard know their leaders. The groups from
+    /// `queued_from` on are not created yet.
+    pub(crate) fn await_leaders(
+        &mut self,
+        creation: Arc<TopicCreation>,
+        queued_from: Option<GroupUid>,
+        replicas: &ReplicaTable,
+    ) {
         let is_leaderless = |group: &GroupUid| {
-            replicas
-                .get(*group)
-                .is_some_and(|replica| !has_usable_leader(replica))
+            queued_from.is_some_and(|first| *group >= first)
+                || replicas
+                    .get(*group)
+                    .is_some_and(|replica| !has_usable_leader(replica))
         };
         let leaderless: BTreeSet<GroupUid> = creation
             .groups

@@ -19,6 +19,7 @@ mod acks;
 mod catalog_publisher;
 mod catch_up;
 mod commit_notifier;
+mod creations;
 mod damage;
 mod elections;
 mod event_loop;

@@ -18,6 +18,7 @@ use super::Shard;
 use crate::clock;
 use crate::shard::acks::{PendingAck, Ticket};
 use crate::shard::catalog_publisher::{CatalogCopy, CatalogUpdate, MetadataState};
+use crate::shard::creations::NewPartition;
 use crate::shard::log_io::Token;
 use crate::shard::metadata_service::{Membership, MetaBootstrap};
 use crate::shard::replica::{Applied, Replica, ReplicaCreation, RestoredState};
@@ -261,7 +262,7 @@ impl Shard {
         catalog
             .topics
             .values()
-            .for_each(|topic| self.host_partitions(topic, 0));
+            .for_each(|topic| self.host_partitions(topic));
     }
 
     /// Applies the catalog before any request arrives. It is not older than any destruction record in the log. A group that
@@ -298,7 +299,9 @@ impl Shard {
                 self.on_catalog_replaced();
             }
             CatalogUpdate::AwaitLeaders(creation) => {
-                self.metadata.await_leaders(creation, &self.replicas)
+                let queued_from = self.creations.next_group();
+                self.metadata
+                    .await_leaders(creation, queued_from, &self.replicas)
             }
             CatalogUpdate::State(state, expiry) => {
                 let has_changed = self.replicas.metadata_state() != Some(state);
@@ -419,7 +422,9 @@ impl Shard {
             if let Some(creation) = self.metadata.respond(origin, outcome) {
                 self.publisher
                     .push(|| CatalogUpdate::AwaitLeaders(creation.clone()));
-                self.metadata.await_leaders(creation, &self.replicas);
+                let queued_from = self.creations.next_group();
+                self.metadata
+                    .await_leaders(creation, queued_from, &self.replicas);
             }
         }
     }
@@ -427,9 +432,15 @@ impl Shard {
     /// Every shard does this for each entry, with the catalog that results from it.
     fn on_catalog_entry(&mut self, applied: &Applied) {
         if let Outcome::Topics(topics) = &applied.outcome {
-            topics
-                .iter()
-                .for_each(|topic| self.on_topic_change(topic, applied.is_first_time));
+            // A plan has an outcome for each partition, and each of them is the whole topic.
+            let mut reassigned = BTreeSet::new();
+            let is_new = |outcome: &&TopicOutcome| match outcome {
+                TopicOutcome::Reassigned(topic) => reassigned.insert(topic.id),
+                _ => true,
+            };
+            for outcome in topics.iter().filter(is_new) {
+                self.on_topic_change(outcome, applied.is_first_time);
+            }
         }
         if let Some((node, is_new_incarnation)) = applied.registered {
             if is_new_incarnation {
@@ -454,6 +465,7 @@ impl Shard {
                 self.on_partitions_created(topic, *first, is_first_time)
             }
             TopicOutcome::Deleted(topic) => {
+                self.create_queued_of(topic);
                 if self.replicas.shard().is_first() {
                     info!(topic = &*topic.name, "topic deleted");
                 }
@@ -462,12 +474,12 @@ impl Shard {
                     self.metadata.unregister_group(partition.group);
                 }
             }
-            TopicOutcome::Reassigned(topic) => self.host_partitions(topic, 0),
+            TopicOutcome::Reassigned(topic) => self.host_partitions(topic),
             TopicOutcome::Rejected(_) => {}
         }
     }
 
-    fn on_partitions_created(&mut self, topic: &Topic, first: usize, is_first_time: bool) {
+    fn on_partitions_created(&mut self, topic: &Arc<Topic>, first: usize, is_first_time: bool) {
         let partitions = topic.partitions.len();
         if self.replicas.shard().is_first() {
             info!(
@@ -475,12 +487,44 @@ impl Shard {
                 partitions, first, "topic partitions created"
             );
         }
-        self.host_partitions(topic, first);
-        // An earlier process that saw this creation might have led already.
-        for partition in topic.partitions[first..].iter().filter(|_| is_first_time) {
-            if partition.initial_voters.first().copied() == self.metadata.identity() {
+        for partition in &topic.partitions[first..] {
+            self.metadata.register_group(partition.group);
+        }
+        self.creations.push_from(NewPartition {
+            topic: topic.clone(),
+            number: first,
+            is_first_time,
+        });
+        // Readiness has to know every replica.
+        if !self.health.readiness().is_ready() {
+            self.create_queued(usize::MAX);
+        }
+    }
+
+    /// Goes through up to `limit` new partitions, and creates the replicas that belong here.
+    pub(super) fn create_queued(&mut self, limit: usize) {
+        for _ in 0..limit {
+            let Some(new) = self.creations.pop() else {
+                return;
+            };
+            self.host_partition(&new.topic, new.number);
+            let partition = &new.topic.partitions[new.number];
+            let is_initial_leader =
+                partition.initial_voters.first().copied() == self.metadata.identity();
+            if !self.replicas.contains(partition.group) {
+                self.metadata.stop_waiting_for_leader(partition.group);
+            } else if is_initial_leader && new.is_first_time {
+                // Otherwise an earlier process that saw this creation might have led already.
                 self.step_group_election(partition.group, GroupEvent::CreatedAsInitialLeader);
             }
+        }
+    }
+
+    /// A later change of a topic must not overtake the creation of its partitions.
+    fn create_queued_of(&mut self, topic: &Topic) {
+        let last = topic.partitions.last().map(|partition| partition.group);
+        while (self.creations.next_group()).is_some_and(|next| Some(next) <= last) {
+            self.create_queued(1);
         }
     }
 
@@ -494,6 +538,7 @@ impl Shard {
 
     /// Destroys the replicas of the partitions below `end` that the catalog does not list.
     fn destroy_unlisted(&mut self, end: GroupUid) {
+        self.create_queued(usize::MAX);
         let topics = self
             .replicas
             .catalog()
@@ -523,56 +568,53 @@ impl Shard {
         {
             topics
                 .values()
-                .for_each(|topic| self.host_partitions(topic, 0));
+                .for_each(|topic| self.host_partitions(topic));
             self.catch_up.apply_catalog(&mut self.replicas);
         }
     }
 
-    /// Makes the local replicas of a topic's partitions, from `first` on, match their assignments.
-    fn host_partitions(&mut self, topic: &Topic, first: usize) {
+    /// Makes the local replicas of a topic's partitions match their assignments.
+    fn host_partitions(&mut self, topic: &Topic) {
+        self.create_queued_of(topic);
+        (0..topic.partitions.len()).for_each(|number| self.host_partition(topic, number));
+    }
+
+    fn host_partition(&mut self, topic: &Topic, number: usize) {
         let Some(me) = self.metadata.identity() else {
             return;
         };
-        for (number, partition) in topic.partitions.iter().enumerate().skip(first) {
-            let group = partition.group;
-            if !self.replicas.shard().owns(group) {
-                // The first shard registers the statuses for all.
-                self.metadata.register_group(group);
-                continue;
-            }
-            // A replica that left the group must no longer take part in it. This catalog may be older than the replica,
-            // as after a restart, so a replica is destroyed only if the catalog records that it left.
-            let has_left = |replica: &Replica| {
-                ReplicaId(replica.group().replica()).removal_count()
-                    < partition.removal_count(me.node())
-            };
-            if self.replicas.get(group).is_some_and(has_left) {
-                info!(
-                    topic = &*topic.name,
-                    partition = number,
-                    "deleting a replica that was reassigned to another node"
-                );
-                self.destroy_replica(group);
-            }
-            if !self.replicas.contains(group) {
-                match ReplicaCreation::of_partition(
-                    me,
-                    topic,
-                    number,
-                    self.restored.contains(group),
-                ) {
-                    Some(creation) => {
-                        self.create_replica(group, &creation, partition.replicas.clone())
-                    }
-                    None => _ = self.metadata.register_group(group),
-                }
-            }
-            if let Some(replica) = self.replicas.get_mut(group) {
-                replica.assign(topic, number);
-                self.step_group_election(group, GroupEvent::Assigned);
-            }
-            self.force_leadership_if_chosen(group);
+        let partition = &topic.partitions[number];
+        let group = partition.group;
+        if !self.replicas.shard().owns(group) {
+            // The first shard registers the statuses for all.
+            self.metadata.register_group(group);
+            return;
         }
+        // A replica that left the group must no longer take part in it. This catalog may be older than the replica,
+        // as after a restart, so a replica is destroyed only if the catalog records that it left.
+        let has_left = |replica: &Replica| {
+            ReplicaId(replica.group().replica()).removal_count()
+                < partition.removal_count(me.node())
+        };
+        if self.replicas.get(group).is_some_and(has_left) {
+            info!(
+                topic = &*topic.name,
+                partition = number,
+                "deleting a replica that was reassigned to another node"
+            );
+            self.destroy_replica(group);
+        }
+        if !self.replicas.contains(group) {
+            match ReplicaCreation::of_partition(me, topic, number, self.restored.contains(group)) {
+                Some(creation) => self.create_replica(group, &creation, partition.replicas.clone()),
+                None => _ = self.metadata.register_group(group),
+            }
+        }
+        if let Some(replica) = self.replicas.get_mut(group) {
+            replica.assign(topic, number);
+            self.step_group_election(group, GroupEvent::Assigned);
+        }
+        self.force_leadership_if_chosen(group);
     }
 
     /// Makes the local replica the only voter of its partition if a recovery chose it and it has not done so yet. A

@@ -290,6 +290,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             tiering: Tiering::new(tier, tier_jobs.clone(), metrics.clone()),
             transactions: OpenTransactions::new(questions.clone()),
             scrubber: scrubber.clone(),
+            creations: Default::default(),
             reassignment_ages: Default::default(),
             actions: Vec::new(),
             acks: Vec::new(),
