@@ -163,6 +163,10 @@ impl Broker {
         self.shard.append(appends.into_batches());
     }
 
+    pub(crate) fn shard_count(&self) -> usize {
+        self.shard.count()
+    }
+
     /// The rate to which producers must be slowed while the WAL is far beyond its window.
     pub fn producer_limit(&self) -> ProducerLimit {
         self.shard.producer_limit()

@@ -109,7 +109,16 @@ impl Registration {
                 () = register(&self.broker, &self.peers, &node), if must_register && !must_hold => None,
             };
             if let Some(update) = update {
-                self.broadcast(&view, update).await;
+                // One update per shard at once: while a peer is frozen, each takes the whole timeout.
+                let queued = std::iter::from_fn(|| updates.try_recv().ok());
+                let batch: Vec<NodeUpdate> = std::iter::once(update)
+                    .chain(queued)
+                    .take(self.broker.shard_count())
+                    .collect();
+                let broadcasts = batch
+                    .into_iter()
+                    .map(|update| self.broadcast(&view, update));
+                futures_util::future::join_all(broadcasts).await;
             }
         }
     }

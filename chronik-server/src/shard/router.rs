@@ -56,6 +56,10 @@ impl ShardRouter {
         self.producer_limit.clone()
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.inboxes.all().len()
+    }
+
     pub(crate) fn shard_of(&self, group: GroupUid) -> usize {
         self.inboxes.shard_of(group)
     }
@@ -356,7 +360,7 @@ impl ShardRouter {
             self.try_send(inbox, request(part, reply));
         });
         let mut results = Vec::new();
-        results.resize_with(self.inboxes.all().len(), || Vec::new().into_iter());
+        results.resize_with(self.count(), || Vec::new().into_iter());
         for (shard, response) in responses {
             results[shard] = response.await.ok()?.into_iter();
         }

@@ -389,6 +389,7 @@ mod rebalance {
                     placed
                 }).collect(),
                 nodes: layout.nodes,
+                zone_ranks: layout.zone_ranks,
             };
             let changes = plan(&layout, Goal::Leaders).unwrap();
             prop_assert_eq!(copies(&changes), 0);
