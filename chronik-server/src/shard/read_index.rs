@@ -77,7 +77,7 @@ impl ReadIndexQueue {
                     .map(|read| read.group)
                     .collect()
             }
-            ReadRequest::Records(read) if read.source != Source::Own => {
+            ReadRequest::Records(read, _) if read.source != Source::Own => {
                 let groups = read.partitions.iter().map(|read| read.group);
                 groups.filter(is_unconfirmed).collect()
             }
