@@ -26,8 +26,8 @@ pub(super) struct Campaigns<T> {
     has_backlog: bool,
     /// A moving average of the time that this node needs to win an election.
     latency: Duration,
-    /// When another node last won an election that this node was waiting for.
-    other_won_at: Option<T>,
+    /// When another node last got this node's vote or won an election that it waited for, or else when the backlog began.
+    others_progress_at: Option<T>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,6 +51,8 @@ struct Election<T> {
     attempts: u32,
     /// The candidacies that timed out. A failed pre-vote does not count: it makes the other nodes write nothing.
     timeouts: u32,
+    /// The candidates that this node voted for.
+    votes: u32,
     is_wanted: bool,
     /// The first candidate cannot win.
     is_promoted: bool,
@@ -58,6 +60,7 @@ struct Election<T> {
 
 /// A backlog ends when this fraction of the slots would hold all waiting groups.
 const BACKLOG_END_DIVISOR: usize = 16;
+const BACKLOG_TIMEOUT_FACTOR: u32 = 4;
 const MAX_RETRY_DOUBLINGS: u32 = 5;
 /// The weight of the past in the moving average.
 const LATENCY_SAMPLES: u32 = 16;
@@ -73,7 +76,7 @@ impl<T: Time> Campaigns<T> {
             retries: 0,
             has_backlog: false,
             latency: Duration::ZERO,
-            other_won_at: None,
+            others_progress_at: None,
         }
     }
 
@@ -117,12 +120,39 @@ impl<T: Time> Campaigns<T> {
     pub(super) fn on_leader_elected(&mut self, now: T, group: GroupUid, is_local: bool) {
         let campaigned = self.groups.get(&group).and_then(|it| it.campaigned);
         if !is_local && self.is_waiting(group) {
-            self.other_won_at = Some(now);
+            self.others_progress_at = Some(now);
         } else if let Some((first, _)) = campaigned.filter(|_| is_local) {
             let sample = (now - first).min(self.settings.max_vote_timeout);
             self.latency = (self.latency * (LATENCY_SAMPLES - 1) + sample) / LATENCY_SAMPLES;
         }
         self.remove(group);
+    }
+
+    /// This node has voted for another one. Campaigning before that candidate could win would start yet another term.
+    pub(super) fn on_voted_for_other(&mut self, now: T, group: GroupUid) {
+        self.cancel(group);
+        self.in_flight.release(group);
+        self.others_progress_at = Some(now);
+        let election = self.election(group);
+        election.votes = election.votes.saturating_add(1);
+    }
+
+    /// This node has won a pre-vote. The election keeps its slot while the votes are written to disk.
+    pub(super) fn on_candidacy(&mut self, now: T, group: GroupUid) {
+        if self.has_backlog && self.has_slot(group) {
+            let timeout = self.stretch(self.settings.vote_timeout);
+            self.in_flight.occupy(group, now + timeout);
+        }
+    }
+
+    /// The time that another node gets to win. It doubles like that node's own timeout.
+    pub(super) fn other_election_timeout(&self, group: GroupUid) -> Duration {
+        let failed = self
+            .groups
+            .get(&group)
+            .map_or(0, |it| it.votes.saturating_sub(1));
+        let doublings = failed.min(self.settings.max_vote_timeout_doublings);
+        self.stretch(self.settings.other_election_timeout) * 2_u32.pow(doublings)
     }
 
     pub(super) fn mark_wanted(&mut self, group: GroupUid) {
@@ -144,8 +174,12 @@ impl<T: Time> Campaigns<T> {
             true => self.settings.max_elections / BACKLOG_END_DIVISOR,
             false => self.settings.max_elections,
         };
-        self.has_backlog =
+        let has_backlog =
             self.waiting() > limit && !self.settings.planted.is(Fault::ElectionsUnbounded);
+        if has_backlog && !self.has_backlog {
+            self.others_progress_at = Some(now);
+        }
+        self.has_backlog = has_backlog;
     }
 
     /// Returns a group whose deadline has passed.
@@ -201,7 +235,10 @@ impl<T: Time> Campaigns<T> {
         election.campaigned = Some((first.unwrap_or(now), now));
         // Retries do not renew the slot, or groups that cannot be won would keep all others waiting.
         if !self.has_slot(group) {
-            let timeout = self.stretch(self.settings.vote_timeout);
+            let timeout = self
+                .settings
+                .vote_timeout
+                .max(self.latency * u32::from(self.has_backlog));
             self.in_flight.occupy(group, now + timeout);
         }
     }
@@ -216,12 +253,12 @@ impl<T: Time> Campaigns<T> {
         self.add_jitter(delay, group, attempts)
     }
 
-    /// Under a backlog, lengthens a timeout to twice the time that elections take.
-    pub(super) fn stretch(&self, timeout: Duration) -> Duration {
+    /// Under a backlog, lengthens a timeout: there is other work to do meanwhile, and a retry would add to it.
+    fn stretch(&self, timeout: Duration) -> Duration {
         match self.has_backlog {
             true => (2 * self.latency)
-                .min(self.settings.max_vote_timeout)
-                .max(timeout),
+                .max(BACKLOG_TIMEOUT_FACTOR * timeout)
+                .min(self.settings.max_vote_timeout),
             false => timeout,
         }
     }
@@ -238,10 +275,10 @@ impl<T: Time> Campaigns<T> {
             true => now,
             false => self.in_flight.next_deadline()?,
         };
-        let other_won_at =
-            (self.other_won_at).filter(|_| priority == Priority::Backup && self.has_backlog);
+        let others_progress_at =
+            (self.others_progress_at).filter(|_| priority == Priority::Backup && self.has_backlog);
         let timeout = self.stretch(self.settings.other_election_timeout);
-        let at = other_won_at.map_or(slot_at, |won_at| slot_at.max(won_at + timeout));
+        let at = others_progress_at.map_or(slot_at, |at| slot_at.max(at + timeout));
         Some((at, group))
     }
 
@@ -265,6 +302,7 @@ impl<T: Time> Campaigns<T> {
             campaigned: None,
             attempts: 0,
             timeouts: 0,
+            votes: 0,
             is_wanted: false,
             is_promoted: false,
         })

@@ -396,14 +396,15 @@ impl<T: Time> Scheduler<T> {
         let group = replica.raft.uid();
         self.on_not_leading(group);
         if is_new_term && replica.raft.voted_for_other() {
-            // Campaigning before that candidate could win would start yet another term.
-            self.campaigns.cancel(group);
+            self.campaigns.on_voted_for_other(now, group);
+        } else if replica.raft.is_candidate() {
+            self.campaigns.on_candidacy(now, group);
         }
         let timeout = match self.transfers.contains(group) {
             true => self.settings.transfer_timeout,
-            false => self.settings.other_election_timeout,
+            false => self.campaigns.other_election_timeout(group),
         };
-        self.schedule_by_rank(replica, now + self.campaigns.stretch(timeout));
+        self.schedule_by_rank(replica, now + timeout);
     }
 
     fn on_not_leading(&mut self, group: GroupUid) {

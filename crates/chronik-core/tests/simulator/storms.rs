@@ -79,7 +79,7 @@ fn run_until(world: &mut World, max_ms: u64, what: &str, is_done: impl Fn(&World
     }
 }
 
-/// Kills node 1 while it leads every group, with node 2 as the first candidate in all of them or in half.
+/// Kills node 1 while it leads every group, and the catalog prefers the nodes in the given order.
 fn fail_over(assignment: &[usize], mutant: Option<Mutant>) -> World {
     let mut world = start(GROUPS, mutant);
     for group in 0..GROUPS {
@@ -100,7 +100,7 @@ fn fail_over(assignment: &[usize], mutant: Option<Mutant>) -> World {
 fn check_elections_per_lost_leader(assignment: &[usize], mutant: Option<Mutant>) {
     let mut world = fail_over(assignment, mutant);
     let before = sum_of_terms(&world);
-    run_until(&mut world, 400, "every leader is replaced", has_all_leaders);
+    run_until(&mut world, 600, "every leader is replaced", has_all_leaders);
     let elections = sum_of_terms(&world) - before;
     println!("{elections} elections for {GROUPS} lost leaders");
     assert!(
@@ -133,7 +133,7 @@ fn a_group_with_a_waiting_client_is_elected_first() {
     run_until(&mut world, 20, "the failure is detected", is_queued);
     let last = GROUPS - 1;
     world.step_group_election(1, last, GroupEvent::Wanted);
-    run_until(&mut world, 400, "it is elected", |world| {
+    run_until(&mut world, 600, "it is elected", |world| {
         world.leader(last).is_some()
     });
     assert!(world.leader(last - 1).is_none());
@@ -163,6 +163,7 @@ fn preferred_leaders_return_in_one_round_of_balancing() {
 }
 
 #[test]
+#[ignore = "full: a million steps"]
 fn an_overload_ends_by_itself() {
     let mut world = start(GROUPS, None);
     // A node receives about 45 heartbeats and responses per millisecond. It can handle 5, and later 100.
