@@ -292,7 +292,8 @@ impl Cluster {
         for group in self.groups.clone() {
             if let Ok(leader) = self.leader(group).map(RaftGroup::replica) {
                 self.call(leader, group, |raft| {
-                    raft.propose([Bytes::from_static(b"record")]).unwrap();
+                    raft.propose([Bytes::from_static(b"record")])
+                        .expect("it leads");
                 });
             }
         }
@@ -333,7 +334,7 @@ impl Cluster {
         let second = others.find(|voter| *voter != first).expect("three voters");
         for (from, to) in [(first, second), (second, first)] {
             self.call(from, returning, |raft| {
-                raft.transfer_leadership(to).unwrap();
+                raft.transfer_leadership(to).expect("it leads");
             });
         }
         let leader = self.leader(leaving)?.replica();

@@ -102,7 +102,6 @@ fn check_elections_per_lost_leader(assignment: &[usize], mutant: Option<Mutant>)
     let before = sum_of_terms(&world);
     run_until(&mut world, 600, "every leader is replaced", has_all_leaders);
     let elections = sum_of_terms(&world) - before;
-    println!("{elections} elections for {GROUPS} lost leaders");
     assert!(
         elections * 10 <= GROUPS as u64 * 12,
         "{elections} elections"
