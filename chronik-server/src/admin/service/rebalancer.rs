@@ -40,6 +40,8 @@ pub(crate) struct Rebalancer {
     metrics: Arc<Metrics>,
     /// None until this node is ready: before that, its catalog replays changes that are long past.
     holds: Option<Holds>,
+    /// The state of the holds when the leaders were last found balanced; nothing else affects that.
+    balanced_at: Option<(u64, u64, GroupUid)>,
     /// Whether this task set the cluster's throttle, and has to remove it when the operation is over.
     has_set_throttle: bool,
 }
@@ -57,6 +59,7 @@ impl Rebalancer {
             broker,
             metrics,
             holds: None,
+            balanced_at: None,
             has_set_throttle: false,
         }
     }
@@ -165,8 +168,13 @@ impl Rebalancer {
             self.metrics.rebalance.postponed.increment();
             return Ok(());
         }
+        let state = self.holds.as_ref().map(Holds::state);
+        if self.settings.auto != AutoRebalance::Replicas && self.balanced_at == state {
+            return Ok(());
+        }
         let mut changes = self.plan(catalog).await?;
         if changes.is_empty() {
+            self.balanced_at = state;
             return Ok(());
         }
         let health = self.admin.cluster.health(HealthRequest::default()).await?;

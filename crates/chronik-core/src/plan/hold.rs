@@ -76,6 +76,15 @@ impl Holds {
         }
     }
 
+    /// Changes whenever the catalog or the set of held partitions does.
+    pub fn state(&self) -> (u64, u64, GroupUid) {
+        (
+            self.version,
+            self.released.version,
+            self.released.next_group,
+        )
+    }
+
     pub fn is_held(&self, partition: &Partition) -> bool {
         partition.reassigned_at > self.released.version
             || partition.group >= self.released.next_group
