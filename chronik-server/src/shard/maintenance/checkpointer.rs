@@ -169,14 +169,16 @@ impl Checkpointer {
         replicas: &ReplicaTable,
     ) -> Vec<(u64, MovePolicy)> {
         let mut groups = std::mem::take(&mut self.open_policies);
-        groups.extend(states.iter().map(|(group, _)| GroupUid(*group)));
         if let Some(catalog) = replicas.catalog() {
             let before = std::mem::replace(&mut self.policy_catalog, catalog.clone());
             groups.extend(reconfigured(&before, catalog).filter(|it| replicas.contains(*it)));
         }
+        groups.retain(|group| replicas.visit(*group, Visit::Maintenance).is_some());
+        // These were counted as visited when they were encoded.
+        groups.extend(states.iter().map(|(group, _)| GroupUid(*group)));
         let (mut policies, mut topics) = (Vec::new(), FxHashMap::default());
         for group in groups {
-            let Some(replica) = replicas.visit(group, Visit::Maintenance) else {
+            let Some(replica) = replicas.get(group) else {
                 continue;
             };
             let limits = match replicas.topic_of(replica) {
