@@ -104,11 +104,14 @@ impl SharedLog {
         self.lock().barrier.holds(round, Instant::now())
     }
 
-    /// Adds the part of a shard that submits nothing any more.
+    /// Adds the part of a shard that submits nothing any more. States that are ahead of the WAL are left out, because a round
+    /// that is still open would take them.
     pub(super) fn contribute_final(&self, states: Vec<(u64, Bytes)>, has_unsubmitted: bool) {
         let mut next = self.lock();
-        next.states.extend(states);
-        next.is_incomplete |= has_unsubmitted;
+        match has_unsubmitted {
+            true => next.is_incomplete = true,
+            false => next.states.extend(states),
+        }
     }
 
     /// Takes a final checkpoint, so that the next start has nothing to replay, and closes the WAL.
