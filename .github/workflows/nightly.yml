@@ -18,6 +18,9 @@ jobs:
         # `cargo xtask verify workflows` fails if a step of the tier is neither here nor in soak.yml.
         include:
           - { name: tests, only: test-full }
+          - { name: 4-shards, only: "test-4-shards,chaos-pr-4-shards" }
+          - { name: varying-shards, only: "test-vary-shards,chaos-pr-vary-shards" }
+          - { name: partitions, only: many-partitions }
           - { name: applications, only: applications }
           - { name: simulator, only: "simulator,simulator-mutants,storage-mutants,fuzz" }
           - { name: chaos, only: "cold-start,slow-disk,topic-creation,chaos-pr,chaos-pr-secure,chaos-single" }
@@ -27,6 +30,7 @@ jobs:
           - { name: librdkafka, only: "librdkafka-1,librdkafka-3,librdkafka-consumer,schemathesis" }
           - { name: packages, only: "dist,verify-image,verify-package,verify-systemd,cargo-install" }
           - { name: deployment, only: "verify-compose,verify-helm,verify-workflows,verify-site" }
+          - { name: sustained, only: sustained }
           - { name: coverage, only: coverage }
     runs-on: ubuntu-24.04
     timeout-minutes: 350

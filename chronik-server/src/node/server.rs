@@ -33,7 +33,7 @@ use crate::cluster::registration::Registration;
 use crate::cluster::rejoin::{self, NoRejoin};
 use crate::cluster::request_handler::{AdminHandler, PeerRequestHandler, TransactionHandler};
 use crate::cluster::version;
-use crate::config::{Config, Endpoint, Loaded, PEER_PORT, Setting, TlsMode};
+use crate::config::{Config, Endpoint, Loaded, PEER_PORT, Setting, ThreadCounts};
 use crate::coordinator;
 use crate::coordinator::transport::TransactionReceiver;
 use crate::kafka::watchdog_link::WatchdogLink;
@@ -52,7 +52,7 @@ use crate::storage::data_dir::{DataDir, DataDirError, Identity};
 use crate::storage::snapshot::Restored;
 use crate::storage::snapshot::format::Cause;
 use crate::telemetry::logging::{self, LogControl};
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::{Metrics, Visit};
 use crate::telemetry::traces::Exporter;
 use crate::tier::{StoredSnapshots, TierService};
 use crate::tls::{self, Port, Tls};
@@ -112,6 +112,9 @@ pub enum Exit {
 
 /// Timeout for transferring this node's leadership to other nodes at shutdown.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// It grows by this much for each partition of the cluster, up to the second value.
+const TRANSFER_TIMEOUT_PER_PARTITION: Duration = Duration::from_millis(1);
+const MAX_LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long clients are still served after the leadership transfer, so that they learn the new leaders over their
 /// existing connection. A client that loses all its connections at once in a fast rolling restart has to bootstrap
 /// again.
@@ -148,10 +151,10 @@ pub async fn run(
         false => background.spawn(tls.clone().keep_reloading(hangup)),
     };
     let peer_port = tls.port(PEER_PORT);
-    let bulk_runtime = (peer_port.mode() != TlsMode::Off).then(|| PeerRuntime::start("peers-bulk"));
-    let bulk_runtime = bulk_runtime.transpose().map_err(ServerError::System)?;
-    let peer_runtime = PeerRuntime::start("peers").map_err(ServerError::System)?;
-    let security = peer_security(peer_port.clone(), bulk_runtime.as_ref(), auth.clone());
+    let bulk_runtime = PeerRuntime::start("replication", ThreadCounts::of(&config).replication)
+        .map_err(ServerError::System)?;
+    let peer_runtime = PeerRuntime::start("peers", 1).map_err(ServerError::System)?;
+    let security = peer_security(peer_port.clone(), &bulk_runtime, auth.clone());
     let info = node_info(&config, settings, &listeners.addresses);
     let local_security = LocalSecurity::new(&config, auth.clone(), tls.clone(), metrics.clone());
     let node_settings = kafka::NodeSettings::new(&config, log.clone());
@@ -171,6 +174,7 @@ pub async fn run(
         &listeners.addresses,
         caps,
         security,
+        planted,
         &metrics,
     );
     let cluster = peer_context.cluster_identity.subscribe();
@@ -323,6 +327,7 @@ pub async fn run(
         waiting_for,
         stop_clients: stop_clients.clone(),
     };
+    let draining_broker = broker.clone();
     let has_clients_to_redirect = {
         let (broker, metrics) = (broker.clone(), metrics.clone());
         move || {
@@ -400,7 +405,7 @@ pub async fn run(
     }
     readiness.send_replace(Readiness::stopping());
     let drain = async {
-        _ = tokio::time::timeout(LEADERSHIP_TRANSFER_TIMEOUT, shard.hand_off_leadership()).await;
+        hand_off_leadership(&shard, &draining_broker).await;
         if has_clients_to_redirect() {
             tokio::time::sleep(CLIENT_REDIRECT_GRACE).await;
         }
@@ -426,6 +431,29 @@ pub async fn run(
         }
     }
     outcome
+}
+
+/// Transfers this node's leadership to other nodes, for a bounded time.
+async fn hand_off_leadership(shard: &shard::ShardRouter, broker: &Broker) {
+    let partitions = u32::try_from(broker.view().catalog.partition_count()).unwrap_or(u32::MAX);
+    let timeout = LEADERSHIP_TRANSFER_TIMEOUT + TRANSFER_TIMEOUT_PER_PARTITION * partitions;
+    let timeout = timeout.min(MAX_LEADERSHIP_TRANSFER_TIMEOUT);
+    let visits = || -> u64 {
+        let causes = [Visit::Event, Visit::Tick, Visit::Maintenance, Visit::Scan];
+        causes
+            .map(|cause| broker.metrics().shard.visits.at(cause).get())
+            .iter()
+            .sum()
+    };
+    let before = visits();
+    let is_complete = tokio::time::timeout(timeout, shard.hand_off_leadership())
+        .await
+        .is_ok();
+    info!(
+        is_complete,
+        groups_visited = visits() - before,
+        "leadership transfers have ended"
+    );
 }
 
 /// Reads the files of the security settings, so that a bad one refuses the start before a port is bound.
@@ -491,14 +519,14 @@ async fn report_hangups(mut hangup: tokio::signal::unix::Signal) {
     }
 }
 
-fn peer_security(port: Port, bulk_runtime: Option<&PeerRuntime>, auth: Auth) -> peer::Security {
+fn peer_security(port: Port, bulk_runtime: &PeerRuntime, auth: Auth) -> peer::Security {
     let track = move |address: IpAddr| -> Box<dyn Send> {
         let identity = auth::Identity::anonymous(PEER_PORT.into(), address.to_canonical());
         Box::new(auth.track_connection(&identity, false))
     };
     peer::Security {
         port,
-        bulk_runtime: bulk_runtime.map(PeerRuntime::handle),
+        bulk_runtime: Some(bulk_runtime.handle()),
         track_plaintext: Some(Arc::new(track)),
     }
 }
@@ -521,6 +549,7 @@ impl PeerContext {
         listening: &Addresses,
         caps: ConnectionCaps,
         security: peer::Security,
+        planted: Planted,
         metrics: &Arc<Metrics>,
     ) -> (Self, Transport) {
         // Unique for every start of the process.
@@ -543,9 +572,14 @@ impl PeerContext {
             failure_timeout: config.peer.failure_timeout,
             limits: peer::Limits {
                 connections: caps.peer,
+                bulk_lanes: ThreadCounts::of(config).bulk_lanes,
+                connect_timeout: config.peer.connect_timeout,
+                call_timeout: config.peer.rpc_timeout,
+                remote_failure_timeout: config.peer.remote_failure_timeout,
                 ..peer::Limits::default()
             },
             security,
+            planted,
             metrics: metrics.clone(),
         };
         let (peers, transport) = peer::new(options);
@@ -914,6 +948,7 @@ async fn recover(
     metrics: Arc<Metrics>,
 ) -> Result<shard::Started, shard::StartError> {
     let start = shard::Start {
+        shards: ThreadCounts::of(config).shards,
         log: log_options(config, planted, identity),
         has_cold_files: identity.feature_level >= Feature::ColdFiles.level(),
         planted,
@@ -926,6 +961,11 @@ async fn recover(
         election_ticks: config.raft.election_ticks as usize,
         heartbeat_ticks: config.raft.heartbeat_ticks as usize,
         failure_timeout: config.peer.failure_timeout,
+        catch_up: shard::CatchUpOptions::new(
+            ThreadCounts::of(config).catch_up,
+            config.replica.catch_up_throttle.map(|rate| rate.bytes()),
+            metrics.clone(),
+        ),
         cache_bytes: config.cache.tail_bytes.bytes() as usize,
         retention_interval: config.retention.check_interval,
         producer_id_expiration: config.retention.producer_id_expiration,

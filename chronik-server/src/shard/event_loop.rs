@@ -1,4 +1,4 @@
-//! The thread that owns every Raft group of this node: one inbox, one cycle, no lock.
+//! The thread of a shard, which owns its Raft groups: one inbox, one cycle.
 //!
 //! A cycle passes the events that have arrived to the parts of the shard, drains each touched group, and submits all
 //! their entries to the log at once, so that one fsync serves many groups. This file has the loop, the dispatch and the
@@ -7,6 +7,7 @@
 mod actions;
 pub(crate) mod startup;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
@@ -22,8 +23,10 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 use super::acks::{PendingAck, Ticket};
+use super::catalog_publisher::{CatalogPublisher, CatalogUpdate};
 use super::catch_up::CatchUpThrottle;
 use super::commit_notifier::CommitNotifier;
+use super::creations::{CREATIONS_PER_CYCLE, CreationQueue};
 use super::damage::DamagedReplicas;
 use super::elections::Elections;
 use super::event::{
@@ -35,7 +38,7 @@ use super::inspect::{self, Inspection, Transfer, TransferError, Transferring};
 use super::leader_updates::{NodeUpdate, UpdateBroadcaster};
 use super::log_io::LogIo;
 use super::maintenance::{
-    self, Checkpointer, Compactor, Retention, Ticker, WindowMonitor, gauges, membership,
+    self, Checkpointer, Compactor, Retention, Review, Ticker, WindowMonitor, gauges, membership,
 };
 use super::metadata_service::MetadataService;
 use super::peer_io::PeerIo;
@@ -50,7 +53,7 @@ use super::transactions::OpenTransactions;
 use super::{reads, snapshot_source};
 use crate::clock;
 use crate::peer::{Liveness, SuspectReason};
-use crate::telemetry::metrics::{Metrics, Queue};
+use crate::telemetry::metrics::{Metrics, Queue, ShardNumber};
 
 /// The inbox, the replicas, and the parts that each own one concern. No part can reach the shard: it receives what it
 /// needs as arguments.
@@ -60,6 +63,7 @@ struct Shard {
     replicas: ReplicaTable,
     /// On a restored node, the initial state of the replicas that have not been created yet.
     restored: RestoredState,
+    creations: CreationQueue,
     damaged: DamagedReplicas,
     repairs: RepairQueue,
     log: LogIo,
@@ -70,9 +74,13 @@ struct Shard {
     catch_up: CatchUpThrottle,
     elections: Elections,
     metadata: MetadataService,
+    publisher: CatalogPublisher,
     broadcaster: UpdateBroadcaster,
     health: HealthMonitor,
     ticker: Ticker,
+    review: Review,
+    /// The groups led here whose members have to change.
+    unsettled: BTreeSet<GroupUid>,
     checkpointer: Checkpointer,
     window: WindowMonitor,
     retention: Retention,
@@ -106,8 +114,11 @@ impl Shard {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break None,
             }
+            self.review_replicas();
+            self.create_queued(CREATIONS_PER_CYCLE);
             self.tick_if_due();
             self.step_elections(election::Event::Timer);
+            self.complete_handoff_if_done();
             self.commit_notifier.run(Instant::now(), &mut self.replicas);
             self.flush();
         };
@@ -121,7 +132,6 @@ impl Shard {
     /// one.
     fn run_cycle(&mut self, first: Event) -> Option<oneshot::Sender<()>> {
         let started = Instant::now();
-        self.step_down_if_stalled(started);
         self.poll_disk();
         let mut stop_reply = self.dispatch(first);
         let mut handled = 1;
@@ -135,7 +145,8 @@ impl Shard {
         self.flush();
         self.metrics.queue.record_depth(Queue::Shard, handled);
         let spent = started.elapsed();
-        self.metrics.shard.busy.add(spent);
+        let shard = ShardNumber(self.replicas.shard().number());
+        self.metrics.shard.busy.at(shard).add(spent);
         self.metrics.shard.cycle.observe(spent);
         stop_reply
     }
@@ -147,6 +158,7 @@ impl Shard {
             replica.drain(&mut self.actions);
             self.execute_actions(group);
             self.after_drain(group);
+            self.check_for_stall();
         }
         self.catch_up.release(&mut self.replicas, &mut self.peers);
         self.peers.flush();
@@ -155,18 +167,24 @@ impl Shard {
             true => self.log.submit_and_await_sync(),
             false => self.log.submit(),
         }
+        self.publisher.release(self.log.has_unsubmitted());
         // In reverse order: a task waiting for several acks awaits the first one first, so it wakes only once.
         self.acks.drain(..).rev().for_each(PendingAck::complete);
+        self.checkpointer
+            .contribute(&mut self.replicas, &mut self.log);
         self.cache.evict_to_limit(&mut self.replicas);
+        self.replicas.publish_visits(&self.metrics);
     }
 
     fn time_to_next_deadline(&self) -> Duration {
         let now = Instant::now();
         let deadlines = [
-            self.elections.next_deadline(),
+            self.elections.next_deadline(now),
             self.catch_up.next_deadline(now),
             self.commit_notifier.next_deadline(),
             self.log.next_deadline(now),
+            self.creations.next_group().map(|_| now),
+            self.review.is_running().then_some(now),
         ];
         let next = deadlines
             .into_iter()
@@ -179,8 +197,10 @@ impl Shard {
     /// without any other replica.
     fn stop(mut self) {
         self.log.submit_all();
-        self.checkpointer.run_final(&mut self.replicas, &self.log);
-        for (key, number) in self.log.close(&mut self.inbox) {
+        self.publisher.release(self.log.has_unsubmitted());
+        self.publisher.stop_others();
+        let states = self.replicas.take_dirty_states();
+        for (key, number) in self.log.close(states, &mut self.inbox) {
             let replica = self.replicas.get_mut(key.group);
             let Some(replica) = replica.filter(|replica| replica.key() == key) else {
                 continue;
@@ -197,6 +217,7 @@ impl Shard {
 
     /// Returns the reply channel of a stop request.
     fn dispatch(&mut self, event: Event) -> Option<oneshot::Sender<()>> {
+        self.check_for_stall();
         self.metrics.shard.events.at(event.kind()).increment();
         match event {
             Event::Data(event) => self.on_data(event),
@@ -213,7 +234,7 @@ impl Shard {
             DataEvent::Append(appends) => {
                 appends.into_iter().for_each(|append| self.append(append))
             }
-            DataEvent::Read(read) => self.read(ReadRequest::Records(read)),
+            DataEvent::Read(read, reply) => self.read(ReadRequest::Records(read, reply)),
             DataEvent::FindOffset(find) => self.read(ReadRequest::Offset(find)),
             DataEvent::DeleteRecords {
                 group,
@@ -266,8 +287,15 @@ impl Shard {
                 NodeUpdate::Damaged(groups) => {
                     for group in self.damaged.set_remote(from, groups) {
                         self.repairs.make_due(group);
+                        self.replicas.mark_changed(group);
                     }
                 }
+                NodeUpdate::Digest(received) => {
+                    let own = self.metadata.tracker().digest(self.settings.node);
+                    self.broadcaster
+                        .on_digest(from, &received, &own, &mut self.replicas);
+                }
+                NodeUpdate::Starting => self.broadcaster.on_node_starting(),
             },
         }
     }
@@ -297,6 +325,12 @@ impl Shard {
     fn on_control(&mut self, event: ControlEvent) -> Option<oneshot::Sender<()>> {
         match event {
             ControlEvent::SetMembership(membership) => self.set_membership(*membership),
+            ControlEvent::Catalog(updates) => {
+                updates.into_iter().for_each(|it| self.follow_catalog(it))
+            }
+            ControlEvent::FinishReassignments(updates) => self
+                .metadata
+                .finish_reassignments(&updates, &mut self.replicas),
             ControlEvent::EnableColdFiles => self.log.writer().enable_cold_files(),
             ControlEvent::AwaitProposal { number, reply } => {
                 self.metadata.await_proposal(number, reply)
@@ -326,6 +360,11 @@ impl Shard {
                     self.step_group_election(group, GroupEvent::LeaderRequested(node));
                 }
             }
+            ControlEvent::WantLeaders(groups) => {
+                for group in groups {
+                    self.step_group_election(group, GroupEvent::Wanted);
+                }
+            }
             ControlEvent::HandOffLeadership { reply } => {
                 self.elections.await_handoff(reply, &self.replicas);
                 self.step_elections(election::Event::ShuttingDown);
@@ -346,7 +385,7 @@ impl Shard {
 
     fn on_repair(&mut self, event: RepairEvent) {
         match event {
-            RepairEvent::Finished(report) => {
+            RepairEvent::Finished(_, report) => {
                 self.repairs
                     .on_finished(report, &self.replicas, &mut self.log, &mut self.damaged);
                 self.continue_repairs();
@@ -394,7 +433,8 @@ impl Shard {
                 _ = reply.send(replicas.get(group).map(stored));
             }
             Query::Inspect { reply } => {
-                let has_slot = membership::has_free_slot(replicas, &self.is_alive());
+                let has_slot =
+                    membership::has_free_slot(&self.unsettled, replicas, &self.is_alive());
                 let groups =
                     inspect::inspect(replicas, index, &self.damaged, &self.catch_up, has_slot);
                 let liveness = self.elections.describe_liveness();
@@ -407,6 +447,8 @@ impl Shard {
                     tier: self.tiering.status(),
                 });
             }
+            // The caller tries again: the other shards may lack groups that this catalog lists.
+            Query::Capture { .. } if !self.publisher.is_released() => {}
             Query::Capture { groups, reply } => {
                 _ = reply.send(snapshot_source::capture(&groups, replicas))
             }
@@ -466,8 +508,8 @@ impl Shard {
     fn serve_read(&mut self, request: ReadRequest) {
         let (replicas, index) = (&mut self.replicas, self.log.index());
         match request {
-            ReadRequest::Records(read) => {
-                reads::read_records(*read, replicas, index, &self.damaged, &self.metrics)
+            ReadRequest::Records(read, reply) => {
+                reads::read_records(*read, reply, replicas, index, &self.damaged, &self.metrics)
             }
             ReadRequest::Offset(find) => reads::find_offset(find, replicas, index),
         }
@@ -550,11 +592,10 @@ impl Shard {
         if now < self.ticker.next_deadline() {
             return;
         }
-        self.step_down_if_stalled(now);
+        self.check_for_stall();
+        self.elections.publish_gauges();
         let liveness = self.elections.liveness();
-        let tick = self
-            .ticker
-            .tick(now, &mut self.replicas, |group| liveness.may_quiesce(group));
+        let tick = self.ticker.tick(now, &mut self.replicas, liveness);
         for request in self.read_index.expire(Instant::now(), &self.replicas) {
             self.serve_read(request);
         }
@@ -562,9 +603,18 @@ impl Shard {
         self.poll_disk();
         let stats = self.log.writer().stats();
         gauges::update(&self.metrics, &self.replicas, &stats);
-        self.window.update(now, &stats, &self.replicas);
-        if now >= self.checkpointer.next_deadline() {
-            self.checkpointer.run(now, &mut self.replicas, &self.log);
+        self.window
+            .update(now, &stats, &self.replicas, &self.metrics);
+        self.publish_metadata_state();
+        self.publisher.renew_state(self.state_expiry());
+        self.checkpointer.retry_if_failed(&self.log);
+        if now >= self.checkpointer.next_deadline()
+            && let Some(round) = self
+                .checkpointer
+                .run(now, &mut self.replicas, &mut self.log)
+        {
+            self.publisher.push(|| CatalogUpdate::Checkpoint(round));
+            self.publisher.release(self.log.has_unsubmitted());
         }
         if now >= self.retention.next_deadline(self.log.is_disk_full()) {
             self.retention.run(now, &mut self.replicas, &mut self.log);
@@ -578,14 +628,16 @@ impl Shard {
         self.transactions
             .tick(now, &mut self.replicas, &self.metrics);
         if tick.reconcile {
+            self.review.begin_round(&mut self.replicas);
+            self.review_replicas();
             self.reconcile_members();
             self.metadata.drop_abandoned_callers();
             self.continue_repairs();
             self.shed_leadership();
             self.broadcast_updates();
-            gauges::publish_replicas(&self.replicas, self.log.index());
-            if let Some(catalog) = self.replicas.catalog() {
-                self.reassignment_ages.update(&self.metrics, catalog);
+            if let Some(metadata) = self.replicas.metadata() {
+                self.reassignment_ages
+                    .update(&self.metrics, metadata.catalog());
             }
         }
         if tick.balance {
@@ -593,16 +645,17 @@ impl Shard {
         }
     }
 
-    fn step_down_if_stalled(&mut self, now: Instant) {
-        let late = now.saturating_duration_since(self.ticker.next_deadline());
-        if !late.is_zero() && !self.replicas.is_single_node() {
-            self.step_elections(election::Event::TickDelayed(late));
+    /// Runs between any two pieces of work, so that a long cycle is not mistaken for a stall.
+    fn check_for_stall(&mut self) {
+        let stall = self.elections.record_progress(self.ticker.next_deadline());
+        if stall >= self.settings.stall_timeout && !self.replicas.is_single_node() {
+            self.step_elections(election::Event::Stalled(stall));
         }
     }
 
     /// The remaining space is reserved for trimming, so no records may be accepted once the disk is known to be full.
     fn poll_disk(&mut self) {
-        if !self.log.poll_disk() {
+        if !self.log.poll_disk() || !self.replicas.shard().is_first() {
             return;
         }
         if self.log.is_disk_full() {
@@ -617,6 +670,23 @@ impl Shard {
         self.announce_eligibility();
     }
 
+    /// Updates what follows from the state of the next replicas that may have changed.
+    fn review_replicas(&mut self) {
+        for group in self.review.step() {
+            self.replicas.mark_reviewed(group);
+            self.broadcaster
+                .review(group, &self.replicas, &self.damaged);
+            self.unsettled.remove(&group);
+            if let Some(replica) = self.replicas.get(group) {
+                gauges::publish_replica(replica, &self.replicas, self.log.index());
+                self.tiering.review(replica);
+                if membership::is_unsettled(replica, &self.replicas, &self.is_alive()) {
+                    self.unsettled.insert(group);
+                }
+            }
+        }
+    }
+
     /// Moves every group that this node leads one step towards its target membership.
     fn reconcile_members(&mut self) {
         let catalog = self.replicas.catalog().into_iter();
@@ -628,7 +698,7 @@ impl Shard {
             return;
         }
         self.catch_up.apply_catalog(&mut self.replicas);
-        let steps = membership::plan_changes(&self.replicas, &self.is_alive());
+        let steps = membership::plan_changes(&self.unsettled, &self.replicas, &self.is_alive());
         for (group, changes) in steps {
             if !membership::propose_changes(group, changes, &mut self.replicas) {
                 self.step_group_election(group, GroupEvent::Leaving);
@@ -655,14 +725,15 @@ impl Shard {
     }
 
     fn broadcast_updates(&mut self) {
-        let round = self.broadcaster.run_round(&self.replicas, &self.damaged);
+        let is_ready = self.health.readiness().is_ready();
+        let round = self.broadcaster.run_round(&self.replicas, is_ready);
         self.metadata
             .finish_reassignments(&round.reassigned, &mut self.replicas);
         if round.is_full {
             self.announce_eligibility();
             let offsets = self
                 .compactor
-                .clean_offsets(&self.replicas, self.log.index());
+                .take_clean_offsets(&self.replicas, self.log.index());
             if !offsets.is_empty() {
                 self.broadcaster.send(NodeUpdate::CleanOffsets(offsets));
             }
@@ -672,10 +743,13 @@ impl Shard {
     /// Announces to the other nodes whether they may transfer leadership to this node.
     fn announce_eligibility(&self) {
         let is_ineligible = self.log.is_disk_full() || self.elections.is_shutting_down();
+        let shard = self.replicas.shard();
+        if shard.is_first() {
+            self.broadcaster
+                .send(NodeUpdate::LeaderIneligible(is_ineligible));
+        }
         self.broadcaster
-            .send(NodeUpdate::LeaderIneligible(is_ineligible));
-        self.broadcaster
-            .send(NodeUpdate::Damaged(self.damaged.local_groups()));
+            .announce_damage(shard, self.damaged.local_groups());
     }
 
     fn publish_view(&self) {

@@ -5,7 +5,8 @@
 //! waits until the leader, confirmed by a majority, has reported the commit index. An end offset query goes to the
 //! leader, which may have been deposed without knowing it yet, so it waits in the same way. Clients learn of a new
 //! leader before it has committed anything: until then it is treated like a follower. All reads of a partition that
-//! arrive while one ReadIndex request is in flight share the next one. Other reads need no confirmation.
+//! arrive while one ReadIndex request is in flight share the next one. Other reads need no confirmation, except on a
+//! leader whose event loop has stalled: there every read waits until one round has confirmed it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ use chronik_core::ids::GroupUid;
 use chronik_fault::{Fault, Planted};
 use rustc_hash::FxHashMap;
 
-use super::event::{Find, OffsetQuery, Read, ReadError, ReadPartition, Source};
+use super::event::{Find, OffsetQuery, Read, ReadError, ReadPartition, ReadReply, Source};
 use super::replica::{Replica, ReplicaTable};
 
 /// Reads that wait to be confirmed. Each connection has one at most.
@@ -29,7 +30,7 @@ pub(crate) struct ReadIndexQueue {
 }
 
 pub(crate) enum ReadRequest {
-    Records(Box<Read>),
+    Records(Box<Read>, ReadReply),
     Offset(Find),
 }
 
@@ -57,8 +58,12 @@ impl ReadIndexQueue {
         mut request: ReadRequest,
         replicas: &mut ReplicaTable,
     ) -> Option<ReadRequest> {
+        let is_unconfirmed = |group: &GroupUid| {
+            let replica = replicas.get(*group);
+            replica.is_some_and(|replica| replica.group().awaits_confirmation())
+        };
         let groups: Vec<GroupUid> = match &mut request {
-            ReadRequest::Records(read) if read.source == Source::AnyReplica => {
+            ReadRequest::Records(read, _) if read.source == Source::AnyReplica => {
                 read.source = Source::Confirmed;
                 let read_committed = read.read_committed;
                 let may_be_stale = |read: &&ReadPartition| {
@@ -72,6 +77,11 @@ impl ReadIndexQueue {
                     .map(|read| read.group)
                     .collect()
             }
+            ReadRequest::Records(read, _) if read.source != Source::Own => {
+                let groups = read.partitions.iter().map(|read| read.group);
+                groups.filter(is_unconfirmed).collect()
+            }
+            ReadRequest::Offset(find) if is_unconfirmed(&find.group) => vec![find.group],
             ReadRequest::Offset(find)
                 if find.query == OffsetQuery::End
                     && !self.planted.is(Fault::ReadNotConfirmed)
@@ -129,9 +139,9 @@ impl ReadIndexQueue {
             .waiting
             .extract_if(.., |_, waiting| waiting.deadline <= now);
         let to_serve = expired.filter_map(|(_, waiting)| match waiting.request {
-            ReadRequest::Records(mut read) => {
+            ReadRequest::Records(mut read, reply) => {
                 read.source = Source::Leader;
-                Some(ReadRequest::Records(read))
+                Some(ReadRequest::Records(read, reply))
             }
             ReadRequest::Offset(find) if replicas.is_leader(find.group) => {
                 let _ = find.reply.send(Err(ReadError::NotReady));
@@ -156,10 +166,13 @@ fn may_be_stale(replica: &Replica, offset: i64, read_committed: bool) -> bool {
     };
     let group = replica.group();
     let is_at_end = || match read_committed {
+        // An observer may lag, and its leader is far away: it asks only before it calls an offset out of range.
+        _ if replica.is_observer() => offset > partition.log().end_offset(),
         true => offset >= partition.core().last_stable_offset(),
         false => offset >= partition.log().high_watermark(),
     };
-    !group.is_serving()
-        && replica.leader().is_some()
-        && (is_at_end() || !group.has_current_commit())
+    group.awaits_confirmation()
+        || (!group.is_serving()
+            && replica.leader().is_some()
+            && (is_at_end() || !group.has_current_commit()))
 }

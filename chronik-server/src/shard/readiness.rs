@@ -8,6 +8,7 @@ use chronik_core::raft::RaftGroup;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::replica::{Replica, ReplicaTable};
+use crate::telemetry::metrics::Visit;
 
 /// A node is ready once it is a caught-up voter in the metadata group and in each of its partitions that has a leader.
 pub(crate) struct Readiness {
@@ -22,8 +23,15 @@ pub(crate) struct Readiness {
     metadata_current_since: Option<Instant>,
     /// This node's Kafka listeners. A new node registers without them first, because it does not know the feature level.
     listeners: Listeners,
+    next_check: Instant,
     is_ready: bool,
 }
+
+/// The pause between two periodic checks grows with the partitions that they visit.
+const PAUSE_PER_PARTITION: Duration = Duration::from_micros(50);
+const MAX_PAUSE: Duration = Duration::from_secs(2);
+
+const NOT_JOINED: &str = "it has not joined a cluster yet";
 
 impl Readiness {
     pub(crate) fn new(leaderless_timeout: Duration) -> Readiness {
@@ -33,6 +41,7 @@ impl Readiness {
             without_old_voter: FxHashSet::default(),
             metadata_current_since: None,
             listeners: Listeners::default(),
+            next_check: Instant::now(),
             is_ready: false,
         }
     }
@@ -100,8 +109,17 @@ impl Readiness {
         self.pending.is_empty() && self.check_all(me, replicas)
     }
 
+    pub(crate) fn check_all_if_due(&mut self, me: ReplicaId, replicas: &ReplicaTable) {
+        let now = Instant::now();
+        if now >= self.next_check {
+            self.check_all(me, replicas);
+            let pause = PAUSE_PER_PARTITION * self.pending.len() as u32;
+            self.next_check = now + pause.min(MAX_PAUSE);
+        }
+    }
+
     /// Checks every pending partition. Returns whether the node became ready.
-    pub(crate) fn check_all(&mut self, me: ReplicaId, replicas: &ReplicaTable) -> bool {
+    fn check_all(&mut self, me: ReplicaId, replicas: &ReplicaTable) -> bool {
         if self.is_ready {
             return false;
         }
@@ -116,7 +134,7 @@ impl Readiness {
             self.pending.entry(*group).or_insert(now);
         }
         self.pending.retain(|group, led_at| {
-            let Some(replica) = replicas.get(*group) else {
+            let Some(replica) = replicas.visit(*group, Visit::Maintenance) else {
                 return reassigned.contains(group);
             };
             // A voter relies on the leader's reports, which only a leader that can commit sends.
@@ -135,6 +153,17 @@ impl Readiness {
         self.is_ready
     }
 
+    /// Returns what the metadata replica lacks for the node to be ready.
+    pub(crate) fn missing_in_metadata(
+        &self,
+        me: Option<ReplicaId>,
+        replicas: &ReplicaTable,
+    ) -> Option<&'static str> {
+        me.map_or(Some(NOT_JOINED), |me| {
+            missing_in_metadata(me, &self.listeners, replicas)
+        })
+    }
+
     /// Returns what the node is waiting for; `None` once it is ready.
     pub(crate) fn missing(&self, me: ReplicaId, replicas: &ReplicaTable) -> Option<String> {
         if self.is_ready {
@@ -151,16 +180,16 @@ impl Readiness {
 
     /// Partitions that are being moved to or from this node and may still count on data that it lost in a wipe.
     fn may_have_old_voter(&self, me: ReplicaId, replicas: &ReplicaTable) -> FxHashSet<GroupUid> {
-        let meta = replicas.metadata().filter(|_| me.incarnation() > 1);
-        let moving = meta
+        let catalog = replicas.catalog().filter(|_| me.incarnation() > 1);
+        let moving = catalog
             .into_iter()
-            .flat_map(|meta| meta.catalog().reassigning());
+            .flat_map(|catalog| catalog.reassigning());
         let here = moving.filter(|(_, _, partition)| partition.all_replicas().contains(&me.node()));
         let is_open = |group: &GroupUid| {
             let votes = replicas
                 .get(*group)
                 .is_some_and(|own| is_voter(own.group()));
-            !votes && !self.without_old_voter.contains(group)
+            replicas.shard().owns(*group) && !votes && !self.without_old_voter.contains(group)
         };
         let groups = here.map(|(_, _, partition)| partition.group);
         groups.filter(is_open).collect()
@@ -173,7 +202,7 @@ fn missing_in_metadata(
     replicas: &ReplicaTable,
 ) -> Option<&'static str> {
     let Some(meta) = replicas.metadata() else {
-        return Some("it has not joined a cluster yet");
+        return (replicas.metadata_state()).map_or(Some(NOT_JOINED), |state| state.missing);
     };
     let registered = meta.catalog().nodes.get(&me.node());
     let is_own = |node: &Node| {

@@ -1,6 +1,7 @@
 //! The local replica of one Raft group: the metadata group or a partition.
 
 mod assignment;
+mod changes;
 mod creation;
 mod lag_history;
 mod metadata;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::catalog::Topic;
+use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Action;
 use chronik_core::raft::eraftpb::Message;
@@ -24,9 +25,10 @@ use super::event::Hint;
 use super::history::Change;
 use crate::metadata::{FollowerLag, GroupStatus};
 pub(crate) use assignment::{Assignment, GroupName};
+use changes::ChangeFlag;
 pub(crate) use creation::{InitialState, ReplicaCreation};
 use lag_history::LagHistory;
-pub(crate) use metadata::MetadataReplica;
+pub(crate) use metadata::{Applied, MetadataReplica};
 pub(crate) use partition::{PartitionReplica, batches_of, header_of};
 pub(crate) use restored_state::{RestoredState, RestoredStateError};
 pub(crate) use table::ReplicaTable;
@@ -38,7 +40,11 @@ pub(crate) struct Replica {
     status: Arc<GroupStatus>,
     assignment: Assignment,
     /// Changed since the last checkpoint.
-    is_dirty: bool,
+    dirty: ChangeFlag,
+    /// Changed since its last review.
+    changed: ChangeFlag,
+    /// As the table has counted it.
+    role: Role,
     /// Listed among the groups to drain in this cycle. Only the table uses it.
     is_touched: bool,
     was_serving: bool,
@@ -49,6 +55,13 @@ pub(crate) struct Replica {
     lag_history: LagHistory,
     /// The last index of each proposal in flight, and when it was proposed.
     proposed: VecDeque<(u64, Instant)>,
+}
+
+#[derive(Clone, Copy)]
+enum Role {
+    Leader,
+    Follower,
+    Leaderless,
 }
 
 pub(crate) enum State {
@@ -76,25 +89,29 @@ pub(crate) struct ReplicaKey {
 impl Replica {
     /// `nodes` is the order of preference until the catalog provides one.
     pub(crate) fn new(state: State, nodes: Vec<NodeId>, status: Arc<GroupStatus>) -> Replica {
-        Replica {
+        let mut replica = Replica {
             state,
             status,
             assignment: Assignment::initial(nodes),
-            is_dirty: true,
+            dirty: ChangeFlag::detached(),
+            changed: ChangeFlag::detached(),
+            role: Role::Leaderless,
             is_touched: false,
             was_serving: false,
             leader_since: Instant::now(),
             last_election: None,
             lag_history: LagHistory::default(),
             proposed: VecDeque::new(),
-        }
+        };
+        replica.group_mut().defer_campaigns();
+        replica
     }
 
     pub(crate) fn group(&self) -> &RaftGroup {
         self.state.group()
     }
 
-    /// Messages, ticks, trims and output must go through this replica instead, which keeps its state in step.
+    /// Messages, trims and output must go through this replica instead, which keeps its state in step.
     pub(crate) fn group_mut(&mut self) -> &mut RaftGroup {
         match &mut self.state {
             State::Metadata(metadata) => metadata.group_mut(),
@@ -156,6 +173,32 @@ impl Replica {
     /// Updates the assignment from the catalog entry of a topic's partition.
     pub(crate) fn assign(&mut self, topic: &Topic, number: usize) {
         self.assignment.update(topic, number);
+        self.mark_changed();
+    }
+
+    /// Whether this replica is one of its partition's observers.
+    pub(crate) fn is_observer(&self) -> bool {
+        (self.assignment.observers()).contains(&ReplicaId(self.group().replica()).node())
+    }
+
+    /// On a leader, the observers that are no members yet, or are further behind than their topic allows.
+    pub(crate) fn lagging_observers(&self, catalog: &Catalog) -> Vec<NodeId> {
+        let mut lagging = self.assignment.observers().to_vec();
+        if lagging.is_empty() {
+            return lagging;
+        }
+        let name = self.name();
+        let topic = (name.topic_partition()).and_then(|(topic, _)| catalog.topic(topic));
+        let max_lag = Duration::from_millis(topic.map_or(0, |topic| topic.observer_max_lag_ms()));
+        let now = Instant::now();
+        for peer in self.group().peers() {
+            let lag = self.follower_lag(now, &peer);
+            let is_current = peer.replica == self.assignment.replica_on(lag.node, catalog).0;
+            if is_current && peer.matched > 0 && lag.age <= max_lag {
+                lagging.retain(|node| *node != lag.node);
+            }
+        }
+        lagging
     }
 
     pub(crate) fn status(&self) -> &GroupStatus {
@@ -207,17 +250,18 @@ impl Replica {
         }
     }
 
-    pub(crate) fn is_dirty(&self) -> bool {
-        self.is_dirty
+    pub(crate) fn mark_dirty(&mut self) {
+        self.dirty.set(self.uid());
+        self.mark_changed();
     }
 
-    pub(crate) fn mark_dirty(&mut self) {
-        self.is_dirty = true;
+    fn mark_changed(&mut self) {
+        self.changed.set(self.uid());
     }
 
     /// Encodes the group's state for a checkpoint, if it changed since the last one.
-    pub(crate) fn take_dirty_state(&mut self) -> Option<Bytes> {
-        std::mem::take(&mut self.is_dirty).then(|| self.encode())
+    fn take_dirty_state(&mut self) -> Option<Bytes> {
+        self.dirty.clear().then(|| self.encode())
     }
 
     /// Encodes the group's state, exactly as of the appended log.
@@ -235,8 +279,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn tick(&mut self) {
-        self.group_mut().tick();
+    fn record_lag(&mut self) {
         match self.group().is_leader() {
             true => self
                 .lag_history
@@ -263,6 +306,7 @@ impl Replica {
 
     /// The Raft ready with this number is durable.
     pub(crate) fn persisted(&mut self, number: u64, out: &mut Vec<Action<Ticket>>) {
+        self.mark_changed();
         match &mut self.state {
             State::Metadata(metadata) => metadata.persisted(number, out),
             State::Partition(partition) => partition.core_mut().persisted(number, out),
@@ -274,7 +318,7 @@ impl Replica {
         if trim.index <= self.group().trim().index {
             return false;
         }
-        self.is_dirty = true;
+        self.mark_dirty();
         match &mut self.state {
             State::Metadata(metadata) => metadata.group_mut().trimmed(trim),
             State::Partition(partition) => partition.core_mut().trimmed(trim, offset),
@@ -285,7 +329,7 @@ impl Replica {
     /// Publishes a new term or leader, and wakes the waiting fetches so that they retry here or on another node.
     pub(crate) fn on_leader_change(&mut self, change: Change) {
         self.status.publish(self.epoch(), change.leader);
-        self.is_dirty = true;
+        self.mark_dirty();
         self.leader_since = Instant::now();
         if change.leader.is_some() {
             self.last_election = Some(change);
@@ -298,7 +342,11 @@ impl Replica {
     /// Whether it has started to serve as leader since the last call.
     pub(crate) fn poll_started_serving(&mut self) -> bool {
         let is_serving = self.group().is_serving();
-        !std::mem::replace(&mut self.was_serving, is_serving) && is_serving
+        let has_started = !std::mem::replace(&mut self.was_serving, is_serving) && is_serving;
+        if has_started {
+            self.mark_changed();
+        }
+        has_started
     }
 
     /// Returns the commit latency of each newly committed proposal.

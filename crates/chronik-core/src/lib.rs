@@ -6,6 +6,7 @@
 //! - [`ids`]: identifiers of nodes, Raft groups, topics and partitions.
 //! - [`raft`]: one Raft group: `step(event) -> actions`.
 //! - [`election`]: when a node campaigns, steps down and transfers leadership.
+//! - [`hibernation`]: which Raft groups a tick visits, and the digests of their leaders that nodes compare.
 //! - [`partition`]: what a Kafka partition adds to a Raft group: offsets, epochs, producers, transactions.
 //! - [`catalog`]: the replicated state of the metadata group: topics, placement, configs, producer ids.
 //! - [`feature`]: feature levels, and what each one adds.
@@ -17,6 +18,7 @@
 //! - [`plan`]: replica placement, and the steps from a Raft group's current membership to its target.
 //! - [`repair`]: how a damaged replica is repaired, and which entries of its peers it may take.
 //! - [`security`]: users, ACLs, roles and quotas, and the decisions that follow from them.
+//! - [`shard`]: which shard owns a Raft group, and the order in which shards write to their common WAL.
 //! - [`throttle`]: token buckets, for reassignments and for the rate limits of clients.
 //! - [`tier`]: the manifest of a partition's objects in the bucket, and what its leader uploads and deletes.
 //! - [`transaction`]: the transaction coordinator, and what it exchanges with partitions.
@@ -30,12 +32,15 @@ pub mod discovery;
 pub mod election;
 pub mod feature;
 pub mod fetch_session;
+pub mod hibernation;
 pub mod ids;
+pub mod lane;
 pub mod partition;
 pub mod plan;
 pub mod raft;
 pub mod repair;
 pub mod security;
+pub mod shard;
 pub mod throttle;
 pub mod tier;
 pub mod transaction;

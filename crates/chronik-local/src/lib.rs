@@ -3,8 +3,10 @@
 //! Chronik and Apache Kafka are both a [`Node`]: the same handle over a different command line, so a driver that
 //! is proven against one of them runs unchanged against the other.
 
+pub mod cgroup;
 mod chronik;
 mod cluster;
+mod config;
 pub mod contender;
 pub mod cpu_steal;
 mod error;
@@ -22,11 +24,12 @@ pub mod wait;
 
 pub use chronik::{ChronikOptions, Listeners};
 pub use cluster::Cluster;
+pub use config::VARYING_SHARDS;
 pub use error::LocalError;
 pub use kafka::KafkaOptions;
 pub use node::Node;
 pub use paths::{checkout_commit, target_dir, workspace_dir};
 pub use ports::free_port;
-pub use process::{Launch, Process, Sample, pause, process_exists, terminate};
+pub use process::{Launch, Process, Sample, pause, process_exists, terminate, thread_cpu_seconds};
 pub use security::{Security, SecurityLevel};
 pub use store::Store;

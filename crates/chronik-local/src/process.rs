@@ -1,5 +1,6 @@
 //! One child process: its command line, its lifecycle and its `/proc` statistics.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -10,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
+use crate::chronik::environment_name;
+use crate::config::{TEST_SHARDS, VARYING_SHARDS, next_shards};
 use crate::error::LocalError;
 use crate::wait;
 
@@ -67,6 +70,17 @@ impl Launch {
         Ok(child.id())
     }
 
+    /// The environment for one start: [`VARYING_SHARDS`] is replaced by a number.
+    pub fn next_environment(&self) -> Vec<(String, String)> {
+        let mut environment = self.environment.clone();
+        for (name, value) in &mut environment {
+            if *name == environment_name("node.shards") && value == VARYING_SHARDS {
+                *value = next_shards(&self.working_dir).to_string();
+            }
+        }
+        environment
+    }
+
     /// The last lines of the log, for error messages.
     pub fn log_tail(&self) -> String {
         const LINES_MAX: usize = 30;
@@ -84,11 +98,12 @@ impl Launch {
         let mut command = Command::new(&self.program);
         command
             .args(&self.args)
-            .envs(self.environment.iter().cloned())
+            .envs(self.next_environment())
             .current_dir(&self.working_dir)
             .stdin(Stdio::null())
             .stdout(log)
-            .stderr(log_clone);
+            .stderr(log_clone)
+            .env_remove(TEST_SHARDS);
         Ok(command)
     }
 
@@ -189,6 +204,24 @@ impl Sample {
         };
         read().map_err(|source| LocalError::Inspect { pid, source })
     }
+}
+
+/// Returns the CPU seconds that each thread of a process has used, by thread name and thread id. Linux cuts names after
+/// 15 bytes. Threads that exit meanwhile are left out.
+pub fn thread_cpu_seconds(pid: u32) -> BTreeMap<String, BTreeMap<u32, f64>> {
+    let read = |task: fs::DirEntry| -> Option<(String, u32, f64)> {
+        let stat = fs::read(task.path().join("stat")).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        let (id, rest) = stat.split_once(" (")?;
+        let (name, _) = rest.rsplit_once(')')?;
+        Some((name.to_owned(), id.parse().ok()?, cpu_seconds(&stat).ok()?))
+    };
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter();
+    let mut threads: BTreeMap<String, BTreeMap<u32, f64>> = BTreeMap::new();
+    for (name, id, seconds) in tasks.flatten().flatten().filter_map(read) {
+        threads.entry(name).or_default().insert(id, seconds);
+    }
+    threads
 }
 
 /// Whether a process with this id exists; an unreaped zombie does not count.
@@ -310,6 +343,14 @@ mod tests {
         process.resume().unwrap();
         let status = process.stop(Duration::from_secs(10)).unwrap();
         assert_eq!(status.signal(), Some(15));
+    }
+
+    #[test]
+    fn threads_are_found_by_name() {
+        let thread = std::thread::Builder::new().name("a (b) c".to_owned());
+        let sample = || thread_cpu_seconds(std::process::id());
+        let threads = thread.spawn(sample).unwrap().join().unwrap();
+        assert_eq!(threads["a (b) c"].len(), 1);
     }
 
     #[test]

@@ -51,6 +51,8 @@ pub(super) const STEPS: &[Step] = &[
         .building(&["chaos/chronik-server"]),
 
     Step::new("test-full", 180, "cargo xtask test --full"),
+    Step::new("test-4-shards", 180, "CHRONIK_TEST_SHARDS=4 cargo xtask test --full"),
+    Step::new("test-vary-shards", 180, "CHRONIK_TEST_SHARDS=vary cargo xtask test --full"),
     Step::new("applications", 90, "cargo xtask test applications::"),
     Step::new("simulator", 20, "cargo xtask sim --seeds {n}").scaled(2000, 30),
     Step::new("simulator-mutants", 45, "cargo xtask sim --mutants"),
@@ -60,8 +62,12 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("cold-start", 10, "{bin}/chronik-chaos run cold-start --server {server} --resume --out {out}"),
     Step::released("slow-disk", 10, "{bin}/chronik-chaos run hung-disk-requests --server {server} --resume --out {out}"),
     Step::released("topic-creation", 10, "{bin}/chronik-chaos run topic-creation --server {server} --resume --out {out}"),
+    Step::released("many-partitions", 60, "CHRONIK_TEST_PARTITIONS=100000 CHRONIK_TEST_SERVER={server} CHRONIK_TEST_FIGURES={out}/figures.json \
+        cargo xtask test many_partitions::"),
     Step::released("chaos-pr", 45, "{bin}/chronik-chaos run --suite pr --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-pr-secure", 45, "{bin}/chronik-chaos run --suite pr --secure --sample {share} --server {server} --resume --out {out}"),
+    Step::released("chaos-pr-4-shards", 45, "{bin}/chronik-chaos run --suite pr --shards 4 --sample {share} --server {server} --resume --out {out}"),
+    Step::released("chaos-pr-vary-shards", 45, "{bin}/chronik-chaos run --suite pr --shards vary --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-nightly", 75, "{bin}/chronik-chaos run --suite nightly --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-single", 15, "{bin}/chronik-chaos run --suite single --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-failover", 30, "{bin}/chronik-chaos run --suite failover --sample {share} --server {server} --resume --out {out}"),
@@ -101,6 +107,8 @@ pub(super) const STEPS: &[Step] = &[
     // The script confirms a regression with a rerun of its own.
     Step::released("performance-produce", 20, "sh xtask/performance.sh {bin} {server} {out} baseline produce-5k").without_rerun(),
     Step::released("performance-topics", 20, "sh xtask/performance.sh {bin} {server} {out} topics create-3-partitions").without_rerun(),
+    Step::released("sustained", 100, "{bin}/chronik-bench suite builtin:sustained --scale {share} --server {server} --out {out}; status=$?; \
+        for figures in {out}/*/figures.json; do cp \"$figures\" {out}; done; exit $status").without_rerun(),
 
     Step::new("coverage", 90, "cargo xtask coverage --out {out}").without_rerun(),
 

@@ -20,6 +20,7 @@ use tracing::{debug, info};
 
 use super::AdminServices;
 use super::placement::submit_reassignments;
+use super::zones::follow_zone_configs;
 use crate::admin::errors::{PROPOSE_TIMEOUT, catalog_error, propose_error};
 use crate::admin::health::DISK_FULL_PERCENT;
 use crate::admin::names::replica_list;
@@ -39,6 +40,8 @@ pub(crate) struct Rebalancer {
     metrics: Arc<Metrics>,
     /// None until this node is ready: before that, its catalog replays changes that are long past.
     holds: Option<Holds>,
+    /// The state of the holds when the leaders were last found balanced; nothing else affects that.
+    balanced_at: Option<(u64, u64, GroupUid)>,
     /// Whether this task set the cluster's throttle, and has to remove it when the operation is over.
     has_set_throttle: bool,
 }
@@ -56,13 +59,16 @@ impl Rebalancer {
             broker,
             metrics,
             holds: None,
+            balanced_at: None,
             has_set_throttle: false,
         }
     }
 
     pub(crate) async fn run(mut self, mut stopping: watch::Receiver<bool>) {
+        let zones = follow_zone_configs(self.broker.clone());
         tokio::select! {
             _ = stopping.wait_for(|stopping| *stopping) => {}
+            () = zones => {}
             () = self.follow_catalog() => {}
         }
     }
@@ -162,8 +168,13 @@ impl Rebalancer {
             self.metrics.rebalance.postponed.increment();
             return Ok(());
         }
+        let state = self.holds.as_ref().map(Holds::state);
+        if self.settings.auto != AutoRebalance::Replicas && self.balanced_at == state {
+            return Ok(());
+        }
         let mut changes = self.plan(catalog).await?;
         if changes.is_empty() {
+            self.balanced_at = state;
             return Ok(());
         }
         let health = self.admin.cluster.health(HealthRequest::default()).await?;

@@ -2,6 +2,8 @@
 //!
 //! `is_alive` must be true for this node.
 
+use std::collections::BTreeSet;
+
 use chronik_core::catalog::Catalog;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::plan::membership;
@@ -9,16 +11,39 @@ use chronik_core::raft::Change;
 use tracing::info;
 
 use crate::shard::replica::{Replica, ReplicaTable};
+use crate::telemetry::metrics::Visit;
 
 /// The ids of the replicas that should be voters, and of those that should be learners.
 type Target = (Vec<u64>, Vec<u64>);
 
 /// Maximum number of groups led by one node that have a replica catching up: reassignments wait for each other so that
-/// clients do not wait for reassignments.
+/// clients do not wait for reassignments. Each shard has its share.
 const CATCH_UP_SLOTS: usize = 16;
+/// Maximum number of observers added in one round. They use no catch-up slot, which a slow link would never free.
+const MAX_NEW_OBSERVERS: usize = 256;
 
-/// Returns the next membership change of each group that needs one and may make it now.
+/// Whether this node leads the group and has to change its members. An observer that is away is added when it returns.
+pub(crate) fn is_unsettled(
+    replica: &Replica,
+    replicas: &ReplicaTable,
+    is_alive: &impl Fn(NodeId) -> bool,
+) -> bool {
+    let Some(catalog) = replicas.catalog().filter(|_| replica.group().is_serving()) else {
+        return false;
+    };
+    let (voters, mut learners) = current_target(replica, catalog);
+    learners.retain(|learner| {
+        !is_observer(replica, *learner)
+            || is_available(*learner, replicas, is_alive)
+            || replica.group().members().contains(*learner)
+    });
+    // Resuming a reassignment changes the target, but not the replica.
+    replica.assignment().reassignment().is_some() || !has_members(replica, &(voters, learners))
+}
+
+/// Returns the next membership change of each of these groups that needs one and may make it now.
 pub(crate) fn plan_changes(
+    unsettled: &BTreeSet<GroupUid>,
     replicas: &ReplicaTable,
     is_alive: &impl Fn(NodeId) -> bool,
 ) -> Vec<(GroupUid, Vec<Change>)> {
@@ -26,18 +51,23 @@ pub(crate) fn plan_changes(
         return Vec::new();
     };
     let is_available = |replica: u64| is_available(replica, replicas, is_alive);
-    let mut used_slots = used_slots(replicas, is_alive);
+    let mut used_slots = used_slots(unsettled, replicas, is_alive);
     let mut steps = Vec::new();
-    for replica in replicas
-        .iter()
-        .filter(|replica| replica.group().is_serving())
-    {
+    let mut new_observers = 0;
+    for replica in led(unsettled, replicas) {
         let target = current_target(replica, catalog);
         if has_members(replica, &target) {
             continue;
         }
         let group = replica.group();
-        let (mut voters, learners) = target;
+        let (mut voters, mut learners) = target;
+        // An observer that cannot be added now must not block the other changes.
+        let members = group.members();
+        learners.retain(|learner| {
+            !is_observer(replica, *learner)
+                || members.contains(*learner)
+                || (is_available(*learner) && new_observers < MAX_NEW_OBSERVERS)
+        });
         // An unavailable replica must not block the others from catching up.
         voters.sort_by_key(|voter| !is_available(*voter));
         // The metadata log has no record of its earlier voters; after a recovery, its target omits the lost nodes.
@@ -47,7 +77,7 @@ pub(crate) fn plan_changes(
             false => membership::next_step,
         };
         let Some(changes) = next_step(
-            &group.members(),
+            &members,
             &voters,
             &learners,
             &group.peers(),
@@ -63,11 +93,14 @@ pub(crate) fn plan_changes(
         let adds_learner = changes
             .iter()
             .any(|change| matches!(change, Change::Learner(_)));
-        if adds_learner && group.uid() != GroupUid::META {
+        if matches!(changes[..], [Change::Learner(learner)] if is_observer(replica, learner)) {
+            new_observers += 1;
+        } else if adds_learner && group.uid() != GroupUid::META {
             let adds_unavailable = |change: &Change| matches!(change, Change::Learner(learner) if !is_available(*learner));
             // A group keeps its catch-up slot, even if another replica is to become the learner now.
             let needs_slot = !uses_slot(replica, replicas, is_alive);
-            if (needs_slot && used_slots >= CATCH_UP_SLOTS) || changes.iter().any(adds_unavailable)
+            if (needs_slot && used_slots >= replicas.shard().share(CATCH_UP_SLOTS))
+                || changes.iter().any(adds_unavailable)
             {
                 continue;
             }
@@ -102,13 +135,26 @@ pub(crate) fn propose_changes(
 }
 
 /// Whether this node may start copying one more group.
-pub(crate) fn has_free_slot(replicas: &ReplicaTable, is_alive: &impl Fn(NodeId) -> bool) -> bool {
-    used_slots(replicas, is_alive) < CATCH_UP_SLOTS
+pub(crate) fn has_free_slot(
+    unsettled: &BTreeSet<GroupUid>,
+    replicas: &ReplicaTable,
+    is_alive: &impl Fn(NodeId) -> bool,
+) -> bool {
+    used_slots(unsettled, replicas, is_alive) < replicas.shard().share(CATCH_UP_SLOTS)
 }
 
-/// Whether the group has exactly the members that it should have once its reassignment is complete.
+/// Whether the group has exactly the members that it should have once its reassignment is complete. That does not wait
+/// for observers.
 pub(crate) fn has_target_members(replica: &Replica, catalog: &Catalog) -> bool {
-    has_members(replica, &final_target(replica, catalog))
+    let (voters, mut learners) = final_target(replica, catalog);
+    let members = replica.group().members();
+    learners.retain(|learner| !is_observer(replica, *learner) || members.contains(*learner));
+    has_members(replica, &(voters, learners))
+}
+
+fn is_observer(replica: &Replica, member: u64) -> bool {
+    let observers = replica.assignment().observers();
+    observers.contains(&ReplicaId(member).node())
 }
 
 fn describe(change: &Change) -> String {
@@ -120,11 +166,22 @@ fn describe(change: &Change) -> String {
     }
 }
 
-fn used_slots(replicas: &ReplicaTable, is_alive: &impl Fn(NodeId) -> bool) -> usize {
-    let led = replicas
-        .iter()
-        .filter(|replica| replica.group().is_serving());
-    led.filter(|replica| uses_slot(replica, replicas, is_alive))
+fn led<'a>(
+    groups: &BTreeSet<GroupUid>,
+    replicas: &'a ReplicaTable,
+) -> impl Iterator<Item = &'a Replica> {
+    let visit = move |group: &GroupUid| replicas.visit(*group, Visit::Maintenance);
+    let local = groups.iter().filter_map(visit);
+    local.filter(|replica| replica.group().is_serving())
+}
+
+fn used_slots(
+    unsettled: &BTreeSet<GroupUid>,
+    replicas: &ReplicaTable,
+    is_alive: &impl Fn(NodeId) -> bool,
+) -> usize {
+    led(unsettled, replicas)
+        .filter(|replica| uses_slot(replica, replicas, is_alive))
         .count()
 }
 
@@ -145,7 +202,11 @@ fn uses_slot(
     };
     let mut learners = group.members().learners.into_iter();
     !is_paused
-        && learners.any(|learner| is_available(learner, replicas, is_alive) && !is_waiting(learner))
+        && learners.any(|learner| {
+            !is_observer(replica, learner)
+                && is_available(learner, replicas, is_alive)
+                && !is_waiting(learner)
+        })
 }
 
 /// Whether a replica's node is alive and the replica belongs to its current incarnation.
@@ -176,7 +237,7 @@ fn final_target(replica: &Replica, catalog: &Catalog) -> Target {
             let learners = catalog.meta_learners().filter(may_join);
             (voters.map(id).collect(), learners.map(id).collect())
         }
-        _ => (ids(assignment.nodes()), Vec::new()),
+        _ => (ids(assignment.nodes()), ids(assignment.observers())),
     }
 }
 

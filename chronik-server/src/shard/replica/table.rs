@@ -1,33 +1,112 @@
 //! All replicas of a shard, and the list of those that must be drained in this cycle.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::time::Instant;
 
+use bytes::Bytes;
 use chronik_core::catalog::{Catalog, Topic};
+use chronik_core::hibernation::{Clock, PeerHealth};
 use chronik_core::ids::{GroupUid, ReplicaId};
 use chronik_core::partition::Control;
 use chronik_core::raft::RaftGroup;
+use chronik_core::shard::ShardId;
 use rustc_hash::FxHashMap;
 
-use super::{GroupName, MetadataReplica, PartitionReplica, Replica, ReplicaKey};
+use super::changes::ChangeList;
+use super::{GroupName, MetadataReplica, PartitionReplica, Replica, ReplicaKey, Role};
 use crate::shard::acks::Ticket;
+use crate::shard::catalog_publisher::MetadataState;
+use crate::telemetry::metrics::{Label, Metrics, Visit};
 
 /// A replica that may have output must be touched: a cycle drains only those, so it costs nothing per idle partition.
 #[derive(Default)]
 pub(crate) struct ReplicaTable {
+    shard: ShardId,
+    /// On all shards but the first: what that one has published of the metadata replica.
+    published_catalog: Option<Catalog>,
+    published_state: Option<(MetadataState, Instant)>,
     replicas: FxHashMap<GroupUid, Replica>,
     touched: Vec<GroupUid>,
+    clock: Clock,
+    dirty: ChangeList,
+    changed: ChangeList,
+    /// The number of replicas in each [`Role`].
+    roles: [usize; 3],
+    visits: Visits,
+}
+
+/// The visits that are not in the metrics yet, by cause.
+#[derive(Default)]
+struct Visits([Cell<u64>; Visit::COUNT]);
+
+impl Visits {
+    fn count(&self, cause: Visit) {
+        self.0[cause.position()].update(|visits| visits + 1);
+    }
 }
 
 /// Maximum number of partitions that one log line names.
 const MAX_NAMES: usize = 3;
 
 impl ReplicaTable {
-    pub(crate) fn insert(&mut self, replica: Replica) {
-        self.replicas.insert(replica.uid(), replica);
+    pub(crate) fn set_shard(&mut self, shard: ShardId) {
+        self.shard = shard;
+    }
+
+    pub(crate) fn shard(&self) -> ShardId {
+        self.shard
+    }
+
+    pub(crate) fn set_catalog(&mut self, catalog: Catalog) {
+        self.published_catalog = Some(catalog);
+    }
+
+    pub(crate) fn set_metadata_state(&mut self, state: MetadataState, expiry: Instant) {
+        self.published_state = Some((state, expiry));
+    }
+
+    /// `None` on the first shard, which has the metadata replica itself.
+    pub(crate) fn metadata_state(&self) -> Option<MetadataState> {
+        self.published_state.map(|(state, _)| state)
+    }
+
+    /// Whether nothing suggests that the catalog is outdated, and names settings or a hold that no longer apply.
+    pub(crate) fn is_catalog_current(&self) -> bool {
+        match self.published_state {
+            Some((state, expiry)) => state.is_current && Instant::now() < expiry,
+            None => self.metadata().is_some_and(MetadataReplica::is_current),
+        }
+    }
+
+    /// The group must have no replica yet.
+    pub(crate) fn insert(&mut self, mut replica: Replica) {
+        let group = replica.uid();
+        replica.dirty.attach(group, &self.dirty);
+        replica.changed.attach(group, &self.changed);
+        self.roles[replica.role as usize] += 1;
+        self.clock.add(group);
+        self.replicas.insert(group, replica);
     }
 
     pub(crate) fn remove(&mut self, group: GroupUid) -> Option<Replica> {
-        self.replicas.remove(&group)
+        let mut replica = self.replicas.remove(&group)?;
+        replica.mark_changed();
+        self.roles[replica.role as usize] -= 1;
+        self.clock.remove(group);
+        Some(replica)
+    }
+
+    pub(crate) fn leader_count(&self) -> usize {
+        self.roles[Role::Leader as usize]
+    }
+
+    pub(crate) fn leaderless_count(&self) -> usize {
+        self.roles[Role::Leaderless as usize]
+    }
+
+    pub(crate) fn awake_count(&self) -> usize {
+        self.clock.awake_count()
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -52,24 +131,90 @@ impl ReplicaTable {
         self.replicas.get_mut(&group)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Replica> {
-        self.replicas.values()
+    /// Lists the groups without looking at their replicas.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = GroupUid> {
+        self.replicas.keys().copied()
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Replica> {
-        self.replicas.values_mut()
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Replica> {
+        let replicas = self.replicas.values();
+        replicas.inspect(|_| self.visits.count(Visit::Scan))
+    }
+
+    /// Lists the groups in a fixed order, from the first or from the one after `previous`.
+    pub(crate) fn groups_after(
+        &self,
+        previous: Option<GroupUid>,
+    ) -> impl Iterator<Item = GroupUid> {
+        self.clock.groups_after(previous)
+    }
+
+    /// Has a replica reviewed in the next round.
+    pub(crate) fn mark_changed(&mut self, group: GroupUid) {
+        if let Some(replica) = self.replicas.get_mut(&group) {
+            replica.mark_changed();
+        }
+    }
+
+    /// Returns the groups to pass to [`ReplicaTable::mark_reviewed`], destroyed ones included.
+    pub(crate) fn take_changed(&mut self) -> Vec<GroupUid> {
+        self.changed.take()
+    }
+
+    pub(crate) fn mark_reviewed(&mut self, group: GroupUid) {
+        if let Some(replica) = self.visit_mut(group) {
+            replica.changed.clear();
+        }
+    }
+
+    pub(crate) fn has_dirty_states(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
+    /// Encodes the replicas that have changed since the last checkpoint.
+    pub(crate) fn take_dirty_states(&mut self) -> Vec<(u64, Bytes)> {
+        let groups = self.dirty.take();
+        let state = |group: GroupUid| Some((group.0, self.visit_mut(group)?.take_dirty_state()?));
+        groups.into_iter().filter_map(state).collect()
+    }
+
+    /// Returns a replica to work that goes through a list of groups, and counts that.
+    pub(crate) fn visit(&self, group: GroupUid, cause: Visit) -> Option<&Replica> {
+        self.visits.count(cause);
+        self.get(group)
+    }
+
+    /// The same for periodic work that changes the replica.
+    pub(crate) fn visit_mut(&mut self, group: GroupUid) -> Option<&mut Replica> {
+        let replica = self.replicas.get_mut(&group)?;
+        self.visits.count(Visit::Maintenance);
+        Some(replica)
+    }
+
+    /// Adds the visits of a cycle to the metrics.
+    pub(crate) fn publish_visits(&self, metrics: &Metrics) {
+        let mut total = 0;
+        for cause in [Visit::Event, Visit::Tick, Visit::Maintenance, Visit::Scan] {
+            let visits = self.visits.0[cause.position()].take();
+            if visits > 0 {
+                metrics.shard.visits.at(cause).add(visits);
+                total += visits;
+            }
+        }
+        metrics.shard.visits_peak.observe(total);
     }
 
     pub(crate) fn partition_mut(&mut self, group: GroupUid) -> Option<&mut PartitionReplica> {
         self.get_mut(group)?.partition_mut()
     }
 
+    /// Only on the first shard.
     pub(crate) fn metadata(&self) -> Option<&MetadataReplica> {
         self.get(GroupUid::META)?.metadata()
     }
 
     pub(crate) fn catalog(&self) -> Option<&Catalog> {
-        self.metadata().map(MetadataReplica::catalog)
+        (self.published_catalog.as_ref()).or_else(|| self.metadata().map(MetadataReplica::catalog))
     }
 
     /// Returns the topic of a partition's replica, and the partition's number.
@@ -114,17 +259,45 @@ impl ReplicaTable {
         let replica = self.replicas.get_mut(&group)?;
         if !std::mem::replace(&mut replica.is_touched, true) {
             self.touched.push(group);
+            self.visits.count(Visit::Event);
         }
         Some(replica)
     }
 
-    /// Calls `update` for every replica, and touches those for which it returns true.
-    pub(crate) fn update_all(&mut self, mut update: impl FnMut(&mut Replica) -> bool) {
-        for (group, replica) in &mut self.replicas {
-            if update(replica) && !std::mem::replace(&mut replica.is_touched, true) {
-                self.touched.push(*group);
+    /// Ticks the replicas that are awake or have their turn; see [`Clock::advance`].
+    pub(crate) fn tick(&mut self, period: usize, health: impl Fn(u64) -> PeerHealth) {
+        for due in self.clock.advance(period) {
+            let replica = self.replicas.get_mut(&due.group);
+            let replica = replica.expect("the clock has the groups of the table");
+            self.visits.count(Visit::Tick);
+            let ticked = self.clock.tick(due, replica.group_mut(), &health);
+            if ticked.has_changed {
+                replica.record_lag();
+                replica.mark_changed();
+            }
+            if ticked.has_output && !std::mem::replace(&mut replica.is_touched, true) {
+                self.touched.push(due.group);
             }
         }
+    }
+
+    pub(crate) fn wake_all(&mut self) {
+        self.clock.wake_all();
+    }
+
+    /// Counts a replica's role, and wakes it unless it is quiescent.
+    pub(crate) fn after_drain(&mut self, group: GroupUid, health: impl Fn(u64) -> PeerHealth) {
+        let Some(replica) = self.replicas.get_mut(&group) else {
+            return;
+        };
+        let role = match replica.leader() {
+            None => Role::Leaderless,
+            Some(_) if replica.group().is_leader() => Role::Leader,
+            Some(_) => Role::Follower,
+        };
+        self.roles[std::mem::replace(&mut replica.role, role) as usize] -= 1;
+        self.roles[role as usize] += 1;
+        self.clock.observe(replica.group_mut(), health);
     }
 
     /// Returns the next replica to drain.
@@ -165,6 +338,9 @@ impl ReplicaTable {
     /// Whether there is no other node to hold replicas or receive updates. The last node removed from the catalog may
     /// still be a voter.
     pub(crate) fn is_single_node(&self) -> bool {
+        if let Some(state) = self.metadata_state() {
+            return state.is_single_node;
+        }
         self.metadata().is_none_or(|metadata| {
             let catalog = metadata.catalog();
             catalog.nodes.len().max(catalog.meta_voters.len()) <= 1

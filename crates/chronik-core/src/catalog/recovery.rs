@@ -5,7 +5,6 @@
 //! committed entries, never meets it.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use imbl::{OrdMap, Vector};
 
@@ -289,9 +288,7 @@ impl Catalog {
             partition.reassigned_at = self.version;
         }
         self.recoveries.leaders.insert(partition.group, leader);
-        if let Some(topic) = self.topics.get_mut(&name) {
-            Arc::make_mut(topic).partitions[number] = partition;
-        }
+        self.put_partition(&name, number, partition);
         Ok(())
     }
 }
@@ -308,6 +305,8 @@ fn discard_other_replicas(
         true => discarded.contains(&leader),
         false => partition.replicas.contains(&leader),
     };
+    // An observer's log may have diverged too. The kept one becomes a replica below, and the others are planned again.
+    discarded.append(&mut partition.observers);
     discarded.retain(|node| *node != leader);
     discarded.extend((!keeps_log).then_some(leader));
     for node in discarded {

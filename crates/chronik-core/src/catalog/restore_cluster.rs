@@ -42,6 +42,8 @@ impl Catalog {
                 original_replicas,
                 reassigned_at: if needs_reassignment { version } else { 0 },
                 removal_counts: Vec::new(),
+                observers: Vec::new(),
+                is_ranked: false,
             }
         };
         let topics = self.topics.iter().map(|(name, topic)| {
@@ -67,9 +69,9 @@ impl Catalog {
             feature_level: self.feature_level,
             nodes: OrdMap::new(),
             versions: OrdMap::new(),
+            totals: super::Totals::of(&topics),
             topics,
             names: self.names.clone(),
-            user_partitions: self.user_partitions,
             meta_voters: nodes.to_vec(),
             drained: OrdSet::new(),
             throttle: self.throttle,

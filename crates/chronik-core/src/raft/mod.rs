@@ -9,6 +9,7 @@ mod in_sync;
 mod initial_leader;
 mod install;
 mod members;
+mod quiescence;
 mod reads;
 mod ready;
 mod storage;
@@ -24,7 +25,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use chronik_fault::{Fault, Planted};
 use raft::eraftpb::{Entry, Message, MessageType};
-use raft::{Config, Progress, ProgressState, RawNode, SnapshotStatus, StateRole};
+use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 
 use crate::ids::GroupUid;
 use crate::wire::{Reader, WireError, Writer};
@@ -129,7 +130,7 @@ pub struct Peer {
 pub enum ProposeRejected {
     #[error("this replica is not the leader")]
     NotLeader,
-    #[error("the leader has not committed an entry in its term yet")]
+    #[error("the leader has not been confirmed by a majority yet")]
     NotReady,
     #[error("a leadership transfer is in progress; retry when it has finished")]
     Transferring,
@@ -155,8 +156,14 @@ pub struct RaftGroup {
     reads: Reads,
     /// The first commit index that a current leader confirmed since this replica was built.
     confirmed_commit: Option<u64>,
+    /// The read round that has to show that this replica is still the leader.
+    awaited_confirmation: Option<u64>,
+    /// The owner starts the campaign after an election timeout.
+    defers_campaigns: bool,
     in_sync: InSync,
     catch_up: CatchUp,
+    /// It is ticked by the slow clock.
+    is_hibernating: bool,
     planted: Planted,
 }
 
@@ -214,8 +221,11 @@ impl RaftGroup {
             installing: None,
             reads: Reads::new(settings.boot),
             confirmed_commit: None,
+            awaited_confirmation: None,
+            defers_campaigns: false,
             in_sync: InSync::new(settings.lag),
             catch_up: CatchUp::default(),
+            is_hibernating: false,
             planted: settings.planted,
         }
     }
@@ -408,7 +418,7 @@ impl RaftGroup {
         if self.node.raft.lead_transferee.is_some() {
             return Err(ProposeRejected::Transferring);
         }
-        match self.node.raft.commit_to_current_term() {
+        match self.node.raft.commit_to_current_term() && !self.awaits_confirmation() {
             true => Ok(()),
             false => Err(ProposeRejected::NotReady),
         }
@@ -501,9 +511,14 @@ impl RaftGroup {
             // A replica that requests votes is no longer the leader, so its own lease must not block it.
             self.forget_leader(from);
         }
+        if self.is_hibernating && is_vote_request(message.get_msg_type()) {
+            // A leader ignores the request, and its next heartbeat is far away.
+            self.announce_leadership();
+        }
         // An error means that the sender is not a member, or that there is no leader to forward to.
         let _ = self.node.step(message);
         self.clamp_progress(from);
+        self.plant_observer_commit(from);
         Ok(())
     }
 
@@ -517,10 +532,19 @@ impl RaftGroup {
 
     /// One tick of time.
     pub fn tick(&mut self) {
-        if self.is_leader() || self.may_campaign() {
+        if self.defers_campaigns && !self.is_leader() && self.node.raft.promotable() {
+            self.node.raft.election_elapsed += usize::from(self.may_campaign());
+        } else if self.is_leader() || self.may_campaign() {
             self.node.tick();
         }
         self.reads.tick();
+        if self.planted.is(Fault::ObserverCampaigns)
+            && self.is_learner(self.replica())
+            && self.node.raft.pass_election_timeout()
+            && self.installing.is_none()
+        {
+            let _ = self.node.campaign();
+        }
         let raft = &mut self.node.raft;
         // A learner never campaigns, so raft-rs would let it report a lost leader forever.
         if !raft.promotable() && raft.pass_election_timeout() {
@@ -531,32 +555,35 @@ impl RaftGroup {
         }
     }
 
-    /// Returns whether the group is quiescent: it is idle and the failure detector reports its peers alive. That is a
-    /// leader whose members all have every entry, or a follower that has a leader. It may then be ticked less often.
-    pub fn is_quiescent(&self, is_alive: impl Fn(u64) -> bool) -> bool {
+    /// From now on a tick starts no election. The owner polls [`RaftGroup::is_timed_out`], and campaigns when it can.
+    pub fn defer_campaigns(&mut self) {
+        self.defers_campaigns = true;
+    }
+
+    /// Whether this voter has neither heard from a leader nor campaigned for an election timeout.
+    pub fn is_timed_out(&self) -> bool {
         let raft = &self.node.raft;
-        if !self.reads.is_idle() {
-            return false;
+        raft.pass_election_timeout() && raft.promotable() && !self.is_leader()
+    }
+
+    /// This leader may have been deposed without knowing it. It accepts no proposal until a majority has confirmed it in
+    /// a read round, which begins with the next drain.
+    pub fn require_confirmation(&mut self) {
+        if self.is_leader() && !self.is_sole_voter() {
+            self.awaited_confirmation = Some(self.reads.request());
         }
-        match raft.state {
-            StateRole::Leader => {
-                let last_index = self.last_index();
-                let is_caught_up = |(replica, progress): (&u64, &Progress)| {
-                    let is_responsive = progress.recent_active && is_alive(*replica);
-                    progress.matched == last_index && (is_responsive || *replica == raft.id)
-                };
-                raft.raft_log.committed == last_index
-                    && raft.lead_transferee.is_none()
-                    && self.in_sync.is_complete()
-                    && raft.prs().iter().all(is_caught_up)
-            }
-            StateRole::Follower => raft.leader_id != 0 && is_alive(raft.leader_id),
-            StateRole::Candidate | StateRole::PreCandidate => false,
-        }
+    }
+
+    /// Whether reads have to wait too; see [`RaftGroup::require_confirmation`].
+    pub fn awaits_confirmation(&self) -> bool {
+        self.awaited_confirmation.is_some()
     }
 
     /// Starts an election if this replica is eligible.
     pub fn campaign(&mut self) {
+        if self.is_timed_out() {
+            self.node.raft.election_elapsed = 0;
+        }
         if self.node.raft.promotable() && !self.is_leader() && self.may_campaign() {
             // An error means that this replica cannot become leader now, which the next tick also detects.
             let _ = self.node.campaign();
@@ -780,6 +807,22 @@ impl RaftGroup {
             }
         };
         self.in_sync.tick(term, last_index, voters.iter().map(peer));
+    }
+
+    /// The planted faults that commit an entry because a learner has it.
+    fn plant_observer_commit(&mut self, from: u64) {
+        let index = if self.planted.is(Fault::ObserverCountsForQuorum) && self.is_learner(from) {
+            let progress = self.node.raft.prs().get(from).filter(|_| self.is_leader());
+            progress.map_or(0, |it| it.matched.min(self.persisted_index()))
+        } else if self.planted.is(Fault::ObserverServesUncommitted)
+            && self.is_learner(self.replica())
+        {
+            self.persisted_index()
+        } else {
+            return;
+        };
+        let term = self.term();
+        self.node.raft.raft_log.maybe_commit(index, term);
     }
 
     /// Returns whether this replica's own vote is a majority.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
+use crate::hibernation::PeerHealth::{Alive, Down};
 
 const SETTINGS: Settings = Settings {
     uid: GroupUid(9),
@@ -313,16 +314,16 @@ fn a_stale_candidate_is_recognized() {
 #[test]
 fn a_follower_is_quiescent_while_its_leader_is_alive() {
     let mut group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
-    assert!(!group.is_quiescent(|_| true), "no leader");
+    assert!(!group.is_quiescent(|_| Alive), "no leader");
     group
         .step(message(MessageType::MsgHeartbeat, 2, 5))
         .unwrap();
-    assert!(group.is_quiescent(|replica| replica == 2));
-    assert!(!group.is_quiescent(|replica| replica != 2));
+    assert!(group.is_quiescent(|replica| if replica == 2 { Alive } else { Down }));
+    assert!(!group.is_quiescent(|replica| if replica == 2 { Down } else { Alive }));
     sent(&mut group);
     group.read_index();
     assert_eq!(sent(&mut group), [], "its leader has committed nothing yet");
-    assert!(group.is_quiescent(|_| true));
+    assert!(group.is_quiescent(|_| Alive));
     let mut first = message(MessageType::MsgAppend, 2, 5);
     first.commit = 2;
     first.entries.push(raft::prelude::Entry {
@@ -333,7 +334,7 @@ fn a_follower_is_quiescent_while_its_leader_is_alive() {
     group.step(first).unwrap();
     let answers = [MessageType::MsgAppendResponse, MessageType::MsgReadIndex];
     assert_eq!(sent(&mut group), answers);
-    assert!(!group.is_quiescent(|_| true), "a read may need a retry");
+    assert!(!group.is_quiescent(|_| Alive), "a read may need a retry");
 }
 
 #[test]
@@ -391,6 +392,52 @@ fn the_initial_leader_needs_no_votes() {
     );
     follower.assume_initial_leadership();
     assert!(!follower.is_leader(), "there is one initial leader");
+}
+
+#[test]
+fn a_read_is_throttled_only_if_no_commit_waits_for_it() {
+    let mut stored = Stored::new(vec![1, 2, 3]);
+    stored.members.learners = vec![4];
+    let mut group = RaftGroup::new(&SETTINGS, stored);
+    group.assume_initial_leadership();
+    sent(&mut group);
+    group.propose([payload("new")]).unwrap();
+    sent(&mut group);
+    let acknowledge = |group: &mut RaftGroup, from| {
+        let mut response = message(MessageType::MsgAppendResponse, from, 1);
+        response.index = group.last_index();
+        group.step(response).unwrap();
+    };
+    let run = |group: &mut RaftGroup| {
+        for _ in 0..2 * SETTINGS.lag.max_ticks {
+            for from in [2, 3] {
+                group
+                    .step(message(MessageType::MsgHeartbeatResponse, from, 1))
+                    .unwrap();
+            }
+            group.tick();
+            sent(group);
+        }
+    };
+    // All peers that have acknowledged nothing need this entry.
+    let low = group.node.raft.prs().get(4).unwrap().next_idx;
+    let fetch = Fetch {
+        id: 1,
+        low,
+        high: low + 1,
+        max_bytes: 1,
+    };
+    assert!(!group.may_throttle_fetch(&fetch), "the voters are in sync");
+    run(&mut group);
+    assert!(!group.may_throttle_fetch(&fetch), "no majority is in sync");
+    acknowledge(&mut group, 2);
+    run(&mut group);
+    assert!(group.may_throttle_fetch(&fetch));
+    acknowledge(&mut group, 3);
+    run(&mut group);
+    assert!(group.may_throttle_fetch(&fetch), "a learner is not in sync");
+    group.throttle_learners(&[4]);
+    assert!(!group.may_throttle_fetch(&fetch), "it has its own throttle");
 }
 
 fn message(kind: MessageType, from: u64, term: u64) -> Message {

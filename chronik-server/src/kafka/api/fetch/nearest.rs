@@ -19,7 +19,16 @@ pub(super) fn replica(
     let serves = |node: &&NodeId| {
         **node != own && is_in(view, **node, rack) && view.is_in_sync(partition.group, **node)
     };
-    partition.replicas.iter().find(serves).copied()
+    let observer = || {
+        view.serving_observers(partition)
+            .find(|node| is_in(view, *node, rack))
+    };
+    partition
+        .replicas
+        .iter()
+        .find(serves)
+        .copied()
+        .or_else(observer)
 }
 
 /// Returns the leader to which `own` sends back a client of its own rack that it cannot serve.

@@ -71,6 +71,7 @@ fn survivor(node: u64, end: (u64, u64)) -> Survivor {
 
 fn survey(survivors: Vec<Survivor>) -> Survey {
     Survey {
+        promoted_zone: None,
         plan_id: 7,
         at_ms: 1,
         survivors,
@@ -276,7 +277,7 @@ fn a_discarded_leader_cannot_finish_a_reassignment_that_removes_the_kept_replica
     moving.reassigned_at = reassigned_at;
     let logs = vec![log(1, &[1, 2, 3], (2, 9))];
     let plan = plan_partition(&catalog, (&topic, 0), logs, &[NodeId(1)], 0).unwrap();
-    catalog.topics.insert(topic.name.clone(), topic.into());
+    catalog.put(topic);
     catalog.paused.insert(reassigned_at);
     catalog.apply(Command::RecoverPartitions {
         at_ms: 1,
