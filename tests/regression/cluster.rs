@@ -345,8 +345,8 @@ fn nodes_sized_for_different_machines_replicate_and_throttle_a_wiped_one() {
     three.node_mut(2).wipe().unwrap();
     three.node_mut(2).start().unwrap();
     let throttled = |id| counter(three.node(id), "chronik_raft_throttled_read_bytes_total");
-    assert!(throttled(1) + throttled(3) > 0);
     ALL.into_iter().for_each(|id| three.await_in_sync(id));
+    assert!(throttled(1) + throttled(3) > 0);
     three.node_mut(3).kill().unwrap();
     for partition in 0..PARTITIONS {
         three.produce(1, partition, "after");

@@ -180,19 +180,24 @@ fn start_with_observers(remote: usize) -> (Three, Link) {
     let (dir, link) = (test_dir(), Link::default());
     let ids = 1..=ALL.len() + remote;
     let listeners = Vec::from_iter(ids.clone().map(|_| Listeners::free().unwrap()));
-    let peers = Vec::from_iter(ids.zip(&listeners).map(
+    let entries = Vec::from_iter(ids.zip(&listeners).map(
         |(id, listeners)| match ALL.contains(&id) {
             true => format!("{id}@{}", listeners.peer),
             false => format!("{id}@{}", link.lead_to(listeners.peer)),
         },
     ));
     let settings_of = |id: usize| {
-        let east = peers[..ALL.len()].join(",");
+        let east = entries[..ALL.len()].join(",");
         let (zone, peers) = match ALL.contains(&id) {
             true => ("east", east),
-            false => ("west", format!("{east},{}", peers[id - 1])),
+            false => ("west", format!("{east},{}", entries[id - 1])),
         };
-        vec![("node.rack", zone.to_owned()), ("cluster.peers", peers)]
+        let (_, own) = entries[id - 1].split_once('@').unwrap();
+        vec![
+            ("node.rack", zone.to_owned()),
+            ("peer.advertised", own.to_owned()),
+            ("cluster.peers", peers),
+        ]
     };
     let cluster = tolerant_options(&dir).cluster_with_settings(&listeners, settings_of);
     let mut zones = Three::of(cluster.unwrap(), dir);
