@@ -26,7 +26,7 @@ fn a_data_directory_of_format_2_serves_its_records_before_and_after_finalizing()
     assert_has_all_records(&broker);
 
     let status = upgrade_status(&broker);
-    assert_eq!([&status["level"], &status["target_level"]], [1, 6]);
+    assert_eq!([&status["level"], &status["target_level"]], [1, 7]);
     let unsupported = run_upgrade(&broker, &["finalize", "--level", "999", "--yes"]);
     assert_eq!(unsupported.code, 11, "{unsupported:?}");
     assert_eq!(identity(), original);
