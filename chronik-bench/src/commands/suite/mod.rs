@@ -13,7 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use chronik_local::contender::Contender;
+use chronik_local::contender::{Contender, Kind};
 use chronik_local::{Cluster, Security, SecurityLevel, checkout_commit, probe, target_dir};
 use rustix::fs::{Advice, fadvise};
 use serde::{Deserialize, Serialize};
@@ -146,7 +146,7 @@ impl Session<'_> {
             self.state.rounds,
             target.name
         ));
-        let running = match self.start(target, round) {
+        let mut running = match self.start(target, round) {
             Err(BenchError::Interrupted) => return Ok(Exit::Interrupted),
             started => started?,
         };
@@ -163,6 +163,11 @@ impl Session<'_> {
                     exit = self.run_load(&key, workload, part.plan, &running)?;
                 }
             }
+        }
+        if let Err(failed) = running.stop(target) {
+            output::error(&failed);
+            let key = Key::new("shutdown", &target.name, round);
+            self.failed(&key, output::chain(&failed))?;
         }
         running.end(&self.dir.join("logs"))?;
         Ok(exit)
@@ -334,12 +339,27 @@ impl RunningTarget {
         counts.collect()
     }
 
-    /// Stops the cluster and removes its data. The logs of its nodes are kept in `logs`.
-    fn end(self, logs: &Path) -> Result<(), BenchError> {
-        let Some((mut cluster, data)) = self.cluster else {
+    /// Stops the cluster. Kafka is killed: when all nodes stop together, the last broker can lose the controller quorum,
+    /// and then waits five minutes for its controlled shutdown.
+    fn stop(&mut self, target: &Target) -> Result<(), BenchError> {
+        let Some((cluster, _)) = &mut self.cluster else {
             return Ok(());
         };
-        cluster.stop()?;
+        let stopped = match target.kind {
+            Some(Kind::Kafka) => Ok(()),
+            _ => cluster.stop(),
+        };
+        for id in cluster.ids() {
+            cluster.node_mut(id).kill()?;
+        }
+        stopped.map_err(BenchError::from)
+    }
+
+    /// Removes the data of the stopped cluster. The logs of its nodes are kept in `logs`.
+    fn end(self, logs: &Path) -> Result<(), BenchError> {
+        let Some((cluster, data)) = self.cluster else {
+            return Ok(());
+        };
         fs::create_dir_all(logs).map_err(BenchError::file("create the directory", logs))?;
         let name = data.file_name().unwrap_or_default().to_string_lossy();
         for id in cluster.ids() {
