@@ -28,7 +28,7 @@ impl Connection {
         let connector = login.connector(Port::Kafka)?;
         let opened = Box::pin(AsyncConnection::open_with(
             address,
-            "chronikctl",
+            chronik_admin::CTL_CLIENT_ID,
             timeout,
             &connector,
         ))

@@ -20,6 +20,8 @@ use super::recovery::{
 use super::{ALL, CHANGE_BOUND, Three};
 use crate::cluster::values;
 use crate::support::{counter, test_dir, tolerant_options};
+use crate::topic_configs::describe;
+use crate::wire::Wire;
 
 const TOPIC: &str = "orders";
 const DISTANCE: Duration = Duration::from_millis(70);
@@ -37,6 +39,11 @@ fn commits_need_no_observer_and_an_observer_serves_its_zone_also_when_cut_off() 
     assert_eq!(partition["observers"].to_string(), "[4]", "{partition}");
     assert_eq!(partition["replicas"].as_array().unwrap().len(), 3);
     assert!(sum(&zones, &ALL, "chronik_observer_sent_bytes_total") > 0);
+    // The topic only inherits the zone configs, which MirrorMaker must not copy to Kafka.
+    let listed = zones.run(&["config", "get", "--topic", TOPIC, "observer.zones"]);
+    assert!(listed.stdout.contains("west:1"), "{listed:?}");
+    let mut wire = Wire::connect_to(zones.cluster.node(1).kafka_address());
+    assert!(!describe(&mut wire, TOPIC).contains_key("observer.zones"));
 
     // The observer gets no entry, so no response of it can count, not even with a voter down.
     link.set_cut(true);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use chronik_core::catalog::topic_config::{ConfigKey, KEYS};
+use chronik_core::catalog::zones::ZONE_KEYS;
 use chronik_core::catalog::{NewTopic, Topic};
 use chronik_core::ids::{NodeId, TopicId};
 use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
@@ -252,7 +253,9 @@ fn configs(broker: &Broker, set: impl Fn(&str) -> Option<String>) -> Vec<Creatab
             .with_value(Some(text(&value)))
             .with_config_source(source.number())
     };
-    KEYS.iter().map(entry).collect()
+    // As in DescribeConfigs.
+    let is_listed = |row: &&ConfigKey| !ZONE_KEYS.contains(&row.name) || set(row.name).is_some();
+    KEYS.iter().filter(is_listed).map(entry).collect()
 }
 
 /// A dry run also names the configs without effect, which `chronikctl migrate check` relies on.

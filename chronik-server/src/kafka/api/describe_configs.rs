@@ -1,12 +1,14 @@
 //! DescribeConfigs: every key of a topic, node or group, with its value and where it comes from.
 
+use chronik_admin::CTL_CLIENT_ID;
+use chronik_core::catalog::zones::ZONE_KEYS;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult,
 };
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
-use super::config_entries::{self, Detail, Resource};
+use super::config_entries::{self, Detail, Resource, Source};
 use super::convert::{deduplicate, text};
 use crate::kafka::authorization::Access;
 use crate::kafka::error_code::ErrorCode;
@@ -49,6 +51,15 @@ fn result(
             if let Some(mut keys) = keys.filter(|keys| !keys.is_empty()) {
                 keys.sort_unstable();
                 entries.retain(|entry| keys.binary_search(&entry.name).is_ok());
+            } else if context.client_id() != CTL_CLIENT_ID {
+                // MirrorMaker copies inherited values too, and Kafka would reject these keys.
+                let own = match resource.resource_type {
+                    config_entries::TOPIC => Source::Topic,
+                    _ => Source::Cluster,
+                };
+                entries.retain(|entry| {
+                    entry.config_source == own.number() || !ZONE_KEYS.contains(&entry.name.as_str())
+                });
             }
             result.with_error_message(None).with_configs(entries)
         }
