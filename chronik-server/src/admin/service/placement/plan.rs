@@ -51,7 +51,11 @@ pub(super) fn compute(
             None => !topic.internal && partition.replicas.len() < factor,
         });
     }
-    let changes = rebalance::plan(&layout, goal).map_err(plan_error)?;
+    let changes = match goal {
+        // Such a node takes no voters; it gets observers once its drain mark is cleared.
+        Goal::Fill(node) if catalog.is_in_observer_zone(node) => Vec::new(),
+        _ => rebalance::plan(&layout, goal).map_err(plan_error)?,
+    };
     let assignments = names::assignments(catalog);
     let to_proto = |change: &Change| Reassignment {
         group: assignments[&change.group].name.clone(),
