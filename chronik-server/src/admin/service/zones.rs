@@ -14,7 +14,7 @@ use tracing::{debug, info};
 use crate::admin::errors::PROPOSE_TIMEOUT;
 use crate::broker::{Broker, ProposeError, View};
 
-/// Minimum time between two passes, each of which reads all partitions.
+/// Minimum time between two passes, each of which reads all partitions if the cluster uses zone configs.
 const PASS_DELAY: Duration = Duration::from_millis(250);
 
 /// What a pass depends on: the catalog version and the unreachable nodes.

@@ -21,6 +21,8 @@ pub(super) struct Totals {
     pub(super) partitions: usize,
     /// Partitions of all topics that are not internal.
     pub(super) user_partitions: usize,
+    /// Partitions that have observers or an election order.
+    pub(super) zoned_partitions: usize,
     /// Without the nodes that hold nothing.
     pub(super) loads: OrdMap<NodeId, Load>,
     /// Topic and number of each partition that is being reassigned.
@@ -69,6 +71,7 @@ impl Totals {
             load.holds += 1;
             load.leads += usize::from(position == 0);
         }
+        self.zoned_partitions += usize::from(partition.is_zoned());
         if partition.is_reassigning() {
             self.reassigning.insert((topic.clone(), number));
         }
@@ -88,6 +91,7 @@ impl Totals {
                 self.loads.remove(node);
             }
         }
+        self.zoned_partitions -= usize::from(partition.is_zoned());
         if partition.is_reassigning() {
             self.reassigning.remove(&(topic.clone(), number));
         }

@@ -15,6 +15,8 @@ use crate::wire::{Reader, WireError, Writer};
 pub const LEADER_ZONES: &str = "leader.zones";
 pub const OBSERVER_ZONES: &str = "observer.zones";
 pub const OBSERVER_MAX_LAG: &str = "observer.max.lag.ms";
+/// The topic configs that Kafka does not have.
+pub const ZONE_KEYS: [&str; 3] = [LEADER_ZONES, OBSERVER_ZONES, OBSERVER_MAX_LAG];
 
 /// The observers and the election order that one partition is to have.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +68,15 @@ impl Catalog {
         zone.is_some_and(|zone| self.observer_zones().contains_key(zone))
     }
 
+    /// Whether any partition has, or may have to get, observers or an election order. It reads no partition.
+    pub(crate) fn uses_zones(&self) -> bool {
+        let mut own = self.topics.values().map(|topic| &topic.configs);
+        self.totals.zoned_partitions > 0
+            || self.topic_defaults.contains_key(OBSERVER_ZONES)
+            || self.topic_defaults.contains_key(LEADER_ZONES)
+            || own.any(|configs| configs.contains_key(LEADER_ZONES))
+    }
+
     /// Whether planners may give the node a voter.
     pub fn takes_voters(&self, node: NodeId) -> bool {
         !self.drained.contains(&node) && !self.is_in_observer_zone(node)
@@ -78,11 +89,10 @@ impl Catalog {
         let own = own.and_then(|value| parse_observers(value));
         let mut zones = self.observer_zones();
         for (zone, count) in &mut zones {
-            match &own {
-                Some(own) => *count = own.get(zone).copied().unwrap_or(0),
-                None if topic.internal => *count = (*count).max(1),
-                None => {}
+            if let Some(own) = &own {
+                *count = own.get(zone).copied().unwrap_or(0);
             }
+            *count = (*count).max(u8::from(topic.internal));
         }
         zones
     }
@@ -104,7 +114,7 @@ impl Catalog {
         &self,
         (key, value): (&str, Option<&str>),
     ) -> Result<(), CatalogError> {
-        if value.is_some() && [LEADER_ZONES, OBSERVER_ZONES, OBSERVER_MAX_LAG].contains(&key) {
+        if value.is_some() && ZONE_KEYS.contains(&key) {
             self.require(Feature::Zones)?;
         }
         Ok(())
@@ -207,7 +217,7 @@ impl Catalog {
     pub(super) fn write_zoning(&self, out: &mut Writer) {
         for topic in self.topics.values() {
             let zoned = (0..).zip(&topic.partitions);
-            let zoned = zoned.filter(|(_, it)| it.is_ranked || !it.observers.is_empty());
+            let zoned = zoned.filter(|(_, it)| it.is_zoned());
             out.count(zoned.clone().count());
             for (number, partition) in zoned {
                 out.u32(number).u8(partition.is_ranked.into());
@@ -233,6 +243,10 @@ impl Catalog {
 }
 
 impl Partition {
+    pub(super) fn is_zoned(&self) -> bool {
+        self.is_ranked || !self.observers.is_empty()
+    }
+
     /// Whether the node has no other replica of this partition, and a replica id is left for after the observer's removal.
     pub(crate) fn may_observe(&self, node: NodeId) -> bool {
         !self.replicas.contains(&node)

@@ -25,6 +25,9 @@ pub struct Plan {
 /// An observer stays where it is, also while its node is unreachable: it may hold the only copy in its zone. New ones go to
 /// the reachable nodes of the zone that have the fewest.
 pub fn plan(catalog: &Catalog, absences: &Absences) -> Plan {
+    if !catalog.uses_zones() {
+        return Plan::default();
+    }
     let mut planner = Planner {
         catalog,
         absences,

@@ -150,6 +150,23 @@ fn an_observer_zone_takes_even_shares_of_observers_and_no_voters() {
 }
 
 #[test]
+fn zones_are_in_use_until_the_last_key_and_its_effects_are_gone() {
+    for (key, value) in [(OBSERVER_ZONES, "w:1"), (LEADER_ZONES, "e")] {
+        let mut catalog = cluster("eeeww");
+        create(&mut catalog, "t", 1, 3);
+        assert!(!catalog.uses_zones());
+        set_default(&mut catalog, key, value);
+        settle(&mut catalog, &[]);
+        catalog.apply(Command::SetTopicDefaults(vec![(key.into(), None)]));
+        assert!(catalog.uses_zones());
+        settle(&mut catalog, &[]);
+        assert!(!catalog.uses_zones());
+        set(&mut catalog, LEADER_ZONES, "e");
+        assert!(catalog.uses_zones());
+    }
+}
+
+#[test]
 fn the_keys_need_level_7_and_a_topic_cannot_make_an_observer_zone() {
     let mut catalog = with_observers();
     let refused = Outcome::Rejected(CatalogError::NoObserverZone("e".into()));
