@@ -54,6 +54,26 @@ fn a_fetch_over_all_shards_keeps_its_order_and_its_limit_and_wakes_for_any() {
 }
 
 #[test]
+fn a_fetch_from_disk_keeps_its_limit_although_each_batch_exceeds_that_of_its_partition() {
+    let mut broker = start(4);
+    let mut wire = Wire::connect(&broker);
+    create(&mut wire, TOPIC, PARTITIONS, 1);
+    produce_to_all(&mut wire, PARTITIONS, "a");
+    drop(wire);
+    _ = broker.stop().unwrap();
+    Node::start(&mut broker).unwrap();
+    wait::until("a read", BOUND, || read(&broker, 0..PARTITIONS)).unwrap();
+    let size = i32::try_from(batch(b"a").len()).unwrap();
+    let mut request = fetch(0..PARTITIONS, 0).with_max_bytes(5 * size + 1);
+    for partition in &mut request.topics[0].partitions {
+        partition.partition_max_bytes = size - 1;
+    }
+    let filled = with_records(&Wire::connect(&broker).call(FETCH_VERSION, &request));
+    assert!((1..=5).contains(&filled.len()), "{filled:?}");
+    broker.finish();
+}
+
+#[test]
 fn records_and_deletions_survive_another_number_of_shards_at_each_restart() {
     let mut broker = start(4);
     create(&mut Wire::connect(&broker), TOPIC, PARTITIONS, 1);

@@ -16,7 +16,7 @@ use super::remote_reads::{Downloads, RemoteReads};
 use super::{Bounds, ReadError, ReadPartition, ReadSession, Source};
 use crate::remote::Progress;
 use crate::shard::event::{Data, Found, Read, Waiter};
-use crate::shard::{RemoteLog, SessionMarks, ShardRouter};
+use crate::shard::{RemoteLog, SessionMarks, ShardRouter, limit_response};
 use crate::telemetry::metrics::{FetchPhase, Metrics, Operation};
 use crate::telemetry::traces::Span;
 
@@ -94,7 +94,9 @@ impl Fetcher {
     ) -> Vec<Result<Fetched, ReadError>> {
         let deadline = Instant::now() + limits.max_wait;
         loop {
-            let attempt = self.try_fetch(&mut partitions, limits, None, read_session, span);
+            let reserve = |_: usize| usize::MAX;
+            let attempt =
+                self.try_fetch(&mut partitions, limits, None, read_session, reserve, span);
             if let Some(fetched) = attempt.await {
                 return fetched;
             }
@@ -104,12 +106,15 @@ impl Fetcher {
 
     /// One attempt of [`Self::fetch`]. Returns `None` once another may do better, which includes a change of any idle
     /// partition of the session. The caller then passes the same partitions again, and may add others.
+    ///
+    /// Before a disk read, `reserve` gets the planned size of the response, and returns how many bytes it may have.
     pub(crate) async fn try_fetch(
         &self,
         partitions: &mut [ReadPartition],
         limits: FetchLimits,
         session: Option<&Arc<SessionMarks>>,
         read_session: &mut ReadSession,
+        reserve: impl FnOnce(usize) -> usize,
         span: &Span,
     ) -> Option<Vec<Result<Fetched, ReadError>>> {
         let started_at = Instant::now();
@@ -124,8 +129,9 @@ impl Fetcher {
         let remote = take_remote(&mut found);
         if !remote.is_empty() {
             span.start_phase("fetch.read");
-            let (mut fetched, has_skipped_gap) =
-                self.load(found, partitions, limits, read_session).await;
+            let (mut fetched, has_skipped_gap) = self
+                .load(found, partitions, limits, read_session, reserve)
+                .await;
             let mut attempt = self.add_remote(&mut fetched, &remote, partitions, limits);
             attempt.has_skipped_gap |= has_skipped_gap;
             self.observe_phase(FetchPhase::Serve, started_at);
@@ -136,8 +142,9 @@ impl Fetcher {
         }
         let Some(waiter) = waiter.filter(|waiter| !waiter.is_satisfied()) else {
             span.start_phase("fetch.read");
-            let (fetched, has_skipped_gap) =
-                self.load(found, partitions, limits, read_session).await;
+            let (fetched, has_skipped_gap) = self
+                .load(found, partitions, limits, read_session, reserve)
+                .await;
             if has_skipped_gap {
                 return None;
             }
@@ -251,7 +258,15 @@ impl Fetcher {
         partitions: &mut [ReadPartition],
         limits: FetchLimits,
         read_session: &mut ReadSession,
+        reserve: impl FnOnce(usize) -> usize,
     ) -> (Vec<Result<Fetched, ReadError>>, bool) {
+        let reads_disk = (found.iter().flatten()).any(|it| matches!(it.data, Data::Stored(_)));
+        let mut max_bytes = limits.max_bytes;
+        if reads_disk {
+            let planned_bytes = limit_response(&mut found, max_bytes);
+            max_bytes = max_bytes.min(reserve(planned_bytes));
+            limit_response(&mut found, max_bytes);
+        }
         let plans = found.iter_mut().filter_map(|found| match found {
             Ok(Found {
                 data: Data::Stored(plan),
@@ -259,7 +274,9 @@ impl Fetcher {
             }) => Some(std::mem::take(plan)),
             _ => None,
         });
-        let stored = self.read_stored(plans.collect(), read_session).await;
+        let stored = self
+            .read_stored(plans.collect(), max_bytes, read_session)
+            .await;
         let mut stored = stored.into_iter();
         let results = found.into_iter().zip(partitions);
         let mut has_skipped_gap = false;
@@ -282,13 +299,16 @@ impl Fetcher {
                 }
             }
         };
-        let fetched = results.map(response).collect();
+        let mut fetched: Vec<Result<Fetched, ReadError>> = results.map(response).collect();
+        if reads_disk {
+            drop_excess(&mut fetched, limits.max_bytes);
+        }
         (fetched, has_skipped_gap)
     }
 
     pub(super) async fn read_one(&self, plan: Plan) -> Result<Option<StoredEntry>, ReadError> {
         let mut results = self
-            .read_stored(vec![plan], &mut ReadSession::default())
+            .read_stored(vec![plan], usize::MAX, &mut ReadSession::default())
             .await;
         let entries = results.pop().expect("one result for one plan")?;
         Ok(entries.into_iter().next())
@@ -299,6 +319,7 @@ impl Fetcher {
     async fn read_stored(
         &self,
         plans: Vec<Plan>,
+        max_bytes: usize,
         read_session: &mut ReadSession,
     ) -> Vec<Result<Vec<StoredEntry>, ReadError>> {
         if plans.is_empty() {
@@ -307,7 +328,12 @@ impl Fetcher {
         let reader = self.reader.clone();
         let started_at = Instant::now();
         let mut session = std::mem::take(read_session);
-        let read = move || (reader.read_together(&plans, &mut session), session);
+        let read = move || {
+            (
+                reader.read_together(&plans, max_bytes, &mut session),
+                session,
+            )
+        };
         let read = tokio::task::spawn_blocking(read).await;
         self.observe_phase(FetchPhase::Read, started_at);
         let duration = &self.metrics.io.duration;
@@ -359,6 +385,19 @@ impl RemoteAttempt {
             () = self.downloads.progress() => true,
             () = local_records => true,
         }
+    }
+}
+
+/// A disk read returns a partition's first entry whatever its size, but only the first of a response may exceed the
+/// limit.
+fn drop_excess(fetched: &mut [Result<Fetched, ReadError>], max_bytes: usize) {
+    let mut total = 0;
+    for found in fetched.iter_mut().flatten() {
+        found.batches.retain(|batches| {
+            let is_first = total == 0;
+            total += batches.len();
+            is_first || total <= max_bytes
+        });
     }
 }
 

@@ -54,6 +54,7 @@ pub(crate) use log_io::{CHANGES_MEMBERS, CatchUpOptions, SyncWatch};
 pub(crate) use maintenance::CompactorOptions;
 pub use maintenance::ProducerLimit;
 pub(crate) use metadata_service::{Membership, MetaBootstrap};
+pub(crate) use reads::limit_response;
 pub(crate) use repairs::{RepairEvent, RepairJob, RepairReport};
 pub(crate) use router::ShardRouter;
 pub(crate) use session_marks::SessionMarks;

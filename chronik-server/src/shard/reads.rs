@@ -84,9 +84,9 @@ pub(crate) fn read_records(
     let _ = reply.send(results);
 }
 
-/// Applies a response's limit to the joined results of several shards, each of which has allowed itself all of it. No
-/// bytes have been copied or read from disk yet.
-pub(crate) fn limit_response(results: &mut [Result<Found, ReadError>], max_bytes: usize) {
+/// Applies a response's limit before any bytes are copied or read from disk, for example to the joined results of
+/// several shards, each of which has allowed itself all of it. Returns how much of the limit they use.
+pub(crate) fn limit_response(results: &mut [Result<Found, ReadError>], max_bytes: usize) -> usize {
     let mut budget = ResponseBudget {
         bytes: max_bytes,
         is_empty: true,
@@ -111,6 +111,7 @@ pub(crate) fn limit_response(results: &mut [Result<Found, ReadError>], max_bytes
             Data::Remote(_) => {}
         }
     }
+    max_bytes - budget.bytes
 }
 
 pub(crate) fn find_offset(find: Find, replicas: &ReplicaTable, index: &Index) {

@@ -89,8 +89,9 @@ pub(in crate::kafka) async fn handle(
         return empty(throttle.settle().max(1), ErrorCode::None, session_id);
     };
     let sessions = (session.as_deref_mut(), &mut permit.read_session);
-    let mut topics = fetch(&context, request, quota_bytes, sessions).await;
+    let (mut topics, planned) = fetch(&context, request, quota_bytes, sessions).await;
     context.span().start_phase("fetch.respond");
+    drop(planned);
     let reservation = reserve_memory(&context, &mut topics);
     if let Some(session) = session {
         session.settle(&mut topics);
@@ -185,12 +186,14 @@ fn describe_response(context: &RequestContext, topics: &[TopicResponse]) {
     span.set_number("chronik.bytes", bytes);
 }
 
+/// Also returns the reservation for a disk read. It is made before the read, or each blocking thread could hold a whole
+/// response outside the budget.
 async fn fetch(
     context: &RequestContext,
     mut request: FetchRequest,
     quota_bytes: usize,
     (mut session, read_session): (Option<&mut FetchSession>, &mut ReadSession),
-) -> Vec<TopicResponse> {
+) -> (Vec<TopicResponse>, Option<Reservation>) {
     let mut rows = Rows::default();
     // A fetch that waits keeps the rights that it has now on these partitions.
     let access = Access::of(context);
@@ -221,14 +224,22 @@ async fn fetch(
     };
     let (fetcher, span) = (context.broker().fetcher(), context.span());
     let deadline = Instant::now() + limits.max_wait;
-    let mut fetched = loop {
+    let (mut fetched, reservation) = loop {
         if rows.has_resolved {
             limits.max_wait = Duration::ZERO;
         }
         let marks = session.as_deref().map(FetchSession::marks);
-        let attempt = fetcher.try_fetch(&mut rows.reads, limits, marks, read_session, span);
-        if let Some(fetched) = attempt.await {
-            break fetched.into_iter();
+        let mut reservation: Option<Reservation> = None;
+        let reserve = |bytes: usize| {
+            reservation = context.kafka().response_budget().try_take(bytes);
+            let reserved = if reservation.is_some() { bytes } else { 0 };
+            reserved.max(UNBUDGETED_BYTES)
+        };
+        let attempt =
+            fetcher.try_fetch(&mut rows.reads, limits, marks, read_session, reserve, span);
+        let outcome = attempt.await;
+        if let Some(fetched) = outcome {
+            break (fetched.into_iter(), reservation);
         }
         limits.max_wait = deadline.saturating_duration_since(Instant::now());
         if let Some(session) = &mut session {
@@ -258,7 +269,7 @@ async fn fetch(
         topic,
         partitions: rows.into_iter().map(&mut response).collect(),
     });
-    responses.collect()
+    (responses.collect(), reservation)
 }
 
 /// A partition of the request: still to be read, or already resolved.

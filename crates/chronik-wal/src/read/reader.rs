@@ -18,7 +18,7 @@ use crate::limits::{READ_GAP_BYTES, READ_MAX_BYTES};
 use crate::options::Options;
 use crate::read::block_cache::{self, BlockCache, CacheCursor};
 use crate::read::cursor::RowCursor;
-use crate::read::plan::{Chosen, Pick, Plan, count_within};
+use crate::read::plan::{Chosen, Pick, Plan, cost_of, count_within};
 use crate::read::session::{CacheReach, ReadSession};
 use crate::record::{GroupUid, Row};
 
@@ -80,20 +80,28 @@ impl Reader {
     }
 
     /// Reads the entries for one client request. Groups that are ahead of the client's other groups may get less than
-    /// their plans allow, but never nothing. Call it where blocking is allowed.
+    /// their plans allow. A plan's first entry may exceed its limit, so the plans that come after `max_bytes` in total
+    /// get nothing. Call it where blocking is allowed.
     pub fn read_together(
         &self,
         plans: &[Plan],
+        max_bytes: usize,
         read_session: &mut ReadSession,
     ) -> Vec<Result<Vec<StoredEntry>, ReadError>> {
         if plans.len() > 1 {
             self.add_to_session(plans, read_session);
         }
         read_session.start_request();
-        let choices: Vec<_> = plans
-            .iter()
-            .map(|plan| self.choose(plan, read_session))
-            .collect();
+        let mut left_bytes = max_bytes.max(1) as u64;
+        let mut choices = Vec::with_capacity(plans.len());
+        for plan in plans {
+            let choice = match left_bytes {
+                0 => Choice::default(),
+                _ => self.choose(plan, read_session),
+            };
+            left_bytes = left_bytes.saturating_sub(choice.cost_bytes());
+            choices.push(choice);
+        }
         let pieces = choices.iter().flat_map(Choice::pieces);
         let mut cache_cursor = self.cache.cursor_for(pieces);
         let stops = choices.iter().filter_map(|choice| {
@@ -234,6 +242,7 @@ impl Reader {
 }
 
 /// The rows of a plan that are to be read, and the errors encountered while finding them.
+#[derive(Default)]
 struct Choice<'a> {
     /// The entries before those rows, which are read already.
     cold: Vec<StoredEntry>,
@@ -242,6 +251,12 @@ struct Choice<'a> {
 }
 
 impl Choice<'_> {
+    fn cost_bytes(&self) -> u64 {
+        let cold = self.cold.iter().map(|entry| &entry.row);
+        let rows = self.chosen.iter().flat_map(|chosen| &chosen.rows);
+        cold.chain(rows).map(cost_of).sum()
+    }
+
     fn pieces(&self) -> impl Iterator<Item = (&Segment, Range<u64>)> {
         let chosen = self.chosen.iter();
         chosen.flat_map(|chosen| pieces(chosen.segment, &chosen.rows))

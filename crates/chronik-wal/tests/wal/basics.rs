@@ -185,7 +185,9 @@ fn a_session_keeps_its_groups_close_from_the_first_request() {
             let from = From::Offset(got[group as usize - 1]);
             log.index.plan(group, from, usize::MAX)
         });
-        let read = log.reader.read_together(&plans, &mut read_session);
+        let read = log
+            .reader
+            .read_together(&plans, usize::MAX, &mut read_session);
         for (got, entries) in got.iter_mut().zip(read) {
             *got += entries.expect("durable entries can be read").len() as u64;
         }
@@ -224,7 +226,7 @@ fn sequential_and_random_reads_return_the_requested_entries() {
         let plan = log.index.plan(1, From::Offset(offset), max_bytes);
         let read = log
             .reader
-            .read_together(&[plan], &mut read_session)
+            .read_together(&[plan], usize::MAX, &mut read_session)
             .remove(0);
         let entries = read.expect("durable entries can be read");
         for entry in &entries {

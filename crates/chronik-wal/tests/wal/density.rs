@@ -31,9 +31,10 @@ fn replay(log: &Log, groups: &[u64], per_request: usize) -> (f64, f64) {
                 log.index.plan(*group, From::Offset(*offset), 40 << 10)
             };
             let plans: Vec<_> = groups.iter().zip(&*offsets).map(plan).collect();
-            for (offset, entries) in offsets
-                .iter_mut()
-                .zip(log.reader.read_together(&plans, &mut session))
+            for (offset, entries) in
+                offsets
+                    .iter_mut()
+                    .zip(log.reader.read_together(&plans, usize::MAX, &mut session))
             {
                 *offset += entries.expect("nothing is damaged").len() as u64;
             }
