@@ -120,14 +120,14 @@ impl DamagedReplicas {
     }
 
     /// Drops the damage that a repair, retention, a deletion or a reassignment has removed from this node, except in the
-    /// group that is being repaired. Returns whether a replica is no longer damaged.
+    /// group that is being repaired. Returns the replicas that are no longer damaged.
     pub(crate) fn clear_removed(
         &mut self,
         repairing: Option<GroupUid>,
         replicas: &ReplicaTable,
         index: &Index,
         metrics: &Metrics,
-    ) -> bool {
+    ) -> Vec<GroupUid> {
         let intact = self.retain_local(|group, damage| {
             repairing == Some(group) || index.locate(group.0, damage).is_some()
         });
@@ -135,7 +135,7 @@ impl DamagedReplicas {
             info!(partition = %replicas.name(*group), "the damaged entries are no longer part of the log");
         }
         self.update_gauges(metrics);
-        !intact.is_empty()
+        intact
     }
 
     fn update_gauges(&self, metrics: &Metrics) {

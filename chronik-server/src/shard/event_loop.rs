@@ -408,7 +408,11 @@ impl Shard {
     /// Forgets the damage that is gone, and starts the next repair that is due.
     fn continue_repairs(&mut self) {
         let (running, index) = (self.repairs.running(), self.log.index());
-        if (self.damaged).clear_removed(running, &self.replicas, index, &self.metrics) {
+        let intact = (self.damaged).clear_removed(running, &self.replicas, index, &self.metrics);
+        for group in &intact {
+            self.replicas.mark_changed(*group);
+        }
+        if !intact.is_empty() {
             self.announce_eligibility();
         }
         let is_alive = |node| self.elections.liveness().is_alive(node);

@@ -208,6 +208,7 @@ impl Shard {
                     .damaged
                     .record(group, &damage, &self.replicas, index, &self.metrics)
                 {
+                    self.replicas.mark_changed(group);
                     self.compactor.on_damage(group);
                     self.repairs.make_due(group);
                     self.scrubber.remember_damage(damage.file);

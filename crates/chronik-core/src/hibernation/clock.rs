@@ -126,7 +126,9 @@ impl Clock {
         if is_hibernating {
             has_changed = self.awake.remove(&due.group);
             if has_turn {
+                let in_sync = raft.in_sync_count();
                 raft.tick_quiescent();
+                has_changed |= raft.in_sync_count() != in_sync;
             }
         } else {
             self.awake.insert(due.group);
