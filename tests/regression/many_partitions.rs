@@ -72,6 +72,7 @@ fn many_partitions_idle_cheaply_fail_over_and_restart() {
     run.time("creation_s", Run::create_topics);
     let first = run.time("first_write_s", |run| run.write_to_all("first"));
     run.measure_idle();
+    run.time("health_s", Run::await_health);
 
     run.cluster.node_mut(1).kill().unwrap();
     run.time("failover_s", Run::await_leaders);
@@ -123,6 +124,19 @@ impl Run {
 
     fn await_leaders(&mut self) {
         self.for_all_partitions("leaders", |_, _, partitions| partitions.to_vec());
+    }
+
+    /// The health needs every node's report of all its replicas.
+    fn await_health(&mut self) {
+        let admin = self.cluster.node(2).admin_endpoint();
+        let admin = admin.expect("an admin listener");
+        let client = admin.http_client(BOUND).unwrap();
+        let is_healthy = || {
+            let response = client.get(admin.url("/v1/cluster/health")).send().ok()?;
+            let health: serde_json::Value = serde_json::from_str(&response.text().ok()?).ok()?;
+            (health["healthy"] == true).then_some(())
+        };
+        wait::until("health", BOUND, is_healthy).unwrap();
     }
 
     fn restart(&mut self, ids: &[usize]) {

@@ -2,6 +2,7 @@
 
 mod calls;
 mod endpoints;
+mod shared_call;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use chronik_admin::v1::peer_response::Response;
 use chronik_admin::v1::{
     AdminEndpointRequest, NodeBucket, NodeReport, NodeReportRequest, PeerRequest, PeerResponse,
 };
-use chronik_admin::{AdminError, Code};
+use chronik_admin::{AdminError, Code, MANY_PARTITIONS};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::repair::SkipConsent;
 use prost::Message;
@@ -30,9 +31,12 @@ use crate::shard::ShardRouter;
 use crate::shard::inspect::{Inspection, NodeLiveness};
 pub(super) use calls::PeerCall;
 use endpoints::AdminEndpoints;
+use shared_call::SharedCall;
 
 /// Timeout for a query that is sent to all nodes.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// What each partition adds to that timeout for a node's report, which lists all its replicas.
+const REPORT_TIME_PER_PARTITION: Duration = Duration::from_micros(25);
 /// Timeout for a forwarded request.
 pub(super) const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Replaces the timeout of a broadcast for a node that the failure detector considers dead.
@@ -48,6 +52,8 @@ pub(super) struct Fanout {
     peers: Peers,
     uploads: watch::Receiver<UploadStatus>,
     endpoints: AdminEndpoints,
+    own_report: SharedCall<NodeReport>,
+    all_reports: SharedCall<Responses<NodeReport>>,
 }
 
 /// One node's response to a broadcast.
@@ -76,6 +82,8 @@ impl Fanout {
             peers,
             uploads,
             endpoints: AdminEndpoints::default(),
+            own_report: SharedCall::default(),
+            all_reports: SharedCall::default(),
         }
     }
 
@@ -210,6 +218,24 @@ impl Fanout {
 
     /// Returns this node's status together with all its replicas.
     pub(super) async fn local_report(&self) -> Result<NodeReport, AdminError> {
+        let query = Box::pin(self.build_report());
+        let report = self.own_report.run(self.shares_reports(), query).await?;
+        Ok(Arc::unwrap_or_clone(report))
+    }
+
+    /// Returns the reports of all members, including this node.
+    pub(super) async fn collect_reports(&self) -> Result<Arc<Responses<NodeReport>>, AdminError> {
+        let query = Box::pin(self.request_reports());
+        self.all_reports.run(self.shares_reports(), query).await
+    }
+
+    /// A report of many replicas delays the shards and the control lane. A request then accepts one that was begun
+    /// shortly before it arrived.
+    fn shares_reports(&self) -> bool {
+        self.broker.view().catalog.partition_count() as u64 > MANY_PARTITIONS
+    }
+
+    async fn build_report(&self) -> Result<NodeReport, AdminError> {
         let inspection = self.inspect().await?;
         let view = self.broker.view();
         let mut report = self.local.report(&inspection, &view.catalog).await;
@@ -217,14 +243,17 @@ impl Fanout {
         Ok(report)
     }
 
-    /// Returns the reports of all members, including this node.
-    pub(super) async fn collect_reports(&self) -> Result<Responses<NodeReport>, AdminError> {
+    async fn request_reports(&self) -> Result<Responses<NodeReport>, AdminError> {
+        let partitions = self.broker.view().catalog.partition_count() as u32;
+        let timeout = QUERY_TIMEOUT + REPORT_TIME_PER_PARTITION * partitions;
         let local = NodeResponse {
             result: Ok(self.local_report().await?),
             elapsed: Duration::ZERO,
             completed_at_ms: clock::wall_ms(),
         };
-        let mut responses = self.broadcast(NodeReportRequest {}).await?;
+        let mut responses = self
+            .broadcast_to(NodeReportRequest {}, timeout, |_| true)
+            .await?;
         responses.insert(self.local_id(), local);
         Ok(responses)
     }

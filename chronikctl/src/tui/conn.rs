@@ -95,10 +95,11 @@ pub(super) async fn poll_all(
                 pause = (pause * 2).min(MAX_BACKOFF);
                 pause / 2
             }
-            _ => {
+            Update::Polled(data) => {
                 pause = MIN_BACKOFF;
-                interval.get()
+                data.poll_interval(interval.get())
             }
+            _ => interval.get(),
         };
         if out.send(Event::Update(update)).await.is_err() {
             return;

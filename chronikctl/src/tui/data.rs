@@ -1,5 +1,8 @@
 //! What is known about a cluster, as plain serializable values.
 
+use std::time::Duration;
+
+use chronik_admin::MANY_PARTITIONS;
 use chronik_admin::v1::{
     ClusterEvent, ClusterView, GroupLags, NodeRow, OperationList, RaftGroup, RaftStatus, Setting,
     TopicList, TopicSummary, TransactionList,
@@ -111,6 +114,14 @@ impl OffsetRow {
 }
 
 impl Data {
+    /// A poll makes every node describe all its replicas, so a large cluster gets a second for each 10,000 partitions.
+    pub(crate) fn poll_interval(&self, chosen: Duration) -> Duration {
+        match self.cluster.partitions {
+            ..=MANY_PARTITIONS => chosen,
+            partitions => chosen.max(Duration::from_secs(partitions / 10_000)),
+        }
+    }
+
     /// A node's row.
     pub(crate) fn node(&self, id: u64) -> Option<&NodeRow> {
         self.cluster.nodes.iter().find(|row| row.node_id == id)

@@ -450,7 +450,8 @@ impl State {
 
     /// Whether the displayed data may no longer be true: the last poll failed, or none has ended for a while.
     pub(crate) fn is_stale(&self) -> bool {
-        let interval_ms = u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX);
+        let interval = self.data().poll_interval(self.interval);
+        let interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX);
         // A recording may have been made at another interval.
         let is_late = !self.options.is_replay
             && self.age_ms() > interval_ms.saturating_mul(3).max(MIN_STALE_MS);

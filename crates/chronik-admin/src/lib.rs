@@ -102,3 +102,6 @@ pub const OBSERVERS_TAG: i32 = 12_000;
 
 /// The Kafka client id of `chronikctl`. Only this client is told about unset configs that Kafka does not have.
 pub const CTL_CLIENT_ID: &str = "chronikctl";
+
+/// With more partitions than this, describing every replica is expensive, so servers and tools do it less often.
+pub const MANY_PARTITIONS: u64 = 20_000;

@@ -45,7 +45,7 @@ use crate::broker::Broker;
 use crate::bucket::Bucket;
 use crate::config::MetricLimits;
 use crate::coordinator::{CoordinatorHandle, TransactionHandle};
-use crate::peer::Peers;
+use crate::peer::{CALL_BYTES, Peers};
 use crate::shard::ShardRouter;
 use crate::shard::scrubber::Scrubber;
 use backup::BackupService;
@@ -250,6 +250,14 @@ impl AdminServices {
                 "this server version does not support the request",
             )),
         };
+        // The caller would close the connection, which also carries the heartbeats. 64 bytes are for the envelope.
+        let response = response.and_then(|response| match response.encoded_len() + 64 {
+            ..=CALL_BYTES => Ok(response),
+            bytes => {
+                let message = format!("its response has {bytes} bytes; the limit is {CALL_BYTES}");
+                Err(AdminError::new(Code::Internal, message))
+            }
+        });
         let response = Some(response.unwrap_or_else(|error| Response::Error(error.to_json())));
         PeerResponse { response }.encode_to_vec()
     }

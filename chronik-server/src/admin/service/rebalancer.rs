@@ -233,7 +233,7 @@ impl Rebalancer {
     async fn measure(&self, layout: &mut Layout) -> Result<BTreeMap<NodeId, u64>, AdminError> {
         let responses = self.admin.fanout.collect_reports().await?;
         let (mut sizes, mut free) = (BTreeMap::new(), BTreeMap::new());
-        for (node, response) in &responses {
+        for (node, response) in &*responses {
             let Ok(report) = &response.result else {
                 continue;
             };

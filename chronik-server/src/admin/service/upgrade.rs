@@ -100,15 +100,15 @@ impl UpgradeService {
             return Err(AdminError::new(Code::NotReady, message).hint("chronikctl status"));
         }
         let versions = responses
-            .into_iter()
-            .filter_map(|(node, response)| version_of(node, response.result.ok()?));
+            .iter()
+            .filter_map(|(node, response)| version_of(*node, response.result.as_ref().ok()?));
         Ok((catalog, versions.collect()))
     }
 }
 
-fn version_of(node: NodeId, report: NodeReport) -> Option<NodeVersion> {
-    let status = report.status?;
-    let levels = match report.feature_levels {
+fn version_of(node: NodeId, report: &NodeReport) -> Option<NodeVersion> {
+    let status = report.status.as_ref()?;
+    let levels = match &report.feature_levels {
         Some(levels) => LevelRange {
             min: FeatureLevel(levels.min.try_into().ok()?),
             max: FeatureLevel(levels.max.try_into().ok()?),
@@ -118,7 +118,7 @@ fn version_of(node: NodeId, report: NodeReport) -> Option<NodeVersion> {
     Some(NodeVersion {
         node,
         incarnation: status.incarnation,
-        version: status.version,
+        version: status.version.clone(),
         levels,
     })
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use chronik_admin::MANY_PARTITIONS;
 use chronik_admin::client::Client;
 use chronik_admin::v1::{ClusterView, EventsRequest, NodeRow};
 use futures_util::StreamExt;
@@ -41,12 +42,19 @@ const DEFAULT_SINCE: Duration = Duration::from_secs(24 * 60 * 60);
 /// Name of the events file.
 const EVENTS: &str = "events.jsonl";
 
-/// Returns the file name and route of each cluster-wide request.
-fn cluster_routes(since_ms: u64) -> Vec<(&'static str, String)> {
+const LATER_STATUS: &str = "raft-status-later.json";
+
+/// Returns the file name and route of each cluster-wide request. The status of one Raft group is over a kilobyte of
+/// JSON, so that of a large cluster lists only those with a problem.
+fn cluster_routes(since_ms: u64, is_large: bool) -> Vec<(&'static str, String)> {
+    let status = match is_large {
+        true => "/v1/raft/status",
+        false => "/v1/raft/status?all=true",
+    };
     let routes = [
         ("cluster-view.json", "/v1/cluster/view"),
         ("cluster-health.json", "/v1/cluster/health"),
-        ("raft-status.json", "/v1/raft/status?all=true"),
+        ("raft-status.json", status),
         ("topics.json", "/v1/topics?internal=true"),
         ("groups-lag.json", "/v1/groups/lag"),
         ("operations.json", "/v1/placement/operations"),
@@ -60,8 +68,7 @@ fn cluster_routes(since_ms: u64) -> Vec<(&'static str, String)> {
     let history = format!("/v1/raft/history?within_ms={since_ms}");
     routes.push(("raft-history.json", history));
     // The last request, which shows what changed since the first status.
-    let later = "/v1/raft/status?all=true".to_owned();
-    routes.push(("raft-status-later.json", later));
+    routes.extend((!is_large).then(|| (LATER_STATUS, status.to_owned())));
     routes
 }
 
@@ -88,7 +95,8 @@ pub(crate) async fn collect(
     let since = since.unwrap_or(DEFAULT_SINCE).as_millis();
     let since_ms = u64::try_from(since).unwrap_or(u64::MAX);
     let steps = Steps::default();
-    let cluster_routes = cluster_routes(since_ms);
+    let is_large = view.partitions > MANY_PARTITIONS;
+    let cluster_routes = cluster_routes(since_ms, is_large);
     // Two more steps: the events, and whether the nodes are reachable from this machine.
     let count = cluster_routes.len() + 2 + view.nodes.len() * node_routes(since_ms).len();
     let work = async {
@@ -96,6 +104,12 @@ pub(crate) async fn collect(
         for (name, route) in cluster_routes {
             let content = steps.step(name, fetch(&client, &route)).await;
             files.push((name.to_owned(), content));
+        }
+        if is_large {
+            let reason = format!(
+                "above {MANY_PARTITIONS} partitions, only Raft groups with a problem are collected, and only once"
+            );
+            files.push((LATER_STATUS.to_owned(), Err(reason)));
         }
         let events = steps.step(EVENTS, collect_events(session, since_ms)).await;
         files.push((EVENTS.to_owned(), events));

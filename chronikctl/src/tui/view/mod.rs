@@ -122,7 +122,7 @@ fn draw_header(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     if !options.is_replay {
         let (time, interval) = (
             clock::rfc3339(state.shown_ms()),
-            duration_ms(state.interval.as_millis() as u64),
+            duration_ms(state.data().poll_interval(state.interval).as_millis() as u64),
         );
         canvas.line_at_right(
             rest,
