@@ -50,6 +50,10 @@ impl RaftGroup {
             self.awaited_confirmation
                 .take_if(|awaited| *awaited <= round);
             out.push(RaftAction::ReadConfirmed { round, index });
+            // What was requested during that round needs the next one, and an idle group may not be drained again soon.
+            if self.reads.is_round_due() {
+                self.drain(out);
+            }
         }
     }
 

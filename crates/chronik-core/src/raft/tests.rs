@@ -338,6 +338,40 @@ fn a_follower_is_quiescent_while_its_leader_is_alive() {
 }
 
 #[test]
+fn the_next_read_round_begins_when_the_previous_one_ends() {
+    let mut group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
+    let mut first = message(MessageType::MsgAppend, 2, 5);
+    first.commit = 2;
+    first.entries.push(raft::prelude::Entry {
+        index: 2,
+        term: 5,
+        ..Default::default()
+    });
+    group.step(first).unwrap();
+    sent(&mut group);
+    assert_eq!(group.read_index(), 1);
+    assert_eq!(sent(&mut group), [MessageType::MsgReadIndex]);
+    assert_eq!(group.read_index(), 2);
+
+    let mut response = message(MessageType::MsgReadIndexResp, 2, 5);
+    response.index = 2;
+    response.entries.push(raft::prelude::Entry {
+        data: Reads::new(SETTINGS.boot).start_round().into(),
+        ..Default::default()
+    });
+    group.step(response).unwrap();
+    let mut actions = Vec::new();
+    group.drain(&mut actions);
+    assert!(matches!(
+        actions[..],
+        [
+            RaftAction::ReadConfirmed { round: 1, .. },
+            RaftAction::Send(_)
+        ]
+    ));
+}
+
+#[test]
 fn a_restarted_peer_gets_missing_entries_immediately() {
     let mut group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
     group.campaign();
