@@ -39,6 +39,8 @@ enum Priority {
     Retry,
     /// Another node is the first candidate.
     Backup,
+    /// The group keeps failing, as behind a one-way network partition. Many such groups would fill all slots for ever.
+    Last,
 }
 
 /// What this node did since a group last had a leader.
@@ -62,6 +64,8 @@ struct Election<T> {
 const BACKLOG_END_DIVISOR: usize = 16;
 const BACKLOG_TIMEOUT_FACTOR: u32 = 4;
 const MAX_RETRY_DOUBLINGS: u32 = 5;
+/// After this many campaigns a group goes last, even if clients wait for it.
+const MAX_PRIORITY_ATTEMPTS: u32 = 16;
 /// The weight of the past in the moving average.
 const LATENCY_SAMPLES: u32 = 16;
 
@@ -196,7 +200,9 @@ impl<T: Time> Campaigns<T> {
         self.leave_due(group);
         let election = *self.election(group);
         self.retries += 1;
-        let position = if election.is_wanted || group == GroupUid::META {
+        let position = if election.attempts >= MAX_PRIORITY_ATTEMPTS && group != GroupUid::META {
+            (Priority::Last, self.retries)
+        } else if election.is_wanted || group == GroupUid::META {
             (Priority::Urgent, group.0)
         } else if election.attempts > 0 {
             (Priority::Retry, self.retries)

@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
+use chronik_fault::Planted;
+
+use super::Settings;
+use super::campaigns::Campaigns;
 use super::queue::CampaignQueue;
-use crate::ids::GroupUid;
+use crate::ids::{GroupUid, NodeId};
 
 const GROUP: GroupUid = GroupUid(1024);
 const NOW: Duration = Duration::ZERO;
@@ -39,4 +43,19 @@ fn a_deadline_of_the_previous_election_does_not_affect_the_next() {
     assert_eq!(queue.pop_due(NOW), None);
     queue.schedule(GROUP, NOW);
     assert_eq!(queue.pop_due(NOW), Some(GROUP));
+}
+
+#[test]
+fn a_group_that_keeps_failing_does_not_starve_the_others() {
+    let settings = Settings::new(NodeId(1), Duration::from_secs(1), Planted::NOTHING);
+    let mut campaigns = Campaigns::new(settings);
+    let other = GroupUid(GROUP.0 + 1);
+    campaigns.mark_wanted(GROUP);
+    for _ in 0..100 {
+        campaigns.record_campaign(NOW, GROUP, false);
+    }
+    campaigns.enqueue(GROUP, true);
+    campaigns.enqueue(other, false);
+    assert_eq!(campaigns.pop_admitted(NOW), Some(other));
+    assert_eq!(campaigns.pop_admitted(NOW), Some(GROUP));
 }
