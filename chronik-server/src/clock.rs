@@ -1,8 +1,6 @@
 //! The wall clock, read only for timestamps and retention. No timer depends on it.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-
-use chronik_fault::{Fault, Planted};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::chaos::clock_offset_ms;
 
@@ -22,19 +20,4 @@ pub fn wall_us() -> i64 {
         .unwrap_or_default();
     let us = i64::try_from(since_epoch.as_micros()).unwrap_or(i64::MAX);
     us.saturating_add(clock_offset_ms().saturating_mul(1000))
-}
-
-/// The monotonic time used by timers.
-pub fn now(planted: Planted) -> Instant {
-    let now = Instant::now();
-    if !planted.is(Fault::TimersByWallClock) {
-        return now;
-    }
-    let offset_ms = clock_offset_ms();
-    let offset = Duration::from_millis(offset_ms.unsigned_abs());
-    let moved = match offset_ms < 0 {
-        true => now.checked_sub(offset),
-        false => now.checked_add(offset),
-    };
-    moved.unwrap_or(now)
 }

@@ -51,7 +51,6 @@ use super::tail_cache::TailCache;
 use super::tiering::Tiering;
 use super::transactions::OpenTransactions;
 use super::{reads, snapshot_source};
-use crate::clock;
 use crate::peer::{Liveness, SuspectReason};
 use crate::telemetry::metrics::{Metrics, Queue, ShardNumber};
 
@@ -224,7 +223,7 @@ impl Shard {
             Event::Peer(event) => self.on_peer(event),
             Event::Log(event) => self.on_log(event),
             Event::Control(event) => return self.on_control(event),
-            Event::Query(query) => self.on_query(query),
+            Event::Query(query) => self.read(ReadRequest::Query(query)),
         }
         None
     }
@@ -240,7 +239,7 @@ impl Shard {
                 group,
                 offset,
                 reply,
-            } => maintenance::delete_records(group, offset, reply, &mut self.replicas),
+            } => self.read(ReadRequest::DeleteRecords(group, offset, reply)),
             DataEvent::KeepState {
                 group,
                 epoch,
@@ -421,6 +420,10 @@ impl Shard {
     }
 
     fn on_query(&mut self, query: Query) {
+        if matches!(query, Query::Capture { .. }) {
+            // A snapshot must have every replica that its catalog assigns to this node.
+            self.create_queued(usize::MAX);
+        }
         let (replicas, index) = (&self.replicas, self.log.index());
         match query {
             Query::Describe { groups, reply } => {
@@ -516,6 +519,10 @@ impl Shard {
                 reads::read_records(*read, reply, replicas, index, &self.damaged, &self.metrics)
             }
             ReadRequest::Offset(find) => reads::find_offset(find, replicas, index),
+            ReadRequest::Query(query) => self.on_query(query),
+            ReadRequest::DeleteRecords(group, offset, reply) => {
+                maintenance::delete_records(group, offset, reply, replicas)
+            }
         }
     }
 
@@ -592,14 +599,16 @@ impl Shard {
     }
 
     fn tick_if_due(&mut self) {
-        let now = clock::now(self.settings.planted);
+        let now = Instant::now();
         if now < self.ticker.next_deadline() {
             return;
         }
         self.check_for_stall();
         self.elections.publish_gauges();
         let liveness = self.elections.liveness();
-        let tick = self.ticker.tick(now, &mut self.replicas, liveness);
+        let tick = self
+            .ticker
+            .tick(now, &mut self.replicas, liveness, self.settings.planted);
         for request in self.read_index.expire(Instant::now(), &self.replicas) {
             self.serve_read(request);
         }

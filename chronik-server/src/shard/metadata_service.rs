@@ -204,14 +204,15 @@ impl MetadataService {
         updates: &[LeaderAndIsr],
         replicas: &mut ReplicaTable,
     ) {
-        if updates
-            .iter()
-            .all(|update| update.completed_reassignment == 0)
-        {
+        let completed = updates.iter().filter(|it| it.completed_reassignment != 0);
+        let operations: BTreeSet<(GroupUid, u64)> = completed
+            .clone()
+            .map(|update| (update.group, update.completed_reassignment))
+            .collect();
+        if operations.is_empty() {
             return;
         }
         if !replicas.shard().is_first() {
-            let completed = updates.iter().filter(|it| it.completed_reassignment != 0);
             // If this is lost, the leader's next full round repeats it.
             let event = ControlEvent::FinishReassignments(completed.cloned().collect());
             _ = self.first_shard.try_send(event.into());
@@ -227,16 +228,13 @@ impl MetadataService {
             .catalog()
             .reassigning()
             .filter_map(|(topic, number, partition)| {
-                let update = updates
-                    .iter()
-                    .find(|update| update.group == partition.group)?;
-                (update.completed_reassignment == partition.reassigned_at).then_some(
-                    Command::FinishReassignment {
+                operations
+                    .contains(&(partition.group, partition.reassigned_at))
+                    .then_some(Command::FinishReassignment {
                         topic: topic.id,
                         partition: number as u32,
                         reassigned_at: partition.reassigned_at,
-                    },
-                )
+                    })
             });
         for command in finished.collect::<Vec<_>>() {
             // If this fails, the next metadata leader receives the update again.

@@ -14,8 +14,11 @@ use std::time::{Duration, Instant};
 use chronik_core::ids::GroupUid;
 use chronik_fault::{Fault, Planted};
 use rustc_hash::FxHashMap;
+use tokio::sync::oneshot;
 
-use super::event::{Find, OffsetQuery, Read, ReadError, ReadPartition, ReadReply, Source};
+use super::event::{
+    Find, OffsetQuery, Query, Read, ReadError, ReadPartition, ReadReply, Source, TrimError,
+};
 use super::replica::{Replica, ReplicaTable};
 
 /// Reads that wait to be confirmed. Each connection has one at most.
@@ -32,6 +35,9 @@ pub(crate) struct ReadIndexQueue {
 pub(crate) enum ReadRequest {
     Records(Box<Read>, ReadReply),
     Offset(Find),
+    Query(Query),
+    /// It reads the bounds of the log before it proposes anything.
+    DeleteRecords(GroupUid, i64, oneshot::Sender<Result<i64, TrimError>>),
 }
 
 struct Waiting {
@@ -58,8 +64,8 @@ impl ReadIndexQueue {
         mut request: ReadRequest,
         replicas: &mut ReplicaTable,
     ) -> Option<ReadRequest> {
-        let is_unconfirmed = |group: &GroupUid| {
-            let replica = replicas.get(*group);
+        let is_unconfirmed = |group: GroupUid| {
+            let replica = replicas.get(group);
             replica.is_some_and(|replica| replica.group().awaits_confirmation())
         };
         let groups: Vec<GroupUid> = match &mut request {
@@ -79,9 +85,9 @@ impl ReadIndexQueue {
             }
             ReadRequest::Records(read, _) if read.source != Source::Own => {
                 let groups = read.partitions.iter().map(|read| read.group);
-                groups.filter(is_unconfirmed).collect()
+                groups.filter(|group| is_unconfirmed(*group)).collect()
             }
-            ReadRequest::Offset(find) if is_unconfirmed(&find.group) => vec![find.group],
+            ReadRequest::Offset(find) if is_unconfirmed(find.group) => vec![find.group],
             ReadRequest::Offset(find)
                 if find.query == OffsetQuery::End
                     && !self.planted.is(Fault::ReadNotConfirmed)
@@ -89,6 +95,15 @@ impl ReadIndexQueue {
             {
                 vec![find.group]
             }
+            ReadRequest::Query(Query::Describe { groups, .. }) => groups
+                .iter()
+                .copied()
+                .filter(|group| is_unconfirmed(*group))
+                .collect(),
+            ReadRequest::Query(
+                Query::Producers { group, source, .. } | Query::KeptState { group, source, .. },
+            ) if *source == Source::Leader && is_unconfirmed(*group) => vec![*group],
+            ReadRequest::DeleteRecords(group, ..) if is_unconfirmed(*group) => vec![*group],
             _ => Vec::new(),
         };
         if groups.is_empty() {
@@ -147,7 +162,7 @@ impl ReadIndexQueue {
                 let _ = find.reply.send(Err(ReadError::NotReady));
                 None
             }
-            request @ ReadRequest::Offset(_) => Some(request),
+            request => Some(request),
         });
         to_serve.collect()
     }

@@ -154,7 +154,7 @@ pub(crate) fn describe(
         Some(Description {
             bounds: replica.partition()?.bounds(),
             bytes: index.bytes(group.0),
-            leads: replica.group().is_serving(),
+            leads: is_confirmed_leader(replica),
         })
     };
     groups.iter().map(describe).collect()
@@ -184,7 +184,7 @@ pub(crate) fn describe_quorum(replicas: &ReplicaTable) -> Option<Quorum> {
         known.is_voter |= member.is_voter;
         known.matched = known.matched.max(member.matched);
     }
-    group.is_serving().then(|| Quorum {
+    is_confirmed_leader(replica).then(|| Quorum {
         leader: ReplicaId(group.replica()).node(),
         epoch: replica.epoch(),
         committed: group.committed(),
@@ -228,10 +228,14 @@ pub(crate) fn find_partition(
 ) -> Result<&PartitionReplica, GroupError> {
     let replica = replicas.get(group).ok_or(GroupError::Unknown)?;
     let partition = replica.partition().ok_or(GroupError::Unknown)?;
-    match source == Source::Leader && !replica.group().is_serving() {
+    match source == Source::Leader && !is_confirmed_leader(replica) {
         true => Err(GroupError::NotLeader(replica.leader_hint())),
         false => Ok(partition),
     }
+}
+
+fn is_confirmed_leader(replica: &Replica) -> bool {
+    replica.group().is_serving() && !replica.group().awaits_confirmation()
 }
 
 fn read_partition(

@@ -116,9 +116,10 @@ impl Shard {
         let is_timed_out = replica.group().is_timed_out();
         if replica.poll_started_serving() {
             self.metadata.stop_waiting_for_leader(group);
-            if group == GroupUid::META {
-                self.metadata.bootstrap_if_new(&mut self.replicas);
-            }
+        }
+        // After every drain, because a leader that has stalled accepts no proposal until it is confirmed.
+        if group == GroupUid::META && replica.group().is_serving() {
+            self.metadata.bootstrap_if_new(&mut self.replicas);
         }
         if is_timed_out {
             self.step_group_election(group, GroupEvent::TimedOut);
@@ -440,7 +441,7 @@ impl Shard {
                 _ => true,
             };
             for outcome in topics.iter().filter(is_new) {
-                self.on_topic_change(outcome, applied.is_first_time);
+                self.on_topic_change(outcome, applied);
             }
         }
         if let Some((node, is_new_incarnation)) = applied.registered {
@@ -459,7 +460,8 @@ impl Shard {
         self.catch_up.apply_catalog(&mut self.replicas);
     }
 
-    fn on_topic_change(&mut self, outcome: &TopicOutcome, is_first_time: bool) {
+    fn on_topic_change(&mut self, outcome: &TopicOutcome, applied: &Applied) {
+        let is_first_time = applied.is_first_time;
         match outcome {
             TopicOutcome::Created(topic) => self.on_partitions_created(topic, 0, is_first_time),
             TopicOutcome::Extended { topic, first } => {
@@ -475,7 +477,11 @@ impl Shard {
                     self.metadata.unregister_group(partition.group);
                 }
             }
-            TopicOutcome::Reassigned(topic) => self.host_partitions(topic),
+            TopicOutcome::Reassigned(topic) => match applied.finished_partition {
+                // The start of the reassignment has completed the topic's creation.
+                Some(number) => self.host_partition(topic, number),
+                None => self.host_partitions(topic),
+            },
             TopicOutcome::Rejected(_) => {}
         }
     }

@@ -7,7 +7,9 @@ use chronik_core::election::Liveness;
 use chronik_core::feature::FeatureLevel;
 use chronik_core::hibernation::{PeerHealth, slowdown};
 use chronik_core::ids::{NodeId, ReplicaId};
+use chronik_fault::{Fault, Planted};
 
+use crate::chaos::clock_offset_ms;
 use crate::shard::replica::ReplicaTable;
 
 pub(crate) struct Ticker {
@@ -19,6 +21,8 @@ pub(crate) struct Ticker {
     max_lag: Duration,
     /// The health and the incarnation of the other nodes, as of the last tick.
     nodes: BTreeMap<NodeId, (PeerHealth, u64)>,
+    /// For [`Fault::TimersByWallClock`]: the offset of the wall clock at the last tick.
+    clock_offset_ms: i64,
 }
 
 /// The slower work that is due in a tick.
@@ -51,6 +55,7 @@ impl Ticker {
             heartbeat_ticks,
             max_lag,
             nodes: BTreeMap::new(),
+            clock_offset_ms: 0,
         }
     }
 
@@ -73,6 +78,7 @@ impl Ticker {
         now: Instant,
         replicas: &mut ReplicaTable,
         liveness: &Liveness<Instant>,
+        planted: Planted,
     ) -> Tick {
         self.tick.fire(now);
         self.update_nodes(replicas, liveness);
@@ -80,11 +86,25 @@ impl Ticker {
             .map(|catalog| (catalog.partition_count(), catalog.feature_level))
             .unwrap_or((0, FeatureLevel::V1));
         let period = slowdown(partitions, level) * self.heartbeat_ticks;
-        replicas.tick(period, |replica| self.health(replica));
+        for _ in 0..=self.planted_ticks(planted) {
+            replicas.tick(period, |replica| self.health(replica));
+        }
         Tick {
             reconcile: self.reconcile.fire(now),
             balance: self.balance.fire(now),
         }
+    }
+
+    /// The planted fault that takes a forward jump of the wall clock for elapsed time. Returns the ticks that it adds.
+    fn planted_ticks(&mut self, planted: Planted) -> u128 {
+        /// Enough for two quorum checks of a hibernating leader.
+        const MAX_TICKS: u128 = 128;
+        if !planted.is(Fault::TimersByWallClock) {
+            return 0;
+        }
+        let before = std::mem::replace(&mut self.clock_offset_ms, clock_offset_ms());
+        let jump_ms = u128::try_from(self.clock_offset_ms.saturating_sub(before)).unwrap_or(0);
+        (jump_ms / self.tick.period.as_millis().max(1)).min(MAX_TICKS)
     }
 
     /// Any change may end the quiescence of any group, except that a node which was down is now lost.

@@ -29,6 +29,8 @@ pub(crate) struct Applied {
     pub(crate) is_first_time: bool,
     /// The node that it registered, and whether that replaced another incarnation.
     pub(crate) registered: Option<(NodeId, bool)>,
+    /// The number of the partition whose reassignment it finished; the rest of the topic is unchanged.
+    pub(crate) finished_partition: Option<usize>,
 }
 
 const STATE_VERSION: u8 = 2;
@@ -67,6 +69,7 @@ impl MetadataReplica {
     pub(crate) fn is_current(&self) -> bool {
         let leadership = self.group.leadership();
         leadership.leader != 0
+            && !self.group.awaits_confirmation()
             && self.group.term_of(self.applied) == Some(leadership.term)
             && self.group.is_caught_up()
             // Only committed entries are applied, so the commit index is at the last index too.
@@ -93,11 +96,16 @@ impl MetadataReplica {
                 }
                 _ => None,
             };
+            let finished_partition = match &proposal.command {
+                Command::FinishReassignment { partition, .. } => Some(*partition as usize),
+                _ => None,
+            };
             Applied {
                 origin: proposal.origin,
                 outcome: self.catalog.apply(proposal.command),
                 is_first_time: entry.index > self.last_index_at_start,
                 registered,
+                finished_partition,
             }
         });
         self.group.applied(entry.index);
