@@ -19,7 +19,7 @@ const TOPIC_PARTITIONS: usize = 1000;
 /// Allows for an unoptimized build on a busy machine.
 const BOUND: Duration = Duration::from_secs(600);
 const OVERLOAD: Duration = Duration::from_secs(60);
-/// Longer than any election timeout or backoff.
+/// Longer than the backoff of a campaign, and than the election timeout of a group that is awake.
 const QUIET: Duration = Duration::from_secs(20);
 
 #[test]
