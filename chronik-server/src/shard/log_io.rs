@@ -26,8 +26,7 @@ use chronik_wal::{
 
 use super::event::{Event, LogEvent};
 use super::replica::{
-    MetadataReplica, PartitionReplica, Replica, ReplicaCreation, ReplicaKey, ReplicaTable,
-    batches_of, header_of,
+    PartitionReplica, Replica, ReplicaCreation, ReplicaKey, ReplicaTable, batches_of, header_of,
 };
 
 use super::tail_cache::TailCache;
@@ -200,16 +199,14 @@ impl LogIo {
         );
     }
 
-    /// Queues a record of the metadata entries that are applied, and submits it at once if it can, so that the other shards
-    /// may act on them. The commit index itself may cover entries that are not queued yet.
-    pub(crate) fn write_catalog_commit(&mut self, metadata: &MetadataReplica) {
-        let state = HardState {
-            commit: metadata.applied(),
-            ..metadata.group().hard_state()
-        };
-        let record = Record::new(Kind::HardState, GroupUid::META.0, state.encode());
-        self.queue(vec![record], Token::Unawaited(GroupUid::META));
-        self.submit_tasks();
+    /// Queues a record of the metadata commit index, and submits it at once if it can, so that the other shards may act on
+    /// the applied entries. The applied index would not do: the record replaces one that may have a higher commit index,
+    /// on which the acknowledgement of a membership change relies.
+    pub(crate) fn write_catalog_commit(&mut self, replicas: &ReplicaTable) {
+        if let Some(record) = metadata_commit_record(replicas) {
+            self.queue(vec![record], Token::Unawaited(GroupUid::META));
+            self.submit_tasks();
+        }
     }
 
     /// Queues, as one frame, the records of a replica that has made itself the only voter. They follow the metadata
@@ -452,11 +449,12 @@ impl LogIo {
         }
     }
 
-    /// Blocks until all tasks are submitted. A full disk accepts no more; those writes were never acknowledged.
+    /// Blocks until all tasks are submitted. On a full disk it tries only once; what remains was never acknowledged.
     pub(crate) fn submit_all(&mut self) {
+        self.submit();
         while !self.tasks.is_empty() && !self.writer.is_disk_full() {
-            self.submit();
             std::thread::sleep(RESUBMIT_AFTER);
+            self.submit();
         }
     }
 

@@ -410,11 +410,8 @@ impl Shard {
             outcomes.push((applied.origin, applied.outcome));
         }
         self.on_catalog_changed();
-        if self.publisher.has_followers()
-            && !outcomes.is_empty()
-            && let Some(metadata) = self.replicas.metadata()
-        {
-            self.log.write_catalog_commit(metadata);
+        if self.publisher.has_followers() && !outcomes.is_empty() {
+            self.log.write_catalog_commit(&self.replicas);
             self.publisher.push(|| CatalogUpdate::Changed);
             // Before the view, so that a request that follows from it usually finds the other shards up to date.
             self.publisher.release(self.log.has_unsubmitted());
