@@ -457,7 +457,8 @@ impl Shard {
             // The caller tries again: the other shards may lack groups that this catalog lists.
             Query::Capture { .. } if !self.publisher.is_released() => {}
             Query::Capture { groups, reply } => {
-                _ = reply.send(snapshot_source::capture(&groups, replicas))
+                let queued_from = self.creations.next_group();
+                _ = reply.send(snapshot_source::capture(&groups, queued_from, replicas))
             }
             Query::Liveness { reply } => _ = reply.send(self.elections.describe_liveness()),
             Query::History { reply } => _ = reply.send(self.elections.history().changes()),

@@ -29,14 +29,20 @@ pub(crate) struct StateLog {
 const MAX_BYTES: usize = 256 << 10;
 const MAX_GROUPS: usize = 64;
 
-pub(crate) fn capture(groups: &[GroupUid], replicas: &ReplicaTable) -> Captured {
+/// Stops before a group from `queued_from` on, whose replica a later cycle creates: a snapshot cannot be restored if its
+/// catalog lists a partition that it lacks.
+pub(crate) fn capture(
+    groups: &[GroupUid],
+    queued_from: Option<GroupUid>,
+    replicas: &ReplicaTable,
+) -> Captured {
     let mut captured = Captured {
         processed: 0,
         parts: Vec::new(),
     };
     let mut bytes = 0;
     for group in groups.iter().take(MAX_GROUPS) {
-        if bytes >= MAX_BYTES {
+        if bytes >= MAX_BYTES || queued_from.is_some_and(|first| *group >= first) {
             break;
         }
         captured.processed += 1;
@@ -102,4 +108,16 @@ fn partition_part(partition: &PartitionReplica) -> Option<Part> {
         install: partition.core().snapshot()?,
         consumer_groups: None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partition_whose_creation_is_queued_is_not_skipped() {
+        let (groups, replicas) = ([20, 21, 22].map(GroupUid), ReplicaTable::default());
+        assert_eq!(capture(&groups, Some(groups[1]), &replicas).processed, 1);
+        assert_eq!(capture(&groups, None, &replicas).processed, 3);
+    }
 }
