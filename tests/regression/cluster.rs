@@ -341,6 +341,12 @@ fn nodes_sized_for_different_machines_replicate_and_throttle_a_wiped_one() {
     assert!(count("replication") >= 4, "{names:?}");
 
     three.await_settled();
+    // Only reads from the disk are throttled, and a restart empties the cache.
+    for id in [1, 3] {
+        three.node_mut(id).stop().unwrap();
+        three.node_mut(id).start().unwrap();
+        three.await_settled();
+    }
     three.node_mut(2).kill().unwrap();
     three.node_mut(2).wipe().unwrap();
     three.node_mut(2).start().unwrap();

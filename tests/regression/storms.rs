@@ -148,13 +148,17 @@ fn sum(node: &Node, name: &str) -> Option<u64> {
         .sum()
 }
 
-/// Leaves each node a tenth of a core: by a cgroup, or else by letting it run for a tenth of the time.
+/// Leaves each node a tenth of a core: by a cgroup, or else by letting it run for a tenth of the time. That is enough
+/// for an idle cluster, so one node is also frozen for a while: its leaders must be replaced, and then return.
 fn overload(cluster: &Cluster) {
     let limits: Option<Vec<CpuLimit>> = ALL
         .into_iter()
         .map(|id| CpuLimit::apply(cluster.node(id)))
         .collect();
     println!("limited by a cgroup: {}", limits.is_some());
+    cluster.node(3).pause().unwrap();
+    sleep(FREEZE);
+    cluster.node(3).resume().unwrap();
     if limits.is_some() {
         return sleep(OVERLOAD);
     }

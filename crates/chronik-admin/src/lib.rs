@@ -97,8 +97,8 @@ pub const EVENT_KINDS: [&str; 20] = [
 pub const DESCRIPTOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/admin.bin"));
 
 /// The tagged field of a partition in Kafka's Metadata response that says which of its replicas are observers: their node
-/// ids, as big-endian 32-bit numbers. Other clients ignore it.
-pub const OBSERVERS_TAG: i32 = 12_000;
+/// ids, as big-endian 32-bit numbers. Only `chronikctl` gets it. The client's decoder accepts tags of one byte.
+pub const OBSERVERS_TAG: i32 = 120;
 
 /// The Kafka client id of `chronikctl`. Only this client is told about unset configs that Kafka does not have.
 pub const CTL_CLIENT_ID: &str = "chronikctl";

@@ -34,6 +34,7 @@ const PER_NODE_KEYS: &[&str] = &[
     "node.data_dir",
     "node.id",
     "node.rack",
+    "node.shards",
     "peer.advertised",
     "peer.cert",
     "peer.key",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_admin::OBSERVERS_TAG;
+use chronik_admin::{CTL_CLIENT_ID, OBSERVERS_TAG};
 use chronik_core::catalog::{CatalogError, Node, Partition, Topic, name};
 use chronik_core::ids::{GroupUid, TopicId};
 use chronik_core::security::Resource;
@@ -339,7 +339,7 @@ pub(super) fn describe_partition(
         .filter(|node| view.is_in_sync(partition.group, **node))
         .map(|node| broker_id(*node));
     let mut described = MetadataResponsePartition::default();
-    if !partition.observers.is_empty() {
+    if !partition.observers.is_empty() && context.client_id() == CTL_CLIENT_ID {
         let ids = partition.observers.iter();
         let ids = Vec::from_iter(ids.flat_map(|node| broker_id(*node).0.to_be_bytes()));
         described
