@@ -19,6 +19,8 @@ const TOPIC_PARTITIONS: usize = 1000;
 /// Allows for an unoptimized build on a busy machine.
 const BOUND: Duration = Duration::from_secs(600);
 const OVERLOAD: Duration = Duration::from_secs(60);
+/// Longer than `peer.failure_timeout`.
+const FREEZE: Duration = Duration::from_secs(10);
 /// Longer than the backoff of a campaign, and than the election timeout of a group that is awake.
 const QUIET: Duration = Duration::from_secs(20);
 
@@ -54,6 +56,7 @@ fn elections_end_after_an_overload() {
     })
     .unwrap();
     println!("the overload cost {} campaigns", last.0 - before);
+    assert!(last.0 > before);
     wait::until("a write to the last partition", BOUND, || {
         let writes = |id: &usize| {
             let mut wire = Wire::connect_to(cluster.node(*id).kafka_address());
