@@ -14,6 +14,7 @@ use kafka_protocol::messages::MetadataResponse;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use regex_lite::Regex;
 
+use self::findings::{Findings, Rule, Severity};
 use super::group::list::{self, GroupSummary};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
@@ -31,7 +32,7 @@ pub(crate) enum Migrate {
     Check(Selection),
     /// Compares topics, configs, ACLs, records and group offsets with those of the source; exits 10 if they differ
     #[command(
-        after_help = "Examples:\n  chronikctl migrate verify --from old -c production\n  chronikctl migrate verify --from old --regex '^orders$' --prefix kafka.\n  chronikctl migrate verify --from old --skip-records    # quick, at the cut-over"
+        after_help = "Examples:\n  chronikctl migrate verify --from old -c production\n  chronikctl migrate verify --from old --regex '^orders$' --prefix kafka.\n  chronikctl migrate verify --from old --skip-records    # quick, but misses a copy that is behind"
     )]
     Verify(verify::Args),
 }
@@ -67,6 +68,12 @@ struct Topic {
 
 type Configs = BTreeMap<String, Setting>;
 
+const TOPIC_SKIPPED: Rule = Rule(
+    Severity::Warning,
+    "TOPIC_SKIPPED",
+    "if an application uses it, copy and compare it yourself",
+);
+
 pub(crate) async fn run(session: &Session, migrate: &Migrate) -> Result<Report, Failure> {
     match migrate {
         Migrate::Check(selection) => Box::pin(check::run(session, selection)).await,
@@ -98,13 +105,21 @@ impl Selection {
         format!("{}{topic}", self.prefix.as_deref().unwrap_or_default())
     }
 
-    fn topics(&self, source: &Cluster) -> Result<Vec<Topic>, Failure> {
+    fn topics(&self, source: &Cluster, findings: &mut Findings) -> Result<Vec<Topic>, Failure> {
         let topic = |topic: &MetadataResponseTopic| {
             let name = topic.name.as_ref()?.to_string();
+            if topic.is_internal || !self.includes(&name) {
+                return None;
+            }
+            if is_internal(&name) {
+                let message = "left out, because its name is that of an internal topic";
+                findings.add(TOPIC_SKIPPED, name, message);
+                return None;
+            }
             // A partition that is being reassigned lists more.
             let replicas = topic.partitions.iter().map(|it| it.replica_nodes.len());
             let replicas = replicas.min().and_then(|count| count.try_into().ok());
-            (!is_internal(&name) && self.includes(&name)).then(|| Topic {
+            Some(Topic {
                 copy: self.copy_name(&name),
                 name,
                 partitions: topic.partitions.len().try_into().unwrap_or(i32::MAX),
@@ -172,6 +187,17 @@ fn is_same_value(one: &str, other: &str) -> bool {
         items
     });
     one == other
+}
+
+/// Whether the copy would delete or refuse records that the source keeps.
+fn loses_records(key: &str, old: &str, new: &str) -> bool {
+    // A negative limit is none.
+    let limit = |value: &str| value.parse().unwrap_or(u64::MAX);
+    match key {
+        "cleanup.policy" => true,
+        "max.message.bytes" | "retention.bytes" | "retention.ms" => limit(new) < limit(old),
+        _ => false,
+    }
 }
 
 /// The topics of the brokers and of MirrorMaker, which each cluster has for itself.

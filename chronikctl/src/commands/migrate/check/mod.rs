@@ -24,8 +24,8 @@ const STREAMS_GROUP: Rule = Rule(
 pub(super) async fn run(session: &Session, selection: &Selection) -> Result<Report, Failure> {
     let (mut source, mut target) = selection.connect(session).await?;
     let (source, target) = (&mut source, &mut target);
-    let selected = selection.topics(source)?;
     let mut findings = Findings::default();
+    let selected = selection.topics(source, &mut findings)?;
     let mut progress = Progress::new();
     let mut effects = topics::Effects::new();
     for (done, topic) in (0..).zip(&selected) {

@@ -11,7 +11,7 @@ use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use crate::commands::config::readable_value;
 use crate::commands::migrate::findings::Severity::{Error, Info, Warning};
 use crate::commands::migrate::findings::{Findings, Rule};
-use crate::commands::migrate::{Cluster, Configs, Topic, is_same_value, value};
+use crate::commands::migrate::{Cluster, Configs, Topic, is_same_value, loses_records, value};
 use crate::commands::topic::CREATE_TOPICS;
 use crate::exit::Failure;
 use crate::kafka::{rejection, text, topic_name};
@@ -112,17 +112,6 @@ pub(super) async fn check(
         findings.add(rule, &topic.name, message);
     }
     Ok(())
-}
-
-/// Whether the copy would delete or refuse records that the source keeps.
-fn loses_records(key: &str, old: &str, new: &str) -> bool {
-    // A negative limit is none.
-    let limit = |value: &str| value.parse().unwrap_or(u64::MAX);
-    match key {
-        "cleanup.policy" => true,
-        "max.message.bytes" | "retention.bytes" | "retention.ms" => limit(new) < limit(old),
-        _ => false,
-    }
 }
 
 /// Returns the topic that the target would create. A response names only one problem, so the request is repeated

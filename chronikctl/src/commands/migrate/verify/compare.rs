@@ -26,7 +26,7 @@ pub(super) trait Records {
 pub(super) struct Retention {
     /// Its log starts after offset 0.
     pub(super) has_deleted: bool,
-    /// Its configs keep the records from this timestamp on.
+    /// Its configs keep the records from this timestamp on; `i64::MAX` if they limit its size.
     pub(super) keeps_from_ms: i64,
 }
 
@@ -124,6 +124,7 @@ pub(super) async fn by_key<R: Records>(
 ) -> Result<Comparison, Failure> {
     let mut comparison = Comparison::default();
     let mut remaining = Some([0; 16]);
+    let (mut last_equal, mut last_expired) = (-1, None::<Record>);
     while let Some(from) = remaining.take() {
         let mut newest = BTreeMap::<_, [Option<Record>; 2]>::new();
         for (side, log) in [&mut *source, &mut *target].into_iter().enumerate() {
@@ -140,9 +141,15 @@ pub(super) async fn by_key<R: Records>(
         }
         for pair in newest.values() {
             match pair {
-                [Some(one), Some(other)] if one.digest == other.digest => comparison.equal += 1,
+                [Some(one), Some(other)] if one.digest == other.digest => {
+                    comparison.equal += 1;
+                    last_equal = one.offset.max(last_equal);
+                }
                 [Some(original), None] if target_retention.may_lack(original) => {
                     comparison.add(Difference::Expired, original);
+                    if last_expired.is_none_or(|last| last.offset < original.offset) {
+                        last_expired = Some(*original);
+                    }
                 }
                 [Some(original), _] => comparison.add(Difference::KeyDiffers, original),
                 [None, Some(copy)] if !source_retention.may_lack(copy) => {
@@ -151,6 +158,13 @@ pub(super) async fn by_key<R: Records>(
                 [None, _] => {}
             }
         }
+    }
+    // A limit of the size deletes the oldest records, so the copy is behind if it lacks the newest.
+    if let Some(record) = last_expired
+        && target_retention.keeps_from_ms == i64::MAX
+        && record.offset > last_equal
+    {
+        comparison.add(Difference::KeyDiffers, &record);
     }
     Ok(comparison)
 }
@@ -221,6 +235,22 @@ mod tests {
                 retentions,
             ));
             assert_eq!(found, Vec::from_iter(expected), "{source:?} {target:?}");
+        }
+    }
+
+    #[test]
+    fn a_size_limit_does_not_excuse_the_newest_keys() {
+        let limited = Retention {
+            has_deleted: true,
+            keeps_from_ms: i64::MAX,
+        };
+        for (target, expected) in [
+            ("b2 c3", vec![(Expired, 0)]),
+            ("b2", vec![(Expired, 0), (KeyDiffers, 2)]),
+        ] {
+            let (mut one, mut other) = (Text("a1 b2 c3", 0), Text(target, 0));
+            let found = differences(by_key(&mut one, &mut other, [limited; 2], 2));
+            assert_eq!(found, expected, "{target:?}");
         }
     }
 

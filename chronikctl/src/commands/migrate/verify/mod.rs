@@ -13,7 +13,7 @@ use self::log::Meter;
 use self::partitions::{GroupOffsets, Rules, Side, compare_offsets, compare_records};
 use super::findings::Severity::{Error, Warning};
 use super::findings::{Findings, Rule};
-use super::{Cluster, Configs, Selection, Topic, acls, is_same_value};
+use super::{Cluster, Configs, Selection, Topic, acls, is_same_value, loses_records};
 use crate::commands::config::readable_value;
 use crate::commands::group::describe::committed;
 use crate::exit::Failure;
@@ -65,7 +65,8 @@ const ACL_EXTRA: Rule = Rule(
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (source, target) = args.selection.connect(session).await?;
-    let topics = args.selection.topics(&source)?;
+    let mut findings = Findings::default();
+    let topics = args.selection.topics(&source, &mut findings)?;
     let mut verifier = Verifier {
         source,
         target,
@@ -73,7 +74,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         group_offsets: Default::default(),
         ignored_keys: None,
         meter: Meter::new(),
-        findings: Findings::default(),
+        findings,
     };
     let outcome = verifier.compare_acls(&args.selection).await;
     verifier.findings.record_failure("ACLs", outcome);
@@ -172,6 +173,8 @@ impl Verifier {
                 None => (Warning, "unknown"),
                 // It follows the replication factor, which is each cluster's own.
                 Some(new) if key == "min.insync.replicas" => (Warning, &*new.value),
+                // Kafka reports a retention.ms that comes from log.retention.hours as a built-in default.
+                Some(new) if loses_records(key, &old.value, &new.value) => (Error, &*new.value),
                 // The versions have different defaults.
                 Some(new) if old.source == "default" && new.source == "default" => {
                     (Warning, &*new.value)

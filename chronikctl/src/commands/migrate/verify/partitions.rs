@@ -45,7 +45,7 @@ const RECORDS_EXTRA: Rule = Rule(
 const RECORDS_APPENDED: Rule = Rule(
     Warning,
     "RECORDS_APPENDED",
-    "this is expected only if producers are running",
+    "unless producers are running, MirrorMaker has repeated records or copied aborted ones: accept that or copy again",
 );
 const RECORDS_EXPIRED: Rule = Rule(
     Warning,
@@ -99,9 +99,10 @@ impl<'a> Side<'a> {
         Retention {
             has_deleted: self.offsets(partition).start > 0,
             keeps_from_ms: match (limit("retention.bytes"), limit("retention.ms")) {
-                (Some(_), _) => i64::MAX,
-                (None, Some(ms)) => clock::wall_ms().cast_signed() - ms,
-                (None, None) => i64::MIN,
+                // A limit of the size does not explain an empty log.
+                (Some(_), _) if !self.offsets(partition).is_empty() => i64::MAX,
+                (_, Some(ms)) => clock::wall_ms().cast_signed() - ms,
+                (_, None) => i64::MIN,
             },
         }
     }
