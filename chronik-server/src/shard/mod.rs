@@ -61,4 +61,4 @@ pub(crate) use session_marks::SessionMarks;
 pub(crate) use snapshot_source::StateLog;
 pub(crate) use stopped_log::{StoppedLog, StoppedLogError};
 pub use tiering::{Backup, UploadState};
-pub(crate) use tiering::{Location, RemoteLog, TierEvent, TierJob, TierOptions};
+pub(crate) use tiering::{Location, RemoteLog, TierEvent, TierJob, TierOptions, describe_object};

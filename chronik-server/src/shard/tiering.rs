@@ -30,7 +30,7 @@ use super::replica::{Replica, ReplicaKey, ReplicaTable};
 use crate::clock;
 use crate::telemetry::metrics::{Metrics, Visit};
 pub use types::{Backup, UploadState};
-pub(crate) use types::{Location, RemoteLog, TierEvent, TierJob, TierOptions};
+pub(crate) use types::{Location, RemoteLog, TierEvent, TierJob, TierOptions, describe_object};
 
 pub(crate) struct Tiering {
     options: TierOptions,

@@ -1,6 +1,6 @@
 //! The I/O of tiered storage. The shard schedules the jobs of partitions, and `chronik_core::tier` decides them.
 //!
-//! One task gives each job a thread, of which the shard allows `tier.threads` at once. It also has the snapshots taken
+//! One task gives each job a thread, and the shards divide `tier.threads` among them. It also has the snapshots taken
 //! that deletions wait for, and on the metadata leader it empties the prefixes of deleted topics.
 
 mod worker;

@@ -18,7 +18,7 @@ use super::{CONCURRENT_DELETIONS, TierService, random};
 use crate::bucket::BucketError;
 use crate::remote::{RemoteError, download_object};
 use crate::shard::event::ControlEvent;
-use crate::shard::{Location, TierEvent, TierJob};
+use crate::shard::{Location, TierEvent, TierJob, describe_object};
 use crate::telemetry::metrics::Counter;
 
 /// A plan keeps the files that it covers from being deleted, so an object is read in several.
@@ -234,20 +234,7 @@ impl Worker<'_> {
         let (bytes, summary) = builder.finish().ok_or(JobError::Interrupted)?;
         let name = self.job.name(summary.first_offset as i64, random());
         self.put(name, bytes)?;
-        Ok(Object {
-            name,
-            first_index: summary.first_index,
-            last_index: summary.last_index,
-            last_term: summary.last_term,
-            next_offset: summary.next_offset as i64,
-            max_ts: summary.max_ts,
-            bytes: summary.bytes,
-            len: summary.len,
-            footer_position: summary.footer_position,
-            checksum: summary.footer_checksum,
-            clean_offset: 0,
-            objects: 1,
-        })
+        Ok(describe_object(name, &summary))
     }
 
     fn put(&self, name: ObjectName, bytes: Bytes) -> Result<(), JobError> {

@@ -18,6 +18,7 @@ use crate::backup::stored;
 use crate::bucket::{Bucket, BucketError, ObjectInfo};
 use crate::config::Config;
 use crate::remote::{RemoteError, download_footer};
+use crate::shard::describe_object;
 use crate::storage::snapshot::format::FormatError;
 use crate::storage::snapshot::{Content, Part, decode_parts};
 
@@ -290,21 +291,7 @@ impl PartitionSource<'_> {
                 return Ok(None);
             }
         };
-        let summary = footer.summary();
-        let object = Object {
-            name,
-            first_index: summary.first_index,
-            last_index: summary.last_index,
-            last_term: summary.last_term,
-            next_offset: summary.next_offset as i64,
-            max_ts: summary.max_ts,
-            bytes: summary.bytes,
-            len: summary.len,
-            footer_position: summary.footer_position,
-            checksum: summary.footer_checksum,
-            clean_offset: 0,
-            objects: 1,
-        };
+        let object = describe_object(name, footer.summary());
         let epochs = footer.terms().iter().map(|start| EpochStart {
             epoch: i32::try_from(start.term).unwrap_or(i32::MAX),
             offset: start.offset as i64,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chronik_core::ids::{GroupUid, TopicId};
 use chronik_core::tier::{self, Done, Job, Object, ObjectName};
+use chronik_wal::ObjectSummary;
 use tokio::sync::oneshot;
 
 use crate::shard::replica::{GroupName, Replica, ReplicaKey, ReplicaTable};
@@ -116,5 +117,23 @@ impl Location {
 
     pub(crate) fn key(&self, name: ObjectName) -> String {
         format!("{}/{name}", self.prefix(name.origin))
+    }
+}
+
+/// Returns the manifest's line for an object.
+pub(crate) fn describe_object(name: ObjectName, summary: &ObjectSummary) -> Object {
+    Object {
+        name,
+        first_index: summary.first_index,
+        last_index: summary.last_index,
+        last_term: summary.last_term,
+        next_offset: summary.next_offset as i64,
+        max_ts: summary.max_ts,
+        bytes: summary.bytes,
+        len: summary.len,
+        footer_position: summary.footer_position,
+        checksum: summary.footer_checksum,
+        clean_offset: 0,
+        objects: 1,
     }
 }
