@@ -40,6 +40,7 @@ const PER_NODE_KEYS: &[&str] = &[
     "peer.key",
     "peer.listen",
     "security.bootstrap_user_file",
+    "threads.cores",
     "tls.cert",
     "tls.key",
 ];
