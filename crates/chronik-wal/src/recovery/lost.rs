@@ -41,9 +41,10 @@ pub(super) struct Gap {
 
 impl Gap {
     /// A lost frame may have replaced entries that are still found in older frames; their terms give them away.
+    /// `last_index` is the end of the log in the checkpoint.
     pub(super) fn before(
         next: Next,
-        (group, wal_start): (GroupUid, Trim),
+        (group, wal_start, last_index): (GroupUid, Trim, u64),
         index: &Index,
         visitor: &dyn Visitor,
         has_lost_frames: bool,
@@ -63,7 +64,12 @@ impl Gap {
                 first_offset = extent.next_offset;
                 break;
             };
-            if row.term == next.term || visitor.term(group, last) == Some(row.term) {
+            let is_live = match visitor.term(group, last) {
+                Some(term) => term == row.term,
+                // A gap alone proves no loss: a segment with only replaced entries may have been recycled.
+                None => last <= last_index && !has_lost_frames,
+            };
+            if is_live || row.term == next.term {
                 first_offset = row.next_offset();
                 break;
             }

@@ -336,9 +336,10 @@ impl<'a> Replay<'a> {
             return;
         };
         let has_lost_frames = self.losses.frame.is_some();
+        let state = self.manifest.state(group);
         let Some(gap) = Gap::before(
             next,
-            (group, wal_start),
+            (group, wal_start, state.map_or(0, |state| state.last_index)),
             &self.index,
             self.visitor,
             has_lost_frames,

@@ -155,6 +155,31 @@ fn a_lost_sealed_segment_is_noticed_by_its_group() {
 }
 
 #[test]
+fn a_recycled_segment_within_a_replaced_tail_is_not_a_loss() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut log = Log::open(&options(dir.path())).expect("an empty directory");
+    log.append(vec![create(1), create(2)]);
+    for index in 1..=30 {
+        let term = 1 + index / 10;
+        log.append(vec![entry(1, index, term, index - 1, vec![1; 6000])]);
+        if index == 18 {
+            // Keeps segment 3, whose entries of group 1 follow the recycled segment 2.
+            log.append(vec![entry(2, 1, 1, 0, "kept")]);
+        }
+    }
+    log.append(vec![entry(1, 5, 9, 4, "replaces the tail")]);
+    log.wait(|log| log.writer.stats().segments_unsealed == 1);
+    log.checkpoint(vec![]);
+    log.tick_until(|_| !segment(dir.path(), 2).exists());
+    log.close();
+    assert!(segment(dir.path(), 3).exists());
+    let log = Log::open(&options(dir.path())).expect("nothing is lost");
+    let terms = Vec::from_iter(log.read_all(1).iter().map(|entry| entry.row.term));
+    assert_eq!(terms, [1, 1, 1, 1, 9]);
+    log.close();
+}
+
+#[test]
 fn newer_formats_and_foreign_files_have_their_own_errors() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     write_log(dir.path(), &[vec![1; 10]]);
