@@ -17,6 +17,25 @@ const STOP_BOUND: Duration = Duration::from_secs(20);
 const REJECTION_MS: u32 = 5_000;
 const DEFAULT_MS: u32 = 300_000;
 
+/// The shards are waiting for the log then, and handle no events.
+#[test]
+fn a_failed_write_during_the_shutdown_is_reported() {
+    let mut broker = Broker::start();
+    load(&broker, 10).expect("a healthy node accepts records");
+    let temporary = broker.data_dir().join("wal/checkpoint.tmp");
+    let blocked = wait::until("no checkpoint to be in progress", STOP_BOUND, || {
+        fs::create_dir(&temporary).ok()
+    });
+    blocked.expect("the name is free between checkpoints");
+    broker.stop().expect_err("the last checkpoint has failed");
+    let log = fs::read_to_string(broker.log()).expect("the node's log");
+    assert!(log.contains("the log could not be written"), "{log}");
+    fs::remove_dir(temporary).expect("an empty directory");
+    broker.kill_and_restart();
+    assert_eq!(count(&broker), 10);
+    broker.stop().expect("a graceful shutdown");
+}
+
 #[test]
 fn a_failed_write_stops_the_node_with_a_clear_last_line() {
     let mut broker = Broker::start();

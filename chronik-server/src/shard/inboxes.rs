@@ -6,9 +6,13 @@ use chronik_core::ids::GroupUid;
 use chronik_core::shard::shard_of;
 use chronik_inbox::Sender;
 use chronik_wal::WalEvent;
+use tracing::error;
 
 use super::event::{Event, LogEvent};
 use super::log_io::Token;
+
+/// The exit code of a node that can no longer guarantee durability.
+const STORAGE_FAILED: i32 = 70;
 
 /// In the order of the shards.
 #[derive(Clone)]
@@ -93,8 +97,12 @@ impl Inboxes {
             WalEvent::Checkpointed { .. }
             | WalEvent::CheckpointDue
             | WalEvent::MoveFailed(_)
-            | WalEvent::Healed(_)
-            | WalEvent::Failed(_) => send(self.of(GroupUid::META), event),
+            | WalEvent::Healed(_) => send(self.of(GroupUid::META), event),
+            // No shard handles this: during a restore or a shutdown they wait for the WAL and do not read their inboxes.
+            WalEvent::Failed(failure) => {
+                error!(error = %failure, "the log could not be written; exiting so that no write is acknowledged without being durable");
+                std::process::exit(STORAGE_FAILED);
+            }
         }
     }
 

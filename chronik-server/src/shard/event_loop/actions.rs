@@ -12,7 +12,7 @@ use chronik_core::partition::Action;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_core::raft::{Leadership, RaftAction};
 use chronik_wal::WalEvent;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
 use super::Shard;
 use crate::clock;
@@ -24,9 +24,6 @@ use crate::shard::metadata_service::{Membership, MetaBootstrap};
 use crate::shard::replica::{Applied, Replica, ReplicaCreation, RestoredState};
 use crate::shard::transactions::{Enlisted, report_if_full};
 use crate::telemetry::metrics::ProducePhase;
-
-/// The exit code of a node that can no longer guarantee durability.
-const STORAGE_FAILED: i32 = 70;
 
 impl Shard {
     /// Executes the actions that a group has put into the buffer.
@@ -216,10 +213,7 @@ impl Shard {
                     self.announce_eligibility();
                 }
             }
-            WalEvent::Failed(failure) => {
-                error!(error = %failure, "the log could not be written; exiting so that no write is acknowledged without being durable");
-                std::process::exit(STORAGE_FAILED);
-            }
+            WalEvent::Failed(_) => unreachable!("the WAL thread has ended the process"),
         }
     }
 
