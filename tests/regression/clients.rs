@@ -32,6 +32,17 @@ fn confluent_kafka_is_served() {
     python_is_served("drive_confluent.py");
 }
 
+/// See the runner in `.cargo/config.toml`.
+#[test]
+fn kcat_runs_with_its_own_librdkafka() {
+    require("kcat", "apt-get install -y kcat").unwrap_or_else(|missing| panic!("{missing}"));
+    let libraries = drive(
+        "ldd",
+        Command::new("sh").args(["-c", "ldd $(command -v kcat)"]),
+    );
+    assert!(!libraries.contains("rdkafka-sys"), "{libraries}");
+}
+
 #[test]
 fn kcat_round_trips_every_codec() {
     require("kcat", "apt-get install -y kcat").unwrap_or_else(|missing| panic!("{missing}"));
