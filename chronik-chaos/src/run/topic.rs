@@ -8,7 +8,9 @@ use chronik_client::ClientError;
 
 use super::{Plan, RunError, Stage, TICK};
 use crate::contain::UndoAction;
-use crate::kafka::{Connection, Grant, call_any, create_topic, create_user, error_code};
+use crate::kafka::{
+    Connection, Grant, all_metadata, call_any, create_topic, create_user, error_code,
+};
 use crate::output::Progress as Screen;
 use crate::target::TargetKind;
 use crate::workload::{OUTPUT_TOPIC, STATE_TOPIC, TOPIC, remove_topic};
@@ -41,11 +43,16 @@ impl Stage {
     pub(super) fn create_topic(&mut self, plan: &Plan) -> Result<(), RunError> {
         let deadline = Instant::now() + CREATED_TIMEOUT;
         let is_managed = !matches!(plan.target, TargetKind::Attached(_));
+        let awaits_all_nodes = is_managed && self.nodes() > plan.scenario.cluster.rf;
         self.on_client_host(|stage| {
             let (mut is_created, mut last_error) = (is_managed, String::new());
             while Instant::now() < deadline {
                 for node in stage.bootstrap.iter() {
                     match node.connect(CALL_TIMEOUT).and_then(|mut connection| {
+                        // Otherwise a node that registers late would get no replica.
+                        if awaits_all_nodes && !stage.lists_all_nodes(&mut connection)? {
+                            return Ok(error_code::BROKER_NOT_AVAILABLE);
+                        }
                         stage.create_on(&mut connection, plan, TOPIC, &[])
                     }) {
                         Ok(error_code::TOPIC_ALREADY_EXISTS) if !is_created => {
@@ -69,6 +76,10 @@ impl Stage {
             }
             Err(RunError::Topic(CREATED_TIMEOUT, last_error))
         })
+    }
+
+    fn lists_all_nodes(&self, connection: &mut Connection) -> Result<bool, ClientError> {
+        Ok(all_metadata(connection, CALL_TIMEOUT)?.brokers.len() >= self.bootstrap.len())
     }
 
     /// Creates the topics that the transactions write.
