@@ -31,7 +31,7 @@ pub use types::{Quorum, QuorumMember};
 pub enum BootstrapState {
     /// It belongs to no cluster yet.
     Empty { directory: DirectoryId },
-    /// It is bootstrapping a cluster with the nodes that were empty when it probed them.
+    /// It is bootstrapping a cluster with the nodes that were empty when it, or a node that began earlier, probed them.
     Bootstrapping { seen: Vec<(NodeId, DirectoryId)> },
     /// It belongs to a cluster.
     Member { cluster_id: Arc<str> },

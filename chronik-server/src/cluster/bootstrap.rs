@@ -5,7 +5,7 @@
 //! only if it cannot be mistaken for a wiped node. A bootstrap voter lists the data directories that it saw empty; a
 //! node that is missing from that list waits for the cluster and joins it with its own incarnation number.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -374,11 +374,7 @@ impl<'a> Bootstrapper<'a> {
         identity: Identity,
         states: &BTreeMap<NodeId, BootstrapState>,
     ) -> Identity {
-        let empty = states.iter().filter_map(|(node, state)| match state {
-            BootstrapState::Empty { directory } => Some((*node, *directory)),
-            _ => None,
-        });
-        let seen: Vec<_> = empty.collect();
+        let seen = empty_directories(NodeId(self.config.node.id.into()), states);
         info!(peers = ?seen.iter().map(|(node, _)| node.0).collect::<Vec<_>>(), "bootstrapping a new cluster");
         // If all nodes are required, the node that started the bootstrap has seen those that this one has not reached yet.
         if let Some(missing) = self.unreachable(states)
@@ -440,6 +436,26 @@ impl<'a> Bootstrapper<'a> {
     }
 }
 
+/// The other nodes that may take part in the bootstrap: those that are empty, or that a bootstrapping node saw empty.
+/// A node waits unless every bootstrapping node lists it, so omitting one that did not respond could leave no majority.
+fn empty_directories(
+    me: NodeId,
+    states: &BTreeMap<NodeId, BootstrapState>,
+) -> Vec<(NodeId, DirectoryId)> {
+    let seen = states.iter().flat_map(|(node, state)| match state {
+        BootstrapState::Empty { directory } => vec![(*node, *directory)],
+        BootstrapState::Bootstrapping { seen } => seen.clone(),
+        BootstrapState::Member { .. } => Vec::new(),
+    });
+    let seen = Vec::from_iter(BTreeSet::from_iter(seen.filter(|(node, _)| *node != me)));
+    // A node with two directories was wiped, perhaps after it had voted.
+    let by_node = seen.chunk_by(|left, right| left.0 == right.0);
+    by_node
+        .filter(|all| all.len() == 1)
+        .map(|all| all[0])
+        .collect()
+}
+
 fn describe_failure((address, response): &Probed) -> Option<String> {
     let error = response.as_ref().err()?;
     Some(format!("no node responds at {address} ({error})"))
@@ -462,4 +478,32 @@ pub(crate) fn peers_hash(config: &Config) -> u64 {
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn directories(nodes: &[u8]) -> Vec<(NodeId, DirectoryId)> {
+        let directory = |node: &u8| (NodeId((*node).into()), [*node; 16]);
+        nodes.iter().map(directory).collect()
+    }
+
+    #[test]
+    fn a_node_that_reaches_only_the_first_bootstrapping_node_excludes_no_other() {
+        let seen = directories(&[1, 3, 4]);
+        let states = BTreeMap::from([(NodeId(2), BootstrapState::Bootstrapping { seen })]);
+        assert_eq!(empty_directories(NodeId(4), &states), directories(&[1, 3]));
+    }
+
+    #[test]
+    fn a_node_that_was_wiped_during_the_bootstrap_is_excluded() {
+        let seen = directories(&[1, 3, 4]);
+        let states = BTreeMap::from([
+            (NodeId(1), BootstrapState::Empty { directory: [1; 16] }),
+            (NodeId(2), BootstrapState::Bootstrapping { seen }),
+            (NodeId(3), BootstrapState::Empty { directory: [9; 16] }),
+        ]);
+        assert_eq!(empty_directories(NodeId(4), &states), directories(&[1]));
+    }
 }
