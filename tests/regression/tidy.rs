@@ -10,14 +10,16 @@ use chronik_local::workspace_dir;
 use source::{Source, impl_files, is_identifier_char};
 
 /// What `chronik-core` may depend on: nothing that does I/O, reads the clock or generates randomness.
-const CORE_DEPENDENCIES: [&str; 10] = [
+const CORE_DEPENDENCIES: [&str; 12] = [
     "bytes",
     "chronik-fault",
     "chronik-records",
     "imbl",
+    "postcard",
     "protobuf",
     "raft",
     "regex-lite",
+    "serde",
     "siphasher",
     "slog",
     "thiserror",
