@@ -262,17 +262,11 @@ pub(crate) fn entry(name: &str, light: Light, detail: String) -> Entry {
 }
 
 fn red_if(is_red: bool) -> Light {
-    match is_red {
-        true => Light::Red,
-        false => Light::Green,
-    }
+    if is_red { Light::Red } else { Light::Green }
 }
 
 fn amber_if(is_amber: bool) -> Light {
-    match is_amber {
-        true => Light::Amber,
-        false => Light::Green,
-    }
+    if is_amber { Light::Amber } else { Light::Green }
 }
 
 fn divisors(facts: &Facts) -> Entry {
@@ -299,6 +293,7 @@ fn littles_law(facts: &Facts) -> Entry {
             "no acknowledgements are timed".to_owned(),
         );
     };
+
     if facts.gauge_samples < LITTLE_MIN_SAMPLES {
         let detail = format!(
             "only {} samples of the in-flight gauge",
@@ -306,12 +301,15 @@ fn littles_law(facts: &Facts) -> Entry {
         );
         return entry(name, Light::Skipped, detail);
     }
+
     if facts.gauge_mean < LITTLE_MIN_IN_FLIGHT {
         let detail = format!("{:.2} messages in flight are too few", facts.gauge_mean);
         return entry(name, Light::Skipped, detail);
     }
+
     let timed_us = facts.service_count as f64 * mean_us;
     let computed = (timed_us + facts.flight_untimed_us) / facts.flight_s / 1e6;
+
     // Allow three standard errors of the gauge, so that sampling noise does not fail the check.
     let allowed = LITTLE_TOLERANCE * facts.gauge_mean + 3.0 * facts.gauge_error;
     let difference = (computed - facts.gauge_mean).abs();
@@ -324,6 +322,7 @@ fn littles_law(facts: &Facts) -> Entry {
         facts.gauge_mean,
         facts.gauge_error,
     );
+
     entry(name, red_if(difference > allowed), detail).explain(
         "rate and latency contradict the number of messages in flight",
         "repeat the run on an idle machine with a longer --duration; if this stays, report it as a bug in chronik-bench",
@@ -340,6 +339,7 @@ fn loop_occupancy(facts: &Facts) -> Entry {
             "not a closed loop of producers".to_owned(),
         );
     };
+
     let share = facts.gauge_mean / f64::from(concurrency);
     let detail = format!(
         "{:.1} of {concurrency} messages were outstanding on average ({:.0} %)",
@@ -364,9 +364,11 @@ fn monotone(facts: &Facts) -> Entry {
         })
         .map(|(name, ..)| name.as_str())
         .collect();
-    let detail = match broken.is_empty() {
-        true => format!("{} distributions", facts.percentiles.len()),
-        false => format!("broken: {}", broken.join(", ")),
+
+    let detail = if broken.is_empty() {
+        format!("{} distributions", facts.percentiles.len())
+    } else {
+        format!("broken: {}", broken.join(", "))
     };
     entry("percentile order", red_if(!broken.is_empty()), detail)
         .explain("the latency percentiles contradict each other", REPORT_BUG)
@@ -381,6 +383,7 @@ fn histogram_count(facts: &Facts) -> Entry {
             "no acknowledgements are timed".to_owned(),
         );
     }
+
     let expected = facts.intended_acked + facts.censored;
     let detail = format!(
         "{} values; {} acknowledged + {} censored of those intended in the window",
@@ -397,6 +400,7 @@ pub(crate) fn offsets(facts: &Facts) -> Entry {
     let Some(growth) = facts.offset_growth else {
         return entry(name, Light::Skipped, "offsets were not compared".to_owned());
     };
+
     let stored = growth.saturating_sub(facts.markers);
     let detail = format!(
         "{} acknowledged, {} with unknown outcome; end offsets grew by {growth}, including {} transaction markers",
@@ -412,15 +416,17 @@ pub(crate) fn offsets(facts: &Facts) -> Entry {
         // Retries without idempotence, or records from another producer.
         Light::Amber
     };
-    let (finding, advice) = match stored < facts.acked_in_all {
-        true => (
+
+    let (finding, advice) = if stored < facts.acked_in_all {
+        (
             "the logs hold fewer records than were acknowledged",
             "check the brokers' logs, and repeat with --acks all --verify full to find the lost records",
-        ),
-        false => (
+        )
+    } else {
+        (
             "the logs hold more records than were sent",
             "repeat with --idempotent --verify full on a --topic that no other producer writes to, to find duplicates",
-        ),
+        )
     };
     entry(name, light, detail).explain(finding, advice)
 }
@@ -443,6 +449,7 @@ fn lateness(facts: &Facts) -> Entry {
     let Some(p99_us) = facts.lateness_p99_us.filter(|_| facts.is_open_loop) else {
         return entry(name, Light::Skipped, "not an open loop".to_owned());
     };
+
     let detail = format!(
         "p99 {:.0} us without backpressure (limit {LATENESS_P99_MAX_US:.0})",
         p99_us
@@ -461,27 +468,30 @@ fn achieved(facts: &Facts) -> Entry {
     else {
         return entry(name, Light::Skipped, "no complete open loop".to_owned());
     };
+
     let detail = format!(
         "{:.2} % of the schedule was sent; {} sends were blocked by a full queue",
         achieved * 100.0,
         facts.blocked
     );
     let is_short = achieved < ACHIEVED_MIN;
+
     // If sends were blocked, the cluster caused the shortfall, and the SLO judges it.
     let light = match (is_short, facts.blocked > 0) {
         (false, _) => Light::Green,
         (true, true) => Light::Amber,
         (true, false) => Light::Red,
     };
-    let (finding, advice) = match facts.blocked > 0 {
-        true => (
+    let (finding, advice) = if facts.blocked > 0 {
+        (
             "the cluster did not keep up with --rate",
             "lower --rate; `chronik-bench find-max` finds the highest rate that the cluster sustains",
-        ),
-        false => (
+        )
+    } else {
+        (
             "the generator did not keep up with --rate",
             "raise --producers, lower --rate, or spread the load with --agents",
-        ),
+        )
     };
     entry(name, light, detail).explain(finding, advice)
 }
@@ -492,6 +502,7 @@ fn clocks(facts: &Facts) -> Entry {
         "wall against monotonic: {:.0} us over {:.0} s",
         facts.drift_us, facts.run_s
     );
+
     entry(
         "clock drift",
         red_if(facts.drift_us.abs() > allowed),
@@ -508,6 +519,7 @@ fn processors(facts: &Facts) -> Entry {
     let Some(taken) = facts.processors_taken else {
         return entry(name, Light::Skipped, "not measured".to_owned());
     };
+
     let detail = format!(
         "the hypervisor gave {:.1} % of the CPU time to other guests",
         taken * 100.0
@@ -528,10 +540,12 @@ fn wire(facts: &Facts) -> Entry {
             "brokers are local, or no interface reports its speed".to_owned(),
         );
     };
+
     let detail = format!(
         "{:.1} MB/s on the wire, the interface carries {network:.0}",
         facts.wire_mb_per_second
     );
+
     // Both directions are counted, and the link is full duplex.
     entry(
         name,
@@ -552,6 +566,7 @@ fn generator_cpu(facts: &Facts) -> Entry {
             "the generator was not sampled".to_owned(),
         );
     };
+
     let share = used / f64::from(facts.cores.max(1));
     let detail = format!(
         "{used:.2} of {} cores ({:.0} %)",
@@ -574,6 +589,7 @@ fn ceiling(facts: &Facts) -> Entry {
             "not calibrated; run `chronik-bench calibrate` once".to_owned(),
         );
     };
+
     let share = facts.rate / ceiling;
     let detail = format!("{:.0} % of {ceiling:.0} msg/s", share * 100.0);
     entry(name, amber_if(share > CEILING_AMBER), detail).explain(
@@ -599,16 +615,18 @@ fn poll_threads(facts: &Facts) -> Entry {
 fn shared_host(facts: &Facts) -> Entry {
     let name = "shared host";
     let is_amber = facts.is_co_located && facts.seeks_maximum;
-    let detail = match facts.is_co_located {
-        true => format!(
+    let detail = if facts.is_co_located {
+        format!(
             "brokers run on the generator's machine ({} cores)",
             facts.cores
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "payload x RF is {:.1} MB/s for the cluster's network and disks",
             facts.payload_mb_per_second * f64::from(facts.replication_factor)
-        ),
+        )
     };
+
     entry(name, amber_if(is_amber), detail).explain(
         "the generator and the brokers compete for the CPU, so this is not the maximum of the cluster",
         "run chronik-bench on another host, or measure latency at a fixed --rate",
@@ -624,6 +642,7 @@ fn batches(facts: &Facts) -> Entry {
             "nothing was batched or reported".to_owned(),
         );
     };
+
     let detail = format!("{mean:.1} messages per batch on average");
     let is_amber = facts.seeks_maximum && mean < SMALL_BATCH_MESSAGES;
     entry(name, amber_if(is_amber), detail).explain(

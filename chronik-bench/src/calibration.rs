@@ -71,11 +71,13 @@ mod tests {
             floor_p99_us: 900.0,
             lateness_p99_us: 80.0,
         };
+
         let find = |size: usize| Calibration::find(dir.path(), &SizeSpec::Fixed(size));
         assert_eq!(find(1_024), None);
         store::write_json(&path(dir.path()), &calibration).unwrap();
         assert_eq!(find(1_000), Some(calibration.clone()));
         assert_eq!(find(100), None);
+
         let of_a_suite = dir.path().join("suite/round-1");
         let found = Calibration::find(&of_a_suite, &SizeSpec::Fixed(1_024));
         assert_eq!(found.as_ref(), Some(&calibration));

@@ -267,9 +267,10 @@ pub(crate) struct OutputArguments {
 
 impl OutputArguments {
     pub(crate) fn progress(&self) -> ProgressStyle {
-        match self.tui {
-            true => ProgressStyle::Tui,
-            false => self.progress,
+        if self.tui {
+            ProgressStyle::Tui
+        } else {
+            self.progress
         }
     }
 }

@@ -82,6 +82,7 @@ impl ClientSettings {
         let statistics_ms = STATISTICS_INTERVAL_MS
             .min(arguments.duration.as_millis() / 4)
             .max(500);
+
         // librdkafka rejects a message timeout longer than the transaction timeout.
         let message_timeout = match arguments.transactional {
             Some(_) => "60000",
@@ -94,6 +95,7 @@ impl ClientSettings {
         settings
             .common
             .insert("statistics.interval.ms".into(), statistics_ms.to_string());
+
         let producer = [
             ("acks", arguments.acks.clone()),
             ("batch.size", arguments.batch_size.to_string()),
@@ -181,6 +183,7 @@ impl ClientSettings {
             &SHOWN_CONSUMER,
             "consumer.",
         ));
+
         // The paths of certificates differ between clusters without changing the workload.
         let user = self.user.iter();
         let user = user.filter(|(key, _)| !key.ends_with(".location"));
@@ -193,6 +196,7 @@ impl ClientSettings {
         for (key, value) in self.common.iter().chain(own) {
             config.set(key, value);
         }
+
         for (key, value) in &self.user {
             let is_for_all = !is_of_other_role(key, role);
             if is_for_all {
@@ -215,9 +219,12 @@ pub(crate) fn read_properties(
     file: Option<&Path>,
     flags: &[String],
 ) -> Result<Vec<(String, String)>, BenchError> {
-    let read = |path| fs::read_to_string(path).map_err(BenchError::file("read", path));
-    let text = file.map(read).transpose()?.unwrap_or_default();
+    let text = file
+        .map(|path| fs::read_to_string(path).map_err(BenchError::file("read", path)))
+        .transpose()?
+        .unwrap_or_default();
     let lines = text.lines().map(str::trim);
+
     lines
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
         .chain(flags.iter().map(String::as_str))
@@ -261,6 +268,7 @@ fn is_of_other_role(key: &str, role: &str) -> bool {
         "isolation.level",
         "queued.",
     ];
+
     let starts = |names: &[&str]| names.iter().any(|name| key.starts_with(name));
     (role != "producer" && starts(&PRODUCER)) || (role != "consumer" && starts(&CONSUMER))
 }

@@ -89,12 +89,14 @@ impl Collector {
         for (name, count) in &snapshot.errors {
             *self.errors.entry(name.clone()).or_default() += count;
         }
+
         if snapshot.is_last {
             self.live.remove(&snapshot.source);
             self.reported.remove(&snapshot.source);
         } else {
             self.reported.insert(snapshot.source, snapshot.second + 1);
         }
+
         let second = snapshot.second.max(self.closed_before);
         let interval = self.open.entry(second).or_insert_with(|| Interval {
             second,
@@ -122,6 +124,7 @@ impl Collector {
         if !is_closed || !has_passed {
             return None;
         }
+
         self.closed_before += 1;
         Some(self.open.remove(&second).unwrap_or_else(|| Interval {
             second,
@@ -137,6 +140,7 @@ impl Interval {
             .all
             .iter()
             .filter(|(tag, _)| !matches!(tag, Tag::Broker(_)));
+
         Row {
             second: self.second,
             phase: phase.to_owned(),

@@ -32,22 +32,26 @@ pub(crate) fn workload_differences(sets: &[ResultSet<'_>]) -> Vec<String> {
             by_set.entry(set).or_default().insert(value);
         }
     }
+
     by_setting.retain(|_, by_set| by_set.values().flatten().collect::<BTreeSet<_>>().len() > 1);
     let mut lines = Vec::new();
     for (setting, by_set) in by_setting {
-        let describe = |(set, values): (&str, BTreeSet<String>)| {
-            format!("{} in {set}", Vec::from_iter(values).join(" and "))
-        };
-        let sides: Vec<String> = by_set.into_iter().map(describe).collect();
+        let sides: Vec<String> = by_set
+            .into_iter()
+            .map(|(set, values)| format!("{} in {set}", Vec::from_iter(values).join(" and ")))
+            .collect();
         lines.push(format!("{setting}: {}", sides.join(", ")));
     }
+
     lines
 }
 
 /// The settings that decide what a cluster is asked to do. Its address and software, the way to connect to it, the
 /// seed and the length of the run are not among them.
 fn settings(result: &BenchResult) -> Vec<(String, String)> {
-    let (workload, target) = (&result.workload, &result.target);
+    let workload = &result.workload;
+    let target = &result.target;
+
     // A number that was read from JSON may differ in its last bit.
     let rounded = |number: f64| ((number * 1e3).round() / 1e3).to_string();
     let options = [
@@ -71,6 +75,7 @@ fn settings(result: &BenchResult) -> Vec<(String, String)> {
         ("partitions", target.partitions.to_string()),
         ("replication factor", target.replication_factor.to_string()),
     ];
+
     // `user.*` repeats `-X`, which also holds credentials and paths.
     let properties = workload
         .client_config
@@ -99,7 +104,8 @@ mod tests {
 
     #[test]
     fn each_differing_setting_is_named_with_its_values() {
-        let (base, candidate) = ([run(1024.0, "-1")], [run(100.0, "1")]);
+        let base = [run(1024.0, "-1")];
+        let candidate = [run(100.0, "1")];
         assert_eq!(
             workload_differences(&[("base", &base), ("candidate", &candidate)]),
             [
@@ -127,6 +133,7 @@ mod tests {
         other.target.bootstrap = "elsewhere:9092".into();
         other.workload.seed = 7;
         other.time.window_s = 5.0;
+
         let mut base = run(1024.0, "1");
         for (result, value) in [(&mut base, "a"), (&mut other, "b")] {
             for key in ["user.sasl.username", "producer.security.protocol"] {
@@ -136,6 +143,7 @@ mod tests {
                     .insert(key.into(), value.into());
             }
         }
+
         assert!(workload_differences(&[("base", &[base]), ("candidate", &[other])]).is_empty());
     }
 }

@@ -155,6 +155,7 @@ pub(crate) fn compare(
             Outcome::Inconclusive => Exit::Inconclusive,
         })
     });
+
     if findings
         .iter()
         .all(|finding| finding.outcome == Outcome::NotGated)
@@ -162,16 +163,19 @@ pub(crate) fn compare(
         exit = exit.worst(Exit::Inconclusive);
         remarks.push("nothing could be gated".to_owned());
     }
+
     if invalid > 0 {
         exit = exit.worst(Exit::Invalid);
         remarks.push(format!(
             "{invalid} results have a red audit: their numbers do not count"
         ));
     }
+
     if broken > 0 {
         exit = exit.worst(Exit::Integrity);
         remarks.push(format!("{broken} results lost or altered records"));
     }
+
     Comparison {
         base_runs: base.len(),
         candidate_runs: candidate.len(),
@@ -198,15 +202,18 @@ fn undisturbed<'a>(
     if disturbed == 0 {
         return all;
     }
+
     let mut both = all.iter().zip(&quiet);
     let is_enough = both.all(|(all, quiet)| quiet.len() >= RUNS_MIN.min(all.len()));
-    let (kept, message) = match is_enough {
-        true => (quiet, "they are excluded".to_owned()),
-        false => (
+    let (kept, message) = if is_enough {
+        (quiet, "they are excluded".to_owned())
+    } else {
+        (
             all,
             format!("they count, because fewer than {RUNS_MIN} others remain"),
-        ),
+        )
     };
+
     remarks.push(format!(
         "CPU steal exceeded {:.0} % in {disturbed} runs: {message}",
         STEAL_MAX * 100.0
@@ -228,7 +235,8 @@ impl Gates {
             let runs = runs.iter().filter(is_basis);
             runs.filter_map(|run| gate.value(run)).collect()
         };
-        let (base_gated, candidate_gated) = (gated(base), gated(candidate));
+        let base_gated = gated(base);
+        let candidate_gated = gated(candidate);
         if base_gated.is_empty() || candidate_gated.is_empty() {
             // Numbers that cannot be gated are still shown.
             let shown = |runs: &[&BenchResult]| -> Vec<f64> {
@@ -238,6 +246,7 @@ impl Gates {
                 "latency gates need open-loop runs, at 70 % of the maximum at most".to_owned();
             return gate.finding(&shown(base), &shown(candidate), (Outcome::NotGated, reason));
         }
+
         let ratio = stats::typical_ratio(&base_gated, &candidate_gated);
         let decided = gate.decide(&base_gated, &candidate_gated, ratio, rerun.map(gated));
         gate.finding(&base_gated, &candidate_gated, decided)
@@ -255,9 +264,10 @@ impl Gate {
             metric: self.metric.clone(),
             base_median: stats::median(base),
             candidate_median: stats::median(candidate),
-            ratio: match base.is_empty() || candidate.is_empty() {
-                true => Interval::unknown(),
-                false => stats::typical_ratio(base, candidate),
+            ratio: if base.is_empty() || candidate.is_empty() {
+                Interval::unknown()
+            } else {
+                stats::typical_ratio(base, candidate)
             },
             threshold: self.threshold,
             outcome,
@@ -287,21 +297,24 @@ impl Gate {
             let reason = "over the threshold and significant; not confirmed by a rerun".to_owned();
             return (Outcome::Inconclusive, reason);
         };
+
         let again = stats::typical_ratio(base, &rerun);
         let is_confirmed = self.is_over(again.value) && again.excludes(1.0);
-        match is_confirmed {
-            true => (Outcome::Regressed, "confirmed by the rerun".to_owned()),
-            false => (
+        if is_confirmed {
+            (Outcome::Regressed, "confirmed by the rerun".to_owned())
+        } else {
+            (
                 Outcome::Inconclusive,
                 format!("the rerun does not confirm it: {:.3}", again.value),
-            ),
+            )
         }
     }
 
     fn is_over(&self, ratio: f64) -> bool {
-        match self.threshold < 1.0 {
-            true => ratio <= self.threshold,
-            false => ratio >= self.threshold,
+        if self.threshold < 1.0 {
+            ratio <= self.threshold
+        } else {
+            ratio >= self.threshold
         }
     }
 

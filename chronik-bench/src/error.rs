@@ -83,26 +83,26 @@ impl BenchError {
         action: &'static str,
         path: impl Into<PathBuf>,
     ) -> impl FnOnce(io::Error) -> Self {
-        let path = path.into();
         move |source| Self::File {
             action,
-            path,
+            path: path.into(),
             source,
         }
     }
 
     pub(crate) fn cluster(action: &str, bootstrap: &str) -> impl FnOnce(KafkaError) -> Self {
-        let (action, bootstrap) = (action.to_owned(), bootstrap.to_owned());
         move |source| Self::Cluster {
-            action,
-            bootstrap,
+            action: action.to_owned(),
+            bootstrap: bootstrap.to_owned(),
             source: Box::new(source),
         }
     }
 
     pub(crate) fn agent(address: &str) -> impl FnOnce(io::Error) -> Self {
-        let address = address.to_owned();
-        move |source| Self::Agent { address, source }
+        move |source| Self::Agent {
+            address: address.to_owned(),
+            source,
+        }
     }
 
     pub(crate) fn client(source: KafkaError) -> Self {

@@ -19,6 +19,7 @@ pub(crate) fn of_this_machine(co_located: bool) -> Fingerprint {
     let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
     let memory_bytes = memory_bytes();
     let identity = format!("{cpu}|{cores}|{}|{kernel}", memory_bytes / MEMORY_STEP);
+
     Fingerprint {
         class: format!("{:012x}", body_hash(identity.as_bytes()) >> 16),
         host,

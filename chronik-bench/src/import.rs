@@ -88,22 +88,26 @@ pub(crate) fn import(text: &str) -> Option<BenchResult> {
 impl OpenMessaging {
     fn result(self) -> BenchResult {
         let mut result = imported(&self.workload, self.message_size);
-        result.workload.mode = match self.consume_rate.iter().any(|rate| *rate > 0.0) {
-            true => "mixed",
-            false => "produce",
+        result.workload.mode = if self.consume_rate.iter().any(|rate| *rate > 0.0) {
+            "mixed"
+        } else {
+            "produce"
         }
         .to_owned();
         result.workload.load_loop = "rate-limited".to_owned();
         result.target.software = Some(self.driver.clone());
         result.target.topics = self.topics;
         result.target.partitions = self.topics * self.partitions;
+
         let rate = stats::mean(&self.publish_rate);
         set_rate(&mut result, rate, self.message_size);
-        result.throughput.consumed_msgs_per_second = match self.consume_rate.is_empty() {
-            true => 0.0,
-            false => stats::mean(&self.consume_rate),
+        result.throughput.consumed_msgs_per_second = if self.consume_rate.is_empty() {
+            0.0
+        } else {
+            stats::mean(&self.consume_rate)
         };
         result.errors.failed = self.publish_error_rate.iter().sum::<f64>().round() as u64;
+
         let us = |ms: f64| ms * MILLISECOND_US;
         let found = Latency {
             mean: us(self.mean_ms),
@@ -129,6 +133,7 @@ impl OlderChronik {
         result.workload.load_loop = "closed".to_owned();
         result.workload.concurrency = Some(self.concurrency);
         result.time.window_s = seconds;
+
         let rate = self.total_messages as f64 / seconds;
         set_rate(
             &mut result,
@@ -137,6 +142,7 @@ impl OlderChronik {
         );
         result.throughput.acked = self.total_messages;
         result.errors.failed = self.failed_messages;
+
         let found = Latency {
             count: self.total_messages,
             p50: self.latency_p50_us,
@@ -155,9 +161,10 @@ impl OlderChronik {
     /// With N messages always outstanding the mean latency is N over the rate; a mean above the p99 shows a wrong divisor.
     fn littles_law(&self, rate: f64) -> Entry {
         let mean_us = f64::from(self.concurrency) / rate * 1e6;
-        let light = match mean_us > self.latency_p99_us {
-            true => Light::Red,
-            false => Light::Green,
+        let light = if mean_us > self.latency_p99_us {
+            Light::Red
+        } else {
+            Light::Green
         };
         let detail = format!(
             "{} outstanding at {rate:.0} per second take {mean_us:.0} us on average; the reported p99 is {:.0} us",

@@ -57,6 +57,7 @@ pub(crate) fn find(rows: &[HostRow], total: Duration, limits: &LeakLimits) -> Ve
     for row in rows.iter().filter(|row| row.at_s >= skipped_s) {
         by_subject.entry(&row.subject).or_default().push(row);
     }
+
     let handles = Some(limits.handles_per_minute);
     let resources: [(&str, Reading, Option<f64>); 4] = [
         (
@@ -68,6 +69,7 @@ pub(crate) fn find(rows: &[HostRow], total: Duration, limits: &LeakLimits) -> Ve
         ("threads", |row| row.threads, handles),
         (DISK, |row| row.disk_used_bytes, None),
     ];
+
     let mut leaks = Vec::new();
     for (subject, rows) in by_subject {
         for (resource, of, limit) in &resources {
@@ -85,6 +87,7 @@ pub(crate) fn find(rows: &[HostRow], total: Duration, limits: &LeakLimits) -> Ve
             });
         }
     }
+
     leaks
 }
 
@@ -104,9 +107,10 @@ impl Leak {
 
     /// Formats a value of this resource: megabytes, or a count.
     pub(crate) fn amount(&self, value: f64) -> String {
-        match [MEMORY, DISK].contains(&self.resource.as_str()) {
-            true => format!("{:.2} MB", value / 1e6),
-            false => format!("{value:.2}"),
+        if [MEMORY, DISK].contains(&self.resource.as_str()) {
+            format!("{:.2} MB", value / 1e6)
+        } else {
+            format!("{value:.2}")
         }
     }
 
@@ -130,9 +134,10 @@ impl Leak {
 
 fn skipped(total: Duration) -> Duration {
     let share = total.mul_f64(SKIPPED_SHARE);
-    match total > LONG_RUN {
-        true => share.max(SKIPPED_MIN_LONG),
-        false => share.max(SKIPPED_MIN.min(total / 3)),
+    if total > LONG_RUN {
+        share.max(SKIPPED_MIN_LONG)
+    } else {
+        share.max(SKIPPED_MIN.min(total / 3))
     }
 }
 
@@ -144,6 +149,7 @@ fn minute_medians(rows: &[&HostRow], of: Reading) -> Vec<(f64, f64)> {
             minutes.entry(minute).or_default().push(value);
         }
     }
+
     minutes
         .into_iter()
         .map(|(minute, values)| (minute as f64, stats::median(&values)))

@@ -54,9 +54,10 @@ impl Window {
     }
 
     pub(crate) fn phase_of(&self, intended_ns: u64) -> Phase {
-        match self.contains(intended_ns) {
-            true => Phase::Window,
-            false => Phase::Outside,
+        if self.contains(intended_ns) {
+            Phase::Window
+        } else {
+            Phase::Outside
         }
     }
 }

@@ -47,10 +47,12 @@ impl Sum {
             whole.errors.add(&part.errors);
             whole.integrity.add(&part.integrity);
         }
+
         // A part that was killed does not know how much the logs grew.
         if parts().any(|part| part.integrity.offset_growth.is_none()) {
             whole.integrity.offset_growth = None;
         }
+
         whole.audit = worst_of(parts().map(|part| &part.audit), part);
         let (brokers, tags): (Vec<_>, Vec<_>) = self
             .histograms
@@ -91,11 +93,13 @@ impl Integrity {
             (&mut self.foreign, other.foreign),
             (&mut self.unverified, other.unverified),
         ];
+
         for (sum, count) in counts {
             if let Some(count) = count {
                 *sum = Some(sum.unwrap_or(0) + count);
             }
         }
+
         self.examples.extend(other.examples.iter().cloned());
         self.violations.extend(other.violations.iter().cloned());
         self.gaps.extend(other.gaps.iter().cloned());
@@ -121,6 +125,7 @@ fn worst_of<'a>(audits: impl Iterator<Item = &'a Audit>, part: &str) -> Audit {
         Light::Amber => 2,
         Light::Red => 3,
     };
+
     let mut entries: Vec<Entry> = Vec::new();
     for (number, audit) in audits.enumerate() {
         for entry in &audit.entries {
@@ -135,6 +140,7 @@ fn worst_of<'a>(audits: impl Iterator<Item = &'a Audit>, part: &str) -> Audit {
             }
         }
     }
+
     Audit { entries }
 }
 
@@ -164,6 +170,7 @@ mod tests {
         let mut sum = Sum::default();
         sum.add(part(100, Light::Red), nowhere);
         sum.add(part(50, Light::Green), nowhere);
+
         let whole = sum.finish("incarnation").unwrap();
         assert_eq!(whole.throughput.acked, 150);
         assert_eq!((whole.errors.failed, whole.errors.by_name["x"]), (2, 4));

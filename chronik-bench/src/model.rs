@@ -317,6 +317,7 @@ impl Integrity {
                 count(self.corrupt)
             ));
         }
+
         text.push('.');
         text
     }
@@ -343,13 +344,16 @@ impl BenchResult {
         let violations = self.integrity.violations.iter();
         let integrity =
             violations.map(|violation| (Exit::Integrity, format!("integrity: {violation}")));
+
         // A user who interrupts a run expects it to be unverified.
-        let problem = match self.is_interrupted() {
-            true => Exit::Interrupted,
-            false => Exit::Inconclusive,
+        let problem = if self.is_interrupted() {
+            Exit::Interrupted
+        } else {
+            Exit::Inconclusive
         };
         let gaps = self.integrity.gaps.iter();
         let gaps = gaps.map(|gap| (problem, format!("integrity: {gap}")));
+
         audit.chain(integrity).chain(gaps).fold(
             (Exit::Pass, Vec::new()),
             |(exit, mut reasons), (worse, reason)| {

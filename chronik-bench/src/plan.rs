@@ -99,6 +99,7 @@ impl Plan {
                  fast as the cluster responds",
             ));
         }
+
         let size = arguments.message_size.clone();
         let drive = drive(arguments, size.mean_bytes())?;
         let producers = producer_count(&arguments.producers, &drive)?;
@@ -108,10 +109,12 @@ impl Plan {
         if transaction_messages == Some(0) {
             return Err(usage("--transactional needs at least one message"));
         }
+
         let idempotent = arguments.idempotent || transaction_messages.is_some();
         if idempotent && !["all", "-1"].contains(&arguments.acks.as_str()) {
             return Err(usage("--idempotent needs --acks all"));
         }
+
         // Consumed records need a header with their intended send time and their origin.
         let is_recognised = arguments.verify == Verify::Full
             || matches!(arguments.mode, Mode::E2e | Mode::Fanout | Mode::RoundTrip);
@@ -120,12 +123,14 @@ impl Plan {
                 "--verify full and the modes e2e, fanout and round-trip need messages of at least 48 bytes",
             ));
         }
+
         let groups = match (arguments.groups, arguments.mode) {
             (Some(groups), Mode::Fanout | Mode::Connect) => groups,
             (Some(_), _) => return Err(usage("--groups is for --mode fanout and connect")),
             (None, Mode::Fanout) => 3,
             (None, _) => 1,
         };
+
         if groups == 0
             || arguments.consumers == 0
             || arguments.topics == 0
@@ -135,9 +140,11 @@ impl Plan {
                 "--groups, --consumers, --topics and --partitions must be at least 1",
             ));
         }
+
         if !(0.0..=1.0).contains(&arguments.entropy) {
             return Err(usage("--entropy must be between 0 and 1"));
         }
+
         let client = ClientSettings::new(arguments, &drive, producers, idempotent, properties);
         Ok(Self {
             bootstrap: arguments.bootstrap_servers.clone(),
@@ -251,6 +258,7 @@ fn drive(arguments: &LoadArguments, mean_bytes: f64) -> Result<Drive, BenchError
             _ => Ok(Drive::Closed { concurrency }),
         };
     };
+
     Ok(Drive::Open {
         profile,
         arrival: arguments.arrival,
@@ -306,9 +314,10 @@ fn warmup(arguments: &LoadArguments) -> Result<Warmup, BenchError> {
 
 fn pacing(no_spin: bool) -> Pacing {
     let cores = thread::available_parallelism().map_or(1, usize::from);
-    match no_spin || cores < SPIN_CORES_MIN {
-        true => Pacing::Sleep,
-        false => Pacing::Spin,
+    if no_spin || cores < SPIN_CORES_MIN {
+        Pacing::Sleep
+    } else {
+        Pacing::Spin
     }
 }
 

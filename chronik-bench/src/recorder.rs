@@ -131,6 +131,7 @@ impl Recorder {
         if now_ns < self.second_end_ns {
             return;
         }
+
         let second = now_ns / INTERVAL_NS;
         self.second_end_ns = (second + 1) * INTERVAL_NS;
         let next = Snapshot {
@@ -180,6 +181,7 @@ impl Recorder {
             counters.window_acked_bytes += bytes;
             counters.completed_at(now_ns);
         }
+
         phase
     }
 
@@ -242,6 +244,7 @@ impl Counters {
             last_completion_ns,
             first_completion_ns,
         } = other;
+
         self.sent += sent;
         self.acked += acked;
         self.acked_bytes += acked_bytes;
@@ -268,6 +271,7 @@ impl Counters {
         self.operations += operations;
         self.flight_untimed_us += flight_untimed_us;
         self.last_completion_ns = self.last_completion_ns.max(*last_completion_ns);
+
         self.first_completion_ns = match (self.first_completion_ns, *first_completion_ns) {
             (0, other) => other,
             (mine, 0) => mine,
@@ -358,12 +362,14 @@ mod tests {
             recorder.acknowledged(now, now + 1, 100);
             recorder.record(Tag::AckService, Phase::Window, 7);
         }
+
         let first = taken.recv().unwrap();
         assert_eq!((first.source, first.second), (4, 0));
         let rest = std::thread::spawn(move || drop(recorder));
         let last = taken.recv().unwrap();
         rest.join().unwrap();
         assert!(last.is_last);
+
         let acked = first.counters.acked + last.counters.acked;
         assert_eq!(acked, 5);
         assert_eq!(last.window.get(Tag::AckService).unwrap().len(), 4);
@@ -387,6 +393,7 @@ mod tests {
             last_completion_ns: 11,
             ..Counters::default()
         };
+
         let other = Counters {
             first_completion_ns: 5,
             last_completion_ns: 6,

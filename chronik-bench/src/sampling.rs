@@ -84,14 +84,17 @@ impl Subjects {
                 number => found.extend(number.parse().ok().map(|pid| (pid, format!("pid:{pid}")))),
             }
         }
+
         let folders = found
             .keys()
             .filter_map(|pid| Some((*pid, data_folder(*pid)?)));
         let urls = plan.metrics_urls.clone();
-        let connector = match urls.iter().any(|url| url.starts_with("https://")) {
-            true => plan.client.connector()?,
-            false => Connector::default(),
+        let connector = if urls.iter().any(|url| url.starts_with("https://")) {
+            plan.client.connector()?
+        } else {
+            Connector::default()
         };
+
         Ok(Self {
             folders: folders.collect(),
             brokers: found,
@@ -139,14 +142,16 @@ impl Subjects {
                 Some(HostRow {
                     disk_used_bytes: disk.map(|(used, _)| used),
                     disk_free_bytes: disk.map(|(_, free)| free),
-                    thread_cpu_seconds: match with_threads && name != GENERATOR {
-                        true => thread_cpu_seconds(pid),
-                        false => BTreeMap::new(),
+                    thread_cpu_seconds: if with_threads && name != GENERATOR {
+                        thread_cpu_seconds(pid)
+                    } else {
+                        BTreeMap::new()
                     },
                     ..HostRow::of_sample(at_s, name.to_owned(), &sample)
                 })
             })
             .collect();
+
         rows.extend(
             self.urls
                 .iter()
@@ -190,14 +195,16 @@ impl HostRow {
     }
 
     fn of_page(at_s: f64, url: &str, secured: &Connector) -> Option<Self> {
-        let client = match url.starts_with("https://") {
-            true => secured.http_client_builder(),
-            false => Connector::default().http_client_builder(),
+        let client = if url.starts_with("https://") {
+            secured.http_client_builder()
+        } else {
+            Connector::default().http_client_builder()
         };
         let response = client.timeout(PAGE_TIMEOUT).build().ok()?.get(url).send();
         let page = response.ok()?.error_for_status().ok()?.text().ok()?;
         let metrics = parse_metrics(&page);
         let value = |name: &str| metrics.get(name).copied();
+
         Some(Self {
             at_s,
             subject: url.to_owned(),
@@ -270,12 +277,14 @@ fn listeners(brokers: &[BrokerAddress]) -> BTreeMap<u32, String> {
     if ports.is_empty() {
         return BTreeMap::new();
     }
+
     let sockets: BTreeMap<String, i32> = ["/proc/net/tcp", "/proc/net/tcp6"]
         .iter()
         .filter_map(|path| fs::read_to_string(path).ok())
         .flat_map(|table| listening_inodes(&table))
         .filter_map(|(port, inode)| Some((format!("socket:[{inode}]"), *ports.get(&port)?)))
         .collect();
+
     let processes = fs::read_dir("/proc").into_iter().flatten();
     let holders = processes
         .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
@@ -313,7 +322,9 @@ fn listening_inodes(table: &str) -> Vec<(u16, String)> {
         .skip(1)
         .filter_map(|line| {
             let fields: Vec<&str> = line.split_whitespace().collect();
-            let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
+            let local = fields.get(1)?;
+            let state = fields.get(3)?;
+            let inode = fields.get(9)?;
             let (_, port) = local.rsplit_once(':')?;
             let port = u16::from_str_radix(port, 16).ok()?;
             (*state == LISTENING).then(|| (port, (*inode).to_owned()))
@@ -336,7 +347,8 @@ mod tests {
     #[test]
     fn a_child_that_holds_the_same_socket_is_not_the_broker() {
         let holder = |pid| (pid, "broker 1".to_owned());
-        let (parent, child) = (std::os::unix::process::parent_id(), std::process::id());
+        let parent = std::os::unix::process::parent_id();
+        let child = std::process::id();
         assert_eq!(
             without_children([holder(parent), holder(child)].into()),
             [holder(parent)].into()

@@ -67,8 +67,11 @@ impl Signals {
         if self.take_interrupt() {
             self.is_over.store(true, Ordering::Relaxed);
         }
-        let is_late = |first: &Instant| first.elapsed() >= GRACE;
-        self.is_over.load(Ordering::Relaxed) || self.first.get().is_some_and(is_late)
+        self.is_over.load(Ordering::Relaxed)
+            || self
+                .first
+                .get()
+                .is_some_and(|first| first.elapsed() >= GRACE)
     }
 
     /// Runs work that cannot check for signals on its own thread, and abandons it if the run must stop first.
@@ -81,6 +84,7 @@ impl Signals {
             // The receiver is gone if the work was abandoned.
             let _ = sender.send(work());
         });
+
         loop {
             match receiver.recv_timeout(POLL_INTERVAL) {
                 Ok(done) => return done,

@@ -128,6 +128,7 @@ fn parse(part: &str) -> Option<Condition> {
             (Subject::Latency(name), bound.as_secs_f64() * 1e6)
         }
     };
+
     Some(Condition {
         subject,
         relation,

@@ -85,6 +85,7 @@ impl ClientStatistics {
             },
             ..Counts::default()
         };
+
         for broker in report.brokers.values() {
             counts.retries += broker.txretries;
             counts.timeouts += broker.req_timeouts;
@@ -98,6 +99,7 @@ impl ClientStatistics {
                 self.throttle_us.add(broker.throttle.as_ref(), 1e3);
             }
         }
+
         if report.client_type == "producer" {
             for topic in report.topics.values() {
                 self.batch_bytes.add(Some(&topic.batchsize), 1.0);
@@ -112,12 +114,12 @@ impl ClientStatistics {
         let clients = self.latest.values();
         clients
             .map(|counts| {
-                let (first, last) = (counts.wire_before, counts.wire);
-                match last.at_us > first.at_us {
-                    true => {
-                        (last.bytes - first.bytes) as f64 * 1e6 / (last.at_us - first.at_us) as f64
-                    }
-                    false => 0.0,
+                let first = counts.wire_before;
+                let last = counts.wire;
+                if last.at_us > first.at_us {
+                    (last.bytes - first.bytes) as f64 * 1e6 / (last.at_us - first.at_us) as f64
+                } else {
+                    0.0
                 }
             })
             .sum()
@@ -187,6 +189,7 @@ mod tests {
             };
             statistics.take(report);
         }
+
         assert_eq!(statistics.wire_bytes_per_second(), 1_000.0);
     }
 

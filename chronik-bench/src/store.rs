@@ -65,6 +65,7 @@ impl Store {
             let line = json!({"second": row.second, "errors": row.errors});
             write_line(&mut self.errors, &line, &mut self.problem);
         }
+
         self.write_log(interval);
         // If the tool is killed, all complete seconds survive; if the machine crashes, all but the last ten.
         let outcome = self.flush();
@@ -186,9 +187,10 @@ pub(crate) fn has_result(dir: &Path) -> bool {
 
 /// Reads a result from its file or its folder.
 pub(crate) fn read_result(path: &Path) -> Result<BenchResult, BenchError> {
-    let file = match path.is_dir() {
-        true => path.join(RESULT),
-        false => path.to_path_buf(),
+    let file = if path.is_dir() {
+        path.join(RESULT)
+    } else {
+        path.to_path_buf()
     };
     read_json(&file)
 }
@@ -225,11 +227,13 @@ pub(crate) fn read_histograms(dir: &Path, into: &mut Vec<(String, Histogram<u64>
         let LogEntry::Interval(interval) = entry else {
             continue;
         };
+
         let encoded = base64(interval.encoded_histogram());
         let read = Deserializer::new().deserialize::<u64, _>(&mut encoded.as_slice());
         let (Ok(histogram), Some(tag)) = (read, interval.tag()) else {
             continue;
         };
+
         let tag = tag.as_str();
         let at = into.iter().position(|(found, _)| found == tag);
         let at = at.unwrap_or_else(|| {
@@ -246,10 +250,13 @@ pub(crate) fn read_histograms(dir: &Path, into: &mut Vec<(String, Histogram<u64>
 /// Decodes the standard base64 alphabet; other characters are skipped.
 fn base64(text: &str) -> Vec<u8> {
     const LETTERS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+
     let values = text
         .bytes()
         .filter_map(|letter| LETTERS.iter().position(|found| *found == letter));
-    let (mut bits, mut count, mut bytes) = (0u32, 0, Vec::new());
+    let mut bits = 0u32;
+    let mut count = 0;
+    let mut bytes = Vec::new();
     for value in values {
         bits = (bits << 6 | value as u32) & 0xffff;
         count += 6;
@@ -258,6 +265,7 @@ fn base64(text: &str) -> Vec<u8> {
             bytes.push((bits >> count) as u8);
         }
     }
+
     bytes
 }
 
@@ -312,6 +320,7 @@ mod tests {
         };
         interval.window.record(Tag::AckResponse, 1_234);
         interval.window.record(Tag::Broker(2), 99);
+
         let row = interval.row("window", 5);
         store.interval(&interval, &row);
         let result = BenchResult {
@@ -331,12 +340,14 @@ mod tests {
         let mut interval = Interval::default();
         interval.window.record(Tag::EndToEnd, 500);
         store.interval(&interval, &interval.row("window", 0));
+
         let bytes = fs::read(store.dir().join("latency.hlog")).unwrap();
         assert!(bytes.starts_with(b"#[Histogram log format version 1.3]"));
         let mut read = Vec::new();
         read_histograms(store.dir(), &mut read);
         read_histograms(store.dir(), &mut read);
         assert_eq!(read.len(), 1);
+
         let (tag, histogram) = &read[0];
         assert_eq!(tag, "e2e");
         assert_eq!((histogram.len(), histogram.max()), (2, 500));

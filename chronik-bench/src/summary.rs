@@ -79,6 +79,7 @@ pub(crate) fn summarize(
         throughput,
         ..BenchResult::default()
     };
+
     if measurement.end != EndReason::Running {
         result.audit = audit::audit(plan, measurement, &result);
     }
@@ -96,14 +97,16 @@ fn time(measurement: &Measurement) -> Time {
         EndReason::Interrupted => INTERRUPTED,
         EndReason::Running => "running",
     };
+
     let drain_ns = measurement
         .drained_ns
         .saturating_sub(measurement.window_end_ns);
     Time {
         started_utc: measurement.started.map(clock::utc_ms).unwrap_or_default(),
-        warmup_s: match measurement.has_window {
-            true => measurement.window_start_ns as f64 / 1e9,
-            false => 0.0,
+        warmup_s: if measurement.has_window {
+            measurement.window_start_ns as f64 / 1e9
+        } else {
+            0.0
         },
         window_s: measurement.window_s(),
         window_end: end.to_owned(),
@@ -125,6 +128,7 @@ fn target(
             format!("{}:{}", broker.host, broker.port),
         )
     });
+
     let first = topics.first();
     Target {
         bootstrap: plan.bootstrap.clone(),
@@ -198,10 +202,14 @@ pub(crate) fn mode_name(mode: Mode) -> &'static str {
 fn throughput(plan: &Plan, measurement: &Measurement) -> Throughput {
     let totals = &measurement.totals;
     let window_s = measurement.window_s();
-    let per_second = |count: u64| match window_s > 0.0 {
-        true => count as f64 / window_s,
-        false => 0.0,
+    let per_second = |count: u64| {
+        if window_s > 0.0 {
+            count as f64 / window_s
+        } else {
+            0.0
+        }
     };
+
     let is_reading = plan.measures_reading();
     let msgs_per_second = per_second(totals.window_acked);
     let consumed_msgs_per_second = per_second(totals.window_consumed);
@@ -216,6 +224,7 @@ fn throughput(plan: &Plan, measurement: &Measurement) -> Throughput {
         }
         _ => None,
     };
+
     Throughput {
         acked: totals.window_acked,
         msgs_per_second,
@@ -224,9 +233,10 @@ fn throughput(plan: &Plan, measurement: &Measurement) -> Throughput {
         consumed: totals.window_consumed,
         consumed_msgs_per_second,
         consumed_mb_per_second: per_second(totals.window_consumed_bytes) / MEGABYTE,
-        headline_per_second: match is_reading {
-            true => consumed_msgs_per_second,
-            false => msgs_per_second,
+        headline_per_second: if is_reading {
+            consumed_msgs_per_second
+        } else {
+            msgs_per_second
         },
         achieved_of_target: target,
         spread: spread(measurement, is_reading),
@@ -249,14 +259,19 @@ fn due_messages(profile: &crate::pacer::Profile, measurement: &Measurement) -> f
 fn spread(measurement: &Measurement, is_reading: bool) -> RateSpread {
     let rates: Vec<f64> = measurement
         .window_rows()
-        .map(|row| match is_reading {
-            true => row.consumed as f64,
-            false => row.acked as f64,
+        .map(|row| {
+            if is_reading {
+                row.consumed as f64
+            } else {
+                row.acked as f64
+            }
         })
         .collect();
+
     if rates.is_empty() {
         return RateSpread::default();
     }
+
     let variation = stats::variation(&rates);
     RateSpread {
         min: rates.iter().copied().fold(f64::INFINITY, f64::min),
@@ -272,15 +287,17 @@ fn spread(measurement: &Measurement, is_reading: bool) -> RateSpread {
 
 fn latency(plan: &Plan, measurement: &Measurement) -> LatencySection {
     let mut section = LatencySection {
-        basis: match plan.is_open_loop() {
-            true => "intended send",
-            false => "actual send (closed loop: a stall slows the load, so latency understates it)",
+        basis: if plan.is_open_loop() {
+            "intended send"
+        } else {
+            "actual send (closed loop: a stall slows the load, so latency understates it)"
         }
         .to_owned(),
         clamped: measurement.totals.clamped,
         censored: measurement.totals.censored + measurement.totals.unsent + measurement.unread,
         ..LatencySection::default()
     };
+
     for (tag, histogram) in measurement.window.iter() {
         match tag {
             Tag::Broker(id) => {
@@ -293,6 +310,7 @@ fn latency(plan: &Plan, measurement: &Measurement) -> LatencySection {
             }
         }
     }
+
     let candidates: &[Tag] = match plan.mode {
         // Report the producers' latency while the backlog is drained.
         _ if plan.until_drained => &[Tag::AckResponse, Tag::AckService],
@@ -302,6 +320,7 @@ fn latency(plan: &Plan, measurement: &Measurement) -> LatencySection {
         Mode::Metadata => &[Tag::TopicCreate],
         _ => &[Tag::AckResponse, Tag::AckService],
     };
+
     section.headline = candidates
         .iter()
         .find(|tag| measurement.window.get(**tag).is_some())
@@ -340,6 +359,7 @@ fn errors(measurement: &Measurement) -> Errors {
     if measurement.undecided_at_end > 0 {
         by_name.insert("NeverReported".to_owned(), measurement.undecided_at_end);
     }
+
     Errors {
         failed: measurement.totals.failed,
         // Messages due within the window may have failed after it.
@@ -369,6 +389,7 @@ fn integrity(plan: &Plan, measurement: &Measurement) -> Integrity {
         transaction_markers: totals.markers,
         ..Integrity::default()
     };
+
     if !measurement.offsets_before.is_empty() && !measurement.offsets_after.is_empty() {
         let growth: i64 = measurement
             .offsets_after
@@ -383,18 +404,21 @@ fn integrity(plan: &Plan, measurement: &Measurement) -> Integrity {
             .sum();
         let growth = u64::try_from(growth).unwrap_or(0);
         integrity.offset_growth = Some(growth);
+
         let stored = growth.saturating_sub(totals.markers);
         if stored < totals.acked {
             let message = format!(
                 "{} records were acknowledged, but the logs grew by {stored} only",
                 totals.acked
             );
-            match plan.guarantees_durability() {
-                true => integrity.violations.push(message),
-                false => integrity.allowed.push(message),
+            if plan.guarantees_durability() {
+                integrity.violations.push(message)
+            } else {
+                integrity.allowed.push(message)
             }
         }
     }
+
     if let Some(verification) = &measurement.verification {
         add_verification(plan, verification, &mut integrity);
     }
@@ -404,6 +428,7 @@ fn integrity(plan: &Plan, measurement: &Measurement) -> Integrity {
             totals.acked
         ));
     }
+
     integrity
 }
 
@@ -420,30 +445,35 @@ fn add_verification(
     integrity.corrupt = Some(counts.corrupt.count);
     integrity.foreign = Some(verification.foreign);
     integrity.unverified = Some(verification.unverified);
+
     if let Some(problem) = &verification.problem {
         integrity.gaps.push(format!(
             "{} acknowledged records were not verified: {problem}",
             verification.unverified
         ));
     }
+
     let mut judge = |what: &str, tally: &chronik_check::Tally, is_guaranteed: bool| {
         if tally.count == 0 {
             return;
         }
+
         integrity.examples.extend(
             tally
                 .examples
                 .iter()
                 .map(|example| format!("{what}: {example}")),
         );
-        match is_guaranteed {
-            true => integrity
+
+        if is_guaranteed {
+            integrity
                 .violations
-                .push(format!("{} records {what}", tally.count)),
-            false => integrity.allowed.push(format!(
+                .push(format!("{} records {what}", tally.count))
+        } else {
+            integrity.allowed.push(format!(
                 "{} records {what}, which the producer's settings allow",
                 tally.count
-            )),
+            ))
         }
     };
     judge("lost", &counts.lost, plan.guarantees_durability());
@@ -480,7 +510,8 @@ pub(crate) fn resources_of<'a>(
 }
 
 fn resource(subject: &str, rows: &[&HostRow], throughput: &Throughput) -> Resource {
-    let (first, last) = (rows[0], rows[rows.len() - 1]);
+    let first = rows[0];
+    let last = rows[rows.len() - 1];
     let seconds = last.at_s - first.at_s;
     let rate = |of: fn(&HostRow) -> Option<f64>| Some((of(last)? - of(first)?) / seconds);
     let max =
@@ -496,6 +527,7 @@ fn resource(subject: &str, rows: &[&HostRow], throughput: &Throughput) -> Resour
     let per_gb = |per_second: f64| {
         (bytes_per_second > 0.0).then(|| per_second / bytes_per_second * GIGABYTE)
     };
+
     Resource {
         subject: subject.to_owned(),
         cores_used,
@@ -513,7 +545,8 @@ fn resource(subject: &str, rows: &[&HostRow], throughput: &Throughput) -> Resour
 }
 
 fn sync_mean_us(first: &HostRow, last: &HostRow) -> Option<f64> {
-    let ((seconds_before, count_before), (seconds, count)) = (first.syncs()?, last.syncs()?);
+    let (seconds_before, count_before) = first.syncs()?;
+    let (seconds, count) = last.syncs()?;
     let count = count - count_before;
     (count > 0.0).then(|| (seconds - seconds_before) / count * 1e6)
 }
@@ -530,16 +563,19 @@ fn verdict(result: &BenchResult, measurement: &Measurement) -> Verdict {
         exit = exit.worst(Exit::Interrupted);
         reasons.push(reason.to_owned());
     }
+
     if measurement.end == EndReason::Silence {
         exit = exit.worst(Exit::Inconclusive);
         reasons.push("consumers stopped receiving records before the end of the topic".to_owned());
     }
+
     if !measurement.has_window {
         reasons.push("the measurement window never opened, so nothing was measured".to_owned());
     }
     let (problem, problems) = result.problems();
     exit = exit.worst(problem);
     reasons.extend(problems);
+
     Verdict {
         exit: Some(exit),
         code: exit.code(),

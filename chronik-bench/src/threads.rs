@@ -27,6 +27,7 @@ pub(crate) fn costs(rows: &[&HostRow], cpu_s_per_gb: Option<f64>) -> Vec<ThreadC
     let (Some(first), Some(last)) = (sampled().next(), sampled().next_back()) else {
         return Vec::new();
     };
+
     let before: BTreeMap<u32, (&str, f64)> = threads_of(first).collect();
     // A thread that has exited counts up to its last sample.
     let after: BTreeMap<u32, (&str, f64)> = sampled().flat_map(|row| threads_of(row)).collect();
@@ -37,6 +38,7 @@ pub(crate) fn costs(rows: &[&HostRow], cpu_s_per_gb: Option<f64>) -> Vec<ThreadC
             by_name.entry(without_number(name)).or_default().push(used);
         }
     }
+
     // The process's time includes threads that no sample saw. The two differ by rounding too.
     let of_process = last.cpu_seconds.unwrap_or(0.0) - first.cpu_seconds.unwrap_or(0.0);
     let total = of_process.max(by_name.values().flatten().sum());
@@ -125,6 +127,7 @@ mod tests {
                 )
             })
             .collect();
+
         assert_eq!(
             cells,
             [

@@ -75,11 +75,13 @@ impl Cluster {
             .map_or(CONNECT_TIMEOUT, Duration::from_millis);
         let consumer = &cluster.metadata_client;
         let failed = consumer.fetch_metadata(Some(NO_TOPIC), timeout).err();
+
         // Any other error comes from a broker that is connected and may only be slow: later requests wait longer.
         let code = failed.and_then(|failed| failed.rdkafka_error_code());
         if code != Some(RDKafkaErrorCode::BrokerTransportFailure) {
             return Ok(cluster);
         }
+
         // Passes the first queued error to the context.
         let _ = consumer.poll(POLL_INTERVAL);
         let reason = consumer.client().context().0.get().cloned();
@@ -110,6 +112,7 @@ impl Cluster {
                 "fetching broker metadata",
                 &self.bootstrap,
             ))?;
+
         let brokers = metadata.brokers().iter().map(|broker| BrokerAddress {
             id: broker.id(),
             host: broker.host().to_owned(),
@@ -134,12 +137,14 @@ impl Cluster {
                 "fetching topic metadata",
                 &self.bootstrap,
             ))?;
+
         let Some(topic) = metadata.topics().iter().find(|topic| topic.name() == name) else {
             return Ok(None);
         };
         if topic.error().is_some() || topic.partitions().is_empty() {
             return Ok(None);
         }
+
         let mut partitions: Vec<_> = topic.partitions().iter().collect();
         partitions.sort_by_key(|partition| partition.id());
         Ok(Some(TopicLayout {
@@ -174,6 +179,7 @@ impl Cluster {
         if let Some(layout) = self.layout(name)? {
             return Ok(layout);
         }
+
         let brokers = self.brokers()?.len() as u32;
         let replicas = replication_factor.unwrap_or(brokers.clamp(1, 3));
         self.create_topic(name, partitions, replicas, configs)?;
@@ -189,6 +195,7 @@ impl Cluster {
                     ..layout
                 });
             }
+
             if begin.elapsed() > REQUEST_TIMEOUT {
                 return Err(BenchError::CouldNotRun(format!(
                     "topic {name} was created but has no leaders after {REQUEST_TIMEOUT:?}"
@@ -216,6 +223,7 @@ impl Cluster {
         for (key, value) in configs {
             topic = topic.set(key, value);
         }
+
         let results = block_on(self.admin.create_topics([&topic], &options()))
             .map_err(BenchError::cluster("creating a topic", &self.bootstrap))?;
         accepted(
@@ -254,6 +262,7 @@ impl Cluster {
                         | RDKafkaErrorCode::UnknownTopicOrPartition
                 )
             });
+
             if !is_retriable || begin.elapsed() > REQUEST_TIMEOUT {
                 return Err(BenchError::cluster("listing offsets", &self.bootstrap)(
                     failed,

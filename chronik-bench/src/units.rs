@@ -84,7 +84,8 @@ pub(crate) fn count(text: &str) -> Result<u64, UnitError> {
 
 /// Returns one worker's share of a total; the remainder goes to the first workers.
 pub(crate) fn share(total: u64, index: u32, of: u32) -> u64 {
-    let (index, of) = (u64::from(index), u64::from(of));
+    let index = u64::from(index);
+    let of = u64::from(of);
     total / of + u64::from(index < total % of)
 }
 

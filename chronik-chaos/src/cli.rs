@@ -304,8 +304,9 @@ pub(crate) enum Profile {
 }
 
 fn parse_shards(text: &str) -> Result<String, &'static str> {
-    match text == chronik_local::VARYING_SHARDS || matches!(text.parse::<u8>(), Ok(1..=16)) {
-        true => Ok(text.to_owned()),
-        false => Err("expected 1 to 16, or `vary`"),
+    if text == chronik_local::VARYING_SHARDS || matches!(text.parse::<u8>(), Ok(1..=16)) {
+        Ok(text.to_owned())
+    } else {
+        Err("expected 1 to 16, or `vary`")
     }
 }

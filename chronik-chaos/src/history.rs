@@ -113,6 +113,7 @@ impl Recorder {
             procs: Arc::default(),
             has_violation,
         };
+
         journal.record(
             0,
             Action::Run(RunInfo {
@@ -238,9 +239,11 @@ impl Writer {
                     bytes.push(b'\n');
                 }
             }
+
             self.file.write_all(&bytes)?;
             self.rotate(bytes.len() as u64)?;
         }
+
         self.file.flush()?;
         match (self.rotation, self.checker) {
             (Some(rotation), Some(checker)) => {
@@ -255,18 +258,21 @@ impl Writer {
         let Some(rotation) = &mut self.rotation else {
             return Ok(());
         };
+
         rotation.file_bytes += line_bytes;
         if rotation.file_bytes < rotation.file_max_bytes
             || self.has_violation.load(Ordering::Relaxed)
         {
             return Ok(());
         }
+
         self.file.flush()?;
         let next = rotation
             .dir
             .join(format!("history-{}.jsonl", self.line + 1));
         self.file = BufWriter::new(File::create(&next)?);
         rotation.file_bytes = 0;
+
         let full = std::mem::replace(&mut rotation.current, next);
         rotation
             .previous
@@ -284,6 +290,7 @@ impl Writer {
         let Some(checker) = &mut self.checker else {
             return Ok(());
         };
+
         match checker.feed(self.line, event) {
             Err(malformed) if self.rotation.is_some() => return Err(io::Error::other(malformed)),
             // A malformed history is checked at the end, where the error can be reported.
@@ -296,6 +303,7 @@ impl Writer {
             }
             Ok(()) => {}
         }
+
         Ok(())
     }
 }
@@ -317,16 +325,19 @@ mod tests {
         let writer = Writer::rotating(dir.path(), Contract::Chronik, 1).unwrap();
         let (recorder, journal) = Recorder::spawn(writer, 1, Contract::Chronik).unwrap();
         (0..9).for_each(|_| journal.note("note", "text"));
+
         let crash = Action::ProcExit {
             node: Some(2),
             expected: false,
         };
         journal.record(0, crash);
+
         let read = || fs::read_to_string(dir.path().join(VIOLATIONS)).ok();
         let found = wait::until("the violation", Duration::from_secs(60), read).unwrap();
         assert!(found.contains("node 2 exited unexpectedly"), "{found}");
         drop(journal);
         recorder.finish().unwrap();
+
         let files = fs::read_dir(dir.path()).unwrap();
         let mut names: Vec<_> = files.map(|file| file.unwrap().file_name()).collect();
         names.sort();

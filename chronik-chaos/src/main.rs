@@ -30,10 +30,13 @@ use cli::{Arguments, Command};
 fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
         Command::Doctor => commands::doctor::doctor(),
-        Command::List { tags, mutants } => match mutants {
-            true => commands::list::mutants(),
-            false => commands::list::list(tags.as_deref()),
-        },
+        Command::List { tags, mutants } => {
+            if mutants {
+                commands::list::mutants()
+            } else {
+                commands::list::list(tags.as_deref())
+            }
+        }
         Command::Run(arguments) => commands::run::run(&arguments),
         Command::Check { run } => commands::check::check(&run),
         Command::Replay {

@@ -99,6 +99,7 @@ pub(crate) fn plan(scenario: &Scenario, seed: u64) -> Result<Vec<Planned>, NoSuc
             (None, None) => When::At(Duration::ZERO),
         };
         let every = step.every.map_or(Duration::ZERO, |every| every.0);
+
         for round in 0..step.repeat.unwrap_or(1) {
             planned.push(Planned {
                 id: if round == 0 {
@@ -114,13 +115,16 @@ pub(crate) fn plan(scenario: &Scenario, seed: u64) -> Result<Vec<Planned>, NoSuc
                 may_miss: false,
             });
         }
+
         ids.insert(id);
     }
+
     for (index, random) in scenario.random.iter().enumerate() {
         let rng = Rng::new(seed, &format!("schedule {index}"));
         let end = scenario.duration.0.as_secs_f64();
         add_random(&mut planned, random, rng, end);
     }
+
     if let Some(soak) = &scenario.soak {
         add_restarts(&mut planned, scenario, soak, Rng::new(seed, "restarts"));
     }
@@ -160,11 +164,13 @@ fn add_random(planned: &mut Vec<Planned>, random: &RandomSteps, mut rng: Rng, en
         if at >= end || weights == 0 {
             return;
         }
+
         let drawn = rng.below(u64::from(weights)) as u32;
         let stretch = 1.0 + rng.fraction();
         let Some(choice) = weighted(&random.pick, drawn) else {
             return;
         };
+
         let lasts = choice.lasts.0.mul_f64(stretch);
         planned.push(Planned {
             id: format!("{}-r{}", choice.fault, planned.len() + 1),
@@ -222,6 +228,7 @@ fn parse_after(text: &str, known: &BTreeSet<String>) -> Result<When, NoSuchStep>
     if !known.contains(id) {
         return Err(invalid());
     }
+
     Ok(When::After {
         id: id.to_owned(),
         edge,
@@ -293,6 +300,7 @@ random = [ { from = "10s", every = "2s", pick = [
         };
         assert_eq!(planned[3].when, expected);
         assert!(planned.len() > 10);
+
         for text in ["gone.healed", "cut.over", "cut.healed + 5", "cut"] {
             assert!(
                 parse_after(text, &BTreeSet::from(["cut".to_owned()])).is_err(),

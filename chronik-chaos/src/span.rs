@@ -72,6 +72,7 @@ mod tests {
             ("2m", 120_000),
             ("0s", 0),
         ];
+
         for (text, ms) in rows {
             assert_eq!(text.parse(), Ok(Span::from_ms(ms)), "{text}");
         }

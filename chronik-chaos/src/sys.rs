@@ -67,6 +67,7 @@ pub(crate) struct LoopDevice {
 /// Attaches a file to a free loop device; retries if another process takes the device first.
 pub(crate) fn attach_loop(image: &Path) -> io::Result<LoopDevice> {
     const TRIES: u32 = 32;
+
     let backing = OpenOptions::new().read(true).write(true).open(image)?;
     let control = OpenOptions::new()
         .read(true)
@@ -89,6 +90,7 @@ pub(crate) fn attach_loop(image: &Path) -> io::Result<LoopDevice> {
             Err(error) => return Err(error),
         }
     }
+
     Err(last_error)
 }
 
@@ -127,6 +129,7 @@ pub(crate) fn open_tun(name: &str) -> io::Result<File> {
     let mut request = interface_request(name);
     request.ifr_ifru.ifru_flags =
         libc::c_short::try_from(libc::IFF_TUN | libc::IFF_NO_PI).expect("the flags fit");
+
     // SAFETY: the request reads and writes one `struct ifreq`, alive until the call returns.
     check(unsafe {
         libc::ioctl(
@@ -151,6 +154,7 @@ pub(crate) fn configure_interface(
         request.ifr_ifru.ifru_netmask = socket_address(mask);
         interface_call(&socket, libc::SIOCSIFNETMASK as libc::Ioctl, &mut request)?;
     }
+
     let mut request = interface_request(name);
     request.ifr_ifru.ifru_flags =
         libc::c_short::try_from(libc::IFF_UP | libc::IFF_RUNNING).expect("the flags fit");
@@ -242,8 +246,10 @@ pub(crate) fn skip_fsync() -> io::Result<()> {
     const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
     const JUMP_IF_EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
     const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
+
     let step = |code: u16, jt: u8, k: u32| libc::sock_filter { code, jt, jf: 0, k };
     let calls = [libc::SYS_fsync, libc::SYS_fdatasync, libc::SYS_syncfs];
+
     // The system call number is the first word of the filter's input.
     let mut filter = vec![step(LOAD, 0, 0)];
     for (index, call) in calls.iter().enumerate() {
@@ -251,6 +257,7 @@ pub(crate) fn skip_fsync() -> io::Result<()> {
         let call = u32::try_from(*call).expect("call numbers are small");
         filter.push(step(JUMP_IF_EQUAL, jump_distance, call));
     }
+
     filter.push(step(RETURN, 0, libc::SECCOMP_RET_ALLOW));
     // An errno of zero makes the call succeed without doing anything.
     filter.push(step(RETURN, 0, libc::SECCOMP_RET_ERRNO));
@@ -258,6 +265,7 @@ pub(crate) fn skip_fsync() -> io::Result<()> {
         len: u16::try_from(filter.len()).expect("a short filter"),
         filter: filter.as_mut_ptr(),
     };
+
     // SAFETY: the first call takes numbers only; the second one reads a filter that lives until it returns.
     unsafe {
         check(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))?;

@@ -53,12 +53,14 @@ fn main() {
     let members = vec![sender.member(), receiver.member()];
     sender.peers.set_members(members.clone());
     receiver.peers.set_members(members);
+
     let hello = sender.peers.hello(receiver.id, Duration::from_secs(10));
     sender.runtime.block_on(hello).unwrap();
     println!(
         "{}",
         latency("control lane, nothing else", &sender, receiver.id, 2)
     );
+
     let before = cpu_by_thread_name();
     let start = Instant::now();
     let shard = {
@@ -69,11 +71,13 @@ fn main() {
             .spawn(move || send(peers, to, &arguments))
             .unwrap()
     };
+
     let seconds = Arguments::parse().seconds;
     println!(
         "{}",
         latency("control lane, beside bulk", &sender, receiver.id, seconds)
     );
+
     let rejected = shard.join().unwrap();
     let elapsed = start.elapsed().as_secs_f64();
     let gigabytes = received.load(Ordering::Relaxed) as f64 / 1e9;
@@ -81,6 +85,7 @@ fn main() {
         "bulk: {:.0} MB/s over {elapsed:.1} s, {rejected} rejected because the lane was full",
         gigabytes * 1e3 / elapsed
     );
+
     let mut total = 0.0;
     for (name, cpu) in cpu_by_thread_name() {
         let earlier = before.iter().find(|(other, _)| *other == name);
@@ -92,6 +97,7 @@ fn main() {
             seconds / elapsed
         );
     }
+
     println!(
         "  {:12} {:.3} CPU s per GB, {:.3} cores",
         "all",
@@ -151,6 +157,7 @@ impl Node {
             planted: chronik_fault::Planted::NOTHING,
             metrics: Arc::<Metrics>::default(),
         });
+
         let (stop, stopping) = watch::channel(false);
         runtime.spawn(transport.run(listener, Arc::new(Counter(received)), stopping));
         Self {
@@ -174,6 +181,7 @@ impl Node {
 /// Sends like a shard: a few messages per loop iteration, then a flush. Returns how often the lane was full.
 fn send(mut peers: Peers, to: NodeId, arguments: &Arguments) -> u64 {
     const ITERATION: Duration = Duration::from_millis(1);
+
     let entry = Entry {
         data: vec![7; arguments.entry].into(),
         ..Entry::default()
@@ -181,16 +189,24 @@ fn send(mut peers: Peers, to: NodeId, arguments: &Arguments) -> u64 {
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgAppend);
     message.set_entries(vec![entry].into());
+
     let start = Instant::now();
-    let (mut sent, mut rejected) = (0u64, 0);
+    let mut sent = 0u64;
+    let mut rejected = 0;
     while start.elapsed() < Duration::from_secs(arguments.seconds) {
         let due = match arguments.rate {
             0 => u64::MAX,
             rate => rate * u64::try_from(start.elapsed().as_micros()).unwrap(),
         };
         while sent < due {
-            let message = message.clone();
-            match peers.send(to, Lane::Bulk, GroupMessage { group: 1, message }) {
+            match peers.send(
+                to,
+                Lane::Bulk,
+                GroupMessage {
+                    group: 1,
+                    message: message.clone(),
+                },
+            ) {
                 Ok(()) => sent += arguments.entry as u64,
                 Err(SendError::QueueFull) => {
                     rejected += 1;
@@ -199,9 +215,11 @@ fn send(mut peers: Peers, to: NodeId, arguments: &Arguments) -> u64 {
                 Err(other) => panic!("{other}"),
             }
         }
+
         peers.flush();
         thread::sleep(ITERATION);
     }
+
     println!(
         "bench-shard: {:.3} CPU s",
         cpu_of(Path::new("/proc/thread-self"))
@@ -222,6 +240,7 @@ fn latency(what: &str, sender: &Node, to: NodeId, seconds: u64) -> String {
         latencies.push(begin.elapsed());
         thread::sleep(Duration::from_millis(5));
     }
+
     latencies.sort();
     let at = |part: usize| latencies[(latencies.len() - 1) * part / 1000];
     format!(
@@ -255,5 +274,6 @@ fn cpu_by_thread_name() -> Vec<(String, f64)> {
             None => sums.push((name, seconds)),
         }
     }
+
     sums
 }

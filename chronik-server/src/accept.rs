@@ -135,6 +135,7 @@ impl Connections {
                 }
                 Poll::Pending
             });
+
             let accepted = tokio::select! {
                 biased;
                 Some(ended) = self.tasks.join_next_with_id() => {
@@ -143,6 +144,7 @@ impl Connections {
                 }
                 accepted = next => accepted,
             };
+
             match accepted {
                 Ok((stream, client)) => {
                     // If no slot can be freed, close it at once: a client left in the backlog would hang.
@@ -188,13 +190,16 @@ impl Connections {
         if crowded.is_none() && self.open.len() < self.cap {
             return true;
         }
+
         let cap = crowded.map_or(self.cap, |_| self.address_cap);
         self.report_full(client, cap, crowded.is_some());
         let Some(victim) = self.choose_victim(crowded, cap) else {
             return false;
         };
+
         let id = victim.id();
         victim.abort();
+
         // The descriptor is released only when the task has ended.
         while self.open.contains_key(&id)
             && let Some(ended) = self.tasks.join_next_with_id().await
@@ -212,6 +217,7 @@ impl Connections {
                     && address.is_none_or(|address| address == open.address)
             })
         };
+
         let oldest = |is_busy: bool| {
             connections(is_busy).min_by_key(|open| open.activity.0.changed_ns.load(Relaxed))
         };
@@ -228,22 +234,23 @@ impl Connections {
 
     fn report_full(&mut self, client: SocketAddr, cap: usize, is_of_address: bool) {
         let listener = self.listener;
-        let (counter, scope) = match is_of_address {
-            true => (
+        let (counter, scope) = if is_of_address {
+            (
                 &self.metrics.listener.address_full,
                 " for the client's address",
-            ),
-            false => (&self.metrics.listener.full, ""),
+            )
+        } else {
+            (&self.metrics.listener.full, "")
         };
         counter.at(listener).increment();
         if listener == Listener::Kafka {
             self.metrics.kafka.closed.at(Closing::Rejected).increment();
         }
-        match self.warnings.may_warn() {
-            true => {
-                warn!(?listener, cap, %client, "connection limit reached{scope}; closing a connection for each new one")
-            }
-            false => debug!(?listener, cap, %client, "connection limit reached{scope}"),
+
+        if self.warnings.may_warn() {
+            warn!(?listener, cap, %client, "connection limit reached{scope}; closing a connection for each new one")
+        } else {
+            debug!(?listener, cap, %client, "connection limit reached{scope}")
         }
     }
 
@@ -255,6 +262,7 @@ impl Connections {
                 _ => _ = self.open_by_address.remove(&address),
             }
         }
+
         if let Err(error) = ended
             && error.is_panic()
         {

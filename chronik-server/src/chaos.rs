@@ -45,6 +45,7 @@ mod hooks {
         if let Some(file) = &settings.stage_file {
             STAGE_FILE.get_or_init(|| file.clone());
         }
+
         settings.features.install();
         warn!(
             planted = fault.map_or("nothing", Fault::name),

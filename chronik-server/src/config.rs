@@ -495,10 +495,12 @@ impl Environment {
                 .into_owned(),
             ..Self::default()
         };
+
         for (name, text) in std::env::vars_os() {
             let Ok(name) = name.into_string() else {
                 continue;
             };
+
             #[cfg(feature = "chaos")]
             match name.as_str() {
                 "CHRONIK_CHAOS_MUTANT" => {
@@ -519,6 +521,7 @@ impl Environment {
                 }
                 _ => {}
             }
+
             environment.no_color |= name == "NO_COLOR" && !text.is_empty();
             if name == "NOTIFY_SOCKET" && !text.is_empty() {
                 environment.notify_socket = Some(text);
@@ -526,6 +529,7 @@ impl Environment {
                 environment.variables.push((name, text));
             }
         }
+
         environment.variables.sort();
         environment
     }

@@ -39,7 +39,8 @@ pub(crate) fn main() -> ExitCode {
     // Every file that this program creates holds cluster data: directories get mode 0700, files 0600.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     let environment = Environment::of_this_process();
-    let (no_color, chaos) = (environment.no_color, environment.chaos.clone());
+    let no_color = environment.no_color;
+    let chaos = environment.chaos.clone();
     let notify_socket = environment.notify_socket.clone();
     match cli::parse(std::env::args_os(), environment) {
         Ok(Invocation::Serve(sources)) => match load_for_serving(sources) {
@@ -88,8 +89,10 @@ fn serve(
     notify_socket: Option<&OsStr>,
 ) -> ExitCode {
     let log = logging::start(&loaded.config.log, no_color);
-    let (version, commit) = (env!("CARGO_PKG_VERSION"), chronik_cli::COMMIT);
+    let version = env!("CARGO_PKG_VERSION");
+    let commit = chronik_cli::COMMIT;
     info!(version, commit, "starting chronik-server");
+
     let planted = match chaos::install(chaos) {
         Ok(planted) => planted,
         Err(error) => {
@@ -97,6 +100,7 @@ fn serve(
             return ExitCode::from(USAGE_ERROR);
         }
     };
+
     for warning in &loaded.warnings {
         warn!("{warning}");
     }
@@ -107,8 +111,10 @@ fn serve(
             return ExitCode::from(FAILED);
         }
     };
+
     let metrics = Arc::new(Metrics::default());
     let outcome = runtime.block_on(server::run(loaded, planted, metrics, log, notify_socket));
+
     // Tasks that still run did not stop in time, so do not wait for them.
     runtime.shutdown_background();
     match outcome {
@@ -168,9 +174,11 @@ fn check(sources: Sources) -> ExitCode {
         Ok(more) => warnings.extend(more),
         Err(error) => return report_config_error(&error),
     }
+
     if let Err(error) = auth::check(&loaded.config) {
         return report_config_error(&error);
     }
+
     warnings.extend(auth::warnings(&loaded.config));
     let directory = &loaded.config.node.data_dir;
     match data_dir::check_writable(directory) {
@@ -179,6 +187,7 @@ fn check(sources: Sources) -> ExitCode {
         // A service manager may still create it, as systemd does for `StateDirectory`.
         Err(error) => warnings.push(error.to_string()),
     }
+
     let exposed = loaded.config.exposed_ports().into_iter();
     warnings.extend(exposed.map(|port| format!("other hosts can reach {port}")));
     let warnings: String = warnings
@@ -194,10 +203,12 @@ fn check(sources: Sources) -> ExitCode {
 
 /// Prints the result or the error as one JSON object, for both programs and people.
 fn restore(loaded: &Loaded, request: &RestoreRequest) -> ExitCode {
-    let newest = match request.new_cluster {
-        true => Newest::OfEachNode,
-        false => Newest::Overall,
+    let newest = if request.new_cluster {
+        Newest::OfEachNode
+    } else {
+        Newest::Overall
     };
+
     // A restore from a whole backup chooses its snapshots itself.
     let is_backup = stored::backup_address(&request.files).is_some();
     let names = if is_backup { &[][..] } else { &request.files };
@@ -229,9 +240,10 @@ fn with_files(
         Err(error) => (error.to_admin().to_json(), false),
     };
     let printed = print(&format!("{json}\n"));
-    match succeeded {
-        true => printed,
-        false => ExitCode::from(FAILED),
+    if succeeded {
+        printed
+    } else {
+        ExitCode::from(FAILED)
     }
 }
 
@@ -304,12 +316,17 @@ fn runtime(threads: ThreadCounts) -> io::Result<Runtime> {
         bulk_lanes = threads.bulk_lanes,
         "thread counts"
     );
+
     // The runtime starts all its workers first, and later only threads for blocking work.
     let started = AtomicUsize::new(0);
-    let name = move || match started.fetch_add(1, Ordering::Relaxed) < threads.workers {
-        true => "chronik-worker".to_owned(),
-        false => "blocking".to_owned(),
+    let name = move || {
+        if started.fetch_add(1, Ordering::Relaxed) < threads.workers {
+            "chronik-worker".to_owned()
+        } else {
+            "blocking".to_owned()
+        }
     };
+
     Builder::new_multi_thread()
         .worker_threads(threads.workers)
         .max_blocking_threads(threads.blocking_pool())

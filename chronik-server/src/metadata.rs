@@ -221,7 +221,10 @@ impl GroupStatus {
     }
 
     pub(crate) fn set_follower_lags(&self, lags: Vec<FollowerLag>) {
-        *(self.follower_lags.lock()).unwrap_or_else(PoisonError::into_inner) = lags;
+        *self
+            .follower_lags
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = lags;
     }
 
     pub(crate) fn size_bytes(&self) -> u64 {
@@ -325,6 +328,7 @@ mod tests {
             };
             view.catalog.nodes.insert(id, Arc::new(node));
         }
+
         let status = GroupStatus::default();
         status.publish(1, Some(nodes[0]));
         view.groups.insert(GROUP, Arc::new(status));
@@ -344,15 +348,18 @@ mod tests {
 
     #[test]
     fn the_digest_follows_a_status_until_it_is_dropped() {
-        let (tracker, leader) = (Arc::new(StatusTracker::default()), NodeId(1));
+        let tracker = Arc::new(StatusTracker::default());
+        let leader = NodeId(1);
         let status = GroupStatus::tracked(GROUP, tracker.clone());
         status.publish(1, Some(leader));
+
         let in_sync = tracker.digest(leader);
         status.add_lagging(NodeId(2));
         assert_ne!(tracker.digest(leader), in_sync);
         status.set_lagging(&[]);
         assert_eq!(tracker.digest(leader), in_sync);
         assert_eq!(tracker.take_changed(), BTreeSet::from([GROUP]));
+
         status.publish(1, Some(leader));
         assert!(tracker.take_changed().is_empty());
         drop(status);
@@ -369,6 +376,7 @@ mod tests {
         let now = Instant::now();
         view.unreachable.insert(NodeId(1), now);
         assert_eq!(ids(&view), [1, 2, 3]);
+
         let long_ago = now - ADVERTISED_AFTER_FAILURE;
         view.unreachable.insert(NodeId(1), long_ago);
         assert_eq!(ids(&view), [2, 3]);
@@ -383,15 +391,18 @@ mod tests {
         let soon = Instant::now() + Duration::from_secs(60);
         view.failover_pending.insert(NodeId(1), soon);
         assert!(view.failover_deadline() == Some(soon) && view.awaits_leader(&partition));
+
         let status = Arc::clone(&view.groups[&GROUP]);
         status.publish(2, Some(NodeId(2)));
         assert!(!view.awaits_leader(&partition));
         status.publish(3, None);
         assert!(view.awaits_leader(&partition));
+
         // A single remaining replica cannot elect a leader.
         view.unreachable.insert(NodeId(2), Instant::now());
         assert!(!view.awaits_leader(&partition));
         view.unreachable.clear();
+
         // A connection that broke long ago does not indicate a failover.
         status.publish(4, Some(NodeId(1)));
         view.failover_pending.insert(NodeId(1), Instant::now());

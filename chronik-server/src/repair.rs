@@ -102,7 +102,8 @@ impl Repairer {
 
     /// A leader knows only the damage that it has read, so it reads its whole log before this copy is given up.
     fn start_rebuild(&self, job: &RepairJob, leader: NodeId) -> Result<(), String> {
-        let (group, mut first_index) = (job.group, 0);
+        let group = job.group;
+        let mut first_index = 0;
         while first_index <= job.log.committed {
             first_index = match self.call(leader, &Request::VerifyLog { group, first_index }) {
                 Some(Reply::Verified { next_index }) if next_index > first_index => next_index,
@@ -111,12 +112,14 @@ impl Repairer {
             };
             self.pace(VERIFY_BYTES);
         }
+
         let deleted = || "the partition was deleted".to_owned();
         let (topic, number) = job.name.topic_partition().ok_or_else(deleted)?;
         let topic = self.broker.topic(topic).ok_or_else(deleted)?;
         if topic.partitions.get(number).map(|it| it.group) != Some(group) {
             return Err(deleted());
         }
+
         let command = Command::RebuildReplica {
             topic: topic.id,
             partition: number as u32,
@@ -132,6 +135,7 @@ impl Repairer {
             Ok(other) => return Err(format!("{other:?}")),
             Err(error) => return Err(error.to_string()),
         }
+
         warn!(partition = %job.name, %leader, "rebuilding the damaged replica of a compacted partition from its leader");
         self.broker.metrics().repair.rebuilds.increment();
         Ok(())
@@ -146,6 +150,7 @@ impl Repairer {
         if job.files.iter().any(is_newly_missing) {
             self.find_missing_files(job);
         }
+
         let mut report = RepairReport::default();
         for DamagedFile { damage, .. } in &job.files {
             match self.replace_file(job, damage) {
@@ -165,6 +170,7 @@ impl Repairer {
                 }
             }
         }
+
         // The operator's command ends with the damage report. A crash must not undo it after that.
         if job.consent.is_some() {
             self.runtime.block_on(self.shard.await_checkpoint());
@@ -210,13 +216,16 @@ impl Repairer {
                 Err(error) => return Err(error),
             }
         }
+
         if !losses.is_acceptable(job.consent.as_ref()) {
             return Ok(Some(losses));
         }
+
         // A peer's entries may hold records that this replica had compacted away, so the next pass starts over.
         // That also holds for a topic that is not compacted at the moment.
         replacement.commit(Some(0))?;
-        let (file, metrics) = (damage.path.display(), &self.broker.metrics().repair);
+        let file = damage.path.display();
+        let metrics = &self.broker.metrics().repair;
         if losses.needs_consent {
             let offsets = describe_offsets(&losses.offsets);
             warn!(partition = %job.name, %file, "skipped lost records at an operator's request: {offsets}");
@@ -225,6 +234,7 @@ impl Repairer {
             info!(partition = %job.name, %file, "repaired damaged data");
             metrics.completed.increment();
         }
+
         Ok(None)
     }
 
@@ -269,6 +279,7 @@ impl Repairer {
                 } => replacement.erase_through(last_index, term, next_offset as u64)?,
             }
         }
+
         Ok(())
     }
 
@@ -279,9 +290,10 @@ impl Repairer {
 
     fn pace(&self, bytes: usize) {
         let unpaced = self.unpaced_bytes.take() + bytes;
-        match unpaced < PAUSE_AFTER_BYTES {
-            true => self.unpaced_bytes.set(unpaced),
-            false => std::thread::sleep(Duration::from_secs(unpaced as u64) / BYTES_PER_SECOND),
+        if unpaced < PAUSE_AFTER_BYTES {
+            self.unpaced_bytes.set(unpaced)
+        } else {
+            std::thread::sleep(Duration::from_secs(unpaced as u64) / BYTES_PER_SECOND)
         }
     }
 }
@@ -294,9 +306,10 @@ fn row_of(checked: &CheckedEntry) -> Row {
         base_offset: checked.base_offset as u64,
         record_count: checked.offset_span,
         max_ts: checked.max_timestamp,
-        flags: match entry.changes_members {
-            true => CHANGES_MEMBERS,
-            false => 0,
+        flags: if entry.changes_members {
+            CHANGES_MEMBERS
+        } else {
+            0
         },
         version: 0,
         len: entry.data.len() as u32,

@@ -180,14 +180,17 @@ impl Request {
             Ok(None) => span.fail("UNREADABLE_REPLY"),
             Err(error) => span.fail(ErrorName(error)),
         }
+
         reply
     }
 
     /// Starts the receiver's span, if the sender traces the request.
     pub(crate) fn start_span(&self, parent: Option<TraceContext>, from: NodeId) -> Span {
-        let start =
-            |parent| Span::for_remote_parent(format_args!("peer/{}", VariantName(self)), parent);
-        let span = parent.map(start).unwrap_or_default();
+        let span = parent
+            .map(|parent| {
+                Span::for_remote_parent(format_args!("peer/{}", VariantName(self)), parent)
+            })
+            .unwrap_or_default();
         span.set_number("chronik.peer.id", from.0);
         span
     }
@@ -272,6 +275,7 @@ impl Request {
                 &mut out
             }
         };
+
         out.finish()
     }
 
@@ -417,6 +421,7 @@ impl Reply {
                 replies.iter().for_each(|reply| reply.write(&mut out));
             }
         }
+
         out.finish()
     }
 

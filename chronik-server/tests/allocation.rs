@@ -109,13 +109,14 @@ fn elements_that_grow() {
             for position in 0..12 {
                 let mut body = vec![0; position];
                 let count = 1_000_000u32;
-                match version >= dispatch::flexible_from(key) {
-                    true => body.extend([
+                if version >= dispatch::flexible_from(key) {
+                    body.extend([
                         count as u8 | 0x80,
                         (count >> 7) as u8 | 0x80,
                         (count >> 14) as u8,
-                    ]),
-                    false => body.extend(count.to_be_bytes()),
+                    ]);
+                } else {
+                    body.extend(count.to_be_bytes());
                 }
                 body.resize(3 << 20, fill);
                 check(request(key, version, &body));

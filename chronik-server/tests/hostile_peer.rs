@@ -64,10 +64,17 @@ fn invalid_raft_messages_are_dropped_and_counted() {
         let (_stop, stopping) = watch::channel(false);
         let cluster_id = Some(cluster_id.clone());
         let mut peers = runtime.block_on(connect(NodeId(3), cluster_id, victim, stopping));
-        let group = GroupUid::META.0;
-        let sent = peers.send(VICTIM, Lane::Control, GroupMessage { group, message });
+        let sent = peers.send(
+            VICTIM,
+            Lane::Control,
+            GroupMessage {
+                group: GroupUid::META.0,
+                message,
+            },
+        );
         sent.unwrap();
         peers.flush();
+
         wait::until("a dropped message", BOUND, || {
             (counter(cluster.node(1), "chronik_raft_invalid_messages_total") == Some(count))
                 .then_some(())
@@ -105,7 +112,8 @@ fn a_stranger_cannot_delete_a_topic_or_forge_a_leader() {
         origin: catalog::Origin { boot: 7, number: 1 },
         command: Command::DeleteTopics(vec![topic_id().unwrap()]),
     };
-    let (mut proposal, mut admin) = (Writer::new(), Writer::new());
+    let mut proposal = Writer::new();
+    let mut admin = Writer::new();
     proposal.u8(2).u8(3).raw(&delete.encode());
     admin.u8(2).u8(5).blob(&[]);
     let requests = [proposal.finish(), admin.finish()];
@@ -123,6 +131,7 @@ fn a_stranger_cannot_delete_a_topic_or_forge_a_leader() {
             let is_refused = matches!(&reply, Err(CallError::Rejected(why)) if why.contains("not known as a member"));
             assert!(is_refused, "{reply:?}");
         }
+
         let message = Message {
             msg_type: MessageType::MsgHeartbeat,
             from: ReplicaId::new(NodeId(claimed), 1).0,
@@ -130,8 +139,15 @@ fn a_stranger_cannot_delete_a_topic_or_forge_a_leader() {
             term: 1000,
             ..Message::default()
         };
-        let group = GroupUid::META.0;
-        let sent = peers.send(VICTIM, Lane::Control, GroupMessage { group, message });
+
+        let sent = peers.send(
+            VICTIM,
+            Lane::Control,
+            GroupMessage {
+                group: GroupUid::META.0,
+                message,
+            },
+        );
         sent.unwrap();
         peers.flush();
         wait::until("the refusals", BOUND, || {
@@ -159,6 +175,7 @@ fn start(runtime: &Runtime) -> (TempDir, Cluster, Listeners, Arc<str>) {
     let options = options.with("cluster.bootstrap", "all");
     let mut cluster = options.cluster_at(&listeners).unwrap();
     cluster.start().unwrap();
+
     let (_stop, stopping) = watch::channel(false);
     let peers = runtime.block_on(connect(NodeId(98), None, listeners[0], stopping));
     let cluster_id = wait::until("the cluster id", BOUND, || {
@@ -202,10 +219,12 @@ async fn connect(
         planted: chronik_fault::Planted::NOTHING,
         metrics: Arc::default(),
     });
+
     peers.set_members(vec![Member {
         node: VICTIM,
         peer_address: victim.peer.to_string(),
     }]);
+
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     tokio::spawn(transport.run(listener, Arc::new(Ignore), stopping));
     peers.hello(VICTIM, BOUND).await.unwrap();

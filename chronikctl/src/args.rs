@@ -167,6 +167,7 @@ mod tests {
         assert_eq!(rate("1.5MiB/s"), Ok(Rate(Some(3 << 19))));
         assert_eq!(rate("800kB"), Ok(Rate(Some(800_000))));
         assert_eq!(rate("none"), Ok(Rate(None)));
+
         for text in ["50MiB/s", "800KiB/s", "1001B/s", "none"] {
             assert_eq!(rate(text).unwrap().to_string(), text);
         }

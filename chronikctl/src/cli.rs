@@ -211,6 +211,7 @@ pub(crate) async fn run(session: &Session, command: &Command) -> Result<CommandO
         (Code::PermissionDenied, "") => failure.hint("chronikctl whoami shows your role; an administrator changes it: chronikctl role set --help"),
         _ => failure,
     });
+
     // The other commands report a lost quorum themselves, or are not about the context's cluster.
     let needs_quorum = match command {
         Command::Cluster(cluster) => matches!(cluster, cluster::Cluster::RollingRestart(_)),
@@ -219,9 +220,11 @@ pub(crate) async fn run(session: &Session, command: &Command) -> Result<CommandO
         Command::Doctor(_) | Command::Health(_) | Command::Tui(_) | Command::Context(_) => false,
         _ => true,
     };
-    match needs_quorum {
-        true => quorum::explain_outcome(session, outcome).await,
-        false => outcome,
+
+    if needs_quorum {
+        quorum::explain_outcome(session, outcome).await
+    } else {
+        outcome
     }
 }
 

@@ -64,9 +64,10 @@ fn command() -> clap::Command {
         let noun = sub.get_name().to_owned();
         let verbs = |verb: clap::Command| {
             let is_new = matches!(noun.as_str(), "topic" | "user") && verb.get_name() == "create";
-            match is_new {
-                true => verb,
-                false => verb.mut_args(|arg| named(&noun, arg)),
+            if is_new {
+                verb
+            } else {
+                verb.mut_args(|arg| named(&noun, arg))
             }
         };
         sub.mut_args(|arg| named(&noun, arg)).mut_subcommands(verbs)
@@ -115,6 +116,7 @@ fn names(noun: ArgKind) -> Result<Vec<String>, Failure> {
         let known = config::read_contexts(&environment.paths().contexts)?;
         return Ok(known.contexts.into_keys().collect());
     }
+
     let typed = cluster_flags(std::env::args().skip_while(|word| word != "--"));
     let line = ["chronikctl".to_owned(), "status".to_owned()];
     let cli = Cli::try_parse_from(line.into_iter().chain(typed));
@@ -125,6 +127,7 @@ fn names(noun: ArgKind) -> Result<Vec<String>, Failure> {
         call: MAX_WAIT,
     };
     settings.login.load(Interaction::Forbidden(MAX_WAIT))?;
+
     let session = Session::new(settings);
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::usage(error.to_string()))?;
@@ -154,6 +157,7 @@ fn cluster_flags(words: impl Iterator<Item = String>) -> Vec<String> {
             flags.extend(words.next_if(|value| !value.starts_with('-')));
         }
     }
+
     flags
 }
 

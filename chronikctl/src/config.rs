@@ -126,6 +126,7 @@ impl Environment {
         for (key, value) in access.fields() {
             *value = text(&variable_name(key));
         }
+
         Environment {
             access,
             context: text("CHRONIKCTL_CONTEXT"),
@@ -174,17 +175,20 @@ impl Settings {
     pub(crate) fn new(global: &Global, environment: &Environment) -> Result<Settings, Failure> {
         let paths = environment.paths();
         let (mut context, mut sources) = context(global, environment, &paths.contexts)?;
-        let (mut exported, mut typed) = (environment.access.clone(), global.access.clone());
+        let mut exported = environment.access.clone();
+        let mut typed = global.access.clone();
         let is_https = context.strip_schemes();
         match sources.admin.as_str() {
             "--admin" => typed.tls |= is_https,
             _ => exported.tls |= is_https,
         }
+
         // Before anything can print a secret that was given in place of its source.
         exported.source()?;
         typed.source()?;
         let given_access = exported.clone().overridden_by(&typed);
         context.access = context.access.overridden_by(&given_access);
+
         for (key, _) in context.access.entries() {
             let sets_key = |access: &Access| access.entries().iter().any(|(set, _)| *set == key);
             let source = match (sets_key(&typed), sets_key(&exported)) {
@@ -194,6 +198,7 @@ impl Settings {
             };
             sources.access.insert(key, source);
         }
+
         let is_server_given = global.server.is_some() || sources.bootstrap == "CHRONIKCTL_SERVER";
         if given_access.kafka_listener.is_some()
             && context.kind == Kind::Chronik
@@ -203,6 +208,7 @@ impl Settings {
             context.bootstrap.clear();
             sources.bootstrap.clear();
         }
+
         Ok(Settings {
             printer: printer(global, environment)?,
             timeouts: Timeouts {
@@ -227,7 +233,9 @@ impl Settings {
         let Some(arguments) = command.strip_prefix("chronikctl ") else {
             return command.to_owned();
         };
-        let (context, sources) = (&self.context, &self.sources);
+
+        let context = &self.context;
+        let sources = &self.sources;
         let flags = [
             ("-c", &sources.context, context.name.clone()),
             ("--admin", &sources.admin, context.admin.join(",")),
@@ -235,7 +243,8 @@ impl Settings {
         ];
         let typed = flags.iter().filter(|(flag, source, _)| source == flag);
         let typed = typed.map(|(flag, _, value)| format!("{flag} {} ", quoted(value)));
-        let (typed, access) = (typed.collect::<String>(), self.typed_access.flags());
+        let typed = typed.collect::<String>();
+        let access = self.typed_access.flags();
         format!("chronikctl {typed}{access}{arguments}")
     }
 
@@ -246,6 +255,7 @@ impl Settings {
         let mut context =
             context.ok_or_else(|| Failure::usage(format!("there is no context {name:?}")))?;
         context.access.tls |= context.strip_schemes();
+
         Ok(Settings {
             login: Login::new(context.access.clone()),
             given_access: Access::default(),
@@ -273,11 +283,13 @@ pub(crate) fn printer(global: &Global, environment: &Environment) -> Result<Prin
         Colour::Auto if environment.force_color => true,
         Colour::Auto => is_terminal && !environment.is_dumb,
     };
+
     let format = format(global.output, environment)?;
     let size = rustix::termios::tcgetwinsize(io::stdout()).ok();
     let width = size
         .map(|size| usize::from(size.ws_col))
         .filter(|columns| *columns > 0);
+
     Ok(Printer {
         format,
         columns: global.columns.clone(),
@@ -315,13 +327,11 @@ fn context(
                 .hint(format!("unset {variable}")),
         );
     }
+
     let known = read_contexts(file)?;
     warn_of_unknown(&known, file);
     let is_chosen = global.context.is_some() || environment.context.is_some();
-    let project = match is_chosen {
-        true => None,
-        false => project_context()?,
-    };
+    let project = if is_chosen { None } else { project_context()? };
     let places = [
         ("-c", global.context.as_ref()),
         ("CHRONIKCTL_CONTEXT", environment.context.as_ref()),
@@ -349,6 +359,7 @@ fn context(
             })?;
             context.name.clone_from(name);
             context.access.tls |= context.strip_schemes();
+
             let own = format!("context {name}");
             for (source, addresses) in [
                 (&mut sources.admin, &context.admin),
@@ -358,10 +369,12 @@ fn context(
                     source.clone_from(&own);
                 }
             }
+
             context
         }
     };
     let own_addresses = [context.admin.as_slice(), &context.bootstrap].concat();
+
     // An address flag disables both exported addresses, which may belong to another cluster.
     let exported_admin = environment
         .admin
@@ -376,6 +389,7 @@ fn context(
         Some(_) => name.to_owned(),
         None => variable.to_owned(),
     };
+
     if let Some(admin) = global.admin.as_ref().or(exported_admin) {
         sources.admin = typed(&global.admin, "--admin", "CHRONIKCTL_ADMIN");
         context.admin = list(admin);
@@ -386,6 +400,7 @@ fn context(
         context.bootstrap.clear();
         sources.bootstrap.clear();
     }
+
     if let Some(server) = global.server.as_ref().or(exported_server) {
         // With nothing but Kafka addresses the admin API is unknown.
         if !context.is_ad_hoc {
@@ -398,6 +413,7 @@ fn context(
         context.bootstrap = list(server);
         context.is_ad_hoc = true;
     }
+
     let mut stripped = context.clone();
     stripped.strip_schemes();
     let mut addresses = stripped.admin.iter().chain(&stripped.bootstrap);
@@ -406,10 +422,12 @@ fn context(
         context.is_tls_skipped = context.access.tls_files().is_some();
         context.access = Access::default();
     }
+
     if context.admin.is_empty() && context.kind == Kind::Chronik {
         context.admin = vec![DEFAULT_ADMIN.to_owned()];
         sources.admin = "default".to_owned();
     }
+
     if chosen.is_none() && context.bootstrap.is_empty() && context.admin == [DEFAULT_ADMIN] {
         context.bootstrap = vec![DEFAULT_BOOTSTRAP.to_owned()];
         sources.bootstrap = "default".to_owned();
@@ -429,6 +447,7 @@ pub(crate) fn read_contexts(file: &Path) -> Result<ContextFile, Failure> {
             )));
         }
     };
+
     let known: ContextFile = toml::from_str(&text).map_err(|error: toml::de::Error| {
         // The whole error would quote the line, which may have a password in it.
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
@@ -439,6 +458,7 @@ pub(crate) fn read_contexts(file: &Path) -> Result<ContextFile, Failure> {
             error.message()
         ))
     })?;
+
     known.check_no_secrets().map_err(|mut failure| {
         failure.error.message = format!("{}: {}", file.display(), failure.error.message);
         failure
@@ -459,6 +479,7 @@ fn project_context() -> Result<Option<String>, Failure> {
     let Ok(here) = std::env::current_dir() else {
         return Ok(None);
     };
+
     for directory in here.ancestors() {
         let file = directory.join(".chronik.toml");
         if let Ok(text) = fs::read_to_string(&file) {
@@ -476,9 +497,11 @@ fn project_context() -> Result<Option<String>, Failure> {
                 Some(None) => Err(unclear("`context` is not a string".to_owned())),
             };
         }
+
         if directory.join(".git").exists() {
             return Ok(None);
         }
     }
+
     Ok(None)
 }

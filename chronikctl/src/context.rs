@@ -120,8 +120,11 @@ impl ContextFile {
     /// Refuses a secret in the file, which `context show` would print.
     pub(crate) fn check_no_secrets(&self) -> Result<(), Failure> {
         for (name, context) in &self.contexts {
-            let is_secret = |key: &&String| key.ends_with("password") || key.ends_with("token");
-            if let Some(key) = context.unknown.keys().find(is_secret) {
+            if let Some(key) = context
+                .unknown
+                .keys()
+                .find(|key| key.ends_with("password") || key.ends_with("token"))
+            {
                 return Err(Failure::usage(format!("contexts.{name}.{key}: a context never holds a secret"))
                     .hint(r#"replace it by password_from or token_from = "file:PATH", "env:NAME" or "command:LINE""#));
             }
@@ -152,6 +155,7 @@ mod tests {
         let file: ContextFile = toml::from_str(text).unwrap();
         assert_eq!(file.unknown_keys(), ["colour", "contexts.local.proxy"]);
         assert_eq!(file.contexts["local"].admin, ["127.0.0.1:1"]);
+
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config.toml");
         file.write(&path).unwrap();

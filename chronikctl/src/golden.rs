@@ -42,6 +42,7 @@ fn status_with_a_dead_node() {
         }),
         ..NodeRow::default()
     };
+
     let dead = NodeRow {
         node_id: 3,
         error: Some("it is not connected".to_owned()),
@@ -49,6 +50,7 @@ fn status_with_a_dead_node() {
         kafka_address: "127.0.0.1:9094".to_owned(),
         ..NodeRow::default()
     };
+
     let view = ClusterView {
         cluster_id: "c-1".to_owned(),
         queried_node: 1,
@@ -71,6 +73,7 @@ fn status_with_a_dead_node() {
         }),
         ..ClusterView::default()
     };
+
     let expected = "\
 cluster c-1
 UNHEALTHY   nodes 2/3   1 topic, 3 partitions   metadata led by node 2 in term 5   (via node 1)
@@ -83,6 +86,7 @@ NODE  STATE                  LEADERS  FOLLOWERS  LEADERLESS  DISK               
 
 ! NODE_UNREACHABLE  node 3 is unreachable  ->  check the process and the log of node 3
 ";
+
     assert_eq!(
         squeezed(&printed(&status::render(&view))),
         squeezed(expected)
@@ -102,6 +106,7 @@ fn raft_groups_with_problems() {
         since_ms: Some(1500),
         ..RaftView::default()
     };
+
     let unreachable = RaftView {
         node_id: 3,
         role: "unknown".to_owned(),
@@ -114,6 +119,7 @@ fn raft_groups_with_problems() {
         in_sync,
         ..Progress::default()
     };
+
     let leader = RaftView {
         progress: vec![progress(1, 0, 0, true), progress(2, 10, 7_000, false)],
         ..view(1, "leader", 4, Some(1))
@@ -126,6 +132,7 @@ fn raft_groups_with_problems() {
         views,
         ..RaftGroup::default()
     };
+
     let lagging = vec![leader, view(2, "follower", 4, Some(1)), unreachable.clone()];
     let leaderless = vec![
         view(1, "candidate", 5, None),
@@ -158,6 +165,7 @@ fn raft_groups_with_problems() {
         ],
         ..RaftStatus::default()
     };
+
     let expected = "\
 7/9 Raft groups healthy   nodes 1/2   (via node 1)
 
@@ -170,6 +178,7 @@ orders/1       2  follower        4       -      90   100    -  -         1.5s  
 orders/1       3  UNREACHABLE     -       -       -     -    -  -         -      LEADERLESS
 ";
     assert_eq!(printed(&raft::status::render(&status)), expected);
+
     let healthy = RaftStatus {
         healthy_groups: 9,
         groups: Vec::new(),
@@ -191,6 +200,7 @@ fn throttled_and_paused_operations() {
         waiting_for: waiting_for.to_owned(),
         ..ReassignmentProgress::default()
     };
+
     let slow = Operation {
         operation_id: 77,
         partitions: 5,
@@ -205,6 +215,7 @@ fn throttled_and_paused_operations() {
         ],
         ..Operation::default()
     };
+
     let paused = Operation {
         operation_id: 81,
         partitions: 1,
@@ -213,6 +224,7 @@ fn throttled_and_paused_operations() {
         reassignments: vec![one("pay/0", 0, "operation 81 is paused")],
         ..Operation::default()
     };
+
     let sender = |node_id, bytes_per_second| Sender {
         node_id,
         bytes_per_second,
@@ -223,6 +235,7 @@ fn throttled_and_paused_operations() {
         senders: vec![sender(2, 1 << 20), sender(3, 0)],
         ..OperationList::default()
     };
+
     let expected = "\
 throttle: 1.0 MiB/s from each node   node 2 sends 1.0 MiB/s   node 3 sends 0 B/s
 operation 77: in progress, 3/5 partitions, 50.0 MiB of 200 MiB copied at 1.0 MiB/s, 2m30s left
@@ -333,12 +346,14 @@ fn snapshot_list_has_a_row_for_an_unreachable_node() {
         index: 77,
         term: 4,
     };
+
     let node = |node_id, snapshots: Vec<SnapshotFile>| SnapshotNode {
         node_id,
         reachable: !snapshots.is_empty(),
         error: None,
         snapshots,
     };
+
     let list = SnapshotList {
         nodes: vec![
             node(
@@ -367,11 +382,13 @@ SNAPSHOT STATE SCOPE TRIGGER AGE RAFT GROUPS INDEX TERM SIZE
 2/1500 complete orders/0 operator 1m00s 1 77 4 2.0 KiB
 2/2500 FAILED: the disk is full node operator 59.5s - - - -
 3/- UNREACHABLE - - - - - - -";
+
     assert_eq!(
         squeezed(&printed(&report)),
         expected.lines().collect::<Vec<_>>()
     );
     assert_eq!(report.warnings.len(), 1);
+
     let Rows::Custom(rows) = &report.rows else {
         panic!("{report:?}");
     };
@@ -380,6 +397,7 @@ SNAPSHOT STATE SCOPE TRIGGER AGE RAFT GROUPS INDEX TERM SIZE
 
 /// Collapses column padding, which depends on the widest cell; only the cells and their order matter here.
 fn squeezed(text: &str) -> Vec<String> {
-    let line = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
-    text.lines().map(line).collect()
+    text.lines()
+        .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
+        .collect()
 }

@@ -25,6 +25,7 @@ pub(crate) fn write(session: &Session, cluster_id: &str, request_id: &str, outco
         "command": command,
         "outcome": outcome,
     });
+
     let file = &session.settings.paths.journal;
     let append = || {
         file.parent().map(fs::create_dir_all).transpose()?;
@@ -35,6 +36,7 @@ pub(crate) fn write(session: &Session, cluster_id: &str, request_id: &str, outco
             .open(file)?;
         journal.write_all(format!("{entry}\n").as_bytes())
     };
+
     if let Err(error) = append() {
         note(&format!(
             "warning: the journal {} cannot be written: {error}",

@@ -74,6 +74,7 @@ fn run(cli: &Cli, environment: &Environment) -> Result<Verdict, Failure> {
             CommandOutput::Printed(verdict) => Ok(verdict),
         }
     });
+
     // A DNS lookup may still be running on another thread; do not wait for it.
     runtime.shutdown_background();
     outcome

@@ -91,12 +91,15 @@ impl Plan {
 
     /// Returns the lines shown before the confirmation prompt.
     fn lines(&self) -> Vec<(Tone, String)> {
-        let checks = self.checks.iter().map(|check| match check.passed {
-            true => (Tone::Good, format!("  ok       {}", check.message)),
-            false => (
-                Tone::Bad,
-                format!("  failed   {}: {}", check.name, check.message),
-            ),
+        let checks = self.checks.iter().map(|check| {
+            if check.passed {
+                (Tone::Good, format!("  ok       {}", check.message))
+            } else {
+                (
+                    Tone::Bad,
+                    format!("  failed   {}: {}", check.name, check.message),
+                )
+            }
         });
         let changes = self.changes.iter();
         let changes = changes.map(|change| (Tone::Plain, format!("  change   {change}")));
@@ -117,10 +120,12 @@ pub(crate) async fn execute(
     if consent.dry_run {
         return Ok(plan.report());
     }
+
     match &session.dashboard {
         Some(dashboard) => propose(session, dashboard, &plan).await?,
         None => confirm(session, consent, &plan)?,
     }
+
     let outcome = tokio::select! {
         biased;
         // Polled first: the action knows best how to resume after an interruption.
@@ -128,6 +133,7 @@ pub(crate) async fn execute(
         // An error means that the signal handler is unavailable, so no interruption can occur.
         Ok(()) = tokio::signal::ctrl_c() => Err(interrupted(&plan)),
     };
+
     let summary = match &outcome {
         Ok(report) => format!("exit {}", report.verdict.code()),
         Err(failure) => format!("exit {}: {}", failure.code(), failure.error.message),
@@ -143,19 +149,20 @@ const UNSAFE: [&str; 2] = ["WOULD_LOSE_QUORUM", "LAST_REPLICA"];
 fn enforce_check(failed: &Check, consent: &Consent) -> Result<(), Failure> {
     let message = format!("{}: {}", failed.name, failed.message);
     let is_unsafe = UNSAFE.contains(&failed.name.as_str());
-    let may_continue = match is_unsafe {
-        true => consent.force_unsafe,
-        false => consent.checks == Checks::Warn,
+    let may_continue = if is_unsafe {
+        consent.force_unsafe
+    } else {
+        consent.checks == Checks::Warn
     };
     if may_continue {
         note(&format!("warning: {message}"));
         return Ok(());
     }
-    let hint = match is_unsafe {
-        true => "wait until it is safe; --force-unsafe overrides this check",
-        false => {
-            "fix this first; --checks warn sends the request anyway, and the cluster may reject it"
-        }
+
+    let hint = if is_unsafe {
+        "wait until it is safe; --force-unsafe overrides this check"
+    } else {
+        "fix this first; --checks warn sends the request anyway, and the cluster may reject it"
     };
     Err(Failure::new(Code::Blocked, message).hint(hint))
 }
@@ -179,6 +186,7 @@ pub(crate) fn confirm_stream(
     if check_context(session, typed)? || !context.protect {
         return Ok(());
     }
+
     match output::prompt(&format!("{name} is protected. Type its name to {action}:")) {
         None => {
             let message = format!(
@@ -199,6 +207,7 @@ fn check_context(session: &Session, typed: Option<&str>) -> Result<bool, Failure
         let message = format!("READ_ONLY: context {name} is read-only");
         return Err(Failure::new(Code::Blocked, message).hint("choose another context with -c"));
     }
+
     match typed {
         Some(typed) if typed != name => Err(Failure::new(
             Code::Blocked,
@@ -224,6 +233,7 @@ fn confirm(session: &Session, consent: &Consent, plan: &Plan) -> Result<(), Fail
     if check_context(session, consent.confirm.as_deref())? {
         return Ok(());
     }
+
     match (consent.yes, context.protect) {
         (true, false) => return Ok(()),
         (true, true) => {
@@ -232,26 +242,31 @@ fn confirm(session: &Session, consent: &Consent, plan: &Plan) -> Result<(), Fail
         }
         (false, _) => {}
     }
+
     let cluster = match plan.cluster_id.as_str() {
         "" => String::new(),
         id => format!(" (cluster {id})"),
     };
     note(&format!("{} in context {name}{cluster}", plan.action));
     plan.lines().iter().for_each(|(_, line)| note(line));
-    let (prompt, is_yes): (String, fn(&str, &str) -> bool) = match context.protect {
-        true => (
+
+    let (prompt, is_yes): (String, fn(&str, &str) -> bool) = if context.protect {
+        (
             format!("{name} is protected. Type its name to continue:"),
             |reply, name| reply == name,
-        ),
-        false => ("Continue? [y/N]".to_owned(), |reply, _| {
+        )
+    } else {
+        ("Continue? [y/N]".to_owned(), |reply, _| {
             matches!(reply, "y" | "Y" | "yes")
-        }),
+        })
     };
+
     match output::prompt(&prompt) {
         None => {
-            let consent = match context.protect {
-                true => format!("--confirm {name}"),
-                false => "--yes".to_owned(),
+            let consent = if context.protect {
+                format!("--confirm {name}")
+            } else {
+                "--yes".to_owned()
             };
             let message = "nothing was changed: there is no terminal for the confirmation prompt";
             let hint = format!("add {consent}, or --dry-run to see what would be done");

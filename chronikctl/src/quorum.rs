@@ -54,6 +54,7 @@ pub(crate) async fn explain_outcome(
             CommandOutput::Printed(_) => note(&format!("warning: {message}")),
         }
     }
+
     Ok(output)
 }
 
@@ -65,6 +66,7 @@ pub(crate) async fn explain_failure(session: &Session, failure: Failure) -> Fail
     let Some(mut lost) = probe(session).await else {
         return failure;
     };
+
     // A request that timed out may still take effect, so the operator must learn of the timeout.
     if failure.error.code == Code::Deadline {
         lost.error.message = format!("{} ({})", lost.error.message, failure.error.message);
@@ -86,6 +88,7 @@ async fn probe(session: &Session) -> Option<Failure> {
         .login
         .load(Interaction::Forbidden(PROBE_TIMEOUT))
         .ok()?;
+
     let lookup = async {
         let (message, hint) = match node::view(session).await {
             Ok((_, view)) => (
@@ -111,6 +114,7 @@ async fn probe_brokers(session: &Session) -> Option<String> {
         .await
         .ok()?;
     session.check_cluster(&kafka.cluster_id).ok()?;
+
     let metadata = kafka.metadata(None).await.ok()?;
     let probes = metadata.brokers.iter().map(|broker| async move {
         let address = [format!("{}:{}", broker.host, broker.port)];
@@ -149,13 +153,17 @@ mod tests {
         let infer = |leader, silent: &[i32]| {
             let partition = MetadataResponsePartition::default().with_leader_id(BrokerId(leader));
             let topic = MetadataResponseTopic::default().with_partitions(vec![partition]);
-            let broker = |id| MetadataResponseBroker::default().with_node_id(BrokerId(id));
             let metadata = MetadataResponse::default()
-                .with_brokers([1, 2, 3].map(broker).to_vec())
+                .with_brokers(
+                    [1, 2, 3]
+                        .map(|id| MetadataResponseBroker::default().with_node_id(BrokerId(id)))
+                        .to_vec(),
+                )
                 .with_controller_id(BrokerId(3))
                 .with_topics(vec![topic]);
             infer_loss(&metadata, &silent.iter().copied().collect())
         };
+
         let lost = "no quorum: nodes 1 and 2 are unreachable";
         assert_eq!(infer(-1, &[1, 2]).as_deref(), Some(lost));
         assert_eq!(infer(-1, &[1]), None);

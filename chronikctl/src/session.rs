@@ -49,11 +49,13 @@ impl Session {
                 Failure::usage(message).hint("chronikctl context add NAME --admin HOST:PORT")
             );
         }
+
         let login = &self.settings.login;
         let connector = login.connector(Port::Admin)?;
         let response =
             client::first_response(&context.admin, self.settings.timeouts, &connector, request)
                 .await;
+
         response.map_err(|errors| match errors.first() {
             Some(first) if errors.iter().all(|error| names_refusal(&error.message)) => {
                 login.tls_failure(&first.message)
@@ -98,9 +100,10 @@ impl Session {
     /// Connects a Kafka client to the context's addresses, or to the Kafka listeners that the admin API reports.
     pub(crate) async fn kafka(&self) -> Result<Kafka, Failure> {
         let context = &self.settings.context;
-        let (bootstrap, login) = match context.bootstrap.is_empty() {
-            false => (context.bootstrap.clone(), self.settings.login.clone()),
-            true => Box::pin(self.discover_kafka()).await?,
+        let (bootstrap, login) = if context.bootstrap.is_empty() {
+            Box::pin(self.discover_kafka()).await?
+        } else {
+            (context.bootstrap.clone(), self.settings.login.clone())
         };
         let connected = Kafka::connect(&bootstrap, self.settings.timeouts, &login).await;
         connected.map_err(|failure| self.name_context(failure))
@@ -122,7 +125,8 @@ impl Session {
         };
         let response = self.query(view).await;
         let (_, view) = response.map_err(|failure| self.name_context(failure))?;
-        let (login, listeners) = (&self.settings.login, reachable_listeners(view));
+        let login = &self.settings.login;
+        let listeners = reachable_listeners(view);
         let wanted = self.settings.context.access.kafka_listener.as_deref();
         let chosen = choose_listener(
             &listeners,
@@ -140,7 +144,8 @@ impl Session {
 
     /// Says which context supplied the addresses that did not respond.
     fn name_context(&self, mut failure: Failure) -> Failure {
-        let (context, error) = (&self.settings.context, &mut failure.error);
+        let context = &self.settings.context;
+        let error = &mut failure.error;
         if !context.is_ad_hoc && matches!(error.code, Code::Unreachable | Code::Deadline) {
             error.message = format!("context {}: {}", context.name, error.message);
             error.hint = self.settings.with_cluster_flags(&error.hint);
@@ -163,14 +168,17 @@ impl Session {
 
 fn reachable_listeners(view: ClusterView) -> Vec<KafkaListener> {
     let nodes = view.nodes.into_iter().filter(|node| node.reachable);
-    let listeners = nodes.flat_map(|node| match node.kafka_listeners.is_empty() {
-        false => node.kafka_listeners,
-        // An older node has only this one.
-        true => vec![KafkaListener {
-            name: "default".to_owned(),
-            address: node.kafka_address,
-            protocol: "plaintext".to_owned(),
-        }],
+    let listeners = nodes.flat_map(|node| {
+        if node.kafka_listeners.is_empty() {
+            // An older node has only this one.
+            vec![KafkaListener {
+                name: "default".to_owned(),
+                address: node.kafka_address,
+                protocol: "plaintext".to_owned(),
+            }]
+        } else {
+            node.kafka_listeners
+        }
     });
     listeners.collect()
 }
@@ -181,12 +189,14 @@ fn choose_listener<'a>(
     wanted: Option<&str>,
     credentials: &Credentials,
 ) -> Result<&'a KafkaListener, Failure> {
-    let (exact, mut all) = (credentials.protocol(), listeners.iter());
+    let exact = credentials.protocol();
+    let mut all = listeners.iter();
     let speaking = |protocol: &str| listeners.iter().find(|one| one.protocol == protocol);
     let found = match wanted {
         Some(name) => all.find(|one| one.name == name),
         None => speaking(exact).or_else(|| speaking(exact.trim_start_matches("sasl_"))),
     };
+
     found.ok_or_else(|| {
         let offered = listeners.iter().map(|one| format!("{} ({})", one.name, one.protocol));
         let offered = Vec::from_iter(offered.collect::<BTreeSet<_>>()).join(", ");
@@ -224,10 +234,11 @@ fn combine(mut errors: Vec<AdminError>, addresses: &[String]) -> Failure {
                 "the request failed on all {count} nodes: {}",
                 messages.join("; ")
             );
+
             // A node that is not ready is running, and knows the next step better.
-            let has_advice =
-                |error: &&AdminError| error.code == Code::NotReady && !error.hint.is_empty();
-            let advising = errors.iter().find(has_advice);
+            let advising = errors
+                .iter()
+                .find(|error| error.code == Code::NotReady && !error.hint.is_empty());
             Failure::new(code, message).hint(advising.map_or(hint, |error| error.hint.as_str()))
         }
     }

@@ -28,6 +28,7 @@ fn every_command_has_a_catalog_entry_help_and_an_example() {
         .collect();
     let known: BTreeSet<&str> = COMMANDS.iter().map(|entry| entry.path).collect();
     assert_eq!(listed, known);
+
     for command in commands {
         let path = command["path"].as_str().unwrap();
         assert!(command["about"].is_string(), "{path} has no sentence");
@@ -60,6 +61,7 @@ fn check_arguments(arguments: &str) -> Result<(), clap::Error> {
             break;
         }
     }
+
     Cli::try_parse_from(words).map(drop)
 }
 
@@ -77,7 +79,8 @@ fn fill_placeholders(word: &str) -> String {
 #[test]
 fn every_command_in_a_runbook_or_the_security_guide_parses() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
-    let (mut count, mut invalid) = (0, Vec::new());
+    let mut count = 0;
+    let mut invalid = Vec::new();
     let runbooks = fs::read_dir(docs.join("runbooks")).unwrap();
     let runbooks = runbooks.map(|file| file.unwrap().path());
     for path in runbooks.chain([docs.join("security.md")]) {
@@ -92,6 +95,7 @@ fn every_command_in_a_runbook_or_the_security_guide_parses() {
             }
         }
     }
+
     assert!(invalid.is_empty(), "{}", invalid.join("\n"));
     assert!(count > 50, "only {count} commands were found");
     assert!(check_arguments("node add").is_err());
@@ -133,14 +137,17 @@ fn every_output_kind_has_a_valid_schema() {
             assert!(kinds.contains(kind), "{} prints {kind}", entry.path);
         }
     }
+
     for kind in kinds {
         let schema = schema::of(kind).unwrap();
         jsonschema::meta::validate(&schema).unwrap_or_else(|error| panic!("{kind}: {error}"));
     }
+
     let health = chronik_admin::v1::Health::default();
     let mut envelope = json!(Report::of("Health", "c", &health).envelope());
     let validator = jsonschema::validator_for(&schema::of("Health").unwrap()).unwrap();
     assert!(validator.is_valid(&envelope), "{envelope}");
+
     envelope["data"].as_object_mut().unwrap().remove("healthy");
     assert!(!validator.is_valid(&envelope), "{envelope}");
     let error = json!({ "kind": "Error", "v": 1, "error": Failure::usage("no").body() });

@@ -27,6 +27,7 @@ pub(crate) fn report_clap_error(error: &clap::Error, environment: &Environment) 
         _ = error.print();
         return ExitCode::SUCCESS;
     }
+
     let words: Vec<String> = std::env::args().skip(1).collect();
     let partial = parse_leniently(words.iter().cloned());
     let format = config::format(partial.format, environment).unwrap_or_default();
@@ -38,10 +39,12 @@ pub(crate) fn report_clap_error(error: &clap::Error, environment: &Environment) 
         printer.failure(&failure);
         return ExitCode::from(failure.code());
     }
+
     let failure = failure(error, &partial.path);
     if partial.path.first().is_some_and(|noun| noun == check::NAME) {
         return ExitCode::from(check::report_failure(&printer, &failure));
     }
+
     match format {
         // Text formats get clap's own message, with usage and colours.
         Format::Table | Format::Wide | Format::Tsv => _ = error.print(),
@@ -122,8 +125,10 @@ fn sentence(rendered: &str) -> String {
     let parts = rendered.split("\n\n");
     let parts =
         parts.take_while(|part| !part.starts_with("Usage:") && !part.starts_with("For more"));
-    let line = |part: &str| part.split_whitespace().collect::<Vec<_>>().join(" ");
-    let parts = parts.map(line).collect::<Vec<_>>().join("; ");
+    let parts = parts
+        .map(|part| part.split_whitespace().collect::<Vec<_>>().join(" "))
+        .collect::<Vec<_>>()
+        .join("; ");
     parts.trim_start_matches("error: ").to_owned()
 }
 
@@ -155,6 +160,7 @@ fn parse_leniently(mut words: impl Iterator<Item = String>) -> PartialCommand {
             is_known = false;
         }
     }
+
     partial
 }
 
@@ -170,6 +176,7 @@ fn flag_with_value<'a>(
             .filter(|flag| flag.get_action().takes_values())
             .find(is_match)
     };
+
     if let Some(long) = word.strip_prefix("--") {
         let (name, value) = match long.split_once('=') {
             Some((name, value)) => (name, Some(value.to_owned())),
@@ -177,6 +184,7 @@ fn flag_with_value<'a>(
         };
         return Some((find(&|flag| flag.get_long() == Some(name))?, value));
     }
+
     // Flags without values may precede it in the same word.
     word.char_indices().skip(1).find_map(|(place, letter)| {
         let flag = find(&|flag| flag.get_short() == Some(letter))?;
@@ -212,6 +220,7 @@ mod tests {
         ] {
             assert_eq!(read(line), ("raft step-down".to_owned(), json), "{line}");
         }
+
         assert_eq!(
             read("check raft --colour -f json"),
             ("check".to_owned(), json)
@@ -283,6 +292,7 @@ mod tests {
             (message.as_str(), hint.as_str()),
             (expected, "chronikctl --help")
         );
+
         let (message, hint) = failure_of("chronikctl raft step-down");
         let expected = "the following required arguments were not provided: --group <RAFT_GROUP>";
         let help = "chronikctl raft step-down --help";

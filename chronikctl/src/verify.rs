@@ -124,6 +124,7 @@ mod tests {
                 .unwrap()
                 .ends_with("has no leader yet")
         );
+
         let unknown = topic(&[]).with_error_code(3);
         assert_eq!(
             topic_unready_reason(&unknown, None).unwrap(),

@@ -30,10 +30,12 @@ pub(crate) async fn run(
         let message = "--watch prints a stream, which -o json and -o yaml cannot represent";
         return Err(Failure::usage(message).hint("-o jsonl"));
     }
+
     let is_plain = session.settings.plain;
     let is_screen = io::stdout().is_terminal() && printer.is_human_readable() && !is_plain;
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         ticks.tick().await;
         let text = match cli::run(session, command).await {

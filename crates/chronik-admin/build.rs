@@ -32,16 +32,19 @@ fn main() -> Result<(), Box<dyn Error>> {
     )]
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("admin.bin"), files.encode_to_vec())?;
+
     let mut builder = tonic_prost_build::configure()
         .build_transport(false)
         .type_attribute(".", JSON)
         .message_attribute(".", "#[serde(default)]")
         .skip_debug(SECRET.map(|name| format!(".chronik.admin.v1.{name}")))
         .btree_map(".");
+
     // A misspelt field in a request must not be silently ignored.
     for request in request_messages(&files) {
         builder = builder.message_attribute(request, "#[serde(deny_unknown_fields)]");
     }
+
     builder.compile_fds(files)?;
     Ok(())
 }

@@ -33,6 +33,7 @@ fn watch_head() -> Option<String> {
             println!("cargo::rerun-if-changed={path}");
         }
     }
+
     git(&["rev-parse", "--short=12", "HEAD"])
 }
 

@@ -45,9 +45,11 @@ pub fn replace(nodes: &[&Node], grants: &[Grant<'_>]) -> Result<(), Box<dyn Erro
         let create = CreateAclsRequest::default().with_creations(vec![to_creation(grant)]);
         codes.push(connection.call(VERSION, &create, TIMEOUT)?.results[0].error_code);
     }
+
     if codes.iter().any(|&code| code != 0) {
         return Err(format!("the ACLs were not replaced; error codes {codes:?}").into());
     }
+
     let describe = DescribeAclsRequest::default()
         .with_resource_type_filter(ANY)
         .with_resource_name_filter(None)
@@ -56,6 +58,7 @@ pub fn replace(nodes: &[&Node], grants: &[Grant<'_>]) -> Result<(), Box<dyn Erro
         .with_host_filter(None)
         .with_operation(ANY)
         .with_permission_type(ANY);
+
     for node in nodes {
         let mut connection = node.kafka_endpoint().connect(TIMEOUT)?;
         wait::until("the new ACLs", TIMEOUT, || {
@@ -68,6 +71,7 @@ pub fn replace(nodes: &[&Node], grants: &[Grant<'_>]) -> Result<(), Box<dyn Erro
             (count == grants.len()).then_some(())
         })?;
     }
+
     Ok(())
 }
 

@@ -128,6 +128,7 @@ fn a_healthy_cluster_that_cannot_return_an_acknowledged_record_is_reported() {
     fs::write(&file, WIPED_ALONE).unwrap();
     let mut tool = Command::new(chaos());
     tool.arg("run").arg(&file).arg("--server").arg(server());
+
     let output = tool.arg("--out").arg(dir.path()).output().unwrap();
     let printed = printed(&output);
     assert_eq!(output.status.code(), Some(SAFETY), "{printed}");
@@ -136,6 +137,7 @@ fn a_healthy_cluster_that_cannot_return_an_acknowledged_record_is_reported() {
         printed.contains("violated invariant-log (expected: "),
         "{printed}"
     );
+
     let mut lines = printed.lines();
     let report = lines.find(|line| line.ends_with("report.html")).unwrap();
     let page = fs::read_to_string(report.trim()).unwrap();
@@ -160,8 +162,10 @@ fn nodes_listen_before_a_quorum_exists_and_serve_after_a_cold_start() {
 #[test]
 fn a_secured_run_passes_and_leaves_no_password_or_key() {
     let dir = test_dir();
-    let (file, runs) = (dir.path().join("secured.toml"), dir.path().join("runs"));
+    let file = dir.path().join("secured.toml");
+    let runs = dir.path().join("runs");
     fs::write(&file, SECURED).unwrap();
+
     let mut tool = Command::new(chaos());
     tool.arg("run").arg(&file).args(["--seed", "7"]);
     tool.arg("--server").arg(server()).arg("--out").arg(&runs);
@@ -171,6 +175,7 @@ fn a_secured_run_passes_and_leaves_no_password_or_key() {
         .spawn()
         .unwrap();
     let run = runs.join("secured-7");
+
     // The schedule appears with the first fault, when all processes run.
     let seen = wait::until("the first fault", BOUND * 3, || {
         let has_ended = tool.try_wait().unwrap().is_some();
@@ -183,18 +188,22 @@ fn a_secured_run_passes_and_leaves_no_password_or_key() {
             )
         })
     });
+
     let output = tool.wait_with_output().unwrap();
     assert_passed(&output, &runs);
     let (admin, workload, command_lines) = seen.unwrap();
-    let (admin, workload) = (admin.unwrap(), workload.unwrap());
+    let admin = admin.unwrap();
+    let workload = workload.unwrap();
     let (_, workload) = workload.split_once("sasl.password=").unwrap();
     for password in [admin.trim(), workload.trim()] {
         assert!(!printed(&output).contains(password) && !command_lines.contains(password));
         assert_in_no_file(&runs, password);
     }
+
     assert_in_no_file(&runs, "PRIVATE KEY");
     let report = fs::read_to_string(run.join("report.html")).unwrap();
     assert!(report.contains(">held<td>valid-user-refused<"), "{report}");
+
     // A replay reads its plan.
     let plan: Value = serde_json::from_slice(&fs::read(run.join("plan.json")).unwrap()).unwrap();
     assert_eq!(plan["scenario"]["cluster"]["secure"], true);
@@ -207,6 +216,7 @@ fn a_secured_cluster_is_attached_with_a_properties_file() {
     let options = ChronikOptions::new(server(), dir.path()).secured(&security);
     let mut cluster = options.cluster(1).unwrap();
     cluster.start().unwrap();
+
     let [scenario, config, runs] =
         ["attached.toml", "client.properties", "runs"].map(|name| dir.path().join(name));
     fs::write(&scenario, ATTACHED).unwrap();
@@ -227,6 +237,7 @@ fn a_secured_cluster_is_attached_with_a_properties_file() {
         output
     };
     assert_passed(&run_with(security.password().expose()), &runs);
+
     let refused = printed(&run_with("a-wrong-password"));
     assert!(refused.contains("authentication failed"), "{refused}");
     cluster.stop().unwrap();
@@ -281,6 +292,7 @@ fn external_nodes_resume_when_the_tool_is_killed() {
         .cluster(1)
         .unwrap();
     cluster.start().unwrap();
+
     let pid = cluster.node(1).pid().unwrap();
     let [killed, started] = ["killed", "started"].map(|name| dir.path().join(name));
     let target = dir.path().join("target.toml");
@@ -291,6 +303,7 @@ fn external_nodes_resume_when_the_tool_is_killed() {
         started.display(),
     );
     fs::write(&target, how).unwrap();
+
     let scenario = dir.path().join("theirs.toml");
     fs::write(&scenario, EXTERNAL_NODES_SCENARIO).unwrap();
     let mut tool = Command::new(chaos())
@@ -302,6 +315,7 @@ fn external_nodes_resume_when_the_tool_is_killed() {
         .arg(dir.path().join("runs"))
         .spawn()
         .unwrap();
+
     let is_frozen = || {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
         stat.contains(") T ")
@@ -407,7 +421,8 @@ fn command_lines() -> String {
 }
 
 fn printed(output: &Output) -> String {
-    let (out, err) = (&output.stdout, &output.stderr);
+    let out = &output.stdout;
+    let err = &output.stderr;
     format!(
         "{}\n{}",
         String::from_utf8_lossy(out),

@@ -52,12 +52,14 @@ fn kcat_round_trips_every_codec() {
     for number in 0..2000 {
         writeln!(input, "key-{number}:value-{number}-{}", "abc".repeat(40)).unwrap();
     }
+
     for codec in CODECS {
         let topic = format!("kcat-{codec}");
         kcat_produce(&bootstrap, &topic, codec, &input);
         let output = kcat_consume(&bootstrap, &topic);
         assert_eq!(output, input, "what was produced with {codec}");
     }
+
     let listing = drive(
         "kcat -L",
         Command::new("kcat").args(["-b", &bootstrap, "-L"]),
@@ -65,6 +67,7 @@ fn kcat_round_trips_every_codec() {
     for codec in CODECS {
         assert!(listing.contains(&format!("\"kcat-{codec}\"")));
     }
+
     broker.finish();
 }
 

@@ -60,15 +60,18 @@ fn the_initial_leader_skips_the_election_only_at_creation() {
     if is_kafka_the_target() {
         return;
     }
+
     let mut three = ThreeNodes::new();
     three.start().unwrap();
     three.create_topic(1);
     assert_eq!(three.epochs(1), [1; PARTITIONS]);
+
     for id in ALL {
         three.node_mut(id).kill().unwrap();
     }
     three.spawn(&ALL).unwrap();
     three.await_ready(&ALL).unwrap();
+
     let epochs = three.epochs(1);
     assert!(epochs.iter().all(|epoch| *epoch > 1), "{epochs:?}");
     three.finish();
@@ -83,6 +86,7 @@ fn a_cluster_restarted_in_another_order_keeps_its_records() {
     for id in ALL {
         three.node_mut(id).kill().unwrap();
     }
+
     three.spawn(&[3, 1, 2]).unwrap();
     three.await_ready(&ALL).unwrap();
     three.produce(2, 1, "after");
@@ -125,6 +129,7 @@ fn one_node_of_three_reports_no_quorum() {
     if is_kafka_the_target() {
         return;
     }
+
     let mut three = ThreeNodes::new();
     three.spawn(&[2]).unwrap();
     three.await_listening(&[2]).unwrap();
@@ -135,21 +140,26 @@ fn one_node_of_three_reports_no_quorum() {
         waits_for_others(&text).then_some(())
     })
     .unwrap();
+
     let mut wire = Wire::connect_to(three.node(2).kafka_address());
     assert_ne!(try_create(&mut wire, "refused", 1), 0);
+
     // A client must not stay with a node that has no cluster.
     wait::until("a closed connection", CHANGE_BOUND, || {
         (!wire.gets_response(9, &MetadataRequest::default())).then_some(())
     })
     .unwrap();
+
     // Another node makes a majority.
     three.spawn(&[1]).unwrap();
     three.await_ready(&[1, 2]).unwrap();
     three.produce_with_two_replicas(2);
+
     // A node that restarts alone still knows which peers are unreachable.
     for node in [1, 2] {
         three.node_mut(node).kill().unwrap();
     }
+
     three.spawn(&[2]).unwrap();
     wait::until("the names of both others", CHANGE_BOUND, || {
         let (is_ready, text) = three.node(2).readiness()?;
@@ -165,6 +175,7 @@ fn a_node_without_quorum_disconnects_clients_that_repeat_metadata_requests() {
     if is_kafka_the_target() {
         return;
     }
+
     let mut three = ThreeNodes::new();
     three.start().unwrap();
     three.create_topic(1);
@@ -172,11 +183,13 @@ fn a_node_without_quorum_disconnects_clients_that_repeat_metadata_requests() {
     for id in [2, 3] {
         three.node_mut(id).kill().unwrap();
     }
+
     let everything = MetadataRequest::default().with_topics(None);
     wait::until("the end of the connection", CHANGE_BOUND, || {
         (!client.gets_response(9, &everything)).then_some(())
     })
     .unwrap();
+
     let reported = three.await_metadata(1, "no leaders", |metadata| !metadata.all_have_leaders());
     reported.expect("a new connection gets a response");
     three.finish();
@@ -190,6 +203,7 @@ fn the_loss_of_a_leader_loses_no_record() {
     for number in 0..10 {
         three.produce(1, 0, &number.to_string());
     }
+
     let leader = three.await_leader(1, TOPIC, 0, &ALL).unwrap();
     three.node_mut(leader).kill().unwrap();
     let rest: Vec<usize> = ALL.into_iter().filter(|id| *id != leader).collect();
@@ -222,15 +236,18 @@ fn a_frozen_leader_leaves_the_metadata_and_its_clients_are_disconnected() {
     if is_kafka_the_target() {
         return;
     }
+
     let mut three = ThreeNodes::new();
     three.start().unwrap();
     three.create_topic(1);
     three.produce(1, 0, "before");
+
     let leader = three.await_leader(1, TOPIC, 0, &ALL).unwrap();
     three.node(leader).pause().unwrap();
     let mut client = TcpStream::connect(three.node(leader).kafka_address()).unwrap();
     client.set_read_timeout(Some(CHANGE_BOUND)).unwrap();
     assert_eq!(client.read(&mut [0]).expect("the end of the stream"), 0);
+
     let rest: Vec<usize> = ALL.into_iter().filter(|id| *id != leader).collect();
     three.await_leader(rest[0], TOPIC, 0, &rest).unwrap();
     for id in &rest {
@@ -240,6 +257,7 @@ fn a_frozen_leader_leaves_the_metadata_and_its_clients_are_disconnected() {
             })
             .unwrap();
     }
+
     three.produce(rest[1], 0, "without it");
     three.node(leader).resume().unwrap();
     three.await_records(0, &["before", "without it"]);
@@ -259,6 +277,7 @@ fn a_rolling_restart_loses_no_record() {
         three.produce(other, 0, &format!("without {id}"));
         three.node_mut(id).start().unwrap();
     }
+
     three.await_records(0, &["without 1", "without 2", "without 3"]);
     three.await_same_metadata();
     three.finish();
@@ -270,12 +289,14 @@ fn graceful_shutdown_reports_the_new_leaders_before_disconnecting() {
     if is_kafka_the_target() {
         return;
     }
+
     let mut three = ThreeNodes::new();
     three.start().unwrap();
     three.create_topic(1);
     let leader = three.await_leader(1, TOPIC, 0, &ALL).unwrap();
     let mut client = Wire::connect_to(three.node(leader).kafka_address());
     three.node(leader).request_stop().unwrap();
+
     let everything = MetadataRequest::default().with_topics(None);
     wait::until(
         "a new leader in the metadata on the same connection",
@@ -285,9 +306,10 @@ fn graceful_shutdown_reports_the_new_leaders_before_disconnecting() {
             let partitions = reported.iter().flat_map(|topic| &topic.partitions);
             let leaders: Vec<i32> = partitions.map(|known| known.leader_id.0).collect();
             let others = ALL.map(|id| i32::try_from(id).unwrap());
-            let is_other =
-                |reported: &i32| others.contains(reported) && *reported != others[leader - 1];
-            leaders.iter().all(is_other).then_some(())
+            leaders
+                .iter()
+                .all(|reported| others.contains(reported) && *reported != others[leader - 1])
+                .then_some(())
         },
     )
     .unwrap();
@@ -301,17 +323,21 @@ fn a_wiped_node_recovers_all_its_replicas() {
         // Kafka's data directory would have to be formatted again.
         return;
     }
+
     let mut three = ThreeNodes::new();
     three.start().unwrap();
     three.create_topic(3);
     three.produce(1, 0, "before");
+
     // A node that missed bootstrap starts as a learner. Without it, two of three copies would be lost with the disk.
     three.await_settled();
     three.node_mut(2).kill().unwrap();
     three.node_mut(2).wipe().unwrap();
     three.node_mut(2).start().unwrap();
+
     // Check every node: the ISR that leaders broadcast may predate the wiped node's new incarnation.
     ALL.into_iter().for_each(|id| three.await_in_sync(id));
+
     // With the wiped node as half of the majority, its log must be complete.
     three.node_mut(3).kill().unwrap();
     three.produce(1, 0, "after");
@@ -378,6 +404,7 @@ fn topics_with_fewer_replicas_are_created_on_any_node_and_served_by_their_replic
             assert_eq!(found.replicas.len(), replicas);
         }
     }
+
     three.finish();
 }
 
@@ -399,6 +426,7 @@ impl ThreeNodes {
                 .with("topic.raise_replication_factor", "false")
                 .cluster(ALL.len())
         };
+
         Self {
             cluster: cluster.unwrap_or_else(|refused| panic!("{refused}")),
             _dir: dir,
@@ -440,6 +468,7 @@ impl ThreeNodes {
     fn produce_to(&self, id: usize, topic: &str, partition: usize, value: &str) {
         /// Producer ids in a range that is never assigned.
         static PRODUCERS: AtomicU64 = AtomicU64::new(1 << 48);
+
         // A leader that steps down may reject a batch that is already in its log.
         let producer = PRODUCERS.fetch_add(1, Ordering::Relaxed);
         let batch = Bytes::from(batch_of(producer, value.as_bytes()));
@@ -466,6 +495,7 @@ impl ThreeNodes {
             last_seen = try_read(&mut Wire::connect_to(leader), partition).ok()?;
             (last_seen == expected).then_some(())
         });
+
         assert!(
             outcome.is_ok(),
             "expected {expected:?}, last seen {last_seen:?}"
@@ -508,6 +538,7 @@ impl ThreeNodes {
             // A combined broker and controller waits for minutes for a quorum that is shutting down too.
             return;
         }
+
         self.cluster
             .stop()
             .unwrap_or_else(|refused| panic!("{refused}"));
@@ -656,6 +687,7 @@ pub(crate) fn values(mut records: &[u8]) -> Vec<String> {
     /// Length, attributes, two deltas, and the length of a null key.
     const RECORD_HEAD_LEN: usize = 5;
     const BATCH_HEAD_LEN: usize = 61;
+
     let mut values = Vec::new();
     while records.len() > BATCH_HEAD_LEN {
         let len = u32::from_be_bytes(records[8..12].try_into().unwrap());
@@ -666,5 +698,6 @@ pub(crate) fn values(mut records: &[u8]) -> Vec<String> {
         values.push(String::from_utf8(value.to_vec()).unwrap());
         records = rest;
     }
+
     values
 }

@@ -207,6 +207,7 @@ pub(crate) fn delete_records(node: &Node, topic: &str, offset: i64) {
 /// Writes to the topics in turn. A record's value is its offset, and its timestamp that much after `first_ms`.
 pub(crate) fn write_numbered(node: &Node, topics: &[&str], first_ms: u64) {
     const NOT_LEADER: i16 = 6;
+
     let mut wire = Wire::connect_to(node.kafka_address());
     for number in 0..RECORDS {
         let mut value = number.to_string().into_bytes();
@@ -266,7 +267,8 @@ pub(crate) fn kcat(node: &Node, arguments: &[&str]) -> String {
 }
 
 pub(crate) fn run_ctl(node: &Node, arguments: &[&str]) {
-    let (home, admin) = (test_dir(), node.admin_address().unwrap().to_string());
+    let home = test_dir();
+    let admin = node.admin_address().unwrap().to_string();
     let mut command = ctl::command(&home);
     command.args(["--admin", &admin, "--server", &node.bootstrap()]);
     let ended = ctl::run(command.args(arguments), &home);

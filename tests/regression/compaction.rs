@@ -75,6 +75,7 @@ fn records_within_the_minimum_lag_are_not_compacted() {
 fn five_million_distinct_keys_are_compacted() {
     const DISTINCT: u32 = 5_000_000;
     const BATCH: u32 = 50_000;
+
     // The default buffer has room for 2.1 million keys.
     let settings = [
         ("compaction.threads", "1"),
@@ -85,13 +86,16 @@ fn five_million_distinct_keys_are_compacted() {
     for first in (0..DISTINCT).step_by(BATCH as usize) {
         write(&mut wire, first..first + BATCH, Some("old"), now_ms());
     }
+
     write(&mut wire, DISTINCT - BATCH..DISTINCT, Some("new"), now_ms());
     write(&mut wire, 0..BATCH, Some("new"), now_ms());
+
     // The first batch is superseded by the last one, so it goes with the last pass.
     wait::until("the last pass", 5 * BOUND, || {
         (fetch(&mut wire, 0)?.0.first()?.offset > 0).then_some(())
     })
     .unwrap();
+
     let expected = [
         (BATCH..DISTINCT - BATCH, "old"),
         (DISTINCT - BATCH..DISTINCT, "new"),
@@ -105,24 +109,25 @@ fn five_million_distinct_keys_are_compacted() {
 #[ignore = "full: slow"]
 fn a_constant_live_size_stays_constant_in_memory_and_on_disk() {
     const LIVE: u32 = 1_000;
+
     let configs = format!(r#"{PROMPT},"delete.retention.ms":"0""#);
     let mut broker = start(&[("compaction.check_interval", "1s")], &configs);
     let value = "x".repeat(4_000);
+
     // The directory of the first partition; the metadata log has cold files too.
     let cold = broker.data_dir().join("cold/0000000000000400");
     let mut samples = Vec::new();
     for rounds in [0..4, 4..24] {
         // Each round deletes the keys of the round before it, and adds as many in small batches.
-        let (mut wire, live) = (
-            Wire::connect(&broker),
-            rounds.end * LIVE..(rounds.end + 1) * LIVE,
-        );
+        let mut wire = Wire::connect(&broker);
+        let live = rounds.end * LIVE..(rounds.end + 1) * LIVE;
         for first in rounds.map(|round| round * LIVE) {
             write(&mut wire, first..first + LIVE, None, now_ms());
             for key in (first + LIVE..first + 2 * LIVE).step_by(2) {
                 write(&mut wire, key..key + 2, Some(&value), now_ms());
             }
         }
+
         await_runs(&broker, 0, &[(live, &value)]);
         let bytes = wait::until("one cold file", BOUND, || {
             let sizes = file_sizes(&cold);
@@ -130,6 +135,7 @@ fn a_constant_live_size_stays_constant_in_memory_and_on_disk() {
         });
         broker.stop().unwrap();
         broker.start().unwrap();
+
         let total: u64 = file_sizes(broker.data_dir()).iter().sum();
         samples.push((
             bytes.unwrap(),
@@ -137,8 +143,10 @@ fn a_constant_live_size_stays_constant_in_memory_and_on_disk() {
             broker.sample().unwrap().resident_bytes,
         ));
     }
+
     println!("cold bytes, all bytes and resident bytes: {samples:?}");
-    let (early, late) = (samples[0], samples[1]);
+    let early = samples[0];
+    let late = samples[1];
     // In between, 80 MB were written as 10,000 entries.
     assert!(late.0 <= early.0 + (16 << 10));
     assert!(late.1 <= early.1 + (17 << 20), "at most two more segments");
@@ -158,7 +166,8 @@ fn replicas_follow_a_log_start_that_lies_in_a_gap() {
         &PROMPT.replace(r#""compact""#, r#""compact,delete""#),
     );
     let leader = cluster.await_leader(1, TOPIC, 0, &ALL).unwrap();
-    let (lagging, wiped) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let lagging = leader % 3 + 1;
+    let wiped = (leader + 1) % 3 + 1;
     let mut wire = Wire::connect_to(cluster.node(leader).kafka_address());
     write(&mut wire, 100..110, Some("deleted"), now_ms());
     cluster.node_mut(lagging).stop().unwrap();
@@ -262,7 +271,8 @@ struct Run {
 impl Run {
     fn write(&mut self, codec: &str) {
         self.written += 1;
-        let (seed, records) = (self.written.to_string(), RECORDS.to_string());
+        let seed = self.written.to_string();
+        let records = RECORDS.to_string();
         self.client("write", &[&self.model(), &seed, &records, codec]);
     }
 
@@ -310,6 +320,7 @@ fn start(settings: &[(&str, &str)], configs: &str) -> Broker {
     for (key, value) in settings {
         options = options.with(key, value);
     }
+
     let broker = Broker::of(options.start().unwrap(), dir);
     create(&broker, configs);
     broker
@@ -397,8 +408,10 @@ fn read_runs(wire: &mut Wire, mut offset: i64) -> Option<Vec<(Range<u32>, Bytes)
 /// Waits until the log from `offset` on consists of exactly these runs.
 fn await_runs(node: &Node, offset: i64, expected: &[(Range<u32>, &str)]) {
     let mut wire = Wire::connect_to(node.kafka_address());
-    let run = |(keys, value): &(Range<u32>, &str)| (keys.clone(), Bytes::from((*value).to_owned()));
-    let expected: Vec<_> = expected.iter().map(run).collect();
+    let expected: Vec<_> = expected
+        .iter()
+        .map(|(keys, value)| (keys.clone(), Bytes::from((*value).to_owned())))
+        .collect();
     let mut found = None;
     let waited = wait::until("a compacted log", BOUND, || {
         found = read_runs(&mut wire, offset);

@@ -29,7 +29,8 @@ fn connect_copies_a_file_through_a_topic_and_resumes_after_a_restart() {
     let rest = SocketAddr::from(([127, 0, 0, 1], port));
     let properties = dir.join("worker.properties");
     fs::write(&properties, worker(&broker.bootstrap(), rest)).unwrap();
-    let (source, sink) = (dir.join("source.txt"), dir.join("sink.txt"));
+    let source = dir.join("source.txt");
+    let sink = dir.join("sink.txt");
     let lines = |range: std::ops::Range<usize>| -> String {
         range.map(|number| format!("line {number}\n")).collect()
     };

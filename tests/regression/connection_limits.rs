@@ -28,9 +28,11 @@ fn four_connections_that_send_17_of_100_mib_hold_up_no_other_client() {
     let broker = start(&[]);
     let _stalled = send_from(&broker, 4, &partial_produce(100 * MIB, 17 * MIB));
     assert_served(broker.kafka_address());
+
     // Larger requests are in another size class than these, too.
     let mut wire = Wire::connect(&broker);
     const MESSAGE_TOO_LARGE: i16 = 10;
+
     assert_eq!(
         try_produce(&mut wire, TOPIC, 0, &"x".repeat(5 * MIB)),
         MESSAGE_TOO_LARGE
@@ -45,6 +47,7 @@ fn four_hundred_trickling_connections_hold_up_no_other_client() {
     let mut trickling = send_from(&broker, 200, &partial_produce(100 * MIB, 300 << 10));
     // These are the same size as ordinary requests, so the node has to close them.
     trickling.extend(send_from(&broker, 200, &partial_produce(MIB, 300 << 10)));
+
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -134,13 +137,15 @@ fn idle_admin_connections_do_not_block_probes() {
             assert!(probe::http_ok(admin, path).is_some(), "{path} after {sent:?}");
         }
     }
+
     broker.finish();
 }
 
 #[test]
 fn a_node_with_1024_descriptors_survives_1100_idle_clients() {
     allow_files(4_000);
-    let (dir, listeners) = (test_dir(), Listeners::free().unwrap());
+    let dir = test_dir();
+    let listeners = Listeners::free().unwrap();
     let mut launch = ChronikOptions::new(server(), dir.path())
         .with("wal.segment_size", "8MiB")
         .with("wal.preallocated_segments", "1")
@@ -158,9 +163,13 @@ fn a_node_with_1024_descriptors_survives_1100_idle_clients() {
     let mut wire = Wire::connect_to(listeners.kafka);
     assert_eq!(try_create(&mut wire, TOPIC, 1), 0);
 
-    let connect =
-        |address| (0..1_100).map(move |_| TcpStream::connect_timeout(&address, BOUND).unwrap());
-    let _idle: Vec<_> = listeners.all().into_iter().flat_map(connect).collect();
+    let _idle: Vec<_> = listeners
+        .all()
+        .into_iter()
+        .flat_map(|address| {
+            (0..1_100).map(move |_| TcpStream::connect_timeout(&address, BOUND).unwrap())
+        })
+        .collect();
     // New segments need descriptors. The connection that was in use is not among those that are closed.
     for _ in 0..20 {
         assert_eq!(try_produce(&mut wire, TOPIC, 0, &"x".repeat(1_000_000)), 0);
@@ -253,6 +262,7 @@ fn padded_fetch(max_wait_ms: i32, min_bytes: i32, len: usize) -> Vec<u8> {
     body.extend(1i32.to_be_bytes());
     body.extend((TOPIC.len() as i16).to_be_bytes());
     body.extend(TOPIC.as_bytes());
+
     // One partition, its number, the two halves of the offset, and its size limit.
     body.extend([1, 0, 0, 0, max_bytes].map(i32::to_be_bytes).concat());
     let mut frame = request(FETCH, 4, &body);

@@ -38,6 +38,7 @@ fn a_coordinator_crash_causes_no_rebalance() {
     let member = join(&mut wire);
     assert_eq!(sync(&mut wire, &member), "everything");
     assert_eq!(commit(&mut wire, &member, 1, 42), NO_ERROR);
+
     broker.kill_and_restart();
     let mut wire = Wire::connect(&broker);
     assert_eq!(find_coordinator(&mut wire), NO_ERROR);
@@ -56,12 +57,14 @@ fn the_offsets_log_is_bounded_and_keeps_committed_offsets() {
     let member = join(&mut wire);
     assert_eq!(sync(&mut wire, &member), "everything");
     assert_eq!(commit_to(&mut wire, STALLED, "", -1, 7), NO_ERROR);
+
     let before = monitor(&broker);
     assert!(
         before.contains(&format!("offset {STALLED} {TOPIC} 99: 7 ")),
         "{before}"
     );
     assert!(before.contains(&format!("group {GROUP}: 1 ")), "{before}");
+
     for offset in 0..COMMITS {
         assert_eq!(commit(&mut wire, &member, 1, offset), NO_ERROR);
     }
@@ -71,10 +74,12 @@ fn the_offsets_log_is_bounded_and_keeps_committed_offsets() {
         starts.max().filter(|start| *start > 0)
     };
     wait::until("records of commits to be let go", TRIM_BOUND, trimmed).unwrap();
+
     let after = monitor(&broker);
     for line in before.lines() {
         assert!(after.contains(line), "`{line}` is missing in:\n{after}");
     }
+
     let latest = format!("offset {GROUP} {TOPIC} 0: {} ", COMMITS - 1);
     assert!(after.contains(&latest), "{after}");
     for _ in 0..2 {
@@ -82,6 +87,7 @@ fn the_offsets_log_is_bounded_and_keeps_committed_offsets() {
         wire = Wire::connect(&broker);
         assert_eq!(fetch(&mut wire), vec![COMMITS - 1; PARTITIONS as usize]);
     }
+
     broker.finish();
 }
 
@@ -191,6 +197,7 @@ fn fetch(wire: &mut Wire) -> Vec<i64> {
     );
     let fetched = fetched.unwrap();
     assert_eq!(fetched.error_code, NO_ERROR);
+
     fetched
         .topics
         .iter()

@@ -72,6 +72,7 @@ fn wrong_requests_get_the_errors_of_kafka() {
     let mut wire = prepared(&broker);
     let fixed = |member| join(member).with_instance_id(Some(text("fixed")));
     assert_eq!(wire.call(1, &heartbeat("a", 1)).error_code, 69);
+
     let epoch = wire.call(1, &fixed("a")).member_epoch;
     for (request, error) in [
         (join(""), 42),
@@ -85,17 +86,20 @@ fn wrong_requests_get_the_errors_of_kafka() {
     ] {
         assert_eq!(wire.call(1, &request).error_code, error, "{request:?}");
     }
+
     let successor = wire.call(1, &fixed("b"));
     assert_eq!(
         (successor.member_epoch, partitions(&successor)),
         (epoch, vec![0, 1])
     );
+
     let groups = vec![GroupId(text(GROUP))];
     let classic = wire.call(
         6,
         &DescribeGroupsRequest::default().with_groups(groups.clone()),
     );
     assert_eq!(classic.groups[0].error_code, 69);
+
     let deleted = wire.call(2, &DeleteGroupsRequest::default().with_groups_names(groups));
     assert_eq!(deleted.results[0].error_code, 68);
     broker.finish();

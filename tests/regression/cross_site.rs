@@ -15,6 +15,7 @@ fn a_web_page_cannot_delete_a_topic_or_read_from_a_loopback_node() {
         probe::create_topic(broker.kafka_address(), "orders", 1, 1).unwrap(),
         0
     );
+
     let status = |path: &str, headers: &[&str], options: &[&str]| {
         let mut curl = Command::new("curl");
         curl.args([
@@ -33,6 +34,7 @@ fn a_web_page_cannot_delete_a_topic_or_read_from_a_loopback_node() {
             curl.arg(format!("http://{}{path}", broker.admin_address().unwrap())),
         )
     };
+
     let delete = |headers: &[&str]| {
         status(
             "/v1/topics/delete",
@@ -40,7 +42,9 @@ fn a_web_page_cannot_delete_a_topic_or_read_from_a_loopback_node() {
             &["-d", r#"{"name":"orders"}"#],
         )
     };
-    let (json, rebound) = ("Content-Type: application/json", "Host: evil.example:9292");
+
+    let json = "Content-Type: application/json";
+    let rebound = "Host: evil.example:9292";
     for headers in [
         &[
             "Content-Type: text/plain",
@@ -56,10 +60,12 @@ fn a_web_page_cannot_delete_a_topic_or_read_from_a_loopback_node() {
     ] {
         assert_eq!(delete(headers), "403", "{headers:?}");
     }
+
     for path in ["/v1/topics", "/metrics"] {
         assert_eq!(status(path, &[rebound], &[]), "403");
         assert_eq!(status(path, &["Host: localhost:9292"], &[]), "200");
     }
+
     assert_eq!(status("/healthz", &[rebound], &[]), "200");
     // It would be 404 had one of the others worked.
     assert_eq!(

@@ -109,6 +109,7 @@ fn the_mutant_that_truncates_a_damaged_tail_is_caught() {
     let mut node = options.start().unwrap();
     create_topic(&dir, &node, "orders", "1");
     produce(&node, 0..3);
+
     let checkpoint = read_checkpoint(&node);
     produce(&node, 3..6);
     node.stop().unwrap();
@@ -180,7 +181,8 @@ fn zero_record(data: &Path, record: usize) {
         .unwrap()
         .map(|entry| entry.unwrap().path());
     let segments = paths.filter(|path| path.extension().is_some_and(|end| end == "seg"));
-    let (path, text) = (segments.max().unwrap(), value(record));
+    let path = segments.max().unwrap();
+    let text = value(record);
     let bytes = fs::read(&path).unwrap();
     let found = bytes
         .windows(text.len())
@@ -244,6 +246,7 @@ fn await_records(node: &Node, count: usize) {
         .with_session_epoch(-1)
         .with_topics(vec![topic]);
     let expected: Vec<String> = (0..count).map(value).collect();
+
     wait::until("all records", BOUND, || {
         let response = Wire::connect_to(node.kafka_address()).call(11, &request);
         let mut bytes = response.responses[0].partitions[0].records.clone()?;

@@ -71,6 +71,7 @@ fn a_flipped_bit_in_an_index_row_skips_no_record() {
         let row = [VICTIM.to_le_bytes(), timestamp(VICTIM).to_le_bytes()].concat();
         flip(&first_segment(node, "idx"), &row, 0);
     });
+
     // The index file is rebuilt from its segment.
     assert_eq!(fetch(&node, 0), Ok((0..RECORDS).map(value).collect()));
     assert_eq!(offset_at(&node, timestamp(VICTIM)), Ok(VICTIM));
@@ -214,10 +215,12 @@ fn a_follower_catches_up_although_its_leader_is_damaged() {
     let (mut cluster, damaged) = three_replicas(small_segments(&dir));
     restart_with(cluster.node_mut(damaged), flip_payload);
     lead_on(&cluster, &dir, damaged);
+
     let wiped = damaged % ALL.len() + 1;
     cluster.node_mut(wiped).kill().unwrap();
     cluster.node_mut(wiped).wipe().unwrap();
     cluster.node_mut(wiped).start().unwrap();
+
     let expected = Ok((0..RECORDS).map(value).collect());
     wait::until("all records on the new replica", BOUND, || {
         (fetch(cluster.node(wiped), 0) == expected).then_some(())
@@ -251,6 +254,7 @@ fn storage_settings_can_change_between_starts() {
             write_records(&node, 1);
             create_topic(&node, FILLER, 1, 1);
         }
+
         fill(&node, 20);
         assert_eq!(fetch(&node, 0), Ok((0..RECORDS).map(value).collect()));
         assert_eq!(count_filler(&node), 20 * (start + 1));
@@ -263,6 +267,7 @@ fn storage_settings_can_change_between_starts() {
 fn reading_many_segments_leaves_file_descriptors_for_the_writer() {
     // Reads of these segments would keep two or three files open for each.
     const MEGABYTES: usize = 256;
+
     let dir = test_dir();
     let options = ChronikOptions::new(server_after(&dir, "ulimit -n 64"), dir.path());
     let mut node = options
@@ -273,6 +278,7 @@ fn reading_many_segments_leaves_file_descriptors_for_the_writer() {
     create_topic(&node, FILLER, 1, 1);
     fill(&node, MEGABYTES);
     assert_eq!(count_filler(&node), MEGABYTES);
+
     fill(&node, 20);
     node.stop().unwrap();
     assert_eq!(node.unexpected_errors(&[]).unwrap(), [""; 0]);
@@ -291,10 +297,9 @@ fn only_the_owner_can_read_a_data_directory() {
     let data = node.data_dir().to_owned();
     assert_is_private(&data);
 
-    let is_snapshot = |path: &PathBuf| path.extension().is_some_and(|end| end == "snap");
     let snapshot = tree(&data)
         .into_iter()
-        .find(is_snapshot)
+        .find(|path| path.extension().is_some_and(|end| end == "snap"))
         .expect("a snapshot");
     let restored = dir.path().join("restored");
     let mut restore = Command::new(server_after(&dir, "umask 000"));
@@ -353,6 +358,7 @@ fn three_replicas(options: ChronikOptions) -> (Cluster, usize) {
         create_topic(cluster.node(1), topic, partitions, 3);
         cluster.await_preferred_leaders(&ALL, topic).unwrap();
     }
+
     let leader_of = |topic| cluster.await_leader(1, topic, 0, &ALL).unwrap();
     let preferred = leader_of(TOPIC);
     write_records(cluster.node(preferred), 3);
@@ -377,7 +383,8 @@ fn lead_on(cluster: &Cluster, dir: &TestDir, id: usize) {
 }
 
 fn transfer(node: &Node, dir: &TestDir, to: usize) -> Ended {
-    let (group, to) = (format!("{TOPIC}/0"), to.to_string());
+    let group = format!("{TOPIC}/0");
+    let to = to.to_string();
     chronikctl(
         node,
         dir,
@@ -404,14 +411,17 @@ fn assert_damage_is_reported(node: &Node, dir: &TestDir, topic: &str) {
             .contains(&format!("explain partition {topic}/0")),
         "{health:?}"
     );
+
     let doctor = chronikctl(node, dir, &["doctor"]);
     for part in ["CRITICAL DAMAGED", "wal/0000000001.", "is damaged at byte"] {
         assert!(doctor.stdout.contains(part), "{doctor:?}");
     }
+
     assert_eq!(counter(node, "chronik_wal_damage_found_total"), 1);
     assert_eq!(counter(node, "chronik_wal_damaged_replicas"), 1);
     let lines = damage_lines(node);
     assert_eq!(lines.len(), 1, "{lines:?}");
+
     for part in [topic, "\"partition\":0", "wal/0000000001.", "\"position\":"] {
         assert!(lines[0].contains(part), "{lines:?}");
     }
@@ -522,6 +532,7 @@ fn name(topic: &'static str) -> TopicName {
 
 fn create_topic(node: &Node, topic: &'static str, partitions: i32, replicas: i16) {
     const ALREADY_EXISTS: i16 = 36;
+
     let keep_forever = CreatableTopicConfig::default()
         .with_name("retention.ms".into())
         .with_value(Some("-1".into()));
@@ -572,6 +583,7 @@ fn fetch(node: &Node, offset: i64) -> Result<Vec<String>, i16> {
     if answer.error_code != 0 {
         return Err(answer.error_code);
     }
+
     let batches = RecordBatchDecoder::decode_all(&mut answer.records.unwrap_or_default());
     let records = batches
         .expect("intact batches")

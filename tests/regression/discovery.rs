@@ -23,7 +23,8 @@ type Settings = Vec<(&'static str, String)>;
 
 #[test]
 fn nodes_form_a_cluster_as_their_records_appear_and_outlive_the_dns_server() {
-    let (dir, at) = (test_dir(), free_listeners(4));
+    let dir = test_dir();
+    let at = free_listeners(4);
     let mut dns = Dnsmasq::start(&dir, &[]);
     let mut cluster = nodes(&dir, &at, |_| dns_settings(dns.port));
     cluster.spawn(&THREE).unwrap();
@@ -55,7 +56,8 @@ fn nodes_form_a_cluster_as_their_records_appear_and_outlive_the_dns_server() {
 #[test]
 #[ignore = "full: six nodes"]
 fn two_disjoint_answers_form_no_second_cluster() {
-    let (dir, at) = (test_dir(), free_listeners(6));
+    let dir = test_dir();
+    let at = free_listeners(6);
     let mut first = Dnsmasq::start(&dir, &at[..2]);
     let mut second = Dnsmasq::start(&dir, &at[3..]);
     let mut cluster = nodes(&dir, &at, |id| {
@@ -83,7 +85,8 @@ fn two_disjoint_answers_form_no_second_cluster() {
 #[test]
 #[ignore = "full: slow"]
 fn nodes_that_return_on_other_addresses_find_each_other_through_dns() {
-    let (dir, mut at) = (test_dir(), free_listeners(3));
+    let dir = test_dir();
+    let mut at = free_listeners(3);
     let mut dns = Dnsmasq::start(&dir, &at);
     let mut cluster = nodes(&dir, &at, |_| dns_settings(dns.port));
     cluster.start().unwrap();
@@ -107,9 +110,11 @@ fn nodes_that_return_on_other_addresses_find_each_other_through_dns() {
 
 #[test]
 fn a_malformed_answer_is_reported_and_forms_no_cluster() {
-    let (dir, at) = (test_dir(), free_listeners(1));
+    let dir = test_dir();
+    let at = free_listeners(1);
     let server = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     server.set_nonblocking(true).unwrap();
+
     let port = server.local_addr().unwrap().port();
     let mut cluster = nodes(&dir, &at, |_| dns_settings(port));
     cluster.spawn(&[1]).unwrap();
@@ -135,7 +140,8 @@ fn a_malformed_answer_is_reported_and_forms_no_cluster() {
 #[test]
 #[ignore = "full: waits for DNS timeouts"]
 fn without_a_dns_server_the_static_peers_form_the_cluster() {
-    let (dir, at) = (test_dir(), free_listeners(3));
+    let dir = test_dir();
+    let at = free_listeners(3);
     let silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let mut settings = dns_settings(silent.local_addr().unwrap().port());
     settings.retain(|(key, _)| *key != "cluster.peers");
@@ -147,7 +153,8 @@ fn without_a_dns_server_the_static_peers_form_the_cluster() {
 
 #[test]
 fn a_node_with_a_join_address_joins_and_never_forms_a_cluster() {
-    let (dir, at) = (test_dir(), free_listeners(3));
+    let dir = test_dir();
+    let at = free_listeners(3);
     let mut cluster = nodes(&dir, &at, |id| match id {
         1 => vec![no_peers()],
         _ => join_settings(&at[id - 2]),
@@ -180,7 +187,8 @@ fn a_node_with_a_join_address_joins_and_never_forms_a_cluster() {
 
 #[test]
 fn a_listed_node_with_a_join_address_does_not_count_towards_a_new_cluster() {
-    let (dir, at) = (test_dir(), free_listeners(3));
+    let dir = test_dir();
+    let at = free_listeners(3);
     let mut cluster = nodes(&dir, &at, |id| match id {
         1 => vec![("cluster.join", at[2].peer.to_string())],
         _ => Vec::new(),
@@ -194,7 +202,8 @@ fn a_listed_node_with_a_join_address_does_not_count_towards_a_new_cluster() {
 #[test]
 #[ignore = "full: slow"]
 fn a_node_that_was_down_finds_a_metadata_leader_that_joined_meanwhile() {
-    let (dir, at) = (test_dir(), free_listeners(4));
+    let dir = test_dir();
+    let at = free_listeners(4);
     let peers = THREE.map(|id| format!("{id}@{}", at[id - 1].peer));
     let mut cluster = nodes(&dir, &at, |id| match id {
         4 => join_settings(&at[0]),
@@ -202,6 +211,7 @@ fn a_node_that_was_down_finds_a_metadata_leader_that_joined_meanwhile() {
     });
     cluster.spawn(&THREE).unwrap();
     cluster.await_ready(&THREE).unwrap();
+
     let load = start_load(&cluster, "orders");
     cluster.node_mut(3).stop().unwrap();
     cluster.node_mut(4).start().unwrap();
@@ -223,7 +233,9 @@ fn a_node_that_was_down_finds_a_metadata_leader_that_joined_meanwhile() {
 
 #[test]
 fn all_nodes_restart_on_new_addresses_and_never_dial_the_old_ones() {
-    let (dir, old, mut new) = (test_dir(), free_listeners(3), free_listeners(3));
+    let dir = test_dir();
+    let old = free_listeners(3);
+    let mut new = free_listeners(3);
     // The producer must find the cluster again; the test of a copy changes these too.
     for (new, old) in new.iter_mut().zip(&old) {
         new.kafka = old.kafka;
@@ -259,13 +271,15 @@ fn all_nodes_restart_on_new_addresses_and_never_dial_the_old_ones() {
 #[test]
 #[ignore = "full: six nodes"]
 fn a_copy_on_new_addresses_does_not_reach_its_running_original() {
-    let (dir, old) = (test_dir(), free_listeners(3));
+    let dir = test_dir();
+    let old = free_listeners(3);
     let mut original = nodes(&dir, &old, |_| Vec::new());
     original.start().unwrap();
     let before = start_load(&original, "before").stop();
     original.stop().unwrap();
 
-    let (copy_dir, new) = (test_dir(), free_listeners(3));
+    let copy_dir = test_dir();
+    let new = free_listeners(3);
     let mut copy = nodes(&copy_dir, &new, |_| {
         vec![("cluster.join", old[0].peer.to_string())]
     });
@@ -317,6 +331,7 @@ impl Dnsmasq {
             working_dir: dir.path().to_owned(),
             log: dir.path().join(format!("dnsmasq-{port}.log")),
         };
+
         let mut server = Dnsmasq {
             port,
             launch,
@@ -330,6 +345,7 @@ impl Dnsmasq {
     fn serve(&mut self, nodes: &[Listeners]) {
         const ISOLATED: &str = "--no-daemon --conf-file=/dev/null --no-resolv --no-hosts --local=/#/ \
                                 --bind-interfaces --listen-address=127.0.0.1";
+
         self.process = None;
         let mut args: Vec<String> = ISOLATED.split(' ').map(str::to_owned).collect();
         args.push(format!("--port={}", self.port));
@@ -338,6 +354,7 @@ impl Dnsmasq {
             args.push(format!("--host-record={host},{}", at.peer.ip()));
             args.push(format!("--srv-host={SERVICE},{host},{}", at.peer.port()));
         }
+
         self.launch.args = args.into_iter().map(Into::into).collect();
         self.process = Some(self.launch.spawn().expect("dnsmasq-base is installed"));
         let connect = || TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).ok();
@@ -405,7 +422,7 @@ fn await_addresses(cluster: &Cluster, at: &[Listeners]) {
     for node in cluster.ids() {
         let known = cluster.await_metadata(node, "the addresses", |metadata| {
             let is_listed = |port| at.iter().any(|at| i32::from(at.kafka.port()) == port);
-            (metadata.brokers.iter()).all(|broker| is_listed(broker.port))
+            metadata.brokers.iter().all(|broker| is_listed(broker.port))
         });
         known.unwrap();
     }
@@ -427,6 +444,7 @@ fn assert_records(dir: &TestDir, cluster: &Cluster, topic: &str, log: &AckLog) {
     kcat.args(["-C", "-e", "-q", "-b", &cluster.bootstrap(), "-t", topic]);
     let read = ctl::run(kcat.args(["-f", "%p %o %s\n"]), dir);
     assert_eq!(read.code, 0, "{}", read.stderr);
+
     for partition in 0..PARTITIONS {
         let prefix = format!("{partition} ");
         let records = read.stdout.lines();

@@ -56,6 +56,7 @@ fn the_troubleshooting_page_quotes_messages_that_exist() {
         })
         .map(|path| join_continued_lines(&fs::read_to_string(path).expect("a source file")))
         .collect();
+
     let page = fs::read_to_string(root.join("docs/troubleshooting.md")).expect("the page");
     let (ours, _) = page
         .split_once("## Messages of client libraries")
@@ -66,6 +67,7 @@ fn the_troubleshooting_page_quotes_messages_that_exist() {
         .map(|cell| cell.trim_matches(['`', ' ']))
         .collect();
     assert!(!messages.is_empty(), "no message was found");
+
     // `..` stands for a part that varies; the other parts must be in one file.
     messages.retain(|message| {
         !sources

@@ -21,7 +21,8 @@ fn a_new_cluster_is_at_the_newest_level_also_after_a_restart() {
 #[test]
 #[ignore = "full: needs Kafka's tools"]
 fn kafka_features_describes_the_levels() {
-    let (broker, dir) = (Broker::start(), test_dir());
+    let broker = Broker::start();
+    let dir = test_dir();
     let mut tool = kafka::tool(dir.path(), "org.apache.kafka.tools.FeatureCommand").unwrap();
     tool.args(["--bootstrap-server", &broker.bootstrap(), "describe"]);
     let described = ctl::run(&mut tool, &dir);
@@ -40,6 +41,7 @@ fn assert_newest_level(broker: &Broker) {
     assert_eq!(supported.name.as_str(), "chronik.version");
     assert_eq!((supported.min_version, supported.max_version), (1, 7));
     assert_eq!(response.finalized_features[0].max_version_level, 7);
+
     wait::until("the metric", Duration::from_secs(60), || {
         (counter(broker, "chronik_feature_level") == 7).then_some(())
     })

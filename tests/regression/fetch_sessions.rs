@@ -43,12 +43,14 @@ fn an_incremental_fetch_does_not_visit_5000_idle_partitions() {
 #[ignore = "full: starts a JVM"]
 fn the_java_consumer_does_not_visit_idle_partitions() {
     const PARTITIONS: i32 = 1000;
+
     let broker = Broker::start();
     drop(create_and_open(&broker, PARTITIONS));
     let before = counter(&broker, VISITED);
     let mut consumer = java(JAVA_CLIENTS[1], "IdlePartitions");
     consumer.args([&broker.bootstrap(), TOPIC, &PARTITIONS.to_string(), "100"]);
     drive("java", &mut consumer);
+
     // Full fetches would visit every partition at least once for each of the 100 records.
     let visited = counter(&broker, VISITED) - before;
     assert!(visited < 10 * PARTITIONS as u64, "{visited} visits");
@@ -102,12 +104,14 @@ fn sessions_are_refused_closed_and_limited() {
         ChronikOptions::new(server(), dir.path()).with("limits.fetch_session_partitions", "3");
     let broker = Broker::of(options.start().unwrap(), dir);
     let mut session = create_and_open(&broker, 2);
-    let (id, epoch) = (session.id, session.epoch);
+    let id = session.id;
+    let epoch = session.epoch;
     let outcome = |wire: &mut Wire, version, request: &FetchRequest| {
         let response = wire.call(version, request);
         (response.error_code, response.session_id)
     };
-    let (wire, mut other) = (&mut session.wire, Wire::connect(&broker));
+    let wire = &mut session.wire;
+    let mut other = Wire::connect(&broker);
     let next = request(id, epoch, TOPIC, &[]);
     assert_eq!(outcome(&mut other, VERSION, &next), (ID_NOT_FOUND, 0));
     let early = request(id, epoch + 1, TOPIC, &[]);
@@ -176,10 +180,12 @@ impl Session {
         let positions = Vec::from_iter((0..partitions).map(|partition| (partition, 0)));
         let id = wait::until("a full fetch without errors", BOUND, || {
             let response = wire.call(VERSION, &request(0, 0, topic, &positions));
-            let (id, rows) = (response.session_id, rows(response));
+            let id = response.session_id;
+            let rows = rows(response);
             assert_eq!(rows.len(), positions.len());
             rows.iter().all(|row| row.error_code == 0).then_some(id)
         });
+
         Session {
             wire,
             topic,
@@ -239,6 +245,7 @@ fn request(id: i32, epoch: i32, topic: &str, positions: &[(i32, i64)]) -> FetchR
             .with_fetch_offset(offset)
             .with_partition_max_bytes(1 << 20)
     };
+
     let topic = FetchTopic::default()
         .with_topic(topic_name(topic))
         .with_partitions(positions.iter().map(partition).collect());

@@ -46,6 +46,7 @@ fn a_client_reads_from_the_replica_in_its_rack() {
         expected.push_str(&value);
         expected.push('\n');
     }
+
     let mut kcat = Command::new("kcat");
     kcat.args(["-b", &cluster.bootstrap(), "-C", "-t", TOPIC, "-p", "0"])
         .args(["-o", "beginning", "-e", "-q"])
@@ -64,10 +65,12 @@ fn a_client_returns_to_the_leader_when_the_replica_in_its_rack_is_removed() {
     let other = follower % ALL.len() + 1;
     let mut wire = Wire::connect_to(cluster.node(leader).kafka_address());
     produce(&mut wire, "before");
+
     let mut kcat = Command::new("kcat");
     kcat.args(["-b", &cluster.bootstrap(), "-C", "-t", TOPIC, "-p", "0"])
         .args(["-o", "beginning", "-c", "2", "-q"])
         .args(["-X", &format!("client.rack=rack-{follower}")]);
+
     let consumed = thread::scope(|scope| {
         let consumer = scope.spawn(|| drive("kcat", &mut kcat));
         wait::until("a fetch from the follower", BOUND, || {
@@ -91,6 +94,7 @@ fn a_client_returns_to_the_leader_when_the_replica_in_its_rack_is_removed() {
 #[test]
 fn a_follower_fetch_returns_all_previously_acknowledged_records() {
     const RECORDS: i64 = 300;
+
     let (mut cluster, _dir) = three_racks();
     let (leader, follower) = leader_and_follower(&cluster);
     let mut writer = Wire::connect_to(cluster.node(leader).kafka_address());
@@ -103,6 +107,7 @@ fn a_follower_fetch_returns_all_previously_acknowledged_records() {
         taken.push(asked_at.elapsed());
         assert!(!records.is_empty(), "record {offset} is missing");
     }
+
     taken.sort_unstable();
     println!(
         "a read at a follower right after the acknowledgement: p50 {:?}, p99 {:?}, max {:?}",
@@ -124,6 +129,7 @@ fn a_session_on_a_follower_wakes_for_records_and_for_the_loss_of_its_leader() {
     produce(&mut writer, "awaited");
     assert_eq!(with_records(&session.receive(waiting)), [0]);
     assert!(session.fetch(&[(0, 1)]).is_empty());
+
     for other in ALL.into_iter().filter(|id| *id != follower) {
         cluster.node_mut(other).kill().unwrap();
     }
@@ -136,15 +142,18 @@ fn a_session_on_a_follower_wakes_for_records_and_for_the_loss_of_its_leader() {
 #[test]
 fn a_restarted_replica_reports_no_high_watermark_from_before_its_start() {
     const RECORDS: i64 = 200;
+
     let (mut cluster, _dir) = three_racks();
     let (leader, follower) = leader_and_follower(&cluster);
     let mut writer = Wire::connect_to(cluster.node(leader).kafka_address());
     produce(&mut writer, "on every replica");
     cluster.node_mut(follower).kill().unwrap();
+
     let value = "x".repeat(200 << 10);
     (1..RECORDS).for_each(|_| produce(&mut writer, &value));
     cluster.spawn(&[follower]).unwrap();
     cluster.await_listening(&[follower]).unwrap();
+
     let mut reader = Wire::connect_to(cluster.node(follower).kafka_address());
     let first_answer = wait::until("an answer", BOUND, || {
         let found = fetch_partition(&mut reader, 0);
@@ -165,6 +174,7 @@ fn a_follower_without_a_leader_rejects_fetches() {
     for other in ALL.into_iter().filter(|id| *id != follower) {
         cluster.node_mut(other).kill().unwrap();
     }
+
     let address = cluster.node(follower).kafka_address();
     wait::until("a refusal", BOUND, || {
         (fetch(&mut Wire::connect_to(address), 0).0 != 0).then_some(())
@@ -179,16 +189,19 @@ fn a_leader_without_quorum_reports_no_latest_offset() {
     let mut wire = Wire::connect_to(cluster.node(leader).kafka_address());
     produce(&mut wire, "known");
     assert_eq!(end(&mut wire), (0, 1));
+
     let others = || ALL.into_iter().filter(|id| *id != leader);
     for other in others() {
         cluster.node(other).pause().unwrap();
     }
+
     // As far as this node knows, another node may be the leader by now and have acknowledged more.
     let (error, offset) = end(&mut wire);
     assert_ne!(error, 0, "it claims to end at {offset}");
     for other in others() {
         cluster.node(other).resume().unwrap();
     }
+
     wait::until("the end", BOUND, || {
         let leader = cluster.await_leader(leader, TOPIC, 0, &ALL).ok()?;
         let mut wire = Wire::connect_to(cluster.node(leader).kafka_address());
@@ -203,15 +216,18 @@ fn a_leader_without_quorum_reports_no_latest_offset() {
 #[ignore = "full: slow"]
 fn a_new_leader_delays_fetches_instead_of_rejecting_them() {
     const TRANSFERS: usize = 5;
+
     let (mut cluster, _dir) = three_racks();
     let (mut leader, _) = leader_and_follower(&cluster);
     produce(
         &mut Wire::connect_to(cluster.node(leader).kafka_address()),
         "read",
     );
+
     let is_over = AtomicBool::new(false);
     let errors = thread::scope(|scope| {
-        let (cluster, is_over) = (&cluster, &is_over);
+        let cluster = &cluster;
+        let is_over = &is_over;
         let readers = ALL.map(|id| scope.spawn(move || fetch_errors(cluster, id, is_over)));
         for _ in 0..TRANSFERS {
             let [next, other] = [1, 2].map(|ahead| (leader - 1 + ahead) % ALL.len() + 1);
@@ -221,6 +237,7 @@ fn a_new_leader_delays_fetches_instead_of_rejecting_them() {
         is_over.store(true, Relaxed);
         readers.map(|reader| reader.join().unwrap()).concat()
     });
+
     // While there is no leader, consumers get an error that makes them look up the leader.
     let others: Vec<i16> = errors
         .into_iter()
@@ -242,6 +259,7 @@ fn fetch_errors(cluster: &Cluster, node: usize, is_over: &AtomicBool) -> Vec<i16
         ]);
         errors.retain(|error| *error != 0);
     }
+
     errors
 }
 
@@ -253,6 +271,7 @@ fn three_racks() -> (Cluster, TestDir) {
         .cluster(ALL.len())
         .unwrap_or_else(|refused| panic!("{refused}"));
     cluster.start().unwrap();
+
     let topic = CreatableTopic::default()
         .with_name(name())
         .with_num_partitions(1)

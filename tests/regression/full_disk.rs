@@ -104,9 +104,12 @@ impl Nodes {
             .with("wal.preallocated_segments", "1")
             .with("replica.lag_max_time", "2s");
         let mut cluster = options.cluster(ALL.len()).unwrap();
-        let mount = |id: &usize| SmallDisk::mount(cluster.node(*id).data_dir(), DISK_MIB);
-        let disks = small.iter().map(mount).collect();
+        let disks = small
+            .iter()
+            .map(|id| SmallDisk::mount(cluster.node(*id).data_dir(), DISK_MIB))
+            .collect();
         cluster.start().unwrap();
+
         let nodes = Nodes {
             cluster,
             disks,
@@ -115,6 +118,7 @@ impl Nodes {
         for topic in ["kept", "filler", "probe"] {
             nodes.ctl(&["topic", "create", topic, "-p", "1", "-r", "3", "--yes"]);
         }
+
         nodes
     }
 
@@ -132,8 +136,9 @@ impl Nodes {
     }
 
     fn full_nodes(&self) -> usize {
-        let is_full = |id: &&usize| counter(self.cluster.node(**id), FULL) == 1;
-        ALL.iter().filter(is_full).count()
+        ALL.iter()
+            .filter(|id| counter(self.cluster.node(**id), FULL) == 1)
+            .count()
     }
 
     /// Kills the nodes and starts them again on disks without a free byte.
@@ -228,6 +233,7 @@ impl SmallDisk {
             .unwrap();
         let mut printed = BufReader::new(holder.stdout.take().unwrap()).lines();
         assert_eq!(printed.next().unwrap().unwrap(), "mounted");
+
         let root = format!("/proc/{}/root{}", holder.id(), mount_point.display());
         let root = PathBuf::from(root);
         fs::create_dir(root.join("data")).unwrap();

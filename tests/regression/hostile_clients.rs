@@ -34,6 +34,7 @@ fn malformed_requests_close_only_their_own_connection() {
             }
         }
     }
+
     for bytes in [
         &[0xff; 64][..],
         &[0; 64],
@@ -42,6 +43,7 @@ fn malformed_requests_close_only_their_own_connection() {
     ] {
         response_or_close(&broker, bytes);
     }
+
     before.assert_served(&broker);
     assert!(resident_peak(&broker) < RESIDENT_LIMIT_BYTES);
     broker.finish();
@@ -54,15 +56,18 @@ fn ten_bytes_that_claim_two_billion_elements_close_their_connection() {
     let mut frame = request(3, 0, &[]);
     frame.truncate(8);
     frame.extend([0xff, 0xff, 0x7f, 0xff, 0xff, 0xff]);
+
     let mut connection = connect(&broker);
     connection
         .write_all(&framed(&frame))
         .expect("the node accepts the bytes");
+
     let mut rest = Vec::new();
     connection
         .read_to_end(&mut rest)
         .expect("closed, not reset in the middle of a response");
     assert!(rest.is_empty(), "such a request gets no response");
+
     healthy_client.assert_served(&broker);
     assert!(resident_peak(&broker) < RESIDENT_LIMIT_BYTES);
     broker.finish();
@@ -86,12 +91,14 @@ fn idle_connections_and_partial_requests_use_bounded_memory() {
         .expect("the node accepts the bytes");
         crowd.push(connection);
     }
+
     healthy_client.assert_served(&broker);
     let resident = resident_peak(&broker);
     assert!(
         resident < RESIDENT_LIMIT_BYTES,
         "{resident} bytes for {CONNECTIONS} connections"
     );
+
     drop(crowd);
     healthy_client.assert_served(&broker);
     broker.finish();
@@ -115,6 +122,7 @@ fn unread_fetch_responses_use_bounded_memory() {
         ],
         &megabyte,
     );
+
     let readers: Vec<TcpStream> = (0..40)
         .map(|_| {
             let mut reader = connect(&broker);
@@ -131,12 +139,14 @@ fn unread_fetch_responses_use_bounded_memory() {
             reader
         })
         .collect();
+
     healthy_client.assert_served(&broker);
     let resident = resident_peak(&broker);
     assert!(
         resident < RESIDENT_LIMIT_WITH_READERS_BYTES,
         "{resident} bytes"
     );
+
     drop(readers);
     healthy_client.assert_served(&broker);
     broker.finish();
@@ -191,6 +201,7 @@ fn kcat(broker: &Broker, arguments: &[&str], input: &str) -> String {
     if input.is_empty() {
         return run("kcat", &mut command).unwrap_or_else(|failed| panic!("{failed}"));
     }
+
     let mut child = command.stdin(Stdio::piped()).spawn().expect("kcat starts");
     let mut stdin = child.stdin.take().expect("a pipe");
     stdin

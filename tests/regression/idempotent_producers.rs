@@ -41,7 +41,8 @@ impl Load {
     /// Starts one producer per library, and waits until each has had a record acknowledged.
     pub(crate) fn of_all(cluster: &Cluster, topic: &str, partitions: i32) -> Vec<Load> {
         let libraries = ["librdkafka", "java", "kafka-python"];
-        let (bootstrap, plaintext) = (cluster.bootstrap(), Credentials::default());
+        let bootstrap = cluster.bootstrap();
+        let plaintext = Credentials::default();
         Load::of_all_with(libraries, &bootstrap, &plaintext, topic, partitions)
     }
 
@@ -98,6 +99,7 @@ impl Load {
                 (script, lines.collect())
             }
         };
+
         let mut child = command
             .args([bootstrap, topic, &partitions.to_string(), RATE])
             .arg(name)
@@ -116,6 +118,7 @@ impl Load {
                 }
             }
         });
+
         Load {
             name,
             child,
@@ -148,6 +151,7 @@ impl Load {
         while self.ack_log.sent == 0 {
             self.read_output_line();
         }
+
         let _ = self.child.wait();
         println!(
             "{}: {} sent, {} acknowledged",

@@ -14,6 +14,7 @@ pub fn compile(name: &str, sources: &[PathBuf], class_path: &str) -> Result<Path
         let text = std::fs::read_to_string(source).map_err(LocalError::file("read", source))?;
         recipe.push_str(&text);
     }
+
     let classes = dir.join("classes");
     install_once(&dir, &recipe, || {
         let mut javac = Command::new("javac");

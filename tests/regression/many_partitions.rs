@@ -119,6 +119,7 @@ impl Run {
                 .with_timeout_ms(50_000);
             assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
         }
+
         self.await_leaders();
     }
 
@@ -196,6 +197,7 @@ impl Run {
                 .with_timeout_ms(30_000)
                 .with_topic_data(vec![data]);
             let mut done = Vec::new();
+
             for placed in &wire.call(9, &request).responses[0].partition_responses {
                 if placed.error_code == 0 {
                     offsets.insert((topic, placed.index), placed.base_offset);
@@ -215,6 +217,7 @@ impl Run {
                     .with_fetch_offset(offsets[&(topic, *index)])
                     .with_partition_max_bytes(1 << 10)
             });
+
             let wanted = FetchTopic::default()
                 .with_topic(topic_name(&name_of(topic)))
                 .with_partitions(wanted.collect());
@@ -224,6 +227,7 @@ impl Run {
                 .with_min_bytes(0)
                 .with_topics(vec![wanted]);
             let mut done = Vec::new();
+
             for found in &wire.call(4, &request).responses[0].partitions {
                 let records = found.records.as_deref().unwrap_or_default();
                 if let Some(first) = values(records).first() {
@@ -231,6 +235,7 @@ impl Run {
                     done.push(found.partition_index);
                 }
             }
+
             done
         });
     }
@@ -241,6 +246,7 @@ impl Run {
         let few = (self.partitions / 10) as f64;
         let is_idle = || ALL.iter().all(|id| awake(id) <= few).then_some(());
         wait::until("hibernation", BOUND, is_idle).unwrap();
+
         let observe = |cluster: &Cluster| {
             ALL.map(|id| {
                 let node = cluster.node(id);
@@ -249,6 +255,7 @@ impl Run {
         };
         let before = observe(&self.cluster);
         std::thread::sleep(Duration::from_secs((self.partitions as u64 / 3000).max(2)));
+
         let after = observe(&self.cluster);
         for (id, (before, after)) in ALL.into_iter().zip(before.iter().zip(&after)) {
             let seconds = (after.2 - before.2).as_secs_f64();

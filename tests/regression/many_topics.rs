@@ -15,6 +15,7 @@ fn ten_thousand_topics_are_recovered() {
     print_cost("before the crash", &broker);
     broker.kill_and_restart();
     println!("served again after {:?}", broker.time_to_serve());
+
     let mut verify = java(JAVA_CLIENTS[1], "ManyTopics");
     drive("verify", verify.args(["verify", &bootstrap, TOPICS]));
     print_cost("after the restart", &broker);

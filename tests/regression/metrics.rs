@@ -20,10 +20,8 @@ const GROUP_LABELS: &str = r#"{group="bill\"ing\\\nteam",topic="orders"}"#;
 fn traffic_and_consumer_lag_are_reported_until_their_subject_is_deleted() {
     let dir = test_dir();
     let mut cluster = start_cluster(&dir);
-    let (records_in, records_out) = (
-        r#"chronik_topic_records_in_total{topic="orders"}"#,
-        r#"chronik_topic_records_out_total{topic="orders"}"#,
-    );
+    let records_in = r#"chronik_topic_records_in_total{topic="orders"}"#;
+    let records_out = r#"chronik_topic_records_out_total{topic="orders"}"#;
     let lag = format!("chronik_consumer_lag_records{GROUP_LABELS}");
     let lag_seconds = format!("chronik_consumer_lag_seconds{GROUP_LABELS}");
     (0..3).for_each(|partition| produce(&cluster.bootstrap(), &dir, "orders", partition, 10));
@@ -89,10 +87,8 @@ fn dead_nodes_show_as_under_replicated_and_offline_partitions() {
         post(cluster.node(1), "/v1/topics/create", topic);
         cluster.await_preferred_leaders(&ALL, name).unwrap();
     }
-    let (offline, under_replicated) = (
-        "chronik_offline_partitions",
-        "chronik_under_replicated_partitions",
-    );
+    let offline = "chronik_offline_partitions";
+    let under_replicated = "chronik_under_replicated_partitions";
     produce(&cluster.bootstrap(), &dir, "orders", 0, ENTRIES);
     await_values(&cluster, offline, |counts| counts == [0.0; 3]);
     await_values(&cluster, under_replicated, |counts| counts == [0.0; 3]);
@@ -159,6 +155,7 @@ fn limits_keep_the_largest_topic_and_count_the_rest() {
         let created = probe::create_topic(node.kafka_address(), topic, 2, 1);
         assert_eq!(created.unwrap(), 0);
     }
+
     produce(&node.bootstrap(), &dir, "large", 0, 5);
     let page = wait::until("leaders of all partitions", BOUND, || {
         scrape(&node).filter(|page| value(page, "chronik_offline_partitions") == Some(0.0))
@@ -167,6 +164,7 @@ fn limits_keep_the_largest_topic_and_count_the_rest() {
     let count = |name: &str| page.lines().filter(|line| line.starts_with(name)).count();
     assert_eq!(count("chronik_topic_size_bytes{"), 1);
     assert_eq!(count("chronik_topic_size_bytes{topic=\"large\"}"), 1);
+
     // The metadata log does not count towards the limit.
     assert_eq!(count("chronik_raft_isr_size{"), 3);
     let omitted = |kind| {
@@ -175,10 +173,12 @@ fn limits_keep_the_largest_topic_and_count_the_rest() {
             &format!("chronik_metrics_omitted{{kind=\"{kind}\"}}"),
         )
     };
+
     assert_eq!(
         (omitted("topic"), omitted("partition")),
         (Some(2.0), Some(4.0))
     );
+
     let free = value(&page, "chronik_disk_free_bytes");
     assert!(Some(0.0) < free && free <= value(&page, "chronik_disk_size_bytes"));
     node.stop().unwrap();
@@ -210,6 +210,7 @@ fn produce(bootstrap: &str, dir: &TestDir, topic: &str, partition: usize, record
     fs::write(&input, "record\n".repeat(records)).unwrap();
     let mut producer = kcat(bootstrap);
     producer.args(["-P", "-t", topic, "-p", &partition.to_string()]);
+
     for setting in [
         "enable.idempotence=true",
         "batch.num.messages=1",
@@ -217,6 +218,7 @@ fn produce(bootstrap: &str, dir: &TestDir, topic: &str, partition: usize, record
     ] {
         producer.args(["-X", setting]);
     }
+
     run_within("kcat", producer.arg("-l").arg(input), BOUND).unwrap();
 }
 

@@ -34,7 +34,8 @@ fn mirror_maker_copies_a_compacted_lz4_topic_with_its_configs_and_the_copy_survi
     if is_kafka_the_target() {
         return;
     }
-    let (kafka_dir, dir) = (test_dir(), test_dir());
+    let kafka_dir = test_dir();
+    let dir = test_dir();
     // MirrorMaker's defaults ask for three replicas of its internal topics on the source, too.
     let mut kafka = KafkaOptions::new(kafka_dir.path()).cluster(3).unwrap();
     kafka.start().unwrap();
@@ -113,6 +114,7 @@ fn produce_round(kafka: &Cluster, round: usize) {
             .collect();
         let now = now_ms();
         let batch = batch(0, RECORDS_PER_ROUND as i32, (now, now), &records);
+
         wait::until("Kafka to accept a batch", BOUND, || {
             let leader = kafka.await_leader(1, SOURCE, partition, &[1, 2, 3]).ok()?;
             (try_append(

@@ -24,18 +24,21 @@ fn responses_are_sent_in_request_order() {
     let mut client = Client::connect(&broker);
     // The fetch waits for a record at the end of the log; all later requests complete long before it.
     client.send(FETCH, 4, 0, &fetch(0, 30_000));
+
     for number in 1..=60 {
         match number % 3 {
             0 => client.send(API_VERSIONS, 0, number, &[]),
             _ => client.send(PRODUCE, 3, number, &produce(1, &batch(b"value"))),
         }
     }
+
     let (correlation_id, fetched) = client.receive();
     assert_eq!(correlation_id, 0);
     assert!(
         fetched.ends_with(b"value\0"),
         "the first record woke the fetch: {fetched:?}"
     );
+
     let mut offsets = Vec::new();
     for number in 1..=60 {
         let (correlation_id, answer) = client.receive();
@@ -44,6 +47,7 @@ fn responses_are_sent_in_request_order() {
             offsets.push(produced(&answer).expect("appended"));
         }
     }
+
     assert!(
         offsets.is_sorted_by(|a, b| a + 1 == *b),
         "arrival order is log order: {offsets:?}"
@@ -73,8 +77,10 @@ fn an_unsupported_api_versions_request_gets_the_supported_versions() {
     let (correlation_id, answer) = client.receive();
     assert_eq!(correlation_id, 1);
     assert_eq!(answer, [0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4]);
+
     client.send(API_VERSIONS, 0, 2, &[]);
     assert_eq!(client.receive().1[..2], [0, 0]);
+
     // Produce version 2 is advertised so that old clients compress, but it is not supported.
     client.send(PRODUCE, 2, 3, &[]);
     assert!(client.is_closed());
@@ -88,12 +94,14 @@ fn errors_use_kafka_error_codes() {
     let good = batch(b"value");
     let mut corrupt = good.clone();
     *corrupt.last_mut().expect("a byte") ^= 1;
+
     let mut old_magic = good.clone();
     old_magic[16] = 1;
     let twice = [&good[..], &good[..]].concat();
     let mut miscounted = good.clone();
     miscounted[26] = 7;
     seal(&mut miscounted);
+
     let mut control = good.clone();
     control[22] = 0x20;
     seal(&mut control);
@@ -107,10 +115,12 @@ fn errors_use_kafka_error_codes() {
         ("too large", 1, &large, 10),
         ("acks 5", 5, &good, 21),
     ];
+
     for (number, (what, acks, records, error)) in cases.into_iter().enumerate() {
         client.send(PRODUCE, 3, number as i32, &produce(acks, records));
         assert_eq!(produced(&client.receive().1), Err(error), "{what}");
     }
+
     client.send(PRODUCE, 3, 100, &produce(-1, &good));
     assert_eq!(
         produced(&client.receive().1),
@@ -153,6 +163,7 @@ impl Client {
         self.stream
             .read_exact(&mut answer)
             .expect("a complete response");
+
         let body = answer.split_off(4);
         (
             i32::from_be_bytes(answer.try_into().expect("four bytes")),
@@ -168,6 +179,7 @@ impl Client {
 fn started() -> Broker {
     require("kcat", "apt-get install kcat").unwrap_or_else(|missing| panic!("{missing}"));
     let broker = Broker::start();
+
     // Asking for its metadata creates the topic.
     let mut kcat = std::process::Command::new("kcat");
     kcat.args([
@@ -180,6 +192,7 @@ fn started() -> Broker {
         "allow.auto.create.topics=true",
     ]);
     run("kcat -L", &mut kcat).unwrap_or_else(|failed| panic!("{failed}"));
+
     // kcat exits once the metadata lists the topic, which may be before it has a leader.
     let mut client = Client::connect(&broker);
     wait::until("a partition that is served", RESPONSE_BOUND, || {
@@ -240,12 +253,14 @@ pub(crate) fn batch(value: &[u8]) -> Vec<u8> {
     varint(&mut record, value.len() as i64);
     record.extend(value);
     record.push(0);
+
     let mut batch = vec![0; 61];
     batch[16] = 2;
     batch[43..57].fill(0xff);
     batch[60] = 1;
     varint(&mut batch, record.len() as i64);
     batch.extend(record);
+
     let len = batch.len() as u32 - 12;
     batch[8..12].copy_from_slice(&len.to_be_bytes());
     seal(&mut batch);

@@ -20,12 +20,14 @@ fn a_consumer_at_the_log_end_receives_new_records() {
         .spawn()
         .expect("kcat starts");
     let mut lines = BufReader::new(tail.stdout.take().expect("a pipe")).lines();
+
     // Records are written one at a time until the consumer, which may still be starting, has seen three of them.
     let mut number = 0;
     while tail.try_wait().expect("a status").is_none() {
         produce(&bootstrap, "tail", &["-p", "0"], &format!("{number}\n"));
         number += 1;
     }
+
     let seen: Vec<u32> = lines
         .by_ref()
         .map(|line| line.expect("text").parse().expect("a number"))
@@ -69,6 +71,7 @@ fn keys_headers_and_tombstones_round_trip() {
         "colour=red",
     ];
     produce(&bootstrap, "shapes", &arguments, "a:1\nb:\n:3\n");
+
     let shown = consume(&bootstrap, "shapes", &["-o", "0", "-f", "%o %k %S %h\n"]);
     assert_eq!(
         shown,

@@ -65,10 +65,12 @@ fn list_offsets_by_timestamp_never_returns_a_deleted_record() {
     create(&mut wire, "times", "delete");
     produce(&mut wire, "times", 0..10);
     assert_eq!(delete_below(&mut wire, "times", 5), 0);
+
     // Record 2 has this timestamp, and is still in the log's first batch.
     assert_eq!(offset_at(&mut wire, "times", 2_000), 5);
     assert_eq!(offset_at(&mut wire, "times", 7_000), 7);
     const NEWEST: i64 = -3;
+
     assert_eq!(offset_at(&mut wire, "times", NEWEST), 9);
     broker.finish();
 }
@@ -101,12 +103,14 @@ fn delete_records_has_a_result_for_each_partition() {
             .topics
             .push(topic.with_partitions(partitions.to_vec()));
     }
+
     let response = wire.call(2, &request);
     let rows = response.topics.iter().flat_map(|topic| {
         let rows = topic.partitions.iter();
         rows.map(|row| (topic.name.as_str(), row.partition_index, row.low_watermark))
     });
     let mut rows = Vec::from_iter(rows);
+
     // Apache Kafka's order is that of a hash map.
     rows.sort_unstable();
     assert_eq!(
@@ -131,6 +135,7 @@ fn describe_topic_partitions_returns_every_partition_once_whatever_the_page_size
             topic_configs::new_topic(topic, partitions, 1, &[]),
         );
     }
+
     topic_configs::create_topic(&mut wire, "d", &[]);
     for limit in 1..=8 {
         let mut request =
@@ -150,8 +155,10 @@ fn describe_topic_partitions_returns_every_partition_once_whatever_the_page_size
             let cursor = Cursor::default().with_topic_name(next.topic_name);
             request.cursor = Some(cursor.with_partition_index(next.partition_index));
         }
+
         assert_eq!(seen, "a0a1b0b1b2c0d0", "pages of {limit}");
     }
+
     broker.finish();
 }
 
@@ -161,6 +168,7 @@ fn topics_with_internal_looking_names_are_auto_created() {
     let mut wire = Wire::connect(&broker);
     let asked = ["__debezium-heartbeat.orders", "__transaction_state"];
     let topic = |topic: &str| MetadataRequestTopic::default().with_name(Some(name(topic)));
+
     // Each topic is requested many times and appears once in the response.
     let topics = asked.iter().cycle().take(1_000).map(|name| topic(name));
     let request = MetadataRequest::default()
@@ -169,6 +177,7 @@ fn topics_with_internal_looking_names_are_auto_created() {
     let answer = wire.call(9, &request);
     let errors = answer.topics.iter().map(|topic| topic.error_code);
     const UNKNOWN_TOPIC: i16 = 3;
+
     assert_eq!(errors.collect::<Vec<_>>(), [0, UNKNOWN_TOPIC]);
     broker.finish();
 }
@@ -190,6 +199,7 @@ fn unset_reassignment_throttles_can_be_deleted() {
             .with_resource_name(StrBytes::from_static_str(resource))
             .with_configs(configs.iter().map(config).collect())
     };
+
     let rates = [
         "leader.replication.throttled.rate",
         "follower.replication.throttled.rate",
@@ -237,6 +247,7 @@ fn offset_fetch_sees_a_preceding_commit() {
         (wire.call(2, &request).error_code == 0).then_some(())
     })
     .unwrap();
+
     for offset in 1..=100 {
         let partition = OffsetCommitRequestPartition::default()
             .with_committed_offset(offset)
@@ -261,6 +272,7 @@ fn offset_fetch_sees_a_preceding_commit() {
         let fetched = wire.receive(fetch);
         assert_eq!(fetched.topics[0].partitions[0].committed_offset, offset);
     }
+
     broker.finish();
 }
 

@@ -73,6 +73,7 @@ pub(crate) fn assert_nothing_is_lost_with(
         .unwrap_or_else(|refused| panic!("{refused}"));
     cluster.start().unwrap();
     create_topic(&cluster);
+
     let loads = Load::of_all(&cluster, TOPIC, PARTITIONS);
     let kills = break_nodes(&mut cluster);
     let ack_log: Vec<AckLog> = loads.into_iter().map(Load::stop).collect();
@@ -100,6 +101,7 @@ pub(crate) fn assert_logs_match(cluster: &Cluster, ack_log: &[AckLog]) {
         }
         found += verify_partition(ack_log, partition, &records(bytes));
     }
+
     println!(
         "{acknowledged} records acknowledged, {found} found, once and in order, on {NODES} equal replicas"
     );
@@ -128,6 +130,7 @@ fn kill_at_random(cluster: &mut Cluster) -> u32 {
         })
         .unwrap();
     }
+
     kills
 }
 
@@ -156,6 +159,7 @@ fn verify_partition(ack_log: &[AckLog], partition: i32, records: &[(i64, String)
             "{value:?} at {offset} after number {earlier:?}"
         );
     }
+
     for ack_log in ack_log {
         let acks = ack_log.acks.iter().filter(|((to, _), _)| *to == partition);
         for ((_, number), offset) in acks {
@@ -169,6 +173,7 @@ fn verify_partition(ack_log: &[AckLog], partition: i32, records: &[(i64, String)
             );
         }
     }
+
     records.len()
 }
 
@@ -246,6 +251,7 @@ fn fetch(wire: &mut Wire, partition: i32, offset: i64) -> (Bytes, i64) {
     let answer = wire.call(FETCH_VERSION, &request);
     let found = &answer.responses[0].partitions[0];
     assert_eq!(found.error_code, 0, "a fetch at {offset} of {partition}");
+
     (
         found.records.clone().unwrap_or_default(),
         found.high_watermark,
@@ -257,6 +263,7 @@ fn whole_batches(mut bytes: &[u8]) -> Vec<(&[u8], i64)> {
     const LENGTH_AT: usize = 8;
     const BEFORE_LENGTH_COUNTS: usize = 12;
     const LAST_DELTA_AT: usize = 23;
+
     let number =
         |bytes: &[u8], at: usize| i32::from_be_bytes(bytes[at..at + 4].try_into().unwrap());
     let mut batches = Vec::new();
@@ -270,6 +277,7 @@ fn whole_batches(mut bytes: &[u8]) -> Vec<(&[u8], i64)> {
         batches.push((batch, base + i64::from(number(batch, LAST_DELTA_AT)) + 1));
         bytes = rest;
     }
+
     batches
 }
 

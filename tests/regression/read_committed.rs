@@ -151,7 +151,8 @@ fn compaction_stops_at_an_open_transaction_and_removes_aborted_records_and_marke
 
 #[test]
 fn aborted_records_stay_hidden_in_the_bucket_and_after_a_restore() {
-    let (dir, bucket) = (test_dir(), test_dir());
+    let dir = test_dir();
+    let bucket = test_dir();
     let url = format!("file://{}", bucket.path().display());
     let mut broker = Broker::of(tiering(&dir, &url).start().unwrap(), dir);
     create_tiered_topic(&broker);
@@ -173,7 +174,8 @@ fn aborted_records_stay_hidden_in_the_bucket_and_after_a_restore() {
     assert_eq!(consume(&broker), ["first"]);
     broker.kill().unwrap();
 
-    let (dir, prefix) = (test_dir(), fs::read_dir(bucket.path()).unwrap().next());
+    let dir = test_dir();
+    let prefix = fs::read_dir(bucket.path()).unwrap().next();
     let address = format!("file://{}", prefix.unwrap().unwrap().path().display());
     let mut restore = Command::new(server());
     restore.args(["--object-store-url", &url, "--node-id", "1"]);
@@ -203,6 +205,7 @@ fn the_mutant_that_leaves_out_aborted_transactions_is_caught() {
         .with("tier.upload_after", "100ms");
     let broker = Broker::of(options.start().unwrap(), dir);
     create_tiered_topic(&broker);
+
     let mut producer = start_producer(&[&broker], "a");
     producer.send("aborted");
     producer.abort();
@@ -239,9 +242,12 @@ fn fetch(node: &Node, offset: i64, isolation_level: i8) -> fetch_response::Parti
 fn values(fetched: &fetch_response::PartitionData) -> Vec<String> {
     let batches = RecordBatchDecoder::decode_all(&mut fetched.records.clone().unwrap_or_default());
     let records = batches.unwrap().into_iter().flat_map(|batch| batch.records);
-    let value = |record: Record| match record.control {
-        true => "marker".to_owned(),
-        false => String::from_utf8(record.value.unwrap().to_vec()).unwrap(),
+    let value = |record: Record| {
+        if record.control {
+            "marker".to_owned()
+        } else {
+            String::from_utf8(record.value.unwrap().to_vec()).unwrap()
+        }
     };
     records.map(value).collect()
 }
@@ -249,7 +255,9 @@ fn values(fetched: &fetch_response::PartitionData) -> Vec<String> {
 /// Producer ids with first offsets.
 fn aborted(fetched: &fetch_response::PartitionData) -> Vec<(i64, i64)> {
     let aborted = fetched.aborted_transactions.iter().flatten();
-    (aborted.map(|it| (it.producer_id.0, it.first_offset))).collect()
+    aborted
+        .map(|it| (it.producer_id.0, it.first_offset))
+        .collect()
 }
 
 /// What librdkafka reads up to the last stable offset.
@@ -269,6 +277,7 @@ fn list_offset(node: &Node, timestamp: i64, isolation_level: i8) -> i64 {
         .with_isolation_level(isolation_level)
         .with_topics(vec![topic]);
     let error = |it: &ListOffsetsResponse| it.topics[0].partitions[0].error_code;
+
     call_any(&[node.kafka_address()], 9, &request, error)
         .unwrap()
         .topics[0]
@@ -285,7 +294,9 @@ fn describe_producers(node: &Node) -> Vec<(i64, i64)> {
     let error = |it: &DescribeProducersResponse| it.topics[0].partitions[0].error_code;
     let response = call_any(&[node.kafka_address()], 0, &request, error).unwrap();
     let producers = response.topics[0].partitions[0].active_producers.iter();
-    (producers.map(|it| (it.producer_id.0, it.current_txn_start_offset))).collect()
+    producers
+        .map(|it| (it.producer_id.0, it.current_txn_start_offset))
+        .collect()
 }
 
 /// Asks at the offset itself, which every replica serves.

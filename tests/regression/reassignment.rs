@@ -41,12 +41,14 @@ fn elect_leaders_moves_leadership() {
         .unwrap();
     cluster.start().unwrap();
     create_topic(&cluster);
+
     let leader = cluster.await_leader(1, TOPIC, 0, &[1, 2, 3]).unwrap();
     let next = leader % 3 + 1;
     let other = next % 3 + 1;
     // The same replicas in another order change the preferred leader.
     reassign(&cluster, leader, &[0], &[next, other, leader]);
     await_settled(&cluster, leader);
+
     let mut wire = Wire::connect_to(cluster.node(other).kafka_address());
     let topic = TopicPartitions::default()
         .with_topic(name(TOPIC))
@@ -56,6 +58,7 @@ fn elect_leaders_moves_leadership() {
         .with_timeout_ms(30_000);
     let answer = wire.call(2, &request);
     let error = answer.replica_election_results[0].partition_result[0].error_code;
+
     // 84 (ELECTION_NOT_NEEDED): automatic leader balancing got there first.
     assert!([0, 84].contains(&error), "{error}");
     cluster.await_leader(other, TOPIC, 0, &[next]).unwrap();
@@ -64,6 +67,7 @@ fn elect_leaders_moves_leadership() {
         again.replica_election_results[0].partition_result[0].error_code,
         84
     );
+
     let (voters, _) = quorum(&cluster, other);
     assert_eq!(voters, [1, 2, 3]);
     finish(cluster, &[]);
@@ -122,6 +126,7 @@ fn a_departing_replica_that_lags_is_not_in_the_isr() {
     cluster
         .await_metadata(1, "four nodes", |metadata| metadata.brokers.len() == 4)
         .unwrap();
+
     // The reassignment cannot finish without its new node.
     cluster.node_mut(4).kill().unwrap();
     reassign(&cluster, 1, &[0], &[1, 2, 4]);
@@ -212,6 +217,7 @@ pub(crate) struct Load {
 impl Load {
     pub(crate) fn start(cluster: &Cluster, topic: &str, partitions: i32) -> Load {
         const RATE: &str = "200";
+
         let mut child = python("failover_confluent.py")
             .args([&cluster.bootstrap(), topic, &partitions.to_string(), RATE])
             .stdin(Stdio::piped())
@@ -227,6 +233,7 @@ impl Load {
                 seen.lock().unwrap().push(line);
             }
         });
+
         Load {
             child,
             input,
@@ -260,6 +267,7 @@ impl Load {
         for gap in self.lines.lock().unwrap().iter() {
             println!("{gap}");
         }
+
         let _ = self.child.wait();
         let words: Vec<&str> = summary.split_whitespace().collect();
         assert_eq!(words[3], "0", "{summary}");
@@ -311,6 +319,7 @@ pub(crate) fn reassign_of(
         .with_timeout_ms(30_000);
     let answer = Wire::connect_to(cluster.node(asked).kafka_address()).call(0, &request);
     assert_eq!(answer.error_code, 0);
+
     for row in &answer.responses[0].partitions {
         assert_eq!(row.error_code, 0, "{:?}", row.error_message);
     }

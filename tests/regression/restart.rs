@@ -46,10 +46,12 @@ fn survive_crashes(load: &dyn Fn() -> Command) {
         assert!(was_reached, "the producer never printed: {mark}");
         broker.kill_and_restart();
     }
+
     let rest: Vec<String> = lines.map(|line| line.expect("text")).collect();
     let status = producer.wait().expect("the producer ends");
     let last = rest.last().map_or("", String::as_str);
     assert!(status.success(), "the producer failed: {last}");
+
     // The last acknowledgements have to survive a crash, too.
     broker.kill_and_restart();
     let mut verify = load();

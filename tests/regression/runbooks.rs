@@ -176,6 +176,7 @@ fn every_runbook_is_listed_and_followed() {
         .filter(|name| name != "README.md")
         .collect();
     assert!(names.len() >= 6, "{names:?}");
+
     for name in names {
         assert!(index.contains(&format!("({name})")), "{name} is not listed");
         let stem = name.trim_end_matches(".md");
@@ -233,6 +234,7 @@ fn steps(text: &str) -> Vec<Step> {
                 .push(line.to_owned()),
         }
     }
+
     assert!(!steps.is_empty(), "a runbook without a command");
     steps
 }
@@ -274,6 +276,7 @@ impl Drill {
             let mut printed = stdout.lines().map_while(Result::ok);
             printed.all(|line| lines.send(line).is_ok())
         });
+
         let mut drill = Drill {
             tool,
             says,
@@ -282,6 +285,7 @@ impl Drill {
             logs: Vec::new(),
             credentials: None,
         };
+
         for line in drill.lines_until("ready") {
             let words: Vec<&str> = line.split(' ').collect();
             if let [
@@ -299,6 +303,7 @@ impl Drill {
                 drill.kafka.push(kafka.to_owned());
                 drill.admin.push(admin.to_owned());
             }
+
             if let Some(credentials) = line.strip_prefix("credentials ").map(Path::new) {
                 // The operator has the CA where `chronikctl cert create-ca` puts it.
                 for (file, folder) in [("ca.crt", "certs"), ("ca.key", "private")] {
@@ -309,6 +314,7 @@ impl Drill {
                 drill.credentials = Some(credentials.to_owned());
             }
         }
+
         drill
     }
 
@@ -332,6 +338,7 @@ impl Drill {
                 assert!(response.starts_with("done: "), "{command}: {response}");
                 continue;
             }
+
             let mut printed = String::new();
             let taken = wait::until("what the runbook shows", SHOWN_WITHIN, || {
                 let mut typed = match step.node {
@@ -361,17 +368,20 @@ impl Drill {
             copy.arg(log.parent().expect("the node's directory"));
             return copy;
         }
+
         let mut words = line.split(' ').map(|word| self.host(word).unwrap_or(word));
         assert_eq!(words.next(), Some("chronikctl"), "{line}");
         let mut typed = command(dir);
         typed.args(["--admin", &self.admin.join(",")]);
         typed.args(["--server", &self.kafka.join(",")]);
+
         if let Some(credentials) = &self.credentials {
             let password = credentials.join("admin.password");
             typed.current_dir(dir.path());
             typed.args(["--tls-ca", "certs/ca.crt", "--sasl-user", "admin"]);
             typed.arg(format!("--password-from=file:{}", password.display()));
         }
+
         typed.args(words.filter(|word| !word.is_empty()));
         typed
     }
@@ -394,6 +404,7 @@ impl Drill {
             .replace("/var/lib/chronik", "data")
             .replace("chronyc makestep", "echo 0 > clock-offset")
             .replace("localhost:9292", &self.admin[node - 1]);
+
         let mut typed = Command::new("sh");
         typed
             .arg("-c")
@@ -424,6 +435,7 @@ impl Drill {
         while let Ok(line) = self.says.recv_timeout(OUTPUT_WITHIN) {
             printed.push(line);
         }
+
         let ended = wait::until("the end of the drill", OUTPUT_WITHIN, || {
             self.tool.try_wait().expect("a child process")
         });

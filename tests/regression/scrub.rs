@@ -21,7 +21,8 @@ fn a_requested_scrub_finds_unread_damage_and_it_is_repaired() {
     write_records(cluster.node(1), &dir, 3);
     stop_and_damage(cluster.node_mut(2));
     cluster.node_mut(2).start().unwrap();
-    let (asked, damaged) = (cluster.node(1), cluster.node(2));
+    let asked = cluster.node(1);
+    let damaged = cluster.node(2);
     run(asked, &dir, "health --wait=1m", 0);
     assert_eq!(counter(damaged, "chronik_wal_damage_found_total"), 0);
 
@@ -98,6 +99,7 @@ fn write_records(node: &Node, dir: &TestDir, replicas: u32) {
     let lines: Vec<String> = (0..200).map(|n| format!("record {n} {filler}")).collect();
     let file = dir.path().join("records");
     fs::write(&file, lines.join("\n")).unwrap();
+
     run(
         node,
         dir,
@@ -113,9 +115,12 @@ fn stop_and_damage(node: &mut Node) {
     })
     .unwrap();
     node.stop().unwrap();
+
     let path = node.data_dir().join("wal/0000000001.seg");
     let bytes = fs::read(&path).unwrap();
-    let position = (bytes.windows(VICTIM.len())).position(|window| window == VICTIM.as_bytes());
+    let position = bytes
+        .windows(VICTIM.len())
+        .position(|window| window == VICTIM.as_bytes());
     let file = fs::File::options().write(true).open(&path).unwrap();
     file.write_all_at(b"R", position.expect("the record") as u64)
         .unwrap();
@@ -139,6 +144,7 @@ fn run_unchecked(node: &Node, dir: &TestDir, line: &str) -> (ctl::Ended, Value) 
         "-o",
         "json",
     ]);
+
     let ended = ctl::run(command.args(line.split_whitespace()), dir);
     let output: Value = serde_json::from_str(&ended.stdout).unwrap_or_default();
     (ended, output["data"].clone())

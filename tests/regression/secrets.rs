@@ -100,6 +100,7 @@ fn error_messages_hold_no_secret() {
         let output = run(&out, &format!("-b 127.0.0.1:1 {SHORT_LOAD} -X {property}"));
         assert!(output.contains("error:"), "{output}");
     }
+
     let suite = dir.path().join("suite.toml");
     let definition = format!(
         "name = 's'\nabout = ''\ntargets = [{{ name = 't', bootstrap = '127.0.0.1:1' }}]\n\

@@ -63,11 +63,13 @@ fn a_fetch_from_disk_keeps_its_limit_although_each_batch_exceeds_that_of_its_par
     _ = broker.stop().unwrap();
     Node::start(&mut broker).unwrap();
     wait::until("a read", BOUND, || read(&broker, 0..PARTITIONS)).unwrap();
+
     let size = i32::try_from(batch(b"a").len()).unwrap();
     let mut request = fetch(0..PARTITIONS, 0).with_max_bytes(5 * size + 1);
     for partition in &mut request.topics[0].partitions {
         partition.partition_max_bytes = size - 1;
     }
+
     let filled = with_records(&Wire::connect(&broker).call(FETCH_VERSION, &request));
     assert!((1..=5).contains(&filled.len()), "{filled:?}");
     broker.finish();
@@ -84,10 +86,12 @@ fn records_and_deletions_survive_another_number_of_shards_at_each_restart() {
         produce_to_all(&mut wire, PARTITIONS, &expected[expected.len() - 1]);
         create(&mut wire, "brief", 8, 1);
         delete_topic(&broker, "brief");
-        match is_killed {
-            true => broker.kill().unwrap(),
-            false => _ = broker.stop().unwrap(),
+        if is_killed {
+            broker.kill().unwrap();
+        } else {
+            _ = broker.stop().unwrap();
         }
+
         broker.set("node.shards", &shards.to_string());
         Node::start(&mut broker).unwrap();
         assert_eq!(counter(&broker, "chronik_shards"), shards);
@@ -95,10 +99,12 @@ fn records_and_deletions_survive_another_number_of_shards_at_each_restart() {
             read(&broker, 0..PARTITIONS).unwrap(),
             vec![expected.clone(); 24]
         );
+
         // The metadata log, and no replica of a deleted topic.
         let has_all = || (counter(&broker, "chronik_raft_groups") == 25).then_some(());
         wait::until("25 Raft groups", BOUND, has_all).unwrap();
     }
+
     broker.finish();
 }
 
@@ -110,6 +116,7 @@ fn nodes_with_different_numbers_of_shards_replicate_and_fail_over() {
     for (id, shards) in [(1, "4"), (2, "4"), (3, "3")] {
         cluster.node_mut(id).set("node.shards", shards);
     }
+
     cluster.start().unwrap();
     create(
         &mut Wire::connect_to(cluster.node(1).kafka_address()),
@@ -124,6 +131,7 @@ fn nodes_with_different_numbers_of_shards_replicate_and_fail_over() {
     cluster.node_mut(1).start().unwrap();
     cluster.node_mut(2).stop().unwrap();
     write_to_leaders(&cluster, &[1, 3], "c");
+
     for partition in 0..PARTITIONS {
         let read = |id| read(cluster.node(id), [partition])?.pop();
         let mut found = wait::until("a read", BOUND, || read(1).or_else(|| read(3))).unwrap();
@@ -131,6 +139,7 @@ fn nodes_with_different_numbers_of_shards_replicate_and_fail_over() {
         found.dedup();
         assert_eq!(found, ["a", "b", "c"], "partition {partition}");
     }
+
     cluster.stop().unwrap();
     assert_eq!(cluster.unexpected_errors(&[]).unwrap(), [""; 0]);
 }
@@ -139,10 +148,12 @@ fn nodes_with_different_numbers_of_shards_replicate_and_fail_over() {
 #[ignore = "full: 4,000 partitions"]
 fn with_8_shards_none_handles_more_than_1_3_eighths_of_the_batches() {
     const ROUNDS: u64 = 5;
+
     let broker = start(8);
     let mut wire = Wire::connect(&broker);
     create(&mut wire, TOPIC, 4000, 1);
     (0..ROUNDS).for_each(|_| produce_to_all(&mut wire, 4000, "a"));
+
     let series = |shard| format!("chronik_shard_batches_total{{shard=\"{shard}\"}}");
     let batches = Vec::from_iter((0..8).map(|shard| counter(&broker, &series(shard))));
     let total: u64 = batches.iter().sum();
@@ -197,12 +208,16 @@ fn produce_to_all(wire: &mut Wire, partitions: i32, value: &str) {
 }
 
 fn write_to_leaders(cluster: &Cluster, ids: &[usize], value: &str) {
-    let connect = |id: &usize| Wire::connect_to(cluster.node(*id).kafka_address());
-    let mut wires: Vec<Wire> = ids.iter().map(connect).collect();
+    let mut wires: Vec<Wire> = ids
+        .iter()
+        .map(|id| Wire::connect_to(cluster.node(*id).kafka_address()))
+        .collect();
     for partition in 0..usize::try_from(PARTITIONS).unwrap() {
         wait::until("a leader that accepts a write", BOUND, || {
-            let writes = |wire: &mut Wire| try_produce(wire, TOPIC, partition, value) == 0;
-            wires.iter_mut().any(writes).then_some(())
+            wires
+                .iter_mut()
+                .any(|wire| try_produce(wire, TOPIC, partition, value) == 0)
+                .then_some(())
         })
         .unwrap();
     }
@@ -215,6 +230,7 @@ fn fetch(partitions: impl IntoIterator<Item = i32>, offset: i64) -> FetchRequest
             .with_fetch_offset(offset)
             .with_partition_max_bytes(1 << 16)
     };
+
     let topic = FetchTopic::default()
         .with_topic(topic_name(TOPIC))
         .with_partitions(partitions.into_iter().map(wanted).collect());

@@ -33,9 +33,10 @@ const BOUND: Duration = Duration::from_secs(300);
 fn a_killed_soak_resumes_with_the_remaining_time_and_keeps_its_failures() {
     let dir = test_dir();
     let dir = dir.path();
-    let throttle = match can_inject_disk_faults() {
-        true => "disk_bytes_per_second = 50_000_000\n",
-        false => "",
+    let throttle = if can_inject_disk_faults() {
+        "disk_bytes_per_second = 50_000_000\n"
+    } else {
+        ""
     };
     fs::write(dir.join("small.toml"), [SCENARIO, throttle].concat()).unwrap();
     let arguments = ["run", "small.toml", "--resume", "--out", ".", "--server"];

@@ -60,6 +60,7 @@ fn an_idle_producer_expires_on_every_replica() {
 fn compaction_starts_the_next_pass_when_one_ends() {
     // One pass per check would take 80 seconds.
     const PARTITIONS: usize = 16;
+
     let dir = test_dir();
     let options = ChronikOptions::new(server(), dir.path())
         .with("wal.segment_size", "8MiB")
@@ -71,10 +72,13 @@ fn compaction_starts_the_next_pass_when_one_ends() {
     );
     let created = probe::http_post(broker.admin_address().unwrap(), "/v1/topics/create", &topic);
     assert_eq!(created.unwrap().0, 200);
-    let (mut wire, batch) = (Wire::connect(&broker), keyed_batch(200_000));
+
+    let mut wire = Wire::connect(&broker);
+    let batch = keyed_batch(200_000);
     for partition in (0..PARTITIONS).cycle().take(6 * PARTITIONS) {
         assert_eq!(try_append(&mut wire, "t", partition, batch.clone()), 0);
     }
+
     wait::until("a pass over each partition", BOUND, || {
         (counter(&broker, "chronik_compaction_passes_total") >= PARTITIONS as u64).then_some(())
     })
@@ -167,6 +171,7 @@ fn keyed_batch(value_bytes: usize) -> Bytes {
         value: Some(vec![b'x'; value_bytes].into()),
         headers: Default::default(),
     };
+
     let options = RecordEncodeOptions {
         version: 2,
         compression: Compression::None,

@@ -29,16 +29,19 @@ const FROM_ALL: i16 = -1;
 fn clients_of_three_libraries_rarely_get_not_leader_errors() {
     const BATCHES: u64 = 3_000;
     const NOT_LEADER: &str = r#"chronik_kafka_errors_total{error="NOT_LEADER_OR_FOLLOWER"}"#;
+
     let dir = test_dir();
     let mut cluster = ChronikOptions::new(server(), dir.path())
         .cluster(ALL.len())
         .unwrap();
     cluster.start().unwrap();
+
     let mut wire = Wire::connect_to(cluster.node(1).kafka_address());
     assert_eq!(try_create(&mut wire, TOPIC, ALL.len()), 0);
     let loads = Load::of_all(&cluster, TOPIC, 3);
     let accepted = || count(&cluster, "chronik_produce_batches_total");
-    let (accepted_before, refused_before) = (accepted(), count(&cluster, NOT_LEADER));
+    let accepted_before = accepted();
+    let refused_before = count(&cluster, NOT_LEADER);
     let accepted = wait::until("thousands of batches", BOUND, || {
         let now = accepted() - accepted_before;
         (now >= BATCHES).then_some(now)
@@ -111,10 +114,12 @@ fn start_with_proxies(options: &ChronikOptions) -> (Vec<Process>, [Listeners; 3]
         launch.environment.push(advertised);
         start_proxy(listeners[node].peer, end)
     });
+
     let nodes = launches
         .iter()
         .map(|launch| launch.spawn().unwrap())
         .collect();
+
     for listeners in &listeners {
         wait::until("a node that is ready", BOUND, || {
             probe::http_ok(listeners.admin, "/readyz")
@@ -127,7 +132,8 @@ fn start_with_proxies(options: &ChronikOptions) -> (Vec<Process>, [Listeners; 3]
 /// The proxy runs until the test process exits.
 fn start_proxy(begin: SocketAddr, end: SocketAddr) -> Link {
     let is_throttled = Link::default();
-    let (listener, link) = (TcpListener::bind(begin).unwrap(), Arc::clone(&is_throttled));
+    let listener = TcpListener::bind(begin).unwrap();
+    let link = Arc::clone(&is_throttled);
     thread::spawn(move || {
         for caller in listener.incoming().map_while(Result::ok) {
             proxy_connection(caller, end, &link);
@@ -140,11 +146,13 @@ fn proxy_connection(caller: TcpStream, to: SocketAddr, is_throttled: &Link) {
     let Ok(node) = TcpStream::connect(to) else {
         return;
     };
+
     let mut back = (node.try_clone().unwrap(), caller.try_clone().unwrap());
     thread::spawn(move || {
         let _ = std::io::copy(&mut back.0, &mut back.1);
         let _ = back.1.shutdown(Shutdown::Both);
     });
+
     let is_throttled = Arc::clone(is_throttled);
     thread::spawn(move || {
         let _ = copy_throttled(&caller, &node, &is_throttled);
@@ -159,6 +167,7 @@ fn copy_throttled(
     is_throttled: &AtomicBool,
 ) -> std::io::Result<()> {
     const PAUSE: Duration = Duration::from_millis(62);
+
     let mut bytes = [0; 4096];
     loop {
         let count = from.read(&mut bytes)?;

@@ -28,6 +28,7 @@ fn a_failed_write_during_the_shutdown_is_reported() {
     });
     blocked.expect("the name is free between checkpoints");
     broker.stop().expect_err("the last checkpoint has failed");
+
     let log = fs::read_to_string(broker.log()).expect("the node's log");
     assert!(log.contains("the log could not be written"), "{log}");
     fs::remove_dir(temporary).expect("an empty directory");
@@ -40,6 +41,7 @@ fn a_failed_write_during_the_shutdown_is_reported() {
 fn a_failed_write_stops_the_node_with_a_clear_last_line() {
     let mut broker = Broker::start();
     let before = load(&broker, 3_000).expect("a healthy node accepts records");
+
     // Beyond this size every write to the log fails; the node's own log file stays below.
     let limit = Rlimit {
         current: Some(1 << 20),
@@ -52,10 +54,12 @@ fn a_failed_write_stops_the_node_with_a_clear_last_line() {
     prlimit(Some(pid), Resource::Fsize, limit).expect("a limit for a child");
     load_within(&broker, TOPIC, 100, REJECTION_MS)
         .expect_err("nothing is acknowledged that could not be written");
+
     let stopped = wait::until("the node to stop", STOP_BOUND, || {
         (!broker.is_running()).then_some(())
     });
     stopped.expect("a node that cannot write stops");
+
     let log = fs::read_to_string(broker.log()).expect("the node's log");
     let last = log.lines().last().expect("a last line");
     assert!(last.contains("the log could not be written"), "{last}");
@@ -63,6 +67,7 @@ fn a_failed_write_stops_the_node_with_a_clear_last_line() {
         last.contains("/wal/") && last.contains("errno 27"),
         "{last}"
     );
+
     broker.kill_and_restart();
     assert!(count(&broker) >= before, "acknowledged records are there");
     broker.stop().expect("a graceful shutdown");
@@ -81,6 +86,7 @@ fn a_full_disk_rejects_writes_serves_reads_and_recovers() {
     load_within(&broker, "filler", 100_000, REJECTION_MS).expect_err("the disk is full");
     assert!(broker.is_running(), "a full disk does not stop the node");
     assert_eq!(count(&broker), before, "reads go on");
+
     let mut delete = python("delete_topic.py");
     drive(
         "delete the filler",
@@ -152,10 +158,11 @@ pub(crate) fn load_into(
         ])
         .output()
         .expect("kcat runs");
-    match output.status.success() {
-        true => Ok(records),
-        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy(&output.stderr).into_owned());
     }
+    Ok(records)
 }
 
 fn count(broker: &Broker) -> usize {

@@ -27,7 +27,8 @@ const QUIET: Duration = Duration::from_secs(20);
 #[test]
 #[ignore = "full: 10,000 partitions"]
 fn creation_and_hand_over_cost_what_they_change() {
-    let (small, large) = (measure_visits(1000), measure_visits(10_000));
+    let small = measure_visits(1000);
+    let large = measure_visits(10_000);
     println!(
         "groups visited per created topic and per leader handed over: {small:?}, then {large:?}"
     );
@@ -41,11 +42,13 @@ fn elections_end_after_an_overload() {
     let dir = test_dir();
     let mut cluster = start(&ChronikOptions::new(server(), dir.path()), 20_000);
     let campaigns = |cluster: &Cluster| -> Option<u64> {
-        let of_node = |id| sum(cluster.node(id), "chronik_raft_campaigns_total");
-        ALL.into_iter().map(of_node).sum()
+        ALL.into_iter()
+            .map(|id| sum(cluster.node(id), "chronik_raft_campaigns_total"))
+            .sum()
     };
     let before = wait::until("metrics", BOUND, || campaigns(&cluster)).unwrap();
     overload(&cluster);
+
     let mut last = (before, Instant::now());
     wait::until("the end of the elections", BOUND, || {
         let count = campaigns(&cluster)?;
@@ -57,6 +60,7 @@ fn elections_end_after_an_overload() {
     .unwrap();
     println!("the overload cost {} campaigns", last.0 - before);
     assert!(last.0 > before);
+
     wait::until("a write to the last partition", BOUND, || {
         let writes = |id: &usize| {
             let mut wire = Wire::connect_to(cluster.node(*id).kafka_address());
@@ -124,9 +128,11 @@ fn start(options: &ChronikOptions, partitions: usize) -> Cluster {
             .with_timeout_ms(50_000);
         assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
     }
+
     wait::until("all leaders", BOUND, || {
-        let has_all = |id| leaders(&cluster, id).iter().filter(|id| **id > 0).count() == partitions;
-        ALL.into_iter().all(has_all).then_some(())
+        ALL.into_iter()
+            .all(|id| leaders(&cluster, id).iter().filter(|id| **id > 0).count() == partitions)
+            .then_some(())
     })
     .unwrap();
     cluster
@@ -165,7 +171,9 @@ fn overload(cluster: &Cluster) {
     if limits.is_some() {
         return sleep(OVERLOAD);
     }
-    let (started, nodes) = (Instant::now(), ALL.map(|id| cluster.node(id)));
+
+    let started = Instant::now();
+    let nodes = ALL.map(|id| cluster.node(id));
     while started.elapsed() < OVERLOAD {
         nodes.iter().for_each(|node| node.pause().unwrap());
         sleep(Duration::from_millis(450));

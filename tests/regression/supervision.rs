@@ -30,6 +30,7 @@ fn the_watchdog_disconnects_clients_without_access_to_the_frozen_process() {
     let wrapper = workspace_dir().join("tests/regression/clients/python/without_ptrace.py");
     node.set_program(wrapper, &[("WRAPPED_PROGRAM", server().to_str().unwrap())]);
     node.spawn().unwrap();
+
     let request = ApiVersionsRequest::default();
     for _freeze in 0..2 {
         node.await_listening().unwrap();
@@ -45,6 +46,7 @@ fn the_watchdog_disconnects_clients_without_access_to_the_frozen_process() {
         node.resume().unwrap();
         assert!(!served.gets_response(0, &request));
     }
+
     assert!(!read_log(node).contains("the watchdog"));
     node.stop().unwrap();
 }
@@ -56,6 +58,7 @@ fn systemd_is_notified_without_a_quorum_and_sighup_does_not_stop_the_node() {
         .cluster(3)
         .unwrap();
     let node = cluster.node_mut(1);
+
     // The path of a socket is limited to 107 bytes, which the test directory may exceed.
     let short = tempfile::tempdir().unwrap();
     let path = short.path().join("notify").display().to_string();
@@ -89,6 +92,7 @@ fn systemd_is_notified_without_a_quorum_and_sighup_does_not_stop_the_node() {
         node.stop().unwrap();
         assert_eq!(receive(), "STOPPING=1");
     }
+
     assert!(read_log(node).contains(r#""commit":"#));
 }
 
@@ -102,6 +106,7 @@ fn the_probe_tells_alive_from_ready_frozen_and_dead() {
     cluster.spawn(&[1]).unwrap();
     cluster.await_listening(&[1]).unwrap();
     assert_eq!(probe(&launch, &[]), (0, "alive\n".to_owned()));
+
     assert_probe_fails(&launch, &["--ready"], "status 503");
     cluster.spawn(&[2, 3]).unwrap();
     wait::until("a positive probe of readiness", BOUND, || {
@@ -112,6 +117,7 @@ fn the_probe_tells_alive_from_ready_frozen_and_dead() {
     assert_probe_fails(&launch, &[], "no response");
     cluster.node_mut(1).kill().unwrap();
     assert_probe_fails(&launch, &[], "no response");
+
     // Docker reserves the exit code 2.
     assert_probe_fails(&launch, &["--config", "missing.toml"], "missing.toml");
 }
@@ -126,6 +132,7 @@ fn the_probe_reaches_a_tls_port_through_a_wildcard_address() {
     let admin = listeners.admin.to_string();
     let listen = launch.args.iter_mut().find(|word| **word == *admin);
     *listen.unwrap() = format!("0.0.0.0:{}", listeners.admin.port()).into();
+
     let _node = launch.spawn().unwrap();
     wait::until("a positive probe of readiness", BOUND, || {
         (probe(&launch, &["--ready"]).0 == 0).then_some(())
@@ -146,16 +153,19 @@ fn every_program_has_a_version_completions_and_man_pages() {
         };
         let version = format!("{name} {} (", env!("CARGO_PKG_VERSION"));
         assert!(output(&["--version"]).starts_with(&version), "{name}");
+
         for shell in ["bash", "zsh", "fish"] {
             let script = output(&["completions", shell]);
             assert!(script.contains(name), "{name} {shell}");
             fs::write(dir.path().join(format!("{name}.{shell}")), script).unwrap();
         }
+
         output(&["man", "pages"]);
         for page in [format!("pages/{name}.1"), format!("pages/{name}-man.1")] {
             assert!(dir.path().join(&page).is_file(), "{page}");
         }
     }
+
     let script = "source ./chronik-server.bash; COMP_WORDS=(chronik-server probe --rea); COMP_CWORD=2; \
                   _chronik__server chronik-server --rea probe; echo $COMPREPLY";
     let mut bash = Command::new("bash");

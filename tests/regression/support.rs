@@ -71,6 +71,7 @@ impl Broker {
         if is_kafka_the_target() {
             return;
         }
+
         let offences = self.node.unexpected_errors(&[]).expect("a readable log");
         assert!(
             offences.is_empty(),
@@ -135,6 +136,7 @@ pub(crate) fn server() -> PathBuf {
 pub(crate) fn chaos_server() -> PathBuf {
     const NAME: &str = "chronik-server-chaos";
     static BUILT: OnceLock<()> = OnceLock::new();
+
     BUILT.get_or_init(|| {
         let mut cargo = xtask::step::cargo(&[]);
         cargo
@@ -215,11 +217,13 @@ impl Drop for TestDir {
         if !thread::panicking() {
             return;
         }
+
         let test = thread::current()
             .name()
             .unwrap_or("test")
             .replace("::", "-");
         let kept = Path::new(DIRECTORIES).join(format!("failed-{test}"));
+
         // Only the last failure of each test is kept.
         let _ = fs::remove_dir_all(&kept);
         if fs::rename(self.path(), &kept).is_ok() {
@@ -292,8 +296,10 @@ pub(crate) fn clients_dir() -> PathBuf {
 /// Copies a driver's files out of the checkout and runs its build there, once per content. Returns that directory.
 fn build(folder: &str, files: &[&str], command: impl FnOnce() -> Command) -> PathBuf {
     let dir = target_dir().join(format!("foreign/{folder}-driver"));
-    let read = |file: &&str| fs::read_to_string(clients_dir().join(folder).join(file)).unwrap();
-    let texts: Vec<String> = files.iter().map(read).collect();
+    let texts: Vec<String> = files
+        .iter()
+        .map(|file| fs::read_to_string(clients_dir().join(folder).join(file)).unwrap())
+        .collect();
     expect_installed(install_once(&dir, &texts.concat(), || {
         for (file, text) in files.iter().zip(&texts) {
             fs::write(dir.join(file), text).unwrap();
@@ -306,6 +312,7 @@ fn build(folder: &str, files: &[&str], command: impl FnOnce() -> Command) -> Pat
 /// A program from the search path, or else from a package of conda-forge.
 pub(crate) fn toolchain(program: &'static str, package: &str) -> Command {
     const NEXT_STEP: &str = "install it, or micromamba, which fetches it from conda-forge";
+
     let mut command = Command::new(program);
     if let Err(missing) = require(program, NEXT_STEP) {
         let can_fetch = require("micromamba", NEXT_STEP).is_ok();
@@ -327,6 +334,7 @@ pub(crate) fn toolchain(program: &'static str, package: &str) -> Command {
         let path = choice("PATH").unwrap_or_default();
         command.env("PATH", format!("{}/env/bin:{path}", dir.display()));
     }
+
     command
 }
 

@@ -97,6 +97,7 @@ fn rule_1_the_core_does_no_io() {
         .filter(|name| !CORE_DEPENDENCIES.contains(&name.as_str()))
         .collect();
     assert!(foreign.is_empty(), "chronik-core depends on {foreign:?}");
+
     assert_clean(
         "chronik-core",
         &sources_below(&dir.join("src")),
@@ -113,6 +114,7 @@ fn rule_2_the_environment_is_read_in_one_place_of_a_program() {
             || text.contains("/xtask/")
             || text.contains("/tests/")
     };
+
     let sources: Vec<PathBuf> = all_sources()
         .into_iter()
         .filter(|path| !is_exempt(path))
@@ -195,6 +197,7 @@ fn rule_9_banned_words_are_not_used() {
                 .map(|line| format!("{}:{line}", file.display())),
         );
     }
+
     assert!(found.is_empty(), "one of `{BANNED_WORDS}` is in {found:#?}");
 }
 
@@ -218,6 +221,7 @@ fn imports_are_found_in_groups_inline_paths_and_super_chains() {
         imports("a.rs", "mod tests { use super::*; } use super::b;"),
         ["b"]
     );
+
     let quoted = r##"f('"', "crate::b \" crate::c", r#"" crate::d"#); // crate::e
         fn g<'a>(_: &'a crate::f::X) {}"##;
     assert_eq!(imports("a.rs", quoted), ["f"]);
@@ -317,7 +321,8 @@ fn layer_violations(sources: &[Source]) -> Vec<String> {
     };
     let mut violations = Vec::new();
     for source in sources {
-        let (name, module) = (source.name(), source.top_module());
+        let name = source.name();
+        let module = source.top_module();
         let Some(layer) = layer_of(module) else {
             violations.push(format!("{name} is in no layer"));
             continue;
@@ -331,6 +336,7 @@ fn layer_violations(sources: &[Source]) -> Vec<String> {
             }
         }
     }
+
     violations
 }
 
@@ -343,6 +349,7 @@ fn lines_with_banned_words(text: &str) -> Vec<usize> {
             .any(|banned| banned.eq_ignore_ascii_case(word))
     };
     let lines = (1..).zip(text.lines());
+
     lines
         .filter(|(_, line)| {
             line.split(|character| !is_identifier_char(character))
@@ -400,6 +407,7 @@ fn dependencies(manifest: &str) -> Vec<String> {
             names.push(line[..end].to_owned());
         }
     }
+
     names
 }
 
@@ -444,6 +452,7 @@ fn files_below(dir: &Path, ending: &str) -> Vec<PathBuf> {
             }
         }
     }
+
     found
 }
 

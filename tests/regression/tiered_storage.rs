@@ -163,9 +163,12 @@ pub(crate) fn try_list_offset(node: &Node, timestamp: i64) -> Result<i64, i16> {
 fn list_objects(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let paths = entries.map(|entry| entry.path());
-    let list = |path: PathBuf| match path.is_dir() {
-        true => list_objects(&path),
-        false => vec![path],
+    let list = |path: PathBuf| {
+        if path.is_dir() {
+            list_objects(&path)
+        } else {
+            vec![path]
+        }
     };
     let paths = paths.filter(|path| !path.ends_with("snapshots") && !path.ends_with("markers"));
     paths.flat_map(list).collect()

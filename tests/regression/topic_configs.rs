@@ -78,6 +78,7 @@ fn all_topic_configs_of_kafka_can_be_set_and_deleted() {
     create_topic(&mut wire, "real", &CONFIGS);
     let expected = CONFIGS.map(|(key, value)| (key.to_owned(), value.to_owned()));
     assert_eq!(describe(&mut wire, "real"), expected.into());
+
     for (key, value) in [
         ("cleanup.policy", ""),
         ("compression.type", "uncompressed"),
@@ -91,6 +92,7 @@ fn all_topic_configs_of_kafka_can_be_set_and_deleted() {
             "{key}={value}"
         );
     }
+
     if !is_kafka_the_target() {
         let tiered = [
             ("remote.log.copy.disable", Some("false")),
@@ -105,10 +107,12 @@ fn all_topic_configs_of_kafka_can_be_set_and_deleted() {
         assert_eq!(alter(&mut wire, "real", &unconfirmed), INVALID_CONFIG);
         assert_eq!(alter(&mut wire, "real", &unconfirmed[1..]), 0);
     }
+
     let mut deletions = CONFIGS.map(|(key, _)| (key, None)).to_vec();
     // MirrorMaker sends this one for a source of Kafka 3.
     deletions.push(("message.format.version", None));
     assert_eq!(alter(&mut wire, "real", &deletions), 0);
+
     create_topic(&mut wire, "plain", &[]);
     assert_eq!(describe(&mut wire, "real"), describe(&mut wire, "plain"));
     if !is_kafka_the_target() {
@@ -127,6 +131,7 @@ fn max_message_bytes_above_the_limit_acts_as_the_limit() {
         try_append(&mut wire, "large", 0, batch(&vec![0; 3 << 20]).into()),
         0
     );
+
     let too_large = batch(&vec![0; 64 << 20]).into();
     assert_eq!(
         try_append(&mut wire, "large", 0, too_large),
@@ -210,6 +215,7 @@ fn a_drained_node_does_not_count_for_a_third_replica() {
     cluster.start().unwrap();
     let output = run_chronikctl(&cluster, dir.path(), &["node", "drain", "3", "--yes"]);
     assert!(output.contains("node 3 is drained"), "{output}");
+
     let mut wire = Wire::connect_to(cluster.node(1).kafka_address());
     let created = create(&mut wire, new_topic("two", 1, 2, &[]));
     assert_eq!(
@@ -322,6 +328,7 @@ pub(crate) fn alter(wire: &mut Wire, topic: &str, changes: &[(&str, Option<&str>
             .with_config_operation(value.is_none().into())
             .with_value(value.map(text))
     };
+
     let resource = AlterConfigsResource::default()
         .with_resource_type(TOPIC_RESOURCE)
         .with_resource_name(text(topic))
@@ -341,6 +348,7 @@ pub(crate) fn describe(wire: &mut Wire, topic: &str) -> BTreeMap<String, String>
         &DescribeConfigsRequest::default().with_resources(vec![resource]),
     );
     let configs = answer.results[0].configs.iter();
+
     configs
         .map(|config| {
             (
@@ -384,6 +392,7 @@ pub(crate) fn fetch_records(
         flate2::read::GzDecoder::new(&bytes[..]).read_to_end(&mut plain)?;
         Ok(Bytes::from(plain))
     };
+
     let mut records = Vec::new();
     while !batches.is_empty() {
         let batch =

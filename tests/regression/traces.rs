@@ -74,7 +74,8 @@ fn requests_on_three_nodes_are_traced_across_nodes() {
 
 #[test]
 fn at_ratio_0_only_a_sampled_traceparent_is_traced_and_nothing_when_off() {
-    let (dir, other_dir) = (test_dir(), test_dir());
+    let dir = test_dir();
+    let other_dir = test_dir();
     let receiver = Receiver::start(&dir);
     let endpoint = receiver.endpoint();
     let mut off = new_cluster(&other_dir, 1, "", "1");
@@ -111,6 +112,7 @@ fn a_collector_that_refuses_connections_costs_one_warning_a_minute() {
         let has_failed = || (counter(node, FAILED) > failed).then_some(());
         wait::until("a failed export", BOUND, has_failed).unwrap();
     }
+
     assert_eq!(counter(node, EXPORTED), 0);
     finish(&mut cluster);
     let log = fs::read_to_string(cluster.node(1).log()).unwrap();
@@ -134,6 +136,7 @@ fn a_collector_that_never_responds_holds_up_neither_requests_nor_the_shutdown() 
         (counter(node, DROPPED) > 0).then_some(())
     })
     .unwrap();
+
     let created = probe::create_topic(node.kafka_address(), TOPIC, 1, 1);
     assert_eq!(created.unwrap(), 0);
     drive("round trip", &mut round_trip(&cluster, 1));
@@ -155,8 +158,9 @@ fn check_forwarded_proposal(cluster: &Cluster, receiver: &Receiver) {
         let spans = receiver.spans();
         let proposal = children(&call, &spans).find(|span| span.name == "metadata/propose");
         let proposal = proposal.expect("a proposal").clone();
-        let is_accepted = |span: &&Span| span.name == "peer/Propose" && !span.is_error;
-        let forward = children(&proposal, &spans).find(is_accepted)?.clone();
+        let forward = children(&proposal, &spans)
+            .find(|span| span.name == "peer/Propose" && !span.is_error)?
+            .clone();
         Some((call, proposal, forward))
     };
     let (call, proposal, forward) = (1..10).find_map(create).expect("a forwarded proposal");
@@ -234,8 +238,9 @@ fn check_produce_and_fetch(cluster: &Cluster, receiver: &Receiver) {
         let spans = receiver.spans();
         let polls = || spans.iter().filter(|span| is_long_poll(span));
         polls().find(|span| phases(span, &spans).contains("fetch.plan fetch.wait fetch.plan"))?;
-        let is_refused = |span: &&Span| span.attributes["error.type"] == "NOT_LEADER_OR_FOLLOWER";
-        polls().find(is_refused).map(|span| assert!(span.is_error))
+        polls()
+            .find(|span| span.attributes["error.type"] == "NOT_LEADER_OR_FOLLOWER")
+            .map(|span| assert!(span.is_error))
     })
     .unwrap();
 }
@@ -248,6 +253,7 @@ fn check_failed_calls(node: &Node, receiver: &Receiver) {
     });
     let header = traceparent(21).parse().unwrap();
     request.metadata_mut().insert("traceparent", header);
+
     let describe = async {
         let timeouts = Timeouts {
             connect: BOUND,
@@ -256,10 +262,12 @@ fn check_failed_calls(node: &Node, receiver: &Receiver) {
         let client = Client::connect(&node.admin_address().unwrap().to_string(), timeouts).await;
         tokio::time::timeout(BOUND, client.unwrap().topics().describe(request)).await
     };
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
     runtime.unwrap().block_on(describe).unwrap().unwrap_err();
+
     for (trace, name, error) in [
         (20, "GET /v1/topics/describe", "404"),
         (21, "chronik.admin.v1.Topics/Describe", "NOT_FOUND"),
@@ -287,6 +295,7 @@ fn check_children(parent: &Span, spans: &[Span]) {
             covered = Some(child.end);
         }
     }
+
     assert!(covered.is_none_or(|end| end == parent.end), "{parent:#?}");
 }
 
@@ -321,6 +330,7 @@ fn new_cluster(dir: &TestDir, nodes: usize, endpoint: &str, ratio: &str) -> Clus
         ("no_proxy", ""),
         ("NO_PROXY", ""),
     ];
+
     for id in cluster.ids() {
         cluster.node_mut(id).set_program(server(), &variables);
     }

@@ -87,6 +87,7 @@ fn commit_offset(producer: &Producer, version: i16, generation: i32, offset: i64
         .with_group_id(GroupId(text(GROUP)))
         .with_generation_id(generation)
         .with_topics(vec![topic]);
+
     let response = producer.call(version, &request, |it| {
         it.topics[0].partitions[0].error_code
     });

@@ -190,6 +190,7 @@ fn librdkafka_commits_across_the_loss_of_its_coordinator() {
     cluster.start().unwrap();
     let mut wire = Wire::connect_to(cluster.node(1).kafka_address());
     assert_eq!(try_create(&mut wire, TOPIC, 3), 0);
+
     let coordinator =
         Producer::new(&[cluster.node(1)], ID, TOPIC).find_coordinator(TRANSACTION_KEY, ID);
     let pid = cluster.node(coordinator).pid().unwrap().to_string();
@@ -205,10 +206,13 @@ fn librdkafka_commits_across_the_loss_of_its_coordinator() {
 fn start(settings: &[(&str, &str)]) -> (Broker, Producer) {
     let dir = test_dir();
     let options = ChronikOptions::new(server(), dir.path());
-    let options = (settings.iter()).fold(options, |options, (key, value)| options.with(key, value));
+    let options = settings
+        .iter()
+        .fold(options, |options, (key, value)| options.with(key, value));
     let broker = Broker::of(options.start().unwrap(), dir);
     let mut wire = Wire::connect(&broker);
     assert_eq!(try_create(&mut wire, TOPIC, 1), 0);
+
     for reserved in ["__transaction_state", "__consumer.offsets"] {
         assert_eq!(try_create(&mut wire, reserved, 1), INVALID_TOPIC);
     }

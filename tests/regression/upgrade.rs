@@ -52,6 +52,7 @@ fn an_upgrade_from_level_1_loses_nothing_either() {
 
 fn assert_upgrade_loses_nothing(level: &'static str) {
     use Shutdown::{Graceful, Kill, Wipe};
+
     let dir = test_dir();
     assert_nothing_is_lost_with(&older_options(&dir, level), |cluster| {
         let mut topics = Vec::new();
@@ -78,11 +79,13 @@ fn assert_upgrade_loses_nothing(level: &'static str) {
                 assert_eq!(cluster.unexpected_errors(&[]).unwrap(), [""; 0]);
             }
         }
+
         cluster.node_mut(3).stop().unwrap();
         assert_finalize_is_blocked(cluster, "node 3 has not reported");
         cluster.node_mut(3).start().unwrap();
         finalize(cluster);
         assert_older_program_is_refused(cluster, level);
+
         for id in ALL {
             let has_all = |found: &Metadata| {
                 let mut topics = topics.iter();
@@ -90,6 +93,7 @@ fn assert_upgrade_loses_nothing(level: &'static str) {
             };
             cluster.await_metadata(id, "all topics", has_all).unwrap();
         }
+
         assert_eq!(cluster.unexpected_errors(&[REFUSAL]).unwrap(), [""; 0]);
         topics.len() as u32
     });
@@ -103,6 +107,7 @@ fn a_removed_gate_is_caught_and_the_unknown_command_aborts_no_node() {
     let mut cluster = older_options(&dir, "1").cluster(ALL.len()).unwrap();
     cluster.start().unwrap();
     replace(cluster.node_mut(1), Program::Ungated, Shutdown::Graceful);
+
     let reason = "this version does not know command 66";
     wait::until("the older nodes to report the command", BOUND, || {
         request_metadata_leadership(&cluster, 1);
@@ -110,7 +115,9 @@ fn a_removed_gate_is_caught_and_the_unknown_command_aborts_no_node() {
             let node = cluster.node(id);
             let errors = node.unexpected_errors(&[]).unwrap();
             errors.iter().any(|line| line.contains(reason))
-                && (node.readiness()).is_some_and(|(ready, text)| !ready && text.contains(reason))
+                && node
+                    .readiness()
+                    .is_some_and(|(ready, text)| !ready && text.contains(reason))
         };
         (has_reported(2) || has_reported(3)).then_some(())
     })
@@ -136,12 +143,14 @@ fn replace(node: &mut Node, program: Program, shutdown: Shutdown) {
         Shutdown::Kill => node.kill().unwrap(),
         Shutdown::Wipe => node.kill().and_then(|()| node.wipe()).unwrap(),
     }
+
     let (path, max_level, skips_gate) = match program {
         Program::Older(level) => (chaos_server(), level, ""),
         // The ordinary build ignores the cap.
         Program::Newer => (server(), "1", ""),
         Program::Ungated => (chaos_server(), "6", "1"),
     };
+
     let variables = [
         ("CHRONIK_CHAOS_MAX_FEATURE_LEVEL", max_level),
         ("CHRONIK_CHAOS_SKIP_VERSION_GATE", skips_gate),

@@ -47,6 +47,7 @@ fn retention_and_lookups_do_not_trust_the_max_timestamp_of_a_batch() {
             batch(0, 2, (NO_TIMESTAMP, NO_TIMESTAMP), &untimed),
         ),
     ];
+
     for (topic, recent_batch) in &recent {
         // An expired batch comes first: its deletion proves that retention ran. One claims never to expire.
         let claimed = if *topic == "too-low" { i64::MAX } else { 1_010 };
@@ -55,6 +56,7 @@ fn retention_and_lookups_do_not_trust_the_max_timestamp_of_a_batch() {
         assert_eq!(produce(&mut wire, topic, &expired), 0);
         assert_eq!(produce(&mut wire, topic, recent_batch), 0);
     }
+
     broker.kill_and_restart();
     let mut wire = Wire::connect(&broker);
     for (topic, _) in &recent {
@@ -62,11 +64,13 @@ fn retention_and_lookups_do_not_trust_the_max_timestamp_of_a_batch() {
             alter(&mut wire, topic, &[("retention.ms", Some("86400000"))]),
             0
         );
+
         let start = wait::until("retention to run", BOUND, || {
             Some(list_offset(&mut wire, topic, EARLIEST)).filter(|start| *start > 0)
         });
         assert_eq!(start.unwrap(), 2, "{topic}");
         assert_eq!(list_offset(&mut wire, topic, now), 2, "{topic}");
+
         // The decoder verifies the recomputed checksum.
         let fetched = fetch_records(&mut wire, topic, 0, 2).unwrap();
         let timestamps: Vec<i64> = fetched.iter().map(|record| record.timestamp).collect();
@@ -77,6 +81,7 @@ fn retention_and_lookups_do_not_trust_the_max_timestamp_of_a_batch() {
         };
         assert_eq!(timestamps, expected, "{topic}");
     }
+
     broker.finish();
 }
 
@@ -87,6 +92,7 @@ fn malformed_records_with_a_valid_checksum_are_rejected() {
     create_topic(&mut wire, "strict", &[]);
     let one = record(0, 0, None);
     let two = [record(0, 0, None), record(1, 0, None)].concat();
+
     // Attributes, timestamp delta, offset delta, then key, value and headers.
     let malformed = [
         ("fewer records than announced", 3, two.clone()),
@@ -106,6 +112,7 @@ fn malformed_records_with_a_valid_checksum_are_rejected() {
         ("a negative header count", 1, framed(&[0, 0, 0, 1, 1, 1])),
         ("a null header key", 1, framed(&[0, 0, 0, 1, 1, 2, 1, 1])),
     ];
+
     for (what, count, records) in malformed {
         let plain = batch(0, count, (0, 0), &records);
         assert_eq!(
@@ -123,6 +130,7 @@ fn malformed_records_with_a_valid_checksum_are_rejected() {
             );
         }
     }
+
     // Kafka stores or renumbers wrong offset deltas, and has no error code for an endless varint or a broken
     // compressed stream.
     if !is_kafka_the_target() {
@@ -139,6 +147,7 @@ fn malformed_records_with_a_valid_checksum_are_rejected() {
             );
         }
     }
+
     let valid = batch(0, 2, (0, 0), &two);
     assert_eq!(append(&mut wire, "strict", 0, valid.into(), -1), (0, 0));
     broker.finish();
@@ -159,7 +168,9 @@ fn records_with_a_missing_key_or_a_timestamp_out_of_range_are_named() {
         "stamped",
         &[("message.timestamp.type", "LogAppendTime"), before],
     );
-    let (now, key) = (now_ms(), Some(&b"key"[..]));
+
+    let now = now_ms();
+    let key = Some(&b"key"[..]);
     let cases = [
         ("bounded", -HOUR_MS, key, 0),
         ("bounded", -1 - now, key, 0),
@@ -169,6 +180,7 @@ fn records_with_a_missing_key_or_a_timestamp_out_of_range_are_named() {
         ("bounded", 2 * HOUR_MS, key, INVALID_TIMESTAMP),
         ("stamped", -25 * HOUR_MS, key, 0),
     ];
+
     for (topic, delta, second_key, error) in cases {
         let records = [record(0, 0, key), record(1, delta, second_key)].concat();
         for (codec, bytes) in [(0, records.clone()), (GZIP, gzip(&records))] {
@@ -187,6 +199,7 @@ fn records_with_a_missing_key_or_a_timestamp_out_of_range_are_named() {
             );
         }
     }
+
     let prestamped = batch(LOG_APPEND_TIME, 1, (now, now), &record(0, 0, key));
     assert_eq!(
         produce(&mut wire, "stamped", &prestamped),
@@ -206,8 +219,13 @@ fn pipelined_requests_keep_their_order_however_long_they_take_to_validate() {
         batch(0, 1, (0, 0), &small),
         batch(GZIP, 1, (0, 0), &gzip(&small)),
     ];
-    let send = |batch| wire.send(9, &request("ordered", std::slice::from_ref(batch)));
-    let in_flight: Vec<_> = batches.iter().cycle().take(12).map(send).collect();
+    let in_flight: Vec<_> = batches
+        .iter()
+        .cycle()
+        .take(12)
+        .map(|batch| wire.send(9, &request("ordered", std::slice::from_ref(batch))))
+        .collect();
+
     for (offset, in_flight) in (0..).zip(in_flight) {
         let answer = wire.receive(in_flight);
         let answer = &answer.responses[0].partition_responses[0];
@@ -219,9 +237,11 @@ fn pipelined_requests_keep_their_order_however_long_they_take_to_validate() {
 #[test]
 fn expensive_gzip_requests_do_not_delay_other_connections() {
     const CONNECTIONS: u64 = 4;
+
     let broker = Broker::start();
     let mut wire = Wire::connect(&broker);
     create_topic(&mut wire, "shared", &[("cleanup.policy", "compact")]);
+
     // 3.5 MiB that decompress to 3.5 GiB.
     let expensive = request("shared", &vec![gzip_of_zeros(100); 35]);
     let send = |_| {
@@ -234,6 +254,7 @@ fn expensive_gzip_requests_do_not_delay_other_connections() {
         (counter(&broker, "chronik_kafka_requests_in_flight") == CONNECTIONS).then_some(())
     })
     .unwrap();
+
     let small = batch(GZIP, 1, (0, 0), &gzip(&record(0, 0, Some(b"key"))));
     // Offset 0: it overtook all of them.
     assert_eq!(append(&mut wire, "shared", 0, small.into(), -1), (0, 0));
@@ -248,11 +269,13 @@ fn decompression_bombs_are_rejected() {
         produce(&mut wire, "bombs", &gzip_of_zeros(129)),
         MESSAGE_TOO_LARGE
     );
+
     // One raw block of 8 bytes, then one whose 32,512 sequences each repeat 32,771 bytes: 1 GiB in a
     // block that may hold 128 KiB. Each sequence takes 15 zero bits from the stream that ends the block.
     let mut block = vec![0, 0xff, 0, 0, 0x54, 0, 0, 51];
     block.extend(vec![0; 32_512 * 15 / 8]);
     block.push(1);
+
     let mut frame = vec![0x28, 0xb5, 0x2f, 0xfd, 0, 0x50, 8 << 3, 0, 0];
     frame.extend([0; 8]);
     frame.extend(&((block.len() as u32) << 3 | 0b101).to_le_bytes()[..3]);
@@ -261,6 +284,7 @@ fn decompression_bombs_are_rejected() {
         produce(&mut wire, "bombs", &batch(ZSTD, 1, (0, 0), &frame)),
         INVALID_RECORD
     );
+
     let status =
         std::fs::read_to_string(format!("/proc/{}/status", broker.pid().unwrap())).unwrap();
     let peak = status
@@ -334,11 +358,16 @@ fn gzip_of_zeros(mebibytes: usize) -> Vec<u8> {
 
 /// All batches go to partition 0.
 fn request(topic: &str, batches: &[Vec<u8>]) -> ProduceRequest {
-    let data =
-        |batch: &Vec<u8>| PartitionProduceData::default().with_records(Some(batch.clone().into()));
     let topic = TopicProduceData::default()
         .with_name(topic_name(topic))
-        .with_partition_data(batches.iter().map(data).collect());
+        .with_partition_data(
+            batches
+                .iter()
+                .map(|batch| {
+                    PartitionProduceData::default().with_records(Some(batch.clone().into()))
+                })
+                .collect(),
+        );
     ProduceRequest::default()
         .with_acks(-1)
         .with_timeout_ms(60_000)

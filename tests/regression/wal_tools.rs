@@ -130,6 +130,7 @@ fn damage_is_named_and_the_other_records_are_exported() {
         &node,
         "ctl topic create orders -p 1 -r 1 --config retention.ms=-1 --yes",
     );
+
     let value = |offset: usize| format!("record {offset} of orders");
     for offset in 0..6 {
         if offset == 3 {
@@ -137,6 +138,7 @@ fn damage_is_named_and_the_other_records_are_exported() {
         }
         produce(&node, 0, batch(value(offset).as_bytes()));
     }
+
     succeed(&dir, &node, "ctl snapshot create --yes");
     node.stop().unwrap();
     let data = node.data_dir();
@@ -155,6 +157,7 @@ fn damage_is_named_and_the_other_records_are_exported() {
         );
         assert!(offsets.len() == 6 || exported.code == 1, "{exported:?}");
     };
+
     // In a sealed segment, and in the active one.
     for (offset, others) in [(1, [0, 2, 3, 4, 5]), (4, [0, 1, 2, 3, 5])] {
         let (file, position) = find_in_log(data, value(offset).as_bytes());
@@ -162,8 +165,11 @@ fn damage_is_named_and_the_other_records_are_exported() {
         expect_damage(&format!("DAMAGED orders/0, offset {offset}:"), &others);
         flip(&file, position);
     }
-    let is_snapshot = |path: &PathBuf| path.extension().is_some_and(|end| end == "snap");
-    let snapshot = fingerprint(data).into_keys().find(is_snapshot).unwrap();
+
+    let snapshot = fingerprint(data)
+        .into_keys()
+        .find(|path| path.extension().is_some_and(|end| end == "snap"))
+        .unwrap();
     for file in [
         snapshot,
         data.join("wal/0000000001.idx"),
@@ -173,6 +179,7 @@ fn damage_is_named_and_the_other_records_are_exported() {
         expect_damage(&format!("DAMAGED {}", file.display()), &[0, 1, 2, 3, 4, 5]);
         flip(&file, 44);
     }
+
     fs::remove_file(data.join("wal/0000000001.seg")).unwrap();
     expect_damage("DAMAGED orders/0, offsets 0 to 2:", &[3, 4, 5]);
     for verb in ["verify", "dump", "dump --partition orders/0"] {
@@ -320,6 +327,7 @@ fn fingerprint(path: &Path) -> BTreeMap<PathBuf, (u32, [i64; 4])> {
         ];
         all.insert(path.to_owned(), (checksum, times));
     }
+
     all
 }
 
@@ -337,6 +345,7 @@ fn succeed(dir: &TestDir, node: &Node, script: &str) -> String {
         .env("DATA", node.data_dir())
         .env("BROKER", node.bootstrap())
         .env("ADMIN", node.admin_address().unwrap().to_string());
+
     let ended = ctl::run(&mut command, dir);
     assert_eq!(ended.code, 0, "{script}: {ended:?}");
     ended.stdout

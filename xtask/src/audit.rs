@@ -33,6 +33,7 @@ pub(crate) fn run(need: Advisories) -> Outcome {
     ]);
     step::run("cargo-deny: licences, bans, sources", &mut offline)?;
     output::heading("cargo-deny: advisories");
+
     let is_fetched = Command::new(&deny)
         .current_dir(workspace_dir())
         .args(["fetch", "db"])
@@ -41,6 +42,7 @@ pub(crate) fn run(need: Advisories) -> Outcome {
         .stderr(Stdio::null())
         .status()
         .is_ok_and(|status| status.success());
+
     if !is_fetched {
         return match need {
             Advisories::Required => Err(XtaskError::Refused(
@@ -53,6 +55,7 @@ pub(crate) fn run(need: Advisories) -> Outcome {
             }
         };
     }
+
     let mut advisories = Command::new(&deny);
     advisories
         .current_dir(workspace_dir())
@@ -68,6 +71,7 @@ fn install_cargo_deny() -> Result<PathBuf, XtaskError> {
     if program.is_file() {
         return Ok(program);
     }
+
     // The profile matters: optimising this tool takes longer than all of its runs.
     let mut install = Command::new("cargo");
     install
@@ -84,6 +88,7 @@ fn install_cargo_deny() -> Result<PathBuf, XtaskError> {
         .arg("--root")
         .arg(&root);
     step::run(&format!("install cargo-deny {DENY_VERSION}"), &mut install)?;
+
     let build = target_dir().join("tools/build");
     fs::remove_dir_all(&build).map_err(XtaskError::file("remove", &build))?;
     Ok(program)

@@ -48,6 +48,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
         let arguments = ["suite"].into_iter().chain(name.as_deref());
         release_tool("chronik-bench", &arguments.collect::<Vec<_>>(), extra)
     };
+
     let mut command = match options.benchmark {
         Benchmark::Scoreboard => suite("scoreboard")?,
         Benchmark::Sustained => suite("sustained")?,

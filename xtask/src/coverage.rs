@@ -46,7 +46,8 @@ struct Lines {
 pub(crate) fn run(options: &Options) -> Outcome {
     setup::install_missing(setup::TO_TEST)?;
     setup::install_missing(setup::TO_MEASURE_COVERAGE)?;
-    let (program, build_dir) = (install_llvm_cov()?, prepare_build_dir()?);
+    let program = install_llvm_cov()?;
+    let build_dir = prepare_build_dir()?;
     let out = options.out.clone().unwrap_or(build_dir.join("report"));
     fs::create_dir_all(&out).map_err(XtaskError::file("create", &out))?;
     let llvm_cov = |arguments: &[&str]| create_command(&program, &build_dir, arguments);
@@ -95,11 +96,14 @@ fn create_command(program: &Path, build_dir: &Path, arguments: &[&str]) -> Comma
 
 /// A build directory of its own, which shares the third-party software that tests have installed.
 fn prepare_build_dir() -> Result<PathBuf, XtaskError> {
-    let (dir, foreign) = (step::work_dir("coverage")?, step::work_dir("foreign")?);
+    let dir = step::work_dir("coverage")?;
+    let foreign = step::work_dir("foreign")?;
+
     // Tests find their build directory by this file, which cargo writes only into a directory that it creates.
     let tag = dir.join("CACHEDIR.TAG");
     fs::write(&tag, "Signature: 8a477f597d28d172789f06886806bc55\n")
         .map_err(XtaskError::file("write", tag))?;
+
     let link = dir.join("foreign");
     if !link.is_symlink() {
         symlink(foreign, &link).map_err(XtaskError::file("create", link))?;
@@ -127,12 +131,14 @@ fn install_llvm_cov() -> Result<PathBuf, XtaskError> {
         ]);
         step::run("install cargo-llvm-cov", install.arg(prefix))?;
     }
+
     Ok(program)
 }
 
 /// Counts the lines of each file in an lcov report, without the unit tests at the end of the file.
 fn count_lines(lcov: &str, read_source: impl Fn(&str) -> String) -> Vec<(String, Lines)> {
-    let (mut files, mut tests_start) = (Vec::new(), usize::MAX);
+    let mut files = Vec::new();
+    let mut tests_start = usize::MAX;
     for line in lcov.lines() {
         if let Some(path) = line.strip_prefix("SF:") {
             let position = read_source(path)
@@ -152,6 +158,7 @@ fn count_lines(lcov: &str, read_source: impl Fn(&str) -> String) -> Vec<(String,
             lines.covered += u32::from(count != "0");
         }
     }
+
     files
 }
 
@@ -166,8 +173,10 @@ fn report(files: &[(String, Lines)], out: &Path) -> Outcome {
             sums[index].total += lines.total;
         }
     }
+
     output::heading(&format!("line coverage; the target is {TARGET_PERCENT} %"));
-    let (mut figures, mut fallen) = (BTreeMap::new(), Vec::new());
+    let mut figures = BTreeMap::new();
+    let mut fallen = Vec::new();
     for (&(name, _, minimum), Lines { covered, total }) in AREAS.iter().zip(sums) {
         let percent = f64::from(covered) * 100.0 / f64::from(total.max(1));
         output::line(&format!(
@@ -178,12 +187,15 @@ fn report(files: &[(String, Lines)], out: &Path) -> Outcome {
             fallen.push(name);
         }
     }
-    let (path, json) = (out.join("figures.json"), serde_json::json!(figures));
+
+    let path = out.join("figures.json");
+    let json = serde_json::json!(figures);
     fs::write(&path, json.to_string()).map_err(XtaskError::file("write", path))?;
     output::line(&format!(
         "Annotated sources: {}",
         out.join("html/index.html").display()
     ));
+
     match fallen.as_slice() {
         [] => Ok(()),
         _ => Err(XtaskError::Refused(format!(

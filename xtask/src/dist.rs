@@ -25,6 +25,7 @@ pub(crate) fn find_or_build_programs(named: Option<&Path>) -> Result<PathBuf, Xt
     if let Some(dir) = named {
         return Ok(dir.to_owned());
     }
+
     let mut build = step::cargo(&["build", "--release", "--locked"]);
     if cfg!(target_os = "linux") {
         setup::install_missing(setup::TO_BUILD)?;
@@ -32,6 +33,7 @@ pub(crate) fn find_or_build_programs(named: Option<&Path>) -> Result<PathBuf, Xt
     } else {
         build.args(["--package", "chronikctl"]);
     }
+
     step::run("build (release)", &mut build)?;
     Ok(target_dir().join("release"))
 }

@@ -13,16 +13,19 @@ pub(crate) fn run() -> Outcome {
     for (file, text) in dashboards::files() {
         write(&file, &text)?;
     }
+
     let mut build = step::cargo(&["build", "--workspace", "--bins"]);
     // With a test target, the dependencies have the features that `cargo xtask test` has already compiled.
     build.args(["--test", "regression"]);
     step::run("build", &mut build)?;
+
     for noun in ["config", "metrics", "compatibility"] {
         let file = format!("docs/{noun}.md");
         let mut server = std::process::Command::new(target_dir().join("debug/chronik-server"));
         let text = step::capture("chronik-server docs", server.args([noun, "docs"]))?;
         write(&file, &text)?;
     }
+
     let references = workspace_dir().join("docs/reference");
     fs::create_dir_all(&references).map_err(XtaskError::file("create", &references))?;
     for name in [
@@ -35,6 +38,7 @@ pub(crate) fn run() -> Outcome {
         let text = step::capture(&format!("{name} reference"), program.arg("reference"))?;
         write(&format!("docs/reference/{name}.md"), &text)?;
     }
+
     let mut bench = std::process::Command::new(target_dir().join("debug/chronik-bench"));
     let text = step::capture("chronik-bench schema", bench.arg("schema"))?;
     write(BENCH_SCHEMA, &text)

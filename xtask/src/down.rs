@@ -8,15 +8,15 @@ use crate::{Outcome, up};
 
 pub(crate) fn run() -> Outcome {
     let folders = fs::read_dir(up::root_dir()).into_iter().flatten().flatten();
-    let is_cluster = |folder: &std::path::PathBuf| folder.join("cluster.json").is_file();
     let clusters: Vec<_> = folders
         .map(|folder| folder.path())
-        .filter(is_cluster)
+        .filter(|folder| folder.join("cluster.json").is_file())
         .collect();
     if clusters.is_empty() {
         output::line("no node is up");
         return Ok(());
     }
+
     for cluster in clusters {
         let mut down = up::tool();
         down.args(["cluster", "down", "--dir"]).arg(&cluster);
@@ -25,5 +25,6 @@ pub(crate) fn run() -> Outcome {
             &mut down,
         )?;
     }
+
     Ok(())
 }

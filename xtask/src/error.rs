@@ -30,10 +30,9 @@ pub enum XtaskError {
 impl XtaskError {
     /// Wraps an I/O error with the path it happened on, for use with `map_err`.
     pub fn file(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
-        let path = path.into();
         move |source| Self::File {
             action,
-            path,
+            path: path.into(),
             source,
         }
     }

@@ -86,6 +86,7 @@ fn fuzz(triple: &str, targets: &[String], seconds: u32) -> Outcome {
         let result = running.into_iter().map(ScopedJoinHandle::join);
         result.map(|result| result.expect("no panic")).collect()
     });
+
     for (target, result) in targets.iter().zip(results) {
         report(target, &result?)?;
     }
@@ -104,10 +105,12 @@ fn run_target(triple: &str, target: &str, seconds: u32) -> Result<Output, XtaskE
         .arg(format!("-artifact_prefix={}/", artifacts.display()))
         .args(["-print_final_stats=1", "-verbosity=0"])
         .arg(corpus);
+
     let seeds = fuzz_dir().join("seeds").join(target);
     if seeds.is_dir() {
         command.arg(seeds);
     }
+
     command
         .stdin(Stdio::null())
         .output()
@@ -129,6 +132,7 @@ fn report(target: &str, result: &Output) -> Outcome {
             status: result.status,
         });
     }
+
     output::line(&format!("{target}:"));
     for line in stderr.lines().filter(|line| line.starts_with("stat::")) {
         output::line(line);
@@ -151,6 +155,7 @@ fn targets() -> Result<Vec<String>, XtaskError> {
             names.push(name.to_string_lossy().into_owned());
         }
     }
+
     names.sort();
     Ok(names)
 }

@@ -142,6 +142,7 @@ pub(crate) fn install_missing(requirements: &[Requirement]) -> Outcome {
     if find("apt-get").is_none() {
         return Err(install_by_hand(&missing));
     }
+
     let packages: Vec<&str> = missing.iter().map(|one| one.debian_package).collect();
     let install = format!("apt-get install {}", packages.join(" "));
     let is_root = rustix::process::getuid().is_root();
@@ -150,10 +151,12 @@ pub(crate) fn install_missing(requirements: &[Requirement]) -> Outcome {
             format!("packages are missing and sudo is not installed; run as root: {install}");
         return Err(XtaskError::Refused(advice));
     }
+
     output::line(&format!("This machine lacks {}.", names(&missing)));
     step::run("apt-get update", apt(is_root).arg("update"))?;
     let options = ["install", "--yes", "--no-install-recommends"];
     step::run(&install, apt(is_root).args(options).args(&packages))?;
+
     if Path::new("/run/systemd/system").exists() {
         // Only what was installed just now: a service that the machine already had stays as it is.
         for service in packages.iter().filter(|name| SERVICES.contains(name)) {
@@ -161,6 +164,7 @@ pub(crate) fn install_missing(requirements: &[Requirement]) -> Outcome {
             step::run(&disable.join(" "), as_root(is_root).args(disable))?;
         }
     }
+
     match self::missing(requirements).as_slice() {
         [] => Ok(()),
         still_missing => Err(install_by_hand(still_missing)),
@@ -168,8 +172,10 @@ pub(crate) fn install_missing(requirements: &[Requirement]) -> Outcome {
 }
 
 fn missing(requirements: &[Requirement]) -> Vec<&Requirement> {
-    let is_missing = |requirement: &&Requirement| !requirement.is_present();
-    requirements.iter().filter(is_missing).collect()
+    requirements
+        .iter()
+        .filter(|requirement| !requirement.is_present())
+        .collect()
 }
 
 impl Requirement {
@@ -238,6 +244,7 @@ mod tests {
             program: "sh",
             probe,
         };
+
         let requirements = [
             program("sh", "dash"),
             program("no-such-program", "none"),

@@ -29,5 +29,6 @@ pub(crate) fn run(options: &Options) -> Outcome {
     } else {
         simulator.arg("all_seeds_keep_the_invariants");
     }
+
     step::run("simulator", simulator.arg("--nocapture"))
 }

@@ -24,6 +24,7 @@ pub fn cargo(arguments: &[&str]) -> Command {
     ] {
         command.env_remove(name);
     }
+
     command
         .current_dir(workspace_dir())
         .env("CARGO_TARGET_DIR", target_dir())
@@ -81,6 +82,7 @@ pub fn run_watched(
         output::line(&line);
         inspect(&line);
     }
+
     let status = child
         .wait()
         .map_err(|source| spawn_error(command, source))?;

@@ -41,6 +41,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     if options.pattern.is_none() {
         lint()?;
     }
+
     let tally = run_tests(options)?;
     if options.full {
         fuzz::run(&fuzz::Options {
@@ -49,12 +50,14 @@ pub(crate) fn run(options: &Options) -> Outcome {
         })?;
         audit::run(Advisories::IfReachable)?;
     }
+
     if !Path::new("/dev/net/tun").exists() {
         output::line(NO_NETWORKS);
     }
     if !Path::new("/dev/loop-control").exists() || !rustix::process::getuid().is_root() {
         output::line(NO_DISKS);
     }
+
     output::line(&tally.summary());
     Ok(())
 }
@@ -143,6 +146,7 @@ impl Tally {
         let Some(counts) = line.trim().strip_prefix("test result: ") else {
             return;
         };
+
         let count = |word: &str| -> u64 {
             counts
                 .split([';', '.'])

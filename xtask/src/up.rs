@@ -20,6 +20,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     let mut build = step::cargo(&["build", "--release", "--workspace", "--locked"]);
     build.args(["--bin", "chronik-server", "--bin", "chronikctl"]);
     step::run("build chronik-server and chronikctl", &mut build)?;
+
     let program = target_dir().join("release/chronik-server");
     let nodes = options.nodes.to_string();
     let mut up = tool();
@@ -28,6 +29,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
         .arg("--dir")
         .arg(root_dir().join(format!("nodes-{nodes}")));
     step::run("start the nodes", &mut up)?;
+
     let programs = target_dir().join("release");
     output::line(&format!(
         "\nTo put chronikctl on your path: export PATH=\"$PATH:{}\"",

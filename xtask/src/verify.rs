@@ -36,10 +36,15 @@ pub(crate) fn run(options: &Options) -> Outcome {
     setup::install_missing(setup::TO_VERIFY)?;
     let bin = dist::find_or_build_programs(options.bin.as_deref())?;
     let mut packages = options.dist.clone();
-    let needs_packages = |name: &String| OF_PACKAGES.contains(&name.as_str());
-    if packages.is_none() && options.names.iter().any(needs_packages) {
+    if packages.is_none()
+        && options
+            .names
+            .iter()
+            .any(|name| OF_PACKAGES.contains(&name.as_str()))
+    {
         packages = Some(dist::package(&bin)?);
     }
+
     let mut failed = Vec::new();
     for name in &options.names {
         // Root for the namespaces, and the system's Python for its PyYAML.
@@ -54,9 +59,11 @@ pub(crate) fn run(options: &Options) -> Outcome {
             failed.push(name.as_str());
         }
     }
+
     if failed.is_empty() {
         return Ok(());
     }
+
     Err(XtaskError::Refused(format!(
         "checks failed; repeat them with: cargo xtask verify {}",
         failed.join(" ")

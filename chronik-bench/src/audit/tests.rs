@@ -112,11 +112,13 @@ fn acknowledgements_without_records_are_caught() {
         failed_checks(|facts| facts.offset_growth = Some(150_011)),
         [name]
     );
+
     let change = |facts: &mut Facts| {
         facts.offset_growth = Some(150_011);
         facts.is_idempotent = false;
     };
     assert_eq!(warned_checks(change), [name]);
+
     let change = |facts: &mut Facts| {
         facts.offset_growth = Some(150_300);
         facts.markers = 300;
@@ -146,6 +148,7 @@ fn a_starved_generator_is_caught() {
         failed_checks(|facts| facts.achieved = Some(0.98)),
         ["target rate"]
     );
+
     let change = |facts: &mut Facts| {
         facts.achieved = Some(0.5);
         facts.blocked = 7;
@@ -167,6 +170,7 @@ fn throughput_above_network_bandwidth_is_caught() {
         facts.wire_mb_per_second = 251.0;
     };
     assert_eq!(failed_checks(change), ["network bandwidth"]);
+
     let change = |facts: &mut Facts| {
         facts.network_mb_per_second = Some(125.0);
         facts.wire_mb_per_second = 251.0;

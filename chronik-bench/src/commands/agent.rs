@@ -56,6 +56,7 @@ pub(crate) fn run(arguments: &AgentArguments) -> Result<Exit, BenchError> {
         BenchError::CouldNotRun(format!("cannot listen on {}: {problem}", arguments.listen))
     };
     Signals::exit_immediately().map_err(failed)?;
+
     // A mistake in these files is reported now, not to the first run.
     read_properties(arguments.client_config.as_deref(), &[])?;
     let token = arguments
@@ -71,6 +72,7 @@ pub(crate) fn run(arguments: &AgentArguments) -> Result<Exit, BenchError> {
             "any host that reaches {address} could use this agent; pass --token-file, --cert and --key, or --insecure"
         )));
     }
+
     output::line(&format!("listening on {address}"));
     loop {
         // Other clients wait in the listen backlog meanwhile.
@@ -109,6 +111,7 @@ fn admit<'a>(
     };
     socket.set_nodelay(true)?;
     set_timeouts(HELLO_TIMEOUT)?;
+
     let mut stream: Box<dyn Duplex> = match tls {
         Some(config) => {
             let connection = ServerConnection::new(config).map_err(io::Error::other)?;
@@ -122,6 +125,7 @@ fn admit<'a>(
         distributed::write(&mut stream, &reject(reason.to_owned()))?;
         return Err(io::Error::other("wrong or missing token"));
     }
+
     distributed::write(&mut stream, &Response::Welcome)?;
     set_timeouts(IDLE_TIMEOUT)?;
     Ok(stream)
@@ -149,6 +153,7 @@ fn send_files(stream: &mut impl Write, dir: &Path) -> io::Result<()> {
         *length = file.metadata()?.len();
         files.push(file.take(*length));
     }
+
     distributed::write(stream, &Response::Files { lengths })?;
     for file in &mut files {
         io::copy(file, stream)?;
@@ -237,6 +242,7 @@ impl Load {
             progress: ProgressStyle::Auto,
             tui: false,
         };
+
         let thread = thread::spawn({
             let signals = signals.clone();
             move || match run_plan(&plan, &output, None, &signals) {
@@ -244,6 +250,7 @@ impl Load {
                 Err(failed) => Err(output::chain(&failed)),
             }
         });
+
         Self {
             signals,
             start_barrier,

@@ -61,6 +61,7 @@ pub(crate) fn run(arguments: &BaselineArguments) -> Result<Exit, BenchError> {
             fs::remove_file(&path).map_err(BenchError::file("remove", &path))?;
         }
     }
+
     Ok(Exit::Pass)
 }
 
@@ -77,6 +78,7 @@ fn append(dir: &Path, new: &NewBaseline) -> Result<(), BenchError> {
     let path = file(dir, name);
     let parent = path.parent().expect("a baseline lies in a folder");
     fs::create_dir_all(parent).map_err(BenchError::file("create the directory", parent))?;
+
     let promotion = Promotion {
         promoted_utc: utc(wall_now()),
         maximum_per_second: new
@@ -108,6 +110,7 @@ fn check(results: &[BenchResult]) -> Result<(), BenchError> {
             results.len()
         ));
     }
+
     let here = fingerprint::of_this_machine(false).class;
     for result in results {
         if result.fingerprint.class != here {
@@ -123,6 +126,7 @@ fn check(results: &[BenchResult]) -> Result<(), BenchError> {
             ));
         }
     }
+
     require_one_workload(
         &[("the runs", results)],
         "save one baseline for each workload",
@@ -161,11 +165,13 @@ fn describe(name: &str, promotions: &[Promotion]) {
     let Some(latest) = promotions.last() else {
         return;
     };
+
     let rates: Vec<f64> = latest
         .results
         .iter()
         .map(|result| result.throughput.headline_per_second)
         .collect();
+
     output::line(&format!(
         "{name}: {} runs, median {} msg/s, promoted {}",
         rates.len(),

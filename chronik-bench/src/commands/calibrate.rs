@@ -28,6 +28,7 @@ pub(crate) fn run(arguments: &CalibrateArguments, signals: &Signals) -> Result<E
         .map_err(BenchError::client)?;
     mock.create_topic(TOPIC, PARTITIONS, 1)
         .map_err(BenchError::client)?;
+
     let bootstrap = mock.bootstrap_servers();
     let size = &arguments.message_size;
     let ceiling = measure(
@@ -38,6 +39,7 @@ pub(crate) fn run(arguments: &CalibrateArguments, signals: &Signals) -> Result<E
         ),
         signals,
     )?;
+
     let floor = measure(
         arguments,
         &bootstrap,
@@ -46,6 +48,7 @@ pub(crate) fn run(arguments: &CalibrateArguments, signals: &Signals) -> Result<E
     )?;
     let calibration = summarize(&ceiling, &floor);
     print(&calibration);
+
     let path = calibration::path(&arguments.output.out);
     store::write_json(&path, &calibration)?;
     output::line(&format!("wrote {}", path.display()));
@@ -66,11 +69,12 @@ fn measure(
     let mut plan = Plan::of(&cli.run.load)?;
     plan.duration = arguments.duration;
     plan.warmup = Warmup::Fixed(WARMUP);
+
     let done = run_plan(&plan, &arguments.output, Some("librdkafka mock"), signals)?;
-    match done.result.is_interrupted() {
-        true => Err(BenchError::Interrupted),
-        false => Ok(done.result),
+    if done.result.is_interrupted() {
+        return Err(BenchError::Interrupted);
     }
+    Ok(done.result)
 }
 
 fn summarize(ceiling: &BenchResult, floor: &BenchResult) -> Calibration {
@@ -80,6 +84,7 @@ fn summarize(ceiling: &BenchResult, floor: &BenchResult) -> Calibration {
     let rate = ceiling.throughput.msgs_per_second;
     let by_tag = &floor.latency_us.by_tag;
     let found = by_tag.get("ack-response").cloned().unwrap_or_default();
+
     Calibration {
         measured_utc: ceiling.time.started_utc.clone(),
         fingerprint: ceiling.fingerprint.clone(),

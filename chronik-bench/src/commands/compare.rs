@@ -30,12 +30,12 @@ pub(crate) fn run(arguments: &CompareArguments) -> Result<Exit, BenchError> {
     let forced = check_comparable(&sets, arguments.force)?;
     let mut comparison = compare(&base, &candidate, rerun.as_deref(), &gates);
     comparison.remarks.extend(forced);
-    match arguments.json {
-        true => {
-            let text = serde_json::to_string_pretty(&comparison).expect("a comparison is data");
-            output::line(&text);
-        }
-        false => print(&comparison),
+
+    if arguments.json {
+        let text = serde_json::to_string_pretty(&comparison).expect("a comparison is data");
+        output::line(&text);
+    } else {
+        print(&comparison);
     }
     Ok(comparison.exit)
 }
@@ -56,21 +56,24 @@ pub(crate) fn read_group(paths: &[PathBuf]) -> Result<Vec<BenchResult>, BenchErr
             results.push(read_result(path)?);
             continue;
         }
+
         for dir in result_dirs(path)? {
             let result = read_result(&dir)?;
-            match result.complete {
-                true => results.push(result),
+            if result.complete {
+                results.push(result)
+            } else {
                 // An incomplete run's rates cover only a moment, or no time at all.
-                false => output::note(&format!("skipping the incomplete result {}", dir.display())),
+                output::note(&format!("skipping the incomplete result {}", dir.display()))
             }
         }
     }
-    match results.is_empty() {
-        true => Err(BenchError::NoResults(
+
+    if results.is_empty() {
+        return Err(BenchError::NoResults(
             paths.first().cloned().unwrap_or_default(),
-        )),
-        false => Ok(results),
+        ));
     }
+    Ok(results)
 }
 
 /// Reads a result written by this tool or by another one.
@@ -105,6 +108,7 @@ fn check_comparable(sets: &[ResultSet<'_>], force: bool) -> Result<Vec<String>, 
             Vec::from_iter(classes).join(", ")
         )
     });
+
     if force {
         let differences = machines.into_iter().chain(workload_differences(sets));
         return Ok(differences
@@ -117,6 +121,7 @@ fn check_comparable(sets: &[ResultSet<'_>], force: bool) -> Result<Vec<String>, 
             "the results are of {machines}; measure both on one machine, {or_force}"
         )));
     }
+
     require_one_workload(
         sets,
         &format!("select results that were measured with the same options, {or_force}"),
@@ -129,6 +134,7 @@ pub(crate) fn print(comparison: &Comparison) {
         "{} base runs, {} candidate runs",
         comparison.base_runs, comparison.candidate_runs
     ));
+
     for finding in &comparison.findings {
         let word = match finding.outcome {
             Outcome::Pass => "pass",
@@ -148,6 +154,7 @@ pub(crate) fn print(comparison: &Comparison) {
             finding.reason,
         ));
     }
+
     for remark in &comparison.remarks {
         output::line(&format!("  {remark}"));
     }

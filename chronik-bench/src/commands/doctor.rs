@@ -42,6 +42,7 @@ pub(crate) fn run(arguments: &DoctorArguments) -> Result<Exit, BenchError> {
         machine.class,
         get_rdkafka_version().1,
     ));
+
     let mut checks = vec![
         cores(machine.cores),
         timers(),
@@ -51,6 +52,7 @@ pub(crate) fn run(arguments: &DoctorArguments) -> Result<Exit, BenchError> {
         load(),
         drift(),
     ];
+
     if let Some(bootstrap) = &arguments.bootstrap_servers {
         checks.push(cluster(bootstrap, arguments.client_config.as_deref()));
     }
@@ -61,9 +63,11 @@ pub(crate) fn run(arguments: &DoctorArguments) -> Result<Exit, BenchError> {
             output::line(&format!("       {}", check.advice));
         }
     }
-    Ok(match checks.iter().all(|check| check.is_good) {
-        true => Exit::Pass,
-        false => Exit::Fail,
+
+    Ok(if checks.iter().all(|check| check.is_good) {
+        Exit::Pass
+    } else {
+        Exit::Fail
     })
 }
 
@@ -84,6 +88,7 @@ fn timers() -> Check {
         })
         .collect();
     overshoots.sort_by(f64::total_cmp);
+
     let p99 = overshoots[SLEEPS * 99 / 100];
     Check {
         is_good: p99 <= OVERSHOOT_P99_MAX_US,
@@ -135,6 +140,7 @@ fn open_files() -> Check {
         .find_map(|line| line.strip_prefix("Max open files"))
         .and_then(|rest| rest.split_whitespace().next()?.parse().ok())
         .unwrap_or(u64::MAX);
+
     Check {
         is_good: limit >= OPEN_FILES_MIN,
         what: format!("open files: {limit}"),
@@ -149,6 +155,7 @@ fn load() -> Check {
         .next()
         .and_then(|first| first.parse().ok())
         .unwrap_or(0.0);
+
     Check {
         is_good: load < 0.5,
         what: format!("load average over one minute: {load}"),
@@ -179,6 +186,7 @@ fn cluster(bootstrap: &str, config: Option<&Path>) -> Check {
         ),
         Err(failed) => (false, output::chain(&failed)),
     };
+
     Check {
         is_good,
         what,

@@ -80,6 +80,7 @@ pub(crate) fn run(arguments: &FindMaxArguments, signals: &Signals) -> Result<Exi
         messages: None,
         ..arguments.load.clone()
     })?;
+
     let (_, exit) = search(
         &plan,
         &arguments.slo,
@@ -110,16 +111,19 @@ pub(crate) fn search(
         },
         exit: Exit::Pass,
     };
+
     match searcher.find_maximum() {
         // The completed steps are still reported.
         Ok(()) | Err(BenchError::Interrupted) => {}
         Err(failed) => return Err(failed),
     }
+
     let Searcher {
         mut search, exit, ..
     } = searcher;
     search.knee_per_second = knee(&search.steps);
     conclude(&search, output)?;
+
     let exit = match search.maximum_per_second {
         Some(_) if !search.is_generator_bound => exit,
         _ => exit.worst(Exit::Inconclusive),
@@ -134,24 +138,27 @@ impl Searcher<'_> {
                 "a search needs a rate to start with".to_owned(),
             ));
         };
+
         let (mut good, mut bad) = self.exponential_search(profile.rate_at(0))?;
         while bad - good > good * PRECISION && self.has_steps_left() {
             let middle = f64::midpoint(good, bad);
-            match self.meets_goal_at(middle, Purpose::Search)? {
-                true => good = middle,
-                false => bad = middle,
+            if self.meets_goal_at(middle, Purpose::Search)? {
+                good = middle;
+            } else {
+                bad = middle;
             }
         }
+
         // Meeting the goal once may be luck: confirm the rate with repeated runs.
         while good > 0.0 && self.search.held < CONFIRMATIONS && self.has_steps_left() {
-            match self.meets_goal_at(good, Purpose::Confirm)? {
-                true => self.search.held += 1,
-                false => {
-                    self.search.held = 0;
-                    good *= 1.0 - PRECISION;
-                }
+            if self.meets_goal_at(good, Purpose::Confirm)? {
+                self.search.held += 1;
+            } else {
+                self.search.held = 0;
+                good *= 1.0 - PRECISION;
             }
         }
+
         if self.search.held == CONFIRMATIONS {
             self.search.maximum_per_second = Some(good);
         }
@@ -171,6 +178,7 @@ impl Searcher<'_> {
             }
             return Ok((rate, rate));
         }
+
         while rate > 1.0 && self.has_steps_left() {
             let next = rate / GROWTH_FACTOR;
             if self.meets_goal_at(next, Purpose::Search)? {
@@ -178,6 +186,7 @@ impl Searcher<'_> {
             }
             rate = next;
         }
+
         Ok((0.0, 0.0))
     }
 
@@ -187,10 +196,12 @@ impl Searcher<'_> {
             self.exit = self.exit.worst(Exit::Interrupted);
             return Err(BenchError::Interrupted);
         }
+
         let verdict = result.verdict.exit.unwrap_or(Exit::Pass);
         if verdict == Exit::Integrity {
             self.exit = self.exit.worst(verdict);
         }
+
         let step = step(&result, &self.slo, rate, purpose);
         self.search.is_generator_bound |= !step.meets_goal && verdict == Exit::Invalid;
         output::line(&describe(&step));
@@ -240,6 +251,7 @@ fn step(result: &BenchResult, slo: &Slo, rate: f64, purpose: Purpose) -> Step {
             .filter(|reason| !(is_met && reason.starts_with(&lateness)))
             .cloned(),
     );
+
     let found = result.headline_latency().map(|(_, found)| found.clone());
     let found = found.unwrap_or_default();
     Step {
@@ -280,17 +292,20 @@ fn conclude(search: &Search, output: &OutputArguments) -> Result<(), BenchError>
         )),
         None => output::line(&format!("no rate met {} repeatedly", search.goal)),
     }
+
     if search.is_generator_bound {
         output::line(
             "that is a lower bound: at least one step was limited by the generator, see its audit",
         );
     }
+
     if let Some(knee) = search.knee_per_second {
         output::line(&format!(
             "knee: above {} msg/s the p99 is over {KNEE} times that of the lowest rate",
             grouped(knee)
         ));
     }
+
     write_json(&output.out.join("find-max.json"), search)?;
     let page = output.out.join("find-max.html");
     fs::write(&page, draw(search)).map_err(BenchError::file("write", &page))?;
@@ -302,10 +317,14 @@ fn conclude(search: &Search, output: &OutputArguments) -> Result<(), BenchError>
 fn knee(steps: &[Step]) -> Option<f64> {
     let lowest = steps.iter().min_by(by_rate)?;
     let bound_us = lowest.p99_us * KNEE;
-    let is_above = |step: &&Step| step.p99_us > bound_us;
-    let first_above = steps.iter().filter(is_above).min_by(by_rate)?;
-    let below = |step: &&Step| step.target_per_second < first_above.target_per_second;
-    let last_below = steps.iter().filter(below).max_by(by_rate)?;
+    let first_above = steps
+        .iter()
+        .filter(|step| step.p99_us > bound_us)
+        .min_by(by_rate)?;
+    let last_below = steps
+        .iter()
+        .filter(|step| step.target_per_second < first_above.target_per_second)
+        .max_by(by_rate)?;
     Some(last_below.target_per_second)
 }
 
@@ -325,12 +344,14 @@ fn draw(search: &Search) -> String {
             latency(step.p50_us),
             latency(step.p99_us),
             latency(step.max_us),
-            match step.meets_goal {
-                true => "meets the goal".to_owned(),
-                false => step.reasons.join("; "),
+            if step.meets_goal {
+                "meets the goal".to_owned()
+            } else {
+                step.reasons.join("; ")
             },
         ]);
     }
+
     let line = |name: &str, colour: usize, of: fn(&Step) -> f64| Series {
         name: name.to_owned(),
         points: steps
@@ -340,6 +361,7 @@ fn draw(search: &Search) -> String {
         colour,
         dash: 0,
     };
+
     let chart = Chart {
         title: "Latency against rate".to_owned(),
         x_label: "target rate, messages per second".to_owned(),
@@ -354,13 +376,15 @@ fn draw(search: &Search) -> String {
             line("max", 2, |step| step.max_us),
         ],
     };
+
     let maximum = match search.maximum_per_second {
         Some(rate) => format!("{} msg/s", grouped(rate)),
         None => "none was confirmed".to_owned(),
     };
-    let bound = match search.is_generator_bound {
-        true => " A lower bound: at least one step was limited by the generator.",
-        false => "",
+    let bound = if search.is_generator_bound {
+        " A lower bound: at least one step was limited by the generator."
+    } else {
+        ""
     };
     let lead = format!(
         "The highest rate under {}: {maximum}.{bound} Shaded: up to the knee.",
@@ -412,6 +436,7 @@ mod tests {
         let late = "audit: send lateness: p99 2000 us without backpressure (limit 1000)";
         let met = step(&result(0, &[late]), &slo, 100.0, Purpose::Search);
         assert!(met.meets_goal, "{:?}", met.reasons);
+
         let missed = step(&result(3, &[late]), &slo, 100.0, Purpose::Search);
         assert_eq!(missed.reasons.len(), 2, "{:?}", missed.reasons);
         let doubted = step(

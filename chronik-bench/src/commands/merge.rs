@@ -37,6 +37,7 @@ pub(crate) fn run(arguments: &MergeArguments) -> Result<Exit, BenchError> {
         .map(|dir| Part::read(dir.clone()))
         .collect::<Result<_, _>>()?;
     check_overlap(&parts)?;
+
     let name = &arguments.output.name;
     let whole = merge(&parts, name)?;
     let folder = format!("{}-{}-merged", utc_compact(wall_now()), plain(name));
@@ -123,12 +124,14 @@ pub(crate) fn merge(parts: &[Part], name: &str) -> Result<RunData, BenchError> {
             ..row
         }));
     }
+
     let mut result = sum
         .finish("generator")
         .ok_or_else(|| BenchError::NoResults(PathBuf::new()))?;
     name.clone_into(&mut result.name);
     add_rates(&mut result, parts);
     merge_verdicts(&mut result, parts);
+
     Ok(RunData {
         result,
         rows: rows.into_values().collect(),
@@ -143,6 +146,7 @@ fn add_row(whole: &mut Row, part: &Row, second: u64) {
     if whole.phase.is_empty() || part.phase != "window" {
         part.phase.clone_into(&mut whole.phase);
     }
+
     whole.sent += part.sent;
     whole.acked += part.acked;
     whole.acked_bytes += part.acked_bytes;
@@ -153,6 +157,7 @@ fn add_row(whole: &mut Row, part: &Row, second: u64) {
     whole.operations += part.operations;
     whole.outstanding += part.outstanding;
     whole.blocked += part.blocked;
+
     for (tag, found) in &part.latency_us {
         let known = whole.latency_us.entry(tag.clone()).or_default();
         *known = RowLatency {
@@ -164,6 +169,7 @@ fn add_row(whole: &mut Row, part: &Row, second: u64) {
             max: known.max.max(found.max),
         };
     }
+
     for (name, count) in &part.errors {
         *whole.errors.entry(name.clone()).or_default() += count;
     }
@@ -182,10 +188,12 @@ fn add_rates(whole: &mut BenchResult, parts: &[Part]) {
         total(|result| result.throughput.consumed_msgs_per_second);
     throughput.consumed_mb_per_second = total(|result| result.throughput.consumed_mb_per_second);
     throughput.headline_per_second = total(|result| result.throughput.headline_per_second);
+
     let rates = parts
         .iter()
         .map(|part| part.data.result.workload.target_msgs_per_second);
     whole.workload.target_msgs_per_second = rates.sum::<Option<f64>>();
+
     let concurrencies = parts
         .iter()
         .map(|part| part.data.result.workload.concurrency);
@@ -194,6 +202,7 @@ fn add_rates(whole: &mut BenchResult, parts: &[Part]) {
         .iter()
         .map(|part| part.data.result.workload.producers)
         .sum();
+
     // Each generator saw the growth of the whole topic, and its broker samples stay in its own result.
     whole.integrity.offset_growth = None;
     whole.resources = Vec::new();
@@ -213,6 +222,7 @@ pub(crate) fn check_offsets(whole: &mut BenchResult, parts: &[Part]) {
     let Some(growth) = growths.max() else {
         return;
     };
+
     let integrity = &mut whole.integrity;
     integrity.offset_growth = Some(growth);
     let entry = audit::offsets(&Facts {
@@ -222,6 +232,7 @@ pub(crate) fn check_offsets(whole: &mut BenchResult, parts: &[Part]) {
         offset_growth: integrity.offset_growth,
         ..Facts::default()
     });
+
     if entry.light == Light::Red {
         let violation = format!("{}: {}", entry.name, entry.detail);
         whole
@@ -233,6 +244,7 @@ pub(crate) fn check_offsets(whole: &mut BenchResult, parts: &[Part]) {
         whole.verdict.exit = Some(exit.worst(Exit::Integrity));
         whole.verdict.code = exit.worst(Exit::Integrity).code();
     }
+
     let entries = &mut whole.audit.entries;
     entries.retain(|known| known.name != entry.name);
     entries.push(entry);
@@ -248,6 +260,7 @@ fn merge_verdicts(whole: &mut BenchResult, parts: &[Part]) {
         let own = verdict.reasons.iter();
         reasons.extend(own.map(|reason| format!("generator {}: {reason}", number + 1)));
     }
+
     whole.verdict.exit = Some(exit);
     whole.verdict.code = exit.code();
     whole.verdict.reasons = reasons;
@@ -266,12 +279,14 @@ mod tests {
         result.time.window_s = 60.0;
         result.throughput.msgs_per_second = rate;
         result.workload.target_msgs_per_second = Some(rate);
+
         let row = |second: u64, phase: &str| Row {
             second,
             phase: phase.to_owned(),
             acked: rate as u64,
             ..Row::default()
         };
+
         Part {
             dir: PathBuf::from("/nowhere"),
             data: RunData {
@@ -290,6 +305,7 @@ mod tests {
         let whole = merge(&parts, "both").unwrap();
         assert_eq!(whole.result.throughput.msgs_per_second, 150.0);
         assert_eq!(whole.result.workload.target_msgs_per_second, Some(150.0));
+
         let acked: Vec<(u64, u64, &str)> = whole
             .rows
             .iter()
@@ -306,12 +322,14 @@ mod tests {
             part.data.result.integrity.acked = 100;
             part.data.result.integrity.offset_growth = Some(200);
         }
+
         let judged = |parts: &[Part]| {
             let mut whole = merge(parts, "both").unwrap().result;
             check_offsets(&mut whole, parts);
             whole.verdict.exit
         };
         assert_eq!(judged(&parts), Some(Exit::Pass));
+
         for part in &mut parts {
             part.data.result.integrity.offset_growth = Some(199);
         }

@@ -21,11 +21,13 @@ pub(crate) fn run(arguments: &RatioArguments, signals: &Signals) -> Result<Exit,
         if result.is_interrupted() {
             return Ok(Exit::Interrupted);
         }
-        match is_cluster {
-            true => clusters.push(result),
-            false => singles.push(result),
+        if is_cluster {
+            clusters.push(result)
+        } else {
+            singles.push(result)
         }
     }
+
     // The ratio is meaningless if a run lost records or is invalid.
     let exits = clusters.iter().chain(&singles);
     let exits = exits.filter_map(|result| result.verdict.exit);
@@ -38,9 +40,10 @@ fn run_side(
     is_cluster: bool,
     signals: &Signals,
 ) -> Result<BenchResult, BenchError> {
-    let bootstrap = match is_cluster {
-        true => &arguments.load.bootstrap_servers,
-        false => &arguments.standalone,
+    let bootstrap = if is_cluster {
+        &arguments.load.bootstrap_servers
+    } else {
+        &arguments.standalone
     };
     let load = LoadArguments {
         bootstrap_servers: bootstrap.clone(),
@@ -62,7 +65,8 @@ fn judge(arguments: &RatioArguments, clusters: &[BenchResult], singles: &[BenchR
             .map(|result| result.throughput.headline_per_second)
             .collect()
     };
-    let (cluster, single) = (rates(clusters), rates(singles));
+    let cluster = rates(clusters);
+    let single = rates(singles);
     let ratio = stats::typical_ratio(&single, &cluster);
     let replicas = clusters.first().map_or(1.0, |result| {
         f64::from(result.target.replication_factor.max(1))
@@ -83,6 +87,7 @@ fn judge(arguments: &RatioArguments, clusters: &[BenchResult], singles: &[BenchR
         ratio.low * replicas,
         ratio.high * replicas
     ));
+
     let is_shared = clusters
         .iter()
         .chain(singles)
@@ -97,6 +102,7 @@ fn judge(arguments: &RatioArguments, clusters: &[BenchResult], singles: &[BenchR
         output::line(&format!("  not gated: fewer than {RUNS_MIN} runs"));
         return Exit::Inconclusive;
     }
+
     match (ratio.value >= arguments.min, ratio.high < arguments.min) {
         (true, _) => Exit::Pass,
         (false, true) => Exit::Fail,

@@ -15,10 +15,12 @@ pub(crate) fn run(arguments: &ReportArguments) -> Result<Exit, BenchError> {
         .map(|dir| RunData::read(dir))
         .collect::<Result<Vec<_>, _>>()?;
     report::write(&arguments.dir, &overlays)?;
+
     let written = arguments.dir.join("report.html");
     if let Some(Some(path)) = &arguments.html {
         fs::copy(&written, path).map_err(BenchError::file("write", path))?;
     }
+
     output::line(&format!("wrote {}", written.display()));
     Ok(Exit::Pass)
 }

@@ -46,15 +46,17 @@ pub(crate) fn run(arguments: &RunArguments, signals: &Signals) -> Result<Exit, B
                 .to_owned(),
         ));
     }
+
     let name = arguments.baseline.as_ref();
     let promotion = name
         .map(|name| baseline::load(&arguments.baselines, name))
         .transpose()?;
     let sides = run_sides(arguments, slo.as_ref(), promotion.as_ref(), signals)?;
     let exit = sides[0].exit();
-    match is_judged(arguments) && !is_interrupted(&sides) {
-        true => Ok(exit.worst(judge_sides(arguments, sides, promotion, signals)?)),
-        false => Ok(exit_of(&sides)),
+    if is_judged(arguments) && !is_interrupted(&sides) {
+        Ok(exit.worst(judge_sides(arguments, sides, promotion, signals)?))
+    } else {
+        Ok(exit_of(&sides))
     }
 }
 
@@ -80,9 +82,11 @@ fn run_sides<'a>(
         };
         sides.push(Side::new(load, format!("{name}-base"), None, agents));
     }
-    let default = match is_judged(arguments) {
-        true => RUNS_MIN as u32,
-        false => 1,
+
+    let default = if is_judged(arguments) {
+        RUNS_MIN as u32
+    } else {
+        1
     };
     for side in alternate(sides.len(), arguments.repeat.unwrap_or(default)) {
         sides[side].run(&arguments.output, signals)?;
@@ -93,6 +97,7 @@ fn run_sides<'a>(
             check_workloads(&sides, promotion)?;
         }
     }
+
     for side in &mut sides {
         link_repeats(&mut side.results, &side.dirs)?;
     }
@@ -146,13 +151,15 @@ impl<'a> Side<'a> {
                 name: part.name(&self.name),
                 ..output.clone()
             };
-            let mut done = match self.agents.addresses.is_empty() {
-                true => run_plan(&part.plan, &output, None, signals)?,
-                false => distributed::run(self.agents, &part.plan, &output, signals)?,
+            let mut done = if self.agents.addresses.is_empty() {
+                run_plan(&part.plan, &output, None, signals)?
+            } else {
+                distributed::run(self.agents, &part.plan, &output, signals)?
             };
             if let Some(slo) = self.slo {
                 apply_slo(slo, &mut done)?;
             }
+
             publish(&done, &output)?;
             self.results.push(done.result);
             self.dirs.push(done.dir);
@@ -189,6 +196,7 @@ fn link_repeats(results: &mut [BenchResult], dirs: &[PathBuf]) -> Result<(), Ben
     if results.len() < 2 {
         return Ok(());
     }
+
     let names = dirs.iter().filter_map(|dir| dir.file_name());
     let names: Vec<String> = names
         .map(|name| name.to_string_lossy().into_owned())
@@ -197,6 +205,7 @@ fn link_repeats(results: &mut [BenchResult], dirs: &[PathBuf]) -> Result<(), Ben
         result.repeats.clone_from(&names);
         store::write_result(&dir.join("result.json"), result)?;
     }
+
     Ok(())
 }
 
@@ -213,6 +222,7 @@ fn judge_sides(
         gates = gates.below(promotion.maximum_per_second);
         base = promotion.results;
     }
+
     let results = &sides[0].results;
     let mut comparison = compare(&base, results, None, &gates);
     let reruns = match comparison.exit {
@@ -232,6 +242,7 @@ fn judge_sides(
             break;
         }
     }
+
     super::compare::print(&comparison);
     Ok(comparison.exit)
 }
@@ -288,6 +299,7 @@ fn apply_slo(slo: &Slo, done: &mut FinishedRun) -> Result<(), BenchError> {
     if missed.is_empty() {
         return Ok(());
     }
+
     let verdict = &mut done.result.verdict;
     let exit = verdict.exit.unwrap_or(Exit::Pass).worst(Exit::Fail);
     verdict.exit = Some(exit);
@@ -322,12 +334,14 @@ pub(crate) fn run_plan(
         let id = cluster.id();
         Ok((cluster, topics, id))
     })?;
+
     let label = Label {
         name: &output.name,
         software,
         cluster_id,
         calibration: Calibration::find(&output.out, &plan.size),
     };
+
     let progress = Progress::new(output.progress(), &title(plan), expected(plan), signals)?;
     let mut sink = RunSink {
         plan,
@@ -336,6 +350,7 @@ pub(crate) fn run_plan(
         store: Store::create(&output.out, &output.name, wall_now())?,
         progress,
     };
+
     let context = LoadContext {
         cluster: &cluster,
         topics: &topics,
@@ -343,12 +358,14 @@ pub(crate) fn run_plan(
     };
     let measurement = load::execute(plan, &context, &mut sink)?;
     sink.progress.finish();
+
     let result = sink.summarize(&measurement);
     sink.store.result(&result)?;
     report::write(sink.store.dir(), &[])?;
     if output.csv {
         report::write_csv(sink.store.dir())?;
     }
+
     Ok(FinishedRun {
         result,
         dir: sink.store.dir().to_path_buf(),
@@ -370,6 +387,7 @@ pub(crate) fn publish(done: &FinishedRun, output: &OutputArguments) -> Result<()
         Some((path, _)) => store::write_result(path, result)?,
         None => {}
     }
+
     output::print_summary(result);
     output::line(&wrote);
     Ok(())

@@ -79,6 +79,7 @@ pub(crate) fn run(arguments: &SoakArguments, signals: &Signals) -> Result<Exit, 
         };
         return run_incarnation(&dir, state, arguments, signals);
     };
+
     let state: State = read_json(&dir.join(STATE))?;
     let cli =
         Cli::try_parse_from(&state.argv).map_err(|wrong| BenchError::Usage(wrong.to_string()))?;
@@ -112,6 +113,7 @@ fn run_incarnation(
             read_back: None,
         });
         write_json(&dir.join(STATE), &state)?;
+
         let output = OutputArguments {
             name: format!("incarnation-{}", plan.incarnation),
             out: dir.to_path_buf(),
@@ -125,6 +127,7 @@ fn run_incarnation(
         ));
         run_plan(&plan, &output, None, signals)?;
     }
+
     write_report(dir, &state, arguments)
 }
 
@@ -156,10 +159,12 @@ fn read_back_killed(
         if result.time.window_end != "running" || state.incarnations[at].read_back.is_some() {
             continue;
         }
+
         output::note(&format!(
             "verifying the records of the killed incarnation {}",
             at + 1
         ));
+
         let read_back = ReadBack::of(plan, &result, signals);
         if signals.is_interrupted() {
             // The next incarnation repeats the read-back.
@@ -178,6 +183,7 @@ impl ReadBack {
             // The records behind an open transaction cannot be read.
             end_transactions(plan, run);
         }
+
         let reading = TopicVerification {
             bootstrap: &plan.bootstrap,
             client: &plan.client,
@@ -186,11 +192,13 @@ impl ReadBack {
             max_wait: READ_BACK_TIMEOUT,
             signals,
         };
+
         let (verifications, problem) = match reading.run() {
             Ok((outcome, verifications)) => (verifications, outcome.problem),
             Err(failed) => (Default::default(), Some(output::chain(&failed))),
         };
         let reports = || verifications.runs.values();
+
         Self {
             read: reports().map(|report| report.read).sum(),
             duplicated: reports().map(|report| report.duplicated.count).sum(),
@@ -210,6 +218,7 @@ impl ReadBack {
             .client_config
             .get("producer.enable.idempotence")
             .is_some_and(|value| value == "true");
+
         // Acknowledged but not found, or a gap that no failed send explains.
         let lost = self
             .missing
@@ -221,6 +230,7 @@ impl ReadBack {
         integrity.duplicated = Some(self.duplicated);
         integrity.reordered = Some(self.reordered);
         integrity.corrupt = Some(self.corrupt);
+
         if let Some(problem) = &self.problem {
             integrity.lost = None;
             integrity.unverified = Some(lost);
@@ -228,6 +238,7 @@ impl ReadBack {
                 "{lost} acknowledged records of a killed incarnation were not verified: {problem}"
             ));
         }
+
         let mut judge = |count: u64, what: &str, is_guaranteed: bool| {
             let message = format!("{count} records {what} in a killed incarnation");
             match (count, is_guaranteed) {
@@ -308,13 +319,16 @@ fn merge(dir: &Path, state: &State) -> Result<RunData, BenchError> {
         .first()
         .map_or(0.0, |incarnation| incarnation.started_unix_s);
     let mut sum = Sum::default();
-    let (mut rows, mut hosts) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut hosts = Vec::new();
     let mut window_s = 0.0;
     let mut repeats = Vec::new();
+
     for (number, incarnation) in state.incarnations.iter().enumerate() {
         let Some(incarnation_dir) = incarnation_dir(dir, incarnation) else {
             continue;
         };
+
         let RunData {
             mut result,
             rows: incarnation_rows,
@@ -322,10 +336,12 @@ fn merge(dir: &Path, state: &State) -> Result<RunData, BenchError> {
         } = RunData::read(&incarnation_dir)?;
         let all = |of: fn(&Row) -> u64| incarnation_rows.iter().map(of).sum::<u64>();
         let counted = || incarnation_rows.iter().filter(|row| row.phase == "window");
+
         // A killed incarnation kept counting after it last wrote its result.
         result.throughput.acked = counted().map(|row| row.acked).sum();
         result.throughput.consumed = counted().map(|row| row.consumed).sum();
         result.errors.failed = all(|row| row.failed);
+
         if let Some(read_back) = &incarnation.read_back {
             // Records still queued in the tool when it was killed were never sent, and uncommitted ones are not
             // visible.
@@ -336,6 +352,7 @@ fn merge(dir: &Path, state: &State) -> Result<RunData, BenchError> {
             let absent = all(|row| row.failed) + queued + uncommitted;
             read_back.apply_to(&mut result, absent, owed);
         }
+
         window_s += counted().count() as f64;
         sum.add(result, &incarnation_dir);
         let shift_s = incarnation.started_unix_s - origin_s;
@@ -348,27 +365,32 @@ fn merge(dir: &Path, state: &State) -> Result<RunData, BenchError> {
             subject: subject(row.subject, number),
             ..row
         }));
+
         repeats.extend(
             incarnation_dir
                 .file_name()
                 .map(|name| name.to_string_lossy().into_owned()),
         );
     }
+
     let mut result = sum
         .finish("incarnation")
         .ok_or_else(|| BenchError::NoResults(dir.to_path_buf()))?;
     result.name = "soak".to_owned();
     result.repeats = repeats;
+
     let per_second = |count: u64| count as f64 / window_s.max(1.0);
     let throughput = &mut result.throughput;
     throughput.msgs_per_second = per_second(throughput.acked);
     throughput.consumed_msgs_per_second = per_second(throughput.consumed);
     throughput.headline_per_second = throughput.msgs_per_second;
+
     let megabytes_per_message = result.workload.message_bytes_mean / 1e6;
     throughput.payload_mb_per_second = throughput.msgs_per_second * megabytes_per_message;
     throughput.consumed_mb_per_second = throughput.consumed_msgs_per_second * megabytes_per_message;
     result.time.window_s = window_s;
     result.complete = window_s + 1.0 >= state.total_s;
+
     Ok(RunData {
         result,
         rows,
@@ -378,9 +400,10 @@ fn merge(dir: &Path, state: &State) -> Result<RunData, BenchError> {
 
 /// Each incarnation is a new process of the tool; the brokers keep their identity.
 fn subject(name: String, incarnation: usize) -> String {
-    match name == GENERATOR && incarnation > 0 {
-        true => format!("{GENERATOR} of incarnation {}", incarnation + 1),
-        false => name,
+    if name == GENERATOR && incarnation > 0 {
+        format!("{GENERATOR} of incarnation {}", incarnation + 1)
+    } else {
+        name
     }
 }
 
@@ -392,14 +415,17 @@ fn judge(result: &mut BenchResult, state: &State) {
             state.incarnations.len()
         ));
     }
+
     for leak in result.leaks.iter().filter(|leak| leak.is_over) {
         exit = exit.worst(Exit::Fail);
         reasons.push(leak.describe());
     }
+
     if !result.complete {
         exit = exit.worst(Exit::Interrupted);
         reasons.push("the soak is incomplete; continue it with --resume".to_owned());
     }
+
     result.verdict.exit = Some(exit);
     result.verdict.code = exit.code();
     result.verdict.reasons = reasons;

@@ -26,11 +26,13 @@ pub(crate) fn run(arguments: &TrendArguments) -> Result<Exit, BenchError> {
     if results.is_empty() {
         return Err(BenchError::NoResults(arguments.dir.clone()));
     }
+
     require_one_workload(
         &[("the history", &results)],
         "select the results of one workload with --name, or move the others to another folder",
     )?;
     results.sort_by(|one, other| one.time.started_utc.cmp(&other.time.started_utc));
+
     let throughput: Vec<f64> = results
         .iter()
         .map(|result| result.throughput.headline_per_second)
@@ -43,13 +45,15 @@ pub(crate) fn run(arguments: &TrendArguments) -> Result<Exit, BenchError> {
                 .map_or(0.0, |(_, found)| found.p99)
         })
         .collect();
+
     let got_slower = print_trend("throughput, msg/s", &results, &throughput, |ratio| {
         ratio < 1.0
     });
     let got_later = print_trend("p99, us", &results, &p99, |ratio| ratio > 1.0);
-    Ok(match got_slower || got_later {
-        true => Exit::Fail,
-        false => Exit::Pass,
+    Ok(if got_slower || got_later {
+        Exit::Fail
+    } else {
+        Exit::Pass
     })
 }
 
@@ -66,6 +70,7 @@ fn print_trend(
         values.len(),
         points.len()
     ));
+
     let mut bounds = vec![0];
     bounds.extend(&points);
     bounds.push(values.len());
@@ -85,5 +90,6 @@ fn print_trend(
         latest = before.is_some_and(|before| is_worse(level / before));
         before = Some(level);
     }
+
     latest
 }

@@ -56,20 +56,23 @@ fn report_unread(
     let (Some(problem), Some(unread)) = (&outcome.problem, outcome.unread) else {
         return Exit::Pass;
     };
+
     let missing = verifications.were_cut_short(unread);
     output::line(&format!(
         "  not verified: up to {unread} records were not read ({problem}); {missing} that seem to be missing may be among them"
     ));
-    match signals.is_interrupted() {
-        true => Exit::Interrupted,
-        false => Exit::Inconclusive,
+    if signals.is_interrupted() {
+        Exit::Interrupted
+    } else {
+        Exit::Inconclusive
     }
 }
 
 impl TopicVerification<'_> {
     /// Reads everything, and accounts for each run.
     pub(crate) fn run(&self) -> Result<(Outcome, RunVerifications), BenchError> {
-        let (bootstrap, settings) = (self.bootstrap.to_owned(), self.client.clone());
+        let bootstrap = self.bootstrap.to_owned();
+        let settings = self.client.clone();
         let names = self.topics.to_vec();
         let (cluster, topics, from, to) = self.signals.run_interruptible(move || {
             let client = Cluster::connect(&bootstrap, &settings)?;
@@ -79,6 +82,7 @@ impl TopicVerification<'_> {
             let to = client.end_offsets(&topics)?;
             Ok((client, topics, from, to))
         })?;
+
         let (events, receiver) = sync_channel::<VerifierEvent>(EVENTS_MAX);
         thread::scope(|scope| {
             let verifier_thread = scope.spawn(move || RunVerifications::verify_events(&receiver));
@@ -95,6 +99,7 @@ impl TopicVerification<'_> {
                 let rest = rest.and_then(|ends| self.read(&topics, &to, &ends, &events));
                 outcome = outcome.and_then(|read| Ok(read.and(rest?)));
             }
+
             drop(events);
             let verifications = verifier_thread.join().expect("the verifier does not panic");
             Ok((outcome?, verifications))
@@ -137,6 +142,7 @@ fn print(verifications: &RunVerifications) -> Exit {
             }
         }
     }
+
     if verifications.corrupt.count > 0 {
         exit = Exit::Integrity;
         output::line(&format!("  {} corrupt", verifications.corrupt.count));
@@ -144,5 +150,6 @@ fn print(verifications: &RunVerifications) -> Exit {
             output::line(&format!("    {example}"));
         }
     }
+
     exit
 }

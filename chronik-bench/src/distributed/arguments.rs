@@ -59,14 +59,14 @@ fn args(matches: &ArgMatches) -> Vec<String> {
             (Some(long), _) => format!("--{long}="),
             (None, short) => format!("-{}", short.expect("a load has no positional arguments")),
         };
-        match argument.get_action().takes_values() {
-            true => {
-                let values = matches.get_raw(id).into_iter().flatten();
-                args.extend(values.map(|value| format!("{option}{}", value.to_string_lossy())));
-            }
-            false => args.push(option.trim_end_matches('=').to_owned()),
+        if argument.get_action().takes_values() {
+            let values = matches.get_raw(id).into_iter().flatten();
+            args.extend(values.map(|value| format!("{option}{}", value.to_string_lossy())));
+        } else {
+            args.push(option.trim_end_matches('=').to_owned())
         }
     }
+
     args
 }
 
@@ -78,10 +78,14 @@ pub(crate) fn parse(args: &[String]) -> Result<LoadArguments, BenchError> {
         );
         Err(BenchError::Usage(reason))
     };
-    let names_file = |word: &&String| FILES.iter().any(|kind| word.contains(kind));
-    if let Some(word) = args.iter().find(names_file) {
+
+    if let Some(word) = args
+        .iter()
+        .find(|word| FILES.iter().any(|kind| word.contains(kind)))
+    {
         return reject(&secrets::redact_word(word));
     }
+
     let load = command()
         .try_get_matches_from(args)
         .and_then(|matches| LoadArguments::from_arg_matches(&matches))
@@ -89,15 +93,18 @@ pub(crate) fn parse(args: &[String]) -> Result<LoadArguments, BenchError> {
     if load.client_config.is_some() {
         return reject("--client-config");
     }
+
     let is_harmless = |property: &&String| {
         let name = property.split('=').next().unwrap_or_default().trim();
         let first = name.split('.').next().unwrap_or_default();
         // With weaker TLS or SASL settings, this host's password would go to any broker that the client names.
         PROPERTIES.contains(&first) && !is_of_security(name)
     };
+
     if let Some(property) = load.properties.iter().find(|found| !is_harmless(found)) {
         return reject(&format!("-X {}", secrets::redact_word(property)));
     }
+
     match load.mode {
         Mode::Backlog => Err(BenchError::Usage(
             "--mode backlog is several loads; an agent runs one".to_owned(),
@@ -191,6 +198,7 @@ mod tests {
                 .iter()
                 .all(|share| share.rate == Some(Rate::Messages(300.0)))
         );
+
         let concurrency: u32 = shares.iter().map(|share| share.concurrency).sum();
         let messages: u64 = shares.iter().filter_map(|share| share.messages).sum();
         assert_eq!((concurrency, messages), (8, 100));

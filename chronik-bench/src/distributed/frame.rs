@@ -26,6 +26,7 @@ pub(crate) fn read<Message: DeserializeOwned>(reader: &mut impl Read) -> io::Res
             }
             _ => failed,
         })?;
+
     let length = u32::from_be_bytes(length);
     check(length)?;
     let mut text = vec![0; length as usize];
@@ -34,12 +35,13 @@ pub(crate) fn read<Message: DeserializeOwned>(reader: &mut impl Read) -> io::Res
 }
 
 fn check(length: u32) -> io::Result<()> {
-    match length <= FRAME_BYTES_MAX {
-        true => Ok(()),
-        false => Err(io::Error::new(
+    if length <= FRAME_BYTES_MAX {
+        Ok(())
+    } else {
+        Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!("a message of {length} bytes; {FRAME_BYTES_MAX} are allowed"),
-        )),
+        ))
     }
 }
 

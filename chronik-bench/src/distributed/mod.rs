@@ -183,6 +183,7 @@ fn prepare(agents: &mut [Agent<'_>], plan: &Plan) -> Result<(), BenchError> {
         .ok_or_else(|| BenchError::Usage("--agents lists no agent".to_owned()))?;
     let mut args = arguments::of_this_command();
     args.push(format!("--bootstrap-servers={}", plan.bootstrap));
+
     let tuning = plan.client.tuning();
     args.extend(tuning.map(|(key, value)| format!("-X{key}={value}")));
     for (index, agent) in (0..).zip(agents.iter_mut()) {
@@ -192,6 +193,7 @@ fn prepare(agents: &mut [Agent<'_>], plan: &Plan) -> Result<(), BenchError> {
             generators,
         })?;
     }
+
     Ok(())
 }
 
@@ -202,9 +204,10 @@ fn await_all(
     is_busy: fn(&Response) -> bool,
 ) -> Result<(), BenchError> {
     loop {
-        let request = match signals.take_interrupt() {
-            true => Request::Stop,
-            false => Request::Progress,
+        let request = if signals.take_interrupt() {
+            Request::Stop
+        } else {
+            Request::Progress
         };
         let mut is_over = true;
         for agent in agents.iter_mut() {
@@ -234,6 +237,7 @@ impl<'a> Agent<'a> {
                 error_s: f64::INFINITY,
             },
         };
+
         let token = token.map(|token| token.expose().to_owned());
         agent.send(&Hello { token })?;
         agent.receive()?;
@@ -250,6 +254,7 @@ impl<'a> Agent<'a> {
                 agent.clock = ClockOffset { offset_s, error_s };
             }
         }
+
         Ok(agent)
     }
 
@@ -296,6 +301,7 @@ impl<'a> Agent<'a> {
         let Response::Files { lengths } = response else {
             return Err(self.unexpected(&response));
         };
+
         for (name, length) in FILES.iter().zip(lengths) {
             let path = dir.join(name);
             let mut file = File::create(&path).map_err(BenchError::file("create", &path))?;
@@ -309,6 +315,7 @@ impl<'a> Agent<'a> {
                 return Err(BenchError::agent(self.address)(cut));
             }
         }
+
         let mut part = Part::read(dir.to_path_buf())?;
         part.started_unix_s -= self.clock.offset_s;
         Ok(part)

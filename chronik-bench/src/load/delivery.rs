@@ -74,6 +74,7 @@ pub(crate) fn poll_loop(
         is_open_loop,
     };
     POLLER_STATE.set(Some(state));
+
     let clock = context.shared.clock();
     let mut was_purged = false;
     let mut polls_left = LAST_POLLS;
@@ -87,6 +88,7 @@ pub(crate) fn poll_loop(
             was_purged = true;
             producer.purge(PurgeConfig::default().queue().inflight());
         }
+
         let is_decided = context.in_flight.outstanding() == 0;
         if context.shared.is_finished() {
             polls_left -= 1;
@@ -95,6 +97,7 @@ pub(crate) fn poll_loop(
             }
         }
     }
+
     with_poller_state(|state| state.flush_acked(true));
     POLLER_STATE.set(None);
 }
@@ -204,6 +207,7 @@ impl PollerState {
                 RDKafkaErrorCode::PurgeQueue | RDKafkaErrorCode::PurgeInflight
             )
         );
+
         let is_undecided = native::persisted_status(message) != PersistedStatus::NotPersisted;
         let flight_us = self.flight_within_us(times, now_ns);
         let counters = self.recorder.counters();
@@ -213,6 +217,7 @@ impl PollerState {
             self.time(phase, times, now_ns);
             return;
         }
+
         counters.flight_untimed_us += flight_us;
         counters.failed += 1;
         counters.window_failed += u64::from(is_inside);
@@ -227,6 +232,7 @@ impl PollerState {
         if self.is_open_loop {
             self.recorder.record(Tag::AckResponse, phase, response_us);
         }
+
         self.recorder.record(Tag::AckService, phase, service_us);
         let timed_us = match phase {
             Phase::Window => service_us as i64,
@@ -287,6 +293,7 @@ mod tests {
             lateness_us: 16_000_000,
         };
         assert_eq!(SendTimes::unpack(times.pack()), times);
+
         let late = SendTimes {
             lateness_us: 99_000_000,
             ..times

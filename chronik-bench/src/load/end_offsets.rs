@@ -50,6 +50,7 @@ impl EndOffsetTracker {
             };
             (position < *end).then(|| (partition_key.clone(), range))
         };
+
         Self {
             left: to.iter().filter_map(range).collect(),
             ambiguous,
@@ -114,6 +115,7 @@ impl EndOffsetTracker {
                 _ => {}
             }
         }
+
         let is_settled = |met: &(Instant, Option<i64>)| now.duration_since(met.0) >= SETTLED_AFTER;
         self.left.retain(|_, range| {
             range.position < range.end && !range.last_eof.as_ref().is_some_and(is_settled)
@@ -126,6 +128,7 @@ pub(crate) fn positions<Context: ConsumerContext>(consumer: &BaseConsumer<Contex
     let Ok(list) = consumer.position() else {
         return Offsets::new();
     };
+
     let elements = list.elements();
     let known = elements
         .iter()
@@ -156,11 +159,13 @@ mod tests {
         let mut ends =
             EndOffsetTracker::new(&from, &offsets([("a", 0, 10), ("a", 1, 5), ("a", 2, 10)]));
         assert_eq!(ends.unread(), 20);
+
         // Repeated EOFs on one partition say nothing about the other.
         for _ in 0..5 {
             ends.on_eof(0, now);
             ends.compare(&offsets([("a", 0, 12)]), now + MOMENT);
         }
+
         assert!(!ends.are_reached());
         assert_eq!(ends.positions(), offsets([("a", 2, 0)]));
         ends.compare(&offsets([("a", 2, 10)]), now + MOMENT);
@@ -173,11 +178,13 @@ mod tests {
         let to = offsets([("a", 0, 10)]);
         let mut ends = EndOffsetTracker::new(&offsets([("a", 0, 0)]), &to);
         ends.on_eof(0, now);
+
         // That EOF was not the final one.
         ends.compare(&offsets([("a", 0, 3)]), now + MOMENT);
         ends.compare(&offsets([("a", 0, 7)]), now + 2 * MOMENT);
         ends.compare(&offsets([("a", 0, 7)]), now + 2 * SETTLED_AFTER);
         assert_eq!(ends.unread(), 3);
+
         ends.on_eof(0, now);
         ends.compare(&offsets([("a", 0, 7)]), now + MOMENT);
         assert!(!ends.are_reached());

@@ -83,6 +83,7 @@ mod tests {
                 thread::yield_now();
             }
         });
+
         for _ in 0..total {
             while !in_flight.has_capacity() {
                 in_flight.wait_for_capacity();
@@ -90,6 +91,7 @@ mod tests {
             in_flight.acquire();
             assert!(in_flight.outstanding() <= 4);
         }
+
         releaser.join().unwrap();
         assert_eq!(in_flight.outstanding(), 0);
     }

@@ -80,10 +80,9 @@ impl Measurement {
 
     /// Rows that lie completely inside the window.
     pub(crate) fn window_rows(&self) -> impl Iterator<Item = &Row> {
-        let is_inside = |row: &&Row| {
+        self.rows.iter().filter(|row| {
             row.second * 1_000_000_000 >= self.window_start_ns
                 && (row.second + 1) * 1_000_000_000 <= self.window_end_ns
-        };
-        self.rows.iter().filter(is_inside)
+        })
     }
 }

@@ -81,6 +81,7 @@ pub(crate) fn execute(
         offsets_before: end_offsets(plan, context)?,
         ..Measurement::default()
     };
+
     let partition_indexes = partition_indexes(context.topics);
     let (snapshots, snapshots_rx) = sync_channel(SNAPSHOTS_MAX);
     let (statistics, statistics_rx) = sync_channel(STATISTICS_MAX);
@@ -98,29 +99,34 @@ pub(crate) fn execute(
         statistics: statistics_rx,
         host_rows: host_rows_rx,
     };
+
     thread::scope(|scope| {
         let verifier_thread = scope.spawn(move || verifier::verify_events(&verifier_events));
         let shared = workers.shared();
         monitor::open_fixed_window(&shared.window, plan);
         let clock = workers.start(scope, plan.start_barrier.as_deref());
         let sampler = {
-            let (subjects, shared) = (&subjects, workers.shared());
+            let subjects = &subjects;
+            let shared = workers.shared();
             scope.spawn(move || subjects.watch(&shared, &host_rows))
         };
         let mut measurement =
             Monitor::new(plan, &workers, clock, before).run(&receivers, context.signals, sink);
         sampler.join().expect("the sampler does not panic");
+
         // If the cluster is unreachable by now, there are no offsets to compare with, but the load is still reported.
         match offsets_after(plan, context, &shared.last_written()) {
             Ok(offsets) => measurement.offsets_after = offsets,
             Err(failed) => measurement.offsets_problem = Some(chain(&failed)),
         }
+
         let mut outcome = Outcome::default();
         if let Some(verifier) = verifier {
             sink.phase("reading back");
-            let from = match is_read_live(plan) {
-                true => workers.verifier_stopped_at(),
-                false => Some(measurement.offsets_before.clone()),
+            let from = if is_read_live(plan) {
+                workers.verifier_stopped_at()
+            } else {
+                Some(measurement.offsets_before.clone())
             };
             outcome = read_back(
                 plan,
@@ -131,10 +137,12 @@ pub(crate) fn execute(
                 &verifier,
             );
         }
+
         let mut report = verifier_thread.join().expect("the verifier does not panic");
         if let Some(problem) = outcome.problem {
             report.was_cut_short(outcome.unread, problem);
         }
+
         measurement.verification = (plan.verify == Verify::Full).then_some(report);
         if context.signals.is_interrupted() {
             measurement.end = EndReason::Interrupted;
@@ -158,6 +166,7 @@ fn read_back(
     let Some(from) = from else {
         return Outcome::unknown("a consumer did not stop".to_owned());
     };
+
     let read_back = ReadBack {
         client: &plan.client,
         from: &from,
@@ -180,7 +189,8 @@ fn end_offsets(plan: &Plan, context: &LoadContext<'_>) -> Result<Offsets, BenchE
     if plan.verify == Verify::Off || !writes {
         return Ok(Offsets::new());
     }
-    let (cluster, topics) = (context.cluster.clone(), context.topics.to_vec());
+    let cluster = context.cluster.clone();
+    let topics = context.topics.to_vec();
     let list_offsets = move || cluster.end_offsets(&topics);
     context.signals.run_interruptible(list_offsets)
 }
@@ -195,10 +205,11 @@ fn offsets_after(
     let begun = Instant::now();
     loop {
         let after = end_offsets(plan, context)?;
-        let has_marker = |(partition_key, last): (&_, &i64)| {
-            after.get(partition_key).is_none_or(|end| end > last)
-        };
-        if last_written.iter().all(has_marker) || begun.elapsed() > MARKERS_TIMEOUT {
+        if last_written
+            .iter()
+            .all(|(partition_key, last)| after.get(partition_key).is_none_or(|end| end > last))
+            || begun.elapsed() > MARKERS_TIMEOUT
+        {
             return Ok(after);
         }
         thread::sleep(MARKERS_POLL_INTERVAL);

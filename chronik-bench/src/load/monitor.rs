@@ -141,6 +141,7 @@ impl<'a> Monitor<'a> {
                     was_open = true;
                 }
             }
+
             if signals.take_interrupt() {
                 self.interrupt(now_ns, sink);
             }
@@ -148,11 +149,13 @@ impl<'a> Monitor<'a> {
                 self.fill(EndReason::Running);
                 sink.snapshot(&self.measurement);
             }
+
             if now_ns >= self.next_checkpoint_ns {
                 self.next_checkpoint_ns = now_ns + self.plan.checkpoint.as_nanos() as u64;
                 self.fill(EndReason::Running);
                 sink.checkpoint(&self.measurement);
             }
+
             self.advance(now_ns, sink);
             if let LoadPhase::Finishing { since_ns } = self.stage
                 && now_ns > since_ns + FINISH_TIMEOUT_NS
@@ -160,6 +163,7 @@ impl<'a> Monitor<'a> {
                 break;
             }
         }
+
         self.finish(receivers, sink)
     }
 
@@ -170,6 +174,7 @@ impl<'a> Monitor<'a> {
             // Every thread has exited without a final snapshot: only a panic does that, and the scope reports it.
             Err(RecvTimeoutError::Disconnected) => std::thread::sleep(POLL_INTERVAL),
         }
+
         while let Ok(json) = receivers.statistics.try_recv() {
             self.measurement.statistics.add(&json);
         }
@@ -177,6 +182,7 @@ impl<'a> Monitor<'a> {
             sink.host(&row);
             self.measurement.host_rows.push(row.without_page());
         }
+
         let now_s = self.clock.now_ns() / 1_000_000_000;
         while let Some(interval) = self.collector.next_closed(now_s) {
             let row = interval.row(self.phase_of(interval.second), self.workers.outstanding());
@@ -234,6 +240,7 @@ impl<'a> Monitor<'a> {
             self.end = EndReason::EndOfData;
             return true;
         }
+
         if self.plan.mode == Mode::Consume {
             let is_counted = self
                 .plan
@@ -251,6 +258,7 @@ impl<'a> Monitor<'a> {
             };
             return true;
         }
+
         if self.workers.are_drivers_done() {
             self.end = match self.plan.messages {
                 Some(_) => EndReason::Messages,
@@ -258,6 +266,7 @@ impl<'a> Monitor<'a> {
             };
             return true;
         }
+
         false
     }
 
@@ -294,6 +303,7 @@ impl<'a> Monitor<'a> {
         if self.shared.window.start_ns() != u64::MAX {
             return;
         }
+
         let rates: Vec<f64> = rates(self.measurement.rows.iter())
             .rev()
             .take(STEADY_SECONDS)
@@ -359,6 +369,7 @@ impl<'a> Monitor<'a> {
         if self.measurement.drained_ns == 0 {
             self.measurement.drained_ns = self.clock.now_ns();
         }
+
         let is_ended_by_data = matches!(
             self.end,
             EndReason::Messages | EndReason::EndOfData | EndReason::Silence
@@ -368,6 +379,7 @@ impl<'a> Monitor<'a> {
             let last_ns = self.collector.totals.last_completion_ns;
             self.shared.window.close(last_ns + 1);
         }
+
         self.fill(self.end);
         self.measurement
     }
@@ -432,6 +444,7 @@ impl GaugeSamples {
             self.batch_ns += passed_ns;
             self.batch_len += 1;
         }
+
         self.latest = Some((now_ns, value));
         if self.batch_len == GAUGE_BATCH {
             self.batches.push((self.batch_area, self.batch_ns));
@@ -447,6 +460,7 @@ impl GaugeSamples {
         if whole_ns == 0.0 {
             return Gauge::default();
         }
+
         let whole_area: f64 = self.batches.iter().map(|(area, _)| area).sum();
         let means: Vec<f64> = self.batches.iter().map(|(area, ns)| area / ns).collect();
         Gauge {
@@ -483,6 +497,7 @@ mod tests {
         for step in 0..100 {
             gauge.add(10_000 + step * 100, 40.0);
         }
+
         let found = gauge.summary();
         assert!((found.mean - 20.0).abs() < 0.5, "{found:?}");
         assert_eq!(GaugeSamples::default().summary(), Gauge::default());

@@ -66,9 +66,12 @@ struct Membership {
 }
 
 pub(crate) fn addresses(brokers: &[BrokerAddress]) -> Vec<String> {
-    let address = |BrokerAddress { host, port, .. }: &BrokerAddress| match host.contains(':') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
+    let address = |BrokerAddress { host, port, .. }: &BrokerAddress| {
+        if host.contains(':') {
+            format!("[{host}]:{port}")
+        } else {
+            format!("{host}:{port}")
+        }
     };
     brokers.iter().map(address).collect()
 }
@@ -166,6 +169,7 @@ impl Joiner {
             Ok(consumer) => consumer,
             Err(error) => return Some(Err(client_error_name(&error))),
         };
+
         while !consumer.context().has_joined.load(Ordering::Relaxed) {
             // Records are of no interest here.
             let _ = consumer.poll(JOIN_SLICE);
@@ -178,6 +182,7 @@ impl Joiner {
                 return Some(Err("NotJoined".to_owned()));
             }
         }
+
         Some(Ok(()))
     }
 }
@@ -193,8 +198,10 @@ impl TopicWorker {
                 self.shared.run, self.worker
             );
             number += 1;
+
             let phase = self.shared.window.phase_of(clock.now_ns());
-            let (partitions, replicas) = (self.partitions, self.replicas);
+            let partitions = self.partitions;
+            let replicas = self.replicas;
             self.time(Tag::TopicCreate, |cluster| {
                 cluster.create_topic(&name, partitions, replicas, &[])
             });
@@ -213,6 +220,7 @@ impl TopicWorker {
         let phase = self.shared.window.phase_of(begin_ns);
         let outcome = act(&self.cluster).map_err(|error| error.to_string());
         self.recorder.rotate(clock.now_ns());
+
         record_operation(
             &mut self.recorder,
             &self.shared,
@@ -236,6 +244,7 @@ fn record_operation(
     let counters = recorder.counters();
     counters.sent += 1;
     counters.intended += u64::from(phase == Phase::Window);
+
     match outcome {
         Ok(()) => {
             counters.operations += 1;

@@ -68,6 +68,7 @@ impl ReadBack<'_> {
         if ends.are_reached() {
             return Ok(Outcome::default());
         }
+
         let (statistics, _unused) = sync_channel(1);
         let group = format!("chronik-bench-read-back-{:x}", self.run.unwrap_or(0));
         let consumer = assigned(self.client, &group, &ends.positions(), statistics)?;
@@ -100,9 +101,11 @@ impl ReadBack<'_> {
                 Some(Err(error)) => last_error = Some(error),
                 None => {}
             }
+
             ends.poll_positions(&consumer, now);
             problem = self.reason_to_end(now - last_record, last_error.as_ref());
         }
+
         let _ = verifier.send(VerifierEvent::Read(batch));
         Ok(Outcome {
             records,
@@ -133,6 +136,7 @@ impl ReadBack<'_> {
             Some(run) => decode_header(payload, run),
             None => Header::decode(payload),
         };
+
         ReadRecord {
             partition: first + message.partition() as u32,
             offset: message.offset() as u64,

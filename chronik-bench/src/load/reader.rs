@@ -84,6 +84,7 @@ pub(crate) fn assigned(
         list.add_partition_offset(topic, *partition, Offset::Offset(*offset))
             .map_err(BenchError::client)?;
     }
+
     consumer.assign(&list).map_err(BenchError::client)?;
     Ok(consumer)
 }
@@ -118,6 +119,7 @@ impl Reader {
                 self.state.recorder.rotate(clock.now_ns());
                 continue;
             }
+
             match self.consumer.poll(POLL_SLICE) {
                 Some(Ok(message)) => {
                     taken += 1;
@@ -135,8 +137,10 @@ impl Reader {
                 }
                 None => self.state.idle(&clock),
             }
+
             self.check_end_offsets();
         }
+
         self.state.flush_batch(true);
         let mut stopped_at = self.from;
         stopped_at.extend(positions(&self.consumer));
@@ -163,6 +167,7 @@ impl ReaderState {
         if !self.times && self.verifier.is_none() {
             return;
         }
+
         let found = decode_header(message.payload().unwrap_or_default(), self.shared.run);
         if let Ok(header) = &found {
             self.status.own.fetch_add(1, Ordering::Relaxed);
@@ -172,6 +177,7 @@ impl ReaderState {
                 self.recorder.record(Tag::EndToEnd, phase, latency_us);
             }
         }
+
         if self.verifier.is_some() {
             let first = self
                 .partition_indexes

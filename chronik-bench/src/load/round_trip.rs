@@ -76,6 +76,7 @@ impl RoundTripper {
                 .partition(self.partition)
                 .payload(payload);
         self.in_flight.acquire();
+
         let counters = self.recorder.counters();
         counters.sent += 1;
         counters.intended += u64::from(self.shared.window.contains(sent_ns));
@@ -111,6 +112,7 @@ impl RoundTripper {
                     return;
                 }
             }
+
             if now_ns - sent_ns > ROUND_TRIP_TIMEOUT_NS || self.shared.is_purged() {
                 let is_inside = self.shared.window.contains(sent_ns);
                 self.recorder.counters().intended_failed += u64::from(is_inside);

@@ -90,6 +90,7 @@ impl Sender {
             transaction: Transaction::None,
             backpressure_until_ns: 0,
         };
+
         while let Some(slot) = self.next_slot(&mut progress) {
             match self.begin_transaction(&mut progress) {
                 Ok(()) => self.send(&mut progress, &slot),
@@ -100,6 +101,7 @@ impl Sender {
                 break;
             }
         }
+
         self.end_transaction(&mut progress, true);
     }
 
@@ -121,6 +123,7 @@ impl Sender {
                 self.pacing.spend(due_ns - now_ns);
                 continue;
             }
+
             if self.in_flight.has_capacity() {
                 if was_blocked {
                     progress.backpressure_until_ns = now_ns;
@@ -130,10 +133,12 @@ impl Sender {
                     actual_ns: now_ns,
                 });
             }
+
             // A closed loop always waits for a slot, so that does not count as blocked.
             if !was_blocked && intended_ns.is_some() {
                 self.recorder.counters().blocked += 1;
             }
+
             was_blocked = true;
             self.in_flight.wait_for_capacity();
         }
@@ -145,6 +150,7 @@ impl Sender {
         let Some(schedule) = &mut self.schedule else {
             return;
         };
+
         let end_ns = self.shared.window.end_ns().min(now_ns);
         let mut due_ns = first_due_ns;
         while due_ns < end_ns {
@@ -169,6 +175,7 @@ impl Sender {
             },
             intended_ns: slot.intended_ns,
         };
+
         let topic = &self.topics[progress.seq as usize % self.topics.len()];
         let payload = self.pool.next_payload(&header);
         let key = self.keys.next_key();
@@ -177,6 +184,7 @@ impl Sender {
             .round_robin
             .map(|partitions| (turn % u64::from(partitions)) as i32);
         self.in_flight.acquire();
+
         loop {
             let lateness_us = actual_ns.saturating_sub(slot.intended_ns) / 1_000;
             let times = SendTimes {
@@ -187,6 +195,7 @@ impl Sender {
                 BaseRecord::with_opaque_to(topic, times.pack()).payload(payload);
             record.key = key;
             record.partition = partition;
+
             match self.producer.send(record) {
                 Ok(()) => break,
                 Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _))
@@ -205,16 +214,19 @@ impl Sender {
                 }
             }
         }
+
         progress.seq += 1;
         if let Transaction::Open(messages) = &mut progress.transaction {
             *messages += 1;
         }
+
         let counters = self.recorder.counters();
         counters.sent += 1;
         if phase == Phase::Window {
             counters.intended += 1;
             progress.counted += 1;
         }
+
         if self.schedule.is_some() && slot.intended_ns >= progress.backpressure_until_ns {
             let lateness_us = actual_ns.saturating_sub(slot.intended_ns) / 1_000;
             self.recorder.record(Tag::Lateness, phase, lateness_us);
@@ -234,6 +246,7 @@ impl Sender {
         if progress.transaction != Transaction::None {
             progress.transaction = Transaction::Broken;
         }
+
         // Do not spin if the producer rejects every message.
         thread::sleep(QUEUE_FULL_WAIT);
     }
@@ -250,6 +263,7 @@ impl Sender {
         let Some(transaction) = &self.transaction else {
             return;
         };
+
         let is_due = match progress.transaction {
             Transaction::None => false,
             Transaction::Open(messages) => messages >= transaction.messages || is_last,
@@ -258,6 +272,7 @@ impl Sender {
         if !is_due {
             return;
         }
+
         let begin_ns = progress.clock.now_ns();
         // A commit flushes first, and a flush only wakes every 100 ms: drain beforehand so that it has nothing to wait
         // for.
@@ -266,15 +281,18 @@ impl Sender {
             thread::sleep(Duration::from_micros(200));
             self.recorder.rotate(progress.clock.now_ns());
         }
+
         let is_committed = progress.transaction != Transaction::Broken
             && self.record_outcome(self.producer.commit_transaction(TRANSACTION_TIMEOUT));
         if !is_committed {
             self.record_outcome(self.producer.abort_transaction(TRANSACTION_TIMEOUT));
         }
+
         progress.transaction = Transaction::None;
         let end_ns = progress.clock.now_ns();
         // Nothing can be sent between two transactions; that delay is attributed to the cluster.
         progress.backpressure_until_ns = end_ns;
+
         let phase = self.shared.window.phase_of(begin_ns);
         self.recorder
             .record(Tag::Commit, phase, (end_ns - begin_ns) / 1_000);
@@ -286,11 +304,13 @@ impl Sender {
         let Some(transaction) = &self.transaction else {
             return;
         };
+
         let written = transaction.open.take();
         let counters = self.recorder.counters();
         counters.transactions += 1;
         counters.markers += written.last.len() as u64;
         self.shared.wrote(written.last);
+
         if is_committed {
             counters.owed += written.records;
             self.shared

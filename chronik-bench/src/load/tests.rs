@@ -79,9 +79,10 @@ fn mock(brokers: i32) -> MockCluster<'static, DefaultProducerContext> {
 
 /// The window ends after a count or when the test has seen enough; no test waits for its two minutes.
 fn plan(bootstrap: &str, arguments: &str) -> Plan {
-    let verify = match arguments.contains("--verify") {
-        true => "",
-        false => "--verify off",
+    let verify = if arguments.contains("--verify") {
+        ""
+    } else {
+        "--verify off"
     };
     let fixed = format!(
         "chronik-bench --bootstrap-servers {bootstrap} --topic {TOPIC} --no-create --warmup 1s --duration 2m \
@@ -177,6 +178,7 @@ fn assert_stall_is_seen(measurement: &Measurement) {
     for quarter in quarters {
         assert!(quarter >= 1_600, "{quarters:?}");
     }
+
     let totals = &measurement.totals;
     assert_eq!(
         at_least(measurement, Tag::AckResponse, 0),
@@ -245,6 +247,7 @@ fn an_open_loop_that_ends_in_a_stall_counts_what_was_never_sent() {
     let totals = &measurement.totals;
     assert!(totals.unsent >= 9_000, "{}", totals.unsent);
     assert_eq!(result.latency_us.censored, totals.censored + totals.unsent);
+
     // Messages outstanding at the end had long latencies, mostly spent after the window.
     let little = light_of(&result, "little's law");
     assert_eq!(little, Light::Green, "{:?}", result.audit);
@@ -272,6 +275,7 @@ fn a_known_round_trip_comes_out_by_broker() {
         mock.broker_round_trip_time(broker, Duration::from_millis(milliseconds))
             .expect("a slow broker");
     }
+
     // A key for each message spreads them over partitions, whose leaders are both brokers.
     let (_, result) = execute_on(
         &mock,
@@ -301,6 +305,7 @@ fn a_counted_load_is_exact() {
     let (measurement, result) = execute_on(&mock(1), "--messages 5k --rate 5k", |_| ());
     assert_eq!(measurement.totals.intended, 5_000);
     assert_eq!(measurement.totals.intended_acked, 5_000);
+
     // Throughput counts completions in the window: messages of the warm-up may complete in it.
     assert!((5_000..=measurement.totals.sent).contains(&result.throughput.acked));
     assert_eq!(result.time.window_end, "messages");
@@ -318,6 +323,7 @@ fn aborted_records_are_not_expected_in_the_log() {
     // The first commit fails with a non-retriable error, and its abort succeeds.
     let rejected = RDKafkaRespErr::RD_KAFKA_RESP_ERR_POLICY_VIOLATION;
     mock.request_errors(RDKafkaApiKey::EndTxn, &[rejected]);
+
     let arguments = "--transactional 50 --messages 200 --rate 1k --verify full";
     let (measurement, result) = execute_on(&mock, arguments, |_| ());
     let totals = &measurement.totals;
@@ -348,6 +354,7 @@ fn an_interrupted_read_back_reports_unread_offsets() {
     };
     let signals = Signals::default();
     signals.interrupt();
+
     let (verifier, _events) = sync_channel(1);
     let read_back = ReadBack {
         client: &client,

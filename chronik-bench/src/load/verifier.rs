@@ -71,6 +71,7 @@ pub(crate) fn verify_events(events: &Receiver<VerifierEvent>) -> Verification {
             VerifierEvent::LaterRecords => {}
         }
     }
+
     Verification {
         counts: verifier.report(),
         foreign,
@@ -141,6 +142,7 @@ impl RunVerifications {
                 }
             }
         }
+
         for ((run, producer, incarnation), (first, last)) in spans {
             let verifier = verifiers.entry(run).or_default();
             verifications.before_first += first;
@@ -152,6 +154,7 @@ impl RunVerifications {
                 });
             }
         }
+
         verifications.corrupt = corrupt.report().corrupt;
         verifications.runs = verifiers
             .into_iter()
@@ -164,10 +167,10 @@ impl RunVerifications {
 /// Decodes the header of a payload and checks that it belongs to this run.
 pub(crate) fn decode_header(payload: &[u8], run: u64) -> Result<Header, HeaderError> {
     let header = Header::decode(payload)?;
-    match header.run == run {
-        true => Ok(header),
-        false => Err(HeaderError::OtherRun { found: header.run }),
+    if header.run != run {
+        return Err(HeaderError::OtherRun { found: header.run });
     }
+    Ok(header)
 }
 
 fn add_record(verifier: &mut RecordVerifier, foreign: &mut u64, record: &ReadRecord) {

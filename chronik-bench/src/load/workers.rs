@@ -91,6 +91,7 @@ impl Workers {
                 sources: 0,
             },
         };
+
         if plan.has_consumers() {
             builder.add_readers()?;
         }
@@ -99,6 +100,7 @@ impl Workers {
                 builder.add_producer(index)?;
             }
         }
+
         match plan.mode {
             Mode::RoundTrip => builder.add_round_trippers()?,
             Mode::Connect => builder.add_connectors()?,
@@ -119,7 +121,8 @@ impl Workers {
         let ready = Arc::new(Barrier::new(threads.len() + 1));
         let go = Arc::new(Barrier::new(threads.len() + 1));
         for worker in threads {
-            let (ready, go) = (Arc::clone(&ready), Arc::clone(&go));
+            let ready = Arc::clone(&ready);
+            let go = Arc::clone(&go);
             let drivers_left = Arc::clone(&self.drivers_left);
             if worker.is_driver {
                 drivers_left.fetch_add(1, Ordering::SeqCst);
@@ -134,10 +137,12 @@ impl Workers {
                 }
             });
         }
+
         ready.wait();
         if let Some(start_barrier) = start_barrier {
             start_barrier.wait();
         }
+
         let clock = self.shared.begin();
         go.wait();
         clock
@@ -235,6 +240,7 @@ impl WorkersBuilder<'_> {
             statistics: self.senders.statistics.clone(),
             transaction: is_transactional.then(Arc::default),
         };
+
         let id = is_transactional.then(|| transactional_id(self.workers.shared.run, index));
         let producer: BaseProducer<Deliveries> = plan
             .client
@@ -249,6 +255,7 @@ impl WorkersBuilder<'_> {
                     &plan.bootstrap,
                 ))?;
         }
+
         Ok((Arc::new(producer), in_flight))
     }
 
@@ -267,6 +274,7 @@ impl WorkersBuilder<'_> {
         let limit = plan.drive.limit_of(index, plan.producers);
         let (producer, in_flight) = self.producer(index, limit)?;
         self.add_poller(&producer);
+
         let schedule = match &plan.drive {
             Drive::Closed { .. } => None,
             Drive::Open {
@@ -279,6 +287,7 @@ impl WorkersBuilder<'_> {
                 plan.seed,
             )),
         };
+
         let seed = plan
             .seed
             .wrapping_mul(1_000_003)
@@ -289,6 +298,7 @@ impl WorkersBuilder<'_> {
             bytes: plan.pool_bytes,
             seed,
         };
+
         let open = producer.client().context().transaction.clone();
         let transaction =
             plan.transaction_messages
@@ -298,10 +308,13 @@ impl WorkersBuilder<'_> {
                     open,
                     verifier: self.senders.verifier.clone(),
                 });
+
         let recorder = self.recorder();
         let shared = self.workers.shared();
         let topics: Vec<String> = plan.topics.clone();
-        let (pacing, key, incarnation) = (plan.pacing, plan.key.clone(), plan.incarnation);
+        let pacing = plan.pacing;
+        let key = plan.key.clone();
+        let incarnation = plan.incarnation;
         let round_robin = (key == KeySpec::RoundRobin).then_some(plan.partitions);
         let messages = plan
             .messages
@@ -334,10 +347,12 @@ impl WorkersBuilder<'_> {
             Mode::E2e | Mode::Fanout => self.context.cluster.end_offsets(self.context.topics)?,
             _ => self.context.cluster.start_offsets(self.context.topics)?,
         };
-        let to = match plan.measures_reading() {
-            true => Some(self.context.cluster.end_offsets(self.context.topics)?),
-            false => None,
+        let to = if plan.measures_reading() {
+            Some(self.context.cluster.end_offsets(self.context.topics)?)
+        } else {
+            None
         };
+
         for group in 0..plan.groups {
             for (index, share) in shares(&from, plan.consumers).into_iter().enumerate() {
                 let ends = to.as_ref().map(|to| EndOffsetTracker::new(&share, to));
@@ -366,6 +381,7 @@ impl WorkersBuilder<'_> {
             ..ReaderStatus::default()
         });
         self.workers.readers.push(Arc::clone(&status));
+
         let is_live = matches!(plan.mode, Mode::E2e | Mode::Fanout);
         let verifies = is_live && group == VERIFIER_GROUP && plan.verify == Verify::Full;
         let reader = Reader {
@@ -406,6 +422,7 @@ impl WorkersBuilder<'_> {
                 bytes: 1 << 20,
                 seed: self.plan.seed + u64::from(index),
             };
+
             let recorder = self.recorder();
             let shared = self.workers.shared();
             let messages = self.share_of_messages(index);
@@ -425,6 +442,7 @@ impl WorkersBuilder<'_> {
                 move || tripper.run()
             });
         }
+
         Ok(())
     }
 
@@ -443,6 +461,7 @@ impl WorkersBuilder<'_> {
             };
             self.add_driver(move || move || connector.run());
         }
+
         for group in 0..self.plan.groups {
             let joiner = Joiner {
                 client: self.plan.client.clone(),
@@ -453,6 +472,7 @@ impl WorkersBuilder<'_> {
             };
             self.add_background(move || joiner.run());
         }
+
         Ok(())
     }
 

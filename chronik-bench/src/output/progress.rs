@@ -48,6 +48,7 @@ impl Progress {
             ProgressStyle::Json => View::Json,
             ProgressStyle::None => View::None,
         };
+
         Ok(Self {
             view,
             phase: String::new(),
@@ -135,6 +136,7 @@ fn describe(row: &Row) -> String {
             grouped(row.acked as f64)
         ));
     }
+
     if row.consumed > 0 {
         let megabytes = row.consumed_bytes as f64 / 1e6;
         parts.push(format!(
@@ -142,6 +144,7 @@ fn describe(row: &Row) -> String {
             grouped(row.consumed as f64)
         ));
     }
+
     if let Some((name, found)) = row.headline() {
         parts.push(format!(
             "{name} p50 {} p99 {} max {}",
@@ -150,6 +153,7 @@ fn describe(row: &Row) -> String {
             latency(found.max)
         ));
     }
+
     parts.push(format!("in flight {}", row.outstanding));
     if row.failed > 0 {
         parts.push(format!("failed {}", row.failed));
@@ -157,5 +161,6 @@ fn describe(row: &Row) -> String {
     if row.blocked > 0 {
         parts.push(format!("blocked {}", row.blocked));
     }
+
     parts.join("  ")
 }

@@ -21,6 +21,7 @@ pub(crate) fn print_summary(result: &BenchResult) {
         result.time.window_s,
         result.time.window_end,
     ));
+
     if throughput.acked > 0 {
         line(&format!(
             "  acknowledged  {} msg/s  {:.1} MB/s  ({} in the window, seconds vary by {:.1} %)",
@@ -30,6 +31,7 @@ pub(crate) fn print_summary(result: &BenchResult) {
             throughput.spread.variation * 100.0,
         ));
     }
+
     if throughput.consumed > 0 {
         line(&format!(
             "  consumed      {} msg/s  {:.1} MB/s  ({} in the window)",
@@ -38,6 +40,7 @@ pub(crate) fn print_summary(result: &BenchResult) {
             grouped(throughput.consumed as f64),
         ));
     }
+
     if let Some(achieved) = throughput.achieved_of_target {
         line(&format!("  target rate   {:.2} % sent", achieved * 100.0));
     }
@@ -53,6 +56,7 @@ pub(crate) fn print_summary(result: &BenchResult) {
             grouped(found.count as f64),
         ));
     }
+
     line(&format!("  latency from  {}", result.latency_us.basis));
     print_decomposition(result);
     print_costs(result);
@@ -68,6 +72,7 @@ fn print_decomposition(result: &BenchResult) {
     if parts.network_and_broker.count == 0 {
         return;
     }
+
     line(&format!(
         "  of a request  {} in the client's queue, {} at its socket, {} in network and broker (means; {} messages per batch)",
         latency(parts.client_queue.mean),
@@ -92,6 +97,7 @@ fn print_costs(result: &BenchResult) {
             resource.resident_max_bytes / 1e6,
         ));
     }
+
     let errors = &result.errors;
     line(&format!(
         "  errors        {} failed, {} with unknown outcome, {} retries, {} still in flight at the end",
@@ -110,6 +116,7 @@ fn print_judgement(result: &BenchResult) {
     for remark in integrity.remarks() {
         line(&format!("                {remark}"));
     }
+
     for entry in &result.audit.entries {
         let word = match entry.light {
             Light::Red => "RED",
@@ -124,6 +131,7 @@ fn print_judgement(result: &BenchResult) {
             line(&format!("                to do: {advice}"));
         }
     }
+
     if result.audit.red().next().is_some() {
         line("  verdict       the measurement is invalid: see the RED audit lines");
     }

@@ -50,6 +50,7 @@ impl Profile {
             left -= rounds * round_messages;
             begin_seconds = rounds * round_seconds;
         }
+
         for segment in &self.segments {
             let messages = segment.messages();
             if left < messages || messages.is_infinite() {
@@ -58,6 +59,7 @@ impl Profile {
             left -= messages;
             begin_seconds += segment.seconds;
         }
+
         let last_rate = self
             .segments
             .last()
@@ -72,16 +74,19 @@ impl Profile {
         if self.repeats {
             seconds %= self.round().1;
         }
+
         for segment in &self.segments {
             if seconds < segment.seconds {
-                let share = match segment.seconds.is_finite() {
-                    true => seconds / segment.seconds,
-                    false => 0.0,
+                let share = if segment.seconds.is_finite() {
+                    seconds / segment.seconds
+                } else {
+                    0.0
                 };
                 return segment.start_rate + (segment.end_rate - segment.start_rate) * share;
             }
             seconds -= segment.seconds;
         }
+
         self.segments.last().map_or(0.0, |segment| segment.end_rate)
     }
 
@@ -99,13 +104,15 @@ impl Segment {
 
     /// Seconds from the segment's start until `messages` are due: the root of a quadratic, or a division.
     fn seconds_until(&self, messages: f64) -> f64 {
-        let slope = match self.seconds.is_finite() {
-            true => (self.end_rate - self.start_rate) / self.seconds,
-            false => 0.0,
+        let slope = if self.seconds.is_finite() {
+            (self.end_rate - self.start_rate) / self.seconds
+        } else {
+            0.0
         };
         if slope == 0.0 {
             return messages / self.start_rate;
         }
+
         let root = (self.start_rate * self.start_rate + 2.0 * slope * messages)
             .max(0.0)
             .sqrt();
@@ -148,11 +155,13 @@ impl FromStr for ProfileText {
     fn from_str(text: &str) -> Result<Self, UnitError> {
         const EXPECTED: &str =
             "a profile such as step:10k@30s,20k@30s, ramp:10k..100k@60s or burst:10k@9s,100k@1s";
+
         let error = || UnitError::new(text, EXPECTED);
         let (kind, rest) = text.split_once(':').ok_or_else(error)?;
         if !["step", "ramp", "burst"].contains(&kind) {
             return Err(error());
         }
+
         let mut parts = Vec::new();
         for part in rest.split(',') {
             let (rates, time) = part.split_once('@').ok_or_else(error)?;
@@ -163,6 +172,7 @@ impl FromStr for ProfileText {
             }
             parts.push((seconds, start.parse()?, end.parse()?));
         }
+
         Ok(Self {
             parts,
             repeats: kind == "burst",

@@ -37,6 +37,7 @@ impl Schedule {
             position: f64::from(index),
             random: fastrand::Rng::with_seed(seed.wrapping_add(u64::from(index))),
         };
+
         if arrival == Arrival::Poisson {
             schedule.position = schedule.gap();
         }
@@ -84,12 +85,14 @@ mod tests {
         let instants: Vec<u64> = (0..100_000).map(|_| schedule.next_ns()).collect();
         let seconds = *instants.last().unwrap() as f64 / 1e9;
         assert!((seconds - 100.0).abs() < 1.5, "{seconds}");
+
         let gaps: Vec<f64> = instants
             .windows(2)
             .map(|pair| (pair[1] - pair[0]) as f64 / 1e6)
             .collect();
         let mean = gaps.iter().sum::<f64>() / gaps.len() as f64;
         let variance = gaps.iter().map(|gap| (gap - mean).powi(2)).sum::<f64>() / gaps.len() as f64;
+
         // The standard deviation of an exponential gap is its mean.
         assert!((variance.sqrt() / mean - 1.0).abs() < 0.03);
     }

@@ -41,10 +41,12 @@ impl BarChart {
             draw_bars(&mut body, y, bars);
             y += LINE_HEIGHT * bars.len() as f64 + GROUP_GAP;
         }
+
         for note in &self.notes {
             draw_text(&mut body, "tick", MARGIN, y, note);
             y += LINE_HEIGHT;
         }
+
         let height = y + MARGIN / 2.0;
         // The attribute `fill` is for viewers that do not know CSS variables.
         let mut svg = format!(
@@ -63,9 +65,10 @@ fn draw_bars(svg: &mut String, top: f64, bars: &[Bar]) {
     let largest = bars.iter().map(|bar| bar.value).fold(0.0, f64::max);
     for (number, bar) in bars.iter().enumerate() {
         let y = top + LINE_HEIGHT * number as f64;
-        let width = match bar.value.is_finite() && bar.value > 0.0 {
-            true => (bar.value / largest * BAR_MAX).max(1.0),
-            false => 0.0,
+        let width = if bar.value.is_finite() && bar.value > 0.0 {
+            (bar.value / largest * BAR_MAX).max(1.0)
+        } else {
+            0.0
         };
         draw_text(svg, "tick end", NAMES_END, y, &bar.name);
         let _ = writeln!(
@@ -105,6 +108,7 @@ mod tests {
             notes: Vec::new(),
         };
         let svg = chart.render();
+
         for part in [
             "width=\"100.0\"",
             "width=\"300.0\"",
@@ -115,6 +119,7 @@ mod tests {
         ] {
             assert!(svg.contains(part), "{part} is not in {svg}");
         }
+
         assert!(!svg.contains("NaN"));
     }
 }

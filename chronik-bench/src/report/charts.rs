@@ -75,10 +75,13 @@ impl<'a> Lines<'a> {
         if points.is_empty() {
             return;
         }
-        let (name, colour, dash) = match self.are_overlaid() {
-            true => (format!("{} {name}", self.runs[data].label()), data, kind),
-            false => (name.to_owned(), kind, 0),
+
+        let (name, colour, dash) = if self.are_overlaid() {
+            (format!("{} {name}", self.runs[data].label()), data, kind)
+        } else {
+            (name.to_owned(), kind, 0)
         };
+
         self.series.push(Series {
             name,
             points,
@@ -121,14 +124,16 @@ fn throughput(runs: &[&RunData]) -> Chart {
             lines.add(number, kind, name, points);
         }
     }
+
     lines.over_time("Throughput", "messages per second")
 }
 
 fn latency(runs: &[&RunData]) -> Chart {
     let mut lines = Lines::new(runs);
-    let shown = match lines.are_overlaid() {
-        true => &PERCENTILES[..PERCENTILES_OVERLAID],
-        false => &PERCENTILES[..],
+    let shown = if lines.are_overlaid() {
+        &PERCENTILES[..PERCENTILES_OVERLAID]
+    } else {
+        &PERCENTILES[..]
     };
     let mut tags = Vec::new();
     for (number, data) in runs.iter().enumerate() {
@@ -145,6 +150,7 @@ fn latency(runs: &[&RunData]) -> Chart {
             lines.add(number, kind, name, points);
         }
     }
+
     tags.dedup();
     let title = format!("Latency of each second ({})", tags.join(", "));
     Chart {
@@ -177,6 +183,7 @@ fn percentiles(runs: &[&RunData]) -> Chart {
             lines.add(number, kind, tag, points);
         }
     }
+
     let ticks = ["0", "90", "99", "99.9", "99.99", "99.999"];
     let ticks = ticks.iter().enumerate();
     Chart {
@@ -209,6 +216,7 @@ fn resource(
             lines.add(number, kind, &subject, points);
         }
     }
+
     lines.over_time(title, unit)
 }
 
@@ -221,6 +229,7 @@ fn by_subject(
     for row in rows {
         samples.entry(&row.subject).or_default().push(row);
     }
+
     samples
         .into_iter()
         .map(|(subject, samples)| {
@@ -249,6 +258,7 @@ fn with_brokers_summed(
             *sums.entry(at_s.to_bits()).or_default() += value;
         }
     }
+
     let points = sums
         .into_iter()
         .map(|(bits, sum)| (f64::from_bits(bits), sum));
@@ -277,11 +287,13 @@ mod tests {
             cpu_seconds: Some(cpu_seconds),
             ..HostRow::default()
         };
+
         let samples = [(0.0, 0.0), (1.0, 0.5)];
         let subjects = ["generator", "broker 1", "broker 2"];
         let hosts = samples
             .iter()
             .flat_map(|(at_s, cpu)| subjects.map(|subject| host(*at_s, subject, *cpu)));
+
         RunData {
             result: BenchResult {
                 name: name.to_owned(),
@@ -314,12 +326,14 @@ mod tests {
 
     #[test]
     fn overlaid_results_have_a_colour_each_and_their_brokers_summed() {
-        let (one, other) = (data("one"), data("other"));
+        let one = data("one");
+        let other = data("other");
         let charts = core(&[&one, &other]);
         let processor = charts.last().unwrap();
         let brokers = &processor.series[0];
         assert_eq!(brokers.name, "one brokers");
         assert_eq!(brokers.points, [(1.0, 1.0)]);
+
         let colours: Vec<usize> = processor
             .series
             .iter()

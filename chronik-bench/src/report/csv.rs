@@ -34,6 +34,7 @@ pub(crate) fn intervals(rows: &[Row]) -> String {
             None => writeln!(text, ",,,,,"),
         };
     }
+
     text
 }
 

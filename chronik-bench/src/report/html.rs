@@ -43,17 +43,20 @@ pub(crate) fn page(title: &str, runs: &[&RunData]) -> String {
     if let Some(first) = runs.first() {
         machine(&mut body, &first.result);
     }
+
     plots(&mut body, charts::all(runs));
     heading(&mut body, "Latency breakdown: client, network and broker");
     body.push_str(&tables::decomposition(&results).html());
     heading(&mut body, "Cost within the window");
     body.push_str(&tables::costs(&results).html());
+
     let subjects = Vec::from_iter(results.iter().map(|result| vec![*result]));
     optional_table(&mut body, &tables::threads(&subjects));
     for data in runs.iter().filter(|data| !data.result.leaks.is_empty()) {
         heading(&mut body, "Growth");
         body.push_str(&tables::leaks(&data.result.leaks).html());
     }
+
     heading(&mut body, "Audit");
     audits(&mut body, runs);
     integrity(&mut body, runs);
@@ -75,6 +78,7 @@ pub(crate) fn comparison(
     for paragraph in lead {
         let _ = writeln!(body, "<p>{}</p>", escape(paragraph));
     }
+
     figures(&mut body, bar_charts.iter().map(|chart| chart.render()));
     body.push_str(&overview.html());
     list(&mut body, remarks);
@@ -92,6 +96,7 @@ pub(crate) fn comparison(
             plots(&mut body, charts::core(&runs));
         }
     }
+
     document(title, &body)
 }
 
@@ -167,9 +172,10 @@ fn verdicts(html: &mut String, runs: &[&RunData]) {
 }
 
 fn machine(html: &mut String, result: &BenchResult) {
-    let shared = match result.fingerprint.co_located {
-        true => ", shared with brokers",
-        false => "",
+    let shared = if result.fingerprint.co_located {
+        ", shared with brokers"
+    } else {
+        ""
     };
     let _ = writeln!(
         html,
@@ -192,6 +198,7 @@ fn audits(html: &mut String, runs: &[&RunData]) {
                 Light::Red => ("bad", "RED"),
                 Light::Skipped => ("soft", "skipped"),
             };
+
             let who = match runs.len() {
                 1 => String::new(),
                 _ => format!("<td class=\"text\">{}</td>", escape(data.label())),
@@ -204,6 +211,7 @@ fn audits(html: &mut String, runs: &[&RunData]) {
             );
         }
     }
+
     html.push_str("</table></div>\n");
 }
 

@@ -17,6 +17,7 @@ pub(crate) fn text(result: &BenchResult) -> String {
     for reason in &result.verdict.reasons {
         let _ = writeln!(text, "- {reason}");
     }
+
     overview(&mut text, result);
     latencies(&mut text, result);
     costs(&mut text, result);
@@ -27,6 +28,7 @@ pub(crate) fn text(result: &BenchResult) -> String {
             tables::leaks(&result.leaks).markdown()
         );
     }
+
     audit(&mut text, result);
     settings(&mut text, result);
     text
@@ -108,6 +110,7 @@ fn audit(text: &mut String, result: &BenchResult) {
             entry.detail_with_advice()
         );
     }
+
     let integrity = &result.integrity;
     let _ = writeln!(text, "\n{}", integrity.sentence());
     for remark in integrity.remarks().chain(&integrity.examples) {
@@ -120,6 +123,7 @@ fn settings(text: &mut String, result: &BenchResult) {
     for (key, value) in &result.workload.client_config {
         properties.row([key.clone(), value.clone()]);
     }
+
     let _ = write!(
         text,
         "\n## Settings\n\nchronik-bench {}, librdkafka {}\n\n```\n{}\n```\n\n{}",

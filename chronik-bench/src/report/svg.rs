@@ -63,6 +63,7 @@ impl Chart {
                 escape(&self.title)
             );
         };
+
         let mut svg = format!(
             "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{}\">\n<text class=\"title\" x=\"{LEFT}\" y=\"16\">{}</text>\n",
             escape(&self.title),
@@ -73,6 +74,7 @@ impl Chart {
         for series in &self.series {
             draw_line(&mut svg, &scale, series);
         }
+
         svg.push_str("</svg>\n");
         self.draw_legend(&mut svg);
         svg
@@ -86,16 +88,20 @@ impl Chart {
                 .filter(|(x, y)| x.is_finite() && y.is_finite() && (!self.is_log_y || *y > 0.0))
         };
         points().next()?;
+
         let min = |of: fn(&(f64, f64)) -> f64| points().map(of).fold(f64::INFINITY, f64::min);
         let max = |of: fn(&(f64, f64)) -> f64| points().map(of).fold(f64::NEG_INFINITY, f64::max);
-        let (x_min, x_max) = (min(|point| point.0), max(|point| point.0));
-        let (y_min, y_max) = match self.is_log_y {
-            true => (
+        let x_min = min(|point| point.0);
+        let x_max = max(|point| point.0);
+        let (y_min, y_max) = if self.is_log_y {
+            (
                 10f64.powf(min(|point| point.1).log10().floor()),
                 10f64.powf(max(|point| point.1).log10().ceil()),
-            ),
-            false => (0.0, round_up(max(|point| point.1))),
+            )
+        } else {
+            (0.0, round_up(max(|point| point.1)))
         };
+
         Some(Scale {
             x: (x_min, if x_max > x_min { x_max } else { x_min + 1.0 }),
             y: (
@@ -114,6 +120,7 @@ impl Chart {
         let Some((from, to)) = self.highlight else {
             return;
         };
+
         let left = scale.place_x(from.clamp(scale.x.0, scale.x.1));
         let right = scale.place_x(to.clamp(scale.x.0, scale.x.1));
         let _ = writeln!(
@@ -138,9 +145,11 @@ impl Chart {
                 (self.y_text)(value)
             );
         }
-        let ticks = match self.x_ticks.is_empty() {
-            true => scale.x_ticks(),
-            false => self.x_ticks.clone(),
+
+        let ticks = if self.x_ticks.is_empty() {
+            scale.x_ticks()
+        } else {
+            self.x_ticks.clone()
         };
         for (value, text) in ticks.iter().filter(|(value, _)| *value <= scale.x.1) {
             let _ = writeln!(
@@ -150,6 +159,7 @@ impl Chart {
                 base + 16.0
             );
         }
+
         let middle = f64::midpoint(TOP, base);
         let _ = writeln!(
             svg,
@@ -174,6 +184,7 @@ impl Chart {
                 escape(&series.name)
             );
         }
+
         html.push_str("</p>\n");
     }
 }
@@ -185,12 +196,12 @@ impl Scale {
     }
 
     fn place_y(&self, value: f64) -> f64 {
-        let share = match self.is_log_y {
-            true => {
-                let (low, high) = (self.y.0.log10(), self.y.1.log10());
-                (value.max(self.y.0).log10() - low) / (high - low)
-            }
-            false => (value - self.y.0) / (self.y.1 - self.y.0),
+        let share = if self.is_log_y {
+            let low = self.y.0.log10();
+            let high = self.y.1.log10();
+            (value.max(self.y.0).log10() - low) / (high - low)
+        } else {
+            (value - self.y.0) / (self.y.1 - self.y.0)
         };
         HEIGHT - BOTTOM - share * (HEIGHT - TOP - BOTTOM)
     }
@@ -208,16 +219,15 @@ impl Scale {
     }
 
     fn y_ticks(&self) -> Vec<f64> {
-        match self.is_log_y {
-            true => {
-                let decades = (self.y.1 / self.y.0).log10().round() as i32;
-                (0..=decades)
-                    .map(|step| self.y.0 * 10f64.powi(step))
-                    .collect()
-            }
-            false => (0..=TICKS)
+        if self.is_log_y {
+            let decades = (self.y.1 / self.y.0).log10().round() as i32;
+            (0..=decades)
+                .map(|step| self.y.0 * 10f64.powi(step))
+                .collect()
+        } else {
+            (0..=TICKS)
                 .map(|step| self.y.1 * step as f64 / TICKS as f64)
-                .collect(),
+                .collect()
         }
     }
 }
@@ -230,6 +240,7 @@ fn draw_line(svg: &mut String, scale: &Scale, series: &Series) {
         .copied()
         .filter(|(x, y)| x.is_finite() && y.is_finite() && (!scale.is_log_y || *y > 0.0))
         .collect();
+
     for (x, y) in thinned(&drawable) {
         let step = if path.is_empty() { 'M' } else { 'L' };
         let _ = write!(
@@ -239,9 +250,11 @@ fn draw_line(svg: &mut String, scale: &Scale, series: &Series) {
             scale.place_y(y)
         );
     }
+
     if path.is_empty() {
         return;
     }
+
     let _ = writeln!(
         svg,
         "<path d=\"{path}\" fill=\"none\" stroke=\"{}\" stroke-width=\"1.6\" stroke-dasharray=\"{}\"><title>{}</title></path>",
@@ -256,6 +269,7 @@ fn thinned(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     if points.len() <= 2 * COLUMNS {
         return points.to_vec();
     }
+
     let by_height = |one: &(f64, f64), other: &(f64, f64)| one.1.total_cmp(&other.1);
     points
         .chunks(points.len().div_ceil(COLUMNS))

@@ -53,11 +53,13 @@ impl Table {
                 .map(|cell| format!("<{tag}>{}</{tag}>", escape(cell)));
             format!("<tr>{}</tr>\n", cells.collect::<String>())
         };
+
         let mut html = String::from("<div class=\"wide\"><table>\n");
         html.push_str(&line("th", &self.head));
         for row in &self.rows {
             html.push_str(&line("td", row));
         }
+
         html.push_str("</table></div>\n");
         html
     }

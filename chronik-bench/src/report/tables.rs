@@ -28,6 +28,7 @@ pub(super) fn overview(results: &[&BenchResult]) -> Table {
         "max",
         "failed",
     ]);
+
     for result in results {
         let (tag, found) = match result.headline_latency() {
             Some((tag, found)) => (tag, found.clone()),
@@ -47,6 +48,7 @@ pub(super) fn overview(results: &[&BenchResult]) -> Table {
             grouped(result.errors.failed as f64),
         ]);
     }
+
     table
 }
 
@@ -73,6 +75,7 @@ pub(super) fn latencies(result: &BenchResult) -> Table {
             latency(found.max),
         ]);
     }
+
     table
 }
 
@@ -86,6 +89,7 @@ pub(super) fn decomposition(results: &[&BenchResult]) -> Table {
         "throttled",
         "messages per batch",
     ]);
+
     let cell = |spread: &Spread| match spread.count {
         0 => "-".to_owned(),
         _ => format!("{} ({})", latency(spread.mean), latency(spread.p99_worst)),
@@ -101,6 +105,7 @@ pub(super) fn decomposition(results: &[&BenchResult]) -> Table {
             grouped(result.batches.messages.mean),
         ]);
     }
+
     table
 }
 
@@ -117,6 +122,7 @@ pub(super) fn leaks(leaks: &[Leak]) -> Table {
         "full in",
         "verdict",
     ]);
+
     for leak in leaks {
         let slope = leak.slope;
         table.row([
@@ -132,6 +138,7 @@ pub(super) fn leaks(leaks: &[Leak]) -> Table {
             leak.verdict().to_owned(),
         ]);
     }
+
     table
 }
 
@@ -150,6 +157,7 @@ pub(super) fn costs(results: &[&BenchResult]) -> Table {
         "threads",
         "busiest thread",
     ]);
+
     let number = |value: Option<f64>| value.map_or("-".to_owned(), |value| format!("{value:.2}"));
     for result in results {
         for resource in &result.resources {
@@ -172,6 +180,7 @@ pub(super) fn costs(results: &[&BenchResult]) -> Table {
             ]);
         }
     }
+
     table
 }
 
@@ -185,6 +194,7 @@ pub(crate) fn threads(subjects: &[Vec<&BenchResult>]) -> Table {
         "CPU s/GB of all brokers",
         "busiest one, % of its broker's CPU",
     ]);
+
     for rounds in subjects {
         let all = rounds.iter().flat_map(|result| result.thread_costs());
         let shown = all.filter(|cost| cost.share >= THREAD_SHARE_MIN);
@@ -196,6 +206,7 @@ pub(crate) fn threads(subjects: &[Vec<&BenchResult>]) -> Table {
                 });
                 stats::median(&values.collect::<Vec<_>>())
             };
+
             let cpu_s_per_gb = median(
                 |cost| cost.cpu_s_per_gb.unwrap_or(0.0),
                 |sum, one| sum + one,
@@ -204,13 +215,15 @@ pub(crate) fn threads(subjects: &[Vec<&BenchResult>]) -> Table {
                 rounds[0].label().to_owned(),
                 name.clone(),
                 grouped(median(|cost| f64::from(cost.threads), f64::max)),
-                match cpu_s_per_gb > 0.0 {
-                    true => format!("{cpu_s_per_gb:.2}"),
-                    false => "-".to_owned(),
+                if cpu_s_per_gb > 0.0 {
+                    format!("{cpu_s_per_gb:.2}")
+                } else {
+                    "-".to_owned()
                 },
                 grouped(median(|cost| cost.busiest_share * 100.0, f64::max)),
             ]);
         }
     }
+
     table
 }

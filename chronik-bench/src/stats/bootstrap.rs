@@ -43,6 +43,7 @@ pub(crate) fn typical_ratio(base: &[f64], candidate: &[f64]) -> Interval {
         .map(|_| of_pairs(&draw(base), &draw(candidate)))
         .collect();
     ratios.sort_by(f64::total_cmp);
+
     Interval {
         low: ratios[RESAMPLES / 40],
         value: of_pairs(base, candidate),

@@ -20,6 +20,7 @@ fn split(values: &[f64], offset: usize, random: &mut fastrand::Rng, found: &mut 
     let Some((at, statistic)) = best_split(values) else {
         return;
     };
+
     let mut shuffled = values.to_vec();
     let as_large = (0..PERMUTATIONS)
         .filter(|_| {
@@ -31,6 +32,7 @@ fn split(values: &[f64], offset: usize, random: &mut fastrand::Rng, found: &mut 
     if p > SIGNIFICANCE {
         return;
     }
+
     found.push(offset + at);
     split(&values[..at], offset, random, found);
     split(&values[at..], offset + at, random, found);
@@ -42,6 +44,7 @@ fn best_split(values: &[f64]) -> Option<(usize, f64)> {
     if count < 2 * SEGMENT_MIN {
         return None;
     }
+
     // Sums of distances: within the left side, within the right side, across; moved along one value at a time.
     let distance_sum = |value: f64, others: &[f64]| -> f64 {
         others.iter().map(|other| (value - other).abs()).sum()
@@ -52,6 +55,7 @@ fn best_split(values: &[f64]) -> Option<(usize, f64)> {
         .sum();
     let mut across = 0.0;
     let mut best: Option<(usize, f64)> = None;
+
     for at in 1..count {
         let moved = values[at - 1];
         let to_left = distance_sum(moved, &values[..at - 1]);
@@ -62,7 +66,9 @@ fn best_split(values: &[f64]) -> Option<(usize, f64)> {
         if at < SEGMENT_MIN || count - at < SEGMENT_MIN {
             continue;
         }
-        let (n, m) = (at as f64, (count - at) as f64);
+
+        let n = at as f64;
+        let m = (count - at) as f64;
         let energy =
             2.0 * across / (n * m) - left * 2.0 / (n * (n - 1.0)) - right * 2.0 / (m * (m - 1.0));
         let scaled = energy * n * m / (n + m);
@@ -70,6 +76,7 @@ fn best_split(values: &[f64]) -> Option<(usize, f64)> {
             best = Some((at, scaled));
         }
     }
+
     best
 }
 

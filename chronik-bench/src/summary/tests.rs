@@ -47,6 +47,7 @@ fn measurement() -> Measurement {
         })
         .collect();
     completions.sort_unstable();
+
     for (now_ns, intended_ns) in completions {
         recorder.rotate(now_ns);
         let phase = recorder.acknowledged(intended_ns, now_ns, 1_000);
@@ -58,6 +59,7 @@ fn measurement() -> Measurement {
         }
         recorder.record(Tag::Lateness, phase, 0);
     }
+
     drop(recorder);
     let mut collector = Collector::new(1);
     taken.iter().for_each(|snapshot| collector.add(snapshot));
@@ -94,14 +96,17 @@ fn a_known_rate_has_exact_arithmetic() {
     let result = result();
     assert!(result.complete);
     assert_eq!(result.time.window_s, 10.0);
+
     // As many messages of the warm-up complete in the window as messages of the window complete after it.
     assert_eq!(result.throughput.acked, 10_000);
     assert_eq!(result.throughput.msgs_per_second, 1_000.0);
     assert_eq!(result.throughput.payload_mb_per_second, 1.0);
     assert_eq!(result.throughput.achieved_of_target, Some(1.0));
+
     let found = &result.latency_us.by_tag["ack-response"];
     assert_eq!(found.count, 10_000);
     assert_eq!((found.min, found.p50, found.p99), (500.0, 500.0, 500.0));
+
     // The histogram keeps three digits of larger values.
     assert!((found.max - 40_000.0).abs() < 40.0, "{}", found.max);
     assert!((found.p999 - 40_000.0).abs() < 40.0, "{}", found.p999);
@@ -118,12 +123,14 @@ fn such_a_run_is_valid_and_one_second_more_in_the_divisor_is_not() {
         law.expect("an entry").light
     };
     assert_eq!(law(&sound), Light::Green);
+
     let label = Label {
         name: "late",
         software: None,
         cluster_id: None,
         calibration: None,
     };
+
     let mut late = measurement();
     late.window_end_ns += SECOND_NS;
     let spoiled = summarize(&plan(), &[], &late, &label);
@@ -143,6 +150,7 @@ fn the_fsync_time_is_that_of_the_window_alone() {
             ..HostRow::default()
         }
     };
+
     let mut measurement = measurement();
     // Before the window a write took 100 ms.
     measurement.host_rows = vec![
@@ -164,6 +172,7 @@ fn a_dead_cluster_leaves_records_unverified_not_lost() {
     verification.was_cut_short(None, "no broker responded".to_owned());
     measurement.verification = Some(verification);
     measurement.offsets_problem = Some("no broker responded".to_owned());
+
     let label = Label {
         name: "dead",
         software: None,

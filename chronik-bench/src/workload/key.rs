@@ -66,9 +66,12 @@ impl Keys {
                 Vec::new()
             }
             KeySpec::Random { keys } => draw(|| random.u64(0..keys)),
-            KeySpec::Hot { share } => draw(|| match random.f64() < share {
-                true => 0,
-                false => random.u64(1..=COLD_KEYS),
+            KeySpec::Hot { share } => draw(|| {
+                if random.f64() < share {
+                    0
+                } else {
+                    random.u64(1..=COLD_KEYS)
+                }
             }),
             KeySpec::Zipf { exponent, keys } => {
                 let cumulative = zipf(exponent, keys);
@@ -79,6 +82,7 @@ impl Keys {
                 })
             }
         };
+
         Self {
             drawn,
             at: 0,
@@ -99,6 +103,7 @@ impl Keys {
             self.at = (self.at + 1) % lines.len();
             return Some(line);
         }
+
         let key = match (&mut self.sequence, self.drawn.len()) {
             (Some(next), _) => {
                 *next = next.wrapping_add(1);
@@ -123,6 +128,7 @@ impl FromStr for KeySpec {
             let read = KeyFile::read(path).map_err(|expected| UnitError::new(text, expected))?;
             return Ok(Self::File(read));
         }
+
         let parse = || -> Option<Self> {
             let (name, rest) = text.split_once(':').unwrap_or((text, ""));
             let keys = |text: &str| {
@@ -166,6 +172,7 @@ impl KeyFile {
         if bytes.len() as u64 > FILE_BYTES_MAX {
             return Err("a file of keys of at most 64 MiB");
         }
+
         let text = bytes.strip_suffix(b"\n").unwrap_or(&bytes);
         let lines: Arc<[Box<[u8]>]> = text
             .split(|byte| *byte == b'\n')
@@ -174,13 +181,14 @@ impl KeyFile {
         let are_keys = lines
             .iter()
             .all(|line| (1..=LINE_BYTES_MAX).contains(&line.len()));
-        match are_keys {
-            true => Ok(Self {
-                path: path.to_owned(),
-                lines,
-            }),
-            false => Err("a file with a key of 1 byte to 64 KiB on each line"),
+        if !are_keys {
+            return Err("a file with a key of 1 byte to 64 KiB on each line");
         }
+
+        Ok(Self {
+            path: path.to_owned(),
+            lines,
+        })
     }
 }
 
@@ -250,10 +258,12 @@ mod tests {
         let spec = format!("file:{}", path.display());
         let rejected = || spec.parse::<KeySpec>().unwrap_err().to_string();
         assert!(rejected().contains("an existing file"));
+
         for wrong in ["", "\n", "a\n\nb\n"] {
             std::fs::write(&path, wrong).unwrap();
             assert!(rejected().contains("on each line"), "{wrong:?}");
         }
+
         std::fs::write(&path, "one\r\ntwo\nthree").unwrap();
         let spec: KeySpec = spec.parse().unwrap();
         assert!(format!("{spec:?}").ends_with("3 lines)"), "{spec:?}");

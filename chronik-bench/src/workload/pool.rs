@@ -58,6 +58,7 @@ impl PayloadPool {
             });
             start += len;
         }
+
         Self {
             bytes,
             slots,

@@ -82,17 +82,17 @@ impl FromStr for SizeSpec {
             let table = fs::read_to_string(path).map_err(|_| error())?;
             return Self::table(&table).ok_or_else(error);
         }
+
         if let Some((from, to)) = text.split_once("..") {
-            let (from, to) = (
-                bounded(from).ok_or_else(error)?,
-                bounded(to).ok_or_else(error)?,
-            );
+            let from = bounded(from).ok_or_else(error)?;
+            let to = bounded(to).ok_or_else(error)?;
             return if from <= to {
                 Ok(Self::Range { from, to })
             } else {
                 Err(error())
             };
         }
+
         bounded(text).map(Self::Fixed).ok_or_else(error)
     }
 }
@@ -116,6 +116,7 @@ mod tests {
                 to: 2_000
             })
         );
+
         for wrong in ["0", "5..1", "99G", "", "dist:/nowhere"] {
             assert!(wrong.parse::<SizeSpec>().is_err(), "{wrong}");
         }

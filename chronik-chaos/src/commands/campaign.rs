@@ -111,12 +111,15 @@ impl Campaign {
 
     /// Prints a one-line summary of all runs and the location of their results.
     pub(crate) fn print_summary<'a>(&self, ended: impl IntoIterator<Item = &'a RunResult>) {
-        let (mut passed, mut count, mut took) = (0, 0, Duration::ZERO);
+        let mut passed = 0;
+        let mut count = 0;
+        let mut took = Duration::ZERO;
         for ended in ended {
             count += 1;
             passed += u32::from(ended.verdict.outcome.exit_code() == 0);
             took += Duration::from_millis(ended.took_ms);
         }
+
         output::line(format!(
             "{passed} of {count} runs passed in {} s at {}; results in {}",
             took.as_secs(),

@@ -46,16 +46,19 @@ pub(crate) fn compare(
                     ..plan(&scenario, Some(seed), None, &options)?
                 })
             })?;
+
             let Some(ended) = ended else {
                 outcomes.push(Outcome::Inconclusive);
                 rows.push(format!("| {name} | {target} | no result | | | | | |"));
                 continue;
             };
+
             show(&ended.verdict, &ended.run_dir);
             outcomes.push(ended.verdict.outcome);
             rows.push(row(&ended.verdict, &scenario));
         }
     }
+
     output::line(
         "| scenario | target | outcome | anomalies | acked batches | longest gap ms | recovery ms | p99 ms |",
     );
@@ -63,6 +66,7 @@ pub(crate) fn compare(
     for row in rows {
         output::line(row);
     }
+
     Ok(worst(outcomes))
 }
 
@@ -73,6 +77,7 @@ fn row(verdict: &Verdict, scenario: &Scenario) -> String {
         let gap = gap.map_or("started too late".to_owned(), u64::to_string);
         gaps.push_str(&format!(", {} {gap}", library.name()));
     }
+
     let anomalies = verdict
         .totals
         .iter()

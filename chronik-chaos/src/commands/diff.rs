@@ -9,7 +9,8 @@ use crate::output;
 use crate::verdict::Verdict;
 
 pub(crate) fn diff(left: &Path, right: &Path) -> CommandResult {
-    let (left, right) = (result(left)?, result(right)?);
+    let left = result(left)?;
+    let right = result(right)?;
     let mut is_same = true;
     let mut row = |name: &str, left: String, right: String| {
         let mark = if left == right { " " } else { "*" };
@@ -49,6 +50,7 @@ pub(crate) fn diff(left: &Path, right: &Path) -> CommandResult {
         format!("{:.1} ms", left.latency_p99_ms),
         format!("{:.1} ms", right.latency_p99_ms),
     );
+
     let anomalies: BTreeSet<&String> = left.totals.keys().chain(right.totals.keys()).collect();
     for anomaly in anomalies {
         let count = |verdict: &Verdict| {
@@ -61,6 +63,7 @@ pub(crate) fn diff(left: &Path, right: &Path) -> CommandResult {
         };
         row(anomaly, count(&left), count(&right));
     }
+
     Ok(u8::from(!is_same))
 }
 

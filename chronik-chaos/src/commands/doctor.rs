@@ -16,6 +16,7 @@ pub(crate) fn doctor() -> CommandResult {
         ));
         works
     };
+
     row(
         "root",
         is_root,
@@ -25,6 +26,7 @@ pub(crate) fn doctor() -> CommandResult {
             "required for disk faults"
         },
     );
+
     let contained = row(
         "namespaces",
         namespaces,
@@ -39,6 +41,7 @@ pub(crate) fn doctor() -> CommandResult {
             .is_ok(),
         "network faults: partition, delay, loss, duplicate, reorder, bandwidth",
     );
+
     let loops = row(
         "loop devices",
         is_root && Path::new("/dev/loop-control").exists(),
@@ -54,12 +57,14 @@ pub(crate) fn doctor() -> CommandResult {
         "memory",
     );
     row("java", finds("java"), "target kafka");
+
     let missing = [
         (!contained, "all scenarios"),
         (!tun, "network faults"),
         (!(loops && ext4 && mkfs), "disk faults"),
         (!blkio, "slow_disk"),
     ];
+
     for (_, what) in missing.iter().filter(|(is_missing, _)| *is_missing) {
         output::line(format!("unavailable on this machine: {what}"));
     }

@@ -21,6 +21,7 @@ pub(crate) fn drill(name: Option<&str>, options: &RunOptions) -> CommandResult {
             "there is no drill `{name}`; `chronik-chaos drill` lists them"
         )));
     }
+
     let scenario = Scenario::find(&known)?;
     let has_clock_fault = scenario.faults().any(|fault| fault == Fault::Clock);
     if has_clock_fault && !target(options)?.has_fault_injection() {
@@ -28,6 +29,7 @@ pub(crate) fn drill(name: Option<&str>, options: &RunOptions) -> CommandResult {
             "the drill `{name}` shifts a node's clock; build the server with `--features chronik-server/chaos` and pass it with --server"
         )));
     }
+
     let options = RunOptions {
         net: NetChoice::Outside,
         ..options.clone()
@@ -42,6 +44,7 @@ pub(crate) fn drill(name: Option<&str>, options: &RunOptions) -> CommandResult {
         "type {}; close standard input to stop the cluster",
         manual::USAGE
     ));
+
     let (verdict, run_dir) = launch(&plan, &options.out)?;
     show(&verdict, &run_dir);
     Ok(verdict.outcome.exit_code())

@@ -30,12 +30,14 @@ pub(crate) fn fuzz(
     let campaign = Campaign::open(&name, options)?;
     let first = campaign.cached("seed", || Ok(if seed == 0 { seed::fresh() } else { seed }))?;
     let mut seeds = Rng::new(first, "fuzz");
-    let (mut all, mut took_ms) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut took_ms = 0;
     let mut without_result = 0;
     for number in 1.. {
         if u128::from(took_ms) >= duration.0.as_millis() && !all.is_empty() {
             break;
         }
+
         let seed = seeds.next() >> 16;
         let ended = campaign.attempt(&format!("schedule-{number}"), || {
             plan(&schedule(seed, profile, nodes), Some(seed), None, options)
@@ -47,6 +49,7 @@ pub(crate) fn fuzz(
             }
             continue;
         };
+
         without_result = 0;
         show(&ended.verdict, &ended.run_dir);
         let outcome = ended.verdict.outcome;
@@ -54,6 +57,7 @@ pub(crate) fn fuzz(
         if outcome == Outcome::Pass {
             let _ = std::fs::remove_dir_all(&ended.run_dir);
         }
+
         took_ms += ended.took_ms;
         all.push(ended);
         if outcome == Outcome::Safety {
@@ -63,6 +67,7 @@ pub(crate) fn fuzz(
             break;
         }
     }
+
     campaign.print_summary(&all);
     Ok(worst(all.iter().map(|ended| ended.verdict.outcome)))
 }
@@ -75,6 +80,7 @@ fn schedule(seed: u64, profile: Profile, nodes: u32) -> Scenario {
         // Omitting some faults reaches states that never occur when all of them are enabled.
         pick.retain(|_| rng.below(2) == 0);
     }
+
     let mut expect = Expect::default();
     if profile == Profile::Liveness {
         let victim = 1 + rng.below(u64::from(nodes));
@@ -82,6 +88,7 @@ fn schedule(seed: u64, profile: Profile, nodes: u32) -> Scenario {
             .for_each(|choice| make_permanent(choice, victim));
         expect.gap_max = Some(GAP_MAX);
     }
+
     Scenario {
         name: "fuzz".into(),
         summary: String::new(),
@@ -118,9 +125,10 @@ fn schedule(seed: u64, profile: Profile, nodes: u32) -> Scenario {
 /// Applies the fault to one node that never recovers: healing would hide that the others cannot make progress without
 /// it.
 fn make_permanent(choice: &mut Choice, victim: u64) {
-    choice.target = match choice.fault.is_between_hosts() {
-        true => format!("isolate(n{victim})"),
-        false => format!("n{victim}"),
+    choice.target = if choice.fault.is_between_hosts() {
+        format!("isolate(n{victim})")
+    } else {
+        format!("n{victim}")
     };
     choice.lasts = SCHEDULE;
 }

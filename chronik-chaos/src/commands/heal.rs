@@ -26,6 +26,7 @@ pub(crate) fn heal(run: Option<&Path>) -> CommandResult {
             ));
             continue;
         }
+
         match UndoLog::of(&run).finish() {
             Ok(done) => {
                 undone += done.len();
@@ -38,15 +39,18 @@ pub(crate) fn heal(run: Option<&Path>) -> CommandResult {
                 failed = Some(fault);
             }
         }
+
         // Mounts and devices went away with the namespaces; the images are plain files.
         for dir in remove_temporary_dirs(&run).map_err(CommandError::file("clean up", &run))? {
             output::line(format!("removed {}", dir.display()));
             undone += 1;
         }
     }
+
     if let Some(fault) = failed {
         return Err(fault);
     }
+
     if undone == 0 {
         output::line("nothing was left behind");
     }

@@ -52,6 +52,7 @@ pub(crate) fn plan(
         keep_going: false,
         is_quiet: options.quiet,
     };
+
     if matches!(plan.target, TargetKind::Attached(_))
         && plan.scenario.workload.transactions.is_some()
     {
@@ -60,6 +61,7 @@ pub(crate) fn plan(
             plan.scenario.name
         )));
     }
+
     apply_options(plan, options)
 }
 
@@ -68,8 +70,12 @@ pub(crate) fn plan(
 pub(super) fn apply_options(mut plan: Plan, options: &RunOptions) -> Result<Plan, CommandError> {
     let scenario = &mut plan.scenario;
     if let (Some(shards), TargetKind::Chronik { .. }) = (&options.shards, &plan.target) {
-        (scenario.cluster.settings).insert("node.shards".to_owned(), shards.clone());
+        scenario
+            .cluster
+            .settings
+            .insert("node.shards".to_owned(), shards.clone());
     }
+
     let is_needed = scenario.faults().any(Fault::needs_security);
     scenario.cluster.secure |= options.secure || is_needed;
     let obstacle = match plan.target {
@@ -86,6 +92,7 @@ pub(super) fn apply_options(mut plan: Plan, options: &RunOptions) -> Result<Plan
         }
         _ => return Ok(plan),
     };
+
     Err(CommandError::Usage(format!(
         "{} cannot run secured: {obstacle}",
         scenario.name
@@ -112,11 +119,13 @@ pub(super) fn execute(plan: &Plan, run_dir: &Path) -> Result<(), CommandError> {
     fs::write(&scenario, plan.scenario.to_toml())
         .map_err(CommandError::file("write", &scenario))?;
     plan.write(run_dir)?;
+
     // The janitor process cleans up after the run; the stage process creates the namespaces and starts the worker.
     let janitor = Janitor::start(run_dir).map_err(CommandError::Processes)?;
-    let stdin = match plan.holds {
-        true => Stdio::inherit(),
-        false => Stdio::null(),
+    let stdin = if plan.holds {
+        Stdio::inherit()
+    } else {
+        Stdio::null()
     };
     let status = start_stage(run_dir, stdin).and_then(|stage| await_exit(stage, plan));
     let cleaned = janitor.finish().map_err(CommandError::Processes)?;
@@ -132,6 +141,7 @@ fn await_exit(mut stage: Child, plan: &Plan) -> io::Result<ExitStatus> {
     if plan.holds {
         return stage.wait();
     }
+
     let timeout = plan.scenario.duration.0 + plan.scenario.expect.final_max.0 + TEARDOWN_MAX;
     let ended = wait::until("the end of the run", timeout, || {
         stage.try_wait().transpose()
@@ -163,12 +173,14 @@ pub(crate) fn show(verdict: &Verdict, run_dir: &Path) {
             .recovery_ms
             .map_or("?".to_owned(), |ms| ms.to_string()),
     ));
+
     if verdict.skipped_faults > 0 {
         output::line(format!(
             "  stopped at the first violation; {} faults were skipped",
             verdict.skipped_faults
         ));
     }
+
     show_anomalies(verdict);
     for missed in &verdict.liveness_failures {
         output::line(format!("  too slow: {missed}"));
@@ -176,11 +188,13 @@ pub(crate) fn show(verdict: &Verdict, run_dir: &Path) {
     for no_effect in &verdict.inconclusive_reasons {
         output::line(format!("  inconclusive: {no_effect}"));
     }
+
     if verdict.outcome == Outcome::Inconclusive {
         output::line(
             "  no violation was found, but this run proves nothing; repeat it on an idle machine or with a longer --duration",
         );
     }
+
     let count = |status: Status| {
         verdict
             .checks
@@ -188,6 +202,7 @@ pub(crate) fn show(verdict: &Verdict, run_dir: &Path) {
             .filter(|check| check.status == status)
             .count()
     };
+
     if !verdict.checks.is_empty() {
         output::line(format!(
             "  checks: {} held, {} violated, {} with warnings, {} not checked in this run; the report lists them",
@@ -197,18 +212,21 @@ pub(crate) fn show(verdict: &Verdict, run_dir: &Path) {
             count(Status::NotChecked)
         ));
     }
+
     output::line(format!("  {}", run_dir.join("report.html").display()));
 }
 
 /// Prints what each kind of anomaly means, with its first cases; violations come before warnings.
 fn show_anomalies(verdict: &Verdict) {
     const CASES_MAX: usize = 3;
+
     let mut checks: Vec<_> = verdict
         .checks
         .iter()
         .filter(|check| verdict.totals.contains_key(&check.name))
         .collect();
     checks.sort_by_key(|check| check.status);
+
     for check in checks {
         output::line(format!("  {}", check.describe()));
         let mut cases: Vec<_> = verdict
@@ -217,6 +235,7 @@ fn show_anomalies(verdict: &Verdict) {
             .filter(|case| case.anomaly == check.name)
             .collect();
         cases.sort_by_key(|case| case.severity != "error");
+
         for case in cases.into_iter().take(CASES_MAX) {
             let place = case
                 .partition
@@ -295,5 +314,6 @@ pub(super) fn create_run_dir(out: &Path, name: &str) -> Result<PathBuf, CommandE
             Err(source) => return Err(CommandError::file("create", path)(source)),
         }
     }
+
     unreachable!("the loop returns at the first unused directory name")
 }

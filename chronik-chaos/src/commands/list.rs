@@ -21,6 +21,7 @@ pub(crate) fn list(tag: Option<&str>) -> CommandResult {
             scenario.summary
         ));
     }
+
     if tag.is_none() {
         output::line("faults");
         for fault in Fault::ALL {

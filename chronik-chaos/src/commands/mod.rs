@@ -68,10 +68,9 @@ impl CommandError {
     }
 
     fn file(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
-        let path = path.into();
         move |source| CommandError::File {
             action,
-            path,
+            path: path.into(),
             source,
         }
     }

@@ -26,9 +26,11 @@ pub(crate) fn replay(run_dir: &Path, times: u32, options: &RunOptions) -> Comman
         hits += u32::from(reproduces(&verdict, &first, &wanted));
         outcomes.push(verdict.outcome);
     }
+
     if times == 0 {
         return Err(CommandError::Usage("--times must be at least 1".into()));
     }
+
     output::line(format!(
         "{hits} of {times} runs reproduced the original outcome: {}",
         first.outcome.name()
@@ -43,9 +45,10 @@ pub(crate) fn again(
     options: &RunOptions,
 ) -> Result<Plan, CommandError> {
     let names_target = options.server.is_some() || options.target != TargetName::Chronik;
-    let same = match names_target {
-        true => plan(&before.scenario, Some(before.seed), None, options)?,
-        false => before.clone(),
+    let same = if names_target {
+        plan(&before.scenario, Some(before.seed), None, options)?
+    } else {
+        before.clone()
     };
     let again = Plan {
         schedule: Some(injections),

@@ -16,6 +16,7 @@ pub(crate) fn run(arguments: &RunArguments) -> CommandResult {
     {
         return super::soak::soak(scenario, spec, arguments);
     }
+
     let campaign = Campaign::open(&name_of(arguments), options)?;
     let scenarios = campaign.sample(scenarios, arguments.sample);
     let mut all = Vec::new();
@@ -29,11 +30,13 @@ pub(crate) fn run(arguments: &RunArguments) -> CommandResult {
                     ..plan(scenario, arguments.seed, None, options)?
                 };
                 if !options.quiet {
-                    let (name, target) = (&scenario.name, plan.target.name());
+                    let name = &scenario.name;
+                    let target = plan.target.name();
                     output::stderr_line(format!("{name} on {target}, seed {}", plan.seed));
                 }
                 Ok(plan)
             })?;
+
             if arguments.json {
                 let verdict = serde_json::to_string(&ended.verdict);
                 output::line(verdict.expect("a verdict always serializes"));
@@ -43,6 +46,7 @@ pub(crate) fn run(arguments: &RunArguments) -> CommandResult {
             all.push(ended);
         }
     }
+
     if all.len() > 1 && !arguments.json {
         campaign.print_summary(&all);
     }
@@ -88,11 +92,13 @@ fn chosen(arguments: &RunArguments) -> Result<Vec<Scenario>, CommandError> {
             output::stderr_line(format!("skipping {text}"));
             continue;
         }
+
         if let Some(nodes) = arguments.nodes {
             scenario.cluster.nodes = nodes;
             scenario.cluster.rf = scenario.cluster.rf.min(nodes);
             scenario.cluster.min_isr = scenario.cluster.min_isr.min(scenario.cluster.rf);
         }
+
         // Set here too, so that a soak is not resumed with the other choice.
         scenario.cluster.secure |= arguments.options.secure;
         if let Some(duration) = arguments.duration {
@@ -100,6 +106,7 @@ fn chosen(arguments: &RunArguments) -> Result<Vec<Scenario>, CommandError> {
         }
         scenarios.push(scenario);
     }
+
     Ok(scenarios)
 }
 
@@ -115,6 +122,7 @@ pub(crate) fn suite(tag: &str) -> Result<Vec<String>, CommandError> {
             names.push(builtin.name.to_owned());
         }
     }
+
     if names.is_empty() {
         return Err(CommandError::Usage(format!(
             "no built-in scenario has the tag `{tag}`"

@@ -34,6 +34,7 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> Comm
             "this run passed; there is nothing to shrink".into(),
         ));
     }
+
     let wanted = classes(&first);
     let deadline = Instant::now() + within.0;
     let has_time_left = || Instant::now() < deadline;
@@ -46,6 +47,7 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> Comm
         runs += 1;
         Ok(reproduces(&verdict, &first, &wanted).then_some(dir))
     };
+
     let mut best = Facts::read(run_dir)?.injections;
     // Faults are recorded in the order in which they were healed.
     best.sort_by_key(|injection| injection.at_ns);
@@ -53,11 +55,13 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> Comm
     for _ in 0..SURVEY_RUNS {
         hits += u32::from(try_once(&best)?.is_some());
     }
+
     let tries = tries_for(hits);
     output::line(format!(
         "{} faults, {hits} of {SURVEY_RUNS} runs reproduced the violation; {tries} tries for each removal",
         best.len()
     ));
+
     let mut chunk = best.len().div_ceil(2);
     while chunk > 0 && has_time_left() {
         let mut from = 0;
@@ -74,6 +78,7 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> Comm
         }
         chunk /= 2;
     }
+
     // The removed faults have left long gaps between the remaining ones.
     let closer = closer_together(&best);
     if closer != best
@@ -82,6 +87,7 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> Comm
     {
         (best, best_dir) = (closer, dir);
     }
+
     output::line(format!("{} faults are left after {runs} runs:", best.len()));
     for injection in &best {
         output::line(format!(
@@ -89,6 +95,7 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> Comm
             injection.id, injection.fault, injection.nodes
         ));
     }
+
     let (verdict, _) = compute_verdict(
         &best_dir,
         first_plan.target.contract(),
@@ -135,7 +142,8 @@ fn needed(injections: &[Injection]) -> Span {
 
 /// The same faults with the pauses between them cut to what a cluster needs to recover.
 fn closer_together(injections: &[Injection]) -> Vec<Injection> {
-    let (mut saved_ns, mut quiet_since_ns) = (0, 0);
+    let mut saved_ns = 0;
+    let mut quiet_since_ns = 0;
     let mut closer = injections.to_vec();
     for injection in &mut closer {
         let pause_ns = injection.at_ns.saturating_sub(quiet_since_ns);
@@ -144,6 +152,7 @@ fn closer_together(injections: &[Injection]) -> Vec<Injection> {
         quiet_since_ns = quiet_since_ns.max(end_ns);
         injection.at_ns -= saved_ns;
     }
+
     closer
 }
 

@@ -32,16 +32,19 @@ pub(super) fn soak(scenario: &Scenario, spec: &Soak, arguments: &RunArguments) -
         let usage = "a soak needs `--target chronik`, and a replica of each topic on every node";
         return Err(CommandError::Usage(usage.into()));
     }
+
     let dir = match numbered_dirs(&options.out, &scenario.name).pop() {
         Some(latest) if options.resume => latest,
         _ => create_run_dir(&options.out, &scenario.name)?,
     };
     check_fingerprint(&dir, scenario, options)?;
+
     let mut parts = Vec::new();
     for part_dir in numbered_dirs(&dir, "part") {
         clean_up(&part_dir)?;
         parts.push(read_part(&part_dir)?);
     }
+
     let done: Duration = parts.iter().map(|part| part.tally.elapsed).sum();
     let left = Duration::from_secs(
         scenario
@@ -51,6 +54,7 @@ pub(super) fn soak(scenario: &Scenario, spec: &Soak, arguments: &RunArguments) -
             .as_secs_f64()
             .ceil() as u64,
     );
+
     let mut ran = Ok(());
     if !left.is_zero() && !parts.iter().any(Part::ends_the_soak) {
         let scenario = Scenario {
@@ -66,10 +70,13 @@ pub(super) fn soak(scenario: &Scenario, spec: &Soak, arguments: &RunArguments) -
             },
             ..plan(&scenario, arguments.seed, None, options)?
         };
+
         if !options.quiet {
-            let (name, number) = (&scenario.name, parts.len() + 1);
+            let name = &scenario.name;
+            let number = parts.len() + 1;
             output::stderr_line(format!("{name}, part {number}, seed {}", plan.seed));
         }
+
         let part_dir = create_run_dir(&dir, "part")?;
         ran = execute(&plan, &part_dir);
         let mut part = read_part(&part_dir)?;
@@ -81,8 +88,10 @@ pub(super) fn soak(scenario: &Scenario, spec: &Soak, arguments: &RunArguments) -
             let path = part_dir.join(TALLY);
             write_json(&path, &part.tally).map_err(CommandError::file("write", &path))?;
         }
+
         parts.push(part);
     }
+
     let result = SoakResult::judge(spec, &parts);
     // A part without a result cannot pass, but must not hide a failure either.
     match ran {
@@ -90,12 +99,15 @@ pub(super) fn soak(scenario: &Scenario, spec: &Soak, arguments: &RunArguments) -
         Err(failed) => output::stderr_line(output::chain(&failed)),
         Ok(()) => {}
     }
-    let (path, figures) = (dir.join("result.json"), options.out.join("figures.json"));
+
+    let path = dir.join("result.json");
+    let figures = options.out.join("figures.json");
     write_json(&path, &result).map_err(CommandError::file("write", &path))?;
     write_json(&figures, &result.figures).map_err(CommandError::file("write", &figures))?;
-    output::line(match arguments.json {
-        true => serde_json::to_string(&result).expect("a result always serializes"),
-        false => format!("{}\n  {}", result.summary(&scenario.name), path.display()),
+    output::line(if arguments.json {
+        serde_json::to_string(&result).expect("a result always serializes")
+    } else {
+        format!("{}\n  {}", result.summary(&scenario.name), path.display())
     });
     Ok(result.outcome.exit_code())
 }
@@ -109,6 +121,7 @@ fn check_fingerprint(
     let TargetKind::Chronik { server } = target(options)? else {
         return Ok(());
     };
+
     let program = fs::read(&server).map_err(CommandError::file("read", &server))?;
     let scenario = Scenario {
         duration: Span(Duration::ZERO),
@@ -119,6 +132,7 @@ fn check_fingerprint(
         body_hash(scenario.to_toml().as_bytes()),
     ];
     let path = dir.join("fingerprint.json");
+
     match read_or_default::<Option<[u64; 2]>>(&path)? {
         None => write_json(&path, &fingerprint).map_err(CommandError::file("write", &path)),
         Some(stored) if stored == fingerprint => Ok(()),

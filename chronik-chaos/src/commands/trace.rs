@@ -24,6 +24,7 @@ pub(crate) fn trace(run_dir: &Path, offset: &str) -> CommandResult {
         let (line, event) = event.map_err(crate::verdict::VerdictError::from)?;
         trace.observe(line, &event);
     }
+
     // A batch that was never acknowledged can only be identified after its records were read, hence a second pass.
     let mut lines = trace.lines.clone();
     for event in Reader::new(BufReader::new(open()?)) {
@@ -32,6 +33,7 @@ pub(crate) fn trace(run_dir: &Path, offset: &str) -> CommandResult {
             lines.push(line);
         }
     }
+
     lines.sort_unstable();
     lines.dedup();
     for (number, line) in (1u64..).zip(BufReader::new(open()?).lines()) {
@@ -40,6 +42,7 @@ pub(crate) fn trace(run_dir: &Path, offset: &str) -> CommandResult {
             output::line(format!("{number:>8}  {line}"));
         }
     }
+
     Ok(0)
 }
 

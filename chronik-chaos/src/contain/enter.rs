@@ -38,6 +38,7 @@ pub(crate) struct Janitor {
 impl Janitor {
     pub(crate) fn start(run_dir: &Path) -> io::Result<Janitor> {
         use std::os::unix::process::CommandExt;
+
         let (watched, alive) = io::pipe()?;
         let child = reexec(JANITOR, run_dir)?
             .stdin(watched)
@@ -116,7 +117,8 @@ pub(crate) fn run_stage(
     sharing: Sharing,
 ) -> io::Result<ExitStatus> {
     die_with(parent_process.parse().ok())?;
-    let (user, group) = (getuid(), getgid());
+    let user = getuid();
+    let group = getgid();
     let mut flags = UnshareFlags::NEWNS;
     if sharing != Sharing::Processes {
         flags |= UnshareFlags::NEWPID;
@@ -127,12 +129,14 @@ pub(crate) fn run_stage(
     if !user.is_root() || !may_mount() {
         flags |= UnshareFlags::NEWUSER;
     }
+
     sys::unshare(flags)?;
     if flags.contains(UnshareFlags::NEWUSER) {
         fs::write("/proc/self/setgroups", "deny")?;
         fs::write("/proc/self/uid_map", format!("0 {} 1", user.as_raw()))?;
         fs::write("/proc/self/gid_map", format!("0 {} 1", group.as_raw()))?;
     }
+
     // Keep mounts made here from propagating to other namespaces.
     mount_change(
         "/",
@@ -161,6 +165,7 @@ fn die_with(parent: Option<u32>) -> io::Result<()> {
     let Some(parent) = parent else {
         return Ok(());
     };
+
     let is_there =
         getppid().is_some_and(|found| found.as_raw_nonzero().get().cast_unsigned() == parent);
     if is_there {

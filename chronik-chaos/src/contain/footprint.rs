@@ -42,6 +42,7 @@ impl Footprint {
         let mut left = Vec::new();
         let processes = processes_of(&self.run_dir).into_iter();
         left.extend(processes.map(|(pid, command)| format!("process {pid}: {command}")));
+
         for pid in all_processes() {
             let namespaces = namespaces_of(pid);
             let held = namespaces.intersection(&self.namespaces).next();
@@ -50,12 +51,14 @@ impl Footprint {
             let mounts = mounts.lines().filter(|line| line.contains(&mark));
             left.extend(mounts.map(|line| format!("mount {line}")));
         }
+
         for device in entries(Path::new("/sys/block")) {
             let backing = fs::read_to_string(device.join("loop/backing_file"));
             if backing.is_ok_and(|file| file.contains(&mark)) {
                 left.push(format!("loop device {}", device.display()));
             }
         }
+
         let cgroups = self.cgroups.iter().filter(|cgroup| cgroup.exists());
         left.extend(cgroups.map(|cgroup| format!("control group {}", cgroup.display())));
         let pending = UndoLog::of(&self.run_dir).pending().unwrap_or_default();
@@ -64,6 +67,7 @@ impl Footprint {
                 .iter()
                 .map(|action| format!("pending undo action: {action:?}")),
         );
+
         let disks = self.run_dir.join(DISKS);
         left.extend(
             disks

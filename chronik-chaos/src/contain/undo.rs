@@ -83,6 +83,7 @@ impl UndoLog {
             other => other?,
         };
         let mut open = Vec::new();
+
         // A line that was cut off was never relied on.
         for line in text.lines().flat_map(serde_json::from_str) {
             match line {
@@ -94,22 +95,25 @@ impl UndoLog {
                 }
             }
         }
+
         Ok(open)
     }
 
     /// Returns the control groups named by pending actions.
     pub(crate) fn cgroups(&self) -> Vec<PathBuf> {
         let pending = self.pending().unwrap_or_default().into_iter();
-        let cgroup = |action| match action {
-            UndoAction::RemoveCgroup(path) => Some(path),
-            _ => None,
-        };
-        pending.filter_map(cgroup).collect()
+        pending
+            .filter_map(|action| match action {
+                UndoAction::RemoveCgroup(path) => Some(path),
+                _ => None,
+            })
+            .collect()
     }
 
     /// Runs every pending action, latest first, deletes the log and returns what was undone. Idempotent.
     pub(crate) fn finish(&self) -> io::Result<Vec<String>> {
-        let (mut undone, mut failed) = (Vec::new(), None);
+        let mut undone = Vec::new();
+        let mut failed = None;
         for action in self.pending()?.into_iter().rev() {
             match action.execute() {
                 Ok(done) => undone.extend(done),
@@ -120,9 +124,11 @@ impl UndoLog {
             }
             self.mark_done(action)?;
         }
+
         if let Some(error) = failed {
             return Err(error);
         }
+
         match fs::remove_file(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(undone),
@@ -152,11 +158,12 @@ impl UndoAction {
             }
             UndoAction::Run(command) => {
                 let status = Command::new("sh").args(["-c", command]).status()?;
-                match status.success() {
-                    true => Ok(Some(format!("ran `{command}`"))),
-                    false => Err(io::Error::other(format!(
+                if status.success() {
+                    Ok(Some(format!("ran `{command}`")))
+                } else {
+                    Err(io::Error::other(format!(
                         "`{command}` exited with {status}"
-                    ))),
+                    )))
                 }
             }
             UndoAction::RemoveTopic {
@@ -166,11 +173,12 @@ impl UndoAction {
                 let user =
                     read_client_config(client_config.as_deref()).map_err(io::Error::other)?;
                 let nodes: Vec<_> = addresses.iter().map(|address| user.at(address)).collect();
-                match remove_topic(&nodes) {
-                    true => Ok(Some(format!("removed the topic `{TOPIC}`"))),
-                    false => Err(io::Error::other(format!(
+                if remove_topic(&nodes) {
+                    Ok(Some(format!("removed the topic `{TOPIC}`")))
+                } else {
+                    Err(io::Error::other(format!(
                         "the topic `{TOPIC}` could not be removed"
-                    ))),
+                    )))
                 }
             }
         }
@@ -190,11 +198,13 @@ mod tests {
         log.register(UndoAction::RemoveCgroup(cgroup.clone()))
             .unwrap();
         assert_eq!(log.cgroups(), [cgroup]);
+
         let trace = dir.path().join("trace");
         let start = |word: &str| UndoAction::Run(format!("echo {word} >> {}", trace.display()));
         for word in ["first", "healed", "second"] {
             log.register(start(word)).unwrap();
         }
+
         log.mark_done(start("healed")).unwrap();
         let mut file = OpenOptions::new().append(true).open(&log.path).unwrap();
         file.write_all(b"{\"promised\":{\"run\":\"echo cut")

@@ -40,15 +40,18 @@ impl Layers {
         };
         fs::create_dir_all(&layers.outer)?;
         fs::create_dir_all(mount_point)?;
+
         // Sparse: only what the node actually writes takes space on this machine.
         let outer_bytes = bytes + bytes / OUTER_EXTRA_DIVISOR + OUTER_EXTRA_BYTES;
         File::create(&layers.outer_image)?.set_len(outer_bytes)?;
         make_ext4(&layers.outer_image)?;
         mount_image(&layers.outer_image, &layers.outer)?;
+
         let inner_image = File::create(layers.inner_image())?;
         fallocate(&inner_image, FallocateFlags::empty(), 0, bytes)?;
         make_ext4(&layers.inner_image())?;
         layers.mount_inner()?;
+
         // Created by the kernel; a node would treat it as foreign data.
         let _ = fs::remove_dir(mount_point.join("lost+found"));
         layers.write_canary()?;
@@ -190,6 +193,7 @@ fn make_ext4(image: &Path) -> io::Result<()> {
         .arg(image)
         .stdin(Stdio::null())
         .output()?;
+
     if output.status.success() {
         return Ok(());
     }

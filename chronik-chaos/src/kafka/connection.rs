@@ -178,6 +178,7 @@ mod tests {
         node.observe_error(&ClientError::Tls(format!("the certificate {EXPIRED}")));
         user.expecting_refusals().note_refusal("too early".into());
         assert_eq!(user.take_refusal(), None);
+
         node.observe_error(&ClientError::Authentication("first".into()));
         node.observe_error(&ClientError::Tls("second".into()));
         let expected = "node:1: authentication failed: first";

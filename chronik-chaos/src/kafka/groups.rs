@@ -58,6 +58,7 @@ pub(crate) fn find_coordinator(
         .with_key_type(key_type)
         .with_key(text(key));
     let response = connection.call(2, &request, timeout)?;
+
     Ok(
         (connection.observe(response.error_code) == 0).then(|| Broker {
             id: response.node_id.0,
@@ -90,6 +91,7 @@ pub(crate) fn join_group(
         .with_protocols(vec![protocol]);
     let response = connection.call(5, &request, timeout)?;
     let members = response.members.iter();
+
     Ok(Joined {
         error: connection.observe(response.error_code),
         generation: response.generation_id,
@@ -196,6 +198,7 @@ pub(crate) fn committed_offsets(
     if connection.observe(response.error_code) != 0 {
         return Ok(Err(response.error_code));
     }
+
     let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
     let offsets = partitions.map(|partition| {
         let offset = u64::try_from(partition.committed_offset).ok();

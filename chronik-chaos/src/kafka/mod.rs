@@ -58,7 +58,8 @@ pub(crate) fn call_any(
     done: i16,
     call: impl Fn(&mut Connection) -> Result<i16, ClientError>,
 ) -> Result<(), String> {
-    let (mut nodes, mut last_error) = (nodes.iter().cycle(), String::new());
+    let mut nodes = nodes.iter().cycle();
+    let mut last_error = String::new();
     let accepted = wait::until("a node to accept the request", RETRY_TIMEOUT, || {
         let connected = nodes.next()?.connect(CALL_TIMEOUT);
         last_error = match connected.and_then(|mut connection| call(&mut connection)) {

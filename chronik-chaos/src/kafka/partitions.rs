@@ -83,16 +83,19 @@ impl Fetched {
             if header.compression()? != Compression::None {
                 return Err(RecordsError::Malformed("compression"));
             }
+
             while let Some((_, producer_id)) =
                 aborted.next_if(|(first, _)| *first <= header.base_offset)
             {
                 aborted_producers.insert(producer_id);
             }
+
             if Marker::read(&header, bytes).is_some_and(|marker| !marker.is_commit) {
                 aborted_producers.remove(&header.producer_id);
             } else if header.is_transactional() && aborted_producers.contains(&header.producer_id) {
                 continue;
             }
+
             for record in chronik_records::records(&header, &bytes[HEADER_LEN..]) {
                 let record = record?;
                 let offset = header.base_offset.checked_add(record.offset_delta.into());
@@ -105,6 +108,7 @@ impl Fetched {
                 });
             }
         }
+
         Ok(records)
     }
 
@@ -152,6 +156,7 @@ pub(crate) fn produce_all(
             .with_name(topic_name(topic))
             .with_partition_data(vec![partition])
     });
+
     let request = ProduceRequest::default()
         .with_transactional_id(None)
         .with_acks(acks)
@@ -225,7 +230,8 @@ pub(crate) fn fetch_committed(
     max_wait: Duration,
     timeout: Duration,
 ) -> Result<Fetched, ClientError> {
-    let (positions, limits) = ([(partition, offset)], (max_bytes, max_bytes));
+    let positions = [(partition, offset)];
+    let limits = (max_bytes, max_bytes);
     first(fetch_with(
         connection,
         Isolation::Committed,
@@ -253,6 +259,7 @@ fn fetch_with(
             .with_topic(topic_name(topic))
             .with_partitions(vec![partition])
     });
+
     let request = FetchRequest::default()
         .with_replica_id(CONSUMER)
         .with_max_wait_ms(millis(max_wait))
@@ -275,6 +282,7 @@ fn fetch_with(
                 ..Fetched::default()
             });
         }
+
         let partition = first(topics.remove(&topic_name(topic)).unwrap_or_default())?;
         let aborted = partition.aborted_transactions.iter().flatten();
         Ok(Fetched {
@@ -392,6 +400,7 @@ mod tests {
             }
             .build(7, 0, 5)
         };
+
         let mut batches = [
             data(7),
             marker(true),
@@ -400,11 +409,13 @@ mod tests {
             marker(false),
             data(7),
         ];
+
         for (offset, batch) in (0..).zip(&mut batches) {
             chronik_records::batch::assign_offset(batch, offset, 0);
         }
         let mut fetched = fetched(&batches.concat());
         fetched.aborted = vec![(2, 7)];
+
         let records = fetched.records().unwrap();
         let visible = records.iter().filter(|record| !record.is_control);
         assert_eq!(

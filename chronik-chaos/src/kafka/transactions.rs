@@ -153,6 +153,7 @@ impl Session {
         if self.dialect == Dialect::New {
             (next.producer_id, next.epoch) = (response.producer_id.0, response.producer_epoch);
         }
+
         Ok((connection.observe(response.error_code), next))
     }
 
@@ -181,6 +182,7 @@ pub(crate) fn stable_offset(
     if connection.observe(response.error_code) != error_code::NONE {
         return Ok((response.error_code, None));
     }
+
     let result = first(first(response.topics)?.partitions)?;
     Ok((
         connection.observe(result.error_code),

@@ -43,6 +43,7 @@ pub(crate) fn create_user(nodes: &[Endpoint], user: &User, grants: &[Grant]) -> 
     else {
         return Err("the user has no password".into());
     };
+
     // The ACLs come first, so that a node that accepts the login has them too.
     let acls = grants.iter().flat_map(|grant| acls_for(name, *grant));
     let request = CreateAclsRequest::default().with_creations(acls.collect());
@@ -52,6 +53,7 @@ pub(crate) fn create_user(nodes: &[Endpoint], user: &User, grants: &[Grant]) -> 
         let failed = codes.find(|code| *code != error_code::NONE);
         Ok(connection.observe(failed.unwrap_or(error_code::NONE)))
     })?;
+
     let salted = SaltedPassword::new(Hash::Sha256, password, DEFAULT_ITERATIONS)
         .map_err(|error| error.to_string())?;
     let upsertion = ScramCredentialUpsertion::default()
@@ -64,6 +66,7 @@ pub(crate) fn create_user(nodes: &[Endpoint], user: &User, grants: &[Grant]) -> 
     call_any(nodes, error_code::NONE, |connection| {
         alter_user(connection, &request)
     })?;
+
     nodes.iter().try_for_each(|node| {
         let node = user.expecting_refusals().at(&node.address);
         let log_in = || node.connect(CALL_TIMEOUT).ok().map(drop);
@@ -98,6 +101,7 @@ fn acls_for(user: &str, grant: Grant) -> Vec<AclCreation> {
         Grant::Group(name) => (GROUP, LITERAL, name, &[READ][..]),
         Grant::TransactionalIdPrefix(prefix) => (TRANSACTIONAL_ID, PREFIXED, prefix, &[WRITE][..]),
     };
+
     let allow = |operation: &i8| {
         AclCreation::default()
             .with_resource_type(resource_type)

@@ -55,6 +55,7 @@ pub(super) fn mount(world: &mut World, active: &Active) -> Result<Option<Proof>,
     if !away.exists() {
         return Ok(None);
     }
+
     // A mount hides what was written meanwhile.
     let moved = match fs::remove_dir_all(&bucket) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -63,6 +64,7 @@ pub(super) fn mount(world: &mut World, active: &Active) -> Result<Option<Proof>,
     if let Err(error) = moved {
         return Ok(Some(Err(format!("cannot put the bucket back: {error}"))));
     }
+
     let uploaded = world.on_client_host(|world| {
         wait::until("the upload of the backlog", TIMEOUT, || {
             let series = ["chronik_tier_failing", "chronik_tier_backlog_bytes"];
@@ -70,6 +72,7 @@ pub(super) fn mount(world: &mut World, active: &Active) -> Result<Option<Proof>,
         })
         .map_err(|late| late.to_string())
     });
+
     Ok(Some(match uploaded {
         Ok(()) => Ok("the backlog was uploaded afterwards".to_owned()),
         Err(late) => Err(world.report_liveness_failure(&late)),

@@ -37,10 +37,12 @@ fn replace_ca(world: &mut World, victims: &[u32]) -> Proof {
             "n{number} is not a target or has another fault, but a new CA needs all nodes"
         ));
     }
+
     let nodes: Vec<u32> = world.target.nodes.iter().map(|node| node.number).collect();
     change_files(world, |secrets| secrets.trust_both())?;
     load_files(world, &nodes, None)?;
     change_files(world, Secrets::switch_issuer)?;
+
     let replaced = replace_certificates(world, &nodes)?;
     change_files(world, |secrets| secrets.trust_only_issuer())?;
     load_files(world, &nodes, None)?;
@@ -82,6 +84,7 @@ fn offer_expired(world: &mut World, number: u32) -> Proof {
             "n{number} refused an expired certificate on all ports"
         ));
     };
+
     let text = format!("the listener {} did not refuse it", port.name);
     world.report_violation(number, EXPIRED_CERTIFICATE_LOADED, text.clone());
     Ok(text)
@@ -90,15 +93,16 @@ fn offer_expired(world: &mut World, number: u32) -> Proof {
 fn install_short_lived(world: &mut World, number: u32, lifetime: Duration) -> Proof {
     let validity = Validity::lasting(lifetime);
     issue(world, number, validity)?;
-    match reload(world, number)?
+    if !reload(world, number)?
         .iter()
         .all(|port| uses(port, validity))
     {
-        true => Ok(format!("n{number} loaded a certificate for {lifetime:?}")),
-        false => Err(format!(
+        return Err(format!(
             "n{number} did not load a certificate for {lifetime:?}; try a longer `delay`"
-        )),
+        ));
     }
+
+    Ok(format!("n{number} loaded a certificate for {lifetime:?}"))
 }
 
 /// Gives each node a valid certificate again, without a restart.
@@ -114,20 +118,24 @@ pub(super) fn renew(world: &mut World, active: &Active) -> Result<Option<Proof>,
             .delay
             .is_some_and(|delay| delay.0 < OUTLASTS_RUN)
         {
-            proofs.push(match has_run_out {
-                true => Ok(format!("clients refused n{number} when it ran out")),
-                false => Err(format!("clients did not refuse n{number}")),
+            proofs.push(if has_run_out {
+                Ok(format!("clients refused n{number} when it ran out"))
+            } else {
+                Err(format!("clients did not refuse n{number}"))
             });
         }
+
         let validity = valid_for_years(1);
         let issued = issue(world, number, validity);
         if has_run_out {
             // Its admin port is refused too.
             world.target.node(number).hang_up()?;
         }
+
         let loaded = issued.and_then(|()| load_files(world, &[number], Some(validity)));
         proofs.push(loaded.map(|()| format!("n{number} loaded a valid one")));
     }
+
     Ok(Some(join_proofs(proofs)))
 }
 

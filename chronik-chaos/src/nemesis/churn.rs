@@ -35,9 +35,10 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
     let replicas = i16::try_from(world.target.nodes.len().min(3)).expect("at most three");
     let lifetime = active.with.delay.unwrap_or_default().0;
     for number in &active.victims.nodes {
-        let (endpoint, number) = (world.target.node(*number).endpoint.clone(), *number);
-        let (should_stop, completed) =
-            (Arc::clone(&churn.should_stop), Arc::clone(&churn.completed));
+        let endpoint = world.target.node(*number).endpoint.clone();
+        let number = *number;
+        let should_stop = Arc::clone(&churn.should_stop);
+        let completed = Arc::clone(&churn.completed);
         let work = move || {
             churn_topics(
                 &endpoint,
@@ -53,6 +54,7 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
             .threads
             .push(thread.map_err(Active::node_error("start the topic churn", number))?);
     }
+
     active.state = FaultState::Churn(churn);
     Ok(())
 }
@@ -61,12 +63,14 @@ pub(super) fn end(active: Active) -> Result<Option<Proof>, NemesisError> {
     let FaultState::Churn(churn) = active.state else {
         return Ok(None);
     };
+
     churn.should_stop.store(true, Ordering::Relaxed);
     for thread in churn.threads {
         if let Err(panic) = thread.join() {
             std::panic::resume_unwind(panic);
         }
     }
+
     Ok(Some(match churn.completed.load(Ordering::Relaxed) {
         0 => Err("no topic was created and deleted".into()),
         completed => Ok(format!("{completed} topics created and deleted")),
@@ -85,6 +89,7 @@ fn churn_topics(
         if should_stop.load(Ordering::Relaxed) {
             return;
         }
+
         let name = format!("churn-{node}-{index}");
         let done = endpoint.connect(CALL_TIMEOUT).and_then(|mut connection| {
             let configs = &[("retention.bytes", RETENTION_BYTES.to_string())];
@@ -96,6 +101,7 @@ fn churn_topics(
                 configs,
                 CALL_TIMEOUT,
             )?;
+
             let created = Instant::now();
             sleep(PAUSE);
             while created.elapsed() < lifetime && !should_stop.load(Ordering::Relaxed) {
@@ -104,6 +110,7 @@ fn churn_topics(
             }
             delete_topic(&mut connection, &name, CALL_TIMEOUT)
         });
+
         if matches!(done, Ok(error_code::NONE)) {
             completed.fetch_add(1, Ordering::Relaxed);
         }

@@ -85,6 +85,7 @@ pub(super) fn set(world: &mut World, active: &mut Active) -> Result<(), NemesisE
             proofs.push(verify_offset(world, number, offset_ms));
         }
     }
+
     active.state = FaultState::Clocks(clocks);
     if !proofs.is_empty() {
         let proofs: Result<Vec<String>, String> = proofs.into_iter().collect();
@@ -98,6 +99,7 @@ pub(super) fn reset(world: &mut World, active: Active) -> Result<Option<Proof>, 
     let FaultState::Clocks(clocks) = active.state else {
         return Ok(None);
     };
+
     let mut proofs = Vec::new();
     for (number, clock) in clocks {
         if !is_proven {
@@ -108,6 +110,7 @@ pub(super) fn reset(world: &mut World, active: Active) -> Result<Option<Proof>, 
             .stop()
             .map_err(Active::node_error("set the clock", number))?;
     }
+
     if proofs.is_empty() {
         return Ok(None);
     }
@@ -129,6 +132,7 @@ impl FaultyClock {
         let Some(every) = changes else {
             return Ok(clock);
         };
+
         let update = move || {
             while !should_stop.load(Ordering::Relaxed) {
                 sleep(every);
@@ -175,6 +179,7 @@ fn verify_offset(world: &World, number: u32, expected_ms: i64) -> Proof {
             "n{number} has a clock offset of {actual_ms} ms instead of {expected_ms}; clock faults need a server built with the feature `chaos`"
         ));
     }
+
     Ok(format!(
         "n{number} reports a clock offset of {actual_ms} ms"
     ))
@@ -197,6 +202,7 @@ mod tests {
             ClockFault::of(&Parameters::default()),
             ClockFault::Jump(OFFSET_MS)
         );
+
         let strobe = ClockFault::of(&Parameters {
             offset_ms: Some(-500),
             period: Some(Span::from_ms(100)),
@@ -204,6 +210,7 @@ mod tests {
         });
         let offsets = [0, 99, 100, 200].map(|at| strobe.at(ms(at)).0);
         assert_eq!(offsets, [-500, -500, 0, -500]);
+
         let drift = ClockFault::Drift(100_000);
         assert_eq!(drift.at(ms(0)).0, 0);
         assert_eq!(drift.at(ms(10_000)).0, 1_000);

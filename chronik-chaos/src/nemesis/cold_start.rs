@@ -24,6 +24,7 @@ pub(super) fn restart_all(world: &mut World, active: &mut Active) -> Result<(), 
     for number in &order {
         world.target.node(*number).kill()?;
     }
+
     let mut proof = Ok(format!(
         "nodes {order:?} were killed and started {delay} apart, and each listened before the next one started"
     ));
@@ -40,13 +41,16 @@ pub(super) fn restart_all(world: &mut World, active: &mut Active) -> Result<(), 
             proof = Err(world.report_liveness_failure(&text));
         }
     }
+
     active.proof = Some(proof);
     Ok(())
 }
 
 fn await_listeners(world: &mut World, number: u32, timeout: Span) -> Result<(), String> {
     let node = world.target.node(number);
-    let (kafka, peer, admin) = (node.endpoint.clone(), node.peer, node.admin.clone());
+    let kafka = node.endpoint.clone();
+    let peer = node.peer;
+    let admin = node.admin.clone();
     let find_closed = || closed_listeners(&kafka, peer, &admin);
     let are_open = || find_closed().is_empty();
     let awaited =

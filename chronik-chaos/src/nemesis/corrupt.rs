@@ -32,7 +32,8 @@ pub(super) fn damage(
     active: &mut Active,
     lasts: Option<Duration>,
 ) -> Result<(), NemesisError> {
-    let (nodes, kind) = (active.victims.nodes.clone(), active.with.file);
+    let nodes = active.victims.nodes.clone();
+    let kind = active.with.file;
     let cold_bytes = range_end(nodes.len() - 1);
     for number in &nodes {
         if let Err(late) =
@@ -42,6 +43,7 @@ pub(super) fn damage(
             return Ok(());
         }
     }
+
     for number in &nodes {
         world.target.node(*number).stop()?;
     }
@@ -56,7 +58,9 @@ pub(super) fn damage(
         changes.push((number, change));
         world.target.node(number).start(world.network.as_ref())?;
     }
-    let (mut proofs, mut damaged) = (Vec::new(), Vec::new());
+
+    let mut proofs = Vec::new();
+    let mut damaged = Vec::new();
     for (number, change) in changes {
         let node = world.target.node(number);
         let text = format!("n{number}: {}, and the node", change.description);
@@ -68,11 +72,13 @@ pub(super) fn damage(
             damaged.push((number, change));
             continue;
         }
+
         node.kill()?;
         change
             .write(&change.original)
             .map_err(Active::node_error("modify a data file", number))?;
         node.start(world.network.as_ref())?;
+
         let text = format!("{text} refused to start");
         // Only bits at arbitrary positions may hit what a node cannot start without.
         if kind.is_some() {
@@ -80,12 +86,14 @@ pub(super) fn damage(
         }
         proofs.push(text);
     }
+
     if lasts.is_none() && kind.is_some() {
         for (number, _) in &damaged {
             // The same read is judged when the fault is healed.
             let _ = world.on_client_host(|world| read_replicas(world, *number));
         }
     }
+
     active.state = FaultState::Damaged(damaged);
     active.proof = Some(Ok(proofs.join(", ")));
     Ok(())
@@ -110,6 +118,7 @@ fn await_repair(world: &mut World, number: u32, change: &Change, with: &Paramete
             "n{number} is down, so its corruption was not checked"
         ));
     }
+
     let admin = world.target.node(number).admin.clone();
     let repaired = world.on_client_host(|world| {
         if let Some(served) = read_replicas(world, number)? {
@@ -127,6 +136,7 @@ fn await_repair(world: &mut World, number: u32, change: &Change, with: &Paramete
         })
         .map(Ok)
     });
+
     match repaired {
         Err(late) => {
             let text = format!("n{number} did not repair its damage: {late}");
@@ -157,7 +167,8 @@ fn read_replicas(world: &World, node: u32) -> Result<Option<String>, wait::Timed
     let partitions = view.partitions(TOPIC).iter();
     for partition in partitions.filter(|partition| partition.replicas.contains(&node.cast_signed()))
     {
-        let (index, mut offset) = (partition.index, 0);
+        let index = partition.index;
+        let mut offset = 0;
         let wrong = wait::until("the end of a partition", TIMEOUT, || {
             let mut connection = open()?;
             loop {
@@ -175,12 +186,14 @@ fn read_replicas(world: &World, node: u32) -> Result<Option<String>, wait::Timed
                 }
             }
         })?;
+
         if let Some(what) = wrong {
             return Ok(Some(format!(
                 "n{node} returns damaged data for {TOPIC}/{index} from offset {offset}: {what}"
             )));
         }
     }
+
     Ok(None)
 }
 
@@ -254,6 +267,7 @@ fn list_candidates(
         // Chronik's spare segments hold nothing.
         None => *len >= SECTOR_BYTES && !path.parent().is_some_and(|dir| dir.ends_with("pool")),
     });
+
     match kind {
         // The largest ones hold the log.
         None => files.sort_by_key(|(len, path)| (Reverse(*len), path.clone())),
@@ -267,6 +281,7 @@ fn list_candidates(
         // Older segments may have moved to cold files.
         Some(_) => files.sort_by_key(|(_, path)| Reverse(path.clone())),
     }
+
     files.truncate(if kind.is_none() { 2 } else { 1 });
     Ok(files)
 }
@@ -280,10 +295,8 @@ fn change_file(path: &Path, end: u64, with: &Parameters, rng: &mut Rng) -> io::R
     let sector_bytes = SECTOR_BYTES.min(end - sector);
     let (position, damaged, what) = match with.damage.unwrap_or(Damage::Flip) {
         Damage::Flip => {
-            let (mut bytes, bits) = (
-                read_range(path, from, end - from)?,
-                with.count.unwrap_or(BITS),
-            );
+            let mut bytes = read_range(path, from, end - from)?;
+            let bits = with.count.unwrap_or(BITS);
             for _ in 0..bits {
                 bytes[rng.below(end - from) as usize] ^= 1 << rng.below(8);
             }
@@ -312,6 +325,7 @@ fn change_file(path: &Path, end: u64, with: &Parameters, rng: &mut Rng) -> io::R
             });
         }
     };
+
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let change = Change {
         path: path.to_owned(),

@@ -28,6 +28,7 @@ pub(super) fn lose_disk(world: &mut World, active: &mut Active) -> Result<(), Ne
             "n{number} lost {removed} files and directories"
         )));
     }
+
     active.proof = Some(join_proofs(proofs));
     Ok(())
 }
@@ -38,12 +39,14 @@ pub(super) fn start_empty(
     active: &Active,
 ) -> Result<Option<Proof>, NemesisError> {
     let numbers: Vec<u32> = world.target.nodes.iter().map(|node| node.number).collect();
-    let has_data = |number: &u32| read_cluster_id(&world.target.node(*number).data_dir()).is_some();
-    let (survivors, lost): (Vec<u32>, Vec<u32>) = numbers.into_iter().partition(has_data);
+    let (survivors, lost): (Vec<u32>, Vec<u32>) = numbers
+        .into_iter()
+        .partition(|number| read_cluster_id(&world.target.node(*number).data_dir()).is_some());
     let mut proofs = Vec::new();
     if !survivors.is_empty() && survivors.len() <= lost.len() {
         proofs.push(recover_cluster(world, &survivors, &lost)?);
     }
+
     for number in &active.victims.nodes {
         if world.target.node(*number).release() {
             let ready = start_and_await_ready(world, *number)?;
@@ -62,11 +65,13 @@ fn recover_cluster(
     let TargetKind::Chronik { server } = world.target.kind.clone() else {
         unreachable!("the fault needs Chronik");
     };
+
     for node in &mut world.target.nodes {
         node.stop()?;
     }
     let plan = world.target.node(survivors[0]).data_dir();
     let plan = plan.with_file_name("heal.plan");
+
     // An earlier recovery may have left it.
     let _ = fs::remove_file(&plan);
     let lost: Vec<String> = lost.iter().map(u32::to_string).collect();
@@ -79,12 +84,14 @@ fn recover_cluster(
             run_within("chronik-server recover", &mut command, TIMEOUT).map(drop)
         })
     };
+
     // It is refused if the operator of a drill has recovered the cluster already.
     let recovered =
         run_on_survivors("plan", &[]).and_then(|()| run_on_survivors("apply", &consent));
     for number in survivors {
         world.target.node(*number).start(world.network.as_ref())?;
     }
+
     let mut proofs = vec![Ok(match recovered {
         Ok(()) => "the cluster was recovered".to_owned(),
         Err(refused) => refused.to_string(),
@@ -93,6 +100,7 @@ fn recover_cluster(
         let ready = start_and_await_ready(world, *number)?;
         proofs.push(ready.map(|()| format!("n{number} is ready")));
     }
+
     Ok(join_proofs(proofs))
 }
 
@@ -101,10 +109,12 @@ pub(super) fn swap_disk(world: &mut World, active: &mut Active) -> Result<(), Ne
     let mut proofs = Vec::new();
     for number in active.victims.nodes.clone() {
         let data = world.target.node(number).data_dir();
-        let (own, other) = (own_copy_of(&data), data.with_file_name("other-cluster"));
+        let own = own_copy_of(&data);
+        let other = data.with_file_name("other-cluster");
         for leftover in [&own, &other] {
             let _ = fs::remove_dir_all(leftover);
         }
+
         let foreign = form_other_cluster(&world.target, &other)?
             .node(number)
             .data_dir();
@@ -117,6 +127,7 @@ pub(super) fn swap_disk(world: &mut World, active: &mut Active) -> Result<(), Ne
         let id = read_cluster_id(&data).ok_or("the other cluster has no id".to_owned());
         proofs.push(id.map(|id| format!("n{number} has the data of cluster {id}")));
     }
+
     active.proof = Some(join_proofs(proofs));
     Ok(())
 }
@@ -148,12 +159,14 @@ fn form_other_cluster(like: &Target, dir: &Path) -> Result<Target, NemesisError>
         min_isr: 1,
         ..ClusterSpec::default()
     };
+
     let features = NodeFeatures {
         disk_bytes: None,
         has_clocks: false,
         has_stages: false,
         mutant: None,
     };
+
     let mut other = Target::prepare(
         like.kind.clone(),
         &spec,
@@ -161,14 +174,17 @@ fn form_other_cluster(like: &Target, dir: &Path) -> Result<Target, NemesisError>
         NodePlacement::Outside,
         features,
     )?;
+
     for node in &mut other.nodes {
         node.start(None)?;
     }
     for node in &mut other.nodes {
-        let (admin, data) = (node.admin.clone(), node.data_dir());
+        let admin = node.admin.clone();
+        let data = node.data_dir();
         let is_member = || is_ready(&admin) && read_cluster_id(&data).is_some();
         node.await_condition(None, "the other cluster to form", TIMEOUT, is_member)?;
     }
+
     for node in &mut other.nodes {
         node.kill()?;
     }

@@ -31,6 +31,7 @@ pub(super) fn fill(world: &mut World, active: &mut Active) -> Result<(), Nemesis
         active.proof = Some(filler::fill(world, &active.victims.nodes));
         return Ok(());
     }
+
     let mut proofs = Vec::new();
     for number in &active.victims.nodes {
         let dir = disk_of(world, active, *number)?.mount_point().to_owned();
@@ -53,6 +54,7 @@ pub(super) fn fill(world: &mut World, active: &mut Active) -> Result<(), Nemesis
             }
         }
     }
+
     active.proof = Some(Ok(proofs.join(", ")));
     Ok(())
 }
@@ -69,6 +71,7 @@ pub(super) fn empty(world: &mut World, active: &Active) -> Result<Option<Proof>,
         let _ = fs::remove_file(dir.join(PROBE));
         restart_if_gone(world, *number)?;
     }
+
     Ok(proof)
 }
 
@@ -88,6 +91,7 @@ pub(super) fn kill(world: &mut World, active: &mut Active) -> Result<(), Nemesis
             }
         }
     }
+
     active.proof = Some(Ok(proofs.join(", ")));
     Ok(())
 }
@@ -110,6 +114,7 @@ pub(super) fn revive(world: &mut World, active: &Active) -> Result<Option<Proof>
             node.start(world.network.as_ref())?;
         }
     }
+
     Ok(Some(Ok(ends.join(", "))))
 }
 
@@ -127,7 +132,8 @@ pub(super) fn slow(world: &mut World, active: &mut Active) -> Result<(), Nemesis
             what: "the I/O cgroup controller",
         })?;
         let disk = disk_of(world, active, number)?;
-        let (device, dir) = (disk.device(), disk.mount_point().to_owned());
+        let device = disk.device();
+        let dir = disk.mount_point().to_owned();
         let before = timed_sync(&dir, None).map_err(Active::node_error("time a write", number))?;
         let limited = || -> io::Result<()> {
             world
@@ -137,6 +143,7 @@ pub(super) fn slow(world: &mut World, active: &mut Active) -> Result<(), Nemesis
             cgroup.limit_writes(device.ok_or(io::ErrorKind::NotFound)?, operations)
         };
         limited().map_err(Active::node_error("limit disk writes", number))?;
+
         let after =
             timed_sync(&dir, Some(&cgroup)).map_err(Active::node_error("time a write", number))?;
         if let Some(pid) = world.target.node(number).pid() {
@@ -144,6 +151,7 @@ pub(super) fn slow(world: &mut World, active: &mut Active) -> Result<(), Nemesis
                 .add_process(pid)
                 .map_err(Active::node_error("limit disk writes", number))?;
         }
+
         cgroups.push((number, cgroup));
         if after < before * 2 {
             proofs.push(Err(format!(
@@ -155,6 +163,7 @@ pub(super) fn slow(world: &mut World, active: &mut Active) -> Result<(), Nemesis
             )));
         }
     }
+
     active.state = FaultState::Cgroups(cgroups);
     let proofs: Result<Vec<String>, String> = proofs.into_iter().collect();
     active.proof = Some(proofs.map(|proofs| proofs.join(", ")));
@@ -205,6 +214,7 @@ fn fill_up(dir: &Path) -> io::Result<u64> {
             Err(error) => return Err(error.into()),
         }
     }
+
     Ok(filled)
 }
 

@@ -20,6 +20,7 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
             started.map_or_else(drain, Ok)
         }));
     }
+
     // Whether the replicas moved is checked when the fault ends.
     if let Some(invalid) = results.into_iter().find_map(Result::err) {
         active.proof = Some(Err(invalid));
@@ -43,6 +44,7 @@ pub(super) fn end(world: &mut World, active: &Active) -> Result<Option<Proof>, N
             }
         }));
     }
+
     let proofs: Result<Vec<String>, String> = proofs.into_iter().collect();
     Ok(Some(proofs.map(|proofs| proofs.join(", "))))
 }
@@ -88,6 +90,7 @@ fn apply_plan(
         // A node marked as drained is assigned no replicas, so clear the mark first.
         post(listener, "/v1/placement/apply", &marked)?;
     }
+
     let goal = if is_drained { "drain" } else { "fill" };
     let path = format!("/v1/placement/plan?goal={goal}&node_id={number}");
     let plan =
@@ -100,6 +103,7 @@ fn apply_plan(
     if let Some(throttle) = throttle {
         apply["throttle"] = json!({ "bytes_per_second": throttle });
     }
+
     post(listener, "/v1/placement/apply", &apply)
 }
 

@@ -52,6 +52,7 @@ pub(super) fn delete(world: &mut World, victims: &[u32]) -> Proof {
         })
         .map_err(|late| late.to_string())
     });
+
     // The ballast still takes most of the disk.
     let is_in_sync = |reasons: &[String]| reasons.iter().all(|reason| reason == "DISK_FULL");
     freed
@@ -74,7 +75,8 @@ pub(super) fn produce_record(bootstrap: &[Endpoint], topic: &str, bytes: usize) 
     let open = |node: &Endpoint| node.connect(CALL_TIMEOUT).ok();
     let view = metadata(&mut bootstrap.iter().find_map(open)?, topic, CALL_TIMEOUT).ok()?;
     let mut connection = open(&bootstrap[0].user.at(view.leader(topic, 0)?.endpoint()))?;
-    let (values, timeouts) = ([vec![0; bytes]], (CALL_TIMEOUT, CALL_TIMEOUT));
+    let values = [vec![0; bytes]];
+    let timeouts = (CALL_TIMEOUT, CALL_TIMEOUT);
     let response = produce(
         &mut connection,
         (topic, 0),

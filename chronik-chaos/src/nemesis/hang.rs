@@ -37,6 +37,7 @@ impl SuspendedThread {
             {
             }
         };
+
         let tracer = std::thread::Builder::new()
             .name("tracer".to_owned())
             .spawn(trace)?;
@@ -64,6 +65,7 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
             what: "a broker with a single WAL thread",
         });
     }
+
     let mut threads = Vec::new();
     let mut proofs = Vec::new();
     for number in &active.victims.nodes {
@@ -79,6 +81,7 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
         });
         threads.push(suspended);
     }
+
     active.state = FaultState::Threads(threads);
     let proofs: Result<Vec<String>, String> = proofs.into_iter().collect();
     active.proof = Some(proofs.map(|proofs| proofs.join(", ")));

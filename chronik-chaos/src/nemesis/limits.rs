@@ -39,6 +39,7 @@ pub(super) fn lift(world: &mut World, active: &Active) -> Result<Option<Proof>, 
     let FaultState::Cgroups(cgroups) = &active.state else {
         return Ok(None);
     };
+
     let mut proofs = Vec::new();
     for (number, cgroup) in cgroups {
         match active.fault {
@@ -52,16 +53,19 @@ pub(super) fn lift(world: &mut World, active: &Active) -> Result<Option<Proof>, 
             ))),
             _ => {}
         }
+
         cgroup
             .release()
             .map_err(Active::node_error("change the resource limit", *number))?;
         let node = world.target.node(*number);
+
         // The memory limit may have killed the node.
         if active.fault == Fault::Memory && !node.is_held() && node.unexpected_exit().is_some() {
             node.start(world.network.as_ref())?;
             proofs.push(Ok(format!("n{number} was killed by the OOM killer")));
         }
     }
+
     if proofs.is_empty() {
         return Ok(None);
     }
@@ -76,6 +80,7 @@ pub(super) fn files(world: &mut World, active: &mut Active) -> Result<(), Nemesi
         let Some(pid) = world.target.node(*number).pid() else {
             continue;
         };
+
         let open = fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count) as u64;
         let target = i32::try_from(pid).ok().and_then(Pid::from_raw);
         let limit = Rlimit {
@@ -93,11 +98,13 @@ pub(super) fn files(world: &mut World, active: &mut Active) -> Result<(), Nemesi
                 "n{number}: the open file limit was not applied"
             )));
         }
+
         proofs.push(format!(
             "n{number} has {open} files open and cannot open more"
         ));
         held.push((*number, before, pid));
     }
+
     active.state = FaultState::Files(
         held.iter()
             .map(|(_, before, pid)| (*pid, *before))
@@ -131,6 +138,7 @@ fn limit(
         let Some(pid) = world.target.node(number).pid() else {
             continue;
         };
+
         let name = format!("{}-n{number}", world.run_name);
         let cgroup = Cgroup::plan(controller, &name).ok_or(NemesisError::Needs {
             fault: active.fault,
@@ -150,6 +158,7 @@ fn limit(
         proofs.push(format!("n{number}: {description}"));
         cgroups.push((number, cgroup));
     }
+
     active.state = FaultState::Cgroups(cgroups);
     active.proof = Some(Ok(proofs.join(", ")));
     Ok(())

@@ -29,11 +29,13 @@ pub(super) fn change(
             what: "a network namespace for each node",
         });
     };
+
     let links = &active.victims.links;
     let before = links
         .iter()
         .map(|(from, to)| network.links.of(*from, *to).counts());
     active.state = FaultState::Links(before.collect());
+
     for (from, to) in links {
         set_link_fault(
             network.links.of(*from, *to),
@@ -42,9 +44,11 @@ pub(super) fn change(
             true,
         );
     }
+
     if lasts.is_some_and(|lasts| lasts < PROBED_FROM) {
         return Ok(());
     }
+
     active.proof = match active.fault {
         Fault::Partition => verify_cut(network, links),
         Fault::Delay => verify_delay(
@@ -62,6 +66,7 @@ pub(super) fn restore(world: &mut World, active: &Active) -> Option<Proof> {
     let FaultState::Links(before) = &active.state else {
         return None;
     };
+
     let mut sum = Counts::default();
     for ((from, to), before) in active.victims.links.iter().zip(before) {
         let link = network.links.of(*from, *to);
@@ -74,6 +79,7 @@ pub(super) fn restore(world: &mut World, active: &Active) -> Option<Proof> {
         sum.reordered += after.reordered - before.reordered;
         sum.delayed += after.delayed - before.delayed;
     }
+
     let (count, what) = match active.fault {
         Fault::Partition => (sum.cut, "cut off"),
         Fault::Loss => (sum.lost, "lost"),
@@ -81,6 +87,7 @@ pub(super) fn restore(world: &mut World, active: &Active) -> Option<Proof> {
         Fault::Reorder => (sum.reordered, "held back"),
         _ => (sum.delayed, "delayed"),
     };
+
     if count == 0 {
         return Some(Err(format!("no packet was {what}")));
     }

@@ -23,6 +23,7 @@ pub(crate) fn execute(world: &mut World, line: &str) -> Result<Proof, NemesisErr
     if !world.target.kind.is_chronik() {
         return Ok(Err("this needs Chronik nodes that this tool started".into()));
     }
+
     match verb {
         Verb::Kill => {
             let node = world.target.node(number);

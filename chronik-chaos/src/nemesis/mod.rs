@@ -124,12 +124,14 @@ impl World {
             let what = "Chronik nodes that this tool started";
             return Err(NemesisError::Needs { fault, what });
         }
+
         let victims = self.retain_running(fault, victims);
         let mut nodes = victims.nodes.iter();
         if let Some(what) = nodes.find_map(|node| self.target.node(*node).missing_capability(fault))
         {
             return Err(NemesisError::Needs { fault, what });
         }
+
         let mut active = Active {
             fault,
             victims,
@@ -137,12 +139,14 @@ impl World {
             state: FaultState::Nothing,
             proof: None,
         };
+
         if active.victims.nodes.is_empty() && active.victims.links.is_empty() {
             active.proof = Some(Err(
                 "no target: no node matches, or it is already down".into()
             ));
             return Ok(active);
         }
+
         let held = with
             .stage
             .map(|stage| stage::hold(self, &active.victims.nodes, stage));
@@ -152,6 +156,7 @@ impl World {
             active.proof = held;
             return Ok(active);
         }
+
         match fault {
             Fault::Kill => process::kill(self, &mut active)?,
             Fault::Stop => process::stop(self, &mut active)?,
@@ -191,6 +196,7 @@ impl World {
             Fault::ExpiredCert => certificates::expire(self, &mut active),
             Fault::RevokeUser => revoke::revoke_user(self, &mut active)?,
         }
+
         if held.is_some() && fault != Fault::StallMove {
             stage::release(self, &active.victims.nodes);
         }
@@ -277,6 +283,7 @@ impl World {
         if fault.is_between_hosts() {
             return victims;
         }
+
         let nodes = victims.nodes.into_iter();
         let nodes = nodes.filter(|node| {
             let node = self.target.node(*node);
@@ -284,6 +291,7 @@ impl World {
             let is_there = node.pid().is_none_or(process_exists);
             !node.is_held() && node.is_running() && is_there
         });
+
         Victims {
             nodes: nodes.collect(),
             links: victims.links,

@@ -38,6 +38,7 @@ pub(super) fn start(world: &World, active: &mut Active) {
                 produce(connection, batch.build())
             })?;
         }
+
         Ok(format!("{ID} left a transaction open in {TOPIC}/0"))
     }));
 }

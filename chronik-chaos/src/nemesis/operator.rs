@@ -29,6 +29,7 @@ pub(super) fn wipe(world: &mut World, active: &mut Active) -> Result<(), Nemesis
             break;
         }
     }
+
     active.proof = Some(join_proofs(proofs));
     Ok(())
 }
@@ -42,6 +43,7 @@ pub(super) fn wipe_node(world: &mut World, number: u32) -> Result<Proof, Nemesis
     if removed == 0 {
         return Ok(Err(format!("n{number} had no data")));
     }
+
     let begun = Instant::now();
     Ok(start_and_await_ready(world, number)?.map(|()| {
         let ms = begun.elapsed().as_millis();
@@ -79,11 +81,13 @@ fn roll_back_node(world: &mut World, number: u32) -> Result<Proof, NemesisError>
             "n{number} was not rolled back: the cluster has {reasons}"
         )));
     }
+
     let admin = world.target.node(number).admin.clone();
     let written = world.on_client_host(|_| read_metric(&admin, "chronik_wal_records_total"));
     let Some(written) = written.filter(|written| *written > 0) else {
         return Ok(Err(format!("n{number} wrote nothing after the copy")));
     };
+
     let node = world.target.node(number);
     node.stop()?;
     let data = node.data_dir();
@@ -94,6 +98,7 @@ fn roll_back_node(world: &mut World, number: u32) -> Result<Proof, NemesisError>
         .and_then(|()| fs::remove_dir_all(&copy))
         .map_err(Active::node_error("roll back the data directory", number))?;
     node.start(world.network.as_ref())?;
+
     let has_rejoined = || count_rolled_back(&data) > kept_before && is_ready(&admin);
     let condition = "the node to move its old data aside and become ready";
     let rejoined = node.await_condition(world.network.as_ref(), condition, TIMEOUT, has_rejoined);
@@ -126,6 +131,7 @@ fn start_duplicate(world: &mut World, number: u32) -> Result<Proof, NemesisError
     });
     let end = second.unexpected_exit();
     second.kill()?;
+
     let log = second.log().and_then(|log| fs::read_to_string(log).ok());
     let names_cause = log.is_some_and(|log| log.contains(ID_IN_USE));
     let second = format!("a second process with the id of n{number}");
@@ -139,6 +145,7 @@ fn start_duplicate(world: &mut World, number: u32) -> Result<Proof, NemesisError
             format!("{second} did not fail with an error saying that the id is {ID_IN_USE}");
         return Ok(Err(world.report_liveness_failure(&missed)));
     };
+
     // A node that was replaced by a new incarnation stays out of sync.
     Ok(match await_health(world, <[String]>::is_empty) {
         Ok(_) => Ok(format!(
@@ -205,12 +212,14 @@ pub(super) fn empty_directory(directory: &Path) -> io::Result<usize> {
         if entry.file_name().to_string_lossy().starts_with('.') {
             continue;
         }
-        match entry.file_type()?.is_dir() {
-            true => fs::remove_dir_all(entry.path())?,
-            false => fs::remove_file(entry.path())?,
+        if entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())?;
+        } else {
+            fs::remove_file(entry.path())?;
         }
         removed += 1;
     }
+
     Ok(removed)
 }
 
@@ -220,8 +229,8 @@ pub(super) fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
         .arg(from.join("."))
         .arg(to)
         .output()?;
-    match copied.status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(String::from_utf8_lossy(&copied.stderr))),
+    if !copied.status.success() {
+        return Err(io::Error::other(String::from_utf8_lossy(&copied.stderr)));
     }
+    Ok(())
 }

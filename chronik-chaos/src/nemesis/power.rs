@@ -11,6 +11,7 @@ pub(super) fn cut(world: &mut World, active: &mut Active) -> Result<(), NemesisE
         node.hold();
         node.pause()?;
     }
+
     for number in &nodes {
         let disk = world
             .target
@@ -24,12 +25,14 @@ pub(super) fn cut(world: &mut World, active: &mut Active) -> Result<(), NemesisE
         disk.overwrite_canary()
             .map_err(Active::node_error("overwrite the canary", *number))?;
     }
+
     for number in &nodes {
         if let Some(disk) = &world.target.node(*number).disk {
             disk.cut_power()
                 .map_err(Active::node_error("cut the power", *number))?;
         }
     }
+
     for number in &nodes {
         world.target.node(*number).kill()?;
     }
@@ -55,12 +58,14 @@ pub(super) fn restore(world: &mut World, active: &Active) -> Result<Option<Proof
                 .map_err(Active::node_error("write the canary", *number))?;
         }
     }
+
     for number in &active.victims.nodes {
         let node = world.target.node(*number);
         if node.release() {
             node.start(world.network.as_ref())?;
         }
     }
+
     let proofs: Result<Vec<String>, String> = proofs.into_iter().collect();
     Ok(Some(proofs.map(|proofs| proofs.join("; "))))
 }

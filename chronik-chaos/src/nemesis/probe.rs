@@ -43,6 +43,7 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
         should_stop: Arc::default(),
         threads: Vec::new(),
     };
+
     let replicas = i16::try_from(world.target.nodes.len().min(3)).expect("at most three");
     for number in active.victims.nodes.iter().copied() {
         let node = world.target.node(number).endpoint.clone();
@@ -57,6 +58,7 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
         let thread = thread.map_err(Active::node_error("start the probe", number))?;
         probes.threads.push((number, thread));
     }
+
     active.state = FaultState::Probes(probes);
     Ok(())
 }
@@ -65,6 +67,7 @@ pub(super) fn end(world: &mut World, active: Active) -> Option<Proof> {
     let FaultState::Probes(probes) = active.state else {
         return None;
     };
+
     probes.should_stop.store(true, Ordering::Relaxed);
     let missed = match probes.request {
         ProbeRequest::ListOffsets => "answered no ListOffsets request, which needs no disk,",
@@ -74,13 +77,15 @@ pub(super) fn end(world: &mut World, active: Active) -> Option<Proof> {
     for (number, thread) in probes.threads {
         let result = thread.join();
         let result = result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        let (successes, gap_ms) = (result.successes, result.longest_gap.as_millis());
+        let successes = result.successes;
+        let gap_ms = result.longest_gap.as_millis();
         if let Some(failure) = result.failure {
             let timeout = probes.timeout;
             world.report_liveness_failure(&format!(
                 "n{number} {missed} for {gap_ms} ms, at most {timeout} are allowed: {failure}"
             ));
         }
+
         proofs.push(match successes {
             0 => Err(format!("n{number}: no request succeeded")),
             _ => Ok(format!(
@@ -88,6 +93,7 @@ pub(super) fn end(world: &mut World, active: Active) -> Option<Proof> {
             )),
         });
     }
+
     Some(join_proofs(proofs))
 }
 
@@ -108,15 +114,18 @@ fn repeat_request(
             let failure = response.clone().err();
             result.failure = Some(failure.unwrap_or_else(|| "the response was late".to_owned()));
         }
+
         if response.is_ok() {
             result.successes += 1;
             last_success = Instant::now();
         }
+
         if is_decided && should_stop.load(Ordering::Relaxed) {
             break;
         }
         sleep(PAUSE);
     }
+
     result
 }
 

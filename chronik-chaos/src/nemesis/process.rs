@@ -59,6 +59,7 @@ pub(super) fn restart(world: &mut World, active: &mut Active) -> Result<(), Neme
         let node = world.target.node(*number);
         node.await_serving(world.network.as_ref(), ROLL_TIMEOUT)?;
     }
+
     active.proof = Some(Ok(proofs.join(", ")));
     Ok(())
 }

@@ -24,9 +24,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Creates a user, lets it produce, and deletes it through one of the victims.
 pub(super) fn revoke_user(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let Some(secrets) = &world.target.secrets else {
-        let (fault, what) = (active.fault, "a secured cluster");
+        let fault = active.fault;
+        let what = "a secured cluster";
         return Err(NemesisError::Needs { fault, what });
     };
+
     let name = format!("revoked-{:x}", world.rng.next());
     let user = secrets.user(&name, Secret::random())?;
     let running = world.target.nodes.iter().filter(|node| node.is_running());
@@ -50,6 +52,7 @@ pub(super) fn revoke_user(world: &mut World, active: &mut Active) -> Result<(), 
         sleep(IN_FORCE_WITHIN);
         Ok(logins.iter().zip(connections).map(find_access).collect())
     });
+
     active.proof = Some(found.map(|access| {
         for (number, text) in numbers.iter().zip(access) {
             if let Some(text) = text {
@@ -63,7 +66,8 @@ pub(super) fn revoke_user(world: &mut World, active: &mut Active) -> Result<(), 
 
 /// Returns a connection to each node, if all of them respond and one acknowledges a record.
 fn produce_to_all(nodes: &[Endpoint]) -> Option<Vec<Connection>> {
-    let (mut connections, mut is_acked) = (Vec::new(), false);
+    let mut connections = Vec::new();
+    let mut is_acked = false;
     for node in nodes {
         let mut connection = node.connect(CALL_TIMEOUT).ok()?;
         is_acked |= produce_record(&mut connection).ok()? == error_code::NONE;
@@ -82,6 +86,7 @@ fn find_access((node, mut connection): (&Endpoint, Connection)) -> Option<String
     if let Err(late) = refused {
         return Some(late.to_string());
     }
+
     Some(match produce_record(&mut connection).ok()? {
         error_code::NONE => "a record was acknowledged after its deletion".to_owned(),
         code => format!("its connection stayed open, and responded with error {code}"),
@@ -89,7 +94,8 @@ fn find_access((node, mut connection): (&Endpoint, Connection)) -> Option<String
 }
 
 fn produce_record(connection: &mut Connection) -> Result<i16, ClientError> {
-    let (values, timeouts) = ([b"revoked".to_vec()], (CALL_TIMEOUT, CALL_TIMEOUT));
+    let values = [b"revoked".to_vec()];
+    let timeouts = (CALL_TIMEOUT, CALL_TIMEOUT);
     let produced = produce(
         connection,
         (TOPIC, 0),

@@ -24,6 +24,7 @@ pub(super) fn hold(world: &World, nodes: &[u32], stage: MoveStage) -> Result<Pro
         fs::write(stage_file(world, *number), stage.name())
             .map_err(Active::node_error("arm the fail point", *number))?;
     }
+
     if stage.is_of_replacement() {
         // The scrub finds the damage of an earlier step, whose repair is a replacement.
         let admins = world.target.admin_endpoints();
@@ -34,6 +35,7 @@ pub(super) fn hold(world: &World, nodes: &[u32], stage: MoveStage) -> Result<Pro
             });
         }
     }
+
     let list_held = || -> Vec<String> {
         let nodes = nodes.iter();
         let held = nodes.filter(|number| reached_file(world, **number).exists());
@@ -43,6 +45,7 @@ pub(super) fn hold(world: &World, nodes: &[u32], stage: MoveStage) -> Result<Pro
     if let Err(late) = wait::until("a node to reach it", TIMEOUT, || list_held().pop()) {
         return Ok(Err(format!("stage {name}: {late}")));
     }
+
     let _ = wait::until("the other nodes", OTHERS_TIMEOUT, || {
         (list_held().len() == nodes.len()).then_some(())
     });

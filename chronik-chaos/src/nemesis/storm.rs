@@ -30,13 +30,15 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
     let count = active.with.count.unwrap_or(CONNECTIONS) as usize;
     for number in &active.victims.nodes {
         let address = world.target.node(*number).kafka;
-        let (should_stop, opened) = (Arc::clone(&storm.should_stop), Arc::clone(&storm.opened));
+        let should_stop = Arc::clone(&storm.should_stop);
+        let opened = Arc::clone(&storm.opened);
         let work = move || open_and_reset(address, count, &should_stop, &opened);
         let thread = spawn("storm", world.network.as_ref(), work);
         storm
             .threads
             .push(thread.map_err(Active::node_error("start the connection storm", *number))?);
     }
+
     active.state = FaultState::Storm(storm);
     Ok(())
 }
@@ -45,12 +47,14 @@ pub(super) fn end(active: Active) -> Result<Option<Proof>, NemesisError> {
     let FaultState::Storm(storm) = active.state else {
         return Ok(None);
     };
+
     storm.should_stop.store(true, Ordering::Relaxed);
     for thread in storm.threads {
         if let Err(panic) = thread.join() {
             std::panic::resume_unwind(panic);
         }
     }
+
     let opened = storm.opened.load(Ordering::Relaxed);
     Ok(Some(match opened {
         0 => Err("no connection was opened".into()),

@@ -25,11 +25,13 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
         let admin = node.admin.clone();
         let level = world.on_client_host(|_| read_metric(&admin, "chronik_feature_level"));
         if level.is_some_and(|level| level > 1) {
-            let (fault, what) = (active.fault, "a server built with the feature `chaos`");
+            let fault = active.fault;
+            let what = "a server built with the feature `chaos`";
             return Err(NemesisError::Needs { fault, what });
         }
         proofs.push(restart_with(world, number, Version::Newer)?);
     }
+
     active.proof = Some(join_proofs(proofs));
     Ok(())
 }
@@ -47,6 +49,7 @@ pub(super) fn finish(world: &mut World) -> Result<Option<Proof>, NemesisError> {
         }
         proofs.push(restart_with(world, number, Version::Newer)?);
     }
+
     Ok((!proofs.is_empty()).then(|| join_proofs(proofs)))
 }
 

@@ -117,11 +117,13 @@ impl State {
             .map(|device| PollFd::new(device, PollFlags::IN))
             .collect();
         polled.push(PollFd::new(stopped, PollFlags::IN));
+
         let next = self.in_flight.peek().map(|Reverse(packet)| {
             let wait = packet.due.saturating_duration_since(Instant::now());
             Timespec::try_from(wait).expect("packets are due soon")
         });
         poll(&mut polled, next.as_ref())?;
+
         let is_stopped = !polled[self.devices.len()].revents().is_empty();
         let ready = polled[..self.devices.len()].iter().enumerate();
         let ready = ready.filter(|(_, device)| device.revents().contains(PollFlags::IN));
@@ -164,6 +166,7 @@ impl State {
         if link.is_cut() {
             return link.tally(Tally::Cut);
         }
+
         let rng = &mut self.rngs[index];
         // Always draw four random numbers per packet, so that enabling one fault does not shift another's random
         // sequence.
@@ -171,12 +174,14 @@ impl State {
         if happens(lost, &link.loss_ppm) || self.in_flight.len() >= IN_FLIGHT_MAX {
             return link.tally(Tally::Lost);
         }
+
         let now = Instant::now();
         let mut due = self.after_bandwidth(index, link, now, bytes.len()) + link.delay(jitter);
         if happens(late, &link.reorder_ppm) {
             due += REORDER_HOLD;
             link.tally(Tally::Reordered);
         }
+
         if due > now {
             link.tally(Tally::Delayed);
         }
@@ -185,6 +190,7 @@ impl State {
             link.tally(Tally::Duplicated);
             self.queue(due, to, bytes);
         }
+
         self.queue(due, to, bytes);
     }
 

@@ -38,16 +38,19 @@ pub(super) fn draw(page: &mut String, injections: &[Injection], timeline: &Timel
         top: 0.0,
     };
     chart.draw_faults(injections);
+
     let bucket_ms = chart.bucket_s() * 1e3;
     let all = || timeline.acked.values().flatten();
     let title = format!("Throughput (acknowledged batches/s, per {bucket_ms:.0} ms)");
     let rates = chart.rates(all());
     chart.draw_plot(&title, "acks", "/s", &rates, injections);
+
     let waits = all().map(|(sent, acked)| (*acked, acked.saturating_sub(*sent) as f64 / 1e6));
     let slowest = chart.buckets(waits, f64::max);
     let title = format!("Produce latency (ms, the slowest acknowledgement per {bucket_ms:.0} ms)");
     chart.draw_plot(&title, "latency", " ms", &slowest, injections);
     chart.draw_partitions(timeline);
+
     let _ = write!(
         page,
         "<h2>Timeline</h2>{LEGEND}<svg viewBox='0 0 {WIDTH} {height}'>{svg}\
@@ -110,6 +113,7 @@ impl Chart {
         if injections.is_empty() {
             return;
         }
+
         let bottom = self.begin_panel("Faults", injections.len() as f64 * LANE);
         for injection in injections {
             let (from, width) = self.extent(injection);
@@ -120,6 +124,7 @@ impl Chart {
                     injection.no_effect.as_deref().unwrap_or("no proven effect"),
                 ),
             };
+
             let name = format!("{} ({})", injection.id, injection.fault);
             self.draw_label(&name, self.top + LANE / 2.0);
             let _ = write!(
@@ -130,6 +135,7 @@ impl Chart {
             );
             self.top += LANE;
         }
+
         self.end_panel(bottom);
     }
 
@@ -152,6 +158,7 @@ impl Chart {
                 self.top
             );
         }
+
         self.svg.push_str("</g>");
         let most = highest(values);
         let step = round_step(most / VALUE_TICKS_MAX);
@@ -161,6 +168,7 @@ impl Chart {
             self.draw_line("grid", (LEFT - 4.0, y), (RIGHT, y));
             self.draw_label(&format!("{}{unit}", tick_label(tick, step)), y);
         }
+
         self.draw_area(class, values, steps * step, bottom, PLOT);
         self.end_panel(bottom);
     }
@@ -176,6 +184,7 @@ impl Chart {
             "Leaders and throughput by partition (each lane from 0 to {most:.0} batches/s)"
         );
         let bottom = self.begin_panel(&title, rates.len() as f64 * LANE);
+
         for (partition, rates) in timeline.acked.keys().zip(&rates) {
             let top = self.top;
             self.draw_label(partition, top + LANE / 2.0);
@@ -194,6 +203,7 @@ impl Chart {
                     term.term,
                     term.since_ns as f64 / 1e9
                 );
+
                 self.draw_line("change", (x, top + 2.0), (x, top + LANE));
                 let next = terms.get(index + 1);
                 if next.is_none_or(|next| self.x(next.since_ns) - x >= LEADER_LABEL) {
@@ -205,17 +215,21 @@ impl Chart {
                         term.leader
                     );
                 }
+
                 self.svg.push_str("</g>");
             }
+
             self.top += LANE;
         }
+
         self.end_panel(bottom);
     }
 
     /// Draws a title and the time axis of a panel of this height, and returns its bottom.
     fn begin_panel(&mut self, title: &str, height: f64) -> f64 {
         self.top += TITLE;
-        let (top, bottom) = (self.top, self.top + height);
+        let top = self.top;
+        let bottom = self.top + height;
         let _ = write!(
             self.svg,
             "<text class='title' x='{LEFT}' y='{:.1}'>{title}</text>",
@@ -223,6 +237,7 @@ impl Chart {
         );
         let end_s = self.end_ns as f64 / 1e9;
         let step = round_step(end_s / TIME_TICKS_MAX);
+
         for tick in 0..=(end_s / step) as u32 {
             let x = self.x((f64::from(tick) * step * 1e9) as u64);
             self.draw_line("grid", (x, top), (x, bottom + 4.0));
@@ -233,6 +248,7 @@ impl Chart {
                 tick_label(tick, step)
             );
         }
+
         bottom
     }
 
@@ -247,6 +263,7 @@ impl Chart {
         if shown.len() < text.len() {
             shown.push('…');
         }
+
         let _ = write!(
             self.svg,
             "<text x='{}' y='{:.1}' text-anchor='end'>{}</text>",
@@ -309,10 +326,12 @@ mod tests {
     fn axes_have_ticks_with_units() {
         let mut timeline = Timeline::default();
         timeline.end_ns = 40_000_000_000;
+
         // One batch in a bucket of 100 ms, after 70 ms.
         timeline
             .acked
             .insert("<t>/0".into(), vec![(1_000_000_000, 1_070_000_000)]);
+
         let mut page = String::new();
         draw(&mut page, &[], &timeline);
         for label in [

@@ -24,10 +24,12 @@ pub(super) fn evidence(run_dir: &Path, verdict: &Verdict) -> io::Result<BTreeMap
     wanted.sort_unstable();
     wanted.dedup();
     wanted.truncate(EVIDENCE_LINES_MAX);
+
     let mut found = BTreeMap::new();
     if wanted.is_empty() {
         return Ok(found);
     }
+
     let lines = BufReader::new(File::open(run_dir.join("history.jsonl"))?).split(b'\n');
     for (number, line) in (1u64..).zip(lines) {
         if wanted.binary_search(&number).is_ok() {
@@ -44,6 +46,7 @@ pub(super) fn evidence(run_dir: &Path, verdict: &Verdict) -> io::Result<BTreeMap
             line?;
         }
     }
+
     Ok(found)
 }
 
@@ -74,6 +77,7 @@ pub(super) fn page(
         finals = verdict.final_records,
         events = verdict.events,
     );
+
     if verdict.secure {
         page.push_str("<p>Secured with TLS on all ports, SCRAM and ACLs.</p>");
     }
@@ -81,6 +85,7 @@ pub(super) fn page(
         let description = escape(mutant.description());
         let _ = write!(page, "<p>Planted bug {mutant}: {description}.</p>");
     }
+
     clocks(&mut page, verdict);
     list(&mut page, "Too slow", &verdict.liveness_failures);
     list(
@@ -135,6 +140,7 @@ fn checks(page: &mut String, verdict: &Verdict) {
             page,
             "<h2>{title}</h2><table class=checks><tr><th>result<th>check<th>guarantee<th>{column}</tr>"
         );
+
         for check in checks {
             let class = match check.status {
                 Status::Violated => "bad",
@@ -151,6 +157,7 @@ fn checks(page: &mut String, verdict: &Verdict) {
                 escape(&check.note)
             );
         }
+
         page.push_str("</table>");
     }
 }
@@ -164,12 +171,14 @@ fn faults(page: &mut String, verdict: &Verdict) {
             .map(|node| format!("n{node}"))
             .collect::<Vec<_>>()
             .join(" ");
+
         let links = injection
             .links
             .iter()
             .map(|(from, to)| format!("{from}→{to}"))
             .collect::<Vec<_>>()
             .join(" ");
+
         let lasted = injection
             .healed_ns
             .map_or("to the end".to_owned(), |healed| {
@@ -182,6 +191,7 @@ fn faults(page: &mut String, verdict: &Verdict) {
             }
             (None, None) => "<span class=bad>none</span>".to_owned(),
         };
+
         let _ = write!(
             page,
             "<tr><td>{}<td>{}<td>{}<td>{}<td>{:.1} s<td>{lasted}<td>{proof}</tr>",
@@ -192,6 +202,7 @@ fn faults(page: &mut String, verdict: &Verdict) {
             injection.at_ns as f64 / 1e9,
         );
     }
+
     page.push_str("</table>");
 }
 
@@ -200,12 +211,14 @@ fn anomalies(page: &mut String, verdict: &Verdict, evidence: &BTreeMap<u64, Stri
         page.push_str("<h2>Anomalies</h2><p>None.</p>");
         return;
     }
+
     page.push_str("<h2>Anomalies</h2>");
     for (anomaly, count) in &verdict.totals {
         let _ = write!(page, "<h3>{} <small>{count}</small></h3>", escape(anomaly));
         if let Some(check) = verdict.checks.iter().find(|check| check.name == *anomaly) {
             let _ = write!(page, "<p>{}</p>", escape(&check.describe()));
         }
+
         for violation in verdict
             .violations
             .iter()

@@ -24,11 +24,13 @@ pub(crate) fn write_all(
     write(run_dir, "result.json", &json)?;
     write(run_dir, "junit.xml", &junit(verdict))?;
     write(run_dir, "repro.sh", &repro(run_dir, plan))?;
+
     let evidence = html::evidence(run_dir, verdict).map_err(|source| CommandError::File {
         action: "read",
         path: run_dir.join("history.jsonl"),
         source,
     })?;
+
     write(
         run_dir,
         "report.html",
@@ -72,6 +74,7 @@ fn junit(verdict: &Verdict) -> String {
             escape(&text)
         )
     };
+
     let failures = u32::from(verdict.outcome != Outcome::Pass);
     format!(
         "<testsuite name=\"chronik-chaos\" tests=\"1\" failures=\"{failures}\">\
@@ -102,5 +105,6 @@ fn escape(text: &str) -> String {
             letter => escaped.push(letter),
         }
     }
+
     escaped
 }

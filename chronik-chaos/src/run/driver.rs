@@ -46,12 +46,14 @@ impl Driver<'_> {
             if until.is_over(self.journal.clock.elapsed()) && !awaits_step {
                 break;
             }
+
             self.heal_due()?;
             self.inject_due()?;
             if until.is_held() && !is_announced && self.is_situation_established() {
                 output::line("ready");
                 is_announced = true;
             }
+
             if let Some(command) = until.next_command() {
                 self.execute_command(&command)?;
             }
@@ -63,13 +65,17 @@ impl Driver<'_> {
             );
             sleep(TICK);
         }
+
         Ok(())
     }
 
     /// Whether a fault is active and no step still has to follow another.
     fn is_situation_established(&self) -> bool {
-        let follows = |planned: &Planned| matches!(planned.when, When::After { .. });
-        !self.active.is_empty() && !self.planned.iter().any(follows)
+        !self.active.is_empty()
+            && !self
+                .planned
+                .iter()
+                .any(|planned| matches!(planned.when, When::After { .. }))
     }
 
     /// Starts the nodes that the operator of a drill has left stopped.
@@ -108,9 +114,11 @@ impl Driver<'_> {
                 planned.fault != Fault::LostDisk || self.progress.all_acked_after(time_ns)
             })
         };
+
         let Some(index) = self.planned.iter().position(due) else {
             return Ok(());
         };
+
         let planned = self.planned.remove(index);
         let mut victims = self.resolve(&planned);
         if !planned.fault.is_between_hosts() {
@@ -118,15 +126,18 @@ impl Driver<'_> {
                 .nodes
                 .retain(|node| !self.conflicts_with_active(planned.fault, *node));
         }
+
         let acked_at_start = self.progress.acked();
         let at_ns = self.journal.clock.now_ns();
         let lasts = planned.lasts.map(|lasts| lasts.0);
         let active =
             self.change_world(|world| world.inject(planned.fault, victims, &planned.with, lasts))?;
+
         // Acknowledgements during the injection do not count, unless the injection is the whole fault.
-        let acked_before = match planned.fault.is_instant() {
-            true => acked_at_start,
-            false => self.progress.acked(),
+        let acked_before = if planned.fault.is_instant() {
+            acked_at_start
+        } else {
+            self.progress.acked()
         };
         let injection = Injection {
             id: planned.id,
@@ -147,6 +158,7 @@ impl Driver<'_> {
             acked_before,
             acked_at_heal: None,
         };
+
         let text = format!(
             "{} {} {}",
             injection.id,
@@ -155,6 +167,7 @@ impl Driver<'_> {
         );
         self.journal.note("fault_start", &text);
         self.screen.log(&text);
+
         let ends_ns = injection
             .lasts
             .map(|lasts| self.journal.clock.now_ns() + lasts.ns());
@@ -243,14 +256,19 @@ impl Driver<'_> {
             }
             FaultTarget::Expression(text) => text,
         };
+
         // Querying unresponsive nodes is slow, so query only if the target depends on cluster state.
-        let cluster_for = |is_fixed: bool| match is_fixed {
-            true => Cluster {
-                nodes: self.stage.nodes(),
-                ..Cluster::default()
-            },
-            false => self.stage.on_client_host(Stage::view),
+        let cluster_for = |is_fixed: bool| {
+            if is_fixed {
+                Cluster {
+                    nodes: self.stage.nodes(),
+                    ..Cluster::default()
+                }
+            } else {
+                self.stage.on_client_host(Stage::view)
+            }
         };
+
         let mut rng = Rng::new(self.seed, &format!("target {}", planned.id));
         if planned.fault.is_between_hosts() {
             let cut: Cut = text
@@ -266,6 +284,7 @@ impl Driver<'_> {
                 links: links.into_iter().collect(),
             };
         }
+
         let set: NodeSet = text
             .parse()
             .expect("targets were checked when the scenario was read");
@@ -285,6 +304,7 @@ impl Driver<'_> {
                 injection.fault == Fault::CorruptAtRest && injection.nodes.iter().any(is_down);
             !waits && ends_ns.is_some_and(|end| end <= now_ns)
         };
+
         while let Some(index) = self
             .active
             .iter()
@@ -292,6 +312,7 @@ impl Driver<'_> {
         {
             self.heal(index)?;
         }
+
         Ok(())
     }
 
@@ -302,6 +323,7 @@ impl Driver<'_> {
             Ok(proof) => injection.proof = Some(proof),
             Err(no_effect) => injection.no_effect = Some(no_effect),
         }
+
         injection.acked_at_heal = Some(acked);
         injection.healed_ns = Some(self.journal.clock.now_ns());
         let shown = injection
@@ -341,6 +363,7 @@ impl Driver<'_> {
             }
             sleep(TICK);
         }
+
         Ok(recovered)
     }
 
@@ -392,6 +415,7 @@ impl Driver<'_> {
             let Some(status) = node.unexpected_exit() else {
                 continue;
             };
+
             // A node that exits because of a fault may take a moment to do so.
             let since_ns = self.journal.clock.now_ns().saturating_sub(EXIT_GRACE_NS);
             let is_expected = self.done.iter().any(|injection| {
@@ -410,9 +434,11 @@ impl Driver<'_> {
                     },
                 );
             }
+
             node.start(self.stage.world.network.as_ref())
                 .map_err(TargetError::from)?;
         }
+
         Ok(())
     }
 

@@ -156,6 +156,7 @@ pub(crate) fn run(plan: &Plan, run_dir: &Path, screen: &Screen) -> Result<(), Ru
     if let Some(spec) = &plan.scenario.soak {
         return soak::run(&mut stage, plan, spec, run_dir, screen);
     }
+
     stage.start_nodes()?;
     stage.create_workload_user(&[
         Grant::Topic(TOPIC),
@@ -168,12 +169,14 @@ pub(crate) fn run(plan: &Plan, run_dir: &Path, screen: &Screen) -> Result<(), Ru
     if stage.uses_transactions {
         stage.create_output_topics(plan)?;
     }
+
     let history = run_dir.join("history.jsonl");
     let (recorder, journal) =
         Recorder::start(&history, run_number(plan.seed), plan.target.contract())
             .map_err(file("write", &history))?;
     let facts = stage.inject_and_heal(plan, run_dir, journal, screen);
     recorder.finish().map_err(file("write", &history))?;
+
     let facts = facts?;
     facts
         .write(run_dir)
@@ -211,6 +214,7 @@ impl Stage {
                 Err(_) => None,
             },
         };
+
         let placement = match (&network, plan.net) {
             (Some(_), _) => NodePlacement::Hosts,
             (None, NetChoice::Outside) => NodePlacement::Outside,
@@ -228,20 +232,26 @@ impl Stage {
             has_stages: scenario.has_stages(),
             mutant: plan.mutant,
         };
+
         let mut cluster = scenario.cluster.clone();
         let uses_transactions = scenario.workload.transactions.is_some();
         if uses_transactions && plan.target.is_chronik() {
             let interval = cluster.settings.entry("compaction.check_interval".into());
             interval.or_insert_with(|| "1s".into());
         }
+
         if scenario.faults().any(|fault| fault == Fault::BucketOutage) {
-            (cluster.settings).extend(crate::nemesis::bucket_settings(run_dir));
+            cluster
+                .settings
+                .extend(crate::nemesis::bucket_settings(run_dir));
         }
+
         let target = Target::prepare(plan.target.clone(), &cluster, run_dir, placement, features)?;
         let run_name = format!(
             "{:x}",
             plan.seed ^ u64::from(std::process::id()) << 40 ^ run_number(plan.seed) >> 24
         );
+
         Ok(Stage {
             partitions: scenario.cluster.partitions,
             uses_group: scenario.workload.group > 0 || uses_transactions,
@@ -318,13 +328,13 @@ impl Stage {
             Some(injections) => schedule::repeat(injections),
             None => schedule::plan(scenario, plan.seed)?,
         };
-        let until = match plan.holds {
-            true => {
-                self.describe_nodes()?;
-                Until::from_stdin().map_err(RunError::Thread)?
-            }
-            false => Until::time(scenario.duration.0),
+        let until = if plan.holds {
+            self.describe_nodes()?;
+            Until::from_stdin().map_err(RunError::Thread)?
+        } else {
+            Until::time(scenario.duration.0)
         };
+
         let stall_monitor = StallMonitor::start().map_err(RunError::Thread)?;
         let mut driver = Driver {
             stage: self,
@@ -338,6 +348,7 @@ impl Stage {
             seed: plan.seed,
             keep_going: plan.keep_going,
         };
+
         if let Err(fault) = driver.drive(&until, scenario.expect.all_steps) {
             // The nodes may be external, so heal whatever can be healed.
             if let Err(left) = driver.heal_all() {
@@ -346,10 +357,12 @@ impl Stage {
             self.tear_down(screen);
             return Err(fault);
         }
+
         let healed_ns = driver.heal_all()?;
         if until.is_held() {
             driver.start_stopped_nodes()?;
         }
+
         let recovered = driver.await_recovery(healed_ns, scenario.expect.recover_max.0)?;
         let group_is_back = driver.await_group(healed_ns, scenario.expect.recover_max.0)?;
         driver.monitor_until(|lasted| lasted >= COOL_DOWN)?;
@@ -357,35 +370,43 @@ impl Stage {
             output::line("healed");
             driver.monitor_until(|_| until.is_ended())?;
         }
-        let skipped_faults = match driver.is_decided() {
-            true => driver.planned.len(),
-            false => 0,
+
+        let skipped_faults = if driver.is_decided() {
+            driver.planned.len()
+        } else {
+            0
         };
         let injections = std::mem::take(&mut driver.done);
         driver.write(&injections)?;
+
         let late = stall_monitor.stop();
         screen.log("stopping the load; reading all partitions back");
         load.stop();
         sleep(DRAIN);
+
         let load_end_ns = journal.clock.now_ns();
         let network = self.world.network.as_ref();
         let mut finals =
             read_final(&clients, network, scenario.expect.final_max.0).map_err(RunError::Thread)?;
+
         // Only a command typed into a drill keeps a node down beyond the heal.
         let nodes = self.world.target.nodes.iter();
         let nodes = nodes.filter(|node| node.is_running() || !node.is_held());
         let nodes: Vec<_> = nodes.map(|node| node.number).collect();
-        let behind = match plan.target.followers_serve() && finals.unreached.is_empty() {
-            true => read_replicas(&clients, network, &nodes, &finals.reads, REPLICAS_TIMEOUT)
-                .map_err(RunError::Thread)?,
-            false => Vec::new(),
+        let behind = if plan.target.followers_serve() && finals.unreached.is_empty() {
+            read_replicas(&clients, network, &nodes, &finals.reads, REPLICAS_TIMEOUT)
+                .map_err(RunError::Thread)?
+        } else {
+            Vec::new()
         };
+
         if self.uses_transactions {
             let timeout = scenario.expect.final_max.0;
             finals
                 .unreached
                 .extend(self.on_client_host(|_| read_final_output(&clients, timeout)));
         }
+
         check_log_starts(&journal, &finals.reads);
         self.check_nodes(&journal, &injections);
         self.tear_down(screen);
@@ -425,6 +446,7 @@ impl Stage {
                 node.log().unwrap_or(Path::new("-")).display()
             ));
         }
+
         if let Some(secrets) = &self.world.target.secrets {
             output::line(format!(
                 "credentials {}",
@@ -447,12 +469,11 @@ impl Stage {
                 ));
                 continue;
             }
-            let kind = VALID_USER_REFUSED.into();
             journal.record(
                 0,
                 Action::Invariant(Invariant {
                     node: None,
-                    kind,
+                    kind: VALID_USER_REFUSED.into(),
                     text,
                 }),
             );
@@ -474,10 +495,12 @@ impl Stage {
                     },
                 );
             }
+
             // Apache Kafka logs errors about every unreachable peer; Chronik may log errors only when a disk fails.
             if !self.world.target.kind.is_chronik() {
                 continue;
             }
+
             let has_disk_fault = injections.iter().any(|injection| {
                 use Fault::{CorruptAtRest, DeadDisk, DiskFull, Memory, PowerLoss, Rollback};
                 let is_of_disk = matches!(
@@ -486,6 +509,7 @@ impl Stage {
                 );
                 is_of_disk && injection.nodes.contains(&number)
             });
+
             let may_find_damage = injections.iter().any(|injection| {
                 matches!(injection.fault, Fault::CorruptAtRest | Fault::DeadDisk)
                     && injection.nodes.contains(&number)
@@ -499,10 +523,12 @@ impl Stage {
             });
             let lines = log_check::unexpected(log, &Vec::from_iter(expected)).unwrap_or_default();
             let is_panic = |text: &str| text.contains("panicked") || text.contains("panic: ");
+
             // The repair would hide that a power cut or a full disk has cost the node data.
             let is_loss = |text: &str| {
                 !may_find_damage && DAMAGE_LOGGED.iter().any(|line| text.contains(line))
             };
+
             // A failing disk justifies an error, but never a panic.
             let findings = lines
                 .into_iter()
@@ -548,10 +574,9 @@ fn check_log_starts(journal: &Journal, reads: &[FinalRead]) {
 }
 
 fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RunError {
-    let path = path.to_owned();
     move |source| RunError::File {
         action,
-        path,
+        path: path.to_owned(),
         source,
     }
 }

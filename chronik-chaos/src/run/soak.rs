@@ -54,6 +54,7 @@ pub(super) fn run(
         .add_new_processes(&stage.world)
         .map_err(RunError::Throttle)?;
     screen.log(&format!("creating {} topics", spec.topics));
+
     let identity = Clients::prepare(
         spec,
         &plan.scenario.cluster,
@@ -61,6 +62,7 @@ pub(super) fn run(
         CREATED_TIMEOUT,
     )
     .map_err(|last_error| RunError::Topic(CREATED_TIMEOUT, last_error))?;
+
     screen.log(&format!("applying load for {}", plan.scenario.duration));
     let planned = schedule::plan(&plan.scenario, plan.seed)?;
     let run = run_number(plan.seed);
@@ -72,6 +74,7 @@ pub(super) fn run(
         journal.clone(),
         run,
     );
+
     let ended = thread::scope(|scope| {
         let _stop = StopOnDrop(&clients);
         clients.start(scope, identity).map_err(RunError::Thread)?;
@@ -104,10 +107,12 @@ pub(super) fn run(
         }
         .run()
     });
+
     drop((clients, journal));
     recorder
         .finish()
         .map_err(file("write the history in", run_dir))?;
+
     // Only now has the checker seen everything.
     save(run_dir, &ended?)
 }
@@ -151,6 +156,7 @@ impl Supervisor<'_> {
             }
             other => other?,
         }
+
         self.throttle.lift().map_err(RunError::Throttle)?;
         if !self.is_over() {
             self.driver
@@ -161,6 +167,7 @@ impl Supervisor<'_> {
                 self.abort(behind.join("; "))?;
             }
         }
+
         self.clients.stop();
         self.stop_nodes()?;
         self.driver.stage.check_nodes(self.driver.journal, &[]);
@@ -170,6 +177,7 @@ impl Supervisor<'_> {
             save(self.run_dir, &self.tally)?;
             self.save_diagnostics("diagnostics", true);
         }
+
         Ok(self.tally)
     }
 
@@ -208,10 +216,8 @@ impl Supervisor<'_> {
         let asked = nodes.iter().filter(|_| is_whole);
         let short = asked.filter_map(|node| under_replicated(&node.admin, nodes.len()));
         let short = short.flatten().collect();
-        let (now, limit) = (
-            self.now(),
-            self.plan.scenario.expect.recover_max.0 * OUT_OF_SYNC_FACTOR,
-        );
+        let now = self.now();
+        let limit = self.plan.scenario.expect.recover_max.0 * OUT_OF_SYNC_FACTOR;
         match self.out_of_sync.observe(now, short, limit) {
             Some(partition) => self.abort(format!(
                 "hang: {partition} has been under-replicated for {}",
@@ -236,11 +242,13 @@ impl Supervisor<'_> {
             if !has_load {
                 self.clients.end_load();
             }
+
             self.driver.heal_due()?;
             self.driver.check_exits()?;
             self.throttle
                 .add_new_processes(&self.driver.stage.world)
                 .map_err(RunError::Throttle)?;
+
             let is_whole = self.check_recovery()? && self.driver.active.is_empty();
             let is_drained = self.check_progress()?;
             if self.now() >= self.next_sample {
@@ -248,11 +256,13 @@ impl Supervisor<'_> {
                 self.sample()?;
                 self.check_replicas(is_whole)?;
             }
+
             match (is_whole && !self.is_over(), has_load) {
                 (true, true) => self.driver.inject_due()?,
                 (true, false) if is_drained => break,
                 _ => {}
             }
+
             self.check_stops()?;
             sleep(TICK);
         }
@@ -264,6 +274,7 @@ impl Supervisor<'_> {
         let Some(restart) = self.driver.done.get(self.tally.restarts as usize) else {
             return Ok(true);
         };
+
         let started = Duration::from_nanos(restart.healed_ns.unwrap_or(restart.at_ns));
         let nodes = &self.driver.stage.world.target.nodes;
         let mut restarted = nodes
@@ -274,6 +285,7 @@ impl Supervisor<'_> {
         let took = self.now().saturating_sub(started);
         let limit = self.plan.scenario.expect.recover_max;
         self.tally.longest_recovery = self.tally.longest_recovery.max(took);
+
         if took > limit.0 && !self.is_recovery_late {
             self.is_recovery_late = true;
             self.fail(format!(
@@ -281,6 +293,7 @@ impl Supervisor<'_> {
             ))?;
             self.save_diagnostics("diagnostics-slow-recovery", false);
         }
+
         if is_recovered {
             self.driver
                 .screen
@@ -293,6 +306,7 @@ impl Supervisor<'_> {
                 took.as_secs()
             ))?;
         }
+
         Ok(is_recovered)
     }
 
@@ -306,14 +320,17 @@ impl Supervisor<'_> {
                 "hang: a record for {topic} was not acknowledged within {limit}"
             ))?;
         }
+
         match self.clients.first_unread(&self.unread.1) {
             None => self.unread = (self.now(), self.clients.acked_ends()),
             Some(topic) if self.now() > self.unread.0 + limit.0 => {
-                let (end, topic) = (self.unread.1[topic], self.clients.topic_name(topic));
+                let end = self.unread.1[topic];
+                let topic = self.clients.topic_name(topic);
                 self.abort(format!("hang: {topic} could not be read up to its acknowledged offset {end} within {limit}"))?;
             }
             Some(_) => {}
         }
+
         Ok(oldest.is_none()
             && self
                 .clients
@@ -340,12 +357,14 @@ impl Supervisor<'_> {
                 self.samples.push(usage);
             }
         }
+
         if let Some(node) = overfull {
             self.abort(format!(
                 "n{node} uses more than {} MiB of its disk",
                 self.spec.disk_max_mib
             ))?;
         }
+
         self.update_tally();
         save(self.run_dir, &self.tally)?;
         if self.tally.elapsed.as_secs() / 60 > self.last_minute.0 / 60 && !self.samples.is_empty() {
@@ -355,7 +374,8 @@ impl Supervisor<'_> {
     }
 
     fn update_tally(&mut self) {
-        let (clients, delivery) = (self.clients, self.clients.delivery());
+        let clients = self.clients;
+        let delivery = self.clients.delivery();
         self.tally.elapsed = self.now().min(self.plan.scenario.duration.0);
         let tally = &mut self.tally;
         tally.acked_records = delivery.acked_records;
@@ -378,6 +398,7 @@ impl Supervisor<'_> {
         };
         let path = self.run_dir.join(MINUTES);
         append_line(&path, &minute).map_err(file("write", &path))?;
+
         let (since_s, acked_before) = std::mem::replace(
             &mut self.last_minute,
             (minute.elapsed_s, minute.acked_records),
@@ -395,6 +416,7 @@ impl Supervisor<'_> {
             minute.usage.disk_bytes / MIB,
         ));
         self.driver.stage.check_nodes(self.driver.journal, &[]);
+
         let nodes = self.driver.stage.world.target.nodes.iter();
         nodes
             .filter_map(|node| node.log())

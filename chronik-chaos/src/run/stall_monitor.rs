@@ -28,6 +28,7 @@ impl StallMonitor {
             }
             longest
         };
+
         let thread = thread::Builder::new()
             .name("stall monitor".into())
             .spawn(measure)?;

@@ -45,7 +45,8 @@ impl Stage {
         let is_managed = !matches!(plan.target, TargetKind::Attached(_));
         let awaits_all_nodes = is_managed && self.nodes() > plan.scenario.cluster.rf;
         self.on_client_host(|stage| {
-            let (mut is_created, mut last_error) = (is_managed, String::new());
+            let mut is_created = is_managed;
+            let mut last_error = String::new();
             while Instant::now() < deadline {
                 for node in stage.bootstrap.iter() {
                     match node.connect(CALL_TIMEOUT).and_then(|mut connection| {
@@ -74,6 +75,7 @@ impl Stage {
                 }
                 sleep(TICK * 10);
             }
+
             Err(RunError::Topic(CREATED_TIMEOUT, last_error))
         })
     }
@@ -139,9 +141,11 @@ impl Stage {
     ) -> Result<i16, ClientError> {
         let cluster = &plan.scenario.cluster;
         let partitions = i32::try_from(cluster.partitions).expect("a topic has few partitions");
+
         // An external cluster may be smaller than the scenario assumes.
         let replicas = cluster.rf.min(self.nodes());
         let least_replicas = cluster.min_isr.min(replicas);
+
         // No acknowledged record may expire: anything missing at the end counts as lost.
         let mut configs = vec![("retention.ms", "-1".to_owned())];
         configs.extend((replicas > 1).then(|| ("min.insync.replicas", least_replicas.to_string())));
@@ -150,6 +154,7 @@ impl Stage {
                 .iter()
                 .map(|(key, value)| (*key, (*value).to_owned())),
         );
+
         create_topic(
             connection,
             topic,

@@ -28,14 +28,17 @@ impl Until {
     pub(super) fn from_stdin() -> io::Result<Until> {
         let phase = Arc::new(AtomicU8::new(HOLD));
         let listener = Arc::clone(&phase);
+
         // Without a buffer, `heal` cannot overtake an earlier command.
         let (sender, commands) = sync_channel(0);
         thread::Builder::new()
             .name("listener".into())
             .spawn(move || {
                 let lines = io::stdin().lock().lines().map_while(Result::ok);
-                let is_heal = |line: String| line.trim() == "heal" || sender.send(line).is_err();
-                if lines.into_iter().any(is_heal) {
+                if lines
+                    .into_iter()
+                    .any(|line| line.trim() == "heal" || sender.send(line).is_err())
+                {
                     listener.store(HEAL, Ordering::Relaxed);
                     // Ignore further input and wait for EOF.
                     io::stdin()

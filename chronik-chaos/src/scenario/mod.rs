@@ -283,6 +283,7 @@ impl Scenario {
         if !path.is_file() {
             return Err(ScenarioError::Unknown(name.to_owned()));
         }
+
         let text = std::fs::read_to_string(path).map_err(|source| ScenarioError::Read {
             path: path.to_owned(),
             source,
@@ -318,12 +319,14 @@ impl Scenario {
         if cluster.rf == 0 || cluster.rf > cluster.nodes {
             return Err("rf must be between 1 and the number of nodes".into());
         }
+
         if let Some(soak) = &self.soak {
             if self.faults().next().is_some() || self.workload != Workload::default() {
                 return Err("`soak` cannot be combined with `workload`, `step` or `random`".into());
             }
             soak.validate()?;
         }
+
         let workload = &self.workload;
         let numbers = [workload.producers, workload.rate, workload.batch];
         if numbers.contains(&0) || workload.black_box_rate == 0 {
@@ -332,6 +335,7 @@ impl Scenario {
         if workload.transactions.is_some() && workload.group + workload.zombies > 0 {
             return Err("`transactions` commits the offsets of the run's group, so that group cannot have members".into());
         }
+
         for step in &self.step {
             let id = step.id.as_deref().unwrap_or("a step");
             if step.at.is_some() == step.after.is_some() {
@@ -344,6 +348,7 @@ impl Scenario {
                 .check_target(&step.target)
                 .map_err(|fault| format!("{id}: {fault}"))?;
         }
+
         for choice in self.random.iter().flat_map(|random| &random.pick) {
             let fault = choice.fault;
             fault
@@ -417,6 +422,7 @@ mod tests {
                 "`half`",
             ),
         ];
+
         for (addition, expected) in rows {
             let invalid = Scenario::parse("x", &format!("{minimal}{addition}")).unwrap_err();
             assert!(invalid.to_string().contains(expected), "{invalid}");

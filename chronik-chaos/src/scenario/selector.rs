@@ -242,6 +242,7 @@ fn ring_cut(cluster: &Cluster, rng: &mut Rng) -> BTreeSet<(u32, u32)> {
             }
         }
     }
+
     cut.retain(|(from, to)| from != to);
     cut
 }
@@ -303,6 +304,7 @@ impl FromStr for Cut {
             "ring" => return Ok(Cut::Ring),
             _ => {}
         }
+
         let (verb, inner) = text.split_once('(').ok_or_else(invalid)?;
         let inner = inner.strip_suffix(')').ok_or_else(invalid)?;
         Ok(match verb {
@@ -356,6 +358,7 @@ impl Parser<'_> {
             let inner = self.any_of()?;
             return self.consume(')').then_some(inner);
         }
+
         let token = self.token();
         match token {
             "one" => Some(NodeSet::One),
@@ -449,11 +452,13 @@ mod tests {
         assert_eq!(cut("isolate(n1)").len(), 8);
         assert_eq!(cut("isolate_all(n1)").len(), 10);
         assert_eq!(cut("halves").len(), 12);
+
         // Five nodes: each has two links that are no neighbours, both ways.
         assert_eq!(cut("ring").len(), 10);
         let bridge = cut("bridge(n1)");
         assert!(bridge.iter().all(|(from, to)| *from != 1 && *to != 1));
         assert_eq!(bridge.len(), 8);
+
         let three = Cluster {
             nodes: 3,
             ..cluster()

@@ -96,6 +96,7 @@ impl Soak {
             percent_ms += (cycles * lasts_ms + rest_ms.min(lasts_ms)) * u128::from(phase.percent);
             rest_ms = rest_ms.saturating_sub(lasts_ms);
         }
+
         let records = percent_ms * u128::from(self.records_per_second) / 100_000;
         (records / u128::from(self.topics)) as u64
     }

@@ -85,7 +85,8 @@ impl Backlog {
     fn add_due_records(&mut self, now: Duration) {
         let topics = u64::from(self.spec.topics);
         while !self.is_closed {
-            let (round, index) = (self.turns / topics, self.turns % topics);
+            let round = self.turns / topics;
+            let index = self.turns % topics;
             let at = ROUND * round as u32 + ROUND * index as u32 / self.spec.topics;
             if at > now {
                 return;
@@ -109,8 +110,10 @@ impl Backlog {
         });
         let mut ready: Vec<(Duration, usize)> = ready.collect();
         ready.sort_unstable();
+
         let record_bytes = u64::from(self.spec.record_bytes);
-        let (mut batches, mut bytes) = (Vec::new(), 0);
+        let mut batches = Vec::new();
+        let mut bytes = 0;
         for (_, index) in ready {
             let topic = &mut self.topics[index];
             topic.is_in_flight = true;
@@ -128,6 +131,7 @@ impl Backlog {
                 break;
             }
         }
+
         batches
     }
 
@@ -144,6 +148,7 @@ impl Backlog {
         topic.acked_records += batch.count;
         topic.last_ack = now;
         topic.is_in_flight = false;
+
         let mut left = batch.count;
         while left > 0
             && let Some((due, count)) = topic.waiting.front_mut()
@@ -177,6 +182,7 @@ impl Backlog {
         for (due, count) in self.topics.iter().flat_map(|topic| &topic.waiting) {
             latencies.add_overdue(now.saturating_sub(*due), *count);
         }
+
         let topics = self.topics.iter();
         let ages = topics.clone().enumerate().filter_map(|(index, topic)| {
             Some((index, now.saturating_sub(topic.waiting.front()?.0)))
@@ -215,12 +221,14 @@ mod tests {
             let batches = backlog.take(now, |_| true);
             for batch in batches {
                 assert_eq!(batch.first_seq, backlog.topics[batch.topic].acked_records);
-                match outage_ms.contains(&ms) && batch.topic % 2 == 0 {
-                    true => backlog.retry(batch),
-                    false => backlog.acknowledge(&batch, now),
+                if outage_ms.contains(&ms) && batch.topic % 2 == 0 {
+                    backlog.retry(batch)
+                } else {
+                    backlog.acknowledge(&batch, now)
                 }
             }
         }
+
         backlog.delivery(Duration::from_secs(seconds))
     }
 

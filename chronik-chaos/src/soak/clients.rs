@@ -137,6 +137,7 @@ impl Clients {
                 })
             })
         };
+
         thread::scope(|scope| {
             let creators = (0..CREATORS).map(|first| scope.spawn(move || create_share(first)));
             Vec::from_iter(creators)
@@ -147,6 +148,7 @@ impl Clients {
                         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
                 })
         })?;
+
         let mut node = NodeConnection::new(Soak::STEADY_NODE, endpoint.clone());
         retry_until(deadline, &mut node, |connection| {
             let view = all_metadata(connection, CALL_TIMEOUT)?;
@@ -293,6 +295,7 @@ impl Clients {
                         topic.leader.store(leader.cast_unsigned(), Relaxed);
                     }
                 }
+
                 if self.topics.iter().any(|topic| topic.is_led_by(0)) {
                     self.request_metadata();
                 }

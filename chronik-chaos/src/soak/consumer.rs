@@ -28,6 +28,7 @@ pub(super) fn consume(clients: &Clients) {
         .iter()
         .map(|topic| (topic.partition.clone(), Some(0)));
     consumer.record(Action::Assign(starts.collect()));
+
     let mut nodes = clients.connections();
     while !clients.is_stopped() {
         let begun = Instant::now();
@@ -58,6 +59,7 @@ impl Consumer<'_> {
         if led.is_empty() {
             return;
         }
+
         let positions = led.iter().map(|index| &topics[*index]);
         let positions =
             positions.map(|topic| ((topic.name.as_str(), 0), topic.read_end.load(Relaxed)));
@@ -73,6 +75,7 @@ impl Consumer<'_> {
         }) else {
             return self.clients.request_metadata();
         };
+
         let mut records = Vec::new();
         for (index, fetched) in led.into_iter().zip(results) {
             match fetched.error {
@@ -81,6 +84,7 @@ impl Consumer<'_> {
                 _ => self.clients.request_metadata(),
             }
         }
+
         if !records.is_empty() {
             self.record(Action::Poll(Poll {
                 op: self.clients.journal.next_operation(),
@@ -119,6 +123,7 @@ impl Consumer<'_> {
         else {
             return self.clients.request_metadata();
         };
+
         self.check_log_start(node.node, index, start);
         let position = topic.read_end.fetch_max(start, Relaxed);
         if start > position {
@@ -134,6 +139,7 @@ impl Consumer<'_> {
         if start <= topic.log_start.fetch_max(start, Relaxed) {
             return;
         }
+
         let now = self.clients.journal.clock.elapsed();
         if let Some(first) = self
             .unexpired

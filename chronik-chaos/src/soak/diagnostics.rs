@@ -30,6 +30,7 @@ pub(crate) fn collect_diagnostics(nodes: &[Node], dir: &Path, with_stacks: bool)
             save(node, name, text.as_bytes());
         }
     }
+
     for node in nodes {
         let Some(pid) = node.pid() else { continue };
         save(node, "threads.txt", kernel_stacks(pid).as_bytes());

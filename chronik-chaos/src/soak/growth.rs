@@ -95,6 +95,7 @@ pub(super) fn measure_growth(minutes: &[Minute], warm_up: Duration) -> Vec<Growt
     if warm.len() < MINUTES_MIN {
         return Vec::new();
     }
+
     let growth = RESOURCES
         .into_iter()
         .enumerate()

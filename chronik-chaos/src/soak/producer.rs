@@ -74,6 +74,7 @@ impl Producer<'_> {
         for (index, batch) in batches.into_iter().enumerate() {
             all_acked &= self.complete(batch, response.as_ref().map(|results| &results[index]));
         }
+
         all_acked
     }
 
@@ -85,11 +86,13 @@ impl Producer<'_> {
             // The sequence number on the wire has 31 bits and wraps around.
             base: (batch.first_seq & 0x7fff_ffff) as i32,
         };
+
         let (op, timestamp_ms) = match batch.invoked {
             Some(invoked) => invoked,
             None => (self.record_invocation(batch, sequence), wall_clock_ms()),
         };
         batch.invoked = Some((op, timestamp_ms));
+
         let partition_hash = self.clients.topics[batch.topic].hash;
         let mut rng = Rng::new(self.clients.run ^ op, "");
         let mean_body_bytes = u64::from(self.clients.spec.record_bytes) - HEADER_LEN as u64;
@@ -121,6 +124,7 @@ impl Producer<'_> {
             acks: ACKS_ALL,
             transaction: None,
         };
+
         self.clients
             .journal
             .record(self.proc, Action::SendInvoke(invoke));
@@ -137,7 +141,9 @@ impl Producer<'_> {
             result,
             wire: None,
         });
-        let (name, seq) = (&clients.topics[batch.topic].partition, batch.first_seq);
+
+        let name = &clients.topics[batch.topic].partition;
+        let seq = batch.first_seq;
         if classify_result(result, Contract::Chronik) != Outcome::Ok {
             if is_final(result) {
                 let text = format!("{name} rejected sequence {seq} with {}", result.name());
@@ -146,6 +152,7 @@ impl Producer<'_> {
             clients.backlog().retry(batch);
             return false;
         }
+
         let end = SendEnd {
             op: batch
                 .invoked
@@ -163,6 +170,7 @@ impl Producer<'_> {
             let text = format!("{name} acknowledged sequence {seq} at offset {offset}");
             clients.report_violation(self.node, "wrong-offset", text);
         }
+
         clients
             .backlog()
             .acknowledge(&batch, clients.journal.clock.elapsed());

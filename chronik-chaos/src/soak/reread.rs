@@ -73,6 +73,7 @@ fn reread(
             offsets.start = offsets.start.max(topic.log_start.load(Relaxed));
         }
         left.retain(|(_, offsets)| !offsets.is_empty());
+
         let (first, offsets) = left.first()?;
         if Instant::now() >= deadline || clients.is_stopped() || clients.journal.has_violation() {
             return Some(format!(
@@ -82,6 +83,7 @@ fn reread(
                 first.name
             ));
         }
+
         // Records of the same age are adjacent on the disk.
         left.sort_by_key(|(_, offsets)| offsets.start);
         let positions = left
@@ -97,6 +99,7 @@ fn reread(
                 timeout.max(CALL_TIMEOUT),
             )
         });
+
         let mut records = 0;
         let mut missing = Vec::new();
         for ((topic, offsets), fetched) in left.iter_mut().zip(results.unwrap_or_default()) {
@@ -117,6 +120,7 @@ fn reread(
                 }
             }
         }
+
         clients.reread_records.fetch_add(records, Relaxed);
         if let Some(topic) = stalls.observe(clients.journal.clock.elapsed(), missing, MISSING_MAX) {
             return Some(format!(
@@ -124,6 +128,7 @@ fn reread(
                 node.node
             ));
         }
+
         if records == 0 {
             sleep(BACKOFF);
         }

@@ -91,6 +91,7 @@ impl SoakResult {
             notes: Vec::new(),
             figures: figures(parts, &latencies),
         };
+
         let p99_ms = latencies.percentile_ms(99);
         if Duration::from_millis(p99_ms) > spec.p99_max.0 {
             let failure = format!(
@@ -99,10 +100,12 @@ impl SoakResult {
             );
             result.liveness_failures.push(failure);
         }
+
         if tallies().any(|tally| tally.elapsed > spec.warm_up.0 && tally.deleted_records == 0) {
             let failure = format!("retention deleted nothing within {}", spec.warm_up);
             result.liveness_failures.push(failure);
         }
+
         result.judge_growth(spec, parts);
         result.judge_coverage(parts);
         result.outcome = if parts.iter().any(Part::has_violation) {
@@ -129,6 +132,7 @@ impl SoakResult {
                 spec.warm_up
             ));
         }
+
         for Growth {
             resource,
             percent,
@@ -138,7 +142,8 @@ impl SoakResult {
             let name = format!("{resource}_growth_percent_per_hour");
             let steepest = self.figures.entry(name).or_insert(f64::MIN);
             *steepest = steepest.max(rounded(percent));
-            let (node, limit) = (Soak::STEADY_NODE, spec.growth_max_percent);
+            let node = Soak::STEADY_NODE;
+            let limit = spec.growth_max_percent;
             let text = format!("{resource} of n{node} grew by {percent:.1} % an hour");
             if percent_low > limit {
                 self.liveness_failures
@@ -157,18 +162,21 @@ impl SoakResult {
             let reason = format!("{unread} records expired before the consumer reached them");
             self.inconclusive_reasons.push(reason);
         }
+
         if parts.iter().all(|part| part.tally.acked_records == 0) {
             self.inconclusive_reasons
                 .push("no record was acknowledged".into());
         }
+
         for (number, part) in (1..).zip(parts) {
             if let Some(error) = &part.tally.error {
                 self.inconclusive_reasons
                     .push(format!("part {number} has no result: {error}"));
             } else if !part.tally.is_complete && !part.ends_the_soak() {
-                let texts = match number == parts.len() {
-                    true => &mut self.inconclusive_reasons,
-                    false => &mut self.notes,
+                let texts = if number == parts.len() {
+                    &mut self.inconclusive_reasons
+                } else {
+                    &mut self.notes
                 };
                 texts.push(format!(
                     "part {number} was interrupted after {} s, without a final read; each part has a fresh cluster",
@@ -196,6 +204,7 @@ impl SoakResult {
                 found.anomaly, found.detail, found.lines
             )
         }));
+
         for (label, texts) in [
             ("failed", &self.liveness_failures),
             ("inconclusive", &self.inconclusive_reasons),
@@ -203,6 +212,7 @@ impl SoakResult {
         ] {
             lines.extend(texts.iter().map(|text| format!("  {label}: {text}")));
         }
+
         lines.join("\n")
     }
 }
@@ -245,6 +255,7 @@ fn figures(parts: &[Part], latencies: &Latencies) -> BTreeMap<String, f64> {
             (max(|tally| tally.tool_memory_peak_bytes) / MIB).round(),
         ),
     ];
+
     figures
         .into_iter()
         .map(|(name, value)| (name.to_owned(), rounded(value)))
@@ -269,6 +280,7 @@ mod tests {
             is_complete: true,
             ..Tally::default()
         };
+
         tally
             .latencies
             .add(Duration::from_millis(latency_ms), tally.acked_records);
@@ -313,6 +325,7 @@ mod tests {
         slow_recovery.tally.failures.push("n2 was not ready".into());
         let mut no_retention = part(25, 0.0, 10);
         no_retention.tally.deleted_records = 0;
+
         for (failed, expected) in [
             (part(60, 8.0, 10), "memory of n1 grew"),
             (part(5, 0.0, 5_001), "p99 is 5100 ms"),

@@ -26,6 +26,7 @@ impl Throttle {
             cgroup.limit_bandwidth(device.ok_or(io::ErrorKind::NotFound)?, bytes_per_second)?;
             cgroups.push((cgroup, None));
         }
+
         Ok(Throttle { cgroups })
     }
 

@@ -82,6 +82,7 @@ impl Attachment {
                 ..Attachment::default()
             });
         }
+
         let content = fs::read_to_string(path).map_err(|source| AttachError::Read {
             path: path.to_owned(),
             source,
@@ -100,6 +101,7 @@ impl Attachment {
             .map_err(|error| AttachError::Unreachable(self.bootstrap.clone(), error.to_string()))?
             .brokers;
         brokers.sort_by_key(|broker| broker.id);
+
         let numbers: Vec<i32> = brokers.iter().map(|broker| broker.id).collect();
         if !numbers.iter().copied().eq((1..).take(numbers.len())) {
             return Err(AttachError::NodeIds(numbers));
@@ -108,6 +110,7 @@ impl Attachment {
         if let Some(unknown) = self.node.keys().find(|name| !known(name)) {
             return Err(AttachError::NoSuchNode(unknown.clone()));
         }
+
         let nodes = (1..).zip(brokers).map(|(number, broker)| {
             let access = self.node.get(&broker.id.to_string()).cloned();
             let external = ExternalNode::new(access.unwrap_or_default());
@@ -281,11 +284,13 @@ mod tests {
         let path = dir.path().join("target.toml");
         let text = "bootstrap = \"localhost:1\"\nnode.1 = { pid = 7, start_cmd = \"true\" }\n";
         fs::write(&path, text).unwrap();
+
         let attachment = Attachment::find(&path.display().to_string()).unwrap();
         let external = ExternalNode::new(attachment.node["1"].clone());
         assert_eq!(external.missing_capability(Fault::Kill), None);
         assert_eq!(external.missing_capability(Fault::Pause), None);
         assert!(external.missing_capability(Fault::PowerLoss).is_some());
+
         let bare = Attachment::find("localhost:1").unwrap();
         assert_eq!(bare.bootstrap, "localhost:1");
         let external = ExternalNode::new(Access::default());

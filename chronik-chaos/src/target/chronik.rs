@@ -23,11 +23,13 @@ pub(super) fn launch(
         .with("wal.segment_size", "8MiB")
         .with("wal.preallocated_segments", "1")
         .with("log.format", "json");
+
     options = match security {
         Some(security) => options.secured(security),
         // The hosts of a simulated network are not on loopback.
         None => options.with("security.insecure", "true"),
     };
+
     if addresses.len() > 1 {
         let peers = addresses
             .iter()
@@ -42,6 +44,7 @@ pub(super) fn launch(
             .with("topic.raise_replication_factor", "false")
             .with("cluster.min_insync_replicas", &cluster.min_isr.to_string());
     }
+
     for (key, value) in &cluster.settings {
         options = options.with(key, value);
     }

@@ -37,6 +37,7 @@ pub(super) fn launch(
         // Java's SASL client looks up the name of each address.
         args.push(NO_DNS.into());
     }
+
     write(&properties, &settings)?;
     write(&logging, LOGGING)?;
     format_storage(class_path, &properties, &logging, false, security)?;
@@ -48,6 +49,7 @@ pub(super) fn launch(
         "kafka.Kafka".into(),
     ]);
     args.push(properties.into());
+
     Ok(Launch {
         name: "kafka".into(),
         program: "java".into(),
@@ -61,9 +63,10 @@ pub(super) fn launch(
 /// The relevant parts of the shipped `config/server.properties`, with the requested replication factor for internal
 /// topics. Transaction timeouts and compaction are checked often enough to happen within a run.
 fn text(number: u32, addresses: &[Addresses], cluster: &ClusterSpec, data_dir: &Path) -> String {
-    let (protocol, controller_protocol) = match cluster.secure {
-        true => ("SASL_SSL", "SSL"),
-        false => ("PLAINTEXT", "PLAINTEXT"),
+    let (protocol, controller_protocol) = if cluster.secure {
+        ("SASL_SSL", "SSL")
+    } else {
+        ("PLAINTEXT", "PLAINTEXT")
     };
     let own = addresses[number as usize - 1];
     let voters = addresses
@@ -96,6 +99,7 @@ fn text(number: u32, addresses: &[Addresses], cluster: &ClusterSpec, data_dir: &
         rf = cluster.rf,
         isr = cluster.min_isr,
     );
+
     for (key, value) in cluster
         .settings
         .iter()
@@ -103,6 +107,7 @@ fn text(number: u32, addresses: &[Addresses], cluster: &ClusterSpec, data_dir: &
     {
         text.push_str(&format!("{}={value}\n", &key["kafka:".len()..]));
     }
+
     text
 }
 

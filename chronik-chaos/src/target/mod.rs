@@ -220,6 +220,7 @@ impl Target {
             ),
             None => (User::default(), User::default(), Connector::default()),
         };
+
         let mut nodes = Vec::new();
         for number in 1..=cluster.nodes {
             let dir = run_dir.join("nodes").join(number.to_string());
@@ -227,6 +228,7 @@ impl Target {
                 path: dir.clone(),
                 source,
             })?;
+
             let disk = features
                 .disk_bytes
                 .map(|bytes| disk_of(number, run_dir, &dir, bytes))
@@ -244,12 +246,14 @@ impl Target {
                     kafka::launch(class_path, &dir, number, &addresses, cluster, security)?
                 }
             };
+
             if let Some(disk) = &disk {
                 disk.sync_layers().map_err(|source| TargetError::Disk {
                     node: number,
                     source,
                 })?;
             }
+
             let mut launch = match features.mutant {
                 Some(mutant) => mutant.plant(launch).map_err(TargetError::Mutant)?,
                 None => launch,
@@ -261,6 +265,7 @@ impl Target {
                 let variable = (variable.to_owned(), dir.join(file).display().to_string());
                 launch.environment.extend(is_wanted.then_some(variable));
             }
+
             nodes.push(Node::managed(
                 number,
                 launch,
@@ -269,6 +274,7 @@ impl Target {
                 disk,
             ));
         }
+
         Ok(Target {
             kind,
             nodes,
@@ -288,16 +294,20 @@ impl Target {
         let Some(mutant) = self.mutant else {
             return Ok(());
         };
+
         for node in &self.nodes {
             let is_confirmed = node.log().map(|log| mutant.is_confirmed(log));
             if !is_confirmed
                 .unwrap_or(Ok(false))
                 .map_err(TargetError::Mutant)?
             {
-                let node = node.number;
-                return Err(TargetError::NoMutant { node, mutant });
+                return Err(TargetError::NoMutant {
+                    node: node.number,
+                    mutant,
+                });
             }
         }
+
         Ok(())
     }
 
@@ -340,6 +350,7 @@ impl NodePlacement {
             };
             Ok(SocketAddr::from((ip, port)))
         };
+
         Ok(Addresses {
             kafka: address(9_092)?,
             peer: address(9_192)?,

@@ -137,6 +137,7 @@ impl Node {
         let Control::Managed { launch, .. } = &self.control else {
             return Vec::new();
         };
+
         let own = [
             (
                 "CHRONIK_NODE_DATA_DIR",
@@ -155,6 +156,7 @@ impl Node {
         let Control::Managed { launch, .. } = &self.control else {
             unreachable!("only a node that this tool started is duplicated");
         };
+
         let free =
             |address: SocketAddr| free_port().map(|port| SocketAddr::new(address.ip(), port));
         let addresses = Addresses {
@@ -162,6 +164,7 @@ impl Node {
             peer: free(self.peer)?,
             admin: free(self.admin.address)?,
         };
+
         // The node's own entry in `cluster.peers` changes with its address.
         let data_dir = launch.working_dir.join("duplicate");
         let changes = [
@@ -173,6 +176,7 @@ impl Node {
                 data_dir.display().to_string(),
             ),
         ];
+
         let change = |text: String| {
             changes
                 .iter()
@@ -185,11 +189,13 @@ impl Node {
         for (_, value) in &mut second.environment {
             *value = change(value.clone());
         }
+
         second.log = data_dir.with_extension("log");
         // An earlier duplicate may have left them.
         let _ = fs::remove_dir_all(&data_dir);
         let _ = fs::remove_file(&second.log);
         let credentials = (&self.endpoint.user, &self.admin.connector);
+
         Ok(Node::managed(
             self.number,
             second,
@@ -233,6 +239,7 @@ impl Node {
         if process.is_some() {
             return Ok(());
         }
+
         let spawn = || launch.spawn();
         *process = Some(match network {
             Some(network) => network.hosts[self.number as usize].enter(spawn)?,
@@ -274,6 +281,7 @@ impl Node {
                 }
             })
         };
+
         let outcome = match network {
             Some(network) => network.hosts[number].enter(poll),
             None => poll(),
@@ -299,6 +307,7 @@ impl Node {
         let Some(mut process) = process else {
             return Ok("not running".into());
         };
+
         let status = process.kill()?;
         Ok(match status.signal() {
             Some(signal) => format!("killed by signal {signal}"),
@@ -315,6 +324,7 @@ impl Node {
         let Some(running) = process.as_mut() else {
             return Ok("not running".into());
         };
+
         let status = running.stop(STOP_TIMEOUT)?;
         *process = None;
         self.failed_stop = (!status.success()).then_some(status);

@@ -140,8 +140,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut secrets = Secrets::create(dir.path(), &ClusterSpec::default()).unwrap();
         let [cert, key] = secrets.security.node_paths(1).map(Some);
-        let (ca, crl) = (Some(secrets.security.ca()), None);
-        let files = TlsFiles { cert, key, ca, crl };
+        let ca = Some(secrets.security.ca());
+        let files = TlsFiles {
+            cert,
+            key,
+            ca,
+            crl: None,
+        };
+
         let name = node_name(Some(1), "default");
         let is_trusted = || files.load().and_then(|set| set.check_node(&name)).is_ok();
         let ip = IpAddr::from([10, 77, 0, 1]);

@@ -124,6 +124,7 @@ impl Input {
         const NO_GROUP: &str = "no consumer group got this far; `workload.group` adds one";
         const NO_TRANSACTIONS: &str =
             "no transaction got this far; `workload.transactions` adds them";
+
         match self {
             Input::Acks => ("acknowledged batches", "no batch was acknowledged"),
             Input::IdempotentSends => (
@@ -304,6 +305,7 @@ pub(super) fn safety_checks(
             .iter()
             .filter(|finding| finding.anomaly == *anomaly);
         let total = report.totals.get(anomaly).copied().unwrap_or(0);
+
         match findings.map(|finding| finding.severity).max() {
             Some(Severity::Error) => {
                 (check.status, check.note) = (Status::Violated, format!("{total} found"))
@@ -318,6 +320,7 @@ pub(super) fn safety_checks(
                 }
             }
         }
+
         check
     };
     let mut checks: Vec<Check> = Anomaly::ALL.iter().map(check).collect();
@@ -345,9 +348,11 @@ pub(super) fn security_checks(report: &Report, coverage: &Coverage, facts: &Fact
             count => Ok(format!("{count} faults")),
         }
     };
-    let logins = match facts.secure {
-        true => coverage.basis(&[Input::Acks]),
-        false => Err("it needs --secure".to_owned()),
+
+    let logins = if facts.secure {
+        coverage.basis(&[Input::Acks])
+    } else {
+        Err("it needs --secure".to_owned())
     };
     #[rustfmt::skip]
     let checks = [
@@ -367,22 +372,28 @@ pub(super) fn liveness_checks(
     missed: &[Miss],
     unreliable: &[Miss],
 ) -> Vec<Check> {
-    let when = |applies: bool, reason: &str| match applies {
-        true => Ok(String::new()),
-        false => Err(reason.to_owned()),
+    let when = |applies: bool, reason: &str| {
+        if applies {
+            Ok(String::new())
+        } else {
+            Err(reason.to_owned())
+        }
     };
+
     let within = |limit: Option<String>| {
         limit
             .map(|limit| format!("at most {limit}"))
             .ok_or_else(|| "the scenario sets no limit".to_owned())
     };
     let during = |steps: &BTreeMap<String, u64>| {
-        let is_injected = |id: &String| super::acked_during(facts, id).next().is_some();
         when(
-            steps.keys().any(is_injected),
+            steps
+                .keys()
+                .any(|id| super::acked_during(facts, id).next().is_some()),
             "the scenario sets no limit for a fault that was injected",
         )
     };
+
     let recover_max = within(Some(expect.recover_max.to_string()));
     let has_timeout = facts.injections.iter().any(|injection| {
         use Fault::{
@@ -393,6 +404,7 @@ pub(super) fn liveness_checks(
             ColdStart | DuplicateId | ExpiredCert | Probe | Rollback | RotateCerts | Upgrade | Wipe
         )
     });
+
     let has_group = coverage
         .basis(&[Input::Transactions])
         .or(coverage.basis(&[Input::Assignments]));
@@ -414,6 +426,7 @@ pub(super) fn liveness_checks(
         (Limit::NoProgress, "acked_max_during", "writes stop during a fault that must stop them", during(&expect.acked_max_during)),
         (Limit::FaultTimeout, "fault-timeouts", "nodes start and respond within the timeout of a fault that waits for them", when(has_timeout, "no cold_start, probe, wipe, rollback, duplicate_id, upgrade, rotate_certs or expired_cert was injected")),
     ];
+
     let check = |(limit, name, guarantee, basis): (Limit, &str, &str, Result<String, String>)| {
         let find = |misses: &[Miss]| {
             misses
@@ -471,6 +484,7 @@ mod tests {
             check("lost-write"),
             (Status::NotChecked, "no batch was acknowledged".into())
         );
+
         for name in [
             "torn-txn",
             "group-hole",
@@ -493,6 +507,7 @@ mod tests {
             severity: Severity::Warning,
             ..error.clone()
         }];
+
         let (status, note) = find(&report, &coverage, "stale-tail");
         assert_eq!(status, Status::Warning);
         assert!(note.contains("does not fail the run"), "{note}");

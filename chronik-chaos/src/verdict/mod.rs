@@ -200,14 +200,16 @@ pub(crate) fn compute_verdict(
     let stall_ms = facts.stall_ms;
     for (limit, text) in exceeded_time_limits(&facts, expect, &timeline) {
         // If the tool itself was stalled, it cannot blame the cluster for being late.
-        match stall_ms > STALL_MAX_MS {
-            true => unreliable.push((
+        if stall_ms > STALL_MAX_MS {
+            unreliable.push((
                 limit,
                 format!("{text}; but chronik-chaos itself was stalled for {stall_ms} ms"),
-            )),
-            false => missed.push((limit, text)),
+            ))
+        } else {
+            missed.push((limit, text))
         }
     }
+
     let election_ns = longest_election_ns(&facts, &timeline);
     let is_attached = facts.target == ATTACHED;
     let mut checks = checks::safety_checks(&report, &coverage, contract, is_attached);
@@ -220,6 +222,7 @@ pub(crate) fn compute_verdict(
         &missed,
         &unreliable,
     ));
+
     let mut inconclusive_reasons = inconclusive_reasons(&facts, expect, &timeline, &report);
     inconclusive_reasons.extend(unreliable.into_iter().map(|(_, text)| text));
     let mut verdict = Verdict {
@@ -255,6 +258,7 @@ pub(crate) fn compute_verdict(
         injections: facts.injections.clone(),
         skipped_faults: facts.skipped_faults,
     };
+
     let has_error = report
         .findings
         .iter()
@@ -277,6 +281,7 @@ fn check_history(
     contract: Contract,
 ) -> Result<(Report, Timeline, Coverage), VerdictError> {
     const BUFFER_BYTES: usize = 1 << 20;
+
     let file = File::open(path).map_err(|source| VerdictError::Open {
         path: path.to_owned(),
         source,
@@ -290,6 +295,7 @@ fn check_history(
         timeline.observe(&event);
         coverage.observe(&event);
     }
+
     Ok((checker.finish(), timeline, coverage))
 }
 
@@ -334,6 +340,7 @@ fn exceeded_time_limits(facts: &Facts, expect: &Expect, timeline: &Timeline) -> 
             ));
         }
     }
+
     let limit = expect.recover_max;
     if let Some(recovery) = timeline.recovery_ns(facts.healed_ns)
         && recovery > limit.ns()
@@ -343,6 +350,7 @@ fn exceeded_time_limits(facts: &Facts, expect: &Expect, timeline: &Timeline) -> 
             recovery / 1_000_000
         )));
     }
+
     if let Some(limit) = expect.elect_max
         && let Some(longest) = longest_election_ns(facts, timeline)
         && longest > limit.ns()
@@ -355,6 +363,7 @@ fn exceeded_time_limits(facts: &Facts, expect: &Expect, timeline: &Timeline) -> 
             ),
         ));
     }
+
     if let Some(at_most) = expect.leader_changes_max
         && timeline.leader_changes() > at_most
     {
@@ -366,6 +375,7 @@ fn exceeded_time_limits(facts: &Facts, expect: &Expect, timeline: &Timeline) -> 
             ),
         ));
     }
+
     for (id, at_least) in &expect.progress_during {
         for (id, acked) in acked_during(facts, id) {
             if acked < *at_least {
@@ -375,6 +385,7 @@ fn exceeded_time_limits(facts: &Facts, expect: &Expect, timeline: &Timeline) -> 
             }
         }
     }
+
     missed
 }
 
@@ -389,6 +400,7 @@ fn liveness_failures(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec
         .iter()
         .map(|text| (Limit::FaultTimeout, text.clone()));
     let mut missed: Vec<Miss> = behind.chain(timeouts).collect();
+
     if facts.recovered_ns.is_none() {
         let limit = expect.recover_max;
         missed.push((
@@ -396,6 +408,7 @@ fn liveness_failures(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec
             format!("not every partition accepted a write within {limit} after the heal"),
         ));
     }
+
     if facts.group_stalled {
         let limit = expect.recover_max;
         missed.push((
@@ -403,12 +416,14 @@ fn liveness_failures(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec
             format!("the consumer group committed nothing within {limit} after the heal"),
         ));
     }
+
     for partition in &facts.unreached {
         missed.push((
             Limit::FinalRead,
             format!("the final read did not reach the end of partition {partition}"),
         ));
     }
+
     // Without a fault, no node has a reason to campaign.
     let storm = timeline.leaders.values().map(Vec::len).max().unwrap_or(0);
     if facts.injections.is_empty() && storm > LEADERS_WITHOUT_FAULT_MAX {
@@ -417,6 +432,7 @@ fn liveness_failures(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec
             format!("{storm} leaders of one partition without any fault"),
         ));
     }
+
     for (id, at_most) in &expect.acked_max_during {
         for (id, acked) in acked_during(facts, id) {
             if acked > *at_most {
@@ -426,6 +442,7 @@ fn liveness_failures(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec
             }
         }
     }
+
     missed
 }
 
@@ -463,11 +480,14 @@ fn unavailable_nodes(injection: &Injection) -> Vec<u32> {
                     .collect::<BTreeSet<u32>>()
                     .len()
             };
+
             let ends = injection.links.iter().flat_map(|(from, to)| [*from, *to]);
             let nodes: BTreeSet<u32> = ends.filter(|host| *host > 0).collect();
             let most = nodes.iter().map(|node| peers_of(*node)).max().unwrap_or(0);
-            let is_isolated = |node: &u32| most > 1 && peers_of(*node) == most;
-            nodes.into_iter().filter(is_isolated).collect()
+            nodes
+                .into_iter()
+                .filter(|node| most > 1 && peers_of(*node) == most)
+                .collect()
         }
         _ => Vec::new(),
     }
@@ -508,10 +528,12 @@ fn inconclusive_reasons(
             .unwrap_or("it was never healed");
         format!("{} had no proven effect: {why}", injection.id)
     }));
+
     let awaited = expect.progress_during.keys();
     let awaited = awaited.chain(expect.acked_max_during.keys());
     let never_injected = awaited.filter(|id| acked_during(facts, id).next().is_none());
     inconclusive_reasons.extend(never_injected.map(|id| format!("{id} was never injected")));
+
     if timeline.acked_batches() < expect.acked_min {
         inconclusive_reasons.push(format!(
             "only {} batches were acknowledged, {} are needed for a verdict",
@@ -519,5 +541,6 @@ fn inconclusive_reasons(
             expect.acked_min
         ));
     }
+
     inconclusive_reasons
 }

@@ -86,11 +86,13 @@ impl Timeline {
         let Some(number) = producer.checked_sub(FIRST_BLACK_BOX_PRODUCER) else {
             return;
         };
+
         let key = (number, partition.to_owned());
         if let Some(last_ns) = self.last_black_box_ack_ns.get(&key) {
             let longest = self.black_box_gaps_ns.entry(number).or_default();
             *longest = now_ns.saturating_sub(*last_ns).max(*longest);
         }
+
         if is_ack {
             self.last_black_box_ack_ns.insert(key, now_ns);
             self.first_black_box_ack_ns.entry(number).or_insert(now_ns);
@@ -132,6 +134,7 @@ impl Timeline {
                 waits.push(until_ns.min(during_ns.end) - during_ns.start);
             }
         }
+
         waits
     }
 

@@ -77,6 +77,7 @@ impl Auditor {
                 self.query_end_offset();
             }
         }
+
         self.record(Action::ProcExit {
             node: None,
             expected: true,
@@ -85,14 +86,17 @@ impl Auditor {
 
     /// Performs one fetch; `false` means that the caller should reconnect.
     fn read_once(&mut self) -> bool {
-        let (partition, position) = (self.partition, self.position);
+        let partition = self.partition;
+        let position = self.position;
         let Some(Ok((_, connection))) = self.router.connect() else {
             return false;
         };
+
         let op = self.clients.journal.next_operation();
         self.clients
             .journal
             .record(self.proc, Action::PollInvoke { op });
+
         let fetched = fetch(
             connection,
             (TOPIC, partition),
@@ -101,6 +105,7 @@ impl Auditor {
             FETCH_WAIT,
             FETCH_TIMEOUT,
         );
+
         match fetched {
             Ok(fetched) if fetched.error == error_code::NONE => self.record_fetch(op, &fetched),
             Ok(fetched) if fetched.error == error_code::OFFSET_OUT_OF_RANGE => {
@@ -122,7 +127,8 @@ impl Auditor {
             self.record(Action::PollFailed { op });
             // Apache Kafka leaves the checksums to its consumers.
             if self.clients.contract == Contract::Chronik {
-                let (name, position) = (&self.name, self.position);
+                let name = &self.name;
+                let position = self.position;
                 let served = Invariant {
                     node: None,
                     kind: DAMAGE_SERVED.into(),
@@ -134,11 +140,13 @@ impl Auditor {
             }
             return false;
         };
+
         let count: u64 = records.iter().map(|record| u64::from(record.count)).sum();
         self.clients
             .progress
             .read_records
             .fetch_add(count, Ordering::Relaxed);
+
         let high_watermark = u64::try_from(fetched.high_watermark).ok();
         self.record(Action::Poll(Poll {
             op,
@@ -158,6 +166,7 @@ impl Auditor {
             sleep(REREAD_PAUSE);
             self.seek(0);
         }
+
         true
     }
 
@@ -171,10 +180,12 @@ impl Auditor {
         let Some(Ok((_, connection))) = self.router.connect() else {
             return;
         };
+
         let op = self.clients.journal.next_operation();
         self.clients
             .journal
             .record(self.proc, Action::ListOffsetsInvoke { op });
+
         let response = list_offsets(connection, (TOPIC, partition), LATEST, FETCH_TIMEOUT);
         let latest = match &response {
             Ok(Ok(end)) => vec![(self.name.clone(), *end)],
@@ -207,10 +218,12 @@ pub(crate) fn runs_of(
         if offset < position {
             continue;
         }
+
         next = next.max(offset + 1);
         if record.is_control {
             continue;
         }
+
         let content = Content::of_payload(record.value, run, partition_hash);
         let leader_epoch = Some(record.leader_epoch).filter(|epoch| *epoch >= 0);
         match runs.last_mut() {
@@ -223,6 +236,7 @@ pub(crate) fn runs_of(
             }),
         }
     }
+
     Some((runs, next))
 }
 

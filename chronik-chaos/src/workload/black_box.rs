@@ -58,6 +58,7 @@ impl Library {
                 .map(String::from)
                 .to_vec());
         }
+
         let artifacts = [
             ("org.apache.kafka", "kafka-clients", kafka::VERSION),
             ("org.slf4j", "slf4j-nop", "1.7.36"),
@@ -73,6 +74,7 @@ impl Library {
             )
             .map(drop)
         })?;
+
         let class_path = format!("{}:{jars}", dir.display());
         Ok(["java", "-Xmx256m", NO_DNS, "-cp", &class_path, "BlackBox"]
             .map(String::from)
@@ -119,6 +121,7 @@ impl BlackBox {
                 .map_err(io::Error::other)?,
             _ => user.librdkafka_properties(),
         };
+
         let mut child = Command::new(&command[0])
             .args(&command[1..])
             .args([&bootstrap.join(","), TOPIC])
@@ -128,6 +131,7 @@ impl BlackBox {
             .spawn()?;
         let taken = child.stdin.take().zip(child.stdout.take());
         let (mut input, output) = taken.expect("both pipes were requested");
+
         // Unlike its arguments, a process's input is private. One that has already exited is reported at the end.
         let _ = writeln!(input, "{}", properties.expose());
         Ok(BlackBox {
@@ -152,6 +156,7 @@ impl BlackBox {
             input,
             output,
         } = self;
+
         let (open, opened) = sync_channel(IN_FLIGHT_MAX);
         let reader = OutcomeReader {
             clients: clients.clone(),
@@ -159,6 +164,7 @@ impl BlackBox {
             opened,
             open: HashMap::new(),
         };
+
         std::thread::scope(|scope| {
             scope.spawn(|| reader.read_outcomes(output));
             // A process that has exited accepts no more input; its in-flight records stay open, which the checker
@@ -166,6 +172,7 @@ impl BlackBox {
             let _ = send_all(&clients, (proc, producer), input, &open);
             drop(open);
         });
+
         // Its output is closed, so it is about to exit.
         let ended = child.wait();
         if !ended.is_ok_and(|status| status.success()) {
@@ -174,6 +181,7 @@ impl BlackBox {
                 .journal
                 .note("black_box", &format!("the producer with {name} failed"));
         }
+
         clients.journal.record(
             proc,
             Action::ProcExit {
@@ -199,6 +207,7 @@ fn send_all(
         if clients.progress.producers_stop() {
             break;
         }
+
         due = (due + every).max(Instant::now());
         let partition = i32::try_from(index % partitions.cast_unsigned() as u64)
             .expect("a topic has few partitions");
@@ -220,22 +229,27 @@ fn send_all(
             transaction: None,
         };
         clients.journal.record(proc, Action::SendInvoke(invoke));
+
         let waiting = InFlight {
             op,
             partition,
             invoked_ns,
         };
+
         // The listener ends only when the process has.
         if open.send(waiting).is_err() {
             break;
         }
+
         let mut line = format!("{op} {partition} ");
         for byte in bytes {
             let _ = write!(line, "{byte:02x}");
         }
+
         line.push('\n');
         input.write_all(line.as_bytes())?;
     }
+
     Ok(())
 }
 
@@ -263,12 +277,14 @@ impl OutcomeReader {
             let (Some(op), Some(outcome)) = (op, fields.next()) else {
                 continue;
             };
+
             let detail = fields.next().unwrap_or_default();
             let offset = detail.parse::<u64>().ok();
             if is_refusal(detail) {
                 let text = format!("a black-box producer got {detail}");
                 self.clients.bootstrap[0].user.note_refusal(text);
             }
+
             let opened = self.opened.try_iter().map(|open| (open.op, open));
             self.open.extend(opened);
             if let Some(open) = self.open.remove(&op) {
@@ -283,12 +299,14 @@ impl OutcomeReader {
             Some(_) => Outcome::Ok,
             None => Outcome::Info,
         };
+
         if let Some(offset) = offset {
             let progress: &Progress = &self.clients.progress;
             progress
                 .of(open.partition)
                 .acked(open.invoked_ns, offset + 1);
         }
+
         let end = SendEnd {
             op: open.op,
             outcome,

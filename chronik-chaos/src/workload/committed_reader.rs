@@ -36,6 +36,7 @@ pub(super) fn follow_output(clients: &Clients, partition: i32, rereads: bool) {
     if rereads && clients.contract == Contract::Chronik {
         reader.router = clients.router(Destination::Replica(OUTPUT_TOPIC, partition));
     }
+
     let stops = || clients.progress.readers_stop();
     while !stops() {
         let Some(fetched) =
@@ -63,6 +64,7 @@ pub(crate) fn read_final_output(clients: &Clients, timeout: Duration) -> Vec<i32
             reader.record_poll(fetched, PollMode::Final)
         })?;
         output.record(Action::Final(read));
+
         let mut compacted = Reader::new(clients, STATE_TOPIC, partition);
         compacted.read_to_end(deadline, |_, fetched| {
             let number = |bytes: &[u8]| bytes.try_into().map_or(u64::MAX, u64::from_be_bytes);
@@ -74,8 +76,10 @@ pub(crate) fn read_final_output(clients: &Clients, timeout: Duration) -> Vec<i32
         while fetch_offset(clients, &mut coordinator, output.proc, partition).is_none() {
             (Instant::now() < deadline).then(|| sleep(BACKOFF))?;
         }
+
         Some(())
     };
+
     let partitions = 0..clients.partitions.cast_signed();
     let unreached: Vec<i32> = partitions
         .filter(|partition| read_partition(*partition).is_none())
@@ -85,6 +89,7 @@ pub(crate) fn read_final_output(clients: &Clients, timeout: Duration) -> Vec<i32
             .journal
             .record(0, Action::CompactedState(Vec::from_iter(state)));
     }
+
     unreached
 }
 
@@ -98,6 +103,7 @@ impl<'a> Reader<'a> {
             router: clients.router(Destination::Leader(topic, partition)),
             position: 0,
         };
+
         if topic == OUTPUT_TOPIC {
             reader.record(Action::Assign(vec![(output_name(partition), Some(0))]));
         }
@@ -124,7 +130,9 @@ impl<'a> Reader<'a> {
             self.router.reset();
             (Instant::now() < deadline).then(|| sleep(BACKOFF))?;
         };
-        let (mut stable, mut since) = (0, Instant::now());
+
+        let mut stable = 0;
+        let mut since = Instant::now();
         let mut is_stuck = false;
         while self.position < end && !is_stuck {
             if Instant::now() >= deadline {
@@ -139,6 +147,7 @@ impl<'a> Reader<'a> {
             }
             is_stuck = stable < end && since.elapsed() >= STUCK_AFTER;
         }
+
         let partition = format!("{}/{}", self.topic, self.partition).as_str().into();
         let read = FinalRead {
             partition,
@@ -146,6 +155,7 @@ impl<'a> Reader<'a> {
             end,
             reached: self.position,
         };
+
         self.record(Action::LastStable {
             partition: read.partition.clone(),
             offset: stable,
@@ -156,7 +166,8 @@ impl<'a> Reader<'a> {
 
     /// Fetches once, and moves past the batches if `take` can decode them.
     fn fetch(&mut self, take: impl FnOnce(&Self, &Fetched) -> Option<()>) -> Option<Fetched> {
-        let (partition, position) = ((self.topic, self.partition), self.position);
+        let partition = (self.topic, self.partition);
+        let position = self.position;
         if let Some(Ok((_, connection))) = self.router.connect()
             && let Ok(fetched) = fetch_committed(
                 connection,
@@ -176,6 +187,7 @@ impl<'a> Reader<'a> {
                 .fold(position, u64::max);
             return Some(fetched);
         }
+
         self.router.reset();
         sleep(BACKOFF);
         None

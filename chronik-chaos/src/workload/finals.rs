@@ -41,6 +41,7 @@ pub(crate) fn read_final(
         let read = move || read_partition(&clients, partition, deadline);
         readers.push((partition, spawn("final", network, read)?));
     }
+
     let mut outcome = FinalOutcome::default();
     for (partition, reader) in readers {
         match reader
@@ -54,6 +55,7 @@ pub(crate) fn read_final(
             None => outcome.unreached.push(partition),
         }
     }
+
     Ok(outcome)
 }
 
@@ -81,6 +83,7 @@ fn read_partition(clients: &Clients, partition: i32, deadline: Instant) -> Optio
                 return Some(read);
             }
         }
+
         if farthest.is_none() && router.is_partition_unknown(partition) {
             // A node responds but does not know this partition: treat it as an empty log.
             deadline = deadline.min(Instant::now() + SHORT_LOG_TIMEOUT);
@@ -91,9 +94,11 @@ fn read_partition(clients: &Clients, partition: i32, deadline: Instant) -> Optio
                 reached: 0,
             });
         }
+
         router.reset();
         sleep(RETRY_INTERVAL);
     }
+
     // The log never reached the acknowledged offset again: record that, and the checker draws the conclusion.
     if let Some(read) = &farthest {
         clients.journal.record(0, Action::Final(read.clone()));
@@ -120,6 +125,7 @@ fn read_all(
     clients
         .journal
         .record(proc, Action::Assign(vec![(name.clone(), Some(start))]));
+
     let mut position = start;
     while position < end && Instant::now() < deadline {
         let fetched = fetch(
@@ -131,9 +137,11 @@ fn read_all(
             FETCH_TIMEOUT,
         )
         .ok()?;
+
         if fetched.error != error_code::NONE {
             return None;
         }
+
         let hash = clients.hash_of(partition);
         let (records, next) = runs_of(&fetched, position, clients.run, hash)?;
         position = next;
@@ -151,6 +159,7 @@ fn read_all(
             }),
         );
     }
+
     clients.journal.record(
         proc,
         Action::ProcExit {
@@ -158,6 +167,7 @@ fn read_all(
             expected: true,
         },
     );
+
     (position >= end).then_some(FinalRead {
         partition: name,
         start,

@@ -56,11 +56,13 @@ pub(crate) fn read_at(connection: &mut Connection, partition: i32, offset: u64) 
     if fetched.error != error_code::NONE {
         return ReadOutcome::Rejected(fetched.error);
     }
+
     let records = match fetched.records() {
         Ok(records) => records,
         Err(fault) => return ReadOutcome::Wrong(fault.to_string()),
     };
     let mut next = offset;
+
     // A broker sends whole batches, from the one that holds the offset.
     let offsets = records.iter().map(|record| record.offset.cast_unsigned());
     for found in offsets.skip_while(|found| *found < offset) {
@@ -69,10 +71,12 @@ pub(crate) fn read_at(connection: &mut Connection, partition: i32, offset: u64) 
         }
         next += 1;
     }
+
     let is_at_end = next.cast_signed() >= fetched.high_watermark;
-    match next > offset {
-        true => ReadOutcome::Records { next, is_at_end },
-        false => ReadOutcome::Empty,
+    if next > offset {
+        ReadOutcome::Records { next, is_at_end }
+    } else {
+        ReadOutcome::Empty
     }
 }
 
@@ -138,12 +142,14 @@ fn check_partition(clients: &Clients, sweep: &mut Sweep) -> Option<String> {
             return None;
         }
         if streak.extend(clients.journal.clock.elapsed(), fault_changes) {
-            let (name, offset) = (clients.name_of(sweep.partition), sweep.offset);
+            let name = clients.name_of(sweep.partition);
+            let offset = sweep.offset;
             return Some(format!(
                 "for {DURATION_MIN:?} the cluster was healthy and acknowledged offset {offset} of {name} could not be read: {failure}"
             ));
         }
     }
+
     None
 }
 
@@ -159,6 +165,7 @@ impl Sweep {
         if acked_end == 0 {
             return None;
         }
+
         if self.offset >= acked_end {
             self.offset = 0;
         }
@@ -166,6 +173,7 @@ impl Sweep {
             let is_gone = self.router.is_partition_unknown(self.partition);
             return is_gone.then(|| "no node knows the partition".to_owned());
         };
+
         let (node, connection) = connected.ok()?;
         let failure = match read_at(connection, self.partition, self.offset) {
             ReadOutcome::Records { next, .. } => {

@@ -145,6 +145,7 @@ impl Member {
             generation: joined.generation,
             positions: positions.collect(),
         });
+
         Some(Session {
             coordinator,
             generation: joined.generation,
@@ -155,6 +156,7 @@ impl Member {
     /// The broker first assigns a new member its id, and admits it when it joins again with that id.
     fn join_with_member_id(&mut self, coordinator: &mut Connection) -> Option<Joined> {
         const TRIES: u32 = 3;
+
         for _ in 0..TRIES {
             let joined = join_group(
                 coordinator,
@@ -175,6 +177,7 @@ impl Member {
                 _ => return None,
             }
         }
+
         None
     }
 
@@ -202,6 +205,7 @@ impl Member {
             op,
             group: Name::from(GROUP),
         });
+
         let found = committed_offsets(coordinator, GROUP, TOPIC, partitions, CALL_TIMEOUT);
         let found = found.ok().and_then(Result::ok);
         let offsets = found.iter().flatten();
@@ -226,22 +230,26 @@ impl Member {
                 self.commit(session);
                 return;
             }
+
             if session.owned.is_empty() {
                 sleep(BACKOFF);
             }
             if Instant::now() < next_commit {
                 continue;
             }
+
             next_commit = Instant::now() + COMMIT_EVERY;
             let membership = (session.generation, self.member_id.as_str());
             let beat = heartbeat(&mut session.coordinator, GROUP, membership, CALL_TIMEOUT);
             let is_member = matches!(beat, Ok(error_code::NONE));
+
             // During a rebalance, the old generation may still commit its offsets.
             let may_commit = is_member || matches!(beat, Ok(error_code::REBALANCE_IN_PROGRESS));
             if !(may_commit && self.commit(session) && is_member) {
                 return;
             }
         }
+
         self.commit(session);
     }
 
@@ -249,6 +257,7 @@ impl Member {
         let Some(Ok((_, connection))) = owned.router.connect() else {
             return;
         };
+
         let op = self.clients.journal.next_operation();
         self.record(Action::PollInvoke { op });
         let topic_partition = (TOPIC, owned.partition);
@@ -260,6 +269,7 @@ impl Member {
             READ_WAIT,
             FETCH_TIMEOUT,
         );
+
         let hash = self.clients.hash_of(owned.partition);
         let runs = match &fetched {
             Ok(fetched) if fetched.error == error_code::NONE => {
@@ -267,11 +277,13 @@ impl Member {
             }
             _ => None,
         };
+
         let Some((records, next)) = runs else {
             self.record(Action::PollFailed { op });
             owned.router.reset();
             return;
         };
+
         self.record(Action::Poll(Poll {
             op,
             mode: PollMode::Group,
@@ -297,6 +309,7 @@ impl Member {
         if offsets.is_empty() {
             return true;
         }
+
         let begun_ns = self.clients.journal.clock.now_ns();
         let op = self.clients.journal.next_operation();
         let named = offsets
@@ -308,6 +321,7 @@ impl Member {
             generation: session.generation,
             offsets: named.collect(),
         }));
+
         let membership = (session.generation, self.member_id.as_str());
         let response = commit_offsets(
             &mut session.coordinator,
@@ -317,6 +331,7 @@ impl Member {
             &offsets,
             CALL_TIMEOUT,
         );
+
         let outcome = match &response {
             Ok(error_code::NONE) => Outcome::Ok,
             Ok(error_code::ILLEGAL_GENERATION | error_code::UNKNOWN_MEMBER_ID) => Outcome::Fail,
@@ -324,6 +339,7 @@ impl Member {
             _ => Outcome::Info,
         };
         self.record(Action::CommitEnd(CommitEnd { op, outcome }));
+
         if outcome == Outcome::Ok {
             let committed_ns = &self.clients.progress.committed_ns;
             committed_ns.fetch_max(begun_ns, Ordering::Relaxed);
@@ -331,6 +347,7 @@ impl Member {
                 owned.committed = owned.position;
             }
         }
+
         outcome == Outcome::Ok
     }
 

@@ -196,20 +196,24 @@ impl Load {
                 load.producers
                     .push(spawn("producer", network, move || work.run())?);
             }
+
             for number in 0..workload.assign {
                 let work = auditor::Auditor::tail(load.clients.clone(), partition, number == 0);
                 load.readers
                     .push(spawn("auditor", network, move || work.run())?);
             }
+
             for _ in 0..workload.reread {
                 let work = auditor::Auditor::rereading(load.clients.clone(), partition);
                 load.readers
                     .push(spawn("rereader", network, move || work.run())?);
             }
+
             if workload.transactions.is_some() {
                 load.add_processor(partition, network)?;
             }
         }
+
         load.add_black_boxes(&workload, network)?;
         let nodes = Arc::clone(&load.clients.bootstrap);
         for (node, endpoint) in (1..).zip(nodes.iter()) {
@@ -222,11 +226,13 @@ impl Load {
                     .push(spawn("offset prober", network, move || work.run())?);
             }
         }
+
         if !load.clients.admin.is_empty() {
             let work = health::HealthCheck::new(load.clients.clone());
             load.readers
                 .push(spawn("health", network, move || work.run())?);
         }
+
         let normal = (0..workload.group).map(|_| Behavior::Normal);
         for behavior in normal.chain((0..workload.zombies).map(|_| Behavior::Zombie)) {
             let work = Member::new(load.clients.clone(), behavior);

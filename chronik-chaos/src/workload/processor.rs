@@ -128,7 +128,9 @@ impl Processor {
         if self.position.is_none() {
             self.position = fetch_offset(&self.clients, &mut self.group, self.proc, self.partition);
         }
-        let (start, input) = (self.position?, (TOPIC, self.partition));
+
+        let start = self.position?;
+        let input = (TOPIC, self.partition);
         let fetched = accepted(retry(&self.clients, &mut self.input, |connection| {
             let fetched = fetch(
                 connection,
@@ -140,6 +142,7 @@ impl Processor {
             )?;
             Ok((fetched.error, fetched))
         }))?;
+
         let (_, end) = runs_of(
             &fetched,
             start,
@@ -150,7 +153,8 @@ impl Processor {
     }
 
     fn init(&mut self) -> Option<Session> {
-        let (id, dialect) = (transactional_id(self.partition), self.dialect);
+        let id = transactional_id(self.partition);
+        let dialect = self.dialect;
         accepted(retry(&self.clients, &mut self.coordinator, |connection| {
             Session::init(connection, &id, dialect, TRANSACTION_TIMEOUT)
         }))
@@ -175,12 +179,14 @@ impl Processor {
         }));
         self.position = None;
         self.incarnation += 1;
+
         let middle = start + (end - start).div_ceil(2);
         self.write_output(session, transaction, self.partition, start..middle)?;
         if let Some(mut connection) = self.delayed_commit.take() {
             // KAFKA-17754. The history has this commit already, under the previous transaction.
             let _ = session.end(&mut connection, true);
         }
+
         let mut successor = None;
         if self.happens(self.settings.zombie_percent) {
             successor = Some(self.init()?);
@@ -190,12 +196,14 @@ impl Processor {
                 self.clients.progress.producers_stop()
             });
         }
+
         // A zombie ignores every error: none of its requests may have an effect.
         let goes_on = |step: Option<()>| step.or(successor.as_ref().map(drop));
         let neighbour = (self.partition + 1) % self.clients.partitions.cast_signed();
         if middle < end {
             goes_on(self.write_output(session, transaction, neighbour, middle..end))?;
         }
+
         goes_on(self.write_state(session, transaction, key))?;
         goes_on(self.write_offset(session, end))?;
         let commits = successor.is_some() || !self.happens(self.settings.abort_percent);
@@ -208,6 +216,7 @@ impl Processor {
                 self.delayed_commit = self.coordinator.take_connection();
             }
         }
+
         successor.or(next)
     }
 
@@ -229,6 +238,7 @@ impl Processor {
         let base_sequence = self.take_sequences(output, count);
         let mut batch =
             BatchBuilder::transactional(session.producer_id, session.epoch, base_sequence);
+
         for seq in input {
             let header = Header {
                 run: self.clients.run,
@@ -243,6 +253,7 @@ impl Processor {
                 &[],
             );
         }
+
         let op = self.clients.journal.next_operation();
         self.record(Action::SendInvoke(SendInvoke {
             op,
@@ -257,6 +268,7 @@ impl Processor {
             acks: -1,
             transaction: Some(transaction),
         }));
+
         let answers = self.produce(session, output, &batch);
         let mut end = send_end(op, &answers);
         end.outcome = classify(&end, self.clients.contract);
@@ -296,6 +308,7 @@ impl Processor {
                 session.add_partition(connection, output)
             });
         }
+
         let router = self
             .outputs
             .entry(output)
@@ -312,10 +325,12 @@ impl Processor {
                 session.add_offsets(connection, GROUP)
             });
         }
+
         let input = (TOPIC, self.partition);
         let answers = retry(&self.clients, &mut self.group, |connection| {
             session.commit_offset(connection, GROUP, input, offset)
         });
+
         // The request has no sequence, so in the old dialect a delayed copy could join the next transaction, on any
         // broker. A new epoch rules that out.
         let may_be_delayed = self.dialect == Dialect::Old && answers.iter().any(Result::is_err);
@@ -329,6 +344,7 @@ impl Processor {
             transaction,
             commit,
         }));
+
         let answers = retry(&self.clients, &mut self.coordinator, |connection| {
             session.end(connection, commit)
         });
@@ -353,10 +369,12 @@ pub(super) fn fetch_offset(
     proc: u32,
     partition: i32,
 ) -> Option<u64> {
-    let (op, group) = (clients.journal.next_operation(), Name::from(GROUP));
+    let op = clients.journal.next_operation();
+    let group = Name::from(GROUP);
     clients
         .journal
         .record(proc, Action::FetchCommittedInvoke { op, group });
+
     let offset = accepted(retry(clients, coordinator, |connection| {
         stable_offset(connection, GROUP, (TOPIC, partition))
     }));
@@ -384,6 +402,7 @@ fn retry<T>(
             code = code_of(&answer);
             answers.push(answer);
         }
+
         match code {
             Some(error_code::NONE | error_code::OUT_OF_ORDER_SEQUENCE) => return answers,
             Some(code) if refuses_transaction(code) => return answers,
@@ -395,6 +414,7 @@ fn retry<T>(
                 sleep(BACKOFF);
             }
         }
+
         if Instant::now() >= deadline || clients.progress.producers_stop() {
             return answers;
         }
@@ -418,6 +438,7 @@ fn send_end(op: u64, answers: &[Answer<i64>]) -> SendEnd {
         })),
         Err(failed) => attempt_result(Err(failed)),
     }));
+
     if results.is_empty() {
         results.push((AttemptResult::NotSent, None));
     }
@@ -426,6 +447,7 @@ fn send_end(op: u64, answers: &[Answer<i64>]) -> SendEnd {
         result: *result,
         wire: None,
     });
+
     SendEnd {
         op,
         outcome: Outcome::Info,

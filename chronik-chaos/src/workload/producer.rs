@@ -90,6 +90,7 @@ impl Producer {
         if !self.clients.workload.idempotent || self.identity.is_some() {
             return true;
         }
+
         let response = match self.router.connect() {
             Some(Ok((_, connection))) => init_producer_id(connection, REQUEST_TIMEOUT),
             _ => return false,
@@ -118,6 +119,7 @@ impl Producer {
             acks: self.clients.workload.acks,
             transaction: None,
         }));
+
         let invoked_ns = self.clients.journal.clock.now_ns();
         let mut end = self.deliver(&batch);
         end.outcome = classify(&end, self.clients.contract);
@@ -129,6 +131,7 @@ impl Producer {
             self.next_seq = 0;
             self.identity = None;
         }
+
         self.record(Action::SendEnd(end));
     }
 
@@ -141,6 +144,7 @@ impl Producer {
             seq: self.next_seq,
         };
         self.next_seq += count;
+
         let late_ns = u64::try_from(due.elapsed().as_nanos()).unwrap_or(0);
         let intended_ns = self.clients.journal.clock.now_ns().saturating_sub(late_ns);
         let values = (0..count).map(|step| {
@@ -157,6 +161,7 @@ impl Producer {
                 // The sequence number on the wire has 31 bits and wraps around.
                 base: i32::try_from(first.seq & 0x7fff_ffff).expect("31 bits fit"),
             });
+
         Batch {
             op: self.clients.journal.next_operation(),
             first,
@@ -177,6 +182,7 @@ impl Producer {
             node: None,
             attempts: Vec::new(),
         };
+
         while Instant::now() < deadline {
             let Some((node, response)) = self.attempt(batch) else {
                 // No leader is known, so this does not count as an attempt.
@@ -186,6 +192,7 @@ impl Producer {
                 sleep(BACKOFF);
                 continue;
             };
+
             let (result, offset) = attempt_result(response.as_ref());
             end.node = u32::try_from(node).ok();
             end.attempts.push(Attempt {
@@ -197,6 +204,7 @@ impl Producer {
                 end.offset = offset;
                 return end;
             }
+
             let attempts_max = self.clients.workload.attempts as usize;
             let gives_up = attempts_max > 0 && end.attempts.len() >= attempts_max;
             if is_final(result) || gives_up || self.clients.progress.producers_stop() {
@@ -205,6 +213,7 @@ impl Producer {
             self.router.reset();
             sleep(BACKOFF);
         }
+
         if end.attempts.is_empty() {
             end.attempts.push(Attempt {
                 node: None,
@@ -212,6 +221,7 @@ impl Producer {
                 wire: None,
             });
         }
+
         self.router.reset();
         end
     }

@@ -27,10 +27,12 @@ pub(crate) fn read_replicas(
     let deadline = Instant::now() + timeout;
     let mut readers = Vec::new();
     for node in nodes.iter().copied() {
-        let (clients, reads) = (clients.clone(), reads.to_vec());
+        let clients = clients.clone();
+        let reads = reads.to_vec();
         let read = move || read_node(&clients, node, &reads, deadline);
         readers.push(spawn("replica", network, read)?);
     }
+
     let mut behind = Vec::new();
     for reader in readers {
         let found = reader.join();
@@ -53,7 +55,9 @@ fn read_node(clients: &Clients, node: u32, reads: &[FinalRead], deadline: Instan
                 Some(Assignment::Elsewhere) => break,
                 _ if replica.next >= read.end => {}
                 _ if Instant::now() >= deadline => {
-                    let (name, next, end) = (&read.partition, replica.next, read.end);
+                    let name = &read.partition;
+                    let next = replica.next;
+                    let end = read.end;
                     behind.push(format!(
                         "n{node} replicated {name} only up to offset {next} of {end}"
                     ));
@@ -62,6 +66,7 @@ fn read_node(clients: &Clients, node: u32, reads: &[FinalRead], deadline: Instan
                 _ => sleep(PAUSE),
             }
         }
+
         if !replica.digests.is_empty() {
             let digest = LogDigest {
                 node,
@@ -72,6 +77,7 @@ fn read_node(clients: &Clients, node: u32, reads: &[FinalRead], deadline: Instan
             clients.journal.record(0, Action::LogDigest(digest));
         }
     }
+
     behind
 }
 
@@ -110,6 +116,7 @@ impl ReplicaDigest {
         if !known.replicas.contains(&i32::try_from(node).ok()?) {
             return Some(Assignment::Elsewhere);
         }
+
         while self.next < read.end {
             let topic_partition = (TOPIC, partition);
             let fetched = fetch(
@@ -124,14 +131,17 @@ impl ReplicaDigest {
             if fetched.error != error_code::NONE {
                 return None;
             }
+
             let before = self.next;
             for (next_offset, bytes) in fetched.batches() {
                 self.add_batch(next_offset, bytes, read.end);
             }
+
             if self.next == before {
                 return None;
             }
         }
+
         Some(Assignment::Here)
     }
 
@@ -140,6 +150,7 @@ impl ReplicaDigest {
         if next_offset <= self.next {
             return;
         }
+
         let mut hasher = DefaultHasher::new();
         hasher.write_u64(self.digest);
         hasher.write(bytes);
@@ -147,6 +158,7 @@ impl ReplicaDigest {
         if next_offset / EVERY > self.next / EVERY || next_offset >= end {
             self.digests.push((next_offset - 1, self.digest));
         }
+
         self.next = next_offset;
     }
 }

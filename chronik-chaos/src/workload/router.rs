@@ -70,6 +70,7 @@ impl Router {
                 }
             }
         }
+
         self.connection
             .as_mut()
             .map(|connection| Ok((node, connection)))
@@ -89,8 +90,10 @@ impl Router {
     /// Whether nodes respond and none of them knows this partition of the run's topic.
     pub(crate) fn is_partition_unknown(&self, partition: i32) -> bool {
         let views: Vec<Metadata> = self.bootstrap.iter().filter_map(fetch_metadata).collect();
-        let knows = |view: &Metadata| view.partition(TOPIC, partition).is_some();
-        !views.is_empty() && !views.iter().any(knows)
+        !views.is_empty()
+            && !views
+                .iter()
+                .any(|view| view.partition(TOPIC, partition).is_some())
     }
 
     fn find_leader(&mut self) -> Option<(i32, Endpoint)> {
@@ -156,8 +159,12 @@ fn call_reusing<T>(
 pub(crate) fn replicas_on(bootstrap: &[Endpoint], node: u32) -> Option<usize> {
     let node = i32::try_from(node).ok()?;
     let view = bootstrap.iter().find_map(fetch_metadata)?;
-    let on_it = |partition: &&Partition| partition.replicas.contains(&node);
-    Some(view.partitions(TOPIC).iter().filter(on_it).count())
+    Some(
+        view.partitions(TOPIC)
+            .iter()
+            .filter(|partition| partition.replicas.contains(&node))
+            .count(),
+    )
 }
 
 /// The cluster as clients see it, according to the first node that responds and knows leaders.
@@ -175,6 +182,7 @@ pub(crate) fn cluster_view(
         let Some(view) = fetch_metadata(endpoint) else {
             continue;
         };
+
         cluster.metadata_leader = node_number(view.controller);
         for partition in view.partitions(TOPIC) {
             let leader = node_number(partition.leader);
@@ -185,10 +193,12 @@ pub(crate) fn cluster_view(
                 *slot = Some(leader);
             }
         }
+
         if cluster.leaders.iter().all(Option::is_some) {
             break;
         }
     }
+
     cluster.coordinator =
         group.and_then(|group| coordinator_of(bootstrap, &CoordinatorKey::Group(group)));
     cluster

@@ -40,6 +40,7 @@ impl Watcher {
             let Some(view) = fetch_metadata_reusing(&mut connection, &self.endpoint) else {
                 continue;
             };
+
             let mut changed = Vec::new();
             for partition in view.partitions(TOPIC) {
                 let now = (partition.leader, partition.leader_epoch);
@@ -53,6 +54,7 @@ impl Watcher {
                     changed.push((self.clients.name_of(partition.index), view));
                 }
             }
+
             if !changed.is_empty() {
                 let status = RaftStatus {
                     node: self.node,

@@ -139,19 +139,23 @@ impl Call {
         &self,
         request: &(impl Serialize + Any),
     ) -> Result<Option<Change>, AdminError> {
-        let is_audited =
-            |method: &&Method| method.impact != Impact::Read || method.form == Form::Bytes;
-        let Some(method) = self.method.filter(is_audited) else {
+        let Some(method) = self
+            .method
+            .filter(|method| method.impact != Impact::Read || method.form == Form::Bytes)
+        else {
             return Ok(None);
         };
+
         let fields = serde_json::to_value(request).unwrap_or_default();
         let resource = find_resource(method, &fields);
         if let Some(key) = find_config_that_drops_records(request) {
             self.require(Role::Admin, &format!("changing {key}"), &resource)?;
         }
+
         if fields["dry_run"] == true {
             return Ok(None);
         }
+
         if method.impact != Impact::Read {
             self.security.admit_change(&self.caller.identity)?;
         }
@@ -172,10 +176,12 @@ impl Call {
             token_hash,
             ..
         } = &self.caller;
+
         // Only a plaintext connection gets this far without a login.
         let Some(role) = self.minimum_role().filter(|_| !identity.is_anonymous()) else {
             return items;
         };
+
         let call = self.clone();
         let lost = self
             .security
@@ -189,6 +195,7 @@ impl Call {
                 AdminError::new(Code::PermissionDenied, message).hint("chronikctl whoami"),
             )
         });
+
         let next = |(mut items, mut lost): (
             BoxStream<'static, Result<T, AdminError>>,
             BoxFuture<'static, AdminError>,

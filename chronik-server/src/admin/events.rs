@@ -70,26 +70,32 @@ impl EventLog {
         let mut ring = self.ring();
         let known = || ring.last.as_ref().map(|last| last.peers.clone());
         let peers = peers.or_else(known).unwrap_or_default();
+
         // Read the view under the lock: of two concurrent polls, the one that compares later must also observe later.
         let view = broker.view();
-        let catalog = view.catalog.clone();
-        let after = Observation { catalog, peers };
+        let after = Observation {
+            catalog: view.catalog.clone(),
+            peers,
+        };
         let before = ring.last.replace(after.clone());
         let mut changed = view.tracker.take_changed();
         let known = before.as_ref().map(|before| &before.catalog);
         ring.groups
             .follow_catalog(known, &view.catalog, &mut changed);
+
         let of_groups = ring.groups.update(&view, changed);
         // Learning of the cluster, for the first time or after a restart, produces no events.
         let Some(before) = before.filter(|it| it.catalog.cluster_id == after.catalog.cluster_id)
         else {
             return;
         };
+
         let mut events = diff(&before, &after);
         events.extend(of_groups);
         if events.is_empty() {
             return;
         }
+
         let now = clock::wall_ms().unsigned_abs();
         // Keep event timestamps increasing even if the clock is set back.
         let at_ms = ring
@@ -99,6 +105,7 @@ impl EventLog {
         for event in &mut events {
             event.at_ms = at_ms;
         }
+
         let next = ring.push(events);
         drop(ring);
         self.appended.send_replace(next);
@@ -117,6 +124,7 @@ impl EventLog {
             (within, after) => ring.first_after(after.max(now.saturating_sub(within))),
         };
         drop(ring);
+
         let until = Instant::now() + limits::EVENTS_STREAM_LIFETIME;
         let state = (self.ring.clone(), self.appended.subscribe(), next);
         futures_util::stream::unfold(state, move |(ring, mut appended, next)| async move {
@@ -178,6 +186,7 @@ impl Groups {
         if before.is_some_and(|before| before.version == after.version) {
             return;
         }
+
         changed.insert(GroupUid::META);
         for topic in before.into_iter().flat_map(|before| before.topics.values()) {
             if after.topic_by_id(topic.id).is_none() {
@@ -187,6 +196,7 @@ impl Groups {
                 }
             }
         }
+
         for topic in after.topics.values() {
             let known = before.and_then(|before| before.topic_by_id(topic.id));
             if known.is_none_or(|known| !Arc::ptr_eq(known, topic)) {
@@ -207,8 +217,10 @@ impl Groups {
             if partition.is_none() && group != GroupUid::META {
                 continue;
             }
-            let replicas =
-                (partition.iter()).flat_map(|(topic, number)| &topic.partitions[*number].replicas);
+
+            let replicas = partition
+                .iter()
+                .flat_map(|(topic, number)| &topic.partitions[*number].replicas);
             let lagging = replicas
                 .copied()
                 .filter(|node| !view.is_in_sync(group, *node));
@@ -216,6 +228,7 @@ impl Groups {
                 leader: view.leader(group),
                 lagging: lagging.collect(),
             };
+
             if let Some(known) = self.states.get(&group).filter(|known| **known != state) {
                 let name = match partition {
                     Some((topic, number)) => format!("{}/{number}", topic.name),
@@ -223,8 +236,10 @@ impl Groups {
                 };
                 events.extend(group_events(&name, known, &state));
             }
+
             self.states.insert(group, state);
         }
+
         events
     }
 }
@@ -252,7 +267,8 @@ fn node_events(before: &Observation, after: &Observation) -> Vec<ClusterEvent> {
         node_id: Some(node.0),
         ..event(kind, format!("node {node} {what}"))
     };
-    let (old, new) = (&before.catalog.nodes, &after.catalog.nodes);
+    let old = &before.catalog.nodes;
+    let new = &after.catalog.nodes;
     let joined = new.keys().filter(|node| !old.contains_key(*node));
     let left = old.keys().filter(|node| !new.contains_key(*node));
     let unreachable = after
@@ -263,7 +279,8 @@ fn node_events(before: &Observation, after: &Observation) -> Vec<ClusterEvent> {
         .peers
         .unreachable
         .difference(&after.peers.unreachable);
-    let (was, is) = (&before.catalog.drained, &after.catalog.drained);
+    let was = &before.catalog.drained;
+    let is = &after.catalog.drained;
     let drained = is.iter().filter(|node| !was.contains(*node));
     let undrained = was.iter().filter(|node| !is.contains(*node));
     let drained =
@@ -290,6 +307,7 @@ fn node_events(before: &Observation, after: &Observation) -> Vec<ClusterEvent> {
             "is failing; its circuit breaker opened",
         )
     });
+
     let closed = closed.map(|node| {
         event(
             "BREAKER_CLOSED",
@@ -310,6 +328,7 @@ fn catalog_events(before: &Catalog, after: &Catalog) -> Vec<ClusterEvent> {
         let message = format!("the defaults of topics are now [{}]", defaults.join(", "));
         events.push(event("CONFIG_CHANGED", message));
     }
+
     for topic in before.topics.values() {
         if after.topic_by_id(topic.id).is_none() {
             events.push(event(
@@ -318,6 +337,7 @@ fn catalog_events(before: &Catalog, after: &Catalog) -> Vec<ClusterEvent> {
             ));
         }
     }
+
     for topic in after.topics.values() {
         let Some(known) = before.topic_by_id(topic.id) else {
             let count = plural(topic.partitions.len(), "partition");
@@ -328,19 +348,19 @@ fn catalog_events(before: &Catalog, after: &Catalog) -> Vec<ClusterEvent> {
         if Arc::ptr_eq(known, topic) {
             continue;
         }
+
         if known.configs != topic.configs {
             events.push(event(
                 "CONFIG_CHANGED",
                 describe_config_change(known, topic),
             ));
         }
+
         let pairs = known.partitions.iter().zip(&topic.partitions);
         for (number, (old, new)) in pairs.enumerate() {
             let group = format!("{}/{number}", topic.name);
-            let (from, to) = (
-                replica_list(new.rollback_replicas()),
-                replica_list(&new.replicas),
-            );
+            let from = replica_list(new.rollback_replicas());
+            let to = replica_list(&new.replicas);
             let (kind, message) =
                 match (old.reassigned_at == new.reassigned_at, new.is_reassigning()) {
                     (false, _) => (
@@ -353,19 +373,22 @@ fn catalog_events(before: &Catalog, after: &Catalog) -> Vec<ClusterEvent> {
                     ),
                     _ => continue,
                 };
+
             events.push(ClusterEvent {
                 group: Some(group),
                 ..event(kind, message)
             });
         }
     }
+
     events
 }
 
 fn describe_config_change(before: &Topic, after: &Topic) -> String {
     let names: BTreeSet<&Arc<str>> = before.configs.keys().chain(after.configs.keys()).collect();
     let changed = names.into_iter().filter_map(|name| {
-        let (old, new) = (before.configs.get(name), after.configs.get(name));
+        let old = before.configs.get(name);
+        let new = after.configs.get(name);
         (old != new).then(|| match new {
             Some(value) => format!("{name}={value}"),
             None => format!("{name} reset to its default"),
@@ -387,13 +410,16 @@ fn reassignment_events(before: &Catalog, after: &Catalog) -> Vec<ClusterEvent> {
             format!("reassignment throttle: {limit}"),
         ));
     }
-    let (was, is) = (&before.paused, &after.paused);
+
+    let was = &before.paused;
+    let is = &after.paused;
     for id in is.iter().filter(|id| !was.contains(*id)) {
         events.push(event(
             "REASSIGNMENT_PAUSED",
             format!("operation {id} was paused"),
         ));
     }
+
     let is_resumed = |id: &&u64| {
         let mut moving = after.reassigning();
         !is.contains(*id) && moving.any(|(_, _, partition)| partition.reassigned_at == **id)
@@ -404,6 +430,7 @@ fn reassignment_events(before: &Catalog, after: &Catalog) -> Vec<ClusterEvent> {
             format!("operation {id} was resumed"),
         ));
     }
+
     events
 }
 
@@ -414,6 +441,7 @@ fn group_events(name: &str, before: &LeaderAndLag, after: &LeaderAndLag) -> Vec<
         term: u64::try_from(after.leader.epoch).ok(),
         ..event(kind, message)
     };
+
     let mut events = Vec::new();
     let epoch = after.leader.epoch;
     match (before.leader.node, after.leader.node) {
@@ -429,6 +457,7 @@ fn group_events(name: &str, before: &LeaderAndLag, after: &LeaderAndLag) -> Vec<
         }
         _ => {}
     }
+
     let left = after
         .lagging
         .iter()
@@ -534,6 +563,7 @@ mod tests {
             kinds(&before, &after),
             ["REASSIGNMENT_THROTTLED", "REASSIGNMENT_PAUSED"]
         );
+
         // The operation has no reassignments left to resume.
         assert_eq!(kinds(&after, &before), ["REASSIGNMENT_THROTTLED"]);
     }
@@ -547,12 +577,14 @@ mod tests {
         };
         let next = events.ring().push(vec![event_at(10), event_at(20)]);
         events.appended.send_replace(next);
+
         let request = EventsRequest {
             within_ms: 0,
             after_ms: 10,
         };
         let mut stream = Box::pin(events.subscribe(&request));
         assert_eq!(stream.next().await.unwrap().at_ms, 20);
+
         let more = async {
             let next = events.ring().push(vec![event_at(30)]);
             events.appended.send_replace(next);

@@ -96,11 +96,13 @@ impl Fanout {
         let view = self.broker.view();
         let catalog = &view.catalog;
         let registered = catalog.nodes.keys().copied();
+
         // A bootstrap voter may never have registered; a permanently removed node is still in the configuration but is
         // not a member.
-        let expected = match catalog.cluster_id.is_empty() {
-            true => &self.peers.members(),
-            false => &catalog.meta_voters,
+        let expected = if catalog.cluster_id.is_empty() {
+            &self.peers.members()
+        } else {
+            &catalog.meta_voters
         };
         let mut members: Vec<NodeId> = registered.chain(expected.iter().copied()).collect();
         members.sort_unstable();
@@ -163,6 +165,7 @@ impl Fanout {
             let message = format!("node {node} is starting");
             return Err(AdminError::new(Code::NotReady, message));
         };
+
         let response = PeerResponse::decode(response).unwrap_or_default();
         match response.response {
             Some(Response::Error(error)) => {
@@ -195,9 +198,13 @@ impl Fanout {
             if node == self.local_id() || !is_target(node) {
                 continue;
             }
-            let is_dead = (liveness.iter()).any(|peer| peer.node == node && !peer.is_alive);
+
+            let is_dead = liveness
+                .iter()
+                .any(|peer| peer.node == node && !peer.is_alive);
             let timeout = if is_dead { SUSPECT_TIMEOUT } else { timeout };
             let request = request.clone();
+
             calls.push(async move {
                 let started = Instant::now();
                 let result = self.call(node, request, timeout).await.map_err(|error| {
@@ -212,6 +219,7 @@ impl Fanout {
                 (node, response)
             });
         }
+
         let responses = futures_util::future::join_all(calls).await;
         Ok(responses.into_iter().collect())
     }
@@ -272,21 +280,25 @@ impl Fanout {
             Err(error) if error.code == Code::NotLeader => {}
             result => return result,
         }
+
         let leader = self.wait_for_leader(group).await?;
         if self.peers.open_breakers().contains(&leader) {
             // The error includes the leader's address, since the caller may be able to reach it.
             let message = format!("node {leader} leads {group} but is unreachable from this node");
             return Err(self.not_leader(group, Some(leader), message));
         }
-        match leader == self.local_id() {
-            true => run_locally().await,
-            false => self.forward(leader, request.clone()).await,
+
+        if leader == self.local_id() {
+            run_locally().await
+        } else {
+            self.forward(leader, request.clone()).await
         }
     }
 
     /// Returns the Raft group's leader as known to this node. If there is none, waits briefly for an election.
     pub(super) async fn wait_for_leader(&self, group: &str) -> Result<NodeId, AdminError> {
-        let (mut local, mut remote) = (self.broker.leader_changes(), self.broker.view_changes());
+        let mut local = self.broker.leader_changes();
+        let mut remote = self.broker.view_changes();
         let deadline = tokio::time::Instant::now() + ELECTION_WAIT;
         loop {
             local.mark_unchanged();
@@ -300,6 +312,7 @@ impl Fanout {
                 () = tokio::time::sleep_until(deadline) => break,
             }
         }
+
         let message = format!("{group} has no leader");
         Err(AdminError::new(Code::NoLeader, message)
             .hint(format!("chronikctl raft status --group {group}")))
@@ -319,7 +332,13 @@ impl Fanout {
     /// next poll.
     pub(super) async fn refresh_endpoints(&self, liveness: &[NodeLiveness]) {
         // The others refuse the request of a node that is no member.
-        if !(self.broker.view().catalog.nodes).contains_key(&self.local_id()) {
+        if !self
+            .broker
+            .view()
+            .catalog
+            .nodes
+            .contains_key(&self.local_id())
+        {
             return;
         }
         for peer in liveness {

@@ -56,6 +56,7 @@ pub(super) fn assess_groups(
             elections.extend(replica.last_election.clone());
         }
     }
+
     let mut elections = last_elections(elections);
     let group = |(uid, assignment): (&GroupUid, &Assignment)| {
         let mut views = views.remove(uid).unwrap_or_default();
@@ -66,6 +67,7 @@ pub(super) fn assess_groups(
             .filter(|node| !reporting.contains(&node.0));
         views.extend(missing.map(|node| missing_view(*node, reports)));
         views.sort_unstable_by_key(|view| view.node_id);
+
         let last_election = elections.remove(uid).map(|election| LeaderChanged {
             group: assignment.name.clone(),
             ..election
@@ -125,6 +127,7 @@ pub(super) fn assess_cluster(
             items: Vec::new(),
         });
     }
+
     if let Some(expected) = request
         .expect_nodes
         .filter(|expected| reachable < *expected)
@@ -137,6 +140,7 @@ pub(super) fn assess_cluster(
             items: Vec::new(),
         });
     }
+
     reasons.extend(node_reasons(nodes, groups));
     reasons.extend(group_reasons(groups));
     Health {
@@ -195,6 +199,7 @@ fn assess_group(
     if find_lost_range(&views).is_some() {
         problems.push("DATA_LOST");
     }
+
     match leader {
         None => problems.push("LEADERLESS"),
         Some(leader) => {
@@ -206,6 +211,7 @@ fn assess_group(
                 let is_voter = leader.voters.contains(&node.0);
                 is_reachable && is_voter && progress.is_some_and(|progress| progress.in_sync)
             };
+
             // A replica that is still catching up for a reassignment is not a problem; a departing one counts as long
             // as it is a voter.
             let is_voter = |node: u64| leader.voters.contains(&node);
@@ -219,10 +225,12 @@ fn assess_group(
             if !staying.chain(leaving).all(is_in_sync) {
                 problems.push("UNDER_REPLICATED");
             }
+
             let lags = |peer: &&Progress| match max_lag_entries {
                 Some(max) => peer.lag_entries > max,
                 None => peer.lag_ms > MAX_LAG_MS,
             };
+
             // An observer that lags is a warning.
             let is_observer =
                 |peer: &&Progress| assignment.observers.contains(&NodeId(peer.node_id));
@@ -232,6 +240,7 @@ fn assess_group(
             }
         }
     }
+
     RaftGroup {
         group_id: uid.0,
         name: assignment.name.clone(),
@@ -283,6 +292,7 @@ fn node_reasons(nodes: &[NodeRow], groups: &[RaftGroup]) -> Vec<Reason> {
             .map(|node| node.node_id.to_string())
             .collect(),
     };
+
     let mut reasons = Vec::new();
     let unreachable: Vec<&NodeRow> = nodes.iter().filter(|node| !node.reachable).collect();
     if let Some(first) = unreachable.first() {
@@ -296,8 +306,11 @@ fn node_reasons(nodes: &[NodeRow], groups: &[RaftGroup]) -> Vec<Reason> {
         }
         reasons.push(reason("NODE_UNREACHABLE", unreachable, &text, hint));
     }
-    let is_unready = |node: &&NodeRow| node.status.as_ref().is_some_and(|status| !status.ready);
-    let unready: Vec<&NodeRow> = nodes.iter().filter(is_unready).collect();
+
+    let unready: Vec<&NodeRow> = nodes
+        .iter()
+        .filter(|node| node.status.as_ref().is_some_and(|status| !status.ready))
+        .collect();
     if let Some(first) = unready.first() {
         let causes = first.status.iter().flat_map(|status| &status.reasons);
         let causes: Vec<&str> = causes.map(String::as_str).collect();
@@ -309,6 +322,7 @@ fn node_reasons(nodes: &[NodeRow], groups: &[RaftGroup]) -> Vec<Reason> {
         let hint = format!("chronikctl node describe {}", first.node_id);
         reasons.push(reason("NODE_NOT_READY", unready, &text, hint));
     }
+
     let is_full = |node: &&NodeRow| {
         let disk = node.status.as_ref().and_then(|status| status.disk.as_ref());
         disk.is_some_and(|disk| disk.used_percent > DISK_FULL_PERCENT)
@@ -320,6 +334,7 @@ fn node_reasons(nodes: &[NodeRow], groups: &[RaftGroup]) -> Vec<Reason> {
         let hint = format!("chronikctl node describe {}", first.node_id);
         reasons.push(reason("DISK_FULL", full, &text, hint));
     }
+
     reasons
 }
 
@@ -349,18 +364,23 @@ fn group_reasons(groups: &[RaftGroup]) -> Vec<Reason> {
         ("UNDER_REPLICATED", IS, "under-replicated"),
         ("LAGGING", HAS, "a lagging replica"),
     ];
+
     let mut reasons = Vec::new();
     for (code, verb, problem) in problems {
-        let is_affected = |group: &&RaftGroup| group.problems.iter().any(|it| it == code);
-        let affected: Vec<&RaftGroup> = groups.iter().filter(is_affected).collect();
+        let affected: Vec<&RaftGroup> = groups
+            .iter()
+            .filter(|group| group.problems.iter().any(|it| it == code))
+            .collect();
         let Some(first) = affected.first() else {
             continue;
         };
+
         let examples = affected.iter().take(EXAMPLES);
         let mut message = format!("{} {problem}", groups_subject(&affected, verb));
         if let Some(lost) = find_lost_range(&first.views).filter(|_| code == "DATA_LOST") {
             message = format!("{message}; {}: {}", first.name, lost.summary);
         }
+
         reasons.push(Reason {
             code: code.to_owned(),
             count: affected.len() as u64,
@@ -375,6 +395,7 @@ fn group_reasons(groups: &[RaftGroup]) -> Vec<Reason> {
             items: examples.map(|group| group.name.clone()).collect(),
         });
     }
+
     reasons
 }
 

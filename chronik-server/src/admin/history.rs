@@ -20,18 +20,22 @@ pub(super) fn merge(all: Vec<LeaderChanged>) -> Vec<LeaderChanged> {
             merged.insert(key, change);
             continue;
         };
-        let (cause, cause_node) = match specificity(&change) > specificity(known) {
-            true => (change.cause.clone(), change.cause_node),
-            false => (known.cause.clone(), known.cause_node),
+
+        let (cause, cause_node) = if specificity(&change) > specificity(known) {
+            (change.cause.clone(), change.cause_node)
+        } else {
+            (known.cause.clone(), known.cause_node)
         };
         let leaderless_ms = known.leaderless_ms.max(change.leaderless_ms);
         if change.at_ms < known.at_ms {
             *known = change;
         }
+
         known.cause = cause;
         known.cause_node = cause_node;
         known.leaderless_ms = leaderless_ms;
     }
+
     let mut changes: Vec<LeaderChanged> = merged.into_values().collect();
     changes.sort_by_key(|change| (change.at_ms, change.group_id, change.term));
     changes
@@ -87,6 +91,7 @@ mod tests {
             cause: cause.to_owned(),
             ..LeaderChanged::default()
         };
+
         let merged = merge(vec![
             seen(1, 30, ""),
             seen(2, 20, ""),

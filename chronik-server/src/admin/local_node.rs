@@ -87,6 +87,7 @@ impl LocalNode {
                 .as_ref()
                 .map(|change| history::to_proto(self.info.node, change)),
         };
+
         NodeReport {
             status: Some(self.status(inspection, Some(catalog)).await),
             replicas: inspection.groups.iter().map(replica).collect(),
@@ -166,14 +167,18 @@ impl LocalNode {
             change: definition.change.as_str().to_owned(),
             description: definition.description.to_owned(),
         };
+
         if definition.path != LOG_LEVEL {
             return configured;
         }
+
         let level = self.log.level();
-        let source = match level == configured.value {
-            true => configured.source,
-            false => "operator".to_owned(),
+        let source = if level == configured.value {
+            configured.source
+        } else {
+            "operator".to_owned()
         };
+
         Setting {
             value: level,
             source,
@@ -188,6 +193,7 @@ impl LocalNode {
         let kernel = [machine.sysname(), machine.release(), machine.machine()];
         let kernel = kernel.map(|part| part.to_string_lossy().into_owned());
         let memory = parse_meminfo(&fs::read_to_string("/proc/meminfo").unwrap_or_default());
+
         System {
             node_id: self.info.node.0,
             kernel: kernel.join(" "),
@@ -233,10 +239,12 @@ impl LocalNode {
             AdminError::new(Code::InvalidArgument, message)
                 .hint("try: info, debug, or info,chronik_server::shard=debug")
         };
-        let previous = match request.dry_run {
-            true => LogControl::check(level).map(|()| self.log.level()),
-            false => self.log.set(level),
+        let previous = if request.dry_run {
+            LogControl::check(level).map(|()| self.log.level())
+        } else {
+            self.log.set(level)
         };
+
         Ok(LogLevel {
             node_id: self.info.node.0,
             previous: previous.map_err(invalid)?,
@@ -328,6 +336,7 @@ fn view_to_proto(node: NodeId, view: &GroupView) -> RaftView {
         Role::Learner => "learner",
         Role::Absent => "absent",
     };
+
     let progress = view.progress.iter().map(|peer| Progress {
         node_id: peer.replica.node().0,
         incarnation: peer.replica.incarnation(),
@@ -337,6 +346,7 @@ fn view_to_proto(node: NodeId, view: &GroupView) -> RaftView {
         active: peer.is_active,
         in_sync: peer.is_in_sync,
     });
+
     let damaged = view.damage.iter();
     let damaged = damaged.flat_map(|(name, files)| files.iter().map(move |file| (name, file)));
     RaftView {
@@ -373,9 +383,11 @@ fn damaged_ranges((partition, file): (&String, &DamagedFile)) -> Vec<DamagedRang
         summary: file.state.describe(partition),
         ..DamagedRange::default()
     };
+
     let RepairState::Incomplete(losses) = &file.state else {
         return vec![range];
     };
+
     let range = DamagedRange {
         waiting_for: losses.waiting_for.iter().map(|node| node.0).collect(),
         ..range
@@ -385,9 +397,10 @@ fn damaged_ranges((partition, file): (&String, &DamagedFile)) -> Vec<DamagedRang
         last_offset: Some(offsets.end - 1),
         ..range.clone()
     });
-    match losses.offsets.is_empty() {
-        true => vec![range.clone()],
-        false => of_offsets.collect(),
+    if losses.offsets.is_empty() {
+        vec![range.clone()]
+    } else {
+        of_offsets.collect()
     }
 }
 

@@ -55,6 +55,7 @@ impl LocalSecurity {
             loopback: listen.is_loopback(),
             ..PortSecurity::default()
         };
+
         let kafka = config.kafka_listeners().into_iter();
         let kafka = kafka.map(|it| port("kafka", &it.name, &it.listen, it.protocol.to_string()));
         let others = [
@@ -62,6 +63,7 @@ impl LocalSecurity {
             (ADMIN_PORT, &config.admin.listen, config.admin_tls()),
         ];
         let others = others.map(|(name, listen, mode)| port(name, name, listen, mode.to_string()));
+
         LocalSecurity {
             auth,
             tls,
@@ -107,24 +109,24 @@ impl LocalSecurity {
     }
 
     pub(super) fn admit_request(&self, address: IpAddr) -> Result<(), AdminError> {
-        match self.requests.admit(&network_of(address)) {
-            true => Ok(()),
-            false => {
-                Err(self.throttled("requests from this address", "admin_requests_per_address"))
-            }
+        if self.requests.admit(&network_of(address)) {
+            Ok(())
+        } else {
+            Err(self.throttled("requests from this address", "admin_requests_per_address"))
         }
     }
 
     pub(super) fn admit_change(&self, caller: &Identity) -> Result<(), AdminError> {
         let address = caller.is_anonymous().then(|| network_of(caller.address()));
-        match self.changes.admit(&(caller.principal().clone(), address)) {
-            true => Ok(()),
-            false => Err(self.throttled("changes by this caller", "metadata_changes")),
+        if !self.changes.admit(&(caller.principal().clone(), address)) {
+            return Err(self.throttled("changes by this caller", "metadata_changes"));
         }
+        Ok(())
     }
 
     pub(super) fn status(&self) -> NodeSecurity {
-        let (certificates, connections) = (self.tls.certificates(), self.auth.connections());
+        let certificates = self.tls.certificates();
+        let connections = self.auth.connections();
         let mut status = self.configured.clone();
         for port in &mut status.ports {
             if let Some(used) = certificates.iter().find(|it| *it.port == *port.name) {
@@ -134,6 +136,7 @@ impl LocalSecurity {
             }
             add_plaintext_clients(port, &connections);
         }
+
         status
     }
 
@@ -163,6 +166,7 @@ impl LocalSecurity {
         if let Ok(address) = caller.address.parse() {
             event = event.via(ADMIN_PORT, address);
         }
+
         let change = self.auth.audit().begin_change(event).map_err(audit_full)?;
         let status = self.reload().await;
         change.finish(Ok::<_, AdminError>(()));
@@ -193,15 +197,15 @@ impl<K: Ord + Clone> RateLimit<K> {
         if self.per_second == 0 {
             return true;
         }
-        let (rate, now_ms) = (
-            self.per_second.into(),
-            self.created_at.elapsed().as_millis() as u64,
-        );
+
+        let rate = self.per_second.into();
+        let now_ms = self.created_at.elapsed().as_millis() as u64;
         let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
         let is_admitted = buckets.throttle_ms(key, rate, now_ms) == 0;
         if is_admitted {
             buckets.charge(key, rate, 1.0, now_ms);
         }
+
         is_admitted
     }
 }
@@ -216,6 +220,7 @@ fn add_plaintext_clients(port: &mut PortSecurity, connections: &[(Connected, u64
             }
         }
     }
+
     let clients = by_address
         .into_iter()
         .map(|(address, connections)| PlaintextClient {

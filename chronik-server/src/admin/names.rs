@@ -39,6 +39,7 @@ pub(super) fn assignments(catalog: &Catalog) -> BTreeMap<GroupUid, Assignment> {
         removing: Vec::new(),
         observers: Vec::new(),
     };
+
     let partitions = partitions(catalog).map(|(name, partition)| {
         let assignment = Assignment {
             name,
@@ -72,6 +73,7 @@ pub(super) fn find_group(catalog: &Catalog, name: &str) -> Result<GroupUid, Admi
     if name == META {
         return Ok(GroupUid::META);
     }
+
     let error =
         |code, message: String| AdminError::new(code, message).hint("chronikctl raft status --all");
     let not_found = |message| error(Code::NotFound, message);
@@ -89,14 +91,16 @@ pub(super) fn find_group(catalog: &Catalog, name: &str) -> Result<GroupUid, Admi
             not_found(format!("there is no partition {name}: {topic} has {count}"))
         });
     }
+
     let group = name.parse().map(GroupUid).map_err(|_| {
         let message = format!("{name:?} is not meta, TOPIC/PARTITION or a Raft group id");
         error(Code::InvalidArgument, message)
     })?;
     let mut partitions = catalog.topics.values().flat_map(|topic| &topic.partitions);
-    match group == GroupUid::META || partitions.any(|partition| partition.group == group) {
-        true => Ok(group),
-        false => Err(not_found(format!("there is no Raft group {group}"))),
+    if group == GroupUid::META || partitions.any(|partition| partition.group == group) {
+        Ok(group)
+    } else {
+        Err(not_found(format!("there is no Raft group {group}")))
     }
 }
 
@@ -121,6 +125,7 @@ pub(super) fn find_partition<'a>(
         numbered.map(move |(number, partition)| (&**topic, number, partition))
     });
     let found = all.find(|(_, _, partition)| partition.group == group);
+
     found.ok_or_else(|| {
         debug_assert_eq!(group, GroupUid::META);
         let message =
@@ -144,9 +149,10 @@ pub(super) fn replica_list(nodes: &[NodeId]) -> String {
 pub(super) fn node_list(nodes: impl IntoIterator<Item = impl Display>) -> String {
     let mut ids: Vec<String> = nodes.into_iter().map(|node| node.to_string()).collect();
     let last = ids.pop().unwrap_or_default();
-    match ids.is_empty() {
-        true => format!("node {last}"),
-        false => format!("nodes {} and {last}", ids.join(", ")),
+    if ids.is_empty() {
+        format!("node {last}")
+    } else {
+        format!("nodes {} and {last}", ids.join(", "))
     }
 }
 

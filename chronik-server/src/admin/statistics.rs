@@ -22,7 +22,8 @@ pub(super) struct Replication {
 
 impl Replication {
     pub(super) fn of_partition(view: &View, partition: &Partition) -> Option<Replication> {
-        let (replicas, factor) = (partition.all_replicas(), partition.replication_factor());
+        let replicas = partition.all_replicas();
+        let factor = partition.replication_factor();
         Replication::of(view, partition.group, replicas, factor)
     }
 
@@ -36,8 +37,11 @@ impl Replication {
         let status = view.groups.get(&group)?;
         let is_reachable = |node: &NodeId| !view.unreachable.contains_key(node);
         let leader = status.leader().node.filter(is_reachable)?;
-        let is_in_sync = |node: &&NodeId| is_reachable(node) && status.is_in_sync(**node);
-        let in_sync = replicas.iter().filter(is_in_sync).count();
+        let in_sync = replicas
+            .iter()
+            .filter(|node| is_reachable(node) && status.is_in_sync(**node))
+            .count();
+
         Some(Replication {
             group,
             leader,
@@ -72,6 +76,7 @@ pub(super) fn count_partitions(
             }
         }
     }
+
     counts
 }
 
@@ -87,5 +92,6 @@ pub(super) fn local_usage(view: &View, topic: &Topic) -> TopicUsage {
         usage.bytes_out += status.fetched().bytes.get();
         usage.records_out += status.fetched().records.get();
     }
+
     usage
 }

@@ -161,11 +161,13 @@ impl Audit {
                 .changed
                 .wait_timeout_while(self.state(), timeout, is_idle);
             let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-            let (mut records, is_last) = (state.queue.take_records(), state.queue.is_finished());
+            let mut records = state.queue.take_records();
+            let is_last = state.queue.is_finished();
             if is_last || Instant::now() >= fold_at {
                 records.extend(state.queue.take_repeats(clock::wall_ms()));
                 fold_at = Instant::now() + FOLD_INTERVAL;
             }
+
             drop(state);
             sink.write(&records);
             if is_last {
@@ -183,7 +185,8 @@ impl Audit {
 impl Drop for AuditGuard {
     fn drop(&mut self) {
         let AuditGuard(audit) = self;
-        let (mut state, changed) = (audit.state(), &audit.0.changed);
+        let mut state = audit.state();
+        let changed = &audit.0.changed;
         state.queue.close();
         changed.notify_all();
         drop(changed.wait_timeout_while(state, FLUSH_TIMEOUT, |state| !state.is_flushed));
@@ -212,7 +215,8 @@ impl Event {
 
     #[must_use]
     pub fn via(self, listener: &str, address: IpAddr) -> Event {
-        let (listener, address) = (truncate(listener), Some(address));
+        let listener = truncate(listener);
+        let address = Some(address);
         Event {
             listener,
             address,

@@ -35,6 +35,7 @@ impl Queue {
         if self.records.len().max(self.repeats.len()) >= CAPACITY / 2 {
             return Err(AuditFull);
         }
+
         self.repeats.extend(key.map(|key| (key, 0)));
         self.records.push(record);
         Ok(true)
@@ -113,6 +114,7 @@ impl Queue {
             }
             record.event = key.0.clone();
         }
+
         record.event.request_id = request_id;
         key
     }

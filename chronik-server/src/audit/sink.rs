@@ -48,6 +48,7 @@ impl Sink {
         if let Some(file) = &file {
             open(&file.path)?.set_permissions(Permissions::from_mode(FILE_MODE))?;
         }
+
         Ok(Sink {
             file,
             is_failing: false,
@@ -60,6 +61,7 @@ impl Sink {
         if records.is_empty() {
             return;
         }
+
         match self.file.as_ref().map(|file| file.append(records)) {
             Some(Ok(())) => self.is_failing = false,
             Some(Err(error)) => {
@@ -71,6 +73,7 @@ impl Sink {
             }
             None => records.iter().for_each(log),
         }
+
         self.metrics.audit.written.add(records.len() as u64);
     }
 }
@@ -92,6 +95,7 @@ impl RotatedFile {
                 .inspect_err(|_| _ = file.set_len(size))?;
             size += line.len() as u64;
         }
+
         file.sync_data()
     }
 
@@ -107,6 +111,7 @@ impl RotatedFile {
                 _ => {}
             }
         }
+
         fs::rename(&self.path, numbered(1))
     }
 }
@@ -140,6 +145,7 @@ fn log(record: &Record) {
     fn present(text: &str) -> Option<&str> {
         (!text.is_empty()).then_some(text)
     }
+
     let event = &record.event;
     info!(
         target: AUDIT_TARGET,

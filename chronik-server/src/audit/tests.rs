@@ -26,6 +26,7 @@ fn with_file(dir: &Path, record: impl FnOnce(&Audit)) {
     let audit = Audit::start(&settings, Arc::default()).unwrap();
     record(&audit);
     drop(audit.close_on_drop());
+
     // A slow disk may outlast the guard's timeout.
     drop(
         audit
@@ -55,6 +56,7 @@ fn repeats_are_counted_and_every_change_is_written() {
         begin().finish(Err("no quorum"));
         drop(begin());
     });
+
     let path = dir.path().join("audit.log");
     let lines = lines(&path);
     let summary = |line: &Value| format!("{} {}", line["outcome"].as_str().unwrap(), line["count"]);
@@ -92,6 +94,7 @@ fn varied_names_are_counted_by_address() {
             .push(Record::new(event(user), Outcome::LoginFailed))
             .unwrap();
     }
+
     let mut records = queue.take_records();
     records.extend(queue.take_repeats(0));
     assert_eq!(records.len(), DISTINCT_LOGINS + 2);
@@ -129,6 +132,7 @@ fn one_request_records_more_changes_than_the_queue_has_places() {
     let results = [(Outcome::Succeeded, None), (Outcome::Failed, Some("no"))];
     change.unwrap().finish_each(results);
     assert!(audit.begin_change(event("User:a")).is_err());
+
     let records = audit.state().queue.take_records();
     assert_eq!(records.len(), CAPACITY + 1);
     assert_eq!(
@@ -147,13 +151,18 @@ fn the_file_is_rotated_and_the_oldest_is_deleted() {
         }
     });
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3);
+
     let mut ids = Vec::new();
     for name in ["audit.log.2", "audit.log.1", "audit.log"] {
         let path = dir.path().join(name);
         assert!(fs::metadata(&path).unwrap().len() <= 4096);
-        let id = |line: Value| line["request_id"].as_str().unwrap().parse::<u32>().unwrap();
-        ids.extend(lines(&path).into_iter().map(id));
+        ids.extend(
+            lines(&path)
+                .into_iter()
+                .map(|line| line["request_id"].as_str().unwrap().parse::<u32>().unwrap()),
+        );
     }
+
     assert!(ids[0] > 0);
     assert_eq!(ids, (ids[0]..100).collect::<Vec<_>>());
 }

@@ -42,10 +42,12 @@ impl Registry {
             principal: Some(identity.principal().clone()),
             address: (!is_tls || identity.is_anonymous()).then(|| identity.address()),
         };
+
         let mut counts = self.counts();
         if counts.len() >= ENTRIES && !counts.contains_key(&key) {
             (key.principal, key.address) = (None, None);
         }
+
         *counts.entry(key.clone()).or_default() += 1;
         ConnectionGuard {
             registry: self.clone(),

@@ -59,7 +59,8 @@ impl FailedLogins {
         is_right: bool,
         now: Instant,
     ) -> Option<Duration> {
-        let (address, name) = (network_of(address), self.hasher.hash_one(user));
+        let address = network_of(address);
+        let name = self.hasher.hash_one(user);
         let mut table = self.table();
         let wait = table
             .get(&address)
@@ -70,11 +71,13 @@ impl FailedLogins {
         let Some(cost) = self.cost.filter(|_| !is_right) else {
             return Some(wait);
         };
+
         if table.len() >= ADDRESSES && !table.contains_key(&address) {
             let least = table.iter().min_by_key(|(_, failures)| failures.until);
             let least = least.map_or(address, |(address, _)| *address);
             table.remove(&least);
         }
+
         let failures = table.entry(address).or_insert(Failures {
             until: now,
             name_hashes: Vec::new(),
@@ -82,6 +85,7 @@ impl FailedLogins {
         if failures.until <= now {
             failures.name_hashes.clear();
         }
+
         // Capped, so that the address recovers within seconds after the guessing stops.
         failures.until = failures.until.clamp(now, now + BURST + MAX_WAIT) + cost;
         if !failures.applies_to(name) {
@@ -103,9 +107,10 @@ impl Failures {
     }
 
     fn wait(&self, name: u64, now: Instant) -> Duration {
-        match self.applies_to(name) {
-            true => self.until.saturating_duration_since(now + BURST),
-            false => Duration::ZERO,
+        if self.applies_to(name) {
+            self.until.saturating_duration_since(now + BURST)
+        } else {
+            Duration::ZERO
         }
     }
 }

@@ -27,6 +27,7 @@ pub fn founding(config: &Config, has_no_cluster: bool) -> Result<Founding, Setup
         InitialAuthorization::Audit => AuthorizationMode::Audit,
         InitialAuthorization::Enforce => AuthorizationMode::Enforce,
     };
+
     Ok(Founding {
         mode,
         first_user,
@@ -36,12 +37,14 @@ pub fn founding(config: &Config, has_no_cluster: bool) -> Result<Founding, Setup
 
 fn read_user(path: &Path) -> Result<UserChange, SetupError> {
     const WRITE: &str = "write one line NAME:PASSWORD into it";
+
     let unusable = |problem: String, advice: &str| {
         SetupError(format!(
             "cannot use `security.bootstrap_user_file`: {problem}; {advice}, \
              or remove the setting if this node joins an existing cluster"
         ))
     };
+
     let line = Secret::read(path).map_err(|error| match error.kind() {
         ErrorKind::PermissionDenied => unusable(
             error.to_string(),
@@ -61,12 +64,16 @@ pub(super) fn parse_user(line: &Secret) -> Result<UserChange, String> {
     if is_reserved(name) {
         return Err("the name is reserved".to_owned());
     }
+
     let password = Secret::new(password);
-    let credential = |hash| {
-        Record::from_password(hash, &password, DEFAULT_ITERATIONS)
-            .map(|record| to_credential(&record))
-    };
-    let set: Result<Vec<_>, _> = Hash::ALL.into_iter().map(credential).collect();
+    let set: Result<Vec<_>, _> = Hash::ALL
+        .into_iter()
+        .map(|hash| {
+            Record::from_password(hash, &password, DEFAULT_ITERATIONS)
+                .map(|record| to_credential(&record))
+        })
+        .collect();
+
     let user = UserChange {
         name: name.to_owned(),
         set: set.map_err(|error| error.to_string())?,

@@ -66,13 +66,15 @@ impl Jwks {
         else {
             return Ok(None);
         };
+
         let policy = Policy {
             issuer: issuer.0.clone(),
             audience: audience.0.clone(),
             principal_claim: oauth.principal_claim.clone(),
         };
         let (publish, state) = watch::channel(State::default());
-        let ((refetch, requests), oauth) = (sync_channel(1), oauth.clone());
+        let (refetch, requests) = sync_channel(1);
+        let oauth = oauth.clone();
         let refresh = move || keep_current(&source, &oauth, &publish, &requests, &metrics);
         let started = thread::Builder::new()
             .name("jwks".to_owned())
@@ -80,6 +82,7 @@ impl Jwks {
         started.map_err(|error| {
             SetupError(format!("cannot start a thread for `oauth.jwks`: {error}"))
         })?;
+
         Ok(Some(Jwks {
             policy,
             state,
@@ -97,10 +100,12 @@ impl Jwks {
             jwt::verify(token, &keys, &self.policy, clock::wall_ms())
         };
         let is_starting = self.state.borrow().last_read.is_none();
-        let (arrived, first) = (Instant::now(), verify());
+        let arrived = Instant::now();
+        let first = verify();
         if first != Err(jwt::Error::UnknownKey) {
             return Ok(first);
         }
+
         // If the channel is full, a read is due anyway.
         _ = self.refetch.try_send(());
         let mut state = self.state.clone();
@@ -129,9 +134,11 @@ fn keep_current(
     requests: &Receiver<()>,
     metrics: &Metrics,
 ) {
-    let (mut is_failing, mut has_no_key) = (false, false);
+    let mut is_failing = false;
+    let mut has_no_key = false;
     loop {
-        let (began, read) = (Instant::now(), read_keys(source, oauth));
+        let began = Instant::now();
+        let read = read_keys(source, oauth);
         match &read {
             Ok(_) if is_failing => info!("`oauth.jwks` can be read again"),
             Err(error) if !is_failing => warn!(
@@ -140,6 +147,7 @@ fn keep_current(
             ),
             _ => {}
         }
+
         let had_no_key = has_no_key;
         has_no_key = read.as_ref().is_ok_and(|keys| *keys == Keys::default());
         if has_no_key && !had_no_key {
@@ -148,6 +156,7 @@ fn keep_current(
                 JwksError::NoUsableKey
             );
         }
+
         is_failing = read.is_err();
         metrics
             .auth
@@ -159,6 +168,7 @@ fn keep_current(
                 state.keys = Arc::new(keys);
             }
         });
+
         let refresh = match source {
             JwksSource::Url(_) if !is_failing => URL_REFRESH,
             _ => SHORT_REFRESH,

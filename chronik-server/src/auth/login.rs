@@ -78,6 +78,7 @@ impl Auth {
                 .verify_jwt(token, |_| Ok(()))
                 .await;
         }
+
         let attempt = Attempt::new(self, connection, Method::ApiToken);
         let view = self.await_view_for_admin().await?;
         match view
@@ -102,6 +103,7 @@ impl Auth {
             Duration::from_millis(at_ms.saturating_sub(clock::wall_ms()).max(1).unsigned_abs())
         };
         let configured = Some(self.0.session_max).filter(|max| !max.is_zero());
+
         identity
             .expires_at_ms()
             .map(left)
@@ -128,6 +130,7 @@ impl<'a> Attempt<'a> {
     ) -> Result<Identity, LoginError> {
         let shared = &self.auth.0;
         self.auth.await_view(|view| view.is_caught_up).await?;
+
         // Cached passwords queue too, or a right guess among many parallel ones would overtake the limit on failures.
         let turn = shared
             .passwords
@@ -140,12 +143,17 @@ impl<'a> Attempt<'a> {
         {
             return Err(self.turn_away());
         }
+
         let view = self.auth.await_view(|view| view.is_caught_up).await?;
         let record = passwords::any_record(&view.catalog.security, user);
         drop(view);
-        let (auth, connection) = (self.auth.clone(), self.connection.clone());
-        let (method, started) = (self.method, self.started);
-        let (user, password) = (user.to_owned(), password.clone());
+        let auth = self.auth.clone();
+        let connection = self.connection.clone();
+        let method = self.method;
+        let started = self.started;
+        let user = user.to_owned();
+        let password = password.clone();
+
         // In a task of its own, or a client that cancels its request during the hashing would never be counted.
         let verified = tokio::spawn(async move {
             let is_right = auth.0.passwords.verify(turn, record, &password).await;
@@ -170,6 +178,7 @@ impl<'a> Attempt<'a> {
                 )
                 .await);
         };
+
         let verified = match jwks.verify(token).await? {
             Ok(verified) => verified,
             Err(error) => return Err(self.refuse("", error).await),
@@ -192,12 +201,14 @@ impl<'a> Attempt<'a> {
                 .failures
                 .settle(self.connection.address(), user, is_right, Instant::now());
         let wait = wait.ok_or_else(|| self.turn_away())?;
+
         // Reported before the wait, which a client can end by closing its connection.
         let refusal = (!is_right).then(|| self.report(user, WrongCredentials));
         if !wait.is_zero() {
             shared.metrics.auth.throttled_logins.increment();
             sleep(wait).await;
         }
+
         let Some(refusal) = refusal else {
             return self.admit(user, None);
         };
@@ -219,6 +230,7 @@ impl<'a> Attempt<'a> {
                 "the user names ANONYMOUS and * are reserved; use another",
             ));
         }
+
         if self.method != Method::Certificate {
             self.auth.0.metrics.auth.logins.increment();
         }
@@ -231,7 +243,8 @@ impl<'a> Attempt<'a> {
 
     /// `user` is the name that the client claimed, if that is known.
     fn report(&self, user: &str, reason: impl Display) -> LoginError {
-        let (shared, reason) = (&self.auth.0, reason.to_string());
+        let shared = &self.auth.0;
+        let reason = reason.to_string();
         let prefix = if user.is_empty() { "" } else { "User:" };
         let event = self
             .connection

@@ -107,6 +107,7 @@ pub fn warnings(config: &Config) -> Vec<String> {
         .chain([config.peer_tls_files(), config.admin_tls_files()]);
     let mut secrets: BTreeSet<_> = ports.filter_map(|files| files?.key).collect();
     secrets.extend(config.security.bootstrap_user_file.clone());
+
     // The group may read: that is how a package or a Kubernetes Secret gives a file to the server.
     secrets.retain(|path| std::fs::metadata(path).is_ok_and(|file| file.mode() & 0o004 != 0));
     let mut warnings: Vec<String> = secrets
@@ -120,6 +121,7 @@ pub fn warnings(config: &Config) -> Vec<String> {
                 .to_owned(),
         );
     }
+
     warnings
 }
 
@@ -209,6 +211,7 @@ impl Auth {
                 .audit
                 .record(identity.event_on(operation, resource), Outcome::Allowed);
         }
+
         is_allowed
     }
 
@@ -276,6 +279,7 @@ impl Auth {
             .uses_password()
             .then(|| identity.principal().clone());
         let auth = self.clone();
+
         async move {
             let Some(user) = user else {
                 return pending().await;
@@ -294,10 +298,12 @@ impl Auth {
         role: Role,
         token_hash: Option<[u8; 32]>,
     ) -> impl Future<Output = ()> + use<> {
-        let (auth, identity) = (self.clone(), identity.clone());
+        let auth = self.clone();
+        let identity = identity.clone();
         async move {
             let is_revoked = |view: &View| {
-                let (security, now_ms) = (&view.catalog.security, clock::wall_ms());
+                let security = &view.catalog.security;
+                let now_ms = clock::wall_ms();
                 (!identity.is_super_user() && security.role(identity.principal()) < Some(role))
                     || token_hash.is_some_and(|hash| security.valid_token(&hash, now_ms).is_none())
             };
@@ -341,6 +347,7 @@ impl Auth {
             AuthorizationMode::Audit => (Outcome::WouldDeny, &self.0.metrics.auth.would_deny),
             AuthorizationMode::Enforce => (Outcome::Denied, &self.0.metrics.auth.denials),
         };
+
         let event = || identity.event_on(operation, resource);
         let event = match decide() {
             Decision::SuperUser | Decision::Allowed(_) => return true,

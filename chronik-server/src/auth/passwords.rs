@@ -58,6 +58,7 @@ impl Passwords {
         {
             return true;
         }
+
         let password = password.clone();
         // The turn lasts until the thread is free again, also if the client has left.
         let verify = move || (record.verify_password(&password), turn);
@@ -69,6 +70,7 @@ impl Passwords {
             }
             verified.insert(key, Instant::now());
         }
+
         is_right
     }
 

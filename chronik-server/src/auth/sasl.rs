@@ -65,7 +65,8 @@ impl SaslExchange {
                 Err(error) => error,
             },
             (State::ScramFinal(exchange), _) => {
-                let (user, challenged) = (exchange.user().to_owned(), exchange.record());
+                let user = exchange.user().to_owned();
+                let challenged = exchange.record();
                 // The password may have been changed, or the user deleted, since the challenge.
                 let view = self.auth.await_view(|view| view.is_caught_up).await?;
                 let current = passwords::record(&view.catalog.security, &user, challenged.hash);

@@ -42,7 +42,8 @@ impl Node {
             flags: flags.collect(),
             ..Sources::default()
         };
-        let (config, metrics) = (sources.load().unwrap().config, Arc::<Metrics>::default());
+        let config = sources.load().unwrap().config;
+        let metrics = Arc::<Metrics>::default();
         let audit = Audit::start(&config.audit, metrics.clone()).unwrap();
         let auth = Auth::new(&config, audit, metrics.clone()).unwrap();
         let mut view = View {
@@ -60,6 +61,7 @@ impl Node {
                 ..Founding::default()
             },
         });
+
         let views = watch::Sender::new(Arc::new(view));
         tokio::spawn(auth.follow(views.subscribe()));
         Node {
@@ -82,7 +84,8 @@ impl Node {
     }
 
     fn alter_user(&self, user: UserChange) {
-        let (users, salt_key) = (vec![user], Default::default());
+        let users = vec![user];
+        let salt_key = Default::default();
         self.change(SecurityChange::AlterUsers { users, salt_key });
     }
 
@@ -136,15 +139,18 @@ async fn an_unknown_user_is_refused_like_a_wrong_password() {
         assert_eq!(wrong, node.log_in(mechanism, "ghost", "secret").await);
         assert!(is_refused(wrong));
     }
+
     assert_eq!(node.metrics.auth.failed_logins.get(), 6);
 }
 
 #[tokio::test]
 async fn a_guess_is_counted_although_the_client_cancels_it() {
     let node = Node::start(AuthorizationMode::Enforce, &[]);
-    let (connection, guess) = (anonymous(), Secret::from("guess"));
+    let connection = anonymous();
+    let guess = Secret::from("guess");
     let login = node.auth.log_in_with_password(&connection, "root", &guess);
     assert!(login.now_or_never().is_none());
+
     let counted = async {
         while node.metrics.auth.failed_logins.get() == 0 {
             tokio::task::yield_now().await;
@@ -194,7 +200,8 @@ async fn a_changed_password_and_a_deleted_user_take_effect_at_once() {
 
 #[tokio::test]
 async fn tokens_are_verified_against_the_provider_and_the_catalog() {
-    let (dir, signer) = (tempfile::tempdir().unwrap(), TestSigner::new("k"));
+    let dir = tempfile::tempdir().unwrap();
+    let signer = TestSigner::new("k");
     let jwks = dir.path().join("jwks.json");
     std::fs::write(&jwks, signer.jwks()).unwrap();
     let flags = [
@@ -240,7 +247,8 @@ async fn the_mode_decides_what_a_missing_acl_means() {
         (AuthorizationMode::Enforce, false, 0, 1),
     ] {
         let node = Node::start(mode, &[]);
-        let (view, topic) = (node.view(), Resource::new(ResourceType::Topic, "t"));
+        let view = node.view();
+        let topic = Resource::new(ResourceType::Topic, "t");
         assert_eq!(
             node.auth
                 .authorize(&view, &anonymous(), Operation::Read, topic),
@@ -251,6 +259,7 @@ async fn the_mode_decides_what_a_missing_acl_means() {
                 .is_allowed(&view, &anonymous(), Operation::Read, topic),
             is_allowed
         );
+
         let counts = &node.metrics.auth;
         assert_eq!(
             (counts.would_deny.get(), counts.denials.get()),
@@ -272,6 +281,7 @@ async fn only_super_users_and_nodes_without_security_skip_the_catch_up() {
         node.views
             .send_modify(|view| Arc::make_mut(view).is_caught_up = is)
     };
+
     for (node, expected) in [
         (&plain, Ok(())),
         (&enforcing, Err(Unavailable::CatchingUp)),
@@ -280,19 +290,21 @@ async fn only_super_users_and_nodes_without_security_skip_the_catch_up() {
         set_caught_up(node, false);
         assert_eq!(node.auth.await_catalog(&anonymous()).await, expected);
     }
-    let (boss, root) = (
-        secured.identify("boss").unwrap(),
-        secured.identify("root").unwrap(),
-    );
+
+    let boss = secured.identify("boss").unwrap();
+    let root = secured.identify("root").unwrap();
     assert!(is_refused(secured.identify("ANONYMOUS")));
     assert_eq!(secured.auth.role_of(&boss).await, Ok(Some(Role::Admin)));
+
     // The clock is paused. `chronikctl` gives up after five seconds.
-    let (connection, password) = (anonymous(), "secret".into());
+    let connection = anonymous();
+    let password = "secret".into();
     let login = secured
         .auth
         .log_in_with_password(&connection, "root", &password);
     let refused = timeout(Duration::from_secs(4), login).await.unwrap();
     assert_eq!(refused.err(), Some(Unavailable::CatchingUp.into()));
+
     let (role, ()) =
         tokio::join!(biased; secured.auth.role_of(&root), async { set_caught_up(&secured, true) });
     assert_eq!(role, Ok(Some(Role::Admin)));
@@ -300,7 +312,8 @@ async fn only_super_users_and_nodes_without_security_skip_the_catch_up() {
 
 #[test]
 fn guessing_is_slowed_for_the_guessed_name_only() {
-    let (failures, now) = (FailedLogins::new(60), Instant::now());
+    let failures = FailedLogins::new(60);
+    let now = Instant::now();
     let revealed = (0..1000).filter_map(|_| failures.settle(ADDRESS, "root", false, now));
     assert_eq!(revealed.count(), 66);
     assert_eq!(failures.settle(ADDRESS, "root", true, now), None);
@@ -309,11 +322,13 @@ fn guessing_is_slowed_for_the_guessed_name_only() {
         Some(Duration::ZERO)
     );
     assert!(!failures.is_blocked([10, 0, 0, 2].into(), "root", now));
+
     let later = now + Duration::from_secs(6);
     assert_eq!(
         failures.settle(ADDRESS, "root", true, later),
         Some(Duration::ZERO)
     );
+
     let sprayed =
         (0..1000).filter_map(|user| failures.settle(ADDRESS, &user.to_string(), false, now));
     assert!(sprayed.count() < 100);

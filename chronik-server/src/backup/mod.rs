@@ -89,6 +89,7 @@ pub(crate) fn new(config: &Config, sources: Sources) -> (Snapshots, SnapshotTask
         keep: config.raft.snapshot_keep as usize,
         codec: config.raft.snapshot_compression,
     };
+
     let (commands, inbox) = mpsc::channel(QUEUE_CAPACITY);
     let snapshots = Snapshots {
         dir: SnapshotDir::of(&config.node.data_dir),

@@ -53,11 +53,10 @@ impl SnapshotRegistry {
         if let Some(row) = self.rows.get_mut(&id) {
             row.state = state;
         }
-        let is_failed = |(_, row): &(&u64, &Row)| matches!(row.state, State::Failed(_));
         let failed: Vec<u64> = self
             .rows
             .iter()
-            .filter(is_failed)
+            .filter(|(_, row)| matches!(row.state, State::Failed(_)))
             .map(|(id, _)| *id)
             .collect();
         for id in &failed[..failed.len().saturating_sub(FAILURES)] {
@@ -105,10 +104,9 @@ impl SnapshotRegistry {
     /// Returns the creation time of the newest snapshot of the whole node.
     pub(crate) fn newest_ms(&self) -> Option<u64> {
         let mut newest = self.rows.iter().rev();
-        let is_node_snapshot = |(_, row): &(&u64, &Row)| {
-            row.group.is_none() && matches!(row.state, State::Complete(_))
-        };
-        newest.find(is_node_snapshot).map(|(id, _)| *id)
+        newest
+            .find(|(_, row)| row.group.is_none() && matches!(row.state, State::Complete(_)))
+            .map(|(id, _)| *id)
     }
 
     /// Returns the number of complete snapshot files and their total bytes.
@@ -143,6 +141,7 @@ mod tests {
         assert_eq!(registry.surplus(1), [52, 51, 50]);
         assert_eq!(registry.surplus(2), [50]);
         assert_eq!(registry.newest_ms(), Some(53));
+
         registry.set_state(52, State::Damaged(String::new()));
         assert_eq!(registry.surplus(1), [52, 51, 50]);
         assert!(registry.surplus(2).is_empty());

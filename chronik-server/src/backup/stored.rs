@@ -113,11 +113,13 @@ impl LocalFiles {
                 files.paths.push(name.clone());
                 continue;
             }
+
             let url: BucketUrl = name.to_string_lossy().parse()?;
             let (bucket, objects) = find(config, &url, newest)?;
             if objects.is_empty() {
                 return Err(StoredError::Missing(url));
             }
+
             for object in objects {
                 let name = format!("chronik-{}{EXTENSION}", uuid::Uuid::new_v4());
                 let copy = std::env::temp_dir().join(name);
@@ -127,6 +129,7 @@ impl LocalFiles {
                 files.paths.push(copy);
             }
         }
+
         Ok(files)
     }
 
@@ -173,6 +176,7 @@ fn find(
     if last != DIRECTORY && parent.split_last().1 != DIRECTORY {
         return Ok((bucket, Vec::new()));
     }
+
     let mut chosen = BTreeMap::new();
     for snapshot in select(bucket.list(last).wait()?) {
         let node = (newest == Newest::OfEachNode).then_some(snapshot.node);
@@ -213,18 +217,22 @@ mod tests {
             let put = bucket.put(&key("c", node, id), id.to_string().into());
             put.wait().expect("stored");
         }
+
         let stray = bucket.put("c/snapshots/1/notes.snap", "x".into());
         stray.wait().expect("stored");
         let fetch = |key: &str, newest| {
             let address = PathBuf::from(bucket.url().join(key).to_string());
             let files = LocalFiles::fetch(&Config::default(), &[address], newest).ok()?;
             let copies = files.paths().to_vec();
-            let read = |path: &PathBuf| fs::read_to_string(path).expect("a copy");
-            let contents: Vec<String> = copies.iter().map(read).collect();
+            let contents: Vec<String> = copies
+                .iter()
+                .map(|path| fs::read_to_string(path).expect("a copy"))
+                .collect();
             drop(files);
             assert!(copies.iter().all(|copy| !copy.exists()));
             Some(contents.join(" "))
         };
+
         for (key, newest, expected) in [
             ("c/snapshots/2/8.snap", Newest::Overall, Some("8")),
             ("c/snapshots/1", Newest::Overall, Some("10")),

@@ -125,9 +125,13 @@ impl SnapshotTask {
         let dir = self.snapshots.dir.clone();
         let found = blocking(move || {
             let ids = dir.list()?;
-            let verify_one = |id| (id, verify(&dir.file(id)));
-            Ok::<_, std::io::Error>(ids.into_iter().map(verify_one).collect::<Vec<_>>())
+            Ok::<_, std::io::Error>(
+                ids.into_iter()
+                    .map(|id| (id, verify(&dir.file(id))))
+                    .collect::<Vec<_>>(),
+            )
         });
+
         match found.await {
             Ok(found) => self.snapshots.registry.send_modify(|registry| {
                 for (id, verified) in found {
@@ -137,6 +141,7 @@ impl SnapshotTask {
             }),
             Err(error) => warn!(%error, "cannot read the snapshot directory"),
         }
+
         let newest = self.snapshots.registry.borrow().newest_ms();
         // A node that has never created a snapshot also waits for the full interval.
         self.newest_ms = newest.unwrap_or(self.newest_ms);
@@ -154,11 +159,13 @@ impl SnapshotTask {
         };
         let is_early =
             self.last_started.elapsed() < RETRY_DELAY.min(self.settings.thresholds.interval);
+
         // The remaining space on a full disk is reserved for trimming.
         let is_full = self.sources.metrics.wal.disk_full.get() != 0;
         if is_early || is_full || self.catalog_version() == 0 {
             return;
         }
+
         if let Some(cause) = self.settings.thresholds.reached(since) {
             let id = self.snapshots.reserve(None, cause);
             self.create(id).await;
@@ -170,11 +177,13 @@ impl SnapshotTask {
         let Some(row) = row else {
             return;
         };
+
         let started = Instant::now();
         if row.group.is_none() {
             self.last_started = started;
             self.written = self.sources.state_log.written();
         }
+
         let metrics = self.sources.metrics.clone();
         let state = match self.write_snapshot(id, &row).await {
             Ok(info) => {
@@ -199,6 +208,7 @@ impl SnapshotTask {
             }
         };
         self.snapshots.set_state(id, state);
+
         let surplus = self.snapshots.registry.borrow().surplus(self.settings.keep);
         for id in surplus {
             if let Err(error) = self.remove(id).await {
@@ -213,6 +223,7 @@ impl SnapshotTask {
         if view.catalog.cluster_id.is_empty() {
             return Err(CreateError::NoCluster);
         }
+
         let node = self.settings.node;
         let header = Header {
             cluster_id: view.catalog.cluster_id.to_string(),
@@ -223,7 +234,9 @@ impl SnapshotTask {
             cause: row.cause,
             group: row.group.clone(),
         };
-        let (dir, codec) = (self.snapshots.dir.clone(), self.settings.codec);
+
+        let dir = self.snapshots.dir.clone();
+        let codec = self.settings.codec;
         let partial = blocking(move || dir.begin(id, codec, &header)).await?;
         let mut builder = SnapshotBuilder {
             task: self,
@@ -233,6 +246,7 @@ impl SnapshotTask {
             done: 0,
             info: FileInfo::default(),
         };
+
         match &row.group {
             None => builder.add_everything().await?,
             Some((GroupUid::META, _)) => {
@@ -241,6 +255,7 @@ impl SnapshotTask {
             }
             Some((group, _)) => builder.add(vec![*group]).await?,
         }
+
         builder.end().await
     }
 
@@ -257,6 +272,7 @@ impl SnapshotTask {
                 .send_modify(|registry| _ = registry.rows.remove(&id));
             self.update_metrics();
         }
+
         removed
     }
 
@@ -300,6 +316,7 @@ impl SnapshotBuilder<'_> {
                 return self.write(vec![meta]).await;
             }
         }
+
         let meta = self.meta().await?;
         self.write(vec![meta]).await
     }
@@ -319,6 +336,7 @@ impl SnapshotBuilder<'_> {
             }
             self.write(parts).await?;
         }
+
         self.tried.extend(groups);
         Ok(())
     }
@@ -340,6 +358,7 @@ impl SnapshotBuilder<'_> {
         let Some(last) = parts.last() else {
             return Ok(());
         };
+
         self.done += parts.len();
         (self.info.index, self.info.term) = (last.committed, last.committed_term);
         let mut partial = self
@@ -364,6 +383,7 @@ impl SnapshotBuilder<'_> {
             // Returning drops the unfinished file.
             return Err(CreateError::NoReplica);
         }
+
         let (bytes, sha256) = blocking(move || partial.end()).await?;
         Ok(FileInfo {
             bytes,

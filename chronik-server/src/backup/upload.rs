@@ -76,7 +76,9 @@ impl Uploader {
         if self.bucket.is_default() {
             return std::future::pending().await;
         }
-        let (mut attempted, mut backoff) = (0, MIN_BACKOFF);
+
+        let mut attempted = 0;
+        let mut backoff = MIN_BACKOFF;
         loop {
             let (id, info) = self.wait_for_newer(attempted).await;
             let Err(error) = self.store(id, &info).await else {
@@ -118,10 +120,12 @@ impl Uploader {
         let marker = self.broker.view().catalog.bucket.marker();
         self.bucket.check_marker(&cluster_id, marker).await?;
         self.bucket.put(&key, bytes.clone()).await?;
+
         let copy = self.bucket.get(&key, 0..info.bytes).await?;
         if !blocking(move || copy == bytes).await {
             return Err(UploadError::ReadBack);
         }
+
         let listed = self.bucket.list(&stored::prefix(&cluster_id)).await?;
         let listed = stored::select(listed);
         self.metrics.snapshot.stored.set_unsigned(id / 1000);
@@ -130,10 +134,12 @@ impl Uploader {
             status.visible_nodes = listed.iter().map(|snapshot| snapshot.node).collect();
         });
         info!(snapshot = id, address = %self.bucket.url().join(&key), "snapshot stored in the bucket");
+
         // Another copy of this cluster may be alive, or the older snapshots may have what a recovery gave up.
         if self.broker.view().catalog.bucket.hold().is_some() {
             return Ok(());
         }
+
         for snapshot in surplus(&listed, self.node, id, self.keep) {
             self.bucket.delete(&snapshot.object.key).await?;
         }
@@ -145,6 +151,7 @@ impl Uploader {
         if info.bytes > MAX_OBJECT_BYTES {
             return Err(UploadError::TooLarge(info.bytes));
         }
+
         let bytes = self.snapshots.chunk(id, 0, info.bytes as usize).await?;
         let (sha256, bytes) = blocking(move || (hex(&Sha256::digest(&bytes)), bytes)).await;
         if sha256 != info.sha256 {

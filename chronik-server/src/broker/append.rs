@@ -101,6 +101,7 @@ fn prepare_batch(
         batch::set_log_append_time(&mut bytes, now_ms);
         header.max_timestamp = now_ms;
     }
+
     Ok(Payload::Batch {
         header,
         bytes,
@@ -119,12 +120,13 @@ impl PendingAppend {
 /// Enforces the topic's `max.message.bytes`.
 pub fn check_batch_size(config: &LogConfig, bytes: usize) -> Result<(), AppendError> {
     let most = config.max_message_bytes;
-    match bytes <= most as usize {
-        true => Ok(()),
-        false => Err(AppendError::TooLarge {
+    if bytes <= most as usize {
+        Ok(())
+    } else {
+        Err(AppendError::TooLarge {
             bytes,
             max_bytes: most,
-        }),
+        })
     }
 }
 

@@ -122,6 +122,7 @@ impl Fetcher {
         let may_wait = !limits.max_wait.is_zero() && limits.min_bytes > 0;
         let waiter = may_wait.then(|| Waiter::new(limits.min_bytes as u64, limits.read_committed));
         span.start_phase("fetch.plan");
+
         let mut found = self
             .plan_reads(partitions, limits, waiter.clone(), session.cloned())
             .await;
@@ -140,6 +141,7 @@ impl Fetcher {
             let retries = attempt.await_retry(waiter, deadline).await;
             return (!retries).then(|| add_aborted(fetched, aborted, partitions));
         }
+
         let Some(waiter) = waiter.filter(|waiter| !waiter.is_satisfied()) else {
             span.start_phase("fetch.read");
             let (fetched, has_skipped_gap) = self
@@ -151,6 +153,7 @@ impl Fetcher {
             self.observe_phase(FetchPhase::Serve, started_at);
             return Some(add_aborted(fetched, aborted, partitions));
         };
+
         // After a wakeup or a timeout, read again, the last time without a waiter. This node may have lost
         // leadership since the first read, so it has to check again.
         span.start_phase("fetch.wait");
@@ -170,12 +173,14 @@ impl Fetcher {
         partitions: &mut [ReadPartition],
         limits: FetchLimits,
     ) -> RemoteAttempt {
-        let (mut attempt, mut bytes) = (RemoteAttempt::default(), 0);
+        let mut attempt = RemoteAttempt::default();
+        let mut bytes = 0;
         for (number, (result, request)) in fetched.iter_mut().zip(partitions).enumerate() {
             let Ok(found) = result else {
                 attempt.has_news = true;
                 continue;
             };
+
             let left = limits.max_bytes.saturating_sub(bytes);
             if let Some(log) = remote.get(&number) {
                 let max_bytes = request.max_bytes.min(left).max(usize::from(bytes == 0));
@@ -196,9 +201,10 @@ impl Fetcher {
                     }
                     Err(error) => {
                         attempt.has_failed = true;
-                        *result = Err(match self.planted.is(Fault::OutageIsOutOfRange) {
-                            true => ReadError::OutOfRange(found.bounds),
-                            false => error,
+                        *result = Err(if self.planted.is(Fault::OutageIsOutOfRange) {
+                            ReadError::OutOfRange(found.bounds)
+                        } else {
+                            error
                         });
                         continue;
                     }
@@ -210,8 +216,10 @@ impl Fetcher {
                     total <= left
                 });
             }
+
             bytes += found.len_bytes();
         }
+
         attempt.has_news |= bytes > 0;
         attempt
     }
@@ -232,6 +240,7 @@ impl Fetcher {
             session,
             read_number: None,
         };
+
         let requested_at = Instant::now();
         let response = self.shard.read(read).await;
         self.observe_phase(FetchPhase::Plan, requested_at);
@@ -260,13 +269,17 @@ impl Fetcher {
         read_session: &mut ReadSession,
         reserve: impl FnOnce(usize) -> usize,
     ) -> (Vec<Result<Fetched, ReadError>>, bool) {
-        let reads_disk = (found.iter().flatten()).any(|it| matches!(it.data, Data::Stored(_)));
+        let reads_disk = found
+            .iter()
+            .flatten()
+            .any(|it| matches!(it.data, Data::Stored(_)));
         let mut max_bytes = limits.max_bytes;
         if reads_disk {
             let planned_bytes = limit_response(&mut found, max_bytes);
             max_bytes = max_bytes.min(reserve(planned_bytes));
             limit_response(&mut found, max_bytes);
         }
+
         let plans = found.iter_mut().filter_map(|found| match found {
             Ok(Found {
                 data: Data::Stored(plan),
@@ -274,6 +287,7 @@ impl Fetcher {
             }) => Some(std::mem::take(plan)),
             _ => None,
         });
+
         let stored = self
             .read_stored(plans.collect(), max_bytes, read_session)
             .await;
@@ -303,6 +317,7 @@ impl Fetcher {
         if reads_disk {
             drop_excess(&mut fetched, limits.max_bytes);
         }
+
         (fetched, has_skipped_gap)
     }
 
@@ -325,6 +340,7 @@ impl Fetcher {
         if plans.is_empty() {
             return Vec::new();
         }
+
         let reader = self.reader.clone();
         let started_at = Instant::now();
         let mut session = std::mem::take(read_session);
@@ -336,15 +352,18 @@ impl Fetcher {
         };
         let read = tokio::task::spawn_blocking(read).await;
         self.observe_phase(FetchPhase::Read, started_at);
+
         let duration = &self.metrics.io.duration;
         duration
             .at(Operation::LogRead)
             .observe(started_at.elapsed());
+
         let results;
         (results, *read_session) = read.expect("reading does not panic");
         let entries = results.iter().flatten().flatten();
         let bytes = entries.map(|entry| entry.bytes.len() as u64).sum();
         self.metrics.wal.served_bytes.add(bytes);
+
         let to_read_error = |error: chronik_wal::ReadError| ReadError::Storage(error.to_string());
         results
             .into_iter()
@@ -370,6 +389,7 @@ impl RemoteAttempt {
         if self.has_news || self.has_skipped_gap {
             return !self.has_news;
         }
+
         if self.has_failed {
             deadline = deadline.min(Instant::now() + REMOTE_ERROR_DELAY);
         }
@@ -379,6 +399,7 @@ impl RemoteAttempt {
                 None => std::future::pending().await,
             }
         };
+
         tokio::select! {
             biased;
             () = tokio::time::sleep_until(deadline) => false,
@@ -417,10 +438,11 @@ fn take_remote(found: &mut [Result<Found, ReadError>]) -> HashMap<usize, Box<Rem
 
 /// Takes out the aborted transactions of the partitions that have any, with their position.
 fn take_aborted(found: &mut [Result<Found, ReadError>]) -> Vec<(usize, AbortedList)> {
-    let take = |(number, found): (usize, &mut Result<Found, ReadError>)| {
-        Some((number, found.as_mut().ok()?.aborted.take()?))
-    };
-    found.iter_mut().enumerate().filter_map(take).collect()
+    found
+        .iter_mut()
+        .enumerate()
+        .filter_map(|(number, found)| Some((number, found.as_mut().ok()?.aborted.take()?)))
+        .collect()
 }
 
 /// A transaction whose marker is before the fetch offset must be left out: the client would wait for that marker, and
@@ -432,8 +454,10 @@ fn add_aborted(
 ) -> Vec<Result<Fetched, ReadError>> {
     for (number, list) in aborted {
         if let Ok(found) = &mut fetched[number]
-            && let Some((last, _)) =
-                (found.batches.last()).and_then(|it| batch::each(it).flatten().last())
+            && let Some((last, _)) = found
+                .batches
+                .last()
+                .and_then(|it| batch::each(it).flatten().last())
         {
             found.aborted = list.overlapping(partitions[number].offset, last.next_offset());
         }
@@ -450,12 +474,15 @@ fn visible_batches(entries: Vec<StoredEntry>, offset: i64, end: i64) -> Vec<Byte
         if row.record_count == 0 {
             continue;
         }
+
         // The common case: the entry does not need to be parsed.
         if wanted.contains(&row.base_offset) && wanted.contains(&row.next_offset()) {
             batches.push(entry);
             continue;
         }
-        let (mut from, mut to) = (0, 0);
+
+        let mut from = 0;
+        let mut to = 0;
         for (header, batch) in batch::each(&entry).map_while(Result::ok) {
             if header.next_offset() > end {
                 break;
@@ -465,10 +492,12 @@ fn visible_batches(entries: Vec<StoredEntry>, offset: i64, end: i64) -> Vec<Byte
                 from = to;
             }
         }
+
         if from < to {
             batches.push(entry.slice(from..to));
         }
     }
+
     batches
 }
 

@@ -63,9 +63,11 @@ impl Incarnations {
             Some(Ending::Replaced) => MemberStatus::Replaced,
             None => MemberStatus::Current,
         };
+
         if !self.peers.is_member(node) {
             return status;
         }
+
         // The failure detector may still report the process that a restart has just replaced, so ask the address.
         match self.peers.hello(node, CALL_TIMEOUT).await {
             Ok(holder)
@@ -107,11 +109,11 @@ impl Incarnations {
         self.leadership.local_quorum().await?;
         let view = self.metadata.view();
         // Another damaged node sends heartbeats too, and counts as in sync for a while; only a started one has a log.
-        let has_log = |other: NodeId| async move {
+        let started = join_all(view.catalog.nodes.keys().copied().map(|other| async move {
             let index = self.held_index(other, GroupUid::META, other, 0).await;
             index.map(|_| other)
-        };
-        let started = join_all(view.catalog.nodes.keys().copied().map(has_log)).await;
+        }))
+        .await;
         let counts = |group, other| {
             let leader = view.reachable_leader(group).node;
             let has_leader = group == GroupUid::META || leader.is_some_and(|leader| leader != node);
@@ -136,6 +138,7 @@ impl Incarnations {
             };
             is_in_isr && !view.unreachable.contains_key(&other) && counts(group, other)
         };
+
         Some(match without_majority(&view.catalog, node, is_in_sync) {
             None => RollbackVerdict::Rejoin,
             Some(group) => RollbackVerdict::NoMajority(group),
@@ -155,6 +158,7 @@ impl Incarnations {
         if node == self.node {
             return Some(view.last);
         }
+
         let of_node = view.progress.iter().filter(|peer| {
             peer.replica.node() == node && peer.replica.incarnation() == incarnation
         });
@@ -183,6 +187,7 @@ impl Incarnations {
         if target == self.node {
             return self.local_held_index(group, node, incarnation).await;
         }
+
         let request = Request::HeldIndex {
             group,
             node,

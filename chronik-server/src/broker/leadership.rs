@@ -92,6 +92,7 @@ impl Leadership {
             let groups = partitions.iter().map(|partition| partition.group);
             self.shard.want_leaders(groups.collect());
         }
+
         let end = Instant::now() + MAX_ELECTION_WAIT;
         let mut leaders = self.metadata.leader_changes();
         while Instant::now() < end {
@@ -101,9 +102,11 @@ impl Leadership {
                 .pop_if(|last| !view.awaits_leader(last))
                 .is_some()
             {}
+
             if partitions.is_empty() {
                 return;
             }
+
             let until = view
                 .failover_deadline()
                 .map_or(end, |until| end.min(until.into()));
@@ -143,6 +146,7 @@ impl Leadership {
                 by_leader.entry(leader).or_default().push((*group, *node));
             }
         }
+
         if let Some(led_here) = by_leader.remove(&self.node) {
             self.shard.transfer_to_nodes(led_here);
         }
@@ -150,6 +154,7 @@ impl Leadership {
             let request = Request::TransferLeadership(wanted).encode();
             self.peers.call(leader, request, CALL_TIMEOUT)
         });
+
         // A leader that does not respond now is retried.
         futures_util::future::join_all(calls).await;
     }

@@ -110,7 +110,8 @@ impl Broker {
         (reader, remote): (chronik_wal::Reader, RemoteReads),
         metrics: Arc<Metrics>,
     ) -> (Broker, TransactionQueue) {
-        let (node, settings) = (settings.node, Arc::new(settings));
+        let node = settings.node;
+        let settings = Arc::new(settings);
         let metadata = MetadataWatch::new(view, leader_changes);
         let repair_source = RepairSource::new(shard.clone(), reader.clone());
         let fetcher = Fetcher::new(
@@ -120,12 +121,14 @@ impl Broker {
             settings.planted,
             metrics.clone(),
         );
+
         let proposals = Proposals::new(
             settings.clone(),
             shard.clone(),
             peers.clone(),
             metadata.clone(),
         );
+
         let leadership = Leadership::new(node, shard.clone(), peers.clone(), metadata.clone());
         let (transactions, transaction_queue) = TransactionCalls::new();
         let broker = Broker {

@@ -92,6 +92,7 @@ impl Offsets {
             Some(plan) => self.fetcher.read_one(plan).await?,
             None => None,
         };
+
         if let Some(log) = remote {
             let (target, min_ts) = match timestamp {
                 Some(timestamp) => (SearchTarget::AtOrAfter(timestamp), timestamp),
@@ -103,9 +104,11 @@ impl Offsets {
             let from = from.max(bounds.start_offset);
             let search = self.remote.search(&log, from, target, min_ts);
             let found = tokio::time::timeout(REMOTE_SEARCH_TIMEOUT, search).await;
-            let timed_out = |_| ReadError::Storage("the bucket did not respond".to_owned());
-            entry = found.map_err(timed_out)??.or(entry);
+            entry = found
+                .map_err(|_| ReadError::Storage("the bucket did not respond".to_owned()))??
+                .or(entry);
         }
+
         let batch = entry.map(|entry| entry.bytes);
         Ok(BatchFound { bounds, batch })
     }
@@ -164,6 +167,7 @@ impl Offsets {
         let Some(plans) = self.shard.locate(positions).await else {
             return vec![None; count];
         };
+
         let deadline = Instant::now() + TIMESTAMP_SEARCH_TIME;
         let read = tokio::task::spawn_blocking(move || {
             let in_time = plans.iter().take_while(|_| Instant::now() < deadline);

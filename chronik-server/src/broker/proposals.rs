@@ -76,6 +76,7 @@ impl Proposals {
             number: origin.number,
             reply,
         });
+
         let proposal = Proposal { origin, command };
         let span = Span::for_operation("metadata/propose");
         span.set_text("chronik.metadata.command", VariantName(&proposal.command));
@@ -108,6 +109,7 @@ impl Proposals {
         if let Some(id) = response.await.map_err(|_| ProposeError::Stopping)? {
             return Ok(id);
         }
+
         let count = PRODUCER_ID_BLOCK;
         match self
             .propose(Command::TakeProducerIds { count }, timeout)
@@ -146,9 +148,11 @@ impl Proposals {
                 None => Reply::Rejected(LEVELS_REQUIRED.to_owned()),
             })
         };
+
         if let Some(refusal) = check_level() {
             return refusal;
         }
+
         // A replica on the new node would lack the records that are only in this node's directory.
         let view = self.metadata.view();
         let is_alone = view.catalog.nodes.len() == 1;
@@ -157,6 +161,7 @@ impl Proposals {
                 shared bucket, and set `object_store.url` on both nodes";
             return Reply::Rejected(reason.to_owned());
         }
+
         let admit = Command::Admit { node, directory };
         match self.propose(admit, ADMIT_TIMEOUT).await {
             // An upgrade may have been finalized meanwhile.
@@ -192,15 +197,18 @@ impl Proposals {
                 }
                 Err(error) => return Err(error),
             };
-            span.start_phase(match is_sent {
-                true => "propose.commit",
-                false => "propose.backoff",
+
+            span.start_phase(if is_sent {
+                "propose.commit"
+            } else {
+                "propose.backoff"
             });
             tokio::select! {
                 outcome = &mut outcome => return outcome.map_err(|_| ProposeError::Stopping),
                 Ok(()) = leaders.changed(), if !is_sent => {}
                 () = tokio::time::sleep(pause) => {}
             }
+
             // A large creation waits for its leaders long after it was applied. Topic ids are unique to a proposal.
             if let Command::CreateTopics { topics, .. } = &proposal.command {
                 let view = self.metadata.view();

@@ -34,6 +34,7 @@ impl Reassignments {
         if moves.is_empty() {
             return Ok(Vec::new());
         }
+
         let count = moves.len();
         let plan = ReassignmentPlan {
             moves,

@@ -68,9 +68,14 @@ impl RemoteReads {
         let Some(first) = objects.first() else {
             return Ok(Progress::Pending);
         };
+
         let located: Vec<RemoteObject> = objects.iter().map(|it| locate(log, it)).collect();
-        let (offset, wake) = (offset.max(first.first_offset()) as u64, &downloads.blocks);
-        let read = (self.reader).read(log.group.0, &located, offset, max_bytes, wake);
+        let offset = offset.max(first.first_offset()) as u64;
+        let wake = &downloads.blocks;
+        let read = self
+            .reader
+            .read(log.group.0, &located, offset, max_bytes, wake);
+
         read.map_err(|error| {
             let mut both = objects.iter().zip(&located);
             let named = both.find(|(_, it)| error.to_string().contains(&*it.key));
@@ -96,10 +101,12 @@ impl RemoteReads {
         };
         let mut found = None;
         min_ts = min_ts.max(newest_of(&log.lines));
+
         for line in &log.lines {
             if line.max_ts < min_ts {
                 continue;
             }
+
             let objects = self.expand(log, line).await?;
             min_ts = min_ts.max(newest_of(&objects));
             for object in objects.iter() {
@@ -118,6 +125,7 @@ impl RemoteReads {
                 }
             }
         }
+
         Ok(found)
     }
 
@@ -138,6 +146,7 @@ impl RemoteReads {
                 objects.push(*line);
                 continue;
             }
+
             let page = self.page(log, line);
             match page.clone().and_then(FutureExt::now_or_never) {
                 Some(Ok(listed)) => {
@@ -152,6 +161,7 @@ impl RemoteReads {
                 }
             }
         }
+
         Ok(objects)
     }
 
@@ -171,8 +181,10 @@ impl RemoteReads {
     }
 
     fn download_page(&self, log: &RemoteLog, line: &Object) -> Page {
-        let (key, line) = (log.location.key(line.name), *line);
-        let (bucket, mut request) = (self.bucket.clone(), self.bucket.get(&key, 0..line.len));
+        let key = log.location.key(line.name);
+        let line = *line;
+        let bucket = self.bucket.clone();
+        let mut request = self.bucket.get(&key, 0..line.len);
         let download = async move {
             // The bytes may also be damaged on their way.
             for is_last in [false, false, true] {
@@ -228,11 +240,13 @@ impl PageCache {
         if let Some(page) = self.pages.get(&line.name) {
             return Some(page.clone());
         }
+
         while self.objects >= CACHED_OBJECTS {
             let (oldest, _) = *self.order.front()?;
             _ = self.pages.get(&oldest)?.clone().now_or_never()?;
             self.remove(oldest);
         }
+
         let page = start();
         self.pages.insert(line.name, page.clone());
         self.order.push_back((line.name, line.objects.into()));

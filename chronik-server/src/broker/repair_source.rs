@@ -37,7 +37,10 @@ impl RepairSource {
             Some(Some(log)) if first_index <= log.last_index => log,
             Some(_) => return lacks(u64::MAX),
         };
-        let (reader, plan, committed) = (self.reader.clone(), log.plan, log.committed);
+
+        let reader = self.reader.clone();
+        let plan = log.plan;
+        let committed = log.committed;
         let stored = match tokio::task::spawn_blocking(move || reader.read(&plan)).await {
             Ok(Ok(stored)) => stored,
             Ok(Err(ReadError::Damaged(damage))) => {
@@ -46,6 +49,7 @@ impl RepairSource {
             Ok(Err(error)) => return Reply::Rejected(error.to_string()),
             Err(_) => return overloaded(),
         };
+
         let mut bytes = 0;
         let is_wanted = |entry: &StoredEntry| {
             bytes += entry.bytes.len() + ENTRY_OVERHEAD_BYTES;
@@ -68,9 +72,11 @@ impl RepairSource {
         let Some(log) = log.flatten().filter(|log| log.is_leader) else {
             return Reply::NotLeader(None);
         };
+
         let reader = self.reader.clone();
         let verify = move || {
-            let (mut bytes, mut next_index) = (0, u64::MAX);
+            let mut bytes = 0;
+            let mut next_index = u64::MAX;
             let read = reader.each(&log.plan, &mut |entry| {
                 bytes += entry.bytes.len() + ENTRY_OVERHEAD_BYTES;
                 if bytes < VERIFY_BYTES {

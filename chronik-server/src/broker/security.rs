@@ -146,20 +146,24 @@ impl<'a> SecurityChanges<'a> {
         results: impl FnOnce(SecurityOutcome) -> Vec<Result<R, SecurityError>>,
     ) -> ItemResults<R> {
         let mut valid = Vec::new();
-        let set_aside = |item: Result<T, SecurityError>| item.map(|item| valid.push(item));
-        let parsed: Vec<_> = items.into_iter().map(set_aside).collect();
-        let results = match valid.is_empty() {
-            true => Vec::new(),
-            false => {
-                let outcome = self.submit(change(valid)).await?;
-                results(outcome)
-            }
+        let parsed: Vec<_> = items
+            .into_iter()
+            .map(|item| item.map(|item| valid.push(item)))
+            .collect();
+        let results = if valid.is_empty() {
+            Vec::new()
+        } else {
+            let outcome = self.submit(change(valid)).await?;
+            results(outcome)
         };
         let mut results = results.into_iter();
-        let merge = |parsed: Result<(), SecurityError>| {
-            parsed.and_then(|()| results.next().expect("each valid item has a result"))
-        };
-        Ok(parsed.into_iter().map(merge).collect())
+
+        Ok(parsed
+            .into_iter()
+            .map(|parsed| {
+                parsed.and_then(|()| results.next().expect("each valid item has a result"))
+            })
+            .collect())
     }
 
     async fn submit(self, change: SecurityChange) -> Result<SecurityOutcome, SecurityChangeError> {
@@ -172,13 +176,16 @@ impl<'a> SecurityChanges<'a> {
             );
             return Err(CatalogError::from(SecurityError::Invalid(message)).into());
         }
+
         // Until then the feature level is not known, and the error would tell the operator to upgrade.
         if !self.metadata.view().is_caught_up {
             return Err(ProposeError::NotLeader(None).into());
         }
-        let outcome = match self.is_dry_run {
-            true => self.metadata.view().catalog.clone().apply(command),
-            false => self.proposals.propose(command, self.timeout).await?,
+
+        let outcome = if self.is_dry_run {
+            self.metadata.view().catalog.clone().apply(command)
+        } else {
+            self.proposals.propose(command, self.timeout).await?
         };
         match outcome {
             Outcome::Security(outcome) => Ok(outcome),

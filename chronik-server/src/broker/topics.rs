@@ -104,8 +104,10 @@ impl Topics {
     pub fn plan_all(&self, specs: &[TopicSpec]) -> Vec<Result<NewTopic, CreateTopicError>> {
         let view = self.metadata.view();
         let mut placer = Placer::new(&view.catalog);
-        let plan = |spec| self.plan_with(&view, &mut placer, spec);
-        specs.iter().map(plan).collect()
+        specs
+            .iter()
+            .map(|spec| self.plan_with(&view, &mut placer, spec))
+            .collect()
     }
 
     fn plan_with(
@@ -118,6 +120,7 @@ impl Topics {
         if let Some(topic) = view.catalog.topic(&spec.name) {
             return Err(CatalogError::TopicExists(topic.name.clone()).into());
         }
+
         // A name that differs only in '.' and '_' would block the internal topic too.
         let reserved = [name::CONSUMER_OFFSETS, name::TRANSACTION_STATE];
         if !spec.internal && reserved.contains(&spec.name.replace('.', "_").as_str()) {
@@ -126,19 +129,21 @@ impl Topics {
         if let Some(other) = view.catalog.collision(&spec.name) {
             return Err(CatalogError::NameCollides(other.clone()).into());
         }
+
         for (key, value) in &spec.configs {
             topic_config::check(key, value)?;
         }
         let configs = spec.configs.iter();
         let configs = configs.map(|(key, value)| (key.as_str(), Some(value.as_str())));
         view.catalog.changed_configs(None, configs)?;
-        let partitions = match spec.assignments.is_empty() {
-            true => self.place(view, placer, spec)?,
-            false => {
-                check_assignments(view, &spec.assignments).ok_or(CreateTopicError::Assignment)?
-            }
+
+        let partitions = if spec.assignments.is_empty() {
+            self.place(view, placer, spec)?
+        } else {
+            check_assignments(view, &spec.assignments).ok_or(CreateTopicError::Assignment)?
         };
         self.check_partition_cap(view, &spec.name, spec.internal, partitions.len())?;
+
         Ok(NewTopic {
             name: spec.name.clone(),
             id: new_topic_id(),
@@ -159,19 +164,20 @@ impl Topics {
             .iter()
             .filter_map(|plan| plan.as_ref().ok().cloned())
             .collect();
-        let mut created = match wanted.is_empty() {
-            true => Ok(Vec::new().into_iter()),
-            false => self
-                .propose_topics(
-                    Command::CreateTopics {
-                        topics: wanted,
-                        max_partitions: self.settings.max_partitions,
-                    },
-                    timeout,
-                )
-                .await
-                .map(Vec::into_iter),
+        let mut created = if wanted.is_empty() {
+            Ok(Vec::new().into_iter())
+        } else {
+            self.propose_topics(
+                Command::CreateTopics {
+                    topics: wanted,
+                    max_partitions: self.settings.max_partitions,
+                },
+                timeout,
+            )
+            .await
+            .map(Vec::into_iter)
         };
+
         let mut results = Vec::with_capacity(plans.len());
         for plan in plans {
             results.push(match (plan, &mut created) {
@@ -184,6 +190,7 @@ impl Topics {
                 },
             });
         }
+
         for (spec, result) in specs.iter().zip(&results) {
             if let Ok(topic) = result {
                 self.log_deviations(spec, topic);
@@ -276,6 +283,7 @@ impl Topics {
         if total > MAX_PARTITIONS {
             return Err(AddPartitionsError::Partitions(total));
         }
+
         if total as usize <= present {
             return Err(CatalogError::NotMorePartitions {
                 present,
@@ -283,6 +291,7 @@ impl Topics {
             }
             .into());
         }
+
         let added = total as usize - present;
         let view = self.metadata.view();
         self.check_partition_cap(&view, &topic.name, topic.internal, added)?;
@@ -297,6 +306,7 @@ impl Topics {
                 .place(is_unreachable, added, factor);
             return placed.ok_or(AddPartitionsError::Assignment);
         }
+
         let placed = check_assignments(&view, assignments).filter(|placed| placed.len() == added);
         placed.ok_or(AddPartitionsError::Assignment)
     }
@@ -316,6 +326,7 @@ impl Topics {
             replicas,
             max_partitions: self.settings.max_partitions,
         };
+
         match self.propose_topics(command, timeout).await?.pop() {
             Some(TopicOutcome::Extended { topic, .. }) => Ok(topic),
             Some(TopicOutcome::Rejected(error)) => Err(error.into()),
@@ -414,15 +425,18 @@ impl Topics {
         if count == 0 || count > MAX_PARTITIONS {
             return Err(CreateTopicError::Partitions(count));
         }
+
         let catalog = &view.catalog;
         let mut factor = self.requested_factor(spec);
         if self.settings.raise_replication_factor {
             factor = placement::fault_tolerant_factor(catalog, factor);
         }
+
         if catalog.nodes.is_empty() {
             // This node does not know its cluster yet.
             return Err(ProposeError::NotLeader(None).into());
         }
+
         let is_unreachable = |node: &NodeId| view.unreachable.contains_key(node);
         let zones = spec.configs.iter().find(|(key, _)| key == LEADER_ZONES);
         placer.prefer_zones(zones.map(|(_, value)| value.as_str()));
@@ -453,6 +467,7 @@ fn check_assignments(view: &View, assignments: &[Vec<NodeId>]) -> Option<Vec<Vec
             .all(|node| view.catalog.nodes.contains_key(node));
         factor > 0 && replicas.len() == factor && distinct && known
     };
+
     assignments
         .iter()
         .all(is_valid)

@@ -63,6 +63,7 @@ impl TransactionCalls {
         };
         let (calls, responses): (Vec<_>, Vec<_>) = groups.iter().map(call).unzip();
         _ = self.queue.try_send(calls);
+
         let mut marked = Vec::with_capacity(groups.len());
         for (group, response) in groups.into_iter().zip(responses) {
             if let Ok(TransactionReply::Marked { .. }) = response.await {

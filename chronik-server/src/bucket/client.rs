@@ -71,15 +71,18 @@ impl Client {
         let found = self.store.get_opts(&location, options).await;
         let found = found.map_err(failure)?;
         if found.range != range {
-            let (url, size) = (self.url.join(key), found.meta.size);
+            let url = self.url.join(key);
+            let size = found.meta.size;
             let problem = format!("{url} has {size} bytes, and so lacks {range:?}");
             return Err(BucketError::OutOfRange(problem));
         }
+
         let size = (range.end - range.start) as usize;
         let bytes = if matches!(found.payload, GetResultPayload::File(..)) {
             found.bytes().await.map_err(failure)?
         } else {
-            let (mut body, mut bytes) = (found.into_stream(), Vec::with_capacity(size));
+            let mut body = found.into_stream();
+            let mut bytes = Vec::with_capacity(size);
             while bytes.len() <= size {
                 let Some(chunk) = body.next().await else {
                     break;
@@ -88,13 +91,14 @@ impl Client {
             }
             Bytes::from(bytes)
         };
-        match bytes.len() == size {
-            true => Ok(bytes),
-            false => Err(BucketError::Unavailable(format!(
+
+        if bytes.len() != size {
+            return Err(BucketError::Unavailable(format!(
                 "{}: the response has another length than the {size} bytes requested",
                 self.url.join(key)
-            ))),
+            )));
         }
+        Ok(bytes)
     }
 
     pub(super) async fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>, BucketError> {
@@ -114,6 +118,7 @@ impl Client {
                 modified_ms: object.last_modified.timestamp_millis(),
             }));
         }
+
         objects.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         Ok(objects)
     }
@@ -141,7 +146,8 @@ impl Client {
     }
 
     fn key_of(&self, location: &Location) -> Option<String> {
-        let (location, root): (&str, &str) = (location.as_ref(), self.root.as_ref());
+        let location: &str = location.as_ref();
+        let root: &str = self.root.as_ref();
         let key = match root {
             "" => location,
             _ => location.strip_prefix(root)?.strip_prefix('/')?,
@@ -175,6 +181,7 @@ fn build(
         max_retries: settings.retries as usize,
         retry_timeout: settings.request_timeout,
     };
+
     let store: Arc<dyn ObjectStore> = match url.provider() {
         Provider::Directory => {
             let dir = resolve(&Path::new("/").join(url.path()))?;
@@ -189,11 +196,13 @@ fn build(
             for (key, value) in read_credentials(file)? {
                 builder = builder.with_config(key, value);
             }
+
             if let Some(endpoint) = endpoint {
                 // This key takes precedence over the endpoints of the environment.
                 let key = object_store::aws::AmazonS3ConfigKey::S3Endpoint;
                 builder = builder.with_config(key, endpoint);
             }
+
             if let Some(region) = &settings.region {
                 builder = builder.with_region(region);
             }
@@ -270,7 +279,8 @@ fn read_credentials<K: FromStr>(file: Option<&Path>) -> Result<Vec<(K, String)>,
 
 /// Parses lines `KEY = VALUE`; of a file with profiles, those of `[default]`. An error never quotes the text.
 pub(super) fn parse_credentials<K: FromStr>(text: &str) -> Result<Vec<(K, String)>, String> {
-    let (mut pairs, mut is_default) = (Vec::new(), true);
+    let mut pairs = Vec::new();
+    let mut is_default = true;
     for (index, line) in text.lines().map(str::trim).enumerate() {
         if line.starts_with('[') {
             is_default = line == "[default]";
@@ -285,8 +295,9 @@ pub(super) fn parse_credentials<K: FromStr>(text: &str) -> Result<Vec<(K, String
             pairs.push(pair.ok_or_else(problem)?);
         }
     }
-    match pairs.is_empty() {
-        true => Err("it has no credentials outside a profile or in `[default]`".to_owned()),
-        false => Ok(pairs),
+
+    if pairs.is_empty() {
+        return Err("it has no credentials outside a profile or in `[default]`".to_owned());
     }
+    Ok(pairs)
 }

@@ -44,6 +44,7 @@ pub(super) fn classify(url: &BucketUrl, error: &object_store::Error) -> BucketEr
         _ => format!("{status} {code}").trim_end().to_owned(),
     };
     let is_missing = matches!(error, object_store::Error::NotFound { .. });
+
     match (status.get(..3).unwrap_or_default(), code) {
         (_, "NoSuchBucket" | "ContainerNotFound") => BucketError::NoBucket(format!(
             "the bucket `{}` does not exist ({detail}); create it, or correct `object_store.url`",

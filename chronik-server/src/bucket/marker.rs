@@ -31,6 +31,7 @@ impl Bucket {
         let Some(marker) = marker.filter(|_| !self.0.has_marker.load(Ordering::Relaxed)) else {
             return Ok(());
         };
+
         let key = key(cluster_id, marker);
         match self.get(&key, 0..1).await {
             // One that an operator has created may be empty.

@@ -82,8 +82,10 @@ impl Bucket {
     /// The node's bucket. Wrong settings are reported by its requests, so that they never keep a node from starting.
     pub fn new(config: &Config, metrics: Arc<Metrics>) -> Self {
         let settings = &config.object_store;
-        let default = || BucketUrl::directory(&config.node.data_dir.join(DEFAULT_DIR));
-        let url = settings.url.clone().unwrap_or_else(default);
+        let url = settings
+            .url
+            .clone()
+            .unwrap_or_else(|| BucketUrl::directory(&config.node.data_dir.join(DEFAULT_DIR)));
         Self::create(url, settings.url.is_none(), settings, metrics)
     }
 
@@ -189,7 +191,8 @@ impl Bucket {
         F: Future<Output = Result<T, BucketError>> + Send + 'static,
     {
         let (mut reply, result) = oneshot::channel();
-        let (shared, key) = (self.0.clone(), key.to_owned());
+        let shared = self.0.clone();
+        let key = key.to_owned();
         let refusal = match (&*RUNTIME, shared.admitted.clone().try_acquire_owned()) {
             (Ok(runtime), Ok(admitted)) => {
                 runtime.spawn(async move {
@@ -223,7 +226,8 @@ impl Shared {
         F: Future<Output = Result<T, BucketError>>,
     {
         let _in_flight = self.metrics.bucket.in_flight.raise();
-        let (started, timeout) = (Instant::now(), self.settings.request_timeout);
+        let started = Instant::now();
+        let timeout = self.settings.request_timeout;
         let request = async {
             let _turn = match operation {
                 BucketOperation::Put => self.put_turns.acquire().await,
@@ -239,6 +243,7 @@ impl Shared {
                 self.url
             )))
         });
+
         let latency = self.metrics.bucket.latency.at(operation);
         latency.observe(started.elapsed());
         self.record(operation, result.as_ref().err());
@@ -250,7 +255,8 @@ impl Shared {
         if let Some(client) = connected {
             return Ok(client);
         }
-        let (url, settings) = (self.url.clone(), self.settings.clone());
+        let url = self.url.clone();
+        let settings = self.settings.clone();
         let client = tokio::task::spawn_blocking(move || Client::new(url, &settings)).await;
         let client = client.map_err(|_| ended())??;
         *self.client() = Some(client.clone());
@@ -268,6 +274,7 @@ impl Shared {
         if error.is_some() {
             metrics.errors.at(operation).increment();
         }
+
         match error {
             // These concern one object, and are for the caller to report.
             Some(BucketError::NotFound(_) | BucketError::OutOfRange(_)) => return,
@@ -275,10 +282,12 @@ impl Shared {
             Some(BucketError::Denied(_)) => *self.client() = None,
             _ => {}
         }
+
         let is_failing = &self.is_failing[operation.position()];
         if is_failing.swap(error.is_some(), Ordering::Relaxed) == error.is_some() {
             return;
         }
+
         let operation = BucketOperation::text(operation.position());
         match error {
             Some(error) => {

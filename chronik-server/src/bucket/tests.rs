@@ -59,9 +59,11 @@ fn refusal(status: &str, code: &str) -> String {
 #[tokio::test]
 async fn a_directory_that_has_gone_is_not_taken_for_the_bucket() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (mounted, away) = (dir.path().join("bucket"), dir.path().join("away"));
+    let mounted = dir.path().join("bucket");
+    let away = dir.path().join("away");
     let bucket = Bucket::directory(&mounted);
     assert_eq!(bucket.check_marker("c", None).await, Ok(()));
+
     bucket.put_marker("c", 7).await.expect("stored");
     assert_eq!(bucket.check_marker("c", Some(7)).await, Ok(()));
     std::fs::rename(&mounted, &away).expect("renamed");
@@ -80,6 +82,7 @@ fn a_directory_stores_lists_and_deletes_objects() {
         let put = bucket.put(key, Bytes::from_static(b"0123456789"));
         put.wait().expect("stored");
     }
+
     assert_eq!(keys(&bucket, "a/1"), ["a/1/x", "a/1/y"]);
     assert_eq!(bucket.list_dirs("a").wait().expect("listed"), ["1", "10"]);
     assert_eq!(bucket.get("a/1/x", 2..5).wait().expect("read"), "234");
@@ -90,12 +93,14 @@ fn a_directory_stores_lists_and_deletes_objects() {
             "{beyond:?}"
         );
     }
+
     for _ in 0..2 {
         bucket.delete("a/1/x").wait().expect("deleted");
     }
     let missing = bucket.get("a/1/x", 0..1).wait();
     assert!(matches!(missing, Err(BucketError::NotFound(_))));
     assert_eq!(keys(&bucket, ""), ["a/1/y", "a/10/x"]);
+
     let bytes = &bucket.0.metrics.bucket.bytes;
     assert_eq!(bytes.at(Direction::Out).get(), 30);
     assert_eq!(bytes.at(Direction::In).get(), 3);
@@ -125,6 +130,7 @@ fn refusals_name_their_cause_and_no_secret() {
         error_of(&refusal("404 Not Found", "NoSuchKey"), get),
         error_of(&refusal("503 Service Unavailable", "SlowDown"), get),
     ];
+
     let is_classified = matches!(
         errors,
         [
@@ -136,6 +142,7 @@ fn refusals_name_their_cause_and_no_secret() {
             BucketError::Unavailable(_),
         ]
     );
+
     let text = format!("{errors:?}");
     assert!(is_classified && !text.contains(SECRET), "{text}");
     assert!(

@@ -81,6 +81,7 @@ impl<'a> Bootstrapper<'a> {
                 .bootstrap_or_join_through_seeds(identity, discovery)
                 .await;
         }
+
         let mut majority_since = None;
         let mut logged_at: Option<Instant> = None;
         loop {
@@ -88,6 +89,7 @@ impl<'a> Bootstrapper<'a> {
             if let Some(joined) = self.try_join(&identity, &states).await? {
                 return Ok(joined);
             }
+
             match self.decide(&identity, &states) {
                 Decision::Bootstrap => return Ok(self.form_cluster(identity, &states)),
                 Decision::BootstrapAfterGrace => {
@@ -98,12 +100,14 @@ impl<'a> Bootstrapper<'a> {
                 }
                 Decision::Wait => majority_since = None,
             }
-            let reason = match rejections.is_empty() {
-                true => self.waiting_reason(&identity, &states),
-                false => format!(
+
+            let reason = if rejections.is_empty() {
+                self.waiting_reason(&identity, &states)
+            } else {
+                format!(
                     "the node has no data and waits for its cluster: {}",
                     rejections.join("; ")
-                ),
+                )
             };
             self.wait(reason, &mut logged_at).await;
         }
@@ -123,6 +127,7 @@ impl<'a> Bootstrapper<'a> {
         let voter_ids = expected.map(|nodes| first..=first + u64::from(nodes) - 1);
         let restored_for = identity.awaits_rejoin().then_some(&identity.cluster_id);
         let own_cluster = cluster.id.as_ref().or(restored_for);
+
         // An outdated record may lead to another cluster, whose nodes have the same ids.
         let is_foreign = |node: &NodeDescription| match (&node.state, own_cluster) {
             (BootstrapState::Member { cluster_id }, Some(own)) => **cluster_id != **own,
@@ -141,21 +146,26 @@ impl<'a> Bootstrapper<'a> {
             if is_one_cluster && members.iter().any(|member| member.node == me.0) {
                 return Err(JoinError::IdInUse);
             }
+
             let states = members.iter().map(|one| (one.node, one.state.clone()));
             let states: BTreeMap<NodeId, BootstrapState> = states.collect();
             if is_one_cluster {
                 discovery.learn(members.iter().copied());
             }
+
             if let Some(joined) = self.try_join(&identity, &states).await? {
                 return Ok(joined);
             }
+
             let reports = probed
                 .iter()
                 .map(|(_, node)| Some(node.as_ref().ok()?.report()));
             let reports: Vec<_> = reports
                 .chain(answer.unusable.iter().map(|_| None))
                 .collect();
-            let decision = (voter_ids.clone()).map(|ids| discovery::decide(me, ids, &reports));
+            let decision = voter_ids
+                .clone()
+                .map(|ids| discovery::decide(me, ids, &reports));
             let (proposal, cause) = match decision {
                 Some(discovery::Decision::Bootstrap(voters)) => {
                     discovery.learn(
@@ -176,11 +186,14 @@ impl<'a> Bootstrapper<'a> {
                 None => (Vec::new(), "it only joins an existing one".to_owned()),
             };
             discovery.propose_voters(proposal);
-            let mut reasons = vec![match states.is_empty() && !identity.awaits_rejoin() {
-                true => format!("the node has no data and waits for its cluster: {cause}"),
-                false => self.waiting_reason(&identity, &states),
+
+            let mut reasons = vec![if states.is_empty() && !identity.awaits_rejoin() {
+                format!("the node has no data and waits for its cluster: {cause}")
+            } else {
+                self.waiting_reason(&identity, &states)
             }];
             reasons.extend(answer.problems().cloned());
+
             let foreign = responses().filter(|node| is_foreign(node));
             reasons.extend(foreign.map(|node| {
                 format!(
@@ -198,6 +211,7 @@ impl<'a> Bootstrapper<'a> {
         let bootstrap_voters: Vec<u32> = voters.iter().map(|(node, _)| id(*node)).collect();
         info!(voters = ?bootstrap_voters, "bootstrapping a new cluster");
         voters.retain(|(node, _)| id(*node) != self.config.node.id);
+
         let seen = voters
             .iter()
             .map(|(node, directory)| (id(*node), *directory));
@@ -240,7 +254,9 @@ impl<'a> Bootstrapper<'a> {
             let reply = probe.send(self.peers, node, PROBE_TIMEOUT).await;
             (node, reply)
         });
-        let (mut states, mut rejections) = (BTreeMap::new(), Vec::new());
+        let mut states = BTreeMap::new();
+        let mut rejections = Vec::new();
+
         for (node, reply) in futures_util::future::join_all(probes).await {
             match reply {
                 Some(Reply::BootstrapState(state)) => _ = states.insert(node, state),
@@ -253,6 +269,7 @@ impl<'a> Bootstrapper<'a> {
                 }
             }
         }
+
         (states, rejections)
     }
 
@@ -274,6 +291,7 @@ impl<'a> Bootstrapper<'a> {
             warn!(%node, "the other nodes belong to two clusters, {id} and {other}; joining neither");
             return Ok(None);
         }
+
         if let Some(configured) = &self.config.cluster.id
             && **configured != ***id
         {
@@ -282,6 +300,7 @@ impl<'a> Bootstrapper<'a> {
             );
             return Ok(None);
         }
+
         if identity.awaits_rejoin() && identity.cluster_id != ***id {
             let own = &identity.cluster_id;
             warn!(
@@ -289,12 +308,14 @@ impl<'a> Bootstrapper<'a> {
             );
             return Ok(None);
         }
+
         // Admission ends the node's previous incarnation for good.
         match query_member_status(self.peers, 0, self.boot).await {
             Some(MemberStatus::Current) => {}
             Some(MemberStatus::InUse) => return Err(JoinError::IdInUse),
             _ => return Ok(None),
         }
+
         for (node, _) in &members {
             match request_admission(self.peers, *node, identity.node_uuid, JOIN_TIMEOUT).await {
                 Some(Reply::UnsupportedLevel(level)) => {
@@ -316,6 +337,7 @@ impl<'a> Bootstrapper<'a> {
                 _ => {}
             }
         }
+
         Ok(None)
     }
 
@@ -328,13 +350,16 @@ impl<'a> Bootstrapper<'a> {
                 _ => None,
             })
             .collect();
-        let is_member = |state: &BootstrapState| matches!(state, BootstrapState::Member { .. });
+
         if identity.awaits_rejoin()
-            || states.values().any(is_member)
+            || states
+                .values()
+                .any(|state| matches!(state, BootstrapState::Member { .. }))
             || bootstrapping.iter().any(|seen| !seen.contains(&me))
         {
             return Decision::Wait;
         }
+
         let nodes = self.config.cluster.nodes();
         let present = states.len() + 1;
         match present > nodes / 2 {
@@ -376,6 +401,7 @@ impl<'a> Bootstrapper<'a> {
     ) -> Identity {
         let seen = empty_directories(NodeId(self.config.node.id.into()), states);
         info!(peers = ?seen.iter().map(|(node, _)| node.0).collect::<Vec<_>>(), "bootstrapping a new cluster");
+
         // If all nodes are required, the node that started the bootstrap has seen those that this one has not reached yet.
         if let Some(missing) = self.unreachable(states)
             && self.requires_all_nodes().is_none()
@@ -385,6 +411,7 @@ impl<'a> Bootstrapper<'a> {
                  it; in production set `cluster.bootstrap = \"all\"`"
             );
         }
+
         self.bootstrap_state
             .send_replace(BootstrapState::Bootstrapping { seen: seen.clone() });
         let mut bootstrap_voters: Vec<u32> = self
@@ -395,6 +422,7 @@ impl<'a> Bootstrapper<'a> {
             .map(|peer| peer.id)
             .collect();
         bootstrap_voters.sort_unstable();
+
         Identity {
             cluster_id: String::new(),
             incarnation: 1,
@@ -418,10 +446,13 @@ impl<'a> Bootstrapper<'a> {
                 identity.cluster_id
             );
         }
-        let is_member = |state: &BootstrapState| matches!(state, BootstrapState::Member { .. });
-        if states.values().any(is_member) {
+        if states
+            .values()
+            .any(|state| matches!(state, BootstrapState::Member { .. }))
+        {
             return "the node has no data and waits until its cluster admits it, which takes a majority of nodes with their data; see `chronikctl doctor`".to_owned();
         }
+
         match (self.unreachable(states), self.requires_all_nodes()) {
             (Some(missing), Some(setting)) => format!(
                 "the node has no data and waits for {missing} of `cluster.peers`: {setting}, so a cluster is formed only when every node responds"
@@ -448,6 +479,7 @@ fn empty_directories(
         BootstrapState::Member { .. } => Vec::new(),
     });
     let seen = Vec::from_iter(BTreeSet::from_iter(seen.filter(|(node, _)| *node != me)));
+
     // A node with two directories was wiped, perhaps after it had voted.
     let by_node = seen.chunk_by(|left, right| left.0 == right.0);
     by_node
@@ -485,8 +517,10 @@ mod tests {
     use super::*;
 
     fn directories(nodes: &[u8]) -> Vec<(NodeId, DirectoryId)> {
-        let directory = |node: &u8| (NodeId((*node).into()), [*node; 16]);
-        nodes.iter().map(directory).collect()
+        nodes
+            .iter()
+            .map(|node| (NodeId((*node).into()), [*node; 16]))
+            .collect()
     }
 
     #[test]

@@ -103,6 +103,7 @@ impl Discovery {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut round = JoinSet::new();
         views.mark_changed();
+
         loop {
             tokio::select! {
                 biased;
@@ -137,6 +138,7 @@ impl Discovery {
                  and `cluster.join` and DNS are ignored until all nodes have registered"
             );
         }
+
         for node in self.book.nodes_without_address() {
             if !without_address.contains(&node) {
                 warn!(
@@ -144,16 +146,20 @@ impl Discovery {
                 );
             }
         }
+
         if has_changed {
-            let (data_dir, retired) = (self.data_dir.clone(), self.book.retired().clone());
+            let data_dir = self.data_dir.clone();
+            let retired = self.book.retired().clone();
             let write = move || data_dir.write_retired_addresses(&retired);
             let written = tokio::task::spawn_blocking(write).await;
             written.expect("writing does not panic")?;
         }
+
         self.description.send_modify(|description| {
             description.catalog_version = catalog.version;
             description.members = self.book.registered_members();
         });
+
         // A node without a rack counts as near.
         let remote = catalog
             .nodes

@@ -86,19 +86,25 @@ impl DnsWatch {
                 )),
                 ..before.clone()
             });
+
             let metrics = &self.metrics.discovery;
             metrics.dns_addresses.set_len(next.addresses.len());
             if next.problems().next().is_some() {
                 metrics.dns_failures.increment();
             }
+
             if next != before {
-                next.problems().for_each(|problem| match is_expected {
-                    true => info!("{problem}"),
-                    false => warn!("{problem}"),
+                next.problems().for_each(|problem| {
+                    if is_expected {
+                        info!("{problem}")
+                    } else {
+                        warn!("{problem}")
+                    }
                 });
                 info!(addresses = ?next.addresses, "peer addresses from DNS");
                 answer.send_replace(next);
             }
+
             let pause = self.refresh.min(REFRESH_WITHOUT_CLUSTER);
             tokio::time::sleep(pause).await;
             if is_member() {
@@ -125,6 +131,7 @@ impl DnsWatch {
             count if count > MAX_RECORDS => return Err(LookupError::TooManyRecords(count)),
             _ => {}
         }
+
         let mut answer = Answer::default();
         let resolved = join_all(records.iter().map(|record| resolve(&resolver, record))).await;
         for (record, resolved) in records.iter().zip(resolved) {
@@ -136,6 +143,7 @@ impl DnsWatch {
                 )),
             }
         }
+
         // Servers rotate their records.
         answer.addresses.sort();
         answer.addresses.dedup();

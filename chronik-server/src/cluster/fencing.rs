@@ -83,16 +83,19 @@ impl FenceMonitor {
                 _ if is_rolled_back => self.request_rollback_verdict(health.lost_entries).await,
                 _ => Some(RollbackVerdict::Unconfirmed),
             };
+
             match verdict {
                 Some(RollbackVerdict::Rejoin) => return Fenced::RolledBack,
                 Some(RollbackVerdict::NoMajority(group)) => self.report_blocked(Some(&group)),
                 Some(RollbackVerdict::Unconfirmed) => self.report_blocked(None),
                 None => {}
             }
+
             if is_rolled_back || !health.has_metadata_leader {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
+
             tokio::select! {
                 Ok(()) = views.changed() => {}
                 Ok(()) = self.health.changed() => {}
@@ -115,7 +118,8 @@ impl FenceMonitor {
     }
 
     async fn request_rollback_verdict(&self, lost: Option<LostEntries>) -> Option<RollbackVerdict> {
-        let (node, incarnation) = (self.broker.settings().node, self.incarnation);
+        let node = self.broker.settings().node;
+        let incarnation = self.incarnation;
         let local = self
             .broker
             .incarnations()
@@ -124,6 +128,7 @@ impl FenceMonitor {
         if local.is_some() {
             return local;
         }
+
         let request = Request::ConfirmRollback { incarnation, lost };
         let replies = broadcast(&self.peers, &request).await;
         replies.into_iter().find_map(|reply| match reply {
@@ -168,6 +173,7 @@ async fn await_barred(broker: Broker, peers: Peers, incarnation: u64) {
                 _ => have_all_replied = false,
             }
         }
+
         tokio::time::sleep(POLL_INTERVAL).await;
         if have_all_replied && views.changed().await.is_err() {
             // The shard has stopped.
@@ -193,7 +199,12 @@ pub(crate) async fn query_member_status(
 }
 
 pub(super) async fn broadcast(peers: &Peers, request: &Request) -> Vec<Reply> {
-    let send = |node: NodeId| request.send(peers, node, CALL_TIMEOUT);
-    let replies = join_all(peers.members().into_iter().map(send)).await;
+    let replies = join_all(
+        peers
+            .members()
+            .into_iter()
+            .map(|node| request.send(peers, node, CALL_TIMEOUT)),
+    )
+    .await;
     replies.into_iter().flatten().collect()
 }

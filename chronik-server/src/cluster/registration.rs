@@ -87,6 +87,7 @@ impl Registration {
             };
             let known = view.catalog.nodes.get(&node.id);
             let must_register = ending.is_none() && known.is_none_or(|known| **known != node);
+
             // Once all nodes have registered, nothing shows that the cluster was moved.
             let must_hold = self.is_relocated
                 && known.is_some_and(|known| known.peer_address != node.peer_address)
@@ -108,6 +109,7 @@ impl Registration {
                 () = hold_deletions(&self.broker), if must_hold => None,
                 () = register(&self.broker, &self.peers, &node), if must_register && !must_hold => None,
             };
+
             if let Some(update) = update {
                 // One update per shard at once: while a peer is frozen, each takes the whole timeout.
                 let queued = std::iter::from_fn(|| updates.try_recv().ok());
@@ -130,10 +132,12 @@ impl Registration {
             self.identity.cluster_id = cluster_id.to_string();
             self.is_identity_dirty = true;
         }
+
         if view.catalog.feature_level > self.identity.feature_level {
             self.identity.feature_level = view.catalog.feature_level;
             self.is_identity_dirty = true;
         }
+
         if self.is_identity_dirty {
             self.write_identity().await;
         }
@@ -168,8 +172,10 @@ impl Registration {
             .nodes
             .keys()
             .filter(|node| **node != self.node.id);
-        let send = |node: &NodeId| self.peers.call(*node, update.clone(), BROADCAST_TIMEOUT);
-        futures_util::future::join_all(others.map(send)).await;
+        futures_util::future::join_all(
+            others.map(|node| self.peers.call(*node, update.clone(), BROADCAST_TIMEOUT)),
+        )
+        .await;
     }
 
     /// Tells each reachable node what this one believes it to lead.
@@ -177,6 +183,7 @@ impl Registration {
         if view.catalog.feature_level < Feature::Hibernation.level() {
             return;
         }
+
         let nodes = view.catalog.nodes.keys().copied();
         let others =
             nodes.filter(|node| *node != self.node.id && !view.unreachable.contains_key(node));
@@ -189,7 +196,8 @@ impl Registration {
 
     /// Cold files are enabled only now, because from now on a program that cannot read them refuses the directory.
     async fn write_identity(&mut self) {
-        let (data_dir, identity) = (self.data_dir.clone(), self.identity.clone());
+        let data_dir = self.data_dir.clone();
+        let identity = self.identity.clone();
         let write = move || data_dir.write_identity(&identity);
         let written = tokio::task::spawn_blocking(write).await;
         if let Err(error) = written.expect("writing does not panic") {
@@ -198,6 +206,7 @@ impl Registration {
             }
             return;
         }
+
         (self.is_identity_dirty, self.has_write_failed) = (false, false);
         if self.identity.feature_level >= Feature::ColdFiles.level() {
             self.broker.enable_cold_files().await;

@@ -42,6 +42,7 @@ pub(crate) async fn await_consent(
     if identity.incarnation == 0 || identity.cluster_id.is_empty() {
         return Err(NoRejoin::Alone);
     }
+
     identity.feature_level.require(Feature::Rejoin)?;
     let deadline = Instant::now() + CONFIRM_TIMEOUT;
     let mut refusal = NoRejoin::NoLeader;
@@ -58,5 +59,6 @@ pub(crate) async fn await_consent(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     Err(refusal)
 }

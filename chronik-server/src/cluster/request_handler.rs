@@ -95,16 +95,18 @@ impl PeerRequestHandler {
 
     /// Counts and logs a request that its sender may not make, and returns the reason for the sender.
     fn refuse(&self, origin: Origin, request: &Request, is_member: bool) -> String {
-        let reason = match is_member {
-            true => "a node may register only itself".to_owned(),
-            false => not_member(origin),
+        let reason = if is_member {
+            "a node may register only itself".to_owned()
+        } else {
+            not_member(origin)
         };
         let name = match request {
             Request::Propose(proposal) => VariantName(&proposal.command).to_string(),
             request => VariantName(request).to_string(),
         };
         let event = format!("refused the request {name}: {reason}");
-        (self.refusals).warn(PeerRefusal::Request, origin.address, &event);
+        self.refusals
+            .warn(PeerRefusal::Request, origin.address, &event);
         reason
     }
 
@@ -139,7 +141,9 @@ impl Inbox for PeerRequestHandler {
             // Raft sends them again if the sender is a new member that this node has yet to learn of.
             if !origin.is_member {
                 let event = format!("refused Raft messages: {}", not_member(origin));
-                return (self.refusals).warn(PeerRefusal::Messages, origin.address, &event);
+                return self
+                    .refusals
+                    .warn(PeerRefusal::Messages, origin.address, &event);
             }
             services.shard.deliver_messages(origin.node, &mut messages);
         }
@@ -155,6 +159,7 @@ impl Inbox for PeerRequestHandler {
                 return std::future::ready(Err(message)).boxed();
             }
         };
+
         if let Request::Probe { peers: peers_hash } = request {
             return std::future::ready(Ok(self.handle_probe(peers_hash).encode())).boxed();
         }
@@ -162,14 +167,18 @@ impl Inbox for PeerRequestHandler {
             let early = Reply::NotLeader(None).encode();
             return std::future::ready(Ok(early)).boxed();
         };
+
         let incarnations = services.broker.incarnations();
         let is_member = origin.is_member && !incarnations.is_removed(from, origin.incarnation);
         if !request.is_allowed_from(from, is_member) {
             // A node that has just registered elsewhere tries again.
             return std::future::ready(Err(self.refuse(origin, &request, is_member))).boxed();
         }
-        let (broker, shard) = (services.broker.clone(), services.shard.clone());
-        let (admin, transactions) = (services.admin.clone(), services.transactions.clone());
+
+        let broker = services.broker.clone();
+        let shard = services.shard.clone();
+        let admin = services.admin.clone();
+        let transactions = services.transactions.clone();
         let span = request.start_span(parent, from);
         let reply = span.run(async move {
             match request {
@@ -255,6 +264,7 @@ impl Inbox for PeerRequestHandler {
                 }
             }
         });
+
         async move {
             let reply = reply.await;
             reply.record_failure(&span);

@@ -42,6 +42,7 @@ pub(crate) async fn keep_registered(broker: Broker, incarnation: u64) {
         version: crate::telemetry::reported_version(),
         levels: LevelRange::supported(),
     };
+
     let mut changes = broker.view_changes();
     loop {
         let view = changes.borrow_and_update().clone();

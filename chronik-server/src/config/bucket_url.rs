@@ -84,9 +84,10 @@ impl BucketUrl {
             return None;
         }
         let rest = other.path.strip_prefix(&self.path)?;
-        match self.path.is_empty() || rest.is_empty() {
-            true => Some(rest),
-            false => rest.strip_prefix('/'),
+        if self.path.is_empty() || rest.is_empty() {
+            Some(rest)
+        } else {
+            rest.strip_prefix('/')
         }
     }
 
@@ -113,6 +114,7 @@ impl FromStr for BucketUrl {
         if may_hold_secret(text) {
             return Err(ValueError::Credentials);
         }
+
         let (scheme, rest) = text.split_once("://").ok_or_else(syntax)?;
         let mut providers = Provider::ALL.into_iter();
         let provider = providers.find(|provider| provider.scheme() == scheme);
@@ -124,15 +126,20 @@ impl FromStr for BucketUrl {
             Provider::Directory => bucket.is_empty() && !path.is_empty(),
             _ => !bucket.is_empty() && bucket.bytes().all(is_name),
         };
-        let is_segment =
-            |part: &str| !matches!(part, "" | "." | "..") && !part.contains(char::is_control);
-        match has_place && (path.is_empty() || path.split('/').all(is_segment)) {
-            true => Ok(Self {
+
+        if has_place
+            && (path.is_empty()
+                || path.split('/').all(|part| {
+                    !matches!(part, "" | "." | "..") && !part.contains(char::is_control)
+                }))
+        {
+            Ok(Self {
                 provider,
                 bucket: bucket.to_owned(),
                 path: path.to_owned(),
-            }),
-            false => Err(syntax()),
+            })
+        } else {
+            Err(syntax())
         }
     }
 }
@@ -140,9 +147,10 @@ impl FromStr for BucketUrl {
 impl fmt::Display for BucketUrl {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}://{}", self.provider.scheme(), self.bucket)?;
-        match self.path.is_empty() {
-            true => Ok(()),
-            false => write!(formatter, "/{}", self.path),
+        if self.path.is_empty() {
+            Ok(())
+        } else {
+            write!(formatter, "/{}", self.path)
         }
     }
 }
@@ -162,6 +170,7 @@ impl Value for ServerUrl {
         if may_hold_secret(text) {
             return Err(ValueError::Credentials);
         }
+
         let url = reqwest::Url::parse(text).ok().filter(|url| {
             matches!(url.scheme(), "http" | "https")
                 && url.fragment().is_none()

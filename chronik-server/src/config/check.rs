@@ -45,6 +45,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
             factor - 1
         )
     });
+
     let minimum = config.cluster.in_sync_minimum();
     let no_tolerance = (factor > 2 && minimum == factor).then(|| {
         format!(
@@ -52,6 +53,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
              while one node is down, produce requests with acks=all are rejected"
         )
     });
+
     even.into_iter()
         .chain(no_tolerance)
         .chain(too_few_nodes(config))
@@ -84,6 +86,7 @@ fn in_sync_replicas(config: &Config) -> Option<Violation> {
         .cluster
         .default_replication_factor
         .unwrap_or(REPLICATION_FACTOR);
+
     (minimum > factor).then(|| {
         let message = format!(
             "`cluster.min_insync_replicas` = {minimum} exceeds `cluster.default_replication_factor` = {factor}: \

@@ -18,6 +18,7 @@ pub fn reference() -> String {
             let _ = writeln!(text, "{}", reference_row(definition));
         }
     }
+
     text.push_str(TOPIC_CONFIGS_HEAD);
     for row in topic_config::KEYS {
         let default = match (row.name, row.default) {
@@ -25,11 +26,13 @@ pub fn reference() -> String {
             (_, "") => String::from("none"),
             (_, default) => format!("`{default}`"),
         };
-        let (name, meaning) = (row.name, row.description);
+        let name = row.name;
+        let meaning = row.description;
         let broker_name = row.broker_name().map(|name| format!("`{name}`"));
         let broker_name = broker_name.unwrap_or_default();
         let _ = writeln!(text, "| `{name}` | {default} | {broker_name} | {meaning} |");
     }
+
     text
 }
 
@@ -45,12 +48,14 @@ pub fn default_file() -> String {
         }
         text.pop();
     }
+
     // An empty listener is an error, so this section is only an example.
     let _ = write!(
         text,
         "\n# {}\n# [{}]\n",
         LISTENER.description, LISTENER.name
     );
+
     for definition in LISTENER.definitions {
         let _ = writeln!(
             text,
@@ -59,6 +64,7 @@ pub fn default_file() -> String {
             definition.description
         );
     }
+
     text
 }
 
@@ -125,6 +131,7 @@ fn reference_row(definition: &Definition) -> String {
         super::Mutability::Immutable => " *(immutable)*",
         super::Mutability::Restart => "",
     };
+
     format!(
         "| `{}` | {} | {default} | {range} | {}{marker} |",
         definition.path,
@@ -166,15 +173,18 @@ fn explain_section(section: &Section) -> String {
         .map(|definition| definition.path.len())
         .max()
         .unwrap_or_default();
+
     let mut text = format!("{}: {}\n\n", section.name, section.description);
     for definition in section.definitions {
-        let (path, default) = (definition.path, definition.default_shown());
+        let path = definition.path;
+        let default = definition.default_shown();
         let _ = writeln!(
             text,
             "{path:width$}  {} [default: {default}]",
             definition.description
         );
     }
+
     text
 }
 
@@ -197,7 +207,8 @@ fn type_name(definition: &Definition) -> String {
 
 /// `key = default`, as TOML.
 fn file_line(definition: &Definition) -> String {
-    let (key, default) = (definition.key, definition.default);
+    let key = definition.key;
+    let default = definition.default;
     match definition.kind.literal {
         Literal::Bare if default.is_empty() => format!("{key} = \"\""),
         Literal::Bare => format!("{key} = {default}"),

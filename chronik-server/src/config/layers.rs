@@ -120,6 +120,7 @@ impl Sources {
         if let Some(path) = &file {
             layers.add_file(path.clone())?;
         }
+
         layers.add_environment(&self.environment);
         layers.add_flags(self.flags);
         let settings = layers.settings();
@@ -208,6 +209,7 @@ impl Layers {
                 path,
             }
         };
+
         let fixed = SECTIONS.iter().flat_map(|section| section.definitions);
         let mut settings: Vec<Setting> = fixed.map(|key| setting(key, "")).collect();
         for listener in listener_names(&self.values) {
@@ -218,6 +220,7 @@ impl Layers {
                     .map(|key| setting(key, listener)),
             );
         }
+
         settings
     }
 
@@ -228,9 +231,13 @@ impl Layers {
             line,
         };
         for error in parsed.errors {
-            let (origin, message) = (at(error.line), error.message);
-            self.problems.push(Problem { origin, message });
+            let origin = at(error.line);
+            self.problems.push(Problem {
+                origin,
+                message: error.message,
+            });
         }
+
         for assignment in parsed.assignments {
             self.set(assignment.path, assignment.text, at(assignment.line));
         }
@@ -268,10 +275,12 @@ impl Layers {
             // Cross-key rules are checked only if every value is valid on its own.
             self.problems = check::problems(&config, &self);
         }
+
         if self.problems.is_empty() {
             self.warnings.extend(check::warnings(&config));
             return Ok((config, self.warnings));
         }
+
         self.problems.sort_by_key(|problem| match &problem.origin {
             Origin::File { line, .. } => *line,
             _ => usize::MAX,
@@ -287,6 +296,7 @@ impl Layers {
         let Some(id) = id.filter(|id| id.text == "ordinal") else {
             return;
         };
+
         let label = self.host_name.split('.').next().unwrap_or_default();
         let prefix = label.trim_end_matches(|character: char| character.is_ascii_digit());
         id.text = label[prefix.len()..].to_owned();
@@ -301,7 +311,9 @@ impl Layers {
             self.values.remove("node.id");
             return;
         }
-        let (text, origin) = ("0".to_owned(), id.origin.clone());
+
+        let text = "0".to_owned();
+        let origin = id.origin.clone();
         let first = self.values.entry("cluster.first_node_id".to_owned());
         first.or_insert(RawValue { text, origin });
     }
@@ -363,6 +375,7 @@ impl Reader<'_> {
                 }),
             }
         }
+
         parse(definition, definition.default).expect("a test parses every default")
     }
 }
@@ -383,6 +396,7 @@ fn parse<T: Value>(definition: &Definition, text: &str) -> Result<T, ValueError>
     let Some((low, high)) = definition.range else {
         return Ok(value);
     };
+
     let bound = |text| T::parse(text).expect("a test parses every bound");
     let too_low = value
         .compare(&bound(low))

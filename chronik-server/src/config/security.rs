@@ -106,6 +106,7 @@ impl Config {
             client_auth: kafka.client_auth,
             tls: self.tls_files(&None, &None, &None),
         });
+
         let named = self.listeners.iter().filter_map(|(name, section)| {
             Some(KafkaListener {
                 name: name.as_str().into(),
@@ -117,6 +118,7 @@ impl Config {
                 tls: self.tls_files(&section.cert, &section.key, &section.ca),
             })
         });
+
         let drop_unused = |mut listener: KafkaListener| {
             listener.tls.take_if(|_| !listener.protocol.has_tls());
             listener.mechanisms.retain(|_| listener.protocol.has_sasl());
@@ -174,6 +176,7 @@ impl Config {
                 reason: format!("`{name}.tls` is \"{mode}\", so any caller {consequence}"),
             }));
         }
+
         ports
     }
 
@@ -187,17 +190,19 @@ impl Config {
     /// Refuses exposed ports unless the operator chose them. Commands that bind no port do not call this.
     pub fn check_exposure(&self) -> Result<(), ConfigError> {
         let ports = self.exposed_ports();
-        match ports.is_empty() || self.security.insecure {
-            true => Ok(()),
-            false => Err(ConfigError::Insecure { ports }),
+        if ports.is_empty() || self.security.insecure {
+            Ok(())
+        } else {
+            Err(ConfigError::Insecure { ports })
         }
     }
 
     /// Whether any setting lets a client or a node authenticate, or names an administrator.
     pub fn has_security_settings(&self) -> bool {
-        let is_plaintext =
-            |listener: &KafkaListener| listener.protocol == SecurityProtocol::Plaintext;
-        !self.kafka_listeners().iter().all(is_plaintext)
+        !self
+            .kafka_listeners()
+            .iter()
+            .all(|listener| listener.protocol == SecurityProtocol::Plaintext)
             || self.admin_tls() != TlsMode::Off
             || self.peer_tls() != TlsMode::Off
             || self.tls.cert.is_some()
@@ -210,9 +215,10 @@ impl Config {
     }
 
     fn auto_mode(&self, own_cert: &Option<PathBuf>) -> TlsMode {
-        match own_cert.is_some() || self.tls.cert.is_some() {
-            true => TlsMode::Require,
-            false => TlsMode::Off,
+        if own_cert.is_some() || self.tls.cert.is_some() {
+            TlsMode::Require
+        } else {
+            TlsMode::Off
         }
     }
 
@@ -352,6 +358,7 @@ impl Value for JwksSource {
         if !text.contains("://") {
             return PathBuf::parse(text).map(Self::File);
         }
+
         let rejection = ValueError::Syntax {
             expected: "a path or an https:// URL; http:// only on loopback, because forged keys would let any token in",
         };
@@ -359,6 +366,7 @@ impl Value for JwksSource {
         if !url.username().is_empty() || url.password().is_some() {
             return Err(ValueError::Credentials);
         }
+
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
         let is_loopback =
             host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
@@ -382,6 +390,7 @@ impl Value for Principals {
             expected: "principals like User:admin or User:CN=admin,O=example, other than User:ANONYMOUS and User:*",
         };
         let mut principals: Vec<String> = Vec::new();
+
         // Kafka's `super.users` is separated by semicolons.
         let text = text.trim().replace(";User:", ",User:");
         for part in text.split(',').filter(|part| !part.is_empty()) {
@@ -394,12 +403,13 @@ impl Value for Principals {
                 _ => return Err(rejection),
             }
         }
-        let names_no_user = |principal: &String| {
-            matches!(principal.as_str(), "User:" | "User:*" | "User:ANONYMOUS")
-        };
-        match principals.iter().any(names_no_user) {
-            true => Err(rejection),
-            false => Ok(Self(principals)),
+
+        if principals
+            .iter()
+            .any(|principal| matches!(principal.as_str(), "User:" | "User:*" | "User:ANONYMOUS"))
+        {
+            return Err(rejection);
         }
+        Ok(Self(principals))
     }
 }

@@ -129,6 +129,7 @@ fn a_wrong_value_names_its_flag_or_variable() {
         from_flag.to_string(),
         "flag --wal-io: `wal.io` = \"fast\": expected auto, direct or buffered"
     );
+
     let from_variable = load("", &[("CHRONIK_NODE_ID", "one")], &[]).expect_err("no number");
     assert!(
         from_variable
@@ -159,6 +160,7 @@ fn tracing_needs_an_http_url_and_a_fraction() {
         let endpoint = accepted(&file(given)).tracing.endpoint;
         assert_eq!(endpoint.expect("a URL").to_string(), used);
     }
+
     for (given, expected) in [
         ("ftp://collector:4318", "like http://localhost:4318"),
         ("http://me:pw@collector", "OTEL_EXPORTER_OTLP_HEADERS"),
@@ -168,6 +170,7 @@ fn tracing_needs_an_http_url_and_a_fraction() {
     ] {
         assert!(rejection(&file(given)).contains(expected), "{given}");
     }
+
     assert!(rejection("tracing.sample_ratio = 1.5").contains("between 0 and 1"));
     assert!(rejection("tracing.sample_ratio = nan").contains("like 0.01"));
 }
@@ -309,12 +312,14 @@ fn pointless_replica_counts_cause_warnings() {
         warnings.len() == 1 && warnings[0].contains("names 2 nodes"),
         "{warnings:?}"
     );
+
     let factor = [("cluster.default_replication_factor", "2")];
     let (_, warnings) = load(two, &[], &factor).expect("valid");
     assert!(
         warnings[0].contains("survives no more failures than 1"),
         "{warnings:?}"
     );
+
     let three = "[cluster]\nmin_insync_replicas = 3\npeers = [\"1@localhost:9192\", \"2@localhost:1\", \"3@localhost:2\"]\n";
     let (_, warnings) = load(three, &[], &[]).expect("valid");
     assert!(

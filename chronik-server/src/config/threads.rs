@@ -24,14 +24,20 @@ pub struct ThreadCounts {
 impl ThreadCounts {
     pub fn of(config: &Config) -> ThreadCounts {
         let threads = &config.threads;
-        let cores = (threads.cores).map_or_else(usable_cores, |cores| cores as usize);
+        let cores = threads
+            .cores
+            .map_or_else(usable_cores, |cores| cores as usize);
         let count = |setting: Option<u32>, cores_each: usize, min: usize, max: usize| {
             setting.map_or((cores / cores_each).clamp(min, max), |count| count as usize)
         };
         let small_batches = count(threads.decompression, 2, 2, 32);
+
         ThreadCounts {
             cores,
-            shards: (config.node.shards).map_or(default_shards(cores), |count| count as usize),
+            shards: config
+                .node
+                .shards
+                .map_or(default_shards(cores), |count| count as usize),
             workers: count(threads.workers, 2, 2, 64),
             blocking: count(threads.blocking, 1, 4, 64),
             small_batches,

@@ -227,8 +227,10 @@ impl Endpoint {
     }
 
     pub(super) fn with_port(&self, port: u16) -> Self {
-        let host = self.host.clone();
-        Self { host, port }
+        Self {
+            host: self.host.clone(),
+            port,
+        }
     }
 
     /// The same port on every address of the machine.
@@ -462,19 +464,22 @@ impl Value for CollectorUrl {
         let Ok(mut url) = reqwest::Url::parse(text) else {
             return reject(syntax);
         };
+
         // The configuration is shown to operators and copied into support bundles.
         if !url.username().is_empty() || url.password().is_some() || url.query().is_some() {
             return reject(
                 "a URL without credentials or a query; put credentials into OTEL_EXPORTER_OTLP_HEADERS",
             );
         }
+
         if url.path() == "/" {
             url.set_path("/v1/traces");
         }
         let is_uri = url.as_str().parse::<hyper::Uri>().is_ok();
-        match matches!(url.scheme(), "http" | "https") && url.port() != Some(0) && is_uri {
-            true => Ok(Self(url.into())),
-            false => reject(syntax),
+        if matches!(url.scheme(), "http" | "https") && url.port() != Some(0) && is_uri {
+            Ok(Self(url.into()))
+        } else {
+            reject(syntax)
         }
     }
 }
@@ -543,9 +548,10 @@ impl Value for LogFilter {
     fn parse(text: &str) -> Result<Self, ValueError> {
         let expected = "a severity (error, warn, info, debug, trace, off) or directives such as info,chronik_server=debug";
         let understood = text.split(',').all(is_log_directive) && text.parse::<Targets>().is_ok();
-        let text = text.to_owned();
         understood
-            .then_some(Self { text })
+            .then_some(Self {
+                text: text.to_owned(),
+            })
             .ok_or(ValueError::Syntax { expected })
     }
 }
@@ -616,8 +622,11 @@ fn ipv6_host(rest: &str) -> Option<String> {
 
 /// A name or an IPv4 address.
 fn plain_host(host: &str) -> Option<String> {
-    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
-    let fits = !host.is_empty() && host.len() <= 253 && host.bytes().all(allowed);
+    let fits = !host.is_empty()
+        && host.len() <= 253
+        && host
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'));
     fits.then(|| host.to_owned())
 }
 

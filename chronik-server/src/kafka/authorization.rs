@@ -100,7 +100,8 @@ impl<'a> Access<'a> {
         operation: Operation,
         resource: Resource<'_>,
     ) -> Result<(), Denied> {
-        let (auth, identity) = (self.context.kafka().auth(), self.context.identity());
+        let auth = self.context.kafka().auth();
+        let identity = self.context.identity();
         let is_allowed =
             self.covers_all || auth.authorize(&self.view, identity, operation, resource);
         is_allowed
@@ -110,7 +111,8 @@ impl<'a> Access<'a> {
 
     /// Checks for the rule's operation on the cluster, or else for the one on at least one resource of a type.
     pub(super) fn check_cluster_or_any(&self, resource_type: ResourceType) -> Result<(), Denied> {
-        let (auth, identity) = (self.context.kafka().auth(), self.context.identity());
+        let auth = self.context.kafka().auth();
+        let identity = self.context.identity();
         let on_any = self.operation_on(resource_type)?;
         let is_allowed = self.has_on_cluster(self.operation_on(ResourceType::Cluster)?)
             || auth.authorize_any(&self.view, identity, on_any, resource_type);
@@ -121,9 +123,12 @@ impl<'a> Access<'a> {
 
     /// Like [`Self::check`] without auditing: to leave out of a listing what the client did not ask for by name.
     pub(super) fn allows(&self, resource: Resource<'_>) -> bool {
-        let (auth, identity) = (self.context.kafka().auth(), self.context.identity());
-        let is_allowed = |operation| auth.is_allowed(&self.view, identity, operation, resource);
-        self.covers_all || (self.operation_on(resource.resource_type)).is_ok_and(is_allowed)
+        let auth = self.context.kafka().auth();
+        let identity = self.context.identity();
+        self.covers_all
+            || self
+                .operation_on(resource.resource_type)
+                .is_ok_and(|operation| auth.is_allowed(&self.view, identity, operation, resource))
     }
 
     /// Kafka's `authorized_operations`. Those on the cluster are hidden from a client that may not describe it.
@@ -131,12 +136,15 @@ impl<'a> Access<'a> {
         if !is_requested {
             return OPERATIONS_OMITTED;
         }
-        let (auth, identity) = (self.context.kafka().auth(), self.context.identity());
+
+        let auth = self.context.kafka().auth();
+        let identity = self.context.identity();
         let operations = auth.authorized_operations(&self.view, identity, resource);
         let may_describe = operations & (1 << Operation::Describe.code()) != 0;
-        match resource.resource_type == ResourceType::Cluster && !may_describe {
-            true => 0,
-            false => operations,
+        if resource.resource_type == ResourceType::Cluster && !may_describe {
+            0
+        } else {
+            operations
         }
     }
 
@@ -153,7 +161,8 @@ impl<'a> Access<'a> {
     fn has_on_cluster(&self, operation: Operation) -> bool {
         let acls = self.view.catalog.security.acls();
         let requester = self.context.identity().requester();
-        (acls.authorize(requester, operation, Resource::CLUSTER)).is_allowed()
+        acls.authorize(requester, operation, Resource::CLUSTER)
+            .is_allowed()
     }
 }
 

@@ -140,7 +140,8 @@ impl RequestBudget {
         &self,
         len: usize,
     ) -> impl Future<Output = Result<Reservation, AcquireError>> + use<> {
-        let (class, group) = (self.size_class(len).clone(), self.address_group);
+        let class = self.size_class(len).clone();
+        let group = self.address_group;
         async move {
             let _place = class.places[group].acquire().await?;
             class.budget.take(len).await
@@ -188,6 +189,7 @@ mod tests {
     #[test]
     fn a_request_waits_behind_only_a_few_from_another_address() {
         const LEN: usize = 1 << 20;
+
         let flooding = RequestBudget::new(8 << 20, LEN);
         let other = RequestBudget {
             address_group: 1,
@@ -202,6 +204,7 @@ mod tests {
                 .iter_mut()
                 .all(|waiting| waiting.now_or_never().is_none())
         );
+
         let mut waiting = other.take_in_turn(LEN).boxed();
         assert!((&mut waiting).now_or_never().is_none());
         drop(everything);

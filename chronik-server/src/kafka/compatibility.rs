@@ -45,6 +45,7 @@ pub fn reference() -> String {
         .collect();
     apis.extend(APIS_WITHOUT_CODEC.map(|(key, name)| (key, name.to_owned())));
     apis.sort();
+
     for (key, name) in apis {
         let row = versions::find(key);
         let rights = row.map(|api| api.rule.to_string()).unwrap_or_default();
@@ -55,6 +56,7 @@ pub fn reference() -> String {
         };
         let _ = writeln!(text, "| {key} | {name} | {versions} | {rights} |");
     }
+
     text.push_str(CONFIGS_HEAD);
     for key in topic_config::KEYS {
         let effect = if key.has_effect() { "yes" } else { "no" };

@@ -162,6 +162,7 @@ pub(super) async fn serve(
         (client.identity, session_expires_at) = (session.identity, session.expires_at);
         client.connected_at = Instant::now();
     }
+
     let _tracked = kafka
         .auth()
         .track_connection(&client.identity, protocol.has_tls());
@@ -174,6 +175,7 @@ pub(super) async fn serve(
         &mut target,
         &stopping
     ));
+
     tokio::select! {
         biased;
         () = user_deleted => Err(ConnectionError::UserDeleted),
@@ -230,6 +232,7 @@ async fn serve_requests(
         if !state.may_read() {
             reader.leave_memory_queue();
         }
+
         if state.is_done() {
             return Ok(if *stopping.borrow() {
                 Closing::Stopping
@@ -237,6 +240,7 @@ async fn serve_requests(
                 closing
             });
         }
+
         if state.handshake.is_some() && state.has_responded_to_all() {
             let login = Login::new(&state.kafka, &state.client, reader, target);
             let session = login.run(state.handshake.take(), stopping.clone()).await?;
@@ -340,6 +344,7 @@ impl ConnectionState {
         let metrics = &self.kafka.metrics().kafka;
         let len = frame.bytes.len();
         metrics.bytes.at(Direction::In).add(len as u64);
+
         let (header, body) = dispatch::decode(frame.bytes)?.into_parts();
         self.busy.get_or_insert_with(|| self.activity.mark_busy());
         self.unanswered.push(body.api(), len, self.active_at);
@@ -350,6 +355,7 @@ impl ConnectionState {
         if body.api() == ApiKey::Produce {
             self.gate.throttle().charge_produce(len);
         }
+
         let context = RequestContext::new(
             self.kafka.clone(),
             self.client.clone(),
@@ -364,6 +370,7 @@ impl ConnectionState {
         if span.is_sampled() {
             reply = Box::pin(span.run(reply));
         }
+
         self.in_flight.push(reply);
         Ok(())
     }
@@ -393,7 +400,8 @@ impl ConnectionState {
 
     /// Checks all timeouts; runs a few times per timeout instead of using a timer per event.
     fn check_timeouts(&self, frame_deadline: Option<Instant>) -> Result<(), ConnectionError> {
-        let (now, limits) = (Instant::now(), self.kafka.limits());
+        let now = Instant::now();
+        let limits = self.kafka.limits();
         let has_passed = |since: Instant, limit: Duration| now - since > limit;
         let ConnectionLimits {
             write_timeout,
@@ -401,6 +409,7 @@ impl ConnectionState {
             idle_timeout,
             ..
         } = limits.connection;
+
         if !self.outbox.is_empty() && has_passed(self.outbox.progress_at(), write_timeout) {
             return Err(self.timed_out(Wait::ResponseWrite, write_timeout));
         }
@@ -422,10 +431,10 @@ impl ConnectionState {
         let requests_block_others = self
             .unanswered
             .blocks_others(self.kafka.request_budget(), is_full);
-        match requests_block_others || (is_full && frame_blocks_others) {
-            true => Err(ConnectionError::HoldsRequestMemory),
-            false => Ok(()),
+        if requests_block_others || (is_full && frame_blocks_others) {
+            return Err(ConnectionError::HoldsRequestMemory);
         }
+        Ok(())
     }
 
     fn timed_out(&self, wait: Wait, limit: Duration) -> ConnectionError {

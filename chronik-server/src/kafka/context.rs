@@ -52,6 +52,7 @@ impl KafkaContext {
             broker.producer_limit(),
             metrics.clone(),
         );
+
         KafkaContext {
             auth,
             broker,

@@ -26,9 +26,10 @@ pub(super) struct Decompression {
 impl Lane {
     /// The first lane to try for a batch of this compressed size.
     pub(super) fn for_size(batch_bytes: usize) -> Lane {
-        match batch_bytes <= SMALL_BATCH_BYTES {
-            true => Lane::Small,
-            false => Lane::Large,
+        if batch_bytes <= SMALL_BATCH_BYTES {
+            Lane::Small
+        } else {
+            Lane::Large
         }
     }
 
@@ -60,6 +61,7 @@ impl Decompression {
             Lane::Large => &self.large,
         };
         let acquire = threads.clone().acquire_owned();
+
         // A connection stops polling its requests while its client does not read. So a task waits for the permit, which
         // would otherwise be held unused. Dropping the set takes a job that has not started out of the queue.
         let mut task = JoinSet::new();
@@ -72,6 +74,7 @@ impl Decompression {
             };
             tokio::task::spawn_blocking(run).await
         });
+
         let result = task.join_next().await.expect("a task was spawned");
         match result.flatten() {
             Ok(result) => result,
@@ -100,6 +103,7 @@ mod tests {
         assert!((&mut running).now_or_never().is_none());
         assert!((&mut queued).now_or_never().is_none());
         assert_eq!(decompression.run(Lane::Small, || 1).await, 1);
+
         drop(release);
         let next = decompression.run(Lane::Large, || 2);
         assert_eq!(

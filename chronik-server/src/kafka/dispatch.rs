@@ -230,6 +230,7 @@ impl std::fmt::Debug for Body {
 /// Responds in place of the handler to a request that lacks its right on the cluster.
 fn refuse(context: &RequestContext, body: &Body, denied: Denied) -> Outcome {
     use api::*;
+
     let why = Rejection::from(denied);
     match body {
         Body::WriteTxnMarkers(request) => respond(context, write_txn_markers::refuse(request, why)),
@@ -305,11 +306,13 @@ pub fn decode(mut frame: BytesMut) -> Result<Request, RequestError> {
     if !row.served.contains(&version) {
         return unknown_version(prefix);
     }
+
     let flexible = validator::schema(key).is_some_and(|schema| version >= schema.flexible_from);
     let (header, header_bytes) = prefix
         .complete(&frame, flexible)
         .map_err(|error| RequestError::Header(error.into()))?;
     frame.advance(header_bytes);
+
     let body =
         decode_body(row.api, version, flexible, frame).map_err(|source| RequestError::Body {
             key,
@@ -358,12 +361,14 @@ fn unknown_version(prefix: HeaderPrefix) -> Result<Request, RequestError> {
     if key != ApiKey::ApiVersions as i16 {
         return Err(RequestError::NotServed { key, version });
     }
+
     let header = Header {
         key,
         version: 0,
         correlation_id,
         client_id: None,
     };
+
     Ok(Request {
         header,
         body: Body::ApiVersions(None),

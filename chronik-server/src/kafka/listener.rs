@@ -55,13 +55,15 @@ impl Listener {
     }
 
     fn report_close(&self, client: SocketAddr, reason: &ConnectionError) {
-        let (listener, protocol) = (&*self.settings.name, self.settings.protocol);
+        let listener = &*self.settings.name;
+        let protocol = self.settings.protocol;
         let may_warn = || {
             self.warnings
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .may_warn()
         };
+
         if reason.is_tls_hello() && !protocol.has_tls() && may_warn() {
             warn!(listener, %client, "a client began a TLS handshake, but the listener's protocol is {protocol}; check the client's port and `security.protocol`");
         } else {
@@ -83,7 +85,9 @@ pub async fn serve(
     for socket in &sockets {
         watched.push(watchdog.hand_over(socket.as_fd()).await);
     }
-    let (limits, label) = (kafka.limits(), metrics::Listener::Kafka);
+
+    let limits = kafka.limits();
+    let label = metrics::Listener::Kafka;
     let mut connections = Connections::new(
         label,
         limits.connections,
@@ -91,6 +95,7 @@ pub async fn serve(
         kafka.metrics().clone(),
     )
     .with_address_cap(limits.connections_per_address);
+
     let for_connections = stopping.clone();
     let serve = |socket: usize, tcp, address, activity| {
         handle(
@@ -102,6 +107,7 @@ pub async fn serve(
             for_connections.clone(),
         )
     };
+
     tokio::select! {
         biased;
         () = stopped(&mut stopping) => {}
@@ -125,6 +131,7 @@ async fn handle(
         debug!(client = %address, %error, "cannot set TCP_NODELAY; closing the connection");
         return;
     }
+
     metrics.accepted.increment();
     let open = metrics.connections.raise();
     let accept = async {
@@ -134,6 +141,7 @@ async fn handle(
         let accepted = listener.tls.accept(tcp, address).await;
         accepted.ok_or(Closing::Handshake)
     };
+
     let accepted = tokio::select! {
         biased;
         accepted = accept => accepted,
@@ -152,6 +160,7 @@ async fn handle(
         stopping,
     )
     .await;
+
     drop(open);
     let closing = served
         .as_ref()
@@ -160,6 +169,7 @@ async fn handle(
     if let Err(reason) = &served {
         listener.report_close(address, reason);
     }
+
     let has_sent_responses = matches!(served, Ok(_) | Err(ConnectionError::LoginRefused(_)));
     if has_sent_responses && closing != Closing::Client {
         close_gracefully(stream).await;
@@ -178,9 +188,10 @@ async fn serve_stream(
     stopping: watch::Receiver<bool>,
 ) -> Result<Closing, ConnectionError> {
     // With SASL, a certificate only admits the client to the login.
-    let certificates = match listener.settings.protocol.has_sasl() {
-        true => &[],
-        false => stream.peer_certificates(),
+    let certificates = if listener.settings.protocol.has_sasl() {
+        &[]
+    } else {
+        stream.peer_certificates()
     };
     let identity =
         kafka
@@ -192,6 +203,7 @@ async fn serve_stream(
         identity: identity.map_err(|error| ConnectionError::LoginRefused(error.to_string()))?,
         connected_at: Instant::now(),
     };
+
     let kafka = kafka.clone();
     match stream {
         AsyncStream::Plain(tcp) => {

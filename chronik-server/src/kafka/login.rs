@@ -108,6 +108,7 @@ impl<'a, R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Login<'a, R, W> {
                 },
             };
             let message = self.decode(bytes, negotiation.expects_raw_token())?;
+
             match negotiation.handle_message(message) {
                 Action::ListVersions(request) => {
                     let version = self.header.as_ref().map_or(0, |header| header.version);
@@ -164,6 +165,7 @@ impl<'a, R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Login<'a, R, W> {
         if is_raw {
             return Ok(Message::Token(bytes.freeze()));
         }
+
         // A stranger does not reach the decoders of the other APIs.
         if !LOGIN_APIS
             .iter()
@@ -171,6 +173,7 @@ impl<'a, R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Login<'a, R, W> {
         {
             return Ok(Message::Other);
         }
+
         let (header, body) = dispatch::decode(bytes)?.into_parts();
         metrics.requests.at(body.api()).increment();
         let version = self.header.insert(header).version;
@@ -190,7 +193,8 @@ impl<'a, R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Login<'a, R, W> {
         identity: Identity,
         reply: Vec<u8>,
     ) -> Result<Session, ConnectionError> {
-        let (before, now) = (self.client.identity.principal(), identity.principal());
+        let before = self.client.identity.principal();
+        let now = identity.principal();
         if self.is_reauthentication() && before != now {
             let reason = format!(
                 "Cannot change principals during re-authentication from {before} to {now}; open a new connection"
@@ -198,11 +202,13 @@ impl<'a, R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Login<'a, R, W> {
             self.record_refusal(&reason);
             return self.refuse(reason).await;
         }
+
         let lifetime = self.kafka.auth().session_lifetime(&identity);
         let lifetime = lifetime.map(|lifetime| lifetime.min(LONGEST_SESSION));
         if self.is_reauthentication() {
             self.kafka.metrics().kafka.reauthentications.increment();
         }
+
         self.send_token(reply, lifetime).await?;
         let expires_at = lifetime.map(|lifetime| Instant::now() + lifetime);
         Ok(Session {
@@ -220,6 +226,7 @@ impl<'a, R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Login<'a, R, W> {
         if reason == oauth::ERROR_CHALLENGE {
             return reason;
         }
+
         let again = if self.is_reauthentication() {
             "re-"
         } else {
@@ -273,6 +280,7 @@ impl<'a, R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Login<'a, R, W> {
             frame.put_slice(&token);
             return self.send(Response::finish(frame, Vec::new())).await;
         }
+
         let response = SaslAuthenticateResponse::default()
             .with_error_message(None)
             .with_auth_bytes(Bytes::from(token))

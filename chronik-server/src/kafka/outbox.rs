@@ -58,11 +58,13 @@ impl Outbox {
             self.progress_at = Instant::now();
         }
         self.waiting_bytes += response.len();
+
         let chunks = response.chunks.into_iter();
         for chunk in chunks.filter(|chunk| !chunk.is_empty()) {
             self.chunks.push_back(chunk);
             self.pushed_chunks += 1;
         }
+
         self.holds
             .extend(response.hold.map(|hold| (self.pushed_chunks, *hold)));
     }
@@ -77,15 +79,18 @@ impl Outbox {
             self.needs_flush = false;
             return Ok(0);
         }
+
         let mut slices = [IoSlice::new(&[]); SLICES_PER_WRITE];
         for (slice, chunk) in slices.iter_mut().zip(&self.chunks) {
             *slice = IoSlice::new(chunk);
         }
+
         let count = self.chunks.len().min(SLICES_PER_WRITE);
         let written = target.write_vectored(&slices[..count]).await?;
         if written == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
+
         self.advance(written);
         // Waiting here would lose the count if the future is dropped; the next call waits.
         self.needs_flush =
@@ -105,6 +110,7 @@ impl Outbox {
             self.chunks.pop_front();
             self.written_chunks += 1;
         }
+
         self.release_written();
     }
 
@@ -125,11 +131,13 @@ mod tests {
     #[tokio::test]
     async fn it_is_not_empty_while_the_stream_keeps_the_end_of_a_response() {
         let (near, mut far) = duplex(4);
-        let (mut target, mut outbox) = (BufWriter::new(near), Outbox::new());
+        let mut target = BufWriter::new(near);
+        let mut outbox = Outbox::new();
         let chunks = vec![Bytes::from_static(b"response")];
         outbox.push(Response { chunks, hold: None });
         assert_eq!(outbox.write_some(&mut target).await.unwrap(), 8);
         assert!(!outbox.is_empty());
+
         let mut received = [0; 8];
         let (flushed, read) = tokio::join!(
             outbox.write_some(&mut target),

@@ -191,5 +191,6 @@ fn start_span(client: &Client, api: ApiKey, header: &Header, arrived_at: Instant
         span.set_number("client.port", client.address.port());
         span.set_number("chronik.api.version", header.version);
     }
+
     span
 }

@@ -124,7 +124,8 @@ mod tests {
     #[test]
     fn a_fetch_waits_until_the_previous_response_is_written() {
         let mut order = RequestOrder::new();
-        let (first, second) = (order.queue(), order.queue());
+        let first = order.queue();
+        let second = order.queue();
         let mut second = Box::pin(second);
         let first = first
             .now_or_never()
@@ -137,7 +138,8 @@ mod tests {
     #[test]
     fn an_offset_fetch_waits_for_earlier_commits() {
         let mut order = RequestOrder::new();
-        let (first, second) = (order.commit(), order.commit());
+        let first = order.commit();
+        let second = order.commit();
         let mut offsets = Box::pin(order.committed());
         let _later = order.commit();
         drop(first);

@@ -33,12 +33,14 @@ fn the_api_table_is_sorted_and_every_api_has_a_schema_and_a_decoder() {
         keys.is_sorted_by(|a, b| a < b),
         "rows are found by binary search"
     );
+
     let by_hand = 3;
     assert_eq!(
         versions::APIS.len(),
         dispatch::GENERATED.len() + by_hand,
         "a handler without a row is never called"
     );
+
     for (key, version) in dispatch::served() {
         assert!(validator::schema(key).is_some(), "API {key}");
         let error = dispatch::decode(frame(key, version, &[])).map(drop);
@@ -58,6 +60,7 @@ fn rules_have_one_operation_per_type_of_resource_and_read_as_text() {
             assert!(types.insert(resource_type), "{:?}", row.api);
         }
     }
+
     let text = |api: ApiKey| dispatch::rule(api as i16).unwrap().to_string();
     assert_eq!(text(ApiKey::ApiVersions), "none");
     assert_eq!(text(ApiKey::CreateAcls), "alter on cluster");
@@ -174,6 +177,7 @@ fn default_responses_encode_in_every_version() {
             assert_eq!(bytes[4..8], 7i32.to_be_bytes());
         }
     }
+
     check::<ListOffsetsResponse>(ApiKey::ListOffsets);
     check::<MetadataResponse>(ApiKey::Metadata);
     check::<ApiVersionsResponse>(ApiKey::ApiVersions);

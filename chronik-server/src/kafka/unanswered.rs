@@ -60,6 +60,7 @@ impl Unanswered {
         };
         let stalled = self.requests.iter().filter(|request| is_stalled(request));
         let is_tolerated = stalled.map(|request| request.bytes).sum::<usize>() <= TOLERATED_BYTES;
+
         for request in &mut self.requests {
             if is_tolerated || !is_stalled(request) {
                 request.stalled = None;
@@ -67,6 +68,7 @@ impl Unanswered {
                 request.stalled = Some(budget.count_as_stalled(request.bytes));
             }
         }
+
         self.requests.iter().any(|request| {
             request.stalled.is_some() && budget.is_exhausted_by_stalled(request.bytes)
         })
@@ -90,6 +92,7 @@ mod tests {
         let mut small_fetch = with(ApiKey::Fetch, 200);
         let everything = budget.class_of(1).try_take(4 << 20).unwrap();
         assert!(!fetch.blocks_others(&budget, false));
+
         tokio::time::advance(2 * STALL_TIMEOUT).await;
         assert!(fetch.blocks_others(&budget, false));
         assert!(!small_fetch.blocks_others(&budget, false));
@@ -106,12 +109,14 @@ mod tests {
         for connection in &mut connections {
             connection.push(ApiKey::Fetch, 64 << 10, Instant::now());
         }
+
         let _everything = budget.class_of(1).try_take(4 << 20).unwrap();
         tokio::time::advance(2 * STALL_TIMEOUT).await;
         let [mut last, mut others @ ..] = connections;
         for connection in &mut others {
             assert!(!connection.blocks_others(&budget, false));
         }
+
         assert!(last.blocks_others(&budget, false));
         drop(last);
         assert!(!others[0].blocks_others(&budget, false));

@@ -56,7 +56,8 @@ pub(crate) struct Heartbeats {
 impl WatchdogLink {
     /// `socket` is of the type `SEQPACKET`. The watchdog holds at most `capacity` sockets.
     pub(crate) fn new(socket: OwnedFd, capacity: usize) -> (WatchdogLink, Heartbeats) {
-        let (socket, (sender, closed)) = (Arc::new(socket), mpsc::channel(capacity));
+        let socket = Arc::new(socket);
+        let (sender, closed) = mpsc::channel(capacity);
         let link = WatchdogLink(Some(Arc::new(Shared {
             socket: socket.clone(),
             next_id: AtomicU64::new(HEARTBEAT + 1),

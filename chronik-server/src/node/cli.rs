@@ -82,6 +82,7 @@ pub fn parse(
     if matches.get_flag("insecure") {
         flags.push(("security.insecure".to_owned(), "true".to_owned()));
     }
+
     let sources = Sources {
         file: matches.get_one::<PathBuf>("config").cloned(),
         environment,
@@ -138,6 +139,7 @@ fn add_hint(error: clap::Error) -> clap::Error {
     let Some(ContextValue::String(written)) = written else {
         return error;
     };
+
     let hint = match written.as_str() {
         "raft" => {
             "every node runs Raft: use `chronik-server start` with --node-id and --cluster-peers, or `chronikctl raft` to inspect a running cluster"
@@ -148,6 +150,7 @@ fn add_hint(error: clap::Error) -> clap::Error {
         }
         _ => return error,
     };
+
     clap::Error::raw(
         error.kind(),
         format!("unknown argument `{written}`; {hint}\n"),
@@ -254,6 +257,7 @@ fn flag(path: &str, definition: &'static Definition) -> Arg {
         .help_heading(definition.section)
         // A value is parsed once, by the code that also reads files and variables.
         .allow_hyphen_values(true);
+
     match definition.kind {
         Kind {
             literal: Literal::List,
@@ -269,6 +273,7 @@ fn probe_command() -> Command {
         .help("Ask whether the node is ready (/readyz), not whether it is alive (/healthz)")
         .action(ArgAction::SetTrue);
     let timeout_s = crate::limits::PROBE_TIMEOUT.as_secs();
+
     Command::new("probe")
         .about("Ask the node on this machine whether it is alive; exits 0 if so, and otherwise 1")
         .after_help(format!(
@@ -427,6 +432,7 @@ mod tests {
         else {
             panic!("the arguments ask to serve");
         };
+
         let config = sources.load().expect("valid").config;
         assert_eq!((config.wal.io, config.node.id), (IoMode::Direct, 7));
         let Ok(Invocation::Serve(sources)) = parse_line("chronik-server start --config a.toml")
@@ -443,6 +449,7 @@ mod tests {
         let Ok(Invocation::Serve(sources)) = parsed else {
             panic!("the arguments ask to serve");
         };
+
         let loaded = sources.load().expect("valid");
         assert!(loaded.config.security.insecure);
         let listener = &loaded.config.kafka_listeners()[1];
@@ -464,11 +471,13 @@ mod tests {
         assert!(reject(&["chronik-server", "--kafka-lisen", "a:1"]).contains("--kafka-listen"));
         assert!(reject(&["chronik-server", "raft"]).contains("`chronikctl raft`"));
         assert!(reject(&["chronik-server", "standalone"]).contains("runs a single node"));
+
         let advertised = reject(&["chronik-server", "start", "--advertised-addr=a:1"]);
         assert!(
             advertised.contains("--kafka-advertised HOST:PORT"),
             "{advertised}"
         );
+
         let unknown_key = reject(&["chronik-server", "config", "explain", "raft.election_tick"]);
         assert!(
             unknown_key.contains("`raft.election_ticks`"),

@@ -30,6 +30,7 @@ pub fn run(config: &Config, ready: bool) -> Result<String, ProbeError> {
     if config.admin.listen.port() == 0 {
         return Err(ProbeError::UnknownPort);
     }
+
     let scheme = match config.admin_tls() {
         TlsMode::Off => "http",
         _ => "https",

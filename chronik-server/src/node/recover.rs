@@ -120,6 +120,7 @@ pub(super) fn command() -> Command {
         .value_delimiter(',')
         .action(ArgAction::Append)
         .value_parser(value_parser!(u64));
+
     let promote_zone = Arg::new("promote-zone")
         .long("promote-zone")
         .value_name("ZONE")
@@ -204,6 +205,7 @@ fn mark_damaged_replicas(
             partition.is_damaged = read.is_break();
         }
     }
+
     Ok(())
 }
 
@@ -244,11 +246,13 @@ fn add_to_plan(
         path: file.to_owned(),
         source,
     })?;
+
     let file = file.display();
     let lost: Vec<String> = plan.lost_nodes().iter().map(ToString::to_string).collect();
-    let lost = match lost.is_empty() {
-        true => String::new(),
-        false => format!(" --lost-nodes {}", lost.join(",")),
+    let lost = if lost.is_empty() {
+        String::new()
+    } else {
+        format!(" --lost-nodes {}", lost.join(","))
     };
     Ok(format!(
         "{text}\nNothing is recovered yet. If another node has survived, copy {file} there and run `recover plan` with it.\n\
@@ -265,7 +269,8 @@ fn apply_plan(
 ) -> Result<String, Cause> {
     let survey = read_plan(file)?;
     let plan = survey.plan()?;
-    let (now, node) = (log.survivor(), log.survivor().node());
+    let now = log.survivor();
+    let node = log.survivor().node();
     if now.catalog.cluster_id != plan.catalog.cluster_id {
         return Err(Cause::Plan(PlanError::OtherCluster {
             node,
@@ -273,6 +278,7 @@ fn apply_plan(
             expected: plan.catalog.cluster_id.to_string(),
         }));
     }
+
     let planned = survey.survivors.iter().find(|one| one.node() == node);
     let planned = planned.ok_or(Cause::NotInPlan(node))?;
     let mut events = now.catalog.recoveries.events().iter();
@@ -281,6 +287,7 @@ fn apply_plan(
     if !is_applied && !is_current {
         return Err(Cause::Stale(node));
     }
+
     if !is_applied {
         check_other_nodes_are_down(config, &survey, &plan)?;
     }
@@ -290,23 +297,28 @@ fn apply_plan(
         Some(nodes) if !nodes.iter().eq(plan.lost_nodes()) => return Err(Cause::OtherLoss(text)),
         Some(_) => {}
     }
+
     // Topics that were deleted in the part of the metadata log that this node has not applied.
     let mut deleted = deleted_groups(planned, &plan);
     deleted.retain(|group| now.partitions.contains_key(group));
+
     // First, so that an older program refuses the directory instead of failing on its log.
     if identity.feature_level < plan.catalog.feature_level {
         identity.feature_level = plan.catalog.feature_level;
         data_dir.write_identity(&identity)?;
     }
+
     log.rewrite((!is_applied).then_some(&plan.snapshot), &deleted)?;
-    let outcome = match is_applied {
-        true => "was already applied",
-        false => "is applied",
+    let outcome = if is_applied {
+        "was already applied"
+    } else {
+        "is applied"
     };
     let next = match survey.promoted_zone {
         Some(_) => "Keep the lost nodes and their clients stopped: see docs/lost-zone.md.",
         None => "Then start the lost nodes one by one, with empty data directories.",
     };
+
     Ok(format!(
         "{text}\nThe plan {outcome} on node {node}. Once it is applied on every survivor, start them.\n\
          Before producers resume, run `chronikctl doctor`: it reports committed offsets beyond the new ends.\n\
@@ -340,6 +352,7 @@ fn check_other_nodes_are_down(
         .map(|peer| NodeId(peer.id.into()));
     let mut others: BTreeSet<NodeId> = peers.chain(plan.lost_nodes().iter().copied()).collect();
     others.retain(|node| survey.survivors.iter().all(|one| one.node() != *node));
+
     for node in others {
         let mut peers = config.cluster.peers.iter();
         let configured = peers.find(|peer| NodeId(peer.id.into()) == node);
@@ -355,6 +368,7 @@ fn check_other_nodes_are_down(
             return Err(Cause::StillRunning { node, address });
         }
     }
+
     Ok(())
 }
 
@@ -377,7 +391,7 @@ fn describe(survey: &Survey, plan: &ClusterPlan) -> String {
         plan.metadata_source,
         catalog.topics.len(),
     );
-    let is_observer = |node: &&NodeId| catalog.is_in_observer_zone(**node);
+
     if let Some(zone) = &survey.promoted_zone {
         _ = writeln!(
             text,
@@ -385,23 +399,33 @@ fn describe(survey: &Survey, plan: &ClusterPlan) -> String {
              observers copy asynchronously: acknowledged records and consumer offsets that had not reached them are lost",
             list(&catalog.meta_voters)
         );
-    } else if let Some(node) = catalog.meta_voters.iter().find(is_observer) {
+    } else if let Some(node) = catalog
+        .meta_voters
+        .iter()
+        .find(|node| catalog.is_in_observer_zone(**node))
+    {
         _ = writeln!(
             text,
             "node {node} is in an observer zone; to move the lost nodes' voters there, plan with --promote-zone {}",
             catalog.zone_of(*node).unwrap_or_default()
         );
     }
-    let is_raised = |one: &Survivor| one.catalog.feature_level < catalog.feature_level;
-    if survey.survivors.iter().any(is_raised) {
+
+    if survey
+        .survivors
+        .iter()
+        .any(|one| one.catalog.feature_level < catalog.feature_level)
+    {
         let level = catalog.feature_level;
         _ = writeln!(
             text,
             "feature level: raised to {level}; older versions can no longer run this cluster"
         );
     }
+
     for survivor in &survey.survivors {
-        let (node, count) = (survivor.node(), deleted_groups(survivor, plan).len());
+        let node = survivor.node();
+        let count = deleted_groups(survivor, plan).len();
         if count > 0 {
             _ = writeln!(
                 text,
@@ -409,24 +433,29 @@ fn describe(survey: &Survey, plan: &ClusterPlan) -> String {
             );
         }
     }
+
     let unaffected = catalog.partition_count() - plan.partitions.len();
     _ = writeln!(
         text,
         "partitions that keep their majority and lose nothing: {unaffected}"
     );
+
     for partition in &plan.partitions {
-        let (name, node) = (&partition.name, partition.recovery.replica.node());
+        let name = &partition.name;
+        let node = partition.recovery.replica.node();
         let end = partition.end_offset;
-        _ = match partition.recovery.keeps_log {
-            true => writeln!(
+        _ = if partition.recovery.keeps_log {
+            writeln!(
                 text,
                 "{name}: continues from node {node}; any records from offset {end} on are lost"
-            ),
-            false => writeln!(
+            )
+        } else {
+            writeln!(
                 text,
                 "{name}: NO SURVIVING REPLICA; all records are lost, and it begins empty on node {node}"
-            ),
+            )
         };
+
         if partition.is_damaged {
             _ = writeln!(
                 text,
@@ -434,6 +463,7 @@ fn describe(survey: &Survey, plan: &ClusterPlan) -> String {
             );
         }
     }
+
     text
 }
 

@@ -27,16 +27,23 @@ impl ConnectionCaps {
     /// Raises the soft limit of open files to the hard limit, and derives and logs the caps.
     pub(super) fn establish(config: &Config) -> ConnectionCaps {
         let maximum = getrlimit(Resource::Nofile).maximum;
-        let current = maximum;
-        if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
+        if let Err(error) = setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: maximum,
+                maximum,
+            },
+        ) {
             warn!(%error, "cannot raise the soft limit of open files");
         }
+
         let open_files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let configured = config.limits.connections as usize;
         let bulk_lanes = ThreadCounts::of(config).bulk_lanes;
         let caps = ConnectionCaps::within(open_files, configured, bulk_lanes);
         let ConnectionCaps { kafka, admin, peer } = caps;
         info!(open_files, kafka, admin, peer, "connection limits");
+
         if kafka < configured / 2 {
             warn!(
                 "the limit of {open_files} open files allows {kafka} Kafka connections, but `limits.connections` is \

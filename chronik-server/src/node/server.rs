@@ -146,9 +146,10 @@ pub async fn run(
     // These run until the very end: the admin API reports that the node is stopping, and peer messages are still
     // received.
     let mut background = JoinSet::new();
-    match tls.certificates().is_empty() {
-        true => background.spawn(report_hangups(hangup)),
-        false => background.spawn(tls.clone().keep_reloading(hangup)),
+    if tls.certificates().is_empty() {
+        background.spawn(report_hangups(hangup));
+    } else {
+        background.spawn(tls.clone().keep_reloading(hangup));
     };
     let peer_port = tls.port(PEER_PORT);
     let bulk_runtime = PeerRuntime::start("replication", ThreadCounts::of(&config).replication)
@@ -244,7 +245,8 @@ pub async fn run(
         (started.reader.clone(), remote),
         metrics.clone(),
     );
-    let ((jobs, store), peers) = (started.repairs, peer_context.peers.clone());
+    let (jobs, store) = started.repairs;
+    let peers = peer_context.peers.clone();
     crate::repair::start(jobs, store, shard.clone(), broker.clone(), peers)
         .map_err(ServerError::System)?;
     // Only the catalog as it was stored shows that the cluster was moved, so it is read before any peer can change it.
@@ -307,7 +309,9 @@ pub async fn run(
         peer_context.peers.clone(),
     ));
     let handlers = (admin_handler(admin), transaction_handler(receiver));
-    (peer_context.request_handler).open(shard.clone(), broker.clone(), handlers);
+    peer_context
+        .request_handler
+        .open(shard.clone(), broker.clone(), handlers);
     let bootstrap = kafka_address(&config, &addresses);
     let kafka_listeners = kafka_listeners(&config, &addresses, &tls);
     let (waiting_for, waits_for) = watch::channel(None);
@@ -329,7 +333,8 @@ pub async fn run(
     };
     let draining_broker = broker.clone();
     let has_clients_to_redirect = {
-        let (broker, metrics) = (broker.clone(), metrics.clone());
+        let broker = broker.clone();
+        let metrics = metrics.clone();
         move || {
             let view = broker.view();
             let has_others = view.catalog.nodes.len() > 1 && !view.is_isolated();
@@ -374,6 +379,7 @@ pub async fn run(
             )
         };
         serve_on(first, planted, ready, serve).await;
+
         // A decommissioned node keeps running without its Kafka listener.
         _ = stopping.wait_for(|stopping| *stopping).await;
     }));
@@ -409,6 +415,7 @@ pub async fn run(
         if has_clients_to_redirect() {
             tokio::time::sleep(CLIENT_REDIRECT_GRACE).await;
         }
+
         stop_clients.send_replace(true);
         stop.send_replace(true);
         _ = tokio::time::timeout(DRAIN_TIMEOUT, async {
@@ -449,6 +456,7 @@ async fn hand_off_leadership(shard: &shard::ShardRouter, broker: &Broker) {
     let is_complete = tokio::time::timeout(timeout, shard.hand_off_leadership())
         .await
         .is_ok();
+
     info!(
         is_complete,
         groups_visited = visits() - before,
@@ -470,6 +478,7 @@ fn start_security(config: &Config, metrics: &Arc<Metrics>) -> Result<(Auth, Tls)
         // Not a warning: the operator chose it, and `chronikctl doctor` has a finding of its own for it.
         info!("running with `security.insecure`; other hosts can reach {port}");
     }
+
     Ok((Auth::new(config, audit, metrics.clone())?, tls))
 }
 
@@ -499,6 +508,7 @@ fn start_watchdog(config: &Config, caps: ConnectionCaps, runtime: &PeerRuntime) 
     if !config.node.watchdog || config.cluster.is_single_node() {
         return WatchdogLink::default();
     }
+
     // As many again may be closed, but not yet reported to the watchdog.
     let capacity = 2 * caps.kafka + config.kafka_listeners().len();
     match Watchdog::start(capacity, config.peer.failure_timeout) {
@@ -591,6 +601,7 @@ impl PeerContext {
             hash,
             metrics.clone(),
         );
+
         let peer_context = PeerContext {
             boot,
             peers,
@@ -640,6 +651,7 @@ impl NodeLifecycle {
                 return;
             }
         };
+
         let is_relocated = discovery.is_moving();
         let discovery = discovery.run(self.broker.view_changes(), self.health.clone());
         let monitor = FenceMonitor::new(
@@ -649,7 +661,9 @@ impl NodeLifecycle {
             self.health,
             self.waiting_for.clone(),
         );
-        let (id, data_dir) = (self.config.node.id, self.data_dir.clone());
+
+        let id = self.config.node.id;
+        let data_dir = self.data_dir.clone();
         let fence = async {
             match monitor.run().await {
                 Fenced::IdInUse => _ = exit.send(Err(ServerError::IdInUse(id))),
@@ -668,6 +682,7 @@ impl NodeLifecycle {
             }
             std::future::pending().await
         };
+
         let node = this_node(&self.config, &identity, &self.addresses);
         self.shard
             .set_membership(membership(&self.config, &identity, &node, self.founding));
@@ -681,6 +696,7 @@ impl NodeLifecycle {
             self.peer_context.cluster_identity,
             self.peer_context.bootstrap_state,
         );
+
         tokio::select! {
             () = registration.relocated(is_relocated).run(self.updates, stopping) => {}
             () = fence => {}
@@ -694,6 +710,7 @@ impl NodeLifecycle {
         if self.identity.incarnation > 0 {
             return Ok(self.identity.clone());
         }
+
         let bootstrapper = Bootstrapper::new(
             &self.config,
             &self.peer_context.peers,
@@ -701,6 +718,7 @@ impl NodeLifecycle {
             &self.peer_context.bootstrap_state,
             &self.waiting_for,
         );
+
         let identity = bootstrapper
             .bootstrap_or_join(self.identity.clone(), discovery)
             .await;
@@ -708,7 +726,8 @@ impl NodeLifecycle {
             JoinError::IdInUse => ServerError::IdInUse(self.config.node.id),
             JoinError::UnsupportedLevel(level) => ServerError::UnsupportedLevel(level),
         })?;
-        let (data_dir, written) = (self.data_dir.clone(), identity.clone());
+        let data_dir = self.data_dir.clone();
+        let written = identity.clone();
         let write = move || data_dir.write_identity(&written);
         let wrote = tokio::task::spawn_blocking(write).await;
         wrote.expect("writing does not panic")?;
@@ -723,6 +742,7 @@ impl NodeLifecycle {
                 .bootstrap_state
                 .send_replace(bootstrap_state_of(&identity));
         }
+
         self.waiting_for.send_replace(None);
         Ok(identity)
     }
@@ -747,14 +767,16 @@ fn membership(config: &Config, identity: &Identity, node: &Node, founding: Found
         .map(|id| NodeId((*id).into()));
     let known = [Some(&identity.cluster_id), config.cluster.id.as_ref()];
     let cluster_id = known.into_iter().flatten().find(|id| !id.is_empty());
+
     Membership {
         replica: ReplicaId::new(NodeId(config.node.id.into()), identity.incarnation),
-        meta: match identity.bootstrap_voters.is_empty() {
-            true => MetaBootstrap::Joined,
-            false => MetaBootstrap::Founded {
+        meta: if identity.bootstrap_voters.is_empty() {
+            MetaBootstrap::Joined
+        } else {
+            MetaBootstrap::Founded {
                 founders: voters.collect(),
                 seen: seen(identity),
-            },
+            }
         },
         cluster_id: cluster_id
             .cloned()
@@ -806,6 +828,7 @@ fn describe_node(
         voters.push((node, identity.node_uuid));
         voters.sort_unstable();
     }
+
     NodeDescription {
         node,
         boot,
@@ -842,6 +865,7 @@ impl Listeners {
             bound_send_buffers(&socket, config.kafka.send_buffer_bytes.in_memory());
             kafka.push(socket);
         }
+
         let peer = bind("peer.listen", &config.peer.listen).await?;
         let admin = bind("admin.listen", &config.admin.listen).await?;
         let address = |listener: &TcpListener| listener.local_addr().map_err(ServerError::System);
@@ -855,6 +879,7 @@ impl Listeners {
             let advertised = listener.advertised_address(address.port());
             info!(listener = &*listener.name, protocol = %listener.protocol, %address, %advertised, "Kafka listener");
         }
+
         Ok(Listeners {
             kafka,
             peer,
@@ -875,6 +900,7 @@ async fn bind(key: &str, endpoint: &Endpoint) -> Result<TcpListener, ServerError
             bound => break bound,
         }
     };
+
     let listener = bound.and_then(|listener| {
         rustix::net::listen(&listener, limits::LISTEN_BACKLOG)?;
         Ok(listener)
@@ -990,7 +1016,8 @@ async fn recover(
 }
 
 fn tier_options(config: &Config) -> shard::TierOptions {
-    let (tier, in_ms) = (&config.tier, |time: Duration| time.as_millis() as i64);
+    let tier = &config.tier;
+    let in_ms = |time: Duration| time.as_millis() as i64;
     shard::TierOptions {
         settings: chronik_core::tier::Settings {
             object_bytes: tier.object_size.bytes(),
@@ -1006,7 +1033,8 @@ fn tier_options(config: &Config) -> shard::TierOptions {
 }
 
 fn stored_snapshots(snapshots: &backup::Snapshots) -> StoredSnapshots {
-    let (uploads, snapshots) = (snapshots.uploads(), snapshots.clone());
+    let uploads = snapshots.uploads();
+    let snapshots = snapshots.clone();
     StoredSnapshots {
         newest_ms: Box::new(move || uploads.borrow().newest.map_or(0, |id| id as i64)),
         request: Box::new(move || _ = snapshots.create(None, Cause::Time)),
@@ -1033,6 +1061,7 @@ async fn give_up_damaged(
         );
         rejoin::await_consent(identity, discovery, peers).await
     };
+
     if let Err(refusal) = consent {
         let path = data_dir.path().to_owned();
         return Err(ServerError::Damaged {
@@ -1041,10 +1070,12 @@ async fn give_up_damaged(
             path,
         });
     }
+
     error!(
         damage,
         "the log is damaged; setting the data aside and rejoining the cluster"
     );
+
     let data_dir = data_dir.clone();
     let marked = tokio::task::spawn_blocking(move || data_dir.mark_damaged()).await;
     Ok(marked.expect("writing does not panic")?)
@@ -1088,6 +1119,7 @@ fn advertised_listeners(config: &Config, listening: &Addresses) -> catalog::List
             }),
         );
     }
+
     catalog::Listeners {
         default_protocol: config.kafka.enabled.then_some(config.kafka.protocol),
         named,
@@ -1168,6 +1200,7 @@ fn coordinator_options(config: &Config, planted: Planted) -> coordinator::Option
         planted,
         ..consumer_group::Config::default()
     };
+
     coordinator::Options {
         groups,
         ..coordinator::Options::default()
@@ -1207,6 +1240,7 @@ async fn publish_readiness(
             (true, false, false) => debug!("{}", next.reasons.join("; ")),
             (false, ..) => {}
         }
+
         tokio::select! {
             changed = health.changed() => if changed.is_err() {
                 return;

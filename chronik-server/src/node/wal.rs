@@ -121,6 +121,7 @@ pub(super) fn command() -> Command {
     let dump = Command::new("dump")
         .about("List the partitions, or export the records of one")
         .args([directory, partition]);
+
     Command::new("wal")
         .about("Check, export or set aside the data of a stopped node")
         .after_help(EXAMPLES)
@@ -158,6 +159,7 @@ pub fn run(path: &Path, verb: &Verb) -> Result<(), WalError> {
     if matches!(verb, Verb::SetAside) {
         return Ok(set_aside(path)?);
     }
+
     let directory = match ReadOnlyDir::open(path) {
         Ok(directory) => directory.ok_or_else(|| Cause::NoNode(path.to_owned()))?,
         Err(DataDirError::InUse { path, .. }) => return Err(Cause::Running(path).into()),
@@ -173,6 +175,7 @@ pub fn run(path: &Path, verb: &Verb) -> Result<(), WalError> {
             id => id,
         }
     ));
+
     let mut options = chronik_wal::Options::new(path, identity.node_uuid);
     options.open_files = resources::open_log_files();
     let log = OfflineLog::open(&options).map_err(Cause::from)?;
@@ -182,12 +185,14 @@ pub fn run(path: &Path, verb: &Verb) -> Result<(), WalError> {
             log.wal.torn_bytes
         ));
     }
+
     let outcome = match verb {
         Verb::Verify => verify::verify(path, &directory, &log),
         Verb::SetAside => unreachable!("it reads no log"),
         Verb::List => dump::list_replicas(&log),
         Verb::Export(selection) => dump::export_records(&log, selection),
     };
+
     match outcome {
         // The reader has read enough.
         Err(Cause::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),

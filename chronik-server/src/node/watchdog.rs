@@ -45,6 +45,7 @@ impl Watchdog {
             .stdout(Stdio::null())
             .spawn()?;
         debug!(watchdog = process.id(), "watchdog started");
+
         let (link, heartbeats) = WatchdogLink::new(own_end, capacity);
         let watchdog = Watchdog {
             process,
@@ -74,7 +75,8 @@ impl Drop for Watchdog {
 }
 
 fn create_link() -> Result<(OwnedFd, OwnedFd), Errno> {
-    let (family, kind) = (AddressFamily::UNIX, SocketType::SEQPACKET);
+    let family = AddressFamily::UNIX;
+    let kind = SocketType::SEQPACKET;
     socketpair(family, kind, SocketFlags::CLOEXEC, None)
 }
 
@@ -84,7 +86,8 @@ pub fn run(timeout: Duration) -> io::Result<()> {
     // Even a stopped watchdog must not keep the ports of a dead node.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     let link = io::stdin();
-    let (mut sockets, mut age) = (Sockets::default(), HeartbeatAge::default());
+    let mut sockets = Sockets::default();
+    let mut age = HeartbeatAge::default();
     loop {
         let begun = Instant::now();
         match sockets.receive(link.as_fd())? {
@@ -119,6 +122,7 @@ impl Sockets {
             Ok(_) => {}
             Err(error) => return Err(error.into()),
         }
+
         let mut bytes = [0; IDS_PER_MESSAGE * size_of::<u64>()];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -128,6 +132,7 @@ impl Sockets {
             RecvAncillaryMessage::ScmRights(mut sockets) => sockets.next(),
             _ => None,
         });
+
         for id in bytes[..length].as_chunks().0 {
             let id = u64::from_ne_bytes(*id);
             match attached.take() {
@@ -135,6 +140,7 @@ impl Sockets {
                 None => self.0.remove(&id),
             };
         }
+
         Ok(match length {
             0 => Received::End,
             _ => Received::Message,
@@ -145,11 +151,12 @@ impl Sockets {
     fn close_connections(&mut self) {
         self.0.retain(|_, socket| {
             let is_listener = socket_acceptconn(&*socket) == Ok(true);
-            match is_listener {
+            if is_listener {
                 // The listener is non-blocking because it is the node's own socket.
-                true => while accept(&*socket).is_ok() {},
+                while accept(&*socket).is_ok() {}
+            } else {
                 // The error is ignored: the client may have disconnected first.
-                false => _ = shutdown(&*socket, Shutdown::Both),
+                _ = shutdown(&*socket, Shutdown::Both);
             }
             is_listener
         });

@@ -48,6 +48,7 @@ impl Calls {
         if waiting.by_id.len() >= CALLS {
             return Err(CallError::Overloaded);
         }
+
         waiting.last_id += 1;
         let id = waiting.last_id;
         let (sender, response) = oneshot::channel();

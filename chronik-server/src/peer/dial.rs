@@ -87,6 +87,7 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: LaneId) {
             peer_appeared.await;
             continue;
         }
+
         if lane == LaneId::CONTROL {
             link.signal(LivenessSignal::Dialing);
         }
@@ -94,6 +95,7 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: LaneId) {
         if lane == LaneId::CONTROL {
             record_tls_failure(shared, link, connected.as_ref().err());
         }
+
         match connected {
             Ok(connection) => {
                 backoff.reset();
@@ -109,6 +111,7 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: LaneId) {
                 }
             }
         }
+
         tokio::select! {
             () = tokio::time::sleep(backoff.next()) => {}
             () = peer_appeared => {}
@@ -140,8 +143,10 @@ struct Socket {
 }
 
 async fn connect(shared: &Shared, link: &Link, lane: LaneId) -> Result<Connection, DialError> {
-    let (options, address) = (shared.options(), &link.member().peer_address);
-    let (port, deadline) = (&options.security.port, options.limits.connect_timeout);
+    let options = shared.options();
+    let address = &link.member().peer_address;
+    let port = &options.security.port;
+    let deadline = options.limits.connect_timeout;
     attempt(port, address, deadline, Box::pin(open(shared, link, lane))).await
 }
 
@@ -223,11 +228,13 @@ async fn open_client(
         .await
         .map_err(DialError::Connect)?;
     tcp.set_nodelay(true).map_err(DialError::Connect)?;
+
     let (mut stream, trust) = port.connect(tcp, node).await.map_err(classify_handshake)?;
     if let AsyncStream::Tls(tls) = &mut stream {
         // In TLS 1.3 the verdict on this side's certificate follows the handshake: an alert, or the HTTP/2 settings.
         tls.fill_buf().await.map_err(classify_handshake)?;
     }
+
     let certificate = Certificate::of(&stream, port);
     let (requests, connection) = http2::Builder::new(TokioExecutor::new())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -240,10 +247,12 @@ async fn open_client(
             debug!(%error, "a connection to a peer ended");
         }
     });
+
     let origin: Uri = format!("http://{address}").parse()?;
     let mut client =
         Grpc::with_origin(Requests(requests), origin).max_decoding_message_size(max_frame_bytes);
     client.ready().await?;
+
     let socket = Socket {
         certificate,
         trust,
@@ -281,6 +290,7 @@ async fn open(shared: &Shared, link: &Link, lane: LaneId) -> Result<Connection, 
     if let Some(mismatch) = hello.mismatch(&shared.identity()) {
         return Err(DialError::Mismatch(mismatch));
     }
+
     link.set_dialed_boot(hello.identity.boot);
     if lane == LaneId::CONTROL {
         link.set_version(hello.newest_version, shared);
@@ -299,6 +309,7 @@ async fn serve(
     let mut control_closed = link.subscribe_control_closed();
     let mut pings = interval(ping);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     let mut last_response = Instant::now();
     loop {
         tokio::select! {
@@ -358,6 +369,7 @@ fn handle_pong(
             wal_ok: heartbeat.wal_ok,
         });
     }
+
     Ok(())
 }
 
@@ -429,7 +441,8 @@ impl ConnectionLog {
     }
 
     fn failed(&mut self, link: &Link, lane: LaneId, error: &DialError) {
-        let (peer, address) = (link.node().0, &link.member().peer_address);
+        let peer = link.node().0;
+        let address = &link.member().peer_address;
         match error {
             DialError::Mismatch(text) | DialError::Tls(text) if *text != self.mismatch => {
                 self.mismatch.clone_from(text);
@@ -440,6 +453,7 @@ impl ConnectionLog {
             }
             error => debug!(peer, %address, ?lane, "peer is unreachable: {error}"),
         }
+
         self.is_failing = true;
     }
 }

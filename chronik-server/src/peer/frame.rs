@@ -176,7 +176,8 @@ impl Hello {
 
     /// Returns why this node and the sender are incompatible, if they are; `own` is the receiver's identity.
     pub(super) fn mismatch(&self, own: &Identity) -> Option<String> {
-        let (oldest, newest) = (self.oldest_version, self.newest_version);
+        let oldest = self.oldest_version;
+        let newest = self.newest_version;
         if newest < OLDEST_VERSION || oldest > NEWEST_VERSION {
             return Some(format!(
                 "node {} supports peer protocol versions {oldest} to {newest}, \
@@ -184,6 +185,7 @@ impl Hello {
                 self.identity.node, own.node
             ));
         }
+
         if self.to != own.node {
             return Some(format!(
                 "node {} expects node {} at this address, but this is node {}: one of them has a wrong `cluster.peers`",
@@ -206,6 +208,7 @@ impl Identity {
         if i32::try_from(self.node.0).is_err() {
             return Some(format!("{} is not a valid node id", self.node));
         }
+
         let theirs = self.foreign_cluster(own)?;
         Some(format!(
             "node {} belongs to cluster {theirs}, node {} to cluster {}: clusters never mix; \
@@ -226,7 +229,8 @@ impl Identity {
 
     /// The cluster of this node, if both belong to one and they differ.
     pub(super) fn foreign_cluster(&self, own: &Identity) -> Option<&Arc<str>> {
-        let (theirs, ours) = (self.cluster_id.as_ref()?, own.cluster_id.as_ref()?);
+        let theirs = self.cluster_id.as_ref()?;
+        let ours = own.cluster_id.as_ref()?;
         (theirs != ours).then_some(theirs)
     }
 
@@ -303,6 +307,7 @@ fn hello(reader: &mut Reader) -> Result<Hello, WireError> {
     if magic != MAGIC[..] {
         return Err(reader.invalid("the magic number of a stream", u64::from(magic[0])));
     }
+
     Ok(Hello {
         oldest_version: reader.u16()?,
         newest_version: reader.u16()?,
@@ -337,6 +342,7 @@ fn identity(reader: &mut Reader) -> Result<Identity, WireError> {
     let cluster = reader.cut(usize::from(len))?;
     let cluster = std::str::from_utf8(&cluster)
         .map_err(|_| reader.invalid("the length of a non-UTF-8 cluster id", len.into()))?;
+
     Ok(Identity {
         node,
         cluster_id: (!cluster.is_empty()).then(|| cluster.into()),
@@ -361,9 +367,10 @@ fn response(reader: &mut Reader) -> Result<PeerFrame, WireError> {
     let id = reader.u64()?;
     let is_success = reader.bool("the response status")?;
     let body = call_body(reader)?;
-    let outcome = match is_success {
-        true => Ok(body),
-        false => Err(String::from_utf8_lossy(&body).into_owned()),
+    let outcome = if is_success {
+        Ok(body)
+    } else {
+        Err(String::from_utf8_lossy(&body).into_owned())
     };
     Ok(PeerFrame::Response { id, outcome })
 }

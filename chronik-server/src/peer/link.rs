@@ -139,9 +139,10 @@ impl Link {
     }
 
     fn bulk_lanes_at(&self, version: u16) -> usize {
-        match (1..SEVERAL_LANES_VERSION).contains(&version) {
-            true => 1,
-            false => self.outboxes.len() - 1,
+        if (1..SEVERAL_LANES_VERSION).contains(&version) {
+            1
+        } else {
+            self.outboxes.len() - 1
         }
     }
 
@@ -211,12 +212,14 @@ pub(super) async fn run(
 ) {
     let bulk = link.bulk_lanes().map(|lane| {
         let security = &shared.options().security;
-        let (shared, link) = (shared.clone(), link.clone());
+        let shared = shared.clone();
+        let link = link.clone();
         security.run_bulk(Box::pin(async move {
             dial::keep_connected(&shared, &link, lane).await
         }))
     });
     let bulk = Vec::from_iter(bulk);
+
     tokio::join!(
         run_failure_detector(&shared, &link, received_signals),
         dial::keep_connected(&shared, &link, LaneId::CONTROL),
@@ -235,6 +238,7 @@ async fn run_failure_detector(
     let mut is_congested = false;
     shared.options().metrics.expose_peer(link.label());
     publish(shared, link, &breaker, is_congested);
+
     loop {
         detector.set_timeout(shared.failure_timeout(link.node()));
         let deadline = detector.deadline();
@@ -255,11 +259,13 @@ async fn run_failure_detector(
                 change
             }
         };
+
         if matches!(change, Some(Liveness::Alive { .. })) {
             // A component that learns that the node is alive may send to it at once: messages are queued until the
             // lanes are connected.
             breaker.on_response();
         }
+
         publish(shared, link, &breaker, is_congested);
         if let Some(change) = change {
             report_change(shared, link, change);
@@ -290,6 +296,7 @@ fn publish(shared: &Shared, link: &Link, breaker: &Breaker, is_congested: bool) 
     };
     let gauge = shared.options().metrics.peer.breaker.at(link.label());
     gauge.set(i64::from(bulk.number()));
+
     let set = |lane: Lane, state: State| {
         link.breakers[lane as usize].swap(state.number(), Ordering::Relaxed)
     };
@@ -297,6 +304,7 @@ fn publish(shared: &Shared, link: &Link, breaker: &Breaker, is_congested: bool) 
         let trips = &shared.options().metrics.peer.breaker_trips;
         trips.at(link.label()).increment();
     }
+
     let before = set(Lane::Control, control);
     if before == State::Closed.number() && control != State::Closed {
         link.lanes().for_each(|lane| link.drop_queued(lane, shared));
@@ -304,7 +312,8 @@ fn publish(shared: &Shared, link: &Link, breaker: &Breaker, is_congested: bool) 
 }
 
 fn report_change(shared: &Shared, link: &Link, change: Liveness) {
-    let (peer, address) = (link.node().0, &link.member.peer_address);
+    let peer = link.node().0;
+    let address = &link.member.peer_address;
     match change {
         Liveness::Suspect { why, .. } => {
             let why = match why {
@@ -318,12 +327,12 @@ fn report_change(shared: &Shared, link: &Link, change: Liveness) {
                 .borrow()
                 .cluster_id
                 .is_some();
-            match has_cluster {
-                true => {
-                    warn!(peer, %address, "node {peer} is suspected of failure: {why}; the partitions it leads will fail over")
-                }
+
+            if has_cluster {
+                warn!(peer, %address, "node {peer} is suspected of failure: {why}; the partitions it leads will fail over")
+            } else {
                 // The nodes of a new cluster start one after another.
-                false => info!(peer, %address, "node {peer} is not available yet: {why}"),
+                info!(peer, %address, "node {peer} is not available yet: {why}")
             }
         }
         Liveness::Alive { boot, .. } => {
@@ -331,6 +340,7 @@ fn report_change(shared: &Shared, link: &Link, change: Liveness) {
         }
         Liveness::Unreachable(_) => {}
     }
+
     let is_alive = matches!(change, Liveness::Alive { .. });
     let gauge = shared.options().metrics.peer.alive.at(link.label());
     gauge.set(i64::from(is_alive));

@@ -31,6 +31,7 @@ impl GroupMessage {
         if message.has_snapshot() {
             len += snapshot_len(message.get_snapshot());
         }
+
         len
     }
 
@@ -45,6 +46,7 @@ impl GroupMessage {
                 out.put_u64_le(number);
             }
         }
+
         if !message.context.is_empty() {
             put_bytes(out, &message.context);
         }
@@ -54,6 +56,7 @@ impl GroupMessage {
                 put_entry(out, entry);
             }
         }
+
         if message.has_snapshot() {
             put_snapshot(out, message.get_snapshot());
         }
@@ -66,16 +69,19 @@ impl GroupMessage {
         message.msg_type = *MESSAGE_TYPES
             .get(usize::from(kind))
             .ok_or_else(|| reader.invalid("the type of a message", u64::from(kind)))?;
+
         let present = reader.u16()?;
         if present & !(CONTENT | ((1 << NUMBERS) - 1)) != 0 {
             return Err(reader.invalid("the field bitmap of a message", u64::from(present)));
         }
+
         let mut numbers = [0; NUMBERS];
         for (position, number) in numbers.iter_mut().enumerate() {
             if present & (1 << position) != 0 {
                 *number = reader.u64()?;
             }
         }
+
         set_numbers(&mut message, numbers);
         message.reject = present & REJECT != 0;
         if present & CONTEXT != 0 {
@@ -87,6 +93,7 @@ impl GroupMessage {
         if present & SNAPSHOT != 0 {
             message.set_snapshot(snapshot(reader)?);
         }
+
         Ok(Self { group, message })
     }
 }
@@ -175,12 +182,14 @@ fn present(message: &Message) -> u16 {
     for (position, number) in numbers(message).into_iter().enumerate() {
         present |= u16::from(number != 0) << position;
     }
+
     let content = [
         (REJECT, message.reject),
         (CONTEXT, !message.context.is_empty()),
         (ENTRIES, !message.entries.is_empty()),
         (SNAPSHOT, message.has_snapshot()),
     ];
+
     for (bit, is_present) in content {
         present |= if is_present { bit } else { 0 };
     }
@@ -214,6 +223,7 @@ fn entries(reader: &mut Reader) -> Result<Vec<Entry>, WireError> {
         entry.data = reader.bytes()?;
         entries.push(entry);
     }
+
     Ok(entries)
 }
 
@@ -229,6 +239,7 @@ fn put_snapshot(out: &mut impl BufMut, snapshot: &Snapshot) {
     out.put_u64_le(metadata.term);
     let members = metadata.get_conf_state();
     out.put_u8(u8::from(members.auto_leave));
+
     for list in lists(members) {
         put_len(out, list.len());
         for member in list {
@@ -252,6 +263,7 @@ fn snapshot(reader: &mut Reader) -> Result<Snapshot, WireError> {
         learners_next: member_list(reader)?,
         ..ConfState::default()
     });
+
     let mut snapshot = Snapshot::default();
     snapshot.set_metadata(metadata);
     snapshot.data = reader.bytes()?;

@@ -155,6 +155,7 @@ impl Stream for OutgoingStream {
             queue.waker = Some(context.waker().clone());
             return Poll::Pending;
         }
+
         let (messages, bytes) = next_frame(&mut queue.messages);
         self.outbox.bytes.fetch_sub(bytes, Ordering::Relaxed);
         drop(queue);
@@ -167,7 +168,8 @@ impl Stream for OutgoingStream {
 
 /// Messages for one frame, in their order, and their size.
 fn next_frame(waiting: &mut VecDeque<(GroupMessage, usize)>) -> (Vec<GroupMessage>, usize) {
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     for (_, len) in waiting.iter().take(FRAME_MESSAGES) {
         if count > 0 && bytes + len > FRAME_BYTES {
             break;
@@ -175,6 +177,7 @@ fn next_frame(waiting: &mut VecDeque<(GroupMessage, usize)>) -> (Vec<GroupMessag
         count += 1;
         bytes += len;
     }
+
     let messages = waiting.drain(..count).map(|(message, _)| message);
     (messages.collect(), bytes)
 }

@@ -92,10 +92,12 @@ impl Peers {
         let Some(outgoing) = self.outgoing.iter_mut().find(|out| out.link.node() == to) else {
             return Err(SendError::NotMember);
         };
+
         let lane = match lane {
             Lane::Control => LaneId::CONTROL,
             Lane::Bulk => {
-                let (group, lanes) = (GroupUid(message.group), outgoing.link.usable_bulk_lanes());
+                let group = GroupUid(message.group);
+                let lanes = outgoing.link.usable_bulk_lanes();
                 LaneId::bulk(choose_bulk_lane(
                     group,
                     &message.message,
@@ -104,6 +106,7 @@ impl Peers {
                 ))
             }
         };
+
         let len = message.encoded_len();
         let outcome = outgoing.push(lane, message, len);
         if outcome.is_err() {
@@ -132,7 +135,9 @@ impl Peers {
         let result = self
             .send_request(to, RequestBody::Call(request), deadline)
             .await;
-        let (raft, io, peer) = (&self.metrics.raft, &self.metrics.io, PeerNode(to.0));
+        let raft = &self.metrics.raft;
+        let io = &self.metrics.io;
+        let peer = PeerNode(to.0);
         if result.is_ok() {
             let elapsed = started.elapsed();
             raft.rpc_latency.at(peer).observe(elapsed);
@@ -140,6 +145,7 @@ impl Peers {
         } else {
             raft.rpc_errors.at(peer).increment();
         }
+
         if matches!(result, Err(CallError::TimedOut)) {
             io.timeouts.at(Operation::PeerCall).increment();
         }
@@ -158,8 +164,10 @@ impl Peers {
     /// Members whose last connection was rejected because they belong to another cluster, and the id of that cluster.
     pub fn foreign_clusters(&self) -> BTreeMap<NodeId, Arc<str>> {
         let links = self.links.borrow();
-        let foreign = |link: &Arc<Link>| Some((link.node(), link.foreign_cluster()?));
-        links.values().filter_map(foreign).collect()
+        links
+            .values()
+            .filter_map(|link| Some((link.node(), link.foreign_cluster()?)))
+            .collect()
     }
 
     /// Why there is no connection to a member, if TLS is the cause.
@@ -199,6 +207,7 @@ impl Peers {
         if link.is_breaker_open(Lane::Control) {
             return Err(CallError::Open);
         }
+
         let mut call = link.calls().register()?;
         let frame = PeerFrame::Request {
             id: call.id,
@@ -208,6 +217,7 @@ impl Peers {
         if !outbox.has_capacity(frame.encoded_len()) {
             return Err(CallError::Overloaded);
         }
+
         outbox.push_urgent(frame);
         match timeout_at(deadline, &mut call.response).await {
             Ok(Ok(Ok(response))) => Ok(response),
@@ -229,6 +239,7 @@ impl Peers {
         if !self.links.has_changed().unwrap_or(false) {
             return;
         }
+
         let links = self.links.borrow_and_update().clone();
         self.outgoing
             .retain(|out| links.values().any(|link| Arc::ptr_eq(link, &out.link)));
@@ -272,6 +283,7 @@ impl Outgoing {
             }
             return Err(SendError::QueueFull);
         }
+
         batch.push(message, len);
         if batch.bytes >= BATCH_BYTES {
             self.flush(lane);

@@ -38,10 +38,13 @@ impl Refusals {
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         logged.retain(|(at, ..)| at.elapsed() < LOG_INTERVAL);
         let is_due = logged.len() < LOG_LINES
-            && !(logged.iter()).any(|(_, ip, known)| *ip == address.ip() && known == event);
+            && !logged
+                .iter()
+                .any(|(_, ip, known)| *ip == address.ip() && known == event);
         if is_due {
             logged.push((Instant::now(), address.ip(), event.to_owned()));
         }
+
         is_due
     }
 }
@@ -52,7 +55,8 @@ mod tests {
 
     #[test]
     fn all_are_counted_and_few_are_logged() {
-        let (refusals, kind) = (Refusals::new(Arc::default()), PeerRefusal::Request);
+        let refusals = Refusals::new(Arc::default());
+        let kind = PeerRefusal::Request;
         let is_logged = |port: &u16| {
             let address = SocketAddr::from(([10, 0, 0, 1], *port));
             refusals.count(kind, address, &format!("node {}", port / 10))

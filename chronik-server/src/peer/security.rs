@@ -50,7 +50,7 @@ impl Certificate {
     pub(super) fn of(stream: &AsyncStream, port: &Port) -> Certificate {
         Certificate {
             port: port.clone(),
-            chain: (stream.is_tls()).then(|| stream.peer_certificates().to_vec()),
+            chain: stream.is_tls().then(|| stream.peer_certificates().to_vec()),
         }
     }
 
@@ -61,7 +61,10 @@ impl Certificate {
     /// Checks that the other side may claim this id. Where the port allows plaintext, such a connection may claim any.
     pub(crate) fn check(&self, node: NodeId) -> Result<(), String> {
         match &self.chain {
-            Some(chain) => (self.port.verify_node(chain, Some(certified_id(node)?))).map(drop),
+            Some(chain) => self
+                .port
+                .verify_node(chain, Some(certified_id(node)?))
+                .map(drop),
             None => Ok(()),
         }
     }

@@ -63,6 +63,7 @@ pub(super) async fn connection(
     let Some((stream, trust)) = accept_connection(&shared, tcp, address).await else {
         return;
     };
+
     // Only a node completes the handshake, and strangers must not evict it.
     let _authenticated = stream.is_tls().then(|| activity.mark_busy());
     let security = &shared.options().security;
@@ -78,6 +79,7 @@ pub(super) async fn connection(
         () = &mut serving => return,
         _ = phases.wait_for(|phase| *phase == Phase::Bulk) => {}
     }
+
     let moved = async move {
         has_moved.store(true, Ordering::Relaxed);
         serving.await;
@@ -95,6 +97,7 @@ async fn accept_connection(
         debug!(%error, "cannot set TCP_NODELAY; closing the peer's connection");
         return None;
     }
+
     let options = shared.options();
     if options.security.port.mode() == TlsMode::Off {
         let mut first = [0; 2];
@@ -103,9 +106,12 @@ async fn accept_connection(
         // HTTP/2 closes it, with a response that tells the other side.
         if starts_tls_record(&first) {
             let event = "refused a TLS connection, because `peer.tls` is off on this node; give it a certificate and set `peer.tls`";
-            (shared.refusals()).warn(PeerRefusal::Connection, address, event);
+            shared
+                .refusals()
+                .warn(PeerRefusal::Connection, address, event);
         }
     }
+
     options.security.port.accept(tcp, address).await
 }
 
@@ -116,7 +122,8 @@ async fn serve_http(
     caller: Arc<Caller>,
     phase: watch::Sender<Phase>,
 ) {
-    let (mut phases, address) = (phase.subscribe(), caller.address);
+    let mut phases = phase.subscribe();
+    let address = caller.address;
     let hello_timeout = shared.options().limits.connect_timeout;
     let service = service_fn(move |request| {
         handle_http(shared.clone(), phase.clone(), caller.clone(), request)
@@ -181,6 +188,7 @@ async fn handle_http(
         let unknown = Status::unimplemented("this port is for the other nodes of the cluster");
         return Ok(unknown.into_http());
     }
+
     phase.send_replace(Phase::Streaming);
     let end = EndOfStream(phase);
     let mut grpc =
@@ -258,35 +266,48 @@ async fn accept_stream(
     else {
         return Err(Status::invalid_argument("the first frame is not a hello"));
     };
-    let (peer, address) = (hello.identity.node, caller.address);
+
+    let peer = hello.identity.node;
+    let address = caller.address;
     // Before anything is changed or revealed.
     if let Err(cause) = caller.certificate.check(peer) {
         let event = format!("refused a connection that claims to be node {peer}: {cause}");
-        (shared.refusals()).warn(PeerRefusal::Connection, address, &event);
+        shared
+            .refusals()
+            .warn(PeerRefusal::Connection, address, &event);
         let reason = format!("the other side does not accept this certificate for node {peer}");
         return Err(Status::permission_denied(reason));
     }
+
     let identity = shared.identity();
     if let Some(link) = shared.link(peer) {
         let foreign = hello.identity.foreign_cluster(&identity);
         link.set_foreign_cluster(foreign.cloned());
     }
+
     if let Some(mismatch) = hello.mismatch(&identity) {
         return Err(reject_mismatch(&shared, peer, address, mismatch));
     }
+
     let superseded = shared.begin_stream(&hello.identity, hello.lane);
     if let Some(link) = shared.link(peer) {
         link.peer_appeared();
     }
+
     let member_stream = shared.link(peer).map(|_| caller.activity.mark_busy());
     let security = &shared.options().security;
     let track = security.track_plaintext.as_ref();
-    let plaintext =
-        (track.filter(|_| caller.certificate.is_missing())).map(|track| track(address.ip()));
-    let runtime = (security.bulk_runtime.clone()).filter(|_| hello.lane != LaneId::CONTROL);
+    let plaintext = track
+        .filter(|_| caller.certificate.is_missing())
+        .map(|track| track(address.ip()));
+    let runtime = security
+        .bulk_runtime
+        .clone()
+        .filter(|_| hello.lane != LaneId::CONTROL);
     if let (Some(_), Some(EndOfStream(phase))) = (&runtime, &end) {
         phase.send_replace(Phase::Bulk);
     }
+
     let (sender, responses) = mpsc::channel(RESPONSES);
     let reply = PeerFrame::Hello(Hello::new(hello.lane, peer, identity));
     let _ = sender.try_send(Ok(reply));
@@ -299,6 +320,7 @@ async fn accept_stream(
         responses: sender,
         calls: FuturesUnordered::new(),
     };
+
     let read = async move {
         // The stream ends when this does, also when it is aborted.
         let _held = (end, member_stream, plaintext);
@@ -312,7 +334,10 @@ async fn accept_stream(
 }
 
 fn reject_mismatch(shared: &Shared, peer: NodeId, address: SocketAddr, mismatch: String) -> Status {
-    if (shared.refusals()).count(PeerRefusal::Connection, address, &mismatch) {
+    if shared
+        .refusals()
+        .count(PeerRefusal::Connection, address, &mismatch)
+    {
         error!(peer = peer.0, %address, "rejected a peer's connection: {mismatch}");
     }
     Status::failed_precondition(mismatch)
@@ -414,6 +439,7 @@ impl StreamReader {
             let status = reject_mismatch(&self.shared, self.peer.node, self.address, mismatch);
             return Err(StreamError::Rejected(status));
         }
+
         // The id stays that of the hello, which was checked against the certificate.
         self.peer.cluster_id = heartbeat.identity.cluster_id;
         self.peer.incarnation = heartbeat.identity.incarnation;
@@ -423,6 +449,7 @@ impl StreamReader {
         {
             link.signal(LivenessSignal::Stalled);
         }
+
         self.reply(PeerFrame::Pong(self.shared.heartbeat(heartbeat.echo)))
     }
 
@@ -434,10 +461,12 @@ impl StreamReader {
             }
             RequestBody::Call(body) => body,
         };
+
         if self.calls.len() >= CALLS_SERVED {
             let outcome = Err("the node has too many requests in progress".to_owned());
             return self.reply(PeerFrame::Response { id, outcome });
         }
+
         let outcome = self.shared.inbox().call(self.origin(), body);
         self.calls.push(into_response_frame(id, outcome).boxed());
         Ok(())

@@ -78,12 +78,14 @@ impl Transport {
             started: Instant::now(),
             streams: Mutex::default(),
         });
+
         let mut manager = LinkManager {
             shared: shared.clone(),
             links: self.links,
             running: HashMap::new(),
             tasks: JoinSet::new(),
         };
+
         tokio::select! {
             () = accept(shared, listener) => {}
             () = manager.follow_members(self.members) => {}
@@ -206,6 +208,7 @@ impl LinkManager {
             stays
         });
         wanted.retain(|member| !links.contains_key(&member.node));
+
         for member in wanted {
             let node = member.node;
             let (link, signals) = Link::new(member, &self.shared.options.limits);
@@ -215,6 +218,7 @@ impl LinkManager {
                 .spawn(link::run(self.shared.clone(), link, signals));
             self.running.insert(node, task);
         }
+
         self.links.send_replace(Arc::new(links));
     }
 
@@ -231,10 +235,8 @@ impl LinkManager {
 
 /// Connections that are not a member's stream are evicted for new ones, so unknown clients cannot lock a member out.
 async fn accept(shared: Arc<Shared>, listener: TcpListener) {
-    let (cap, metrics) = (
-        shared.options.limits.connections,
-        shared.options.metrics.clone(),
-    );
+    let cap = shared.options.limits.connections;
+    let metrics = shared.options.metrics.clone();
     let mut connections = Connections::new(Listener::Peer, cap, WhenFull::EvictAny, metrics);
     let serve = |tcp, address, activity| serve::connection(shared.clone(), tcp, address, activity);
     connections.accept(listener, serve).await;

@@ -125,6 +125,7 @@ impl Reader {
                 left,
             });
         }
+
         let begin = self.position;
         self.position += needed;
         Ok(&self.bytes[begin..self.position])

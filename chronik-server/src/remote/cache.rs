@@ -127,10 +127,12 @@ impl Cache {
         let Some(slot) = self.slots.get_mut(key) else {
             return false;
         };
+
         if let Some(released) = slot.released.take() {
             self.evictable.remove(&released);
             self.evictable_bytes -= slot.bytes;
         }
+
         self.bytes -= slot.bytes;
         change(slot);
         self.bytes += slot.bytes;
@@ -140,6 +142,7 @@ impl Cache {
             self.evictable.insert(self.releases, key.clone());
             self.evictable_bytes += slot.bytes;
         }
+
         true
     }
 }

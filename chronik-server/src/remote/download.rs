@@ -40,12 +40,20 @@ impl Downloader {
         let Some((footer, blocks)) = &download.blocks else {
             return vec![self.get_footer(&download.object).await.map(Content::Footer)];
         };
-        let (key, range) = (&download.object.key, footer.byte_range(blocks.clone()));
-        let (shared, numbers, position) = (Arc::clone(footer), blocks.clone(), range.start);
+
+        let key = &download.object.key;
+        let range = footer.byte_range(blocks.clone());
+        let shared = Arc::clone(footer);
+        let numbers = blocks.clone();
+        let position = range.start;
         let decode_all = move |bytes: &[u8]| {
-            let decode = |number| shared.decode(number, bytes, position).ok();
-            Ok(Vec::from_iter(numbers.clone().map(decode)))
+            Ok(Vec::from_iter(
+                numbers
+                    .clone()
+                    .map(|number| shared.decode(number, bytes, position).ok()),
+            ))
         };
+
         let decoded = match self.get_verified(key, range, decode_all).await {
             Ok(decoded) => decoded,
             Err(error) => return blocks.clone().map(|_| Err(error.clone())).collect(),
@@ -61,6 +69,7 @@ impl Downloader {
             };
             results.push(block.map(Content::Block));
         }
+
         results
     }
 
@@ -68,12 +77,14 @@ impl Downloader {
         &self,
         object: &RemoteObject,
     ) -> Result<Arc<Footer>, RemoteError> {
-        let (len, checksum) = (object.len, object.footer_checksum);
+        let len = object.len;
+        let checksum = object.footer_checksum;
         let parse = move |bytes: &[u8]| {
             let footer = Footer::parse(bytes, len)?;
-            match footer.summary().footer_checksum == checksum {
-                true => Ok(Arc::new(footer)),
-                false => Err(ObjectError::Damaged("it is not the one in the manifest")),
+            if footer.summary().footer_checksum == checksum {
+                Ok(Arc::new(footer))
+            } else {
+                Err(ObjectError::Damaged("it is not the one in the manifest"))
             }
         };
         self.get_verified(&object.key, object.footer_position..len, parse)
@@ -192,9 +203,11 @@ impl Attempts {
             }
             RemoteError::Bucket(_) => false,
         };
-        match may_pass && self.failures < MAX_ATTEMPTS {
-            true => Ok(()),
-            false => Err(error),
+
+        if may_pass && self.failures < MAX_ATTEMPTS {
+            Ok(())
+        } else {
+            Err(error)
         }
     }
 }

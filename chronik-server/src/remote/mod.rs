@@ -123,6 +123,7 @@ impl RemoteReader {
         };
         let progress = self.decide(|readers, now, effects| readers.read(&read, now, effects));
         let metrics = &self.0.metrics.remote;
+
         match &progress {
             Ok(Progress::Ready { entries, .. }) => {
                 let bytes = entries.iter().map(|entry| entry.bytes.len() as u64);
@@ -132,6 +133,7 @@ impl RemoteReader {
             Ok(Progress::Pending) if max_bytes > 0 => metrics.misses.increment(),
             Ok(Progress::Pending) | Err(_) => {}
         }
+
         progress
     }
 
@@ -154,7 +156,8 @@ impl RemoteReader {
 
     /// Makes one decision under the lock, and then carries out its effects.
     fn decide<T>(&self, decide: impl FnOnce(&mut Readers, Instant, &mut Effects) -> T) -> T {
-        let (metrics, mut effects) = (&self.0.metrics.remote, Effects::default());
+        let metrics = &self.0.metrics.remote;
+        let mut effects = Effects::default();
         let readers = self.0.readers.lock();
         let mut readers = readers.expect("nothing panics while it holds the lock");
         let decided = decide(&mut readers, Instant::now(), &mut effects);
@@ -165,6 +168,7 @@ impl RemoteReader {
         for download in effects.downloads {
             self.spawn_download(download);
         }
+
         decided
     }
 

@@ -141,7 +141,8 @@ impl Readers {
         effects: &mut Effects,
     ) {
         self.downloads -= 1;
-        let (object, blocks) = (&download.object, download.blocks.as_ref());
+        let object = &download.object;
+        let blocks = download.blocks.as_ref();
         for (nth, result) in results.into_iter().enumerate() {
             let (block, bytes) = match blocks {
                 Some((footer, blocks)) => {
@@ -158,6 +159,7 @@ impl Readers {
             self.cache
                 .put(&Key::new(&object.key, block), content, bytes);
         }
+
         let is_of_object = |key: &Key| key.object == object.key;
         let concerned = self
             .readers_of(download.group)
@@ -168,6 +170,7 @@ impl Readers {
             self.read_ahead(id, has_turn, now, effects);
             self.wake_reader(id, effects);
         }
+
         self.give_turns(now, effects);
     }
 
@@ -183,15 +186,18 @@ impl Readers {
         if let Some((id, _)) = continued {
             return Some(*id);
         }
+
         // A client that seeks again and again leaves a reader behind each time.
         if self.readers_of(read.group).count() >= MAX_READERS_PER_PARTITION {
             let others = self.readers_of(read.group);
             let id = *others.min_by_key(|(_, reader)| reader.active_at)?.0;
             self.remove_reader(id);
         }
+
         if self.readers.len() >= MAX_READERS {
             return None;
         }
+
         self.sequence += 1;
         let id = (read.group, self.sequence);
         self.readers.insert(id, Reader::new(read.offset, now));
@@ -253,16 +259,22 @@ impl Readers {
         let Some(mut reader) = self.readers.remove(&id) else {
             return;
         };
+
         // Half of the cache is left for new readers, and for those that follow others closely.
         let share = self.cache.max_bytes() / 2 / (self.readers.len() as u64 + 1);
         let earned = earned_window(reader.served_bytes);
         let window = earned.min(share).max(WINDOW_MIN_BYTES);
         let pieces = reader.list_pieces(window, &self.cache);
         reader.hold(&pieces, &mut self.cache);
-        let is_missing = |piece: &&Piece| self.cache.is_missing(&piece.key, now);
-        let missing = Vec::from_iter(pieces.iter().filter(is_missing));
+
+        let missing = Vec::from_iter(
+            pieces
+                .iter()
+                .filter(|piece| self.cache.is_missing(&piece.key, now)),
+        );
         let distance = missing.first().map_or(u64::MAX, |piece| piece.distance);
         let is_starved = distance == 0;
+
         // Waiting until a quarter of the window is empty makes requests larger.
         let is_due = is_starved || (earned > 0 && distance <= window - window / 4);
         let may_download = has_turn || (self.queue.is_empty() && self.has_room());
@@ -281,6 +293,7 @@ impl Readers {
                 reader.hold(&pieces, &mut self.cache);
             }
         }
+
         self.readers.insert(id, reader);
     }
 
@@ -305,6 +318,7 @@ impl Readers {
                 let bytes = piece.bytes + reserved;
                 self.cache.put(&piece.key, Content::Downloading, bytes);
             }
+
             let object = &objects[first.object];
             let blocks = first.key.block.map(|block| {
                 let footer = footer_of(object, &self.cache).expect("it listed the block");
@@ -351,23 +365,26 @@ impl Reader {
         if self.was_served {
             self.offset = read.offset;
         }
+
         let mut entries = Vec::new();
         let absent = self.take_entries(read.max_bytes, cache, &mut entries);
         self.was_served = !entries.is_empty();
-        let is_new = |entry: &&StoredEntry| entry.row.next_offset() > last_offset;
-        let new_bytes = entries.iter().filter(is_new).map(|entry| entry.bytes.len());
+        let new_bytes = entries
+            .iter()
+            .filter(|entry| entry.row.next_offset() > last_offset)
+            .map(|entry| entry.bytes.len());
         self.served_bytes += new_bytes.sum::<usize>() as u64;
         if !self.was_served || self.offset > last_offset {
             self.active_at = now;
         }
+
         if read.max_bytes == 0 {
             return Ok(Progress::Pending);
         }
         let Some(absent) = absent.filter(|_| entries.is_empty()) else {
-            let next_offset = self.offset;
             return Ok(Progress::Ready {
                 entries,
-                next_offset,
+                next_offset: self.offset,
             });
         };
         if let Some(Content::Failed { error, retry_at }) = cache.get(&absent)
@@ -375,9 +392,10 @@ impl Reader {
         {
             return Err(error.clone());
         }
+
         let wake = Arc::downgrade(read.wake);
-        let is_other = |waiter: &Weak<Notify>| waiter.strong_count() > 0 && !waiter.ptr_eq(&wake);
-        self.waiters.retain(is_other);
+        self.waiters
+            .retain(|waiter| waiter.strong_count() > 0 && !waiter.ptr_eq(&wake));
         self.waiters.push(wake);
         Ok(Progress::Pending)
     }
@@ -397,6 +415,7 @@ impl Reader {
             let Some(footer) = footer_of(object, cache) else {
                 return Some(Key::new(&object.key, None));
             };
+
             for number in footer.blocks_from(From::Offset(self.offset)) {
                 if footer.next_offset(number) <= self.offset {
                     continue;
@@ -405,6 +424,7 @@ impl Reader {
                 let Some(Content::Block(block)) = cache.get(&key) else {
                     return Some(key);
                 };
+
                 let following = block.entries(From::Offset(self.offset));
                 for entry in following.filter(|entry| entry.row.record_count > 0) {
                     bytes += entry.bytes.len();
@@ -414,16 +434,20 @@ impl Reader {
                     self.offset = self.offset.max(entry.row.next_offset());
                     entries.push(entry);
                 }
+
                 self.offset = self.offset.max(footer.next_offset(number));
             }
+
             self.offset = self.offset.max(object.next_offset);
         }
+
         None
     }
 
     /// Lists what lies within `window` bytes, and what it holds already: a window shrinks when more readers arrive.
     fn list_pieces(&self, window: u64, cache: &Cache) -> Vec<Piece> {
-        let (mut pieces, mut distance) = (Vec::new(), 0);
+        let mut pieces = Vec::new();
+        let mut distance = 0;
         for (nth, object) in self.objects.iter().enumerate() {
             if object.next_offset <= self.offset {
                 continue;
@@ -431,6 +455,7 @@ impl Reader {
             if distance >= window && object.first_offset >= self.held_offset {
                 break;
             }
+
             let piece = |block, bytes, distance, next_offset| Piece {
                 key: Key::new(&object.key, block),
                 object: nth,
@@ -443,9 +468,10 @@ impl Reader {
                 distance = object.len.max(1).saturating_add(distance);
                 continue;
             };
+
             for number in footer.blocks_from(From::Offset(self.offset)) {
-                let (bytes, next_offset) =
-                    (footer.decoded_bytes(number), footer.next_offset(number));
+                let bytes = footer.decoded_bytes(number);
+                let next_offset = footer.next_offset(number);
                 if distance >= window && next_offset > self.held_offset {
                     return pieces;
                 }
@@ -453,6 +479,7 @@ impl Reader {
                 distance = bytes.saturating_add(distance);
             }
         }
+
         pieces
     }
 
@@ -483,10 +510,15 @@ pub(super) fn earned_window(served_bytes: u64) -> u64 {
 fn count_adjacent(pieces: &[&Piece], max_bytes: u64) -> usize {
     let mut bytes = pieces[0].bytes;
     let continues = |pair: &&[&Piece]| {
-        let (last, next) = (pair[0], pair[1]);
+        let last = pair[0];
+        let next = pair[1];
         bytes += next.bytes;
-        let follows = |block: usize| next.key.block == Some(block + 1);
-        last.object == next.object && last.key.block.is_some_and(follows) && bytes <= max_bytes
+        last.object == next.object
+            && last
+                .key
+                .block
+                .is_some_and(|block| next.key.block == Some(block + 1))
+            && bytes <= max_bytes
     };
     1 + pieces.windows(2).take_while(continues).count()
 }

@@ -54,13 +54,16 @@ fn build_objects() -> Vec<(Bytes, ObjectSummary)> {
         log.put(&row, &[offset as u8; ENTRY_BYTES as usize])
             .unwrap();
     }
+
     import
         .add(log, Bytes::new(), Bytes::new(), Bytes::new())
         .unwrap();
     import.commit().unwrap();
+
     let recovered = chronik_wal::open(options, &mut NoVisitor).unwrap();
     let (writer, reader, index) = recovered.start(|_: WalEvent<()>| {}).unwrap();
-    let (mut objects, mut offset) = (Vec::new(), 0);
+    let mut objects = Vec::new();
+    let mut offset = 0;
     while offset < ENTRIES {
         let mut builder = ObjectBuilder::new(1, offset + 1, offset, 3 * MIB, |_, _| false).unwrap();
         let plan = index.plan(1, From::Offset(offset), usize::MAX);
@@ -69,6 +72,7 @@ fn build_objects() -> Vec<(Bytes, ObjectSummary)> {
         offset = object.1.next_offset;
         objects.push(object);
     }
+
     writer.close();
     objects
 }
@@ -158,6 +162,7 @@ impl Driver {
                 let footer = Footer::parse(bytes, object.len).unwrap();
                 results.push(Ok(Content::Footer(Arc::new(footer))));
             }
+
             self.finish(&download, results);
         }
     }
@@ -180,7 +185,8 @@ fn the_window_doubles_from_1_to_32_mib() {
 
 #[test]
 fn a_sequential_reader_gets_full_fetches_across_objects_and_wastes_at_most_half() {
-    let (mut driver, mut offset) = (Driver::new(256 * MIB), 0);
+    let mut driver = Driver::new(256 * MIB);
+    let mut offset = 0;
     assert_eq!(driver.read(1, 0, MIB), Ok(0));
     while offset < ENTRIES {
         driver.finish_downloads();
@@ -193,16 +199,19 @@ fn a_sequential_reader_gets_full_fetches_across_objects_and_wastes_at_most_half(
         }
         offset = next_offset;
     }
+
     assert!(driver.downloaded_bytes < ENTRIES * ENTRY_BYTES / 100 * 101);
 }
 
 #[test]
 fn many_fetches_wait_for_one_download_and_a_repeated_fetch_gets_the_same() {
-    let (mut driver, mut wakes) = (Driver::new(256 * MIB), Vec::new());
+    let mut driver = Driver::new(256 * MIB);
+    let mut wakes = Vec::new();
     for offset in [0, 0, 20] {
         assert_eq!(driver.read(1, offset, MIB), Ok(offset));
         wakes.push(std::mem::take(&mut driver.wake));
     }
+
     assert_eq!(driver.effects.downloads.len(), 1);
     driver.finish_downloads();
     assert_eq!(driver.effects.woken.len(), wakes.len());
@@ -213,7 +222,8 @@ fn many_fetches_wait_for_one_download_and_a_repeated_fetch_gets_the_same() {
 
 #[test]
 fn partitions_take_turns_in_a_small_cache_and_nothing_unread_is_evicted() {
-    let (mut driver, mut offsets) = (Driver::new(8 * MIB), [0; 24]);
+    let mut driver = Driver::new(8 * MIB);
+    let mut offsets = [0; 24];
     for round in 0.. {
         for (group, offset) in (0..).zip(&mut offsets) {
             *offset = driver.read(group, *offset, MIB / 4).unwrap();
@@ -225,6 +235,7 @@ fn partitions_take_turns_in_a_small_cache_and_nothing_unread_is_evicted() {
         }
         assert!(round < 1000, "{offsets:?}");
     }
+
     assert!(offsets.iter().all(|offset| *offset < 500), "{offsets:?}");
     assert!(driver.effects.queued > 0);
 }
@@ -251,6 +262,7 @@ fn a_failed_download_is_an_error_for_a_while_and_is_then_tried_again() {
     assert_eq!(driver.effects.woken.len(), 1);
     assert_eq!(driver.read(1, 0, 1), Err(outage()));
     assert!(driver.effects.downloads.is_empty());
+
     driver.now += RETRY_DELAY;
     assert_eq!(driver.read(1, 0, 1), Ok(0));
     driver.finish_downloads();
@@ -274,7 +286,8 @@ fn damage_and_cut_bodies_get_three_attempts_and_a_missing_object_one() {
 #[tokio::test]
 async fn records_are_read_from_a_bucket_up_to_a_damaged_block() {
     let dir = tempfile::tempdir().unwrap();
-    let (bucket, objects) = (Bucket::directory(dir.path()), objects_from(1, 0));
+    let bucket = Bucket::directory(dir.path());
+    let objects = objects_from(1, 0);
     let mut damaged = OBJECTS[1].0.to_vec();
     damaged[1000] ^= 1;
     for (object, bytes) in objects.iter().zip([OBJECTS[0].0.clone(), damaged.into()]) {
@@ -282,7 +295,8 @@ async fn records_are_read_from_a_bucket_up_to_a_damaged_block() {
     }
     let metrics = Arc::<Metrics>::default();
     let reader = RemoteReader::new(bucket.clone(), &Config::default(), Arc::clone(&metrics));
-    let (wake, mut offset) = (Arc::new(Notify::new()), 0);
+    let wake = Arc::new(Notify::new());
+    let mut offset = 0;
     let error = loop {
         match reader.read(1, &objects_from(1, offset), offset, 1 << 20, &wake) {
             Ok(Progress::Ready { entries, .. }) => offset = check_entries(offset, &entries),
@@ -299,7 +313,8 @@ async fn records_are_read_from_a_bucket_up_to_a_damaged_block() {
         .await;
     assert_eq!(found.unwrap().unwrap().row.base_offset, 100);
     let blocking = tokio::task::spawn_blocking(move || {
-        let (intact, damaged) = (&objects[0], &objects[1]);
+        let intact = &objects[0];
+        let damaged = &objects[1];
         assert!(download_object(&bucket, &intact.key, intact.len).is_ok());
         assert!(download_object(&bucket, &damaged.key, damaged.len).is_err());
         let footer = download_footer(&bucket, &damaged.key, damaged.len).unwrap();

@@ -41,6 +41,7 @@ impl NodeDescription {
             BootstrapState::Bootstrapping { seen } => write_voters(out.u8(1), seen),
             BootstrapState::Member { cluster_id } => _ = out.u8(2).text(cluster_id),
         }
+
         write_voters(&mut out, &self.voters);
         out.u64(self.catalog_version).count(self.members.len());
         for (node, address) in &self.members {
@@ -52,7 +53,9 @@ impl NodeDescription {
     /// Ignores trailing bytes: the feature level is not known yet, so later versions can only append.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         let input = &mut Reader::new(bytes);
-        let (node, boot, directory) = (read_node(input)?, input.u64()?, input.array()?);
+        let node = read_node(input)?;
+        let boot = input.u64()?;
+        let directory = input.array()?;
         Ok(Self {
             node,
             boot,

@@ -76,6 +76,7 @@ fn requests_and_replies_round_trip() {
     ] {
         assert_eq!(Request::decode(&request.encode()), Ok(request));
     }
+
     for reply in [
         Reply::BootstrapState(BootstrapState::Empty { directory: [1; 16] }),
         Reply::BootstrapState(BootstrapState::Bootstrapping {
@@ -135,7 +136,8 @@ fn a_forwarded_command_that_decodes_can_be_encoded() {
 
 #[test]
 fn a_node_registers_only_itself_and_a_stranger_may_only_join() {
-    let (sender, other) = (NodeId(4), NodeId(2));
+    let sender = NodeId(4);
+    let other = NodeId(2);
     let propose = |command| {
         let origin = Origin { boot: 3, number: 4 };
         Request::Propose(Proposal { origin, command })
@@ -148,11 +150,19 @@ fn a_node_registers_only_itself_and_a_stranger_may_only_join() {
             levels: LevelRange::supported(),
         }))
     };
+
     let directory = [5; 16];
-    let (node, levels) = (other, None);
+    let node = other;
     for (request, of_stranger, of_member) in [
         (Request::Probe { peers: 7 }, true, true),
-        (Request::Join { directory, levels }, true, true),
+        (
+            Request::Join {
+                directory,
+                levels: None,
+            },
+            true,
+            true,
+        ),
         (register(sender), true, true),
         (register(other), false, false),
         (propose(Command::Admit { node, directory }), false, true),

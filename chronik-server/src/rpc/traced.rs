@@ -23,6 +23,7 @@ pub(super) async fn send_with_context<F: Future<Output = Result<Bytes, CallError
     let Some(context) = context.filter(|_| fits) else {
         return send(request, timeout).await;
     };
+
     let started = Instant::now();
     let prefixed = [&[MARKER][..], &context.encode()[..], &request[..]].concat();
     match send(prefixed.into(), timeout).await {
@@ -54,9 +55,10 @@ mod tests {
         let (context, _) = TraceContext::decode(&[7; TraceContext::ENCODED_BYTES]).unwrap();
         let executed = RefCell::new(Vec::new());
         let receive = |bytes: Bytes, _| {
-            let (found, request) = match is_older {
-                true => (None, &bytes[..]),
-                false => split_context(&bytes),
+            let (found, request) = if is_older {
+                (None, &bytes[..])
+            } else {
+                split_context(&bytes)
             };
             if let Err(error) = Request::decode(request) {
                 return ready(Err(CallError::Rejected(error.to_string())));
@@ -64,7 +66,9 @@ mod tests {
             executed.borrow_mut().push(found == Some(context));
             ready(outcome.clone())
         };
-        let (request, timeout) = (Request::Quorum.encode(), Duration::from_secs(1));
+
+        let request = Request::Quorum.encode();
+        let timeout = Duration::from_secs(1);
         let result = send_with_context(Some(context), request, timeout, receive).await;
         assert_eq!(result, outcome);
         executed.into_inner()

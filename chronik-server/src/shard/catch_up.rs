@@ -90,10 +90,12 @@ impl CatchUpThrottle {
         let Some(catalog) = replicas.catalog().cloned() else {
             return;
         };
+
         if replicas.shard().is_first() {
             self.throttle
                 .with(|throttle, now_ms| throttle.limit(now_ms, catalog.throttle));
         }
+
         let mut groups = std::mem::take(&mut self.throttled);
         if catalog.throttle.is_some() || !catalog.paused.is_empty() {
             groups.extend(
@@ -102,6 +104,7 @@ impl CatchUpThrottle {
                     .map(|(_, _, partition)| partition.group),
             );
         }
+
         for group in groups {
             let Some(replica) = replicas.visit_mut(group) else {
                 continue;
@@ -119,8 +122,9 @@ impl CatchUpThrottle {
 
     /// Queues a group that has held-back messages, unless its reassignment is paused.
     pub(crate) fn enqueue(&mut self, group: GroupUid, replicas: &ReplicaTable) {
-        let has_waiting = |replica: &Replica| replica.group().has_throttled_messages();
-        if replicas.get(group).is_some_and(has_waiting)
+        if replicas
+            .get(group)
+            .is_some_and(|replica| replica.group().has_throttled_messages())
             && !is_paused(group, replicas)
             && self.queued.insert(group)
         {

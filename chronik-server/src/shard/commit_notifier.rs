@@ -45,9 +45,10 @@ impl CommitNotifier {
                 .get(&group)
                 .is_some_and(|at| now - *at < RECENT_READ);
             // Any node may create a snapshot, and it uses only committed entries.
-            let deadline = match has_readers || replica.is_stateful() {
-                true => now + MAX_DELAY_WITH_READERS,
-                false => now + MAX_DELAY,
+            let deadline = if has_readers || replica.is_stateful() {
+                now + MAX_DELAY_WITH_READERS
+            } else {
+                now + MAX_DELAY
             };
             self.pending.insert(group, (deadline, committed));
             self.deadlines.insert((deadline, group));

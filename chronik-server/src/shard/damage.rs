@@ -78,6 +78,7 @@ impl DamagedReplicas {
         if !located.is_some_and(|damage| self.insert_local(group, damage)) {
             return false;
         }
+
         let name = replicas.name(group);
         let (topic, partition) = name.topic_partition().unzip();
         error!(
@@ -107,15 +108,16 @@ impl DamagedReplicas {
         if file.state == state {
             return;
         }
+
         let name = replicas.name(group).to_string();
         let path = file.damage.path.display();
         let summary = state.describe(&name);
-        match state.is_lost() {
-            true => {
-                error!(partition = %name, file = %path, "no replica has an intact copy: {summary}")
-            }
-            false => info!(partition = %name, file = %path, "still damaged: {summary}"),
+        if state.is_lost() {
+            error!(partition = %name, file = %path, "no replica has an intact copy: {summary}")
+        } else {
+            info!(partition = %name, file = %path, "still damaged: {summary}");
         }
+
         file.state = state;
     }
 
@@ -149,10 +151,16 @@ impl DamagedReplicas {
     fn insert_local(&mut self, group: GroupUid, damage: Damage) -> bool {
         let files = self.local.entry(group).or_default();
         let Some(known) = files.get_mut(&damage.file) else {
-            let state = RepairState::Repairing;
-            files.insert(damage.file, DamagedFile { damage, state });
+            files.insert(
+                damage.file,
+                DamagedFile {
+                    damage,
+                    state: RepairState::Repairing,
+                },
+            );
             return true;
         };
+
         if damage.last_index > known.damage.last_index {
             known.damage = damage;
         }

@@ -99,6 +99,7 @@ impl Elections {
         if !matches!(event, Event::Group(..)) {
             self.report(event, &actions, replicas);
         }
+
         for Action {
             group,
             command,
@@ -139,12 +140,13 @@ impl Elections {
             }
             _ => {}
         }
+
         if let Some((_, earlier)) = &mut self.unlogged {
-            let is_logged = |action: &&Action| {
+            earlier.extend(actions.iter().filter(|action| {
                 matches!(action.command, Command::ForgetLeader(_) | Command::StepDown)
-            };
-            earlier.extend(actions.iter().filter(is_logged));
+            }));
         }
+
         if let Some((event, actions)) = self.unlogged.take_if(|_| !self.scheduler.is_failing_over())
         {
             log_failover(event, &actions, replicas);
@@ -179,8 +181,10 @@ impl Elections {
             is_disk_full,
             counts_visits: true,
         };
-        let is_done = |_: &mut _| !self.scheduler.has_transferable_leadership(&host);
-        if let Some(reply) = self.handoff_reply.take_if(is_done) {
+        if let Some(reply) = self
+            .handoff_reply
+            .take_if(|_| !self.scheduler.has_transferable_leadership(&host))
+        {
             let _ = reply.send(());
         }
     }
@@ -188,9 +192,10 @@ impl Elections {
 
 impl Host for ElectionHost<'_> {
     fn replica(&self, group: GroupUid) -> Option<LocalReplica<'_>> {
-        let replica = match self.counts_visits {
-            true => self.replicas.visit(group, Visit::Scan),
-            false => self.replicas.get(group),
+        let replica = if self.counts_visits {
+            self.replicas.visit(group, Visit::Scan)
+        } else {
+            self.replicas.get(group)
         };
         replica.map(local_replica)
     }
@@ -232,6 +237,7 @@ fn log_failover(event: Event, actions: &[Action], replicas: &ReplicaTable) {
     };
     let electing = || affected(|command| matches!(command, Command::ForgetLeader(_)));
     let stepping_down = || affected(|command| command == Command::StepDown);
+
     match event {
         Event::NodeAlive { node, .. } => match electing() {
             Some(affected) => {
@@ -241,9 +247,10 @@ fn log_failover(event: Event, actions: &[Action], replicas: &ReplicaTable) {
             None => {}
         },
         Event::NodeSuspected { node, is_stalled } => {
-            let cause = match is_stalled {
-                true => "cannot write to its disk",
-                false => "is unreachable",
+            let cause = if is_stalled {
+                "cannot write to its disk"
+            } else {
+                "is unreachable"
             };
             match electing() {
                 Some(affected) => {
@@ -255,6 +262,7 @@ fn log_failover(event: Event, actions: &[Action], replicas: &ReplicaTable) {
         }
         _ => return,
     }
+
     if let Some(affected) = stepping_down() {
         warn!(
             affected,

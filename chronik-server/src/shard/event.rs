@@ -455,9 +455,10 @@ pub struct Bounds {
 impl Bounds {
     /// A consumer sees the records below this offset.
     pub fn visible_end(&self, read_committed: bool) -> i64 {
-        match read_committed {
-            true => self.last_stable_offset,
-            false => self.high_watermark,
+        if read_committed {
+            self.last_stable_offset
+        } else {
+            self.high_watermark
         }
     }
 }

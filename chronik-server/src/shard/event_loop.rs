@@ -113,6 +113,7 @@ impl Shard {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break None,
             }
+
             self.review_replicas();
             self.create_queued(CREATIONS_PER_CYCLE);
             self.tick_if_due();
@@ -121,6 +122,7 @@ impl Shard {
             self.commit_notifier.run(Instant::now(), &mut self.replicas);
             self.flush();
         };
+
         self.stop();
         if let Some(reply) = stop_reply {
             let _ = reply.send(());
@@ -141,6 +143,7 @@ impl Shard {
             stop_reply = self.dispatch(event);
             handled += 1;
         }
+
         self.flush();
         self.metrics.queue.record_depth(Queue::Shard, handled);
         let spent = started.elapsed();
@@ -159,13 +162,16 @@ impl Shard {
             self.after_drain(group);
             self.check_for_stall();
         }
+
         self.catch_up.release(&mut self.replicas, &mut self.peers);
         self.peers.flush();
         self.transactions.flush();
-        match self.settings.planted.is(Fault::ShardWaitsForDisk) {
-            true => self.log.submit_and_await_sync(),
-            false => self.log.submit(),
+        if self.settings.planted.is(Fault::ShardWaitsForDisk) {
+            self.log.submit_and_await_sync();
+        } else {
+            self.log.submit();
         }
+
         self.publisher.release(self.log.has_unsubmitted());
         // In reverse order: a task waiting for several acks awaits the first one first, so it wakes only once.
         self.acks.drain(..).rev().for_each(PendingAck::complete);
@@ -185,6 +191,7 @@ impl Shard {
             self.creations.next_group().map(|_| now),
             self.review.is_running().then_some(now),
         ];
+
         let next = deadlines
             .into_iter()
             .flatten()
@@ -246,7 +253,8 @@ impl Shard {
                 offset,
                 state,
             } => {
-                let (max_bytes, replicas) = (self.settings.max_batch_bytes, &mut self.replicas);
+                let max_bytes = self.settings.max_batch_bytes;
+                let replicas = &mut self.replicas;
                 maintenance::keep_state(
                     group,
                     epoch,
@@ -280,7 +288,8 @@ impl Shard {
                         .on_clean_offsets(from, reports, &self.replicas)
                 }
                 NodeUpdate::LeaderIneligible(is_ineligible) => {
-                    let (node, is_eligible) = (from, !is_ineligible);
+                    let node = from;
+                    let is_eligible = !is_ineligible;
                     self.step_elections(election::Event::NodeEligibility { node, is_eligible });
                 }
                 NodeUpdate::Damaged(groups) => {
@@ -314,7 +323,8 @@ impl Shard {
                 }
             }
             LogEvent::PassFinished(pass) => {
-                let (replicas, index) = (&mut self.replicas, self.log.index());
+                let replicas = &mut self.replicas;
+                let index = self.log.index();
                 self.compactor
                     .on_pass_finished(*pass, replicas, index, &self.damaged)
             }
@@ -406,14 +416,18 @@ impl Shard {
 
     /// Forgets the damage that is gone, and starts the next repair that is due.
     fn continue_repairs(&mut self) {
-        let (running, index) = (self.repairs.running(), self.log.index());
-        let intact = (self.damaged).clear_removed(running, &self.replicas, index, &self.metrics);
+        let running = self.repairs.running();
+        let index = self.log.index();
+        let intact = self
+            .damaged
+            .clear_removed(running, &self.replicas, index, &self.metrics);
         for group in &intact {
             self.replicas.mark_changed(*group);
         }
         if !intact.is_empty() {
             self.announce_eligibility();
         }
+
         let is_alive = |node| self.elections.liveness().is_alive(node);
         self.repairs
             .start_next(&self.replicas, &self.log, &self.damaged, is_alive);
@@ -424,7 +438,9 @@ impl Shard {
             // A snapshot must have every replica that its catalog assigns to this node.
             self.create_queued(usize::MAX);
         }
-        let (replicas, index) = (&self.replicas, self.log.index());
+
+        let replicas = &self.replicas;
+        let index = self.log.index();
         match query {
             Query::Describe { groups, reply } => {
                 _ = reply.send(reads::describe(&groups, replicas, index))
@@ -436,8 +452,10 @@ impl Shard {
                 max_bytes,
                 reply,
             } => {
-                let stored = |replica| repairs::stored_log(replica, first_index, max_bytes, index);
-                _ = reply.send(replicas.get(group).map(stored));
+                _ =
+                    reply.send(replicas.get(group).map(|replica| {
+                        repairs::stored_log(replica, first_index, max_bytes, index)
+                    }));
             }
             Query::Inspect { reply } => {
                 let has_slot =
@@ -488,12 +506,13 @@ impl Shard {
         let result = if bytes > max_bytes as usize {
             Err(AppendError::TooLarge { bytes, max_bytes })
         } else if !self.log.record_budget().admit_batch(bytes) {
-            match self.settings.planted.is(Fault::FullDiskAcked) {
-                true => Ok(Appended {
+            if self.settings.planted.is(Fault::FullDiskAcked) {
+                Ok(Appended {
                     base_offset: -1,
                     log_start_offset: 0,
-                }),
-                false => Err(AppendError::DiskFull),
+                })
+            } else {
+                Err(AppendError::DiskFull)
             }
         } else if let Some(partition) = self
             .replicas
@@ -514,7 +533,8 @@ impl Shard {
     }
 
     fn serve_read(&mut self, request: ReadRequest) {
-        let (replicas, index) = (&mut self.replicas, self.log.index());
+        let replicas = &mut self.replicas;
+        let index = self.log.index();
         match request {
             ReadRequest::Records(read, reply) => {
                 reads::read_records(*read, reply, replicas, index, &self.damaged, &self.metrics)
@@ -532,14 +552,18 @@ impl Shard {
         let Some(mut message) = self.peers.admit(group, message, &self.replicas) else {
             return;
         };
-        let (kind, from) = (message.get_msg_type(), ReplicaId(message.from).node());
+
+        let kind = message.get_msg_type();
+        let from = ReplicaId(message.from).node();
         if is_vote_request(kind) {
             self.step_group_election(group, GroupEvent::VoteRequested);
         }
+
         let replica = self
             .replicas
             .touch(group)
             .expect("an admitted message has a replica");
+
         // A session does not read its idle partitions, so this is what makes a follower ask its leader for the commit
         // index. It includes entries that a full disk rejects: that read times out, and sends the client to the leader.
         let has_entries = kind == MessageType::MsgAppend && !message.entries.is_empty();
@@ -548,10 +572,12 @@ impl Shard {
         {
             partition.mark_sessions();
         }
+
         let is_stale_candidate = replica.group().is_stale_candidate(&message);
         self.log
             .record_budget()
             .admit_append(replica.group(), &mut message);
+
         match replica.step(message) {
             Err(reason) => self
                 .peers
@@ -604,6 +630,7 @@ impl Shard {
         if now < self.ticker.next_deadline() {
             return;
         }
+
         self.check_for_stall();
         self.elections.publish_gauges();
         let liveness = self.elections.liveness();
@@ -613,6 +640,7 @@ impl Shard {
         for request in self.read_index.expire(Instant::now(), &self.replicas) {
             self.serve_read(request);
         }
+
         self.publish_health();
         self.poll_disk();
         let stats = self.log.writer().stats();
@@ -622,6 +650,7 @@ impl Shard {
         self.publish_metadata_state();
         self.publisher.renew_state(self.state_expiry());
         self.checkpointer.retry_if_failed(&self.log);
+
         if now >= self.checkpointer.next_deadline()
             && let Some(round) = self
                 .checkpointer
@@ -630,6 +659,7 @@ impl Shard {
             self.publisher.push(|| CatalogUpdate::Checkpoint(round));
             self.publisher.release(self.log.has_unsubmitted());
         }
+
         if now >= self.retention.next_deadline(self.log.is_disk_full()) {
             self.retention.run(now, &mut self.replicas, &mut self.log);
         }
@@ -637,10 +667,12 @@ impl Shard {
             self.compactor
                 .run(now, &mut self.replicas, &self.log, &self.damaged);
         }
+
         self.tiering
             .tick(now, &mut self.replicas, &mut self.log, &self.damaged);
         self.transactions
             .tick(now, &mut self.replicas, &self.metrics);
+
         if tick.reconcile {
             self.review.begin_round(&mut self.replicas);
             self.review_replicas();
@@ -654,6 +686,7 @@ impl Shard {
                     .update(&self.metrics, metadata.catalog());
             }
         }
+
         if tick.balance {
             self.step_elections(election::Event::BalanceLeaders);
         }
@@ -672,6 +705,7 @@ impl Shard {
         if !self.log.poll_disk() || !self.replicas.shard().is_first() {
             return;
         }
+
         if self.log.is_disk_full() {
             // It releases dead segments, and tells the WAL which entries may move.
             self.checkpointer.request();
@@ -681,6 +715,7 @@ impl Shard {
         } else {
             warn!("the disk has space again; accepting writes");
         }
+
         self.announce_eligibility();
     }
 
@@ -708,9 +743,11 @@ impl Shard {
         for group in recovered.collect::<Vec<_>>() {
             self.force_leadership_if_chosen(group);
         }
+
         if self.replicas.is_single_node() {
             return;
         }
+
         self.catch_up.apply_catalog(&mut self.replicas);
         let steps = membership::plan_changes(&self.unsettled, &self.replicas, &self.is_alive());
         for (group, changes) in steps {
@@ -732,6 +769,7 @@ impl Shard {
                 self.step_group_election(group, GroupEvent::Damaged { index });
             }
         }
+
         if self.elections.is_shutting_down() {
             self.step_elections(election::Event::ShuttingDown);
             self.complete_handoff_if_done();
@@ -743,6 +781,7 @@ impl Shard {
         let round = self.broadcaster.run_round(&self.replicas, is_ready);
         self.metadata
             .finish_reassignments(&round.reassigned, &mut self.replicas);
+
         if round.is_full {
             self.announce_eligibility();
             let offsets = self

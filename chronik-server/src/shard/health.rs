@@ -95,6 +95,7 @@ impl HealthMonitor {
         let unreachable =
             || describe_unreachable(replicas, |node| node == me.node() || is_alive(node));
         self.warn_if_leaderless(replicas, unreachable);
+
         let is_storage_failed =
             !log.is_disk_full() && log.sync_watch().waited() >= STORAGE_FAILED_AFTER;
         let not_ready = match self.readiness.missing(me, replicas) {
@@ -104,6 +105,7 @@ impl HealthMonitor {
             )),
             None => None,
         };
+
         let health = Health {
             not_ready: peers.unsupported().map(str::to_owned).or(not_ready),
             has_metadata_leader: replicas
@@ -122,6 +124,7 @@ impl HealthMonitor {
             self.leaderless_warning_due = None;
             return;
         }
+
         let now = Instant::now();
         if now >= *self.leaderless_warning_due.get_or_insert(now + WARN_AFTER) {
             self.leaderless_warning_due = Some(now + WARN_AGAIN_AFTER);
@@ -141,10 +144,12 @@ fn describe_unreachable(replicas: &ReplicaTable, is_alive: impl Fn(NodeId) -> bo
     if let Some(catalog) = replicas.catalog() {
         nodes.extend(catalog.nodes.keys().copied());
     }
+
     if let Some(metadata) = replicas.metadata() {
         let voters = metadata.group().members().voters;
         nodes.extend(voters.into_iter().map(|voter| ReplicaId(voter).node()));
     }
+
     nodes.retain(|node| !is_alive(*node));
     let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
     match nodes.as_slice() {

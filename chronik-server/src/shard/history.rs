@@ -68,6 +68,7 @@ impl History {
             }
             Some(_) => self.leaderless.remove(&group),
         };
+
         // A cause explains the resulting leader, so it is kept until there is one.
         if leader.is_some() {
             self.causes.remove(&group);
@@ -75,6 +76,7 @@ impl History {
         if self.changes.len() == MAX_CHANGES {
             self.changes.pop_front();
         }
+
         let change = Change {
             at_ms: clock::wall_ms(),
             group,
@@ -114,6 +116,7 @@ mod tests {
         history.record(GROUP, 8, None);
         history.record(GROUP, 8, Some(NodeId(2)));
         history.record(GROUP, 9, Some(NodeId(3)));
+
         let changes = history.changes();
         assert_eq!(changes.len(), 4);
         assert_eq!(changes[2].cause, Some(Cause::Suspected(NodeId(1))));

@@ -48,10 +48,12 @@ impl Inboxes {
         if let Some(inbox) = self.of_all(items.iter().map(&group_of)) {
             return send(inbox, items);
         }
+
         let mut parts: Vec<Vec<T>> = self.0.iter().map(|_| Vec::new()).collect();
         for item in items {
             parts[self.shard_of(group_of(&item))].push(item);
         }
+
         for (inbox, part) in self.0.iter().zip(parts) {
             if !part.is_empty() {
                 send(inbox, part);

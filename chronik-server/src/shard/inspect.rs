@@ -30,12 +30,14 @@ impl Inspection {
     pub(super) fn merge(mut self, other: Inspection) -> Inspection {
         self.groups.extend(other.groups);
         self.groups.sort_by_key(|view| view.group);
-        let (tier, more) = (&mut self.tier, other.tier);
+        let tier = &mut self.tier;
+        let more = other.tier;
         tier.remote_bytes += more.remote_bytes;
         tier.objects += more.objects;
         tier.backlog_bytes += more.backlog_bytes;
         tier.growth_bytes_per_second += more.growth_bytes_per_second;
         tier.lost_objects.extend(more.lost_objects);
+
         let failures = tier.failure.take().into_iter().chain(more.failure);
         tier.failure = failures.max_by_key(|(_, lasted)| *lasted);
         self
@@ -199,6 +201,7 @@ pub(crate) fn inspect(
             waits_for_slot: !has_free_slot && learners.is_empty(),
         }
     };
+
     let views = replicas.iter().map(|replica| {
         let is_reassigning =
             replica.assignment().reassignment().is_some() && replica.group().is_leader();
@@ -236,9 +239,12 @@ pub(crate) fn plan_transfer(
         return Err(TransferError::NotLeader(view.leader));
     }
     if let Some(expected) = transfer.expected_term.filter(|term| *term != view.term) {
-        let current = view.term;
-        return Err(TransferError::Stale { current, expected });
+        return Err(TransferError::Stale {
+            current: view.term,
+            expected,
+        });
     }
+
     // Between two damaged replicas the operator chooses.
     let is_worse = |node: NodeId| {
         damaged.is_damaged_on(node, transfer.group) && damaged.local(transfer.group).is_none()
@@ -264,6 +270,7 @@ pub(crate) fn plan_transfer(
     if !is_alive(node) {
         return Err(TransferError::Unreachable(node));
     }
+
     // The lag of a voter that has not responded yet is only a lower bound, so the match index decides.
     let entries = view.last.saturating_sub(to.matched);
     if entries > MAX_TRANSFER_LAG {
@@ -272,6 +279,7 @@ pub(crate) fn plan_transfer(
     if !transfer.is_dry_run && replica.group().check_transfer(to.replica.0).is_err() {
         return Err(TransferError::InProgress);
     }
+
     let plan = Transferring {
         to: node,
         term: view.term,
@@ -297,6 +305,7 @@ fn view(replica: &Replica, now: Instant) -> GroupView {
         () if members.learners.contains(&me) => Role::Learner,
         () => Role::Absent,
     };
+
     let last = group.last_index();
     let peers = group.peers().into_iter();
     let progress = peers.map(|peer| {
@@ -309,12 +318,14 @@ fn view(replica: &Replica, now: Instant) -> GroupView {
             lag_entries: lag.entries,
             lag: lag.age,
             is_active: peer.is_active,
-            is_in_sync: match replica.assignment().observers().contains(&lag.node) {
-                true => replica.status().is_in_sync(lag.node),
-                false => group.is_in_sync(peer.replica),
+            is_in_sync: if replica.assignment().observers().contains(&lag.node) {
+                replica.status().is_in_sync(lag.node)
+            } else {
+                group.is_in_sync(peer.replica)
             },
         }
     });
+
     let ids = |replicas: &[u64]| replicas.iter().map(|id| ReplicaId(*id)).collect();
     GroupView {
         group: group.uid(),

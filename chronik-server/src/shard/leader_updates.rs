@@ -126,16 +126,19 @@ impl UpdateBroadcaster {
             }
             _ => None,
         };
+
         let key = (slot_of(group), group);
         if self.current.get(&key) == update.as_ref() {
             return;
         }
+
         self.reassigning.remove(&group);
         let Some(update) = update else {
             self.current.remove(&key);
             self.unsent.remove(&group);
             return;
         };
+
         if !update.voters.is_empty() {
             self.reassigning.insert(group);
         }
@@ -148,18 +151,22 @@ impl UpdateBroadcaster {
         let Some(catalog) = replicas.catalog().filter(|_| !replicas.is_single_node()) else {
             return Round::default();
         };
+
         self.rounds += 1;
         let has_digests = catalog.feature_level >= Feature::Hibernation.level();
         if has_digests && !is_ready && self.rounds.is_multiple_of(STARTING_EVERY) {
             self.send(NodeUpdate::Starting);
         }
+
         let is_full = self.rounds.is_multiple_of(FULL_ROUND_EVERY);
         if is_full {
-            match std::mem::take(&mut self.is_any_node_starting) || !has_digests {
-                true => self.unsent.extend(self.current.keys().map(|key| key.1)),
-                false => self.unsent.extend(&self.reassigning),
+            if std::mem::take(&mut self.is_any_node_starting) || !has_digests {
+                self.unsent.extend(self.current.keys().map(|key| key.1))
+            } else {
+                self.unsent.extend(&self.reassigning)
             }
         }
+
         let current = |group: &GroupUid| self.current.get(&(slot_of(*group), *group));
         if !self.unsent.is_empty()
             && let Ok(permit) = self.updates.try_reserve()
@@ -168,6 +175,7 @@ impl UpdateBroadcaster {
             let updates = unsent.iter().filter_map(current).cloned();
             permit.send(NodeUpdate::LeaderAndIsr(updates.collect()));
         }
+
         let reassigning = self.reassigning.iter().filter_map(current);
         let reassigned = reassigning.filter(|update| update.completed_reassignment != 0);
         Round {
@@ -214,7 +222,8 @@ impl UpdateBroadcaster {
 }
 
 fn leader_and_isr(replica: &Replica, catalog: &Catalog, damaged: &DamagedReplicas) -> LeaderAndIsr {
-    let (group, assignment) = (replica.group(), replica.assignment());
+    let group = replica.group();
+    let assignment = replica.assignment();
     let members = group.members();
     // A wiped node is in the ISR only once its new replica is a voter and the old one is not, whatever the old one
     // held: while both are voters, one more node failure can lose the group.
@@ -225,6 +234,7 @@ fn leader_and_isr(replica: &Replica, catalog: &Catalog, damaged: &DamagedReplica
             && group.is_in_sync(current)
             && !damaged.is_damaged_on(*node, group.uid())
     };
+
     // A departing replica stays in the ISR while it keeps up and votes, in a joint configuration too.
     let is_still_in_sync = |node: &NodeId| {
         let current = assignment.replica_on(*node, catalog).0;
@@ -232,6 +242,7 @@ fn leader_and_isr(replica: &Replica, catalog: &Catalog, damaged: &DamagedReplica
             && group.is_in_sync(current)
             && !damaged.is_damaged_on(*node, group.uid())
     };
+
     let staying = assignment.nodes().iter().filter(|node| !is_in_sync(node));
     let departing = assignment
         .removing()
@@ -239,6 +250,7 @@ fn leader_and_isr(replica: &Replica, catalog: &Catalog, damaged: &DamagedReplica
         .filter(|node| !is_still_in_sync(node));
     let reassignment = assignment.reassignment();
     let voters = members.voters.iter().chain(&members.voters_outgoing);
+
     LeaderAndIsr {
         group: group.uid(),
         epoch: replica.epoch(),

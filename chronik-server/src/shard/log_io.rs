@@ -169,11 +169,13 @@ impl LogIo {
         start: chronik_wal::Trim,
         following: Vec<Record>,
     ) {
-        let created_at = match following.is_empty() {
-            true => start,
+        let created_at = if following.is_empty() {
+            start
+        } else {
             // The following records define where the log begins.
-            false => chronik_wal::Trim::default(),
+            chronik_wal::Trim::default()
         };
+
         let created = Record {
             index: created_at.index,
             term: created_at.term,
@@ -226,6 +228,7 @@ impl LogIo {
             max_ts: -1,
             ..entry_record(group, entry)
         };
+
         let term = Record::new(Kind::HardState, group.0, hard_state.encode());
         let commit = metadata_commit_record(replicas);
         self.queue(
@@ -246,6 +249,7 @@ impl LogIo {
         if replica.is_stateful() {
             self.shared.state_log.record(&persist.entries);
         }
+
         let mut records = Vec::with_capacity(persist.entries.len() + 2);
         let mut installed = None;
         if let Some(install) = &persist.install {
@@ -260,6 +264,7 @@ impl LogIo {
                 partition.cache_mut().clear();
             }
         }
+
         if let Some(hard_state) = persist.hard_state {
             records.push(Record::new(Kind::HardState, group.0, hard_state.encode()));
         }
@@ -274,13 +279,14 @@ impl LogIo {
                     .map(|entry| entry_record(group, entry)),
             ),
         }
+
         let batches = records.iter().filter(|it| it.record_count > 0).count();
-        (self
-            .metrics
+        self.metrics
             .shard
             .batches
-            .at(ShardNumber(self.shard.number())))
-        .add(batches as u64);
+            .at(ShardNumber(self.shard.number()))
+            .add(batches as u64);
+
         let token = Token::Ready {
             of: replica.key(),
             number: persist.number,
@@ -352,10 +358,12 @@ impl LogIo {
         if self.tasks.is_empty() {
             return;
         }
+
         self.held_by = self.held_by.filter(|round| self.shared.holds(*round));
         if self.held_by.is_some() {
             return;
         }
+
         let count = self.tasks.len();
         self.shared.sync_watch.on_submitting(count);
         match self.writer.submit(std::mem::take(&mut self.tasks)) {
@@ -393,6 +401,7 @@ impl LogIo {
         {
             return None;
         }
+
         if let Token::Ready {
             of,
             installed: Some(installed),
@@ -403,12 +412,14 @@ impl LogIo {
             let latency = &self.metrics.raft.snapshot_apply_latency;
             latency.observe(installed.since.elapsed());
         }
+
         for (group, row) in task.rows {
             // A group may have been destroyed while its entries were being written.
             if replicas.contains(GroupUid(group)) {
                 self.index.insert(group, row);
             }
         }
+
         match task.token {
             Token::Ready { of, number, .. } => return Some((of.group, number)),
             // Only now do readers and recovery agree on the trim.
@@ -424,6 +435,7 @@ impl LogIo {
             }
             Token::Unawaited(_) => {}
         }
+
         None
     }
 
@@ -468,14 +480,13 @@ impl LogIo {
         self.shared.contribute_final(states, self.has_unsubmitted());
         // Closing waits for the log's thread, which may be blocked on a full inbox, so keep draining it.
         let closing = Arc::into_inner(self.writer).map(|writer| {
-            let (shared, thread) = (
-                self.shared.clone(),
-                std::thread::Builder::new().name("wal-close".to_owned()),
-            );
+            let shared = self.shared.clone();
+            let thread = std::thread::Builder::new().name("wal-close".to_owned());
             thread
                 .spawn(move || shared.close(writer))
                 .expect("a thread can be started")
         });
+
         let mut readies = Vec::new();
         loop {
             let is_closed =
@@ -527,12 +538,14 @@ fn push_partition_entries(
     records: &mut Vec<Record>,
 ) {
     let group = partition.core().group();
-    let (uid, planted) = (group.uid(), group.planted());
+    let uid = group.uid();
+    let planted = group.planted();
     if let Some(first) = entries.first()
         && !planted.is(Fault::ReplacedRecordsKept)
     {
         partition.cache_mut().truncate_from(first.index);
     }
+
     let mut next_offset = match entries.iter().find_map(batches_of) {
         Some(bytes) => header_of(bytes).base_offset,
         None => partition.log().end_offset(),
@@ -542,6 +555,7 @@ fn push_partition_entries(
         if let Some(header) = &header {
             cache.insert(partition, &entry, header);
         }
+
         let mut record = entry_record(uid, entry);
         match header {
             Some(header) => {
@@ -555,6 +569,7 @@ fn push_partition_entries(
                 record.max_ts = -1;
             }
         }
+
         records.push(record);
     }
 }
@@ -577,9 +592,10 @@ fn entry_record(group: GroupUid, entry: Entry) -> Record {
     let mut record = Record::new(Kind::Entry, group.0, Bytes::new());
     record.term = entry.term;
     record.index = entry.index;
-    record.flags = match changes_members(&entry) {
-        true => CHANGES_MEMBERS,
-        false => 0,
+    record.flags = if changes_members(&entry) {
+        CHANGES_MEMBERS
+    } else {
+        0
     };
     record.body = entry.data;
     record

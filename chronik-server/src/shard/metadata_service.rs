@@ -160,12 +160,14 @@ impl MetadataService {
         if is_disk_full && grows {
             return Err(ProposeError::DiskFull);
         }
+
         let replica = replicas
             .get_mut(GroupUid::META)
             .ok_or(ProposeError::NotLeader(None))?;
         if let Some(metadata) = replica.metadata().filter(|it| it.group().is_leader()) {
             check_upgrade(metadata, &proposal.command)?;
         }
+
         if replica.group_mut().propose([proposal.encode()]).is_err() {
             return Err(ProposeError::NotLeader(replica.leader()));
         }
@@ -224,6 +226,7 @@ impl MetadataService {
         else {
             return;
         };
+
         let finished = metadata
             .catalog()
             .reassigning()
@@ -236,6 +239,7 @@ impl MetadataService {
                         reassigned_at: partition.reassigned_at,
                     })
             });
+
         for command in finished.collect::<Vec<_>>() {
             // If this fails, the next metadata leader receives the update again.
             self.propose_unawaited(command, replicas);
@@ -252,6 +256,7 @@ impl MetadataService {
         if origin.boot != self.boot {
             return None;
         }
+
         let caller = self.callers.remove(&origin.number)?;
         let groups: Vec<GroupUid> = match &outcome {
             Outcome::Topics(topics) => topics.iter().flat_map(created_groups).collect(),
@@ -261,6 +266,7 @@ impl MetadataService {
             let _ = caller.reply.send(outcome);
             return None;
         }
+
         let phases = &self.metrics.catalog.topic_creation;
         phases
             .at(TopicPhase::Commit)
@@ -286,12 +292,14 @@ impl MetadataService {
                     .get(*group)
                     .is_some_and(|replica| !has_usable_leader(replica))
         };
+
         let leaderless: BTreeSet<GroupUid> = creation
             .groups
             .iter()
             .copied()
             .filter(is_leaderless)
             .collect();
+
         if !leaderless.is_empty() {
             self.creations.push(PendingCreation {
                 leaderless,
@@ -415,6 +423,7 @@ impl MetadataService {
             let Some(status) = self.statuses.get(&group).cloned() else {
                 continue;
             };
+
             // A leader from before the partition's recovery has a log that is discarded.
             let catalog = replicas.catalog();
             let forced = catalog.and_then(|catalog| catalog.recoveries.forced_leader(group));
@@ -428,12 +437,14 @@ impl MetadataService {
                 }
                 continue;
             }
+
             if let Some(me) = self.identity() {
                 readiness.on_leader_update(me, group, &update.voters);
             }
             if update.epoch < known.epoch {
                 continue;
             }
+
             if !replicas.contains(group) {
                 status.publish(update.epoch, Some(from));
                 if known.node != Some(from) {
@@ -441,6 +452,7 @@ impl MetadataService {
                 }
                 self.stop_waiting_for_leader(group);
             }
+
             status.set_lagging(&update.lagging);
         }
     }
@@ -472,7 +484,9 @@ impl MetadataService {
 
 impl TopicCreation {
     fn is_awaited(&self) -> bool {
-        (self.response.as_ref()).is_some_and(|(caller, _)| !caller.reply.is_closed())
+        self.response
+            .as_ref()
+            .is_some_and(|(caller, _)| !caller.reply.is_closed())
     }
 }
 
@@ -502,10 +516,12 @@ pub(super) fn check_upgrade(
     let Command::FinalizeUpgrade { level, nodes } = command else {
         return Ok(());
     };
+
     // An unapplied entry may admit a node. The proposer tries again.
     if leader.applied() < leader.group().last_index() {
         return Err(ProposeError::NotLeader(None));
     }
+
     match leader.catalog().upgrade_blockers(*level, nodes).first() {
         Some(blocker) => Err(ProposeError::UpgradeBlocked(blocker.to_string())),
         None => Ok(()),
@@ -514,9 +530,10 @@ pub(super) fn check_upgrade(
 
 /// Whether clients could be sent to a leader of this group, which may be this node.
 fn has_usable_leader(replica: &Replica) -> bool {
-    match replica.group().is_leader() {
-        true => replica.group().is_serving(),
-        false => replica.leader().is_some(),
+    if replica.group().is_leader() {
+        replica.group().is_serving()
+    } else {
+        replica.leader().is_some()
     }
 }
 

@@ -68,7 +68,9 @@ impl OfflineLog {
         let mut replay = Replay::default();
         let wal = chronik_wal::open_read_only(options, &mut replay)?;
         let mut names = BTreeMap::new();
-        let (mut replicas, mut undecodable) = (Vec::new(), Vec::new());
+        let mut replicas = Vec::new();
+        let mut undecodable = Vec::new();
+
         // The metadata group has the lowest uid, so the names are known before the first partition.
         for group in &wal.groups {
             let uid = GroupUid(group.uid);
@@ -81,6 +83,7 @@ impl OfflineLog {
                 let number = ReplicaCreation::decode(&group.create)?.partition as usize;
                 Ok(OfflineReplica::new(name.clone(), number, state))
             };
+
             match rebuild() {
                 Ok(replica) => replicas.push(replica),
                 Err(source) => undecodable.push(Undecodable {
@@ -89,11 +92,13 @@ impl OfflineLog {
                 }),
             }
         }
+
         replicas.sort_by(|left, right| {
             left.name
                 .topic_partition()
                 .cmp(&right.name.topic_partition())
         });
+
         Ok(OfflineLog {
             wal,
             replicas,
@@ -107,14 +112,17 @@ impl OfflineLog {
         replica: &OfflineReplica,
         visit: &mut impl FnMut(Found<'_>) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
-        let (group, Range { start, end }) = (replica.group(), replica.offsets.clone());
+        let group = replica.group();
+        let Range { start, end } = replica.offsets.clone();
         let gap = |from: i64, to: i64, cause: Option<String>| {
             Found::Gap(Gap {
                 offsets: from.max(start)..to,
                 cause: cause.unwrap_or_else(|| MISSING.to_owned()),
             })
         };
-        let (mut next_index, mut next_offset) = (group.trim().index + 1, start);
+
+        let mut next_index = group.trim().index + 1;
+        let mut next_offset = start;
         let mut cause = None;
         for entry in self.wal.entries(group.uid().0) {
             let checked = entry.map_err(|error: ReadError| error.to_string());
@@ -128,10 +136,12 @@ impl OfflineLog {
                     continue;
                 }
             };
-            let (row, cause) = (entry.row, cause.take());
+            let row = entry.row;
+            let cause = cause.take();
             if row.index > next_index {
                 visit(gap(next_offset, row.base_offset as i64, cause))?;
             }
+
             (next_index, next_offset) = (row.index + 1, row.next_offset() as i64);
             visit(Found::Entry(entry.bytes.len()))?;
             match replica.read_records(entry, visit) {
@@ -143,6 +153,7 @@ impl OfflineLog {
                 ))?,
             }
         }
+
         if next_index <= group.last_index() {
             visit(gap(next_offset, end, cause))?;
         }
@@ -158,7 +169,8 @@ impl OfflineReplica {
         let (offsets, high_watermark) = match &state {
             State::Metadata(_) => (0..0, 0),
             State::Partition(replica) => {
-                let (group, mut log) = (replica.core().group(), replica.log().clone());
+                let group = replica.core().group();
+                let mut log = replica.log().clone();
                 // What the only member has on its disk is on a majority.
                 if group.is_sole_member() {
                     log.committed(group.last_index());
@@ -193,12 +205,15 @@ impl OfflineReplica {
         let (State::Partition(_), Some(batches)) = (&self.state, batches_of(&entry)) else {
             return Ok(ControlFlow::Continue(()));
         };
+
         for batch in batch::each(batches) {
             let (header, batch) = batch?;
-            let (declared, computed) = (header.crc, batch::checksum(batch));
+            let declared = header.crc;
+            let computed = batch::checksum(batch);
             if declared != computed {
                 return Err(BatchError::Checksum { declared, computed }.into());
             }
+
             let data = decompress_records(batch, LARGE_BATCH_BYTES)?;
             for record in chronik_records::records(&header, &data) {
                 let record = record?;
@@ -210,6 +225,7 @@ impl OfflineReplica {
                 }
             }
         }
+
         Ok(ControlFlow::Continue(()))
     }
 }
@@ -241,6 +257,7 @@ pub(super) fn partition_names(
         }
         catalog.apply(command);
     }
+
     topics.extend(catalog.topics);
     let names = topics.values().flat_map(|topic| {
         let partitions = topic.partitions.iter().enumerate();

@@ -61,8 +61,10 @@ impl PeerIo {
     /// Passes a message to the transport; if that rejects it, the loss is reported to Raft. Returns the bytes sent to
     /// catch up a replica that a reassignment adds, and 0 for any other message.
     pub(crate) fn send(&mut self, replica: &mut Replica, message: Message) -> u64 {
-        let (to, kind) = (message.to, message.get_msg_type());
+        let to = message.to;
+        let kind = message.get_msg_type();
         let node = ReplicaId(to).node();
+
         // All appends, including empty ones, share a lane to stay in order: one that overtakes another is rejected and
         // costs a round trip.
         let lane = match kind {
@@ -78,9 +80,14 @@ impl PeerIo {
         } else {
             0
         };
+
         if assignment.observers().contains(&node) {
-            (self.metrics.zone.observer_bytes).add(payload_bytes(&message));
+            self.metrics
+                .zone
+                .observer_bytes
+                .add(payload_bytes(&message));
         }
+
         let group = replica.uid().0;
         let is_sent = self
             .peers
@@ -91,6 +98,7 @@ impl PeerIo {
         } else if !is_sent && replica.group().is_leader() {
             replica.group_mut().report_unreachable(to);
         }
+
         if is_sent { catch_up_bytes } else { 0 }
     }
 
@@ -130,6 +138,7 @@ impl PeerIo {
             self.hold_early_message(group, message);
             return None;
         };
+
         let sender = ReplicaId(message.from);
         let is_refused = replicas.catalog().is_some_and(|catalog| {
             // The replicas that a recovery discarded may still elect a leader among themselves.
@@ -143,6 +152,7 @@ impl PeerIo {
                 None => false,
             }
         });
+
         if is_refused {
             self.record_invalid(sender.node(), group, InvalidMessage::NotMember, replicas);
             return None;
@@ -179,10 +189,12 @@ impl PeerIo {
             self.unsupported = Some((text, now));
             return;
         }
+
         if self.logged_at.is_none_or(|at| now - at >= LOG_INTERVAL) {
             self.logged_at = Some(now);
             warn!(%from, partition = %replicas.name(group), "dropped an invalid Raft message: {reason}");
         }
+
         if matches!(reason, InvalidMessage::CommitBeyondLog { .. }) {
             self.lost_entries = Some((
                 LostEntries {
@@ -211,6 +223,7 @@ impl PeerIo {
         while let Some((_, key)) = expiries.pop_front_if(|(expiry, _)| *expiry <= now) {
             self.early_messages.remove(&key);
         }
+
         let is_first =
             is_vote_request(message.get_msg_type()) || announces_initial_leader(&message);
         if is_first && expiries.len() < MAX_EARLY_MESSAGES {

@@ -106,9 +106,11 @@ impl ReadIndexQueue {
             ReadRequest::DeleteRecords(group, ..) if is_unconfirmed(*group) => vec![*group],
             _ => Vec::new(),
         };
+
         if groups.is_empty() {
             return Some(request);
         }
+
         let id = self.next_id;
         self.next_id += 1;
         for group in &groups {
@@ -122,6 +124,7 @@ impl ReadIndexQueue {
                 }
             }
         }
+
         let waiting = Waiting {
             request,
             unconfirmed: groups.len(),
@@ -144,6 +147,7 @@ impl ReadIndexQueue {
                 return self.waiting.remove(&id).map(|waiting| waiting.request);
             }
         }
+
         None
     }
 
@@ -179,6 +183,7 @@ fn may_be_stale(replica: &Replica, offset: i64, read_committed: bool) -> bool {
     let Some(partition) = replica.partition() else {
         return false;
     };
+
     let group = replica.group();
     let is_at_end = || match read_committed {
         // An observer may lag, and its leader is far away: it asks only before it calls an offset out of range.
@@ -186,6 +191,7 @@ fn may_be_stale(replica: &Replica, offset: i64, read_committed: bool) -> bool {
         true => offset >= partition.core().last_stable_offset(),
         false => offset >= partition.log().high_watermark(),
     };
+
     group.awaits_confirmation()
         || (!group.is_serving()
             && replica.leader().is_some()

@@ -79,10 +79,13 @@ impl Readiness {
         let Some(led_at) = self.pending.get_mut(&group) else {
             return;
         };
+
         *led_at = Instant::now();
-        let is_old =
-            |voter: &ReplicaId| voter.node() == me.node() && voter.incarnation() < me.incarnation();
-        if !voters.is_empty() && !voters.iter().any(is_old) {
+        if !voters.is_empty()
+            && !voters
+                .iter()
+                .any(|voter| voter.node() == me.node() && voter.incarnation() < me.incarnation())
+        {
             self.without_old_voter.insert(group);
         }
     }
@@ -100,10 +103,10 @@ impl Readiness {
         if self.metadata_current_since.is_none() {
             return group == GroupUid::META && self.check_all(me, replicas);
         }
-        let is_done = |replica: &Replica| {
+
+        if replicas.get(group).is_some_and(|replica| {
             replica.assignment().reassignment().is_none() && is_caught_up_voter(me, replica)
-        };
-        if replicas.get(group).is_some_and(is_done) {
+        }) {
             self.pending.remove(&group);
         }
         self.pending.is_empty() && self.check_all(me, replicas)
@@ -127,12 +130,14 @@ impl Readiness {
             self.metadata_current_since = None;
             return false;
         }
+
         let now = Instant::now();
         let current_since = *self.metadata_current_since.get_or_insert(now);
         let reassigned = self.may_have_old_voter(me, replicas);
         for group in &reassigned {
             self.pending.entry(*group).or_insert(now);
         }
+
         self.pending.retain(|group, led_at| {
             let Some(replica) = replicas.visit(*group, Visit::Maintenance) else {
                 return reassigned.contains(group);
@@ -143,13 +148,15 @@ impl Readiness {
             }
             reassigned.contains(group) || !is_caught_up_voter(me, replica)
         });
-        let stays_leaderless =
-            |led_at: &Instant| now - current_since.max(*led_at) >= self.leaderless_timeout;
-        self.is_ready = self.pending.values().all(stays_leaderless);
+        self.is_ready = self
+            .pending
+            .values()
+            .all(|led_at| now - current_since.max(*led_at) >= self.leaderless_timeout);
         if self.is_ready {
             self.pending = FxHashMap::default();
             self.without_old_voter = FxHashSet::default();
         }
+
         self.is_ready
     }
 
@@ -202,8 +209,11 @@ fn missing_in_metadata(
     replicas: &ReplicaTable,
 ) -> Option<&'static str> {
     let Some(meta) = replicas.metadata() else {
-        return (replicas.metadata_state()).map_or(Some(NOT_JOINED), |state| state.missing);
+        return replicas
+            .metadata_state()
+            .map_or(Some(NOT_JOINED), |state| state.missing);
     };
+
     let registered = meta.catalog().nodes.get(&me.node());
     let is_own = |node: &Node| {
         node.incarnation == me.incarnation()
@@ -224,7 +234,8 @@ fn missing_in_metadata(
 
 /// A replica that a reassignment adds or removes need not catch up: the reassignment may be throttled or paused.
 fn is_caught_up_voter(me: ReplicaId, replica: &Replica) -> bool {
-    let (node, assignment) = (me.node(), replica.assignment());
+    let node = me.node();
+    let assignment = replica.assignment();
     let is_assigned = assignment.nodes().contains(&node) && !assignment.adding().contains(&node);
     !is_assigned || (replica.group().is_caught_up() && is_voter(replica.group()))
 }

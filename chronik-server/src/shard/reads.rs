@@ -60,8 +60,9 @@ pub(crate) fn read_records(
         read_partition(request, partition, &mut budget, replicas, index, metrics)
     };
     let results: Vec<_> = read.partitions.iter().map(read_one).collect();
-    (metrics.fetch.partitions_visited).add(results.len() as u64);
+    metrics.fetch.partitions_visited.add(results.len() as u64);
     read.record_in_session();
+
     if let Some((session, number)) = read.session.as_ref().zip(read.read_number) {
         for request in &read.partitions {
             if let Some(partition) = replicas.partition_mut(request.group) {
@@ -69,6 +70,7 @@ pub(crate) fn read_records(
             }
         }
     }
+
     if let Some(waiter) = read.waiter {
         let bytes = read.max_bytes - budget.bytes;
         if results.iter().any(Result::is_err) || waiter.has_enough(bytes as u64) {
@@ -81,6 +83,7 @@ pub(crate) fn read_records(
             }
         }
     }
+
     let _ = reply.send(results);
 }
 
@@ -111,6 +114,7 @@ pub(crate) fn limit_response(results: &mut [Result<Found, ReadError>], max_bytes
             Data::Remote(_) => {}
         }
     }
+
     max_bytes - budget.bytes
 }
 
@@ -122,11 +126,14 @@ pub(crate) fn find_offset(find: Find, replicas: &ReplicaTable, index: &Index) {
         Source::Leader,
         false,
     );
+
     let position = partition.and_then(|partition| {
-        let (bounds, log) = (partition.bounds(), partition.log());
+        let bounds = partition.bounds();
+        let log = partition.log();
         // Entries below the log start offset may still be on this disk, but must not be read.
         let start = |from: i64| from.max(log.start_offset()) as u64;
         let remote = |from: i64| find_remote(partition, start(from) as i64, replicas);
+
         Ok(match find.query {
             OffsetQuery::Bounds | OffsetQuery::End => Position::Bounds(bounds),
             OffsetQuery::Timestamp { from, timestamp } => {
@@ -161,8 +168,10 @@ pub(crate) fn describe(
 }
 
 pub(crate) fn locate(positions: &[(GroupUid, u64)], index: &Index) -> Vec<Plan> {
-    let plan = |(group, offset): &(GroupUid, u64)| index.plan_first(group.0, From::Offset(*offset));
-    positions.iter().map(plan).collect()
+    positions
+        .iter()
+        .map(|(group, offset)| index.plan_first(group.0, From::Offset(*offset)))
+        .collect()
 }
 
 pub(crate) fn describe_quorum(replicas: &ReplicaTable) -> Option<Quorum> {
@@ -172,11 +181,13 @@ pub(crate) fn describe_quorum(replicas: &ReplicaTable) -> Option<Quorum> {
     let member = |peer: Peer| QuorumMember {
         node: ReplicaId(peer.replica).node(),
         is_voter: members.is_voter(peer.replica),
-        matched: match peer.replica == group.replica() {
-            true => group.last_index(),
-            false => peer.matched,
+        matched: if peer.replica == group.replica() {
+            group.last_index()
+        } else {
+            peer.matched
         },
     };
+
     // While a new replica of a node takes over, the old one still votes: to clients both are that node.
     let mut members_by_node = BTreeMap::<NodeId, QuorumMember>::new();
     for member in group.peers().into_iter().map(member) {
@@ -184,6 +195,7 @@ pub(crate) fn describe_quorum(replicas: &ReplicaTable) -> Option<Quorum> {
         known.is_voter |= member.is_voter;
         known.matched = known.matched.max(member.matched);
     }
+
     is_confirmed_leader(replica).then(|| Quorum {
         leader: ReplicaId(group.replica()).node(),
         epoch: replica.epoch(),
@@ -228,10 +240,10 @@ pub(crate) fn find_partition(
 ) -> Result<&PartitionReplica, GroupError> {
     let replica = replicas.get(group).ok_or(GroupError::Unknown)?;
     let partition = replica.partition().ok_or(GroupError::Unknown)?;
-    match source == Source::Leader && !is_confirmed_leader(replica) {
-        true => Err(GroupError::NotLeader(replica.leader_hint())),
-        false => Ok(partition),
+    if source == Source::Leader && !is_confirmed_leader(replica) {
+        return Err(GroupError::NotLeader(replica.leader_hint()));
     }
+    Ok(partition)
 }
 
 fn is_confirmed_leader(replica: &Replica) -> bool {
@@ -246,10 +258,12 @@ fn read_partition(
     index: &Index,
     metrics: &Metrics,
 ) -> Result<Found, ReadError> {
-    let (bounds, offset) = (partition.bounds(), request.offset);
+    let bounds = partition.bounds();
+    let offset = request.offset;
     if offset < bounds.start_offset || offset > bounds.end_offset {
         return Err(ReadError::OutOfRange(bounds));
     }
+
     let end = bounds.visible_end(read_committed);
     let nothing = Found {
         bounds,
@@ -259,10 +273,12 @@ fn read_partition(
     if offset >= end {
         return Ok(nothing);
     }
+
     let aborted = || {
         let aborted = partition.log().transactions().aborted();
         (read_committed && !aborted.is_empty()).then(|| aborted.clone())
     };
+
     // Not charged to the budget, or a download that stalls would keep local partitions from being read.
     if let Some(remote) = find_remote(partition, offset, replicas)? {
         let planted = partition.core().group().planted();
@@ -272,10 +288,12 @@ fn read_partition(
             aborted: aborted().filter(|_| !planted.is(Fault::AbortedLeftOut)),
         });
     }
+
     let max_bytes = request.max_bytes.min(budget.bytes);
     if max_bytes == 0 && !budget.is_empty {
         return Ok(nothing);
     }
+
     let cache = partition.cache();
     let data = if let Some(batches) = cache.read(offset, end, max_bytes, budget.is_empty) {
         metrics.fetch.cache_hits.increment();
@@ -287,6 +305,7 @@ fn read_partition(
         budget.spend(max_bytes.max(1));
         Data::Stored(index.plan(request.group.0, From::Offset(offset as u64), max_bytes))
     };
+
     Ok(Found {
         bounds,
         data,
@@ -304,6 +323,7 @@ fn find_remote(
     if lines.is_empty() {
         return Ok(None);
     }
+
     let group = partition.core().group().uid();
     let location = replicas
         .get(group)
@@ -328,6 +348,7 @@ fn check_readable(
     if source == Source::Own {
         return Ok(partition);
     }
+
     let group = replica.group();
     // An observer that is cut off serves what it knows to be committed: its readers cannot reach the leader either.
     let is_cut_off = replica.is_observer() && replica.leader().is_none() && group.last_index() > 0;
@@ -341,10 +362,12 @@ fn check_readable(
     if group.awaits_confirmation() || (source == Source::Leader && !group.is_serving()) {
         return Err(ReadError::NotReady);
     }
+
     // After a restart the stored commit index may be below a high watermark that clients have seen.
     if !group.has_current_commit() && !is_cut_off {
         return Err(ReadError::NotLeader(replica.leader_hint()));
     }
+
     let epoch = replica.epoch();
     match expected_epoch {
         Some(expected) if expected < epoch => Err(ReadError::FencedEpoch(epoch)),
@@ -377,11 +400,15 @@ mod tests {
         };
         let mut results: Vec<_> = partitions.iter().map(found).collect();
         limit_response(&mut results, max_bytes);
-        let sizes = |found: Found| match found.data {
-            Data::Cached(batches) => batches.iter().map(Bytes::len).collect(),
-            other => panic!("{other:?}"),
-        };
-        results.into_iter().flatten().map(sizes).collect()
+
+        results
+            .into_iter()
+            .flatten()
+            .map(|found| match found.data {
+                Data::Cached(batches) => batches.iter().map(Bytes::len).collect(),
+                other => panic!("{other:?}"),
+            })
+            .collect()
     }
 
     #[test]

@@ -52,6 +52,7 @@ impl Replay {
             let voters = creation.voters.iter().map(|voter| voter.0).collect();
             replayed.members(1, Members::of_voters(voters));
         }
+
         if let Some(bytes) = &recovered.hard_state {
             let mut hard_state = HardState::decode(bytes)?;
             // No record is written for a commit index alone, so a checkpoint of the same log may have a later one.
@@ -60,6 +61,7 @@ impl Replay {
             }
             replayed.hard_state(hard_state);
         }
+
         if let Some((as_of, bytes)) = &recovered.conf_state
             && *as_of > replayed.stored().members_as_of
         {
@@ -68,6 +70,7 @@ impl Replay {
             input.end()?;
             replayed.members(*as_of, members);
         }
+
         if recovered.trim.index > replayed.stored().trim.index {
             let trim = Trim {
                 index: recovered.trim.index,
@@ -75,6 +78,7 @@ impl Replay {
             };
             replayed.trim(trim, recovered.trim.offset as i64);
         }
+
         if let Replayed::Metadata { stored, .. } = &replayed {
             MetadataReplica::check_entries(&stored.tail)?;
         }
@@ -150,6 +154,7 @@ impl Replayed {
         if group != GroupUid::META {
             return Ok(Replayed::Partition(Box::new(Restore::decode(state)?)));
         }
+
         let mut input = Reader::new(state);
         let (applied, catalog) = MetadataReplica::decode_state(&mut input)?;
         let stored = Box::new(Stored::decode(&mut input)?);
@@ -184,6 +189,7 @@ impl Replayed {
         if row.term > i32::MAX as u64 {
             return Err(format!("term {} is too large", row.term));
         }
+
         match self {
             Replayed::Metadata { stored, .. } => stored.unapplied_entry(&entry),
             Replayed::Partition(restore) => {
@@ -198,6 +204,7 @@ impl Replayed {
                 restore.entry(&entry);
             }
         }
+
         Ok(())
     }
 

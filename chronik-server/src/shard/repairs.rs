@@ -149,6 +149,7 @@ impl RepairQueue {
         if self.running.is_some() {
             return;
         }
+
         let is_damaged = |group: &GroupUid| damaged.local(*group).is_some();
         self.retries.retain(|group, _| is_damaged(group));
         self.consents.retain(|group, _| is_damaged(group));
@@ -163,21 +164,30 @@ impl RepairQueue {
         let Ok(_turn) = self.turn.clone().try_acquire_owned() else {
             return;
         };
+
         let group = replica.uid();
         let delay = self.retries.get(&group).map(|retry| retry.delay * 2);
         let delay = delay.map_or(FIRST_RETRY, |delay| delay.min(MAX_RETRY));
         let at = now + delay;
         self.retries.insert(group, Retry { at, delay });
+
         let consent = self.consents.get(&group).cloned();
         let job = RepairJob {
             consent: consent.clone(),
             ..plan_job(replica, replicas, log, damaged, is_alive)
         };
-        let is_in_wal = |file: &DamagedFile| matches!(file.damage.file, FileId::Segment(_));
-        if job.method == Method::Copy && job.files.iter().any(is_in_wal) {
+        if job.method == Method::Copy
+            && job
+                .files
+                .iter()
+                .any(|file| matches!(file.damage.file, FileId::Segment(_)))
+        {
             // Only a cold file can be replaced. If this is rejected, so is the repair, and both are retried.
-            _ = (log.writer()).move_to_cold(vec![(group.0, job.log.committed)]);
+            _ = log
+                .writer()
+                .move_to_cold(vec![(group.0, job.log.committed)]);
         }
+
         if self.jobs.try_send(job).is_ok() {
             self.running = Some(Running {
                 _turn,
@@ -197,6 +207,7 @@ impl RepairQueue {
         let Some(Running { group, consent, .. }) = self.running.take() else {
             return;
         };
+
         let states = || report.states.iter().map(|(_, state)| state);
         let is_lost = !report.states.is_empty() && states().all(RepairState::is_lost);
         let was_interrupted = report.obsolete.is_some()
@@ -204,12 +215,14 @@ impl RepairQueue {
         if !was_interrupted && self.consents.get(&group) == consent.as_ref() {
             self.consents.remove(&group);
         }
+
         if report.has_progress {
             self.make_due(group);
         } else if let Some(retry) = self.retries.get_mut(&group) {
             let is_final = is_lost && !was_interrupted;
             retry.at = Instant::now() + if is_final { LOST_RETRY } else { retry.delay };
         }
+
         if let Some((replica, (index, offset))) = replicas.get(group).zip(report.obsolete) {
             trim_through(replica, index, offset, log);
         }
@@ -260,7 +273,9 @@ fn plan_job(
     damaged: &DamagedReplicas,
     is_alive: impl Fn(NodeId) -> bool,
 ) -> RepairJob {
-    let (group, raft, name) = (replica.uid(), replica.group(), replica.name());
+    let group = replica.uid();
+    let raft = replica.group();
+    let name = replica.name();
     let me = ReplicaId(raft.replica());
     let catalog = replicas.catalog();
     let topic = name.topic_partition().zip(catalog);
@@ -285,6 +300,7 @@ fn plan_job(
         .choose_method(),
         Some(_) => Method::Copy,
     };
+
     let mut files: Vec<DamagedFile> = damaged.files(group).cloned().collect();
     files.sort_unstable_by_key(|file| file.damage.index);
     let partition = replica.partition().map(|partition| partition.log());
@@ -322,6 +338,7 @@ fn find_peers(
     nodes.extend(members.learners.iter().map(node_of));
     nodes.extend(replica.assignment().nodes());
     nodes.remove(&node_of(&replica.group().replica()));
+
     let peer = |node: NodeId| Peer {
         node,
         is_reachable: is_alive(node),

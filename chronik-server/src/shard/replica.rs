@@ -178,7 +178,9 @@ impl Replica {
 
     /// Whether this replica is one of its partition's observers.
     pub(crate) fn is_observer(&self) -> bool {
-        (self.assignment.observers()).contains(&ReplicaId(self.group().replica()).node())
+        self.assignment
+            .observers()
+            .contains(&ReplicaId(self.group().replica()).node())
     }
 
     /// On a leader, the observers that are no members yet, or are further behind than their topic allows.
@@ -187,8 +189,11 @@ impl Replica {
         if lagging.is_empty() {
             return lagging;
         }
+
         let name = self.name();
-        let topic = (name.topic_partition()).and_then(|(topic, _)| catalog.topic(topic));
+        let topic = name
+            .topic_partition()
+            .and_then(|(topic, _)| catalog.topic(topic));
         let max_lag = Duration::from_millis(topic.map_or(0, |topic| topic.observer_max_lag_ms()));
         let now = Instant::now();
         for peer in self.group().peers() {
@@ -198,6 +203,7 @@ impl Replica {
                 lagging.retain(|node| *node != lag.node);
             }
         }
+
         lagging
     }
 
@@ -280,11 +286,11 @@ impl Replica {
     }
 
     fn record_lag(&mut self) {
-        match self.group().is_leader() {
-            true => self
-                .lag_history
-                .record(Instant::now(), self.group().last_index()),
-            false => self.lag_history.clear(),
+        if self.group().is_leader() {
+            self.lag_history
+                .record(Instant::now(), self.group().last_index())
+        } else {
+            self.lag_history.clear()
         }
     }
 
@@ -295,6 +301,7 @@ impl Replica {
             State::Metadata(metadata) => metadata.drain(out),
             State::Partition(partition) => partition.core_mut().drain(out),
         }
+
         let last_index = self.group().last_index();
         if !self.group().is_leader() {
             // Otherwise a follower would keep these timestamps forever.

@@ -91,6 +91,7 @@ impl ShardRouter {
             self.try_send(inbox, DataEvent::Read(Box::new(read), reply));
             return response.await.ok();
         }
+
         read.record_in_session();
         let partitions = std::mem::take(&mut read.partitions);
         let request = |partitions, reply| {
@@ -100,6 +101,7 @@ impl ShardRouter {
             };
             DataEvent::Read(Box::new(part), reply)
         };
+
         let group_of = |partition: &ReadPartition| partition.group;
         let mut found = self.call_split(partitions, group_of, request).await?;
         limit_response(&mut found, read.max_bytes);
@@ -192,7 +194,8 @@ impl ShardRouter {
     /// Passes on the responses of transaction coordinators, and waits for room.
     pub(crate) async fn deliver_enlisted(&self, answers: Vec<Enlisted>) {
         let mut parts = Vec::new();
-        (self.inboxes).split(answers, |it| it.replica.group, |_, part| parts.push(part));
+        self.inboxes
+            .split(answers, |it| it.replica.group, |_, part| parts.push(part));
         for part in parts {
             self.send_reliably(ControlEvent::Enlisted(part)).await;
         }
@@ -337,6 +340,7 @@ impl ShardRouter {
             self.try_send(inbox, request(reply));
             responses.push(response);
         }
+
         let mut results = Vec::new();
         for response in responses {
             results.push(response.await.ok());
@@ -351,20 +355,27 @@ impl ShardRouter {
         group_of: impl Fn(&I) -> GroupUid,
         request: impl Fn(Vec<I>, oneshot::Sender<Vec<T>>) -> E,
     ) -> Option<Vec<T>> {
-        let shard_of = |item: &I| self.shard_of(group_of(item));
-        let shards: Vec<usize> = items.iter().map(shard_of).collect();
+        let shards: Vec<usize> = items
+            .iter()
+            .map(|item| self.shard_of(group_of(item)))
+            .collect();
         let mut responses = Vec::new();
         self.inboxes.split(items, &group_of, |inbox, part| {
             let (reply, response) = oneshot::channel();
             responses.push((self.shard_of(group_of(&part[0])), response));
             self.try_send(inbox, request(part, reply));
         });
+
         let mut results = Vec::new();
         results.resize_with(self.count(), || Vec::new().into_iter());
         for (shard, response) in responses {
             results[shard] = response.await.ok()?.into_iter();
         }
-        (shards.into_iter().map(|shard| results[shard].next())).collect()
+
+        shards
+            .into_iter()
+            .map(|shard| results[shard].next())
+            .collect()
     }
 
     fn send_split<I, E: Into<Event>>(
@@ -373,7 +384,7 @@ impl ShardRouter {
         group_of: impl Fn(&I) -> GroupUid,
         event: impl Fn(Vec<I>) -> E,
     ) {
-        (self.inboxes).split(items, group_of, |inbox, part| {
+        self.inboxes.split(items, group_of, |inbox, part| {
             self.try_send(inbox, event(part));
         });
     }

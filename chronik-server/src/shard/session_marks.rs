@@ -72,7 +72,8 @@ impl Registrations {
     /// Also drops closed sessions, which bounds the list by the number of connections.
     pub(super) fn add(&mut self, session: &Arc<SessionMarks>, read: ReadNumber) {
         let session = Arc::downgrade(session);
-        (self.0).retain(|(other, _)| other.strong_count() > 0 && !other.ptr_eq(&session));
+        self.0
+            .retain(|(other, _)| other.strong_count() > 0 && !other.ptr_eq(&session));
         self.0.push((session, read));
     }
 

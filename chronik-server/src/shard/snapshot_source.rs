@@ -58,6 +58,7 @@ pub(crate) fn capture(
             captured.parts.push(part);
         }
     }
+
     captured
 }
 
@@ -79,7 +80,8 @@ impl StateLog {
 }
 
 fn metadata_part(metadata: &MetadataReplica) -> Option<Part> {
-    let (group, committed) = (metadata.group(), metadata.applied());
+    let group = metadata.group();
+    let committed = metadata.applied();
     Some(Part {
         group: group.uid(),
         term: group.term(),
@@ -116,7 +118,8 @@ mod tests {
 
     #[test]
     fn a_partition_whose_creation_is_queued_is_not_skipped() {
-        let (groups, replicas) = ([20, 21, 22].map(GroupUid), ReplicaTable::default());
+        let groups = [20, 21, 22].map(GroupUid);
+        let replicas = ReplicaTable::default();
         assert_eq!(capture(&groups, Some(groups[1]), &replicas).processed, 1);
         assert_eq!(capture(&groups, None, &replicas).processed, 3);
     }

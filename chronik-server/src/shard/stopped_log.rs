@@ -51,7 +51,8 @@ impl StoppedLog {
         let directory = options.node_uuid;
         let mut replay = Replay::default();
         let recovered = chronik_wal::open(options, &mut replay)?;
-        let (mut metadata, mut partitions) = (None, BTreeMap::new());
+        let mut metadata = None;
+        let mut partitions = BTreeMap::new();
         for group in &recovered.groups {
             let uid = GroupUid(group.uid);
             let unreadable = |source| StoppedLogError::State {
@@ -69,6 +70,7 @@ impl StoppedLog {
                 }
             }
         }
+
         let metadata = metadata.filter(|(catalog, _)| !catalog.cluster_id.is_empty());
         let (catalog, replica) = metadata.ok_or(StoppedLogError::NoMetadata)?;
         Ok(StoppedLog {
@@ -111,11 +113,16 @@ impl StoppedLog {
             ));
             records.push(install_record(GroupUid::META, snapshot, None).0);
         }
-        let destroy = |group: &GroupUid| Record::new(Kind::GroupDestroy, group.0, Bytes::new());
-        records.extend(deleted.iter().map(destroy));
+
+        records.extend(
+            deleted
+                .iter()
+                .map(|group| Record::new(Kind::GroupDestroy, group.0, Bytes::new())),
+        );
         if records.is_empty() {
             return Ok(());
         }
+
         let (sender, outcome) = sync_channel(1);
         let (writer, _reader, _index) = self.recovered.start(move |event| match event {
             WalEvent::Durable(tasks) if !tasks.is_empty() => _ = sender.try_send(Ok(())),

@@ -89,6 +89,7 @@ impl CachedBatches {
         if self.entries.get(first)?.base_offset > offset {
             return None;
         }
+
         let mut batches = Vec::new();
         let mut bytes = 0;
         for entry in self.entries.range(first..) {
@@ -99,6 +100,7 @@ impl CachedBatches {
             bytes += entry.bytes.len();
             batches.push(entry.bytes.clone());
         }
+
         Some(batches)
     }
 

@@ -59,6 +59,7 @@ fn run_to_idle(replica: &mut Replica) {
         if actions.is_empty() {
             return;
         }
+
         for action in actions {
             match action {
                 Action::Raft(RaftAction::Persist(persist)) => {
@@ -84,6 +85,7 @@ fn append(replica: &mut Replica, producer: i64, sequence: i32, count: i32) {
     bytes[53..57].copy_from_slice(&sequence.to_be_bytes());
     bytes[57..61].copy_from_slice(&count.to_be_bytes());
     batch::set_log_append_time(&mut bytes, 5);
+
     let header = BatchHeader::check(&bytes).expect("a whole batch");
     let (reply, _) = oneshot::channel();
     replica
@@ -148,6 +150,7 @@ fn a_partition_is_recovered_from_its_checkpoint() {
         append(&mut before, 40 + i64::from(sequence % 2), sequence / 2, 1);
         run_to_idle(&mut before);
     }
+
     let kept = Control::Keep {
         offset: 3,
         state: Bytes::from_static(b"kept"),
@@ -157,12 +160,11 @@ fn a_partition_is_recovered_from_its_checkpoint() {
         .core_mut()
         .propose_control(Ticket::Unawaited, kept, None);
     run_to_idle(&mut before);
+
     let mut after = restart(&before);
     assert_eq!(before.group().members(), after.group().members());
-    let (before, after) = (
-        before.partition_mut().expect("records").log(),
-        after.partition_mut().expect("records").log(),
-    );
+    let before = before.partition_mut().expect("records").log();
+    let after = after.partition_mut().expect("records").log();
     assert_eq!(before, after);
     assert_eq!((after.start_offset(), after.end_offset()), (3, 9));
     assert_eq!(after.kept(), Some(&(3, Bytes::from_static(b"kept"))));
@@ -195,6 +197,7 @@ fn a_recreated_replica_inherits_nothing_from_its_predecessor() {
     let old = recovered(&before);
     let mut replay = Replay::default();
     replay.checkpointed(&old);
+
     // The replica was reassigned away and back since the checkpoint.
     replay.destroyed(GROUP.0);
     let creation = ReplicaCreation {
@@ -203,6 +206,7 @@ fn a_recreated_replica_inherits_nothing_from_its_predecessor() {
         replica: ME.with_removal_count(1),
         voters: Vec::new(),
     };
+
     let new = RecoveredGroup {
         create: creation.encode(),
         trim: Trim::default(),
@@ -228,6 +232,7 @@ fn the_catalog_is_recovered_with_its_unapplied_proposals() {
         seen: Vec::new(),
         security: Default::default(),
     };
+
     let mut catalog = Catalog::default();
     catalog.apply(command.clone());
     let group = RaftGroup::new(&settings(GroupUid::META, ME), Stored::new(vec![ME.0]));
@@ -243,6 +248,7 @@ fn the_catalog_is_recovered_with_its_unapplied_proposals() {
         .propose([proposal.encode()])
         .expect("the only voter leads");
     before.drain(&mut Vec::new());
+
     let after = restart(&before);
     let metadata = after.metadata().expect("the metadata group");
     assert_eq!((metadata.catalog(), metadata.applied()), (&catalog, 2));
@@ -260,6 +266,7 @@ fn metadata_leader(commands: Vec<Command>) -> Replica {
         security: Default::default(),
     });
     commands.into_iter().for_each(|one| _ = catalog.apply(one));
+
     let group = RaftGroup::new(&settings(GroupUid::META, ME), Stored::new(vec![ME.0]));
     let replica = MetadataReplica::new(group, catalog, 2);
     leader(State::Metadata(Box::new(replica)))
@@ -290,6 +297,7 @@ fn the_leader_appends_no_upgrade_that_could_be_rejected() {
     };
     let mut replica = metadata_leader(Vec::new());
     assert_eq!(check(&replica), Ok(()));
+
     propose(&mut replica, admit.clone());
     assert_eq!(check(&replica), Err(ProposeError::NotLeader(None)));
     let admitted = check(&metadata_leader(vec![admit]));
@@ -310,6 +318,7 @@ fn a_partition_keeps_its_name_offline_if_its_deletion_may_be_uncommitted() {
     };
     let mut replica = metadata_leader(vec![create(1)]);
     let first = GroupUid::FIRST_PARTITION;
+
     // A name never stands for two Raft groups.
     for (command, named) in [
         (Command::DeleteTopics(vec![TopicId([1; 16])]), first),

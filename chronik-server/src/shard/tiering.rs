@@ -148,8 +148,8 @@ impl Tiering {
                 _ = reply.send(std::mem::take(&mut self.wants_snapshot));
             }
             TierEvent::RequestBackup { groups, reply } => {
-                let all = || replicas.iter().map(Replica::uid).collect();
-                let mut groups: Vec<GroupUid> = groups.unwrap_or_else(all);
+                let mut groups: Vec<GroupUid> =
+                    groups.unwrap_or_else(|| replicas.iter().map(Replica::uid).collect());
                 groups.retain(|group| self.request_backup(*group, replicas));
                 _ = reply.send(groups);
             }
@@ -218,6 +218,7 @@ impl Tiering {
             let Some(((topic, _), catalog)) = topic.zip(replicas.catalog()) else {
                 continue;
             };
+
             let config = TierConfig::of(topic, catalog.feature_level);
             let trims_locally = config.trims_locally() && self.is_readable_by_all(catalog);
             if let Some(partition) = replicas.partition_mut(group) {
@@ -226,6 +227,7 @@ impl Tiering {
             if config.uploads {
                 self.partitions.entry(group).or_default();
             }
+
             self.enqueue(group);
             if let Some(replica) = replicas.get(group).filter(|_| trims_locally)
                 && !self.must_upload_again(replica)
@@ -290,6 +292,7 @@ impl Tiering {
         if tiered.uploader.is_backed_up(view.log) {
             self.pending_backups.remove(&group);
         }
+
         tiered.is_busy = step.is_some();
         match step? {
             Step::Propose(proposal) => Some(proposal),
@@ -319,6 +322,7 @@ impl Tiering {
         let Some((replica, tiered)) = replica.zip(self.partitions.get_mut(&key.group)) else {
             return;
         };
+
         let done = match result {
             Ok(done) => {
                 tiered.failure = None;
@@ -334,9 +338,11 @@ impl Tiering {
                 Done::Failed
             }
         };
+
         let Some(inputs) = Inputs::of(replica, replicas, self.options, self.snapshot_ms) else {
             return self.remove_group(key.group);
         };
+
         let proposal = tiered.uploader.on_job_done(&inputs.view(index), done);
         tiered.is_busy = proposal.is_some();
         match proposal {
@@ -350,12 +356,14 @@ impl Tiering {
         let (group, Some(log)) = (replica.uid(), log_of(replica)) else {
             return;
         };
+
         // The reader's lines may be outdated, and the object deleted for a good reason.
         let line = log.manifest().lines_from(object.first_offset()).first();
         let is_named = line.is_some_and(|line| line.name == object.name || line.is_page());
         if !is_named || object.next_offset <= log.start_offset() {
             return;
         }
+
         let first_offset = object.first_offset().max(log.start_offset());
         if first_offset >= log.first_entry_offset() {
             if let Some(tiered) = self.partitions.get_mut(&group)
@@ -366,11 +374,15 @@ impl Tiering {
             }
             return self.enqueue(group);
         }
+
         let key = (group, object.name);
         if self.lost.len() >= MAX_LOST_OBJECTS && !self.lost.contains_key(&key) {
             return;
         }
-        let (partition, name, last_offset) = (replica.name(), object.name, object.next_offset - 1);
+
+        let partition = replica.name();
+        let name = object.name;
+        let last_offset = object.next_offset - 1;
         let lost = LostObject {
             description: format!("{partition} offsets {first_offset} to {last_offset} ({name})"),
             next_offset: object.next_offset,
@@ -417,45 +429,58 @@ impl Tiering {
     }
 
     fn publish_status(&mut self, replicas: &ReplicaTable, index: &Index) {
-        let (mut status, now_ms) = (TierStatus::default(), clock::wall_ms());
-        let (mut all_backlog, mut obsolete, mut oldest_ms, mut error) = (0, 0, now_ms, None);
+        let mut status = TierStatus::default();
+        let now_ms = clock::wall_ms();
+        let mut all_backlog = 0;
+        let mut obsolete = 0;
+        let mut oldest_ms = now_ms;
+        let mut error = None;
         for (group, tiered) in &self.partitions {
             let replica = replicas.visit(*group, Visit::Maintenance);
             let inputs = replica.and_then(|it| Inputs::of(it, replicas, self.options, 0));
             let Some(inputs) = inputs else {
                 continue;
             };
-            let (replica, manifest) = (inputs.replica, inputs.log.manifest());
-            let backlog = match inputs.config.uploads {
-                true => backlog_bytes(*group, inputs.log, index),
-                false => 0,
+
+            let replica = inputs.replica;
+            let manifest = inputs.log.manifest();
+            let backlog = if inputs.config.uploads {
+                backlog_bytes(*group, inputs.log, index)
+            } else {
+                0
             };
             all_backlog += backlog;
             if !replica.group().is_leader() {
                 replica.status().set_remote_bytes(0);
                 continue;
             }
+
             replica.status().set_remote_bytes(manifest.bytes());
             status.remote_bytes += manifest.bytes();
             status.objects += manifest.objects();
             status.backlog_bytes += backlog;
             obsolete += manifest.doomed().len();
+
             let since_ms = tiered.uploader.waiting_since_ms().filter(|_| backlog > 0);
             oldest_ms = oldest_ms.min(since_ms.unwrap_or(now_ms));
             error = error.or(tiered.error());
         }
+
         let outage = self.outage.unwrap_or((Instant::now(), all_backlog));
         self.outage = error.map(|_| outage);
-        let (lasted, grown) = (outage.0.elapsed(), all_backlog.saturating_sub(outage.1));
+        let lasted = outage.0.elapsed();
+        let grown = all_backlog.saturating_sub(outage.1);
         if let Some(error) = error {
             status.failure = Some((error.clone(), lasted));
             status.growth_bytes_per_second = grown / lasted.as_secs().max(1);
         }
+
         self.lost.retain(|(group, _), lost| {
             let log = replicas.get(*group).and_then(log_of);
             log.is_some_and(|log| log.start_offset() < lost.next_offset)
                 && lost.reported_at.elapsed() < REPORT_LIFETIME
         });
+
         let lost = self.lost.values().map(|lost| lost.description.clone());
         status.lost_objects = lost.collect();
         let metrics = &self.metrics.tier;
@@ -473,7 +498,8 @@ impl Tiering {
 impl TieredLog {
     /// The uploader takes one damaged object at a time. One that it cannot upload again must not stop local trimming.
     fn next_step(&mut self, view: &View<'_>) -> Option<Step> {
-        let (lines, log) = (view.log.manifest().lines(), view.log);
+        let lines = view.log.manifest().lines();
+        let log = view.log;
         self.damaged.retain(|name| {
             let is_local = log.first_entry_offset() <= name.first_offset.max(log.start_offset());
             is_local && !name.is_page && lines.iter().any(|line| line.name == *name)
@@ -542,9 +568,10 @@ fn log_of(replica: &Replica) -> Option<&Log> {
 }
 
 fn backlog_bytes(group: GroupUid, log: &Log, index: &Index) -> u64 {
-    match log.backlog().is_empty() {
-        true => 0,
-        false => index.bytes_after(group.0, log.manifest().end().index),
+    if log.backlog().is_empty() {
+        0
+    } else {
+        index.bytes_after(group.0, log.manifest().end().index)
     }
 }
 
@@ -561,15 +588,24 @@ fn plan_trim(
     damaged: &DamagedReplicas,
     now_ms: i64,
 ) -> Option<(Trim, i64)> {
-    let (raft, log) = (replica.group(), log_of(replica)?);
+    let raft = replica.group();
+    let log = log_of(replica)?;
     // Damaged entries that the bucket holds need no repair, and the other replicas may have trimmed them.
     let end = log.manifest().end();
-    if (damaged.files(replica.uid())).any(|file| file.damage.index <= end.index)
+    if damaged
+        .files(replica.uid())
+        .any(|file| file.damage.index <= end.index)
         && (raft.trim().index + 1..=raft.trimmable()).contains(&end.index)
     {
-        let (index, term) = (end.index, end.term);
-        return Some((Trim { index, term }, end.offset));
+        return Some((
+            Trim {
+                index: end.index,
+                term: end.term,
+            },
+            end.offset,
+        ));
     }
+
     let local = local_retention(raft, log, config, now_ms)?;
     let limits = Retention {
         bytes: local.bytes,
@@ -578,6 +614,12 @@ fn plan_trim(
         limit_index: local.limit_index,
     };
     let start = index.offset_to_keep(replica.uid().0, limits)?;
-    let (index, term) = (start.index, start.term);
-    Some((Trim { index, term }, start.offset as i64))
+
+    Some((
+        Trim {
+            index: start.index,
+            term: start.term,
+        },
+        start.offset as i64,
+    ))
 }

@@ -111,23 +111,27 @@ impl OpenTransactions {
         if now < self.deadline || self.questions.capacity() == 0 {
             return;
         }
+
         self.deadline = now + CHECK_INTERVAL;
         let now_ms = clock::wall_ms();
-        let (mut open, mut oldest_ms, mut lso_lag) = (0, now_ms, 0);
+        let mut open = 0;
+        let mut oldest_ms = now_ms;
+        let mut lso_lag = 0;
         self.watched.retain(|&group| {
             let name = replicas.name(group);
             let Some(partition) = replicas.visit_mut(group).and_then(Replica::partition_mut) else {
                 return false;
             };
+
             let core = partition.core_mut();
             for overdue in core.check_open(now_ms, ASK_AFTER_MS) {
-                let name = name.clone();
                 self.unsent.push(Question::Overdue {
                     group,
-                    name,
+                    name: name.clone(),
                     overdue,
                 });
             }
+
             let log = core.log();
             let is_watched = core.group().is_leader() && log.transactions().has_open();
             if is_watched {
@@ -135,8 +139,10 @@ impl OpenTransactions {
                 oldest_ms = oldest_ms.min(core.oldest_open_since_ms().unwrap_or(now_ms));
                 lso_lag = lso_lag.max(log.high_watermark() - log.last_stable_offset());
             }
+
             is_watched
         });
+
         let metrics = &metrics.partition_transaction;
         metrics.open.set_len(open);
         metrics.oldest_open.set((now_ms - oldest_ms) / 1000);

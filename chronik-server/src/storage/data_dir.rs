@@ -185,6 +185,7 @@ impl DataDir {
         let lock = lock.map_err(|error| check_writable(&path).err().unwrap_or(error))?;
         check_not_barred(&path)?;
         rollback::complete(&path, config)?;
+
         let identity = match Identity::read(&path)? {
             Some(identity) => identity,
             None => create_identity(&path, config)?,
@@ -231,17 +232,19 @@ impl DataDir {
                 });
             }
         };
+
         let is_lock = |entry: &fs::DirEntry| entry.file_name() == lock::FILE;
         let has_more = entries.flatten().any(|entry| !is_lock(&entry));
         if has_more && path.join(lock::FILE).exists() {
             drop(Lock::take(path)?);
         }
-        match has_more {
-            true => Err(DataDirError::NotEmpty {
+
+        if has_more {
+            return Err(DataDirError::NotEmpty {
                 path: path.to_owned(),
-            }),
-            false => Ok(()),
+            });
         }
+        Ok(())
     }
 
     /// Locks an unused, empty directory for a node that is to start with restored data.
@@ -254,6 +257,7 @@ impl DataDir {
                 path: path.to_owned(),
             });
         }
+
         permissions::restrict(path);
         Ok(Self {
             path: path.to_owned(),
@@ -363,18 +367,19 @@ fn create_identity(path: &Path, config: &Config) -> Result<Identity, DataDirErro
             path: path.join(identity::FILE),
         });
     }
+
     let identity = Identity::new(config);
     identity.write(path)?;
     Ok(identity)
 }
 
 fn check_not_barred(path: &Path) -> Result<(), DataDirError> {
-    match path.join(BARRED_MARK).exists() {
-        true => Err(DataDirError::Barred {
+    if path.join(BARRED_MARK).exists() {
+        return Err(DataDirError::Barred {
             path: path.to_owned(),
-        }),
-        false => Ok(()),
+        });
     }
+    Ok(())
 }
 
 fn check_owner(path: &Path, identity: &Identity, config: &Config) -> Result<(), DataDirError> {
@@ -413,6 +418,7 @@ pub(crate) fn replace_file(directory: &Path, name: &str, text: &str) -> Result<(
         unfinished.sync_all()?;
         fs::rename(&unfinished_path, &path)
     };
+
     write().map_err(|source| DataDirError::Io {
         action: "write",
         path: path.clone(),
@@ -426,6 +432,7 @@ fn replace_copy(directory: &Path, name: &str, text: Option<&str>) -> Result<(), 
     if text.is_some_and(|text| replace_file(directory, name, text).is_ok()) {
         return Ok(());
     }
+
     let path = directory.join(name);
     match fs::remove_file(&path) {
         Ok(()) => sync_directory(directory),

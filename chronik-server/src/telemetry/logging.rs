@@ -45,6 +45,7 @@ pub fn start(log: &Log, no_color: bool) -> LogControl {
         .with(digest_layer)
         .init();
     panic::set_hook(Box::new(log_panic));
+
     LogControl {
         handle,
         level: Arc::new(Mutex::new(log.level.text().to_owned())),

@@ -680,9 +680,12 @@ impl Metrics {
         for error in ErrorNumber::SERVER_SIDE {
             self.kafka.errors.expose(error);
         }
+
         let mut text = String::with_capacity(32 << 10);
         self.visit(&mut |definition, series| {
-            let (name, help, kind) = (definition.name, definition.help, series.kind());
+            let name = definition.name;
+            let help = definition.help;
+            let kind = series.kind();
             // Writing to a string cannot fail.
             let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
             series.render(name, "", &mut text);

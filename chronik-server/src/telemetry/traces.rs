@@ -118,14 +118,18 @@ struct FinishedSpan {
 impl Span {
     /// Starts a trace, with the configured probability, for a request that arrived at `start`.
     pub(crate) fn for_request(name: impl Display, start: Instant) -> Span {
-        let root = |tracer: &'static Tracer| tracer.sample(SpanKind::Server, name, start);
-        TRACER.get().map(root).unwrap_or_default()
+        TRACER
+            .get()
+            .map(|tracer| tracer.sample(SpanKind::Server, name, start))
+            .unwrap_or_default()
     }
 
     /// Continues the trace of a caller in another process.
     pub(crate) fn for_remote_parent(name: impl Display, parent: TraceContext) -> Span {
-        let child = |tracer: &'static Tracer| tracer.continue_trace(name, parent);
-        TRACER.get().map(child).unwrap_or_default()
+        TRACER
+            .get()
+            .map(|tracer| tracer.continue_trace(name, parent))
+            .unwrap_or_default()
     }
 
     /// Starts a span for a request to another node, if the current future belongs to a trace.
@@ -174,8 +178,10 @@ impl Span {
         let Some(open) = &self.0 else {
             return Either::Left(future);
         };
+
         self.update(|details| details.is_running = true);
-        let (span, scoped) = (self.clone(), CURRENT.scope(open.scope, future));
+        let span = self.clone();
+        let scoped = CURRENT.scope(open.scope, future);
         Either::Right(Box::pin(async move {
             let output = scoped.await;
             span.update(|details| details.is_running = false);
@@ -360,13 +366,16 @@ fn order_phases(
     start: Instant,
     end: Instant,
 ) -> Vec<(&'static str, Instant)> {
-    let started = |(name, start): &(&'static str, PhaseStart)| Some((*name, start.get()?));
-    let mut phases: Vec<_> = phases.iter().filter_map(started).collect();
+    let mut phases: Vec<_> = phases
+        .iter()
+        .filter_map(|(name, start)| Some((*name, start.get()?)))
+        .collect();
     let mut next = end;
     for (_, start) in phases.iter_mut().rev() {
         next = next.min(*start);
         *start = next;
     }
+
     if let Some((_, first)) = phases.first_mut() {
         *first = start;
     }
@@ -379,8 +388,9 @@ fn new_span_id() -> SpanId {
 
 fn truncate(value: impl Display) -> String {
     let text = value.to_string();
-    match text.len() > MAX_TEXT_BYTES {
-        true => text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned(),
-        false => text,
+    if text.len() > MAX_TEXT_BYTES {
+        text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned()
+    } else {
+        text
     }
 }

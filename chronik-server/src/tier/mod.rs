@@ -62,7 +62,9 @@ impl TierService {
 
     async fn run_jobs(&self, mut jobs: mpsc::Receiver<TierJob>) {
         while let Some(job) = jobs.recv().await {
-            let (service, runtime, replica) = (self.clone(), Handle::current(), job.replica);
+            let service = self.clone();
+            let runtime = Handle::current();
+            let replica = job.replica;
             let finished = move |result| {
                 let result = Box::new(result);
                 ControlEvent::Tier(TierEvent::Finished { replica, result })
@@ -76,6 +78,7 @@ impl TierService {
                 };
                 service.shard.send_blocking(finished(result));
             };
+
             let thread = std::thread::Builder::new().name("tier".to_owned());
             if let Err(error) = thread.spawn(run) {
                 let failed = finished(Err(format!("cannot start a thread: {error}")));
@@ -108,10 +111,12 @@ impl TierService {
             let view = marked.await.ok()?;
             view.catalog.bucket.marker()
         };
+
         let Ok(Some(marker)) = tokio::time::timeout(PROPOSE_TIMEOUT, accept).await else {
             let problem = "the first upload waits for a leader of the metadata log";
             return Err(BucketError::Unavailable(problem.to_owned()));
         };
+
         if marker != own {
             _ = self.bucket.delete_marker(cluster_id, own).await;
         }
@@ -143,27 +148,28 @@ impl TierService {
 
     /// A private directory has no snapshots, so nothing that a restore would read names its objects.
     fn snapshot_ms(&self, snapshots: &StoredSnapshots) -> i64 {
-        match self.options.is_private {
-            true => clock::wall_ms(),
-            false => (snapshots.newest_ms)(),
+        if self.options.is_private {
+            clock::wall_ms()
+        } else {
+            (snapshots.newest_ms)()
         }
     }
 
     async fn empty_deleted_topics(&self, snapshots: &StoredSnapshots, wanted: mpsc::Sender<()>) {
-        let (mut delay, after_ms) = (
-            DeletionDelay::default(),
-            self.options.settings.delete_after_ms,
-        );
+        let mut delay = DeletionDelay::default();
+        let after_ms = self.options.settings.delete_after_ms;
         loop {
             tokio::time::sleep(self.options.check_interval).await;
             let view = self.broker.view();
-            let (bucket, snapshot_ms) = (&view.catalog.bucket, self.snapshot_ms(snapshots));
+            let bucket = &view.catalog.bucket;
+            let snapshot_ms = self.snapshot_ms(snapshots);
             let now_ms = clock::wall_ms();
             let ripe_below = delay.ripe_below(bucket.deletions(), after_ms, snapshot_ms, now_ms);
             let is_leader = view.leader(GroupUid::META).node == Some(self.broker.settings().node);
             if !is_leader || !view.is_caught_up || bucket.deleted_topics(u64::MAX).is_empty() {
                 continue;
             }
+
             if delay.wants_snapshot(after_ms, snapshot_ms, now_ms) {
                 _ = wanted.try_send(());
             }
@@ -178,10 +184,14 @@ impl TierService {
     }
 
     async fn empty_topic(&self, topic: TopicId) -> Result<(), BucketError> {
-        let (bucket, metrics) = (&self.bucket, &self.broker.metrics().tier);
-        let (view, mut objects) = (self.broker.view(), 0);
-        let (cluster_id, marker) = (&view.catalog.cluster_id, view.catalog.bucket.marker());
+        let bucket = &self.bucket;
+        let metrics = &self.broker.metrics().tier;
+        let view = self.broker.view();
+        let mut objects = 0;
+        let cluster_id = &view.catalog.cluster_id;
+        let marker = view.catalog.bucket.marker();
         bucket.check_marker(cluster_id, marker).await?;
+
         for prefix in view.catalog.topic_prefixes(topic) {
             for partition in bucket.list_dirs(&prefix).await? {
                 if self.broker.view().catalog.bucket.hold().is_some() {
@@ -189,17 +199,18 @@ impl TierService {
                 }
                 let listed = bucket.list(&format!("{prefix}/{partition}")).await?;
                 let count = listed.len() as u64;
-                let delete = |object: ObjectInfo| bucket.delete(&object.key);
-                let deletions = stream::iter(listed).map(delete);
+                let deletions = stream::iter(listed).map(|object| bucket.delete(&object.key));
                 let deletions = deletions.buffer_unordered(CONCURRENT_DELETIONS);
                 deletions.try_collect::<Vec<()>>().await?;
                 metrics.deleted.add(count);
                 objects += count;
             }
         }
+
         if objects > 0 {
             info!(%topic, objects, "deleted the objects of a deleted topic");
         }
+
         // If this fails, the next check finds the prefix empty and proposes it again.
         let emptied = Command::ChangeBucket(BucketChange::Emptied(vec![topic]));
         let proposals = self.broker.proposals();

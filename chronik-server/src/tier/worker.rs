@@ -61,6 +61,7 @@ impl Worker<'_> {
         if service.options.is_private && service.broker.view().catalog.nodes.len() > 1 {
             return Err(JobError::PrivateBucket);
         }
+
         runtime.block_on(service.check_bucket())?;
         let worker = Worker {
             service,
@@ -69,6 +70,7 @@ impl Worker<'_> {
             location: &job.location,
             job: &job.job,
         };
+
         let metrics = &service.broker.metrics().tier;
         let written = |objects: Vec<Object>, count: &Counter, bytes: &Counter| {
             count.add(objects.len() as u64);
@@ -96,6 +98,7 @@ impl Worker<'_> {
                 Done::Swept(sweep)
             }
         };
+
         // A directory may have been unmounted during the job.
         runtime.block_on(service.check_bucket())?;
         Ok(done)
@@ -105,8 +108,11 @@ impl Worker<'_> {
     fn upload(&self, span: Span) -> Result<Object, JobError> {
         let mut builder = self.builder(span.first_index, span.first_offset)?;
         while !builder.is_full() && builder.next_index() <= span.last_index {
-            let (index, shard) = (builder.next_index(), &self.service.shard);
-            let log = (self.runtime).block_on(shard.stored_log(self.group, index, PLAN_BYTES));
+            let index = builder.next_index();
+            let shard = &self.service.shard;
+            let log = self
+                .runtime
+                .block_on(shard.stored_log(self.group, index, PLAN_BYTES));
             let log = log.flatten().filter(|log| log.is_leader);
             let plan = log.ok_or(JobError::Interrupted)?.plan;
             builder.add_plan(&self.service.reader, &plan, span.last_index)?;
@@ -115,6 +121,7 @@ impl Worker<'_> {
                 break;
             }
         }
+
         self.put_object(builder)
     }
 
@@ -136,16 +143,18 @@ impl Worker<'_> {
             let key = self.location.key(object.name);
             let downloaded = download_object(&self.service.bucket, &key, object.len);
             let downloaded = downloaded.and_then(|(footer, bytes)| {
-                match footer.summary().footer_checksum == object.checksum {
-                    true => Ok((footer, bytes)),
-                    false => Err(RemoteError::Damaged {
+                if footer.summary().footer_checksum == object.checksum {
+                    Ok((footer, bytes))
+                } else {
+                    Err(RemoteError::Damaged {
                         key: key.into(),
                         reason: "it is not the object that the manifest names",
-                    }),
+                    })
                 }
             });
             let (footer, bytes) = downloaded.inspect_err(|error| self.report(object, error))?;
             builder.add_object(&footer, &bytes)?;
+
             while builder.next_index() <= object.last_index {
                 let full = self.put_object(builder)?;
                 builder = self.builder(full.last_index + 1, full.next_offset)?;
@@ -153,6 +162,7 @@ impl Worker<'_> {
                 merged.push(full);
             }
         }
+
         merged.push(self.put_object(builder)?);
         Ok(merged)
     }
@@ -195,12 +205,14 @@ impl Worker<'_> {
 
     /// Also reports the objects among `named`, and in its pages, that the bucket lacks.
     fn sweep(&self, mut sweep: Sweep, mut named: Vec<Object>) -> Result<Sweep, JobError> {
-        let (bucket, origins) = (&self.service.bucket, sweep.origins());
+        let bucket = &self.service.bucket;
+        let origins = sweep.origins();
         for page in sweep.pages() {
             let bytes = self.get_page(&page)?;
             sweep.add_page(&page, &bytes)?;
             named.extend(page.read_page(&bytes)?);
         }
+
         let mut listed = HashSet::new();
         for origin in &origins {
             let prefix = self.location.prefix(*origin);
@@ -212,20 +224,24 @@ impl Worker<'_> {
                 }
             }
         }
+
         named
             .retain(|it| origins.contains(&it.name.origin) && !listed.contains(&(it.name, it.len)));
         for object in named.iter().take(MAX_MISSING) {
             // A listing may be stale.
-            let (key, len) = (self.location.key(object.name), object.len);
+            let key = self.location.key(object.name);
+            let len = object.len;
             if let Err(error) = bucket.get(&key, len.saturating_sub(1)..len).wait() {
                 self.report(object, &error.into());
             }
         }
+
         Ok(sweep)
     }
 
     fn builder(&self, first_index: u64, first_offset: i64) -> std::io::Result<ObjectBuilder> {
-        let (group, max_bytes) = (self.group.0, self.service.options.settings.object_bytes);
+        let group = self.group.0;
+        let max_bytes = self.service.options.settings.object_bytes;
         let first_offset = first_offset as u64;
         ObjectBuilder::new(group, first_index, first_offset, max_bytes, is_uncompressed)
     }
@@ -241,14 +257,22 @@ impl Worker<'_> {
         let TierService { bucket, broker, .. } = self.service;
         let key = self.location.key(name);
         let stored = bucket.put(&key, bytes).wait();
+
         // The prefix of a topic that was deleted meanwhile may have been emptied already, and no sweep will come.
-        if (broker.view().catalog.topic_by_id(self.location.topic)).is_none() {
+        if broker
+            .view()
+            .catalog
+            .topic_by_id(self.location.topic)
+            .is_none()
+        {
             bucket.delete(&key).wait()?;
             return Err(JobError::Interrupted);
         }
-        match broker.settings().planted.is(Fault::ManifestBeforePut) {
-            true => Ok(()),
-            false => Ok(stored?),
+
+        if broker.settings().planted.is(Fault::ManifestBeforePut) {
+            Ok(())
+        } else {
+            Ok(stored?)
         }
     }
 
@@ -259,9 +283,12 @@ impl Worker<'_> {
 
     fn report(&self, object: &Object, error: &RemoteError) {
         if error.is_damage() {
-            let (group, object) = (self.group, Box::new(*object));
+            let group = self.group;
+            let object = Box::new(*object);
             let damaged = TierEvent::DamagedObject { group, object };
-            (self.service.shard).send_blocking(ControlEvent::Tier(damaged));
+            self.service
+                .shard
+                .send_blocking(ControlEvent::Tier(damaged));
         }
     }
 }

@@ -44,6 +44,7 @@ impl PortSettings {
                 files,
             }
         };
+
         let mut ports = Vec::new();
         if let Some(files) = peer_files.clone() {
             ports.push(port(
@@ -55,6 +56,7 @@ impl PortSettings {
                 None,
             ));
         }
+
         if let Some(files) = config.admin_tls_files() {
             let client_auth = match files.ca {
                 Some(_) => ClientAuth::Optional,
@@ -70,6 +72,7 @@ impl PortSettings {
                 Some(address.host()),
             ));
         }
+
         for listener in config.kafka_listeners() {
             let address = listener.advertised_address(0);
             if let Some(files) = listener.tls {
@@ -84,6 +87,7 @@ impl PortSettings {
                 ));
             }
         }
+
         ports
     }
 
@@ -94,6 +98,7 @@ impl PortSettings {
         if let Some(node) = self.node {
             set.check_node(&self.node_names.name_of(node))?;
         }
+
         let alpn: &[&str] = match self.kind {
             Listener::Admin => &["h2", "http/1.1"],
             Listener::Kafka | Listener::Peer => &[],

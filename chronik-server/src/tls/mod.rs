@@ -98,6 +98,7 @@ impl Tls {
                 refused: Mutex::default(),
             });
         }
+
         let tls = Tls(Arc::new(Shared {
             ports,
             reloading: Arc::new(Semaphore::new(1)),
@@ -135,7 +136,8 @@ impl Tls {
 
     /// Reads the files of every port again, and uses those that have changed and are good.
     pub async fn reload(&self) -> Vec<Reload> {
-        let (tls, turn) = (self.clone(), self.0.reloading.clone().acquire_owned().await);
+        let tls = self.clone();
+        let turn = self.0.reloading.clone().acquire_owned().await;
         let reload = move || {
             let _turn = turn;
             let reloads = tls.0.ports.iter().map(|port| Reload {
@@ -165,7 +167,8 @@ impl Tls {
     }
 
     fn reload_port(&self, port: &ReloadedPort) -> Result<bool, TlsError> {
-        let (name, fingerprint) = (&*port.settings.name, port.settings.files.fingerprint());
+        let name = &*port.settings.name;
+        let fingerprint = port.settings.files.fingerprint();
         let has_changed = fingerprint != port.current.borrow().set.fingerprint();
         // Refused files are tried every time: a certificate may become valid without changing.
         let loaded = has_changed.then(|| port.settings.load()).transpose();
@@ -178,6 +181,7 @@ impl Tls {
             refused,
         );
         let event = || Event::new("reload-tls", format_args!("listener:{name}"));
+
         match loaded {
             Ok(None) => Ok(false),
             Ok(Some(certificates)) => {
@@ -205,6 +209,7 @@ impl Tls {
             .iter()
             .filter(|status| status.refused.is_some());
         self.0.metrics.tls.refused_ports.set_len(refused.count());
+
         let series = certificates.into_iter().map(|status| {
             (
                 ListenerLabels {

@@ -49,15 +49,11 @@ impl NodeNames {
         node: Option<u32>,
     ) -> Option<String> {
         let candidates: Vec<u32> = match (node, self.identity) {
-            (None, PeerIdentity::Node) => {
-                let id_in =
-                    |name: &String| name.strip_prefix("node-")?.split('.').next()?.parse().ok();
-                Description::of(certificate)?
-                    .names
-                    .iter()
-                    .filter_map(id_in)
-                    .collect()
-            }
+            (None, PeerIdentity::Node) => Description::of(certificate)?
+                .names
+                .iter()
+                .filter_map(|name| name.strip_prefix("node-")?.split('.').next()?.parse().ok())
+                .collect(),
             _ => vec![node.unwrap_or_default()],
         };
         let mut names = candidates.into_iter().map(|node| self.name_of(node));

@@ -105,11 +105,13 @@ impl Port {
         let Some(port) = self.0.clone() else {
             return Some((AsyncStream::Plain(tcp), Trust::default()));
         };
+
         let runtime = port.runtime.clone();
         let accept = Box::pin(async move { port.accept(tcp, client).await });
         let Some(runtime) = runtime else {
             return accept.await;
         };
+
         // The set aborts the task if this future is dropped.
         let mut task = JoinSet::new();
         task.spawn_on(accept, &runtime);
@@ -126,7 +128,9 @@ impl Port {
         let Some(port) = self.0.as_ref().filter(|_| self.dials_tls()) else {
             return Ok((AsyncStream::Plain(tcp), Trust::default()));
         };
-        let (names, mut reloads) = (&port.settings.node_names, port.current.clone());
+
+        let names = &port.settings.node_names;
+        let mut reloads = port.current.clone();
         let set = reloads.borrow_and_update().set.clone();
         let (config, name) = names.client_config(&set, node).map_err(io::Error::other)?;
         let connected =
@@ -137,6 +141,7 @@ impl Port {
             )) => io::Error::other(names.explain_missing(node)),
             _ => explain(&error).map_or(error, io::Error::other),
         })?);
+
         let name = self
             .verify_node(stream.peer_certificates(), node)
             .map_err(io::Error::other)?;
@@ -173,6 +178,7 @@ impl SecuredPort {
         if first != [TLS_HANDSHAKE] && self.settings.mode != TlsMode::Require {
             return Some((AsyncStream::Plain(tcp), Trust::default()));
         }
+
         let handshake = timeout_at(deadline, self.shake_hands(tcp)).await;
         let (error, tcp) =
             match handshake.unwrap_or_else(|_| Err((io::ErrorKind::TimedOut.into(), None))) {
@@ -180,6 +186,7 @@ impl SecuredPort {
                 Err(failure) => failure,
             };
         self.report_failure(&error, client);
+
         let mut tcp = tcp?;
         let linger = async {
             tcp.shutdown().await?;
@@ -205,6 +212,7 @@ impl SecuredPort {
                 sleep(HANDSHAKE_TURN).await;
             }
         };
+
         let stream = tokio::select! {
             biased;
             accepted = acceptor.accept(AsyncStream::buffer(tcp)).into_fallible() => AsyncStream::tls(accepted.map_err(|(error, tcp)| (error, Some(tcp.into_inner())))?),
@@ -216,10 +224,8 @@ impl SecuredPort {
 
     /// A client's certificate may be from the CA of the nodes, and then passes the handshake of the peer port.
     fn may_connect(&self, stream: &AsyncStream, client: SocketAddr) -> bool {
-        let (names, own) = (
-            &self.settings.node_names,
-            stream.peer_certificates().first(),
-        );
+        let names = &self.settings.node_names;
+        let own = stream.peer_certificates().first();
         let may_connect = self.settings.kind != Listener::Peer
             || own.is_some_and(|own| names.find(own, None).is_some());
         if !may_connect {
@@ -250,10 +256,12 @@ impl SecuredPort {
     /// `is_login` if the client's certificate was refused.
     fn report_cause(&self, cause: String, client: SocketAddr, is_login: bool) {
         let listener = &*self.settings.name;
-        match self.may_warn() {
-            true => warn!(listener, %client, "TLS handshake failed: {cause}"),
-            false => debug!(listener, %client, "TLS handshake failed: {cause}"),
+        if self.may_warn() {
+            warn!(listener, %client, "TLS handshake failed: {cause}");
+        } else {
+            debug!(listener, %client, "TLS handshake failed: {cause}");
         }
+
         if is_login {
             self.metrics.auth.failed_logins.increment();
             let event = Event::new("login", "").by("", "certificate");

@@ -55,11 +55,13 @@ impl Ca {
         let mut flags = Vec::from(["cert", "key", "ca"].map(file));
         flags.push(("node.id".to_owned(), node.to_string()));
         flags.push(("peer.tls".to_owned(), mode.to_owned()));
+
         let sources = Sources {
             flags,
             ..Sources::default()
         };
-        let (config, metrics) = (sources.load().unwrap().config, Arc::<Metrics>::default());
+        let config = sources.load().unwrap().config;
+        let metrics = Arc::<Metrics>::default();
         let audit = Audit::start(&config.audit, metrics.clone()).unwrap();
         let tls = Tls::load(&config, audit, metrics.clone()).unwrap();
         Node { dir, tls, metrics }
@@ -73,7 +75,8 @@ impl Node {
             .await
             .unwrap();
         let (accepted, address) = listener.accept().await.unwrap();
-        let (dialing, serving) = (self.tls.port(PEER_PORT), server.tls.port(PEER_PORT));
+        let dialing = self.tls.port(PEER_PORT);
+        let serving = server.tls.port(PEER_PORT);
         let dial = async {
             let (mut stream, trust) = dialing.connect(client, expected).await?;
             stream.write_all(b"PRI").await?;
@@ -91,11 +94,13 @@ impl Node {
 #[tokio::test]
 async fn a_node_is_known_by_its_certificate() {
     let ca = Ca::new();
-    let (one, two) = (ca.start(1, "require"), ca.start(2, "require"));
+    let one = ca.start(1, "require");
+    let two = ca.start(2, "require");
     for expected in [Some(2), None] {
         let (dialed, accepted) = one.dial(&two, expected).await;
         assert!(dialed.unwrap().0.is_tls());
-        let (port, (stream, _)) = (two.tls.port(PEER_PORT), accepted.unwrap());
+        let port = two.tls.port(PEER_PORT);
+        let (stream, _) = accepted.unwrap();
         assert_eq!(
             port.verify_node(stream.peer_certificates(), None).unwrap(),
             "node-1.default.chronik"
@@ -105,6 +110,7 @@ async fn a_node_is_known_by_its_certificate() {
                 .is_err()
         );
     }
+
     let foreign = Ca::new().start(2, "require");
     for (server, expected, cause) in [
         (&two, Some(3), "lacks the name node-3"),
@@ -128,7 +134,8 @@ async fn a_node_is_known_by_its_certificate() {
 #[tokio::test]
 async fn plain_text_is_served_only_until_tls_is_required() {
     let ca = Ca::new();
-    let (accept, prefer) = (ca.start(1, "accept"), ca.start(2, "prefer"));
+    let accept = ca.start(1, "accept");
+    let prefer = ca.start(2, "prefer");
     let (_dialed, accepted) = accept.dial(&prefer, Some(2)).await;
     let (mut stream, _) = accepted.unwrap();
     assert!(!stream.is_tls());
@@ -146,7 +153,8 @@ async fn plain_text_is_served_only_until_tls_is_required() {
 #[tokio::test]
 async fn bad_files_are_refused_once_and_the_previous_ones_stay() {
     let ca = Ca::new();
-    let (one, two) = (ca.start(1, "require"), ca.start(2, "require"));
+    let one = ca.start(1, "require");
+    let two = ca.start(2, "require");
     let before = two.tls.certificates()[0].expires_at_s;
     assert_eq!(two.reload().await, Ok(false));
     ca.issue(two.dir.path(), 3, 20);
@@ -175,11 +183,14 @@ async fn bad_files_are_refused_once_and_the_previous_ones_stay() {
 
 #[tokio::test]
 async fn connections_lose_trust_when_their_authority_is_removed() {
-    let (old, new) = (Ca::new(), Ca::new());
-    let (one, two) = (old.start(1, "require"), old.start(2, "require"));
+    let old = Ca::new();
+    let new = Ca::new();
+    let one = old.start(1, "require");
+    let two = old.start(2, "require");
     let (_, mut of_client) = one.dial(&two, Some(2)).await.1.unwrap();
     let (_, mut of_server) = two.dial(&one, None).await.0.unwrap();
     new.issue(two.dir.path(), 2, 10);
+
     for (authorities, is_lost) in [
         (format!("{}{}", old.1, new.1), false),
         (new.1.clone(), true),

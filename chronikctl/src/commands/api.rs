@@ -33,9 +33,10 @@ enum Verb {
 }
 
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failure> {
-    let path = match args.path.starts_with('/') {
-        true => args.path.clone(),
-        false => format!("/v1/{}", args.path),
+    let path = if args.path.starts_with('/') {
+        args.path.clone()
+    } else {
+        format!("/v1/{}", args.path)
     };
     let method = Method::at(&path);
     if method.is_some_and(|method| method.takes_secret) {
@@ -43,6 +44,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
             "this request contains a password, which must not be on a command line; see `chronikctl user --help`",
         ));
     }
+
     let fields = args.fields.iter().map(|field| {
         let pair = field.split_once('=');
         pair.ok_or_else(|| Failure::usage(format!("{field:?} is not in the form NAME=VALUE")))
@@ -52,11 +54,13 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         let target = format!("{path}?{}", query(&fields));
         return call(session, "GET", &target, "").await;
     }
+
     let body = object(&fields);
     let is_read_only = method.is_some_and(|method| method.impact == Impact::Read);
-    match is_read_only || body["dry_run"] == true {
-        true => call(session, "POST", &path, &body.to_string()).await,
-        false => change(session, args, &path, method, body).await,
+    if is_read_only || body["dry_run"] == true {
+        call(session, "POST", &path, &body.to_string()).await
+    } else {
+        change(session, args, &path, method, body).await
     }
 }
 
@@ -75,6 +79,7 @@ async fn change(
         None => "unknown route: its effect cannot be shown".to_owned(),
     });
     plan.changes.extend(args.fields.iter().cloned());
+
     let takes = |field: &str| {
         let request = method.map(|method| (method.request)());
         request.is_some_and(|request| !request.to_value()["properties"][field].is_null())
@@ -85,6 +90,7 @@ async fn change(
     if takes("request_id") && body["request_id"].is_null() {
         body["request_id"] = plan.request_id.as_str().into();
     }
+
     let act = async {
         // Send once, to one node: a retry on another node might repeat the change. Reconnect, because the connection
         // may have gone stale during the confirmation prompt.
@@ -99,6 +105,7 @@ async fn change(
     if args.consent.dry_run {
         session.settings.printer.report(&report)?;
     }
+
     Ok(report.verdict)
 }
 
@@ -129,12 +136,16 @@ fn show(target: &str, (status, response): (u16, Bytes)) -> Verdict {
 fn query(fields: &[(&str, &str)]) -> String {
     let escaped = |text: &str| -> String {
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
-        let one = |byte: u8| match plain(byte) {
-            true => char::from(byte).to_string(),
-            false => format!("%{byte:02X}"),
+        let one = |byte: u8| {
+            if plain(byte) {
+                char::from(byte).to_string()
+            } else {
+                format!("%{byte:02X}")
+            }
         };
         text.bytes().map(one).collect()
     };
+
     let pairs = fields.iter();
     let pairs: Vec<String> = pairs
         .map(|(name, value)| format!("{}={}", escaped(name), escaped(value)))

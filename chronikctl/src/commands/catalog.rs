@@ -303,8 +303,10 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
 
 /// Looks up an output kind by name, ignoring case.
 pub(crate) fn kind(name: &str) -> Option<(&'static str, MakeSchema)> {
-    let is_match = |(known, _): &&(&str, MakeSchema)| known.eq_ignore_ascii_case(name);
-    KINDS.iter().find(is_match).copied()
+    KINDS
+        .iter()
+        .find(|(known, _)| known.eq_ignore_ascii_case(name))
+        .copied()
 }
 
 const fn read(path: &'static str, kind: &'static str, needs: Needs) -> Entry {

@@ -149,6 +149,7 @@ pub(crate) fn report_failure(printer: &Printer, failure: &Failure) -> u8 {
             ));
         }
     }
+
     Status::Unknown.code()
 }
 
@@ -159,6 +160,7 @@ async fn evaluate(session: &Session, args: &Args) -> (String, Check) {
         let message = format!("--warn {warn} is above --crit {crit}");
         return (String::new(), unknown(args, message));
     }
+
     let measurement = match measure(session, args.metric).await {
         Ok(measurement) => measurement,
         Err(failure) => {
@@ -166,12 +168,14 @@ async fn evaluate(session: &Session, args: &Args) -> (String, Check) {
             return (String::new(), unknown(args, failure.error.message));
         }
     };
+
     let status = match measurement.value {
         value if value >= crit => Status::Critical,
         value if value >= warn => Status::Warning,
         _ if !measurement.unreachable.is_empty() => Status::Unknown,
         _ => Status::Ok,
     };
+
     let message = match &measurement.unreachable[..] {
         [] => measurement.message,
         unreachable => format!(
@@ -180,6 +184,7 @@ async fn evaluate(session: &Session, args: &Args) -> (String, Check) {
             listed(unreachable)
         ),
     };
+
     let check = Check {
         metric: args.metric,
         status,
@@ -250,6 +255,7 @@ async fn measure_clock_skew(session: &Session) -> Result<Measurement, Failure> {
     };
     let (_, clocks) = session.query(call).await?;
     session.check_cluster(&clocks.cluster_id)?;
+
     let (value, message) = max_clock_skew(&clocks);
     Ok(Measurement {
         cluster_id: clocks.cluster_id,
@@ -268,6 +274,7 @@ async fn measure_consumer_lag(session: &Session) -> Result<Measurement, Failure>
     };
     let (_, lags) = session.query(call).await?;
     session.check_cluster(&lags.cluster_id)?;
+
     let (value, message) = match lags.groups.iter().max_by_key(|group| group.lag) {
         Some(worst) if worst.lag > 0 => (
             worst.lag,
@@ -278,6 +285,7 @@ async fn measure_consumer_lag(session: &Session) -> Result<Measurement, Failure>
         ),
         _ => (0, "no consumer group has lag".to_owned()),
     };
+
     Ok(Measurement {
         cluster_id: lags.cluster_id,
         value,
@@ -299,6 +307,7 @@ pub(crate) fn max_clock_skew(clocks: &Clocks) -> (u64, String) {
             (distance, one.0, other.0)
         })
     });
+
     match pairs.max() {
         Some((distance, behind, ahead)) if distance > 0 => (
             distance.unsigned_abs(),
@@ -351,7 +360,8 @@ fn measure_raft_groups(metric: Metric, status: &RaftStatus) -> (u64, String) {
                 let is_degraded = has(group, "LEADERLESS") || has(group, "UNDER_REPLICATED");
                 is_degraded && group.name != "meta"
             };
-            let (count, total) = (count(&is_match), total.saturating_sub(1));
+            let count = count(&is_match);
+            let total = total.saturating_sub(1);
             let message =
                 format!("{count} of {total} partitions are leaderless or under-replicated");
             (count, message)
@@ -404,6 +414,7 @@ fn exposition(check: &Check) -> Vec<(Tone, String)> {
             check.status.code()
         ),
     ];
+
     if let Some(value) = check.value {
         lines.push(format!("# HELP {gauge} {}", check.message));
         lines.push(format!("# TYPE {gauge} gauge"));
@@ -485,6 +496,7 @@ mod tests {
             uncertainty_ms: Some(uncertainty_ms),
             ..NodeClock::default()
         };
+
         let clocks = |nodes| Clocks {
             nodes,
             ..Clocks::default()

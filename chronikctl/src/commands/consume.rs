@@ -75,6 +75,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         let action = format!("commit offsets of group {group}");
         mutate::confirm_stream(session, args.confirm.as_deref(), &action)?;
     }
+
     let mut kafka = session.verified_kafka().await?;
     let topic = find_or_suggest(&mut kafka, &args.topic, "chronikctl topic list").await?;
     let partitions = topic.partitions.iter();
@@ -85,6 +86,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
             Failure::usage(message).hint(format!("chronikctl topic describe {}", args.topic))
         );
     }
+
     let mut reader = Reader::new(args, renderer, wanted.len());
     if let Some(group) = &args.group {
         let member = Member::new(group, &args.topic);
@@ -96,6 +98,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
             reader.poll(&mut kafka).await?;
         }
     }
+
     Ok(reader.finish())
 }
 
@@ -108,21 +111,26 @@ async fn read_in_group(
     reader: &mut Reader<'_>,
 ) -> Result<(), Failure> {
     let listen = |kind| {
-        let failed =
-            |error| Failure::new(Code::Internal, format!("cannot handle signals: {error}"));
-        signal(kind).map_err(failed)
+        signal(kind).map_err(|error| {
+            Failure::new(Code::Internal, format!("cannot handle signals: {error}"))
+        })
     };
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut terminate = listen(SignalKind::terminate())?;
-    let stopped = || match args.follow {
-        true => Ok(()),
-        false => Err(Failure::interrupted("interrupted before the end")),
+    let stopped = || {
+        if args.follow {
+            Ok(())
+        } else {
+            Err(Failure::interrupted("interrupted before the end"))
+        }
     };
+
     let outcome = tokio::select! {
         outcome = read_assignments(&mut kafka, &mut member, reader) => outcome,
         _ = interrupt.recv() => stopped(),
         _ = terminate.recv() => stopped(),
     };
+
     // A cancelled request leaves its response on the old connections.
     drop(kafka);
     let leave = async {
@@ -140,6 +148,7 @@ async fn read_in_group(
     if left.is_err() {
         note("warning: the group may deliver the last records again");
     }
+
     outcome.and(left)
 }
 
@@ -164,9 +173,11 @@ async fn read_assignments(
                 break;
             }
         }
+
         if reader.is_done() {
             return Ok(());
         }
+
         if !member.commit(kafka, reader.positions()).await? {
             note(
                 "warning: the group rebalanced before the commit; it may deliver the last records again",

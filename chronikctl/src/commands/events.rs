@@ -48,6 +48,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         let message = "events are a stream, which -o json and -o yaml cannot represent";
         return Err(Failure::usage(message).hint("-o jsonl"));
     }
+
     let span = args.span.unwrap_or(FOREVER);
     let mut until = Instant::now() + span;
     let within = args.since.map_or(0, |since| since.as_millis());
@@ -57,6 +58,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
     };
     let mut left = args.count.unwrap_or(usize::MAX);
     let mut is_first = true;
+
     while left > 0 && Instant::now() < until {
         let stream = match open(session, request).await {
             Ok(stream) => stream,
@@ -67,6 +69,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
                 continue;
             }
         };
+
         if is_first {
             // Time spent connecting does not count towards the requested duration.
             until = Instant::now() + span;
@@ -74,6 +77,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
                 request.after_ms = clock::wall_ms();
             }
         }
+
         is_first = false;
         let mut stream = stream;
         while left > 0 {
@@ -94,6 +98,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
             }
         }
     }
+
     Ok(Verdict::Yes)
 }
 

@@ -68,12 +68,14 @@ async fn check_health(session: &Session, args: &Args) -> Result<Report, Failure>
     health.warnings.retain(|warning| !is_ignored(&warning.code));
     health.healthy = health.reasons.is_empty();
     session.check_cluster(&health.cluster_id)?;
+
     let mut report = Report::of("Health", &health.cluster_id, &health);
     report.headlines.push(headline(&health));
     if !health.healthy {
         report.tables.push(reasons(&health));
         report.verdict = Verdict::No;
     }
+
     report
         .footers
         .extend(health.bucket_snapshot_age_ms.map(|age| {
@@ -97,20 +99,20 @@ pub(super) fn warning_lines(health: &Health) -> impl Iterator<Item = (Tone, Stri
 }
 
 fn headline(health: &Health) -> (Tone, String) {
-    let (reachable, expected) = (health.nodes_reachable, health.nodes_expected);
+    let reachable = health.nodes_reachable;
+    let expected = health.nodes_expected;
     let groups = plural(health.groups, "Raft group");
-    match health.healthy {
-        true => (
+    if health.healthy {
+        (
             Tone::Good,
             format!("healthy: {reachable}/{expected} nodes, {groups}"),
-        ),
-        false => {
-            let reasons = plural(health.reasons.len() as u64, "problem");
-            (
-                Tone::Bad,
-                format!("UNHEALTHY: {reasons}, {reachable}/{expected} nodes, {groups}"),
-            )
-        }
+        )
+    } else {
+        let reasons = plural(health.reasons.len() as u64, "problem");
+        (
+            Tone::Bad,
+            format!("UNHEALTHY: {reasons}, {reachable}/{expected} nodes, {groups}"),
+        )
     }
 }
 
@@ -125,5 +127,6 @@ fn reasons(health: &Health) -> Table {
             reason.hint.as_str().into(),
         ]);
     }
+
     table
 }

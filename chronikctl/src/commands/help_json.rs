@@ -27,6 +27,7 @@ pub(crate) fn document(root: &clap::Command) -> Value {
     let variables = VARIABLES
         .iter()
         .map(|(name, meaning)| json!({ "name": name, "meaning": meaning }));
+
     json!({
         "program": "chronikctl",
         "version": env!("CARGO_PKG_VERSION"),
@@ -48,12 +49,14 @@ fn collect(command: &clap::Command, above: &str, out: &mut Vec<Value>) {
             collect(sub, &path, out);
             continue;
         }
+
         let entry = COMMANDS.iter().find(|entry| entry.path == path);
         let examples = sub
             .get_after_help()
             .map(ToString::to_string)
             .unwrap_or_default();
         let examples = examples.lines().skip(1).map(str::trim);
+
         out.push(json!({
             "path": path,
             "about": sub.get_about().map(ToString::to_string),

@@ -59,6 +59,7 @@ pub(crate) fn run(session: &Session, args: &Args) -> Report {
     let entries = text
         .lines()
         .filter_map(|line| serde_json::from_str(line).ok());
+
     // RFC 3339 timestamps sort lexicographically.
     let mut entries: Vec<Entry> = entries.filter(|entry: &Entry| entry.ts >= since).collect();
     entries.drain(..entries.len().saturating_sub(args.count));
@@ -68,6 +69,7 @@ pub(crate) fn run(session: &Session, args: &Args) -> Report {
             file.display()
         ));
     }
+
     let mut table = Table::new(&COLUMNS);
     for entry in &entries {
         let tone = if entry.outcome == "exit 0" {
@@ -84,6 +86,7 @@ pub(crate) fn run(session: &Session, args: &Args) -> Report {
             entry.request_id.as_str().into(),
         ]);
     }
+
     let mut report = Report::of("Journal", "", &Journal { entries });
     report.rows = Rows::Field("entries");
     report.tables.push(table);
@@ -93,9 +96,12 @@ pub(crate) fn run(session: &Session, args: &Args) -> Report {
 /// The command as it would be typed.
 fn typed(command: &[String]) -> String {
     let words = command.iter().skip(1);
-    let words = words.map(|word| match word.contains([' ', '"', '\'', '$']) {
-        true => format!("{word:?}"),
-        false => word.clone(),
+    let words = words.map(|word| {
+        if word.contains([' ', '"', '\'', '$']) {
+            format!("{word:?}")
+        } else {
+            word.clone()
+        }
     });
     format!("chronikctl {}", words.collect::<Vec<_>>().join(" "))
 }

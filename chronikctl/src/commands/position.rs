@@ -37,6 +37,7 @@ impl LogPosition {
         if let Some(ms) = text.strip_prefix('@') {
             return ms.parse().map(LogPosition::Time).map_err(|_| expected());
         }
+
         match (text, text.parse::<i64>()) {
             ("start", _) => Ok(LogPosition::Start),
             ("end", _) => Ok(LogPosition::End),
@@ -71,6 +72,7 @@ impl LogPosition {
             return Err(Failure::new(Code::NotFound, message)
                 .hint(format!("chronikctl topic describe {topic}")));
         }
+
         let start = require_offsets(kafka, topic, &wanted, EARLIEST).await?;
         let end = require_offsets(kafka, topic, &wanted, LATEST).await?;
         self.resolve(kafka, topic, &start, &end).await
@@ -120,6 +122,7 @@ mod tests {
         assert_eq!(LogPosition::parse("@5"), Ok(LogPosition::Time(5)));
         let time = LogPosition::Time(951_782_400_000);
         assert_eq!(LogPosition::parse("2000-02-29T00:00:00Z"), Ok(time));
+
         for text in ["", "-1", "soon", "@", "2026-13-01T00:00:00Z"] {
             assert!(LogPosition::parse(text).is_err(), "{text}");
         }

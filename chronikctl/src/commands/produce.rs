@@ -150,17 +150,20 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput,
                 Failure::usage(format!("cannot read {}: {error}", file.display()))
             })?),
         };
+
     let action = format!("produce to {}", args.topic);
     mutate::confirm_stream(session, args.confirm.as_deref(), &action)?;
     let mut kafka = session.verified_kafka().await?;
     let create = format!("chronikctl topic create {}", args.topic);
     let topic = find_or_suggest(&mut kafka, &args.topic, &create).await?;
     let partitions = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+
     // Do not interleave a progress count with lines that the user is typing.
     let is_typed = args.file.is_none() && io::stdin().is_terminal();
     if is_typed {
         note("type one record per line; Ctrl-D ends the input");
     }
+
     let shows_batches = args.verbose || !session.settings.printer.is_human_readable();
     let begun = Instant::now();
     let mut progress = Progress::new();
@@ -174,6 +177,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput,
         if chunk.is_empty() {
             break;
         }
+
         let expected = produced.records + chunk.len() as u64;
         let sent = match encode_batches(args, &chunk, partitions, round_robin) {
             Ok(mut unsent) => send(&mut kafka, &mut unsent, &mut produced).await,
@@ -187,6 +191,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput,
             produced.error = Some(failure.error.message);
             break;
         }
+
         if !shows_batches {
             produced.batches.clear();
         }
@@ -194,6 +199,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput,
             progress.show(&acknowledged(&produced));
         }
     }
+
     progress.end();
     if let Some(summary) = input.describe_uncommitted() {
         note(&summary);
@@ -226,6 +232,7 @@ fn encode_batches(
                     .hint("to partition by key, filter the input with jq -c 'del(.partition)'"),
             });
         }
+
         let headers = record.headers.iter();
         let headers: Vec<Header<'_>> = headers
             .map(|(name, value)| (name.as_slice(), value.as_deref()))
@@ -235,6 +242,7 @@ fn encode_batches(
         batch.push(timestamp_ms, key, record.value.as_deref(), &headers);
         *records += 1;
     }
+
     let encoded = batches.into_iter().map(|(partition, (records, batch))| {
         let batch = batch.build_compressed(args.compression.into());
         (partition, (records, Bytes::from(batch)))
@@ -291,6 +299,7 @@ async fn send_once(
             .with_records(Some(batch.clone()));
         by_leader.entry(*leader).or_default().push(data);
     }
+
     for (leader, data) in by_leader {
         send_to_leader(kafka, leader, data, unsent, produced).await?;
     }
@@ -318,8 +327,10 @@ async fn send_to_leader(
     let response = kafka.call(leader, PRODUCE, &request).await;
     let topics = response.map_err(|failure| (failure, false))?.responses;
     let mut outcome = Ok(());
+
     for response in topics.iter().flat_map(|topic| &topic.partition_responses) {
-        let (partition, code) = (response.index, response.error_code);
+        let partition = response.index;
+        let code = response.error_code;
         let what = format!("{}/{partition}", produced.topic);
         if let Err(failure) = check(code, &what, response.error_message.as_deref()) {
             // One batch that may have been appended rules out the retry, which could duplicate it.
@@ -336,6 +347,7 @@ async fn send_to_leader(
             });
         }
     }
+
     outcome
 }
 
@@ -349,6 +361,7 @@ fn report(cluster_id: &str, produced: &Produced, verbose: bool) -> Report {
     report.rows = Rows::Field("batches");
     let headline = (Tone::Good, acknowledged(produced));
     report.headlines.push(headline);
+
     if verbose {
         let mut table = Table::new(&COLUMNS);
         for batch in &produced.batches {
@@ -361,6 +374,7 @@ fn report(cluster_id: &str, produced: &Produced, verbose: bool) -> Report {
         }
         report.tables.push(table);
     }
+
     if let Some(error) = &produced.error {
         report.headlines.push((
             Tone::Bad,
@@ -371,5 +385,6 @@ fn report(cluster_id: &str, produced: &Produced, verbose: bool) -> Report {
         ));
         report.verdict = Verdict::SomeFailed;
     }
+
     report
 }

@@ -36,11 +36,13 @@ pub(crate) fn of(kind: &str) -> Result<Value, Failure> {
             "properties": { "kind": { "const": name }, "v": { "const": 1 }, "error": schema() },
         }));
     }
+
     let warning = json!({
         "type": "object",
         "required": ["code", "message"],
         "properties": { "code": { "type": "string" }, "message": { "type": "string" } },
     });
+
     Ok(json!({
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": name,

@@ -78,6 +78,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     };
     let (client, view) = session.query(view).await?;
     session.check_cluster(&view.cluster_id)?;
+
     let mut report = render(&view);
     if args.extra {
         let extra = fetch_extra(&client, &view).await?;
@@ -88,6 +89,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         };
         report.data = serde_json::to_value(status).expect("a status serializes to JSON");
     }
+
     report.warnings = probe_unreachable_nodes(session, &client, &view).await;
     Ok(report)
 }
@@ -124,7 +126,9 @@ fn extra_table(extra: &Extra) -> Table {
         let offset = clock.and_then(|clock| Some((clock.ahead_ms?, clock.uncertainty_ms?)));
         let offset =
             offset.map(|(ahead, uncertainty)| format!("{ahead:+}ms (within {uncertainty}ms)"));
-        let (free, total) = (system.memory_available_bytes, system.memory_total_bytes);
+        let free = system.memory_available_bytes;
+        let total = system.memory_total_bytes;
+
         table.row(vec![
             system.node_id.into(),
             Cell::maybe(offset),
@@ -136,6 +140,7 @@ fn extra_table(extra: &Extra) -> Table {
             system.kernel.as_str().into(),
         ]);
     }
+
     table
 }
 
@@ -178,9 +183,11 @@ pub(crate) async fn probe_unreachable_nodes(
             ),
         })
         .collect();
+
     if unreachable.is_empty() {
         return warnings;
     }
+
     let addresses = session.settings.context.admin.iter();
     let others = addresses.filter(|address| *address != queried.address());
     let given = session.settings.timeouts;
@@ -189,7 +196,8 @@ pub(crate) async fn probe_unreachable_nodes(
         call: given.call.min(PROBE_TIMEOUT),
     };
     let probe = |address: &String| {
-        let (address, timeouts) = (address.clone(), timeouts);
+        let address = address.clone();
+        let timeouts = timeouts;
         async move {
             let connector = session.settings.login.connector(Port::Admin).ok()?;
             let client = Client::connect_with(&address, timeouts, &connector)
@@ -208,26 +216,30 @@ pub(crate) async fn probe_unreachable_nodes(
             warnings.push(explain_response(view, &status));
         }
     }
+
     warnings
 }
 
 /// Says why a node responds to this machine although the queried node cannot reach it.
 fn explain_response(view: &ClusterView, status: &NodeStatus) -> Warning {
-    let (node, queried) = (status.node_id, view.queried_node);
-    let (theirs, ours) = (&status.cluster_id, &view.cluster_id);
-    match theirs.is_empty() || ours.is_empty() || theirs == ours {
-        true => Warning {
+    let node = status.node_id;
+    let queried = view.queried_node;
+    let theirs = &status.cluster_id;
+    let ours = &view.cluster_id;
+    if theirs.is_empty() || ours.is_empty() || theirs == ours {
+        Warning {
             code: "NETWORK_PARTITION".to_owned(),
             message: format!(
                 "node {node} is unreachable from node {queried} but reachable from this machine: check the network between them"
             ),
-        },
-        false => Warning {
+        }
+    } else {
+        Warning {
             code: "OTHER_CLUSTER".to_owned(),
             message: format!(
                 "node {node} responds, but it belongs to cluster {theirs} and node {queried} to cluster {ours}: check the admin addresses and each node's `node.data_dir`, and delete no data"
             ),
-        },
+        }
     }
 }
 
@@ -236,9 +248,10 @@ fn headlines(view: &ClusterView) -> Vec<(Tone, String)> {
         "" => "(not bootstrapped yet)",
         id => id,
     };
-    let (tone, verdict) = match view.health.as_ref().is_some_and(|health| health.healthy) {
-        true => (Tone::Good, "healthy"),
-        false => (Tone::Bad, "UNHEALTHY"),
+    let (tone, verdict) = if view.health.as_ref().is_some_and(|health| health.healthy) {
+        (Tone::Good, "healthy")
+    } else {
+        (Tone::Bad, "UNHEALTHY")
     };
     let metadata = match &view.metadata_leader {
         Some(leader) => match leader.node_id {
@@ -247,6 +260,7 @@ fn headlines(view: &ClusterView) -> Vec<(Tone, String)> {
         },
         None => "no metadata".to_owned(),
     };
+
     let reachable = view.nodes.iter().filter(|row| row.reachable).count();
     let line = format!(
         "{verdict}   nodes {reachable}/{}   {}, {}   {metadata}   (via node {})",
@@ -255,6 +269,7 @@ fn headlines(view: &ClusterView) -> Vec<(Tone, String)> {
         plural(view.partitions, "partition"),
         view.queried_node,
     );
+
     vec![
         (Tone::Strong, format!("cluster {id}")),
         (tone, line),
@@ -325,12 +340,14 @@ fn node(row: &NodeRow) -> Vec<Cell> {
         cells.extend((0..2).map(|_| Cell::none()));
         return cells;
     };
+
     let state = match (status.ready, row.drained) {
         (true, false) => Cell::toned(Tone::Good, "ready"),
         (true, true) => Cell::toned(Tone::Warn, "ready, DRAINED"),
         (false, false) => Cell::toned(Tone::Warn, "NOT READY"),
         (false, true) => Cell::toned(Tone::Warn, "NOT READY, DRAINED"),
     };
+
     let leaderless = match status.leaderless {
         0 => Cell::from(0),
         count => Cell::toned(Tone::Bad, count),
@@ -344,6 +361,7 @@ fn node(row: &NodeRow) -> Vec<Cell> {
         let free = bytes(disk.available_bytes);
         Cell::toned(tone, format!("{} % used, {free} free", disk.used_percent))
     });
+
     vec![
         row.node_id.into(),
         state,

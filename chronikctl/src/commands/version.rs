@@ -35,6 +35,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let mut cluster_id = String::new();
     let mut table = Table::new(&[Column::text("component"), Column::text("version")]);
     table.row(vec!["chronikctl".into(), own.into()]);
+
     if args.nodes {
         let view = |client: Client| async move {
             let mut cluster = client.cluster();
@@ -44,6 +45,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         };
         let (_, view) = session.query(view).await?;
         session.check_cluster(&view.cluster_id)?;
+
         let nodes = view.nodes.into_iter();
         let nodes = nodes.map(|node| (node.node_id, node.status.map(|status| status.version)));
         let nodes: BTreeMap<u64, Option<String>> = nodes.collect();
@@ -53,9 +55,11 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
                 Cell::maybe(version.as_ref()),
             ]);
         }
+
         version.nodes = Some(nodes);
         cluster_id = view.cluster_id;
     }
+
     let mut report = Report::of("Version", &cluster_id, &version);
     report.tables.push(table);
     Ok(report)

@@ -33,6 +33,7 @@ impl Connection {
             &connector,
         ))
         .await;
+
         Ok(Connection {
             address: address.to_owned(),
             inner: opened.map_err(|error| {
@@ -55,6 +56,7 @@ impl Connection {
         {
             *self = Box::pin(Connection::open(&self.address, timeout, &self.login)).await?;
         }
+
         let response = self.inner.call(version, request, timeout).await;
         response.map_err(|error| {
             self.login

@@ -75,6 +75,7 @@ impl Kafka {
         };
         let mut attempts: FuturesUnordered<_> = bootstrap.iter().enumerate().map(attempt).collect();
         let mut failures = Vec::new();
+
         while let Some(outcome) = attempts.next().await {
             match outcome {
                 Ok((any, metadata)) => {
@@ -95,14 +96,17 @@ impl Kafka {
                 Err(failure) => failures.push(failure.error.message),
             }
         }
+
         if let [first, ..] = failures.as_slice()
             && failures.iter().all(|message| names_refusal(message))
         {
             return Err(login.tls_failure(first));
         }
-        let message = match failures.is_empty() {
-            true => "the context has no Kafka address".to_owned(),
-            false => failures.join("; "),
+
+        let message = if failures.is_empty() {
+            "the context has no Kafka address".to_owned()
+        } else {
+            failures.join("; ")
         };
         Err(Failure::new(Code::Unreachable, message).hint("chronikctl context show"))
     }
@@ -149,6 +153,7 @@ impl Kafka {
                 }
             }
         }
+
         response
     }
 
@@ -248,9 +253,15 @@ pub(crate) fn observers(partition: &MetadataResponsePartition) -> Vec<i32> {
 
 /// A node lists observers as replicas for the sake of consumers; to the commands, replicas are the voters.
 fn without_observers(mut metadata: MetadataResponse) -> MetadataResponse {
-    for partition in (metadata.topics.iter_mut()).flat_map(|topic| &mut topic.partitions) {
+    for partition in metadata
+        .topics
+        .iter_mut()
+        .flat_map(|topic| &mut topic.partitions)
+    {
         let observers = observers(partition);
-        (partition.replica_nodes).retain(|node| !observers.contains(&node.0));
+        partition
+            .replica_nodes
+            .retain(|node| !observers.contains(&node.0));
     }
     metadata
 }

@@ -10,6 +10,7 @@ pub(crate) fn for_key(key: &[u8], partitions: i32) -> i32 {
 fn murmur2(bytes: &[u8]) -> u32 {
     const SEED: u32 = 0x9747_b28c;
     const M: u32 = 0x5bd1_e995;
+
     let mut hash = SEED ^ (bytes.len() as u32);
     let chunks = bytes.chunks_exact(4);
     let rest = chunks.remainder();
@@ -19,6 +20,7 @@ fn murmur2(bytes: &[u8]) -> u32 {
         k ^= k >> 24;
         hash = hash.wrapping_mul(M) ^ k.wrapping_mul(M);
     }
+
     if !rest.is_empty() {
         let tail = rest
             .iter()
@@ -26,6 +28,7 @@ fn murmur2(bytes: &[u8]) -> u32 {
             .fold(0, |tail, byte| tail << 8 | u32::from(*byte));
         hash = (hash ^ tail).wrapping_mul(M);
     }
+
     hash ^= hash >> 13;
     hash = hash.wrapping_mul(M);
     hash ^ hash >> 15
@@ -44,6 +47,7 @@ mod tests {
             (b"a-little-bit-long-string", -985_981_536),
             (b"abc", 479_470_107),
         ];
+
         for (key, hash) in known {
             assert_eq!(
                 murmur2(key) as i32,
@@ -52,6 +56,7 @@ mod tests {
                 String::from_utf8_lossy(key)
             );
         }
+
         assert!((0..3).contains(&for_key(b"customer-7", 3)));
     }
 }

@@ -51,9 +51,11 @@ pub(crate) fn visit_records(
             if header.is_control() || offset < *next {
                 continue;
             }
-            let timestamp_ms = match header.is_log_append_time() {
-                true => header.max_timestamp,
-                false => fields.timestamp_ms,
+
+            let timestamp_ms = if header.is_log_append_time() {
+                header.max_timestamp
+            } else {
+                fields.timestamp_ms
             };
             if !accept(&RecordRef {
                 offset,
@@ -62,8 +64,10 @@ pub(crate) fn visit_records(
             }) {
                 return Ok(());
             }
+
             *next = offset.saturating_add(1);
         }
+
         let end = header
             .base_offset
             .saturating_add(header.offset_span().into());
@@ -75,7 +79,8 @@ pub(crate) fn visit_records(
 /// Copies the records from an offset on, and also returns the offset after the last batch.
 pub(crate) fn decode(batches: Bytes, from: i64) -> Result<(Vec<FetchedRecord>, i64), RecordsError> {
     let owned = |field: Option<&[u8]>| field.map(Bytes::copy_from_slice);
-    let (mut records, mut next) = (Vec::new(), from);
+    let mut records = Vec::new();
+    let mut next = from;
     visit_records(&batches, &mut next, |record| {
         let headers = record.fields.headers();
         let headers =
@@ -112,6 +117,7 @@ mod tests {
         assert_eq!(records[1].value.as_deref(), Some(&b"two"[..]));
         assert_eq!((records[1].offset, records[1].timestamp_ms), (1, 7));
         assert_eq!(decode(batch.clone(), 1).unwrap().0.len(), 1);
+
         // A truncated batch is skipped.
         assert_eq!(
             decode(batch.slice(..batch.len() - 1), 0).unwrap(),

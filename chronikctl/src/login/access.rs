@@ -100,16 +100,19 @@ impl Access {
         if other.token_from.is_some() {
             (self.sasl_user, self.sasl_mechanism) = (None, None);
         }
+
         if (other.sasl_user.is_some() || other.password_from.is_some())
             && self.token_from.take().is_some()
         {
             self.sasl_mechanism = None;
         }
+
         // A login would win over the certificate.
         if other.tls_cert.is_some() && other.sasl_user.is_none() && other.password_from.is_none() {
             (self.sasl_user, self.sasl_mechanism) = (None, None);
             (self.password_from, self.token_from) = (None, None);
         }
+
         if other.tls_cert.is_some() && self.tls_cert.is_some() {
             self.tls_key = None;
         }
@@ -117,6 +120,7 @@ impl Access {
         for ((_, own), (_, new)) in self.fields().into_iter().zip(other.clone().fields()) {
             *own = new.take().or(own.take());
         }
+
         self
     }
 
@@ -173,7 +177,8 @@ impl Access {
         let named = named
             .transpose()
             .map_err(|error| Failure::usage(error.to_string()))?;
-        let (has_user, has_password) = (self.sasl_user.is_some(), self.password_from.is_some());
+        let has_user = self.sasl_user.is_some();
+        let has_password = self.password_from.is_some();
         let has_token = self.token_from.is_some();
         let problem = match named {
             _ if has_token && (has_user || has_password) => {
@@ -252,6 +257,7 @@ mod tests {
         ] {
             assert!(access(flags).mechanism().is_err(), "{flags}");
         }
+
         let refused = access("--password-from hunter2").source().unwrap_err();
         assert!(!format!("{refused:?}").contains("hunter2"));
     }

@@ -98,6 +98,7 @@ impl Login {
         if loaded.renewal.is_some_and(|at| at <= Instant::now()) {
             loaded.renew(&self.access);
         }
+
         match (&loaded.refusals[port as usize], port) {
             (Some((at, refusal)), _) if at.elapsed() < REFUSAL_PAUSE => Err(refusal.clone()),
             (_, Port::Admin) => Ok(loaded.connector.clone()),
@@ -110,6 +111,7 @@ impl Login {
         if failure.error.code != Code::Unauthenticated {
             return failure;
         }
+
         let access = &self.access;
         let failure = failure.hint(match (&access.sasl_user, &access.token_from, &access.tls_cert) {
             (Some(user), ..) => format!("check the password of {user}; chronikctl context show --explain says where it comes from"),
@@ -117,6 +119,7 @@ impl Login {
             (.., Some(_)) => "check the client certificate, or log in with --sasl-user NAME".to_owned(),
             _ => "log in with --sasl-user NAME, --token-from SOURCE or --tls-cert FILE; chronikctl context add saves them".to_owned(),
         });
+
         if let Some(Ok(loaded)) = &mut *self.loaded.borrow_mut() {
             loaded.refusals[port as usize] = Some((Instant::now(), failure.clone()));
         }
@@ -141,14 +144,14 @@ impl Login {
         let Credentials { tls, sasl } = connector.credentials();
         let protocol = self.kafka_protocol.as_deref().unwrap_or("sasl_ssl");
         // An API token is valid only on the admin port.
-        let is_usable = |sasl: &&Sasl| match sasl {
-            Sasl::Token(token) => !token.expose().starts_with(api_token::PREFIX),
-            Sasl::Password { .. } => true,
-        };
         let sasl = sasl
             .as_ref()
             .filter(|_| protocol.starts_with("sasl"))
-            .filter(is_usable);
+            .filter(|sasl| match sasl {
+                Sasl::Token(token) => !token.expose().starts_with(api_token::PREFIX),
+                Sasl::Password { .. } => true,
+            });
+
         match (tls.is_none() || protocol.ends_with("ssl"), sasl) {
             (true, Some(_)) => Ok(connector.clone()),
             (true, None) => Ok(connector.without_login()),
@@ -193,11 +196,10 @@ fn read_sasl(
     let Some(mechanism) = access.mechanism()? else {
         return Ok(None);
     };
+
     let is_token = mechanism == Mechanism::OauthBearer;
-    let (user, source) = (
-        access.sasl_user.clone().unwrap_or_default(),
-        access.source()?,
-    );
+    let user = access.sasl_user.clone().unwrap_or_default();
+    let source = access.source()?;
     let secret = match (&source, interaction) {
         (Some(source), _) => {
             Some(source.read(if is_token { "token" } else { "password" }, interaction)?)
@@ -205,25 +207,29 @@ fn read_sasl(
         (None, Interaction::Allowed) => prompt_secret(&format!("Password for {user}:"))?,
         (None, Interaction::Forbidden(_)) => None,
     };
+
     let secret = secret.ok_or_else(|| {
         Failure::usage(format!(
             "no password for user {user}, and no terminal for a prompt"
         ))
         .hint("add --password-from file:PATH, env:NAME or command:LINE")
     })?;
+
     let pause = match source {
         // A pipe can be read only once.
         Some(Source::File(path)) if path.is_file() => Some(MIN_RENEWAL),
         Some(Source::Command(_)) if is_token => Some(renewal_pause(&secret, clock::wall_ms())),
         _ => None,
     };
-    let sasl = match is_token {
-        true => Sasl::Token(secret),
-        false => Sasl::Password {
+
+    let sasl = if is_token {
+        Sasl::Token(secret)
+    } else {
+        Sasl::Password {
             mechanism,
             user,
             password: secret,
-        },
+        }
     };
     Ok(Some((sasl, pause)))
 }
@@ -294,6 +300,7 @@ mod tests {
                 .flatten()
         };
         assert_eq!(token(Port::Kafka), Some(Sasl::Token("secret-1".into())));
+
         login.record_refusal(Port::Kafka, Failure::new(Code::Unauthenticated, "expired"));
         assert!(token(Port::Kafka).is_none() && token(Port::Admin).is_some());
         make_renewal_due(&login);

@@ -75,9 +75,10 @@ pub(crate) fn read_new_password(user: &str, file: Option<&Path>) -> Result<Secre
                 })
             };
             let password = ask(&format!("New password for {user}:"))?;
-            match ask("Repeat it:")? == password {
-                true => Ok(password),
-                false => Err(io::Error::other("the two entries differ")),
+            if ask("Repeat it:")? == password {
+                Ok(password)
+            } else {
+                Err(io::Error::other("the two entries differ"))
             }
         }
     };
@@ -91,19 +92,25 @@ fn run_command(line: &str, interaction: Interaction) -> io::Result<Secret> {
         .args(["-c", line])
         .stdin(Stdio::null())
         .stdout(Stdio::piped());
+
     let mut limit = Duration::MAX;
     if let Interaction::Forbidden(timeout) = interaction {
         // Outside the foreground process group it cannot read from the terminal.
         command.stderr(Stdio::null()).process_group(0);
         limit = timeout;
     }
+
     let mut child = command.spawn()?;
-    let (pid, (sender, outcome)) = (Pid::from_child(&child), sync_channel(1));
+    let pid = Pid::from_child(&child);
+    let (sender, outcome) = sync_channel(1);
     thread::spawn(move || {
         let secret = read_first_line(child.stdout.take().expect("it is piped"));
-        _ = sender.send(child.wait().and_then(|status| match status.success() {
-            true => secret,
-            false => Err(io::Error::other(status.to_string())),
+        _ = sender.send(child.wait().and_then(|status| {
+            if status.success() {
+                secret
+            } else {
+                Err(io::Error::other(status.to_string()))
+            }
         }));
     });
     outcome.recv_timeout(limit).unwrap_or_else(|_| {
@@ -137,6 +144,7 @@ mod tests {
         };
         let secret = read("echo hunter2; echo url", Interaction::Allowed).unwrap();
         assert_eq!(secret.expose(), "hunter2");
+
         for (line, interaction) in [
             ("echo hunter2; exit 1", Interaction::Allowed),
             ("true hunter2", Interaction::Allowed),

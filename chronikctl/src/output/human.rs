@@ -22,6 +22,7 @@ pub(crate) fn escape(text: &str, kept: &[char]) -> String {
             _ => escaped.push(character),
         }
     }
+
     escaped
 }
 
@@ -68,10 +69,14 @@ pub(crate) fn nodes_are(nodes: impl IntoIterator<Item = impl Display>) -> String
 
 /// Quotes text as a single shell word.
 pub(crate) fn quoted(text: &str) -> String {
-    let is_plain = |letter: char| letter.is_alphanumeric() || "/._-:,=".contains(letter);
-    match !text.is_empty() && text.chars().all(is_plain) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+    if !text.is_empty()
+        && text
+            .chars()
+            .all(|letter| letter.is_alphanumeric() || "/._-:,=".contains(letter))
+    {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }
 

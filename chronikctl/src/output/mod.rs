@@ -100,7 +100,8 @@ pub(crate) struct Warning {
 impl Warning {
     /// The request that would have filled these columns has failed.
     pub(crate) fn columns_empty(columns: &[&str], failure: &Failure) -> Warning {
-        let (columns, cause) = (columns.join(", "), &failure.error.message);
+        let columns = columns.join(", ");
+        let cause = &failure.error.message;
         Warning {
             code: "COLUMNS_EMPTY".to_owned(),
             message: format!("no data for columns: {columns} ({cause})"),
@@ -177,6 +178,7 @@ impl Printer {
                 );
             }
         }
+
         // A reader that closes the pipe early is not an error.
         _ = print(&text);
         Ok(())
@@ -245,9 +247,10 @@ impl Printer {
     }
 
     fn paint_errors(&self) -> Paint {
-        match io::stderr().is_terminal() {
-            true => self.paint,
-            false => Paint::default(),
+        if io::stderr().is_terminal() {
+            self.paint
+        } else {
+            Paint::default()
         }
     }
 
@@ -257,6 +260,7 @@ impl Printer {
             format!("{}\n", self.paint.paint(*tone, &escape(line, LAYOUT)))
         };
         text.extend(report.headlines.iter().map(line));
+
         // Skip empty tables: column headers alone say nothing.
         for table in report.tables.iter().filter(|table| !table.is_empty()) {
             if !text.is_empty() {
@@ -264,6 +268,7 @@ impl Printer {
             }
             text.push_str(&self.aligned(table));
         }
+
         if !report.footers.is_empty() && !text.is_empty() {
             text.push('\n');
         }
@@ -280,9 +285,10 @@ impl Printer {
         let Some(table) = report.tables.first() else {
             return Ok(None);
         };
-        match self.columns.is_empty() {
-            true => Ok(Some(table.clone())),
-            false => table.select(&self.columns).map(Some),
+        if self.columns.is_empty() {
+            Ok(Some(table.clone()))
+        } else {
+            table.select(&self.columns).map(Some)
         }
     }
 }

@@ -45,13 +45,16 @@ impl Progress {
     }
 
     pub(crate) fn show(&mut self, line: &str) {
-        let is_due = |(at, last): &(Instant, String)| at.elapsed() >= LOG_INTERVAL && last != line;
         if !self.bar.is_hidden() {
             if self.bar.is_finished() {
                 self.bar.reset();
             }
             self.bar.set_message(line.to_owned());
-        } else if self.logged.as_ref().is_none_or(is_due) {
+        } else if self
+            .logged
+            .as_ref()
+            .is_none_or(|(at, last)| at.elapsed() >= LOG_INTERVAL && last != line)
+        {
             note(line);
             self.logged = Some((Instant::now(), line.to_owned()));
         }
@@ -71,7 +74,8 @@ impl Progress {
     }
 
     fn outlook(&self, idle: Duration, cause: Option<&str>) -> String {
-        let (rate, left) = (self.bar.per_sec(), self.bar.eta().as_secs());
+        let rate = self.bar.per_sec();
+        let left = self.bar.eta().as_secs();
         match (idle >= STALLED_AFTER, self.bar.position()) {
             (true, _) => stalled(idle, cause),
             (false, 0) => String::new(),
@@ -133,6 +137,7 @@ mod tests {
         let mut progress = Progress::new();
         progress.show_count(0, 10, "request", cause);
         assert_eq!(progress.outlook(Duration::ZERO, cause), "");
+
         progress.show_count(2, 10, "request", cause);
         assert!(progress.outlook(Duration::ZERO, cause).ends_with("s left"));
         let expected = ", STALLED for 10.0s: node 2 is unreachable";

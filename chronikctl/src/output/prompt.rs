@@ -31,6 +31,7 @@ pub(crate) fn prompt_secret(question: &str) -> Result<Option<Secret>, Failure> {
     let Ok(line) = terminal.and_then(|terminal| read_without_echo(&terminal, question)) else {
         return Ok(None);
     };
+
     match line.expose().strip_suffix('\n') {
         None => Err(Failure::interrupted("interrupted at the password prompt")),
         Some("") => Err(Failure::usage("no password: the entry is empty")),
@@ -49,6 +50,7 @@ fn read_without_echo(mut terminal: &File, question: &str) -> io::Result<Secret> 
     silent.special_codes[SpecialCodeIndex::VEOL] = before.special_codes[SpecialCodeIndex::VINTR];
     tcsetattr(terminal, OptionalActions::Now, &silent)?;
     _ = write!(io::stderr(), "{question} ");
+
     // A terminal returns one line per read, of at most this length.
     let mut line = [0; 4096];
     let count = terminal.read(&mut line);

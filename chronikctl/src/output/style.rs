@@ -31,9 +31,10 @@ impl Paint {
             Tone::Strong => "1",
             Tone::Accent => "36",
         };
-        match self.is_on && !text.is_empty() {
-            true => format!("\x1b[{code}m{text}\x1b[0m"),
-            false => text.to_owned(),
+        if self.is_on && !text.is_empty() {
+            format!("\x1b[{code}m{text}\x1b[0m")
+        } else {
+            text.to_owned()
         }
     }
 }

@@ -100,18 +100,24 @@ impl Table {
     /// Returns the table with only these columns, in this order.
     pub(crate) fn select(&self, names: &[String]) -> Result<Table, Failure> {
         let index = |name: &String| {
-            let is_match = |column: &Column| column.name.eq_ignore_ascii_case(name);
-            self.columns.iter().position(is_match).ok_or_else(|| {
-                let known: Vec<&str> = self.columns.iter().map(|column| column.name).collect();
-                Failure::usage(format!("there is no column {name:?}"))
-                    .hint(format!("--columns {}", known.join(",")))
-            })
+            self.columns
+                .iter()
+                .position(|column| column.name.eq_ignore_ascii_case(name))
+                .ok_or_else(|| {
+                    let known: Vec<&str> = self.columns.iter().map(|column| column.name).collect();
+                    Failure::usage(format!("there is no column {name:?}"))
+                        .hint(format!("--columns {}", known.join(",")))
+                })
         };
         let indices: Vec<usize> = names.iter().map(index).collect::<Result<_, _>>()?;
-        let pick = |row: &Vec<Cell>| indices.iter().map(|index| row[*index].clone()).collect();
+
         Ok(Table {
             columns: indices.iter().map(|index| self.columns[*index]).collect(),
-            rows: self.rows.iter().map(pick).collect(),
+            rows: self
+                .rows
+                .iter()
+                .map(|row| indices.iter().map(|index| row[*index].clone()).collect())
+                .collect(),
         })
     }
 
@@ -131,8 +137,10 @@ impl Table {
             tone: Tone::Strong,
         });
         let heads: Vec<Cell> = heads.collect();
-        let pick = |row: &Vec<Cell>| shown.iter().map(|index| row[*index].clone()).collect();
-        let rows = self.rows.iter().map(pick);
+        let rows = self
+            .rows
+            .iter()
+            .map(|row| shown.iter().map(|index| row[*index].clone()).collect());
         let lines: Vec<Vec<Cell>> = headers.then_some(heads).into_iter().chain(rows).collect();
         let widest = |column: usize| {
             let widths = lines.iter().map(|line| line[column].text.chars().count());
@@ -140,6 +148,7 @@ impl Table {
         };
         let widths: Vec<usize> = (0..shown.len()).map(widest).collect();
         let mut text = String::new();
+
         for line in &lines {
             let last = line.len().saturating_sub(1);
             let padded = line.iter().enumerate().map(|(at, cell)| {
@@ -160,10 +169,12 @@ impl Table {
                 left -= fits.chars().count();
                 text.push_str(&paint.paint(cell.tone, &fits));
             }
+
             text.extend(cut_at.map(|_| CUT));
             text.truncate(text.trim_end_matches(' ').len());
             text.push('\n');
         }
+
         text
     }
 

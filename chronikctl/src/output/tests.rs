@@ -25,6 +25,7 @@ fn report() -> Report {
         Cell::toned(Tone::Bad, "gone"),
         Cell::none(),
     ]);
+
     Report {
         rows: Rows::Field("nodes"),
         headlines: vec![(Tone::Strong, "cluster c".to_owned())],
@@ -86,6 +87,7 @@ fn columns_are_selected_by_name_and_unknown_ones_rejected() {
         ..printer(Format::Table)
     };
     assert_eq!(text(&chosen), "ready\ngone\n");
+
     let unknown = Printer {
         columns: vec!["colour".to_owned()],
         ..printer(Format::Tsv)

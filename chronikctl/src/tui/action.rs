@@ -54,6 +54,7 @@ impl Action {
             all.extend(["rebalance", "apply", "--no-wait"].map(str::to_owned));
             return all;
         };
+
         all.extend(words.iter().cloned());
         match name {
             Some(name) if name.starts_with('-') => all.extend(["--".to_owned(), name.clone()]),
@@ -117,10 +118,8 @@ fn node_choices(node: u64) -> [Choice; 3] {
 }
 
 fn pause_or_resume(operation: &Operation) -> Choice {
-    let (id, verb) = (
-        operation.operation_id,
-        if operation.paused { "resume" } else { "pause" },
-    );
+    let id = operation.operation_id;
+    let verb = if operation.paused { "resume" } else { "pause" };
     command(
         format!("operation {id}: {verb}"),
         &format!("rebalance {verb} {id}"),
@@ -162,6 +161,7 @@ impl State {
         if self.read_only_reason().is_some() {
             return choices;
         }
+
         let fill = |purpose| Choice::Fill(Form::new(purpose, &[]));
         if let Some(topic) = self.selected_topic() {
             choices.push(Choice::Fill(self.setting_form(&topic)));
@@ -172,6 +172,7 @@ impl State {
                 Some(&topic),
             )));
         }
+
         if let Some(group) = self.selected_consumer_group() {
             choices.push(fill(Purpose::Seek(group.clone())));
             choices.push(Choice::Act(Action::new(
@@ -180,18 +181,22 @@ impl State {
                 Some(&group),
             )));
         }
+
         if self.page().screen == Screen::Transactions
             && let Some(id) = self.selected_id()
         {
             let title = format!("abort the transaction of {id}");
             choices.push(Choice::Act(Action::new(title, "txn abort", Some(&id))));
         }
+
         if let Some(group) = self.selected_raft_group() {
-            let (name, option) = (&group.name, group_option(&group.name));
+            let name = &group.name;
+            let option = group_option(&group.name);
             choices.push(command(
                 format!("{name}: make the leader step down"),
                 &format!("raft step-down {option}"),
             ));
+
             let voters = raft::leader(group)
                 .into_iter()
                 .flat_map(|view| &view.voters);
@@ -210,6 +215,7 @@ impl State {
                 &format!("raft snapshot {option} --no-wait"),
             ));
         }
+
         choices.extend(self.selected_node().into_iter().flat_map(node_choices));
         if let Some(operation) = self.selected_operation() {
             let id = operation.operation_id;
@@ -217,6 +223,7 @@ impl State {
             let roll_back = command(title, &format!("rebalance rollback {id} --no-wait"));
             choices.extend([pause_or_resume(operation), cancel(operation), roll_back]);
         }
+
         choices.extend([fill(Purpose::CreateTopic), Choice::Act(Action::Rebalance)]);
         choices
     }
@@ -225,7 +232,8 @@ impl State {
     pub(super) fn all_actions(&self) -> Vec<Choice> {
         let mut choices = self.available_actions();
         if self.read_only_reason().is_none() {
-            let (nodes, selected) = (self.data().cluster.nodes.iter(), self.selected_node());
+            let nodes = self.data().cluster.nodes.iter();
+            let selected = self.selected_node();
             let others = nodes
                 .map(|row| row.node_id)
                 .filter(|id| Some(*id) != selected);
@@ -302,6 +310,7 @@ impl State {
                 .ok_or("no operation in progress to pause"),
             _ => Err("this key works only on the Reassign screen"),
         };
+
         match choice {
             Ok(choice) => self.choose(choice),
             Err(why) => self.decline(why),
@@ -418,11 +427,13 @@ impl State {
             }
             _ => false,
         };
+
         if is_yes {
             self.status_line = Some((Tone::Accent, format!("{}…", action.title())));
             self.is_acting = true;
             return vec![Effect::Confirm];
         }
+
         self.overlay = Some(Overlay::Confirm {
             action,
             lines,

@@ -164,19 +164,23 @@ impl Browser {
         if generation != self.query.generation {
             return false;
         }
+
         self.is_waiting = false;
         self.failure = outcome.as_ref().err().cloned();
         let Ok(mut page) = outcome else { return false };
+
         let has_messages = !page.messages.is_empty();
         for message in std::mem::take(&mut page.messages) {
             self.footprint += message.footprint();
             self.messages.push_back(message);
         }
+
         while (self.messages.len() > MAX_MESSAGES || self.footprint > MAX_BYTES)
             && let Some(oldest) = self.messages.pop_front()
         {
             self.footprint -= oldest.footprint();
         }
+
         let before = self.progress.take().unwrap_or_default();
         page.scanned += before.scanned;
         page.skipped += before.skipped;
@@ -230,6 +234,7 @@ impl Browser {
             }
             (false, _) => Some((Tone::Accent, "paused".to_owned())),
         });
+
         notes.extend(
             self.query
                 .partition
@@ -238,6 +243,7 @@ impl Browser {
         if !self.query.filter.is_empty() {
             notes.push((Tone::Warn, format!("filter: {}", self.query.filter)));
         }
+
         notes
     }
 
@@ -247,6 +253,7 @@ impl Browser {
         let Some(progress) = &self.progress else {
             return notes;
         };
+
         notes.extend(progress.warning.clone().map(|warning| (Tone::Bad, warning)));
         notes.extend(progress.notice.clone().map(|notice| (Tone::Warn, notice)));
         if !self.query.filter.is_empty() {
@@ -260,6 +267,7 @@ impl Browser {
                 format!("searched {}{scope}", plural(progress.scanned, "record")),
             ));
         }
+
         if progress.skipped > 0 {
             notes.push((
                 Tone::Warn,

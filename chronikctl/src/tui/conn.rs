@@ -101,6 +101,7 @@ pub(super) async fn poll_all(
             }
             _ => interval.get(),
         };
+
         if out.send(Event::Update(update)).await.is_err() {
             return;
         }
@@ -136,8 +137,10 @@ pub(super) async fn connect(session: &Session) -> Result<(Client, Data), Failure
 }
 
 async fn fetch_data(client: &Client) -> Result<Data, AdminError> {
-    let (mut cluster, mut raft) = (client.cluster(), client.raft());
-    let (mut topics, mut placement) = (client.topics(), client.placement());
+    let mut cluster = client.cluster();
+    let mut raft = client.raft();
+    let mut topics = client.topics();
+    let mut placement = client.placement();
     let view = client.with_timeout(cluster.view(ClusterViewRequest {}));
     let status = client.with_timeout(raft.status(RaftStatusRequest {
         group: String::new(),
@@ -151,6 +154,7 @@ async fn fetch_data(client: &Client) -> Result<Data, AdminError> {
         client.with_timeout(placement.operations(OperationsRequest { operation_id: None }));
     let (view, status, list, operations) = tokio::join!(view, status, list, operations);
     let view: ClusterView = view?;
+
     Ok(Data {
         at_ms: clock::wall_ms(),
         cluster: view,
@@ -194,11 +198,10 @@ pub(super) async fn fetch_groups(session: &Session) -> Result<GroupLags, String>
     let lags = session.query(fetch).await.map(|(_, lags)| lags);
     let lags = lags.and_then(|lags| session.check_cluster(&lags.cluster_id).map(|()| lags));
     let lags = lags.map_err(|failure| failure.error.message)?;
-    match lags.groups.is_empty() && !lags.unreachable_nodes.is_empty() {
-        true => {
-            Err("a node is unreachable, and the others coordinate no consumer group".to_owned())
-        }
-        false => Ok(lags),
+    if lags.groups.is_empty() && !lags.unreachable_nodes.is_empty() {
+        Err("a node is unreachable, and the others coordinate no consumer group".to_owned())
+    } else {
+        Ok(lags)
     }
 }
 
@@ -239,6 +242,7 @@ pub(super) async fn fetch_detail(session: &Session, subject: &Subject) -> Result
             return detail.map_err(|error| Failure::new(Code::Internal, error.to_string()));
         }
     };
+
     let mut kafka = session.verified_kafka().await?;
     let settings = topic_settings(&mut kafka, topic).await?;
     let (start, end) = offset_bounds(&mut kafka, topic).await;
@@ -249,6 +253,7 @@ pub(super) async fn fetch_detail(session: &Session, subject: &Subject) -> Result
         end: Some(end),
         ..OffsetRow::default()
     });
+
     Ok(Detail {
         partitions: partitions.collect(),
         settings,
@@ -269,10 +274,9 @@ pub(super) async fn follow_events(session: Rc<Session>, out: Sender<Event>) {
             // Another node has observed the last events at a slightly different time.
             let repeated = newest.clone();
             let is_repeated = |event: &ClusterEvent| {
-                let is_same = |known: &ClusterEvent| {
+                repeated.iter().any(|known| {
                     known.message == event.message && event.at_ms < known.at_ms + REPEAT_MS
-                };
-                repeated.iter().any(is_same)
+                })
             };
             while let Some(Ok(first)) = stream.next().await {
                 let mut gathered = vec![first];
@@ -281,6 +285,7 @@ pub(super) async fn follow_events(session: Rc<Session>, out: Sender<Event>) {
                 {
                     gathered.push(next);
                 }
+
                 let last = gathered.iter().map(|event| event.at_ms).max();
                 request = EventsRequest {
                     within_ms: 0,
@@ -288,6 +293,7 @@ pub(super) async fn follow_events(session: Rc<Session>, out: Sender<Event>) {
                 };
                 newest.clone_from(&gathered);
                 gathered.retain(|event| !is_repeated(event));
+
                 if out
                     .send(Event::Update(Update::Events(gathered)))
                     .await
@@ -312,12 +318,14 @@ pub(super) async fn run_action(session: Rc<Session>, action: Action, out: Sender
             proposals,
         }),
     };
+
     let mut command = pin!(async {
         match &action {
             Action::Rebalance => rebalance::balance_now(&session, Consent::default()).await,
             Action::Command { .. } => run_command(&session, action.arguments()).await,
         }
     });
+
     let mut is_confirmed = false;
     let outcome = loop {
         let Proposal { lines, confirm } = tokio::select! {
@@ -339,6 +347,7 @@ pub(super) async fn run_action(session: Rc<Session>, action: Action, out: Sender
         }
         is_confirmed = confirm.send(()).is_ok();
     };
+
     let outcome = match outcome {
         Ok(report) if report.verdict.code() == 0 => Ok(summarize(&action, &report)),
         Ok(report) => Err(summarize(&action, &report)),
@@ -358,13 +367,15 @@ fn summarize(action: &Action, report: &Report) -> String {
         ([], 0) => vec![format!("done: {}", action.title())],
         ([], _) => {
             let text = Printer::default().render(report).unwrap_or_default();
-            let squeeze = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
-            text.lines().map(squeeze).collect()
+            text.lines()
+                .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
+                .collect()
         }
         // The screen shows an operation's progress.
         (_, 0) if report.kind == "OperationList" => vec![format!("submitted: {}", action.title())],
         (headlines, _) => headlines.iter().map(|(_, line)| line.clone()).collect(),
     };
+
     let warnings = report
         .warnings
         .iter()

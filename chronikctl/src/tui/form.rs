@@ -95,6 +95,7 @@ impl Form {
     pub(crate) fn action(&self) -> Option<Action> {
         let value = |at: usize| self.values[at].trim();
         let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
+
         // An empty field is an option that is not given. With `=`, a value cannot be taken for an option.
         let option = |name: &str, value: &str| match value {
             "" => Vec::new(),
@@ -145,6 +146,7 @@ impl Form {
             }
             Purpose::Jump | Purpose::Search => return None,
         };
+
         Some(Action::Command {
             title: self.title(),
             words,
@@ -186,6 +188,7 @@ impl State {
             KeyCode::BackTab | KeyCode::Up => form.at = (form.at + count - 1) % count,
             _ => edit(&mut form.values[form.at], key),
         }
+
         self.overlay = Some(Overlay::Form(form));
         Vec::new()
     }
@@ -195,6 +198,7 @@ impl State {
             parse(action.arguments())?;
             return Ok(self.request_plan(action, Some(form.clone())));
         }
+
         if let Some(browser) = &mut self.browser {
             match form.purpose {
                 Purpose::Jump => browser.jump(form.values[0].trim(), form.values[1].trim())?,

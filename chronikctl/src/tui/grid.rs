@@ -98,6 +98,7 @@ impl Grid {
             let mut is_kept = is_kept.iter();
             row.cells.retain(|_| is_kept.next() == Some(&true));
         }
+
         self
     }
 
@@ -115,10 +116,8 @@ impl Grid {
         let mut indices: Vec<usize> = (0..self.rows.len()).filter(is_shown).collect();
         if let Some((column, is_inverted)) = order.filter(|(at, _)| *at < self.columns.len()) {
             indices.sort_by(|one, other| {
-                let (one, other) = (
-                    &self.rows[*one].cells[column],
-                    &self.rows[*other].cells[column],
-                );
+                let one = &self.rows[*one].cells[column];
+                let other = &self.rows[*other].cells[column];
                 let ordering = match (one.number, other.number) {
                     (Some(one), Some(other)) => one.total_cmp(&other),
                     (None, None) => one.text.cmp(&other.text),
@@ -131,6 +130,7 @@ impl Grid {
                 }
             });
         }
+
         indices
     }
 }
@@ -203,8 +203,9 @@ impl Filter {
     }
 
     fn matches(&self, columns: &[Column], row: &Row) -> bool {
-        let holds = |term: &Term| term.holds(columns, row) != term.is_inverse;
-        self.terms.iter().all(holds)
+        self.terms
+            .iter()
+            .all(|term| term.holds(columns, row) != term.is_inverse)
     }
 }
 
@@ -218,7 +219,8 @@ impl Term {
         let named = |name: &str| name.to_lowercase();
         let condition = match text.find(['>', '<', '=']).filter(|at| *at > 0) {
             Some(at) => {
-                let (name, value) = (&text[..at], &text[at + 1..]);
+                let name = &text[..at];
+                let value = &text[at + 1..];
                 match (text.as_bytes()[at], numeric(value)) {
                     (b'>', Some(numeric)) => Condition::Above(named(name), numeric),
                     (b'<', Some(numeric)) => Condition::Below(named(name), numeric),
@@ -229,6 +231,7 @@ impl Term {
             }
             None => Condition::Text(text.to_lowercase()),
         };
+
         Term {
             is_inverse,
             condition,
@@ -237,16 +240,14 @@ impl Term {
 
     fn holds(&self, columns: &[Column], row: &Row) -> bool {
         let cell = |name: &str| {
-            let is_match = |column: &Column| column.name.to_lowercase().replace(' ', "-") == name;
-            let index = columns.iter().position(is_match)?;
+            let index = columns
+                .iter()
+                .position(|column| column.name.to_lowercase().replace(' ', "-") == name)?;
             row.cells.get(index)
         };
         let numeric = |name: &str| cell(name).and_then(|cell| cell.number);
         match &self.condition {
-            Condition::Text(text) => {
-                let has = |cell: &Cell| contains(&cell.text, text);
-                row.cells.iter().any(has)
-            }
+            Condition::Text(text) => row.cells.iter().any(|cell| contains(&cell.text, text)),
             Condition::Above(name, least) => numeric(name).is_some_and(|numeric| numeric > *least),
             Condition::Below(name, most) => numeric(name).is_some_and(|numeric| numeric < *most),
             Condition::Equal(name, text) => {

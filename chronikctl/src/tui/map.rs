@@ -46,6 +46,7 @@ impl PartitionMap {
             let Some((topic, _)) = group.name.rsplit_once('/') else {
                 continue;
             };
+
             let leader = match (before.get(&group.group_id).copied(), group.leader) {
                 (Some((old, _)), Some(new)) if old != new => Some((new, Some(data.at_ms))),
                 (None, Some(new)) => Some((new, None)),
@@ -53,6 +54,7 @@ impl PartitionMap {
             };
             self.leaders
                 .extend(leader.map(|leader| (group.group_id, leader)));
+
             let changed_ms = leader.and_then(|(_, changed_ms)| changed_ms);
             let is_new =
                 changed_ms.is_some_and(|changed_ms| data.at_ms < changed_ms + NEW_LEADER_MS);
@@ -62,6 +64,7 @@ impl PartitionMap {
                 group: at,
             });
         }
+
         let topics = topics
             .into_iter()
             .map(|(name, tiles)| (name.to_owned(), tiles));

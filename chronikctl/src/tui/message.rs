@@ -113,18 +113,21 @@ impl Message {
                 format!("key     {}", whole(self.key.as_ref())),
             ),
         ];
+
         for (name, value) in &self.headers {
             lines.push((
                 Tone::Plain,
                 format!("header  {} = {}", whole(Some(name)), whole(value.as_ref())),
             ));
         }
+
         if self.header_count > self.headers.len() {
             lines.push((
                 Tone::Dim,
                 format!("header  … {} more", self.header_count - self.headers.len()),
             ));
         }
+
         match &self.value {
             None => lines.push((Tone::Warn, "value   (null): a tombstone".to_owned())),
             Some(value) => {
@@ -145,6 +148,7 @@ impl Message {
                 lines.extend(body.into_iter().map(|line| (Tone::Plain, line)));
             }
         }
+
         let cut = |(tone, line): (Tone, String)| {
             split_at_width(&line, width)
                 .into_iter()
@@ -230,7 +234,10 @@ fn is_json(text: &str, is_cut: bool) -> bool {
 /// Indents JSON without parsing it, which keeps the order of keys and the digits of numbers, and works on a prefix.
 fn indent_json(json: &str) -> String {
     let mut text = String::with_capacity(json.len() * 2);
-    let (mut depth, mut is_in_string, mut is_escaped, mut previous) = (0_usize, false, false, ' ');
+    let mut depth = 0_usize;
+    let mut is_in_string = false;
+    let mut is_escaped = false;
+    let mut previous = ' ';
     for sign in json.chars() {
         if is_in_string {
             is_in_string = is_escaped || sign != '"';
@@ -241,8 +248,11 @@ fn indent_json(json: &str) -> String {
         if sign.is_whitespace() {
             continue;
         }
-        let (has_opened, is_closing) = (matches!(previous, '{' | '['), matches!(sign, '}' | ']'));
+
+        let has_opened = matches!(previous, '{' | '[');
+        let is_closing = matches!(sign, '}' | ']');
         depth = (depth + usize::from(has_opened)).saturating_sub(usize::from(is_closing));
+
         // An empty object or array stays on one line.
         if has_opened != is_closing || previous == ',' {
             text.push('\n');
@@ -250,9 +260,11 @@ fn indent_json(json: &str) -> String {
         } else if previous == ':' {
             text.push(' ');
         }
+
         text.push(sign);
         (is_in_string, previous) = (sign == '"', sign);
     }
+
     text
 }
 
@@ -274,11 +286,14 @@ fn dump_hex(data: &[u8], width: usize) -> Vec<String> {
 }
 
 fn split_at_width(line: &str, width: usize) -> Vec<String> {
-    let (mut parts, mut part, mut used) = (Vec::new(), String::new(), 0);
+    let mut parts = Vec::new();
+    let mut part = String::new();
+    let mut used = 0;
     for sign in line.chars() {
-        let columns = match sign.is_ascii() {
-            true => 1,
-            false => Span::raw(&*sign.encode_utf8(&mut [0; 4])).width(),
+        let columns = if sign.is_ascii() {
+            1
+        } else {
+            Span::raw(&*sign.encode_utf8(&mut [0; 4])).width()
         };
         if used + columns > width && used > 0 {
             parts.push(std::mem::take(&mut part));
@@ -287,6 +302,7 @@ fn split_at_width(line: &str, width: usize) -> Vec<String> {
         part.push(sign);
         used += columns;
     }
+
     parts.push(part);
     parts
 }

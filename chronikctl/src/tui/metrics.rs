@@ -23,11 +23,13 @@ pub(super) fn grid(history: &History) -> Grid {
             if is_bad { now.toned(Tone::Bad) } else { now },
             Cell::quantity(metric.unit(), max),
         ];
+
         grid.rows.push(Row {
             is_problem: is_bad,
             ..Row::new(row_id(metric, node), cells)
         });
     }
+
     grid
 }
 

@@ -117,20 +117,24 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
     if args.snapshot {
         return snapshot::print(session, args, &mut create_state(&settings, args)).await;
     }
+
     let (sender, mut events) = channel(QUEUE);
     let (control, controls) = sync_channel(CONTROL_QUEUE);
     let mut recorder = args.record.as_deref().map(Recorder::create).transpose()?;
     if let Some(file) = &args.replay {
         let player = Player::open(file)?;
-        let (speed, sender) = (args.speed, sender.clone());
+        let speed = args.speed;
+        let sender = sender.clone();
         // Read the file, however large, on its own thread so that the view stays responsive.
         std::thread::spawn(move || replay::play(player, speed, &controls, &sender));
     }
+
     if args.replay.is_none() {
         conn::log_in(session).await?;
     }
     let mut terminal = Terminal::open(!args.no_mouse)?;
     screen::read_keys(sender.clone());
+
     let mut state = create_state(&settings, args);
     loop {
         let mut shell = Shell {
@@ -143,6 +147,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
             recorder: recorder.take(),
             confirm: None,
         };
+
         // The tasks of a context end with their set.
         let tasks = LocalSet::new();
         let ended = tasks
@@ -152,6 +157,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         let Exit::Switch(next) = ended? else {
             return Ok(Verdict::Yes);
         };
+
         // Nothing of the previous cluster may appear under the new context's name.
         while events.try_recv().is_ok() {}
         settings = *next;
@@ -163,14 +169,17 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
 fn create_state(settings: &Settings, args: &Args) -> State {
     let context = &settings.context;
     let known = config::read_contexts(&settings.paths.contexts).unwrap_or_default();
-    let is_other = |name: &String| context.is_ad_hoc || *name != context.name;
     let options = Options {
         context: context.name.clone(),
         program: settings
             .with_cluster_flags("chronikctl ")
             .trim_end()
             .to_owned(),
-        other_contexts: known.contexts.into_keys().filter(is_other).collect(),
+        other_contexts: known
+            .contexts
+            .into_keys()
+            .filter(|name| context.is_ad_hoc || *name != context.name)
+            .collect(),
         is_protected: context.protect,
         is_read_only: args.read_only || context.read_only,
         is_replay: args.replay.is_some(),
@@ -231,6 +240,7 @@ impl Shell {
                 format!("cannot handle signals: {error}"),
             )
         })?;
+
         let mut ticks = interval(TICK);
         let mut targets = Targets::default();
         let mut due = Instant::now();
@@ -265,7 +275,8 @@ impl Shell {
     }
 
     fn start_polling(&self) {
-        let (session, sender) = (|| self.session.clone(), || self.sender.clone());
+        let session = || self.session.clone();
+        let sender = || self.sender.clone();
         spawn_local(conn::poll_all(session(), self.interval.clone(), sender()));
         spawn_local(conn::poll_groups(
             session(),
@@ -298,6 +309,7 @@ impl Shell {
                 format!("recording stopped: {error}"),
             ));
         }
+
         let event = match event {
             Event::Proposed(action, proposal) => {
                 if matches!(&state.overlay, Some(Overlay::Waiting(wanted, _)) if *wanted == action)
@@ -308,8 +320,10 @@ impl Shell {
             }
             event => event,
         };
+
         for effect in state.update(event) {
-            let (session, sender) = (self.session.clone(), self.sender.clone());
+            let session = self.session.clone();
+            let sender = self.sender.clone();
             match effect {
                 Effect::Quit => return Ok(Some(Exit::Quit)),
                 Effect::Suspend => terminal.suspend()?,
@@ -325,6 +339,7 @@ impl Shell {
                 },
             }
         }
+
         self.confirm
             .take_if(|_| !matches!(state.overlay, Some(Overlay::Confirm { .. })));
         let subject = state.subject();

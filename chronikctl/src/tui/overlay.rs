@@ -91,10 +91,12 @@ impl State {
         if key.modifiers.contains(KeyModifiers::CONTROL) && key.code == KeyCode::Char('c') {
             return vec![Effect::Quit];
         }
+
         // A key press dismisses the status message, unless an action is still running.
         if !self.is_acting {
             self.status_line = None;
         }
+
         match self.overlay.take() {
             None => key_command(key).map_or_else(Vec::new, |command| self.run_command(command)),
             Some(Overlay::Filter) => {
@@ -142,9 +144,10 @@ impl State {
             (Click::Key(command), None) => return self.run_command(command),
             (Click::Sort(column), None) => {
                 let is_same = self.page().order.is_some_and(|(by, _)| by == column);
-                match is_same {
-                    true => return self.run_command(KeyCommand::Invert),
-                    false => self.sort_by(column),
+                if is_same {
+                    return self.run_command(KeyCommand::Invert);
+                } else {
+                    self.sort_by(column)
                 }
             }
             (Click::Row(id), None) if selected.as_ref() == Some(&id) => {
@@ -153,6 +156,7 @@ impl State {
             (Click::Row(id), None) => self.page_mut().selected = Some((id, 0)),
             (Click::Open(screen, scope), None) => self.open(Page::new(screen, Some(scope))),
         }
+
         Vec::new()
     }
 
@@ -162,6 +166,7 @@ impl State {
         let Some(browser) = &mut self.browser else {
             return false;
         };
+
         let query = browser.query();
         match command {
             KeyCommand::Filter => {
@@ -189,6 +194,7 @@ impl State {
             | KeyCommand::Messages => {}
             _ => return false,
         }
+
         true
     }
 
@@ -197,6 +203,7 @@ impl State {
         if self.run_browser_command(command) {
             return Vec::new();
         }
+
         match command {
             KeyCommand::Screen(number) => self.go_to(Screen::NUMBERED[number]),
             KeyCommand::NextScreen(step) => {
@@ -265,6 +272,7 @@ impl State {
             KeyCommand::Suspend => return vec![Effect::Suspend],
             KeyCommand::Quit => return self.quit(),
         }
+
         Vec::new()
     }
 
@@ -273,6 +281,7 @@ impl State {
         let Some(id) = self.selected_id() else {
             return Vec::new();
         };
+
         let node = |id: &str| id.strip_prefix("node ")?.parse().ok();
         let page = match self.page().screen {
             Screen::Overview | Screen::RaftGroup => {
@@ -294,6 +303,7 @@ impl State {
             }
             Screen::Node | Screen::Messages | Screen::Transactions => None,
         };
+
         if let Some((screen, scope)) = page {
             self.open(Page::new(screen, Some(scope)));
         }
@@ -305,8 +315,10 @@ impl State {
         if let Some(topic) = self.selected_topic() {
             return Some(Scope::records(&topic, None, None));
         }
+
         if self.page().screen == Screen::ConsumerGroup {
-            let (id, detail) = (self.selected_id()?, self.detail()?.value.as_ref()?);
+            let id = self.selected_id()?;
+            let detail = self.detail()?.value.as_ref()?;
             let row = detail.partitions.iter().find(|row| row.name() == id)?;
             return Some(Scope::records(
                 &row.topic,
@@ -314,6 +326,7 @@ impl State {
                 row.committed,
             ));
         }
+
         let (topic, partition) = self.selected_raft_group()?.name.rsplit_once('/')?;
         Some(Scope::records(topic, partition.parse().ok(), None))
     }
@@ -445,9 +458,11 @@ impl State {
                 ("Cluster health".to_owned(), lines.collect())
             }
         };
-        let lines = match lines.is_empty() {
-            true => vec![(Tone::Good, "no problems found".to_owned())],
-            false => lines,
+
+        let lines = if lines.is_empty() {
+            vec![(Tone::Good, "no problems found".to_owned())]
+        } else {
+            lines
         };
         Overlay::text(title, lines)
     }
@@ -476,6 +491,7 @@ fn evidence(group: &RaftGroup) -> Vec<(Tone, String)> {
                 .map(|line| (Tone::Plain, format!("    {line}"))),
         );
     }
+
     if !lines.is_empty() {
         let next = format!("chronikctl raft status --group {}", group.name);
         lines.push((Tone::Dim, next));

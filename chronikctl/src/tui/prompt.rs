@@ -92,6 +92,7 @@ impl State {
                 Some(scope),
             )
         });
+
         let consumers = self.groups().iter().map(move |group| {
             let scope = Scope::ConsumerGroup(group.group.clone());
             open(
@@ -100,6 +101,7 @@ impl State {
                 Some(scope),
             )
         });
+
         let partitions = data.raft.groups.iter().map(move |group| {
             let scope = Scope::RaftGroup(group.name.clone());
             open(
@@ -108,11 +110,13 @@ impl State {
                 Some(scope),
             )
         });
+
         let places = nodes
             .chain(topics)
             .chain(messages)
             .chain(consumers)
             .chain(partitions);
+
         screens
             .chain(problems)
             .chain(actions)
@@ -131,9 +135,10 @@ impl State {
             KeyCode::Esc => return Vec::new(),
             KeyCode::Enter => {
                 let mut entries = self.entries(&typed);
-                return match at < entries.len() {
-                    true => self.follow(entries.swap_remove(at).target),
-                    false => Vec::new(),
+                return if at < entries.len() {
+                    self.follow(entries.swap_remove(at).target)
+                } else {
+                    Vec::new()
                 };
             }
             KeyCode::Down | KeyCode::Tab => {
@@ -146,6 +151,7 @@ impl State {
                 at = 0;
             }
         }
+
         self.overlay = Some(Overlay::Prompt { typed, at });
         Vec::new()
     }

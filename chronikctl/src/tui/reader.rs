@@ -69,11 +69,14 @@ pub(super) async fn serve(
     mut requests: watch::Receiver<Option<PageRequest>>,
     out: Sender<Event>,
 ) {
-    let (mut connection, mut cursor, mut generation) = (None, Cursor::default(), 0);
+    let mut connection = None;
+    let mut cursor = Cursor::default();
+    let mut generation = 0;
     while requests.changed().await.is_ok() {
         let Some(request) = requests.borrow_and_update().clone() else {
             continue;
         };
+
         if generation != request.query.generation {
             (cursor, generation) = (Cursor::default(), request.query.generation);
         }
@@ -92,6 +95,7 @@ pub(super) async fn serve(
             Ok(page) if request.is_tail || page.remaining == 0 || page.scanned == 0 => IDLE,
             Ok(_) => Duration::ZERO,
         };
+
         if out
             .send(Event::Messages(generation, outcome))
             .await
@@ -99,12 +103,14 @@ pub(super) async fn serve(
         {
             return;
         }
+
         // A new query ends the pause.
         let is_new = |next: &Option<PageRequest>| {
             next.as_ref()
                 .is_some_and(|next| next.query.generation != generation)
         };
         _ = timeout(pause, requests.clone().wait_for(is_new)).await;
+
         // Let the screen be drawn even while a search keeps this task busy.
         sleep(Duration::ZERO).await;
     }
@@ -204,12 +210,14 @@ impl Cursor {
                 if free_space(page).is_none() {
                     return;
                 }
+
                 let fetch = fetch_request(
                     &query.topic,
                     &offsets.iter().copied().collect(),
                     Duration::ZERO,
                     FETCH_BYTES,
                 );
+
                 // The positions have advanced over the messages in the page, so the page must be delivered.
                 let response = match kafka.call(leader, FETCH, &fetch).await {
                     Ok(response) => response,
@@ -218,6 +226,7 @@ impl Cursor {
                         break;
                     }
                 };
+
                 for data in response
                     .responses
                     .into_iter()
@@ -246,6 +255,7 @@ impl Cursor {
             filter,
             ..
         } = &request.query;
+
         let depth = if filter.is_empty() {
             PAGE_MESSAGES
         } else {
@@ -258,6 +268,7 @@ impl Cursor {
         let new: Offsets = new
             .map(|partition| (*partition, start[partition]))
             .collect();
+
         if !new.is_empty() {
             let resolved = from
                 .unwrap_or(LogPosition::End)
@@ -274,15 +285,18 @@ impl Cursor {
                 self.next.insert(partition, log.start.max(log.at - back));
             }
         }
+
         let backlog = (depth >> self.haste).max(1);
         for (partition, next) in &mut self.next {
             let Some((&start, &end)) = start.get(partition).zip(end.get(partition)) else {
                 continue;
             };
+
             if request.is_tail && *next < end - backlog {
                 page.skipped += (end - backlog - *next).unsigned_abs();
                 *next = end - backlog;
             }
+
             if *next < start {
                 self.notice = Some(format!(
                     "offsets {next} to {} of partition {partition} were deleted",
@@ -295,6 +309,7 @@ impl Cursor {
                 ));
             }
         }
+
         Ok(())
     }
 
@@ -314,15 +329,18 @@ impl Cursor {
             }
             return;
         }
+
         let Some(mut next) = self.next.get(&partition).copied() else {
             return;
         };
+
         let (messages, mut space) = free_space(page).unwrap_or_default();
         let share = share.min(messages);
         let filter = filter.clone();
         // Decompressing and searching a large batch must not delay key presses.
         let scanned = spawn_blocking(move || {
-            let (mut messages, mut scanned) = (Vec::new(), 0);
+            let mut messages = Vec::new();
+            let mut scanned = 0;
             let outcome = visit_records(&data.records.unwrap_or_default(), &mut next, |record| {
                 let has_space = messages.len() < share && space > 0;
                 scanned += u64::from(has_space);
@@ -335,9 +353,11 @@ impl Cursor {
             });
             (messages, scanned, next, outcome)
         });
+
         let Ok((messages, scanned, next, outcome)) = scanned.await else {
             return;
         };
+
         page.messages.extend(messages);
         page.scanned += scanned;
         self.next.insert(partition, next);
@@ -363,9 +383,11 @@ impl Filter {
         if let Some(key) = text.strip_prefix("key=") {
             return Filter(vec![(true, Term::Key(key.to_owned()))]);
         }
+
         let terms = text.split_whitespace().map(|word| {
             let rest = word.strip_prefix('!').filter(|rest| !rest.is_empty());
-            let (is_wanted, word) = (rest.is_none(), rest.unwrap_or(word));
+            let is_wanted = rest.is_none();
+            let word = rest.unwrap_or(word);
             match word.strip_prefix("key=") {
                 Some(key) => (is_wanted, Term::Key(key.to_owned())),
                 None => (is_wanted, Term::Text(word.to_ascii_lowercase())),
@@ -414,7 +436,8 @@ mod tests {
         let mut batch = BatchBuilder::default();
         batch.push(0, Some(b"user-1"), Some(b"Paid \xff"), &[]);
         batch.push(0, Some(b"user-12"), None, &[]);
-        let (filter, mut offsets) = (Filter::parse(filter), Vec::new());
+        let filter = Filter::parse(filter);
+        let mut offsets = Vec::new();
         visit_records(&batch.build(), &mut 0, |record| {
             offsets.extend(filter.matches(record).then_some(record.offset));
             true

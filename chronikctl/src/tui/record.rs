@@ -71,6 +71,7 @@ impl Recorder {
             }
             self.last = Some(whole);
         }
+
         serde_json::to_writer(&mut self.file, &line)?;
         self.file.write_all(b"\n")?;
         self.file.flush()
@@ -111,6 +112,7 @@ pub(super) fn complete(data: &mut Data, last: Data) {
     for view in rest.iter_mut().flat_map(|group| &mut group.views) {
         view.since_ms = view.since_ms.map(|since| since + passed);
     }
+
     data.raft.groups.extend(rest);
     data.raft.groups.sort_by_key(|group| group.group_id);
 }
@@ -138,6 +140,7 @@ mod tests {
             ..RaftGroup::default()
         };
         let groups: Vec<RaftGroup> = (0..).zip(terms).map(group).collect();
+
         Data {
             at_ms,
             raft: RaftStatus {
@@ -163,18 +166,21 @@ mod tests {
             let update = Update::Polled(Box::new(poll.clone()));
             recorder.write(poll.at_ms, &update).unwrap();
         }
+
         recorder
             .write(3500, &Update::Failed("gone".to_owned()))
             .unwrap();
         let text = std::fs::read_to_string(&file).unwrap();
         let lengths: Vec<usize> = text.lines().map(str::len).collect();
         assert!(lengths[1] * 10 < lengths[0], "{lengths:?}");
+
         let mut player = Player::open(&file).unwrap();
         for poll in polls {
             let (at_ms, update) = player.next().unwrap();
             assert_eq!(at_ms, poll.at_ms);
             assert_eq!(update, Update::Polled(Box::new(poll)));
         }
+
         assert_eq!(
             player.next(),
             Some((3500, Update::Failed("gone".to_owned())))

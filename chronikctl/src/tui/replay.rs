@@ -102,6 +102,7 @@ impl Player {
         let Some((from_ms, from)) = index.full_states.get(passed.saturating_sub(2)).copied() else {
             return Ok(());
         };
+
         let before = index.events.partition_point(|(at_ms, _)| *at_ms < from_ms);
         let earlier = index.events[before.saturating_sub(EARLIER)..before].to_vec();
         for (at_ms, place) in earlier {
@@ -110,8 +111,10 @@ impl Player {
                 emit(at_ms, line.update);
             }
         }
+
         self.go_to(from)?;
         self.last = None;
+
         // A time before the recording is clamped to its start.
         let to_ms = to_ms.max(from_ms);
         loop {
@@ -171,6 +174,7 @@ impl Player {
             self.position += length as u64;
             self.index.note(place, self.position, &self.line);
         }
+
         Ok(())
     }
 }
@@ -180,10 +184,12 @@ impl Index {
         if place < self.reached {
             return;
         }
+
         self.reached = end;
         let Some((at_ms, head)) = head_of(line) else {
             return;
         };
+
         self.reached_ms = self.reached_ms.max(at_ms);
         match head {
             Head::FullState => self.full_states.push((at_ms, place)),
@@ -218,7 +224,8 @@ pub(super) fn play(
     control: &Receiver<ReplayControl>,
     out: &Sender<Event>,
 ) {
-    let (mut speed, mut is_paused) = (speed, false);
+    let mut speed = speed;
+    let mut is_paused = false;
     let mut next = player.next();
     let mut now_ms = next.as_ref().map_or(0, |(at_ms, _)| *at_ms);
     let mut since = Instant::now();
@@ -231,6 +238,7 @@ pub(super) fn play(
             }
             _ => control.recv().map_err(|_| RecvTimeoutError::Disconnected),
         };
+
         let command = match received {
             Ok(command) => command,
             Err(RecvTimeoutError::Disconnected) => return,
@@ -247,6 +255,7 @@ pub(super) fn play(
                 continue;
             }
         };
+
         let to_ms = match command {
             ReplayControl::Speed {
                 speed: wanted,
@@ -271,6 +280,7 @@ pub(super) fn play(
             ReplayControl::By(ms) => now_ms.saturating_add_signed(ms),
             ReplayControl::End => u64::MAX,
         };
+
         _ = out.blocking_send(Event::Seeked);
         let emitted = player.seek(to_ms, |at_ms, update| {
             now_ms = at_ms;
@@ -278,6 +288,7 @@ pub(super) fn play(
         });
         next = player.next();
         since = Instant::now();
+
         match emitted {
             Ok(()) if next.is_some() => {}
             Ok(()) => ended(out),
@@ -322,6 +333,7 @@ mod tests {
                 at(0)
             )
             .unwrap();
+
             for second in [10, 20, 30, 40, 50] {
                 writeln!(
                     file,
@@ -330,6 +342,7 @@ mod tests {
                 )
                 .unwrap();
             }
+
             if minute % 60 == 0 {
                 writeln!(
                     file,
@@ -339,6 +352,7 @@ mod tests {
                 .unwrap();
             }
         }
+
         file.flush().unwrap();
         file.get_ref().metadata().unwrap().len()
     }
@@ -416,10 +430,12 @@ mod tests {
             "{\"at_ms\":5,\"news\":{\"failed\":\"x\"}}\n{\"at_ms\":9,\"ne",
         )
         .unwrap();
+
         let mut player = Player::open(&path).unwrap();
         assert_eq!(player.next(), Some((5, Update::Failed("x".to_owned()))));
         assert_eq!(player.next(), None);
         assert_eq!(seek(&mut player, 7), []);
+
         std::fs::write(&path, b"\xff\xfe\n\n{}\n").unwrap();
         let mut player = Player::open(&path).unwrap();
         assert_eq!(seek(&mut player, u64::MAX), []);

@@ -123,6 +123,7 @@ fn nodes(state: &State, data: &Data) -> Grid {
     for row in &data.cluster.nodes {
         grid.rows.push(node_row(state, row));
     }
+
     let is_listed = |id: &u64| data.cluster.nodes.iter().any(|row| row.node_id == *id);
     for (id, seen_ms) in state.seen.iter().filter(|(id, _)| !is_listed(id)) {
         let since = duration_ms(state.shown_ms().saturating_sub(*seen_ms));
@@ -136,6 +137,7 @@ fn nodes(state: &State, data: &Data) -> Grid {
             ..Row::new(format!("node {id}"), cells)
         });
     }
+
     grid
 }
 
@@ -154,6 +156,7 @@ fn node_row(state: &State, row: &NodeRow) -> Row {
             ..Row::new(id, cells)
         };
     };
+
     let usage = |percent: Option<f64>| {
         let cell = Cell::quantity(Unit::Percent, percent);
         match percent {
@@ -184,6 +187,7 @@ fn node_row(state: &State, row: &NodeRow) -> Row {
         Cell::measured(status.resident_bytes as f64, bytes(status.resident_bytes)),
         Cell::measured(status.uptime_ms as f64, duration_ms(status.uptime_ms)),
     ];
+
     Row {
         is_problem: !status.ready || status.leaderless > 0 || is_full,
         ..Row::new(id, cells)
@@ -200,6 +204,7 @@ fn raft(data: &Data) -> Grid {
         "since#".to_owned(),
         "problems".to_owned(),
     ]);
+
     let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
     let mut grid = Grid::new(&columns);
     for group in &data.raft.groups {
@@ -208,6 +213,7 @@ fn raft(data: &Data) -> Grid {
         cells.extend([lag(group), since(group), problems(group)]);
         grid.rows.push(group_row(group, cells));
     }
+
     grid
 }
 
@@ -219,6 +225,7 @@ fn role_cell(group: &RaftGroup, node: u64) -> Cell {
     if !view.reachable {
         return Cell::text("x").toned(Tone::Bad);
     }
+
     let progress = leader(group).into_iter().flat_map(|view| &view.progress);
     let progress = progress.into_iter().find(|peer| peer.node_id == node);
     let lag_entries = progress.map_or(0, |peer| peer.lag_entries);
@@ -250,6 +257,7 @@ fn partitions(data: &Data) -> Grid {
         "term#",
         "committed#",
     ]);
+
     let is_wanted = |group: &&RaftGroup| group.name != "meta";
     grid.rows.reserve(data.raft.groups.len());
     for group in data.raft.groups.iter().filter(is_wanted) {
@@ -270,6 +278,7 @@ pub(super) fn partition_cells(group: &RaftGroup) -> Vec<Cell> {
             (listed(held), group.views.len())
         }
     };
+
     let progress = view.map_or(&[][..], |view| &view.progress);
     let in_sync = progress.iter().filter(|peer| peer.in_sync);
     let is_healthy = in_sync.clone().count() >= count;
@@ -304,6 +313,7 @@ fn reassignments(data: &Data) -> Grid {
         "entries#",
         "waiting for",
     ]);
+
     for operation in &data.operations.operations {
         for one in &operation.reassignments {
             grid.rows
@@ -332,6 +342,7 @@ fn reassignment_row(operation: u64, one: &ReassignmentProgress) -> Row {
             why => Cell::text(why).toned(Tone::Warn),
         },
     ];
+
     Row {
         is_problem: !one.waiting_for.is_empty(),
         ..Row::new(&one.group, cells)
@@ -348,6 +359,7 @@ fn transactions(state: &State) -> Grid {
         "producer#",
         "epoch#",
     ]);
+
     for transaction in state.transactions() {
         let is_problem = txn::is_old(transaction);
         let age = duration_cell(transaction.age_ms);
@@ -364,11 +376,13 @@ fn transactions(state: &State) -> Grid {
             Cell::number(transaction.producer_id.unsigned_abs()),
             Cell::number(u64::from(transaction.producer_epoch.unsigned_abs())),
         ];
+
         grid.rows.push(Row {
             is_problem,
             ..Row::new(&transaction.transactional_id, cells)
         });
     }
+
     grid
 }
 
@@ -379,6 +393,7 @@ fn event_rows(state: &State, scope: Option<&Scope>) -> Grid {
         Some(Scope::Node(node)) => event.node_id == Some(*node),
         _ => true,
     };
+
     // Newest first, since that is what the user looks for.
     let newest = state.events().enumerate();
     let newest = newest.filter(|(_, event)| is_wanted(event));
@@ -395,6 +410,7 @@ fn event_rows(state: &State, scope: Option<&Scope>) -> Grid {
             ..Row::new(format!("{} {number}", event.at_ms), cells)
         });
     }
+
     grid
 }
 
@@ -421,6 +437,7 @@ fn node(data: &Data, scope: &Scope) -> Grid {
         add_row("peer", row.peer_address.clone());
         return grid;
     };
+
     let ready = if status.ready { "ready" } else { "NOT READY" };
     add_row(
         "state",
@@ -434,6 +451,7 @@ fn node(data: &Data, scope: &Scope) -> Grid {
     if let Some(ms) = row.response_time_ms {
         add_row("response time", duration_ms(ms));
     }
+
     add_row("incarnation", status.incarnation.to_string());
     add_row("version", status.version.clone());
     add_row("uptime", duration_ms(status.uptime_ms));
@@ -447,6 +465,7 @@ fn node(data: &Data, scope: &Scope) -> Grid {
         let line = format!("{} % used, {free} free, {}", disk.used_percent, disk.path);
         add_row("disk", line);
     }
+
     add_row(
         "rack",
         status.rack.clone().unwrap_or_else(|| "-".to_owned()),
@@ -455,6 +474,7 @@ fn node(data: &Data, scope: &Scope) -> Grid {
     add_row("peer", status.peer_address.clone());
     add_row("admin", status.admin_address.clone());
     add_row("log level", status.log_level.clone());
+
     for peer in &status.peers {
         let alive = if peer.alive {
             "reachable"
@@ -467,6 +487,7 @@ fn node(data: &Data, scope: &Scope) -> Grid {
             format!("{alive} for {since}"),
         );
     }
+
     grid
 }
 
@@ -485,12 +506,14 @@ fn replicas(data: &Data, scope: &Scope) -> Grid {
         "in sync",
         "since#",
     ]);
+
     let Scope::RaftGroup(name) = scope else {
         return grid;
     };
     let Some(group) = data.group(name) else {
         return grid;
     };
+
     let led = leader(group);
     for view in &group.views {
         let progress = led.into_iter().flat_map(|view| &view.progress);
@@ -518,11 +541,13 @@ fn replicas(data: &Data, scope: &Scope) -> Grid {
             },
             duration_cell(view.since_ms),
         ];
+
         grid.rows.push(Row {
             is_problem: !view.reachable,
             ..Row::new(format!("node {}", view.node_id), cells)
         });
     }
+
     grid
 }
 
@@ -552,12 +577,13 @@ pub(super) fn duration_cell(ms: Option<u64>) -> Cell {
 }
 
 fn problems(group: &RaftGroup) -> Cell {
-    match group.problems.is_empty() {
-        true => Cell::default(),
-        false => Cell::text(group.problems.join(" ")).toned(match group.leader {
+    if group.problems.is_empty() {
+        Cell::default()
+    } else {
+        Cell::text(group.problems.join(" ")).toned(match group.leader {
             Some(_) => Tone::Warn,
             None => Tone::Bad,
-        }),
+        })
     }
 }
 

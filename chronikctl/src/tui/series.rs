@@ -134,6 +134,7 @@ impl History {
             let Some(before) = before.filter(|before| before.uptime_ms <= status.uptime_ms) else {
                 continue;
             };
+
             let mut traffic = Traffic::default();
             traffic.add(&before, status);
             total.get_or_insert_default().add(&before, status);
@@ -144,6 +145,7 @@ impl History {
                 self.set(Metric::Cpu, Some(row.node_id), percent.min(100.0));
             }
         }
+
         if let Some(total) = total {
             self.record_traffic(None, &total, seconds);
         }
@@ -154,6 +156,7 @@ impl History {
             .flat_map(|view| &view.progress);
         let lag = peers.map(|peer| peer.lag_entries).max().unwrap_or(0);
         self.set(Metric::ReplicaLag, None, lag as f64);
+
         let leaderless = groups.iter().filter(|group| group.leader.is_none());
         self.set(Metric::Leaderless, None, leaderless.count() as f64);
         let is_member = |node: u64| data.node(node).is_some();
@@ -299,6 +302,7 @@ mod tests {
             status,
             ..NodeRow::default()
         };
+
         Data {
             at_ms,
             cluster: ClusterView {
@@ -323,10 +327,12 @@ mod tests {
         ] {
             history.record(&poll(second * 1000, status));
         }
+
         history.record_failure(9_000);
         let rates = history.samples(Metric::RecordsIn, Some(1));
         let rates: Vec<String> = rates.map(|(_, rate)| Unit::Count.format(rate)).collect();
         assert_eq!(rates, ["-", "10", "-", "-", "-", "100", "50"]);
+
         for second in 0..2 * MAX_SAMPLES as u64 {
             history.record(&poll(10_000 + second * 1000, Some((9, 40))));
         }
@@ -347,6 +353,7 @@ mod tests {
         let now = [bucket(500, 1000, 97), bucket(1000, 3000, 10), before[1]];
         let mut buckets = Buckets::new();
         assert!(quantile_ms(&buckets, 0.5).is_nan());
+
         add_difference(&mut buckets, &before, &now);
         assert!((quantile_ms(&buckets, 0.45) - 0.75).abs() < 1e-9);
         assert!((quantile_ms(&buckets, 0.99) - 2.8).abs() < 1e-9);

@@ -38,6 +38,7 @@ pub(super) async fn print(
         }
         None => poll(session, state, args.within).await?,
     }
+
     // A reader that closes the pipe early is not an error.
     _ = print_frame(state, args);
     Ok(Verdict::Yes)
@@ -52,6 +53,7 @@ fn print_frame(state: &State, args: &Args) -> Result<(), output::BrokenPipe> {
             is_coloured: args.svg,
         },
     );
+
     output::print(&if args.svg {
         svg::render(&buffer)
     } else {
@@ -77,6 +79,7 @@ async fn poll(
     let (client, data) = conn::connect(session).await?;
     state.identity = conn::identify(session).await.and_then(Result::ok);
     let mut update = Update::Polled(Box::new(data));
+
     // A rate needs two polls.
     let has_rates = matches!(
         state.page().screen,
@@ -87,7 +90,9 @@ async fn poll(
     } else {
         Duration::ZERO
     });
-    let (mut connection, started) = (Some(client), Instant::now());
+    let mut connection = Some(client);
+    let started = Instant::now();
+
     loop {
         let is_last = started.elapsed() >= within;
         state.update(Event::Tick(clock::wall_ms()));
@@ -103,10 +108,12 @@ async fn poll(
         sleep(state.interval).await;
         update = conn::poll(session, &mut connection).await;
     }
+
     if let Some(subject) = state.subject() {
         let detail = conn::fetch_detail(session, &subject).await?;
         state.update(Event::Update(Update::Detail(subject, Ok(detail))));
     }
+
     let within_ms = conn::EVENTS_WITHIN.as_millis();
     let request = EventsRequest {
         within_ms: u64::try_from(within_ms).unwrap_or(u64::MAX),
@@ -117,6 +124,7 @@ async fn poll(
     while let Ok(Some(Ok(event))) = timeout(EVENTS_WITHIN, stream.next()).await {
         recent.push(event);
     }
+
     state.update(Event::Update(Update::Events(recent)));
     Ok(())
 }

@@ -257,6 +257,7 @@ impl State {
                 });
             }
         }
+
         // Details are not polled while their page is closed.
         let subject = self.subject();
         let is_replay = self.options.is_replay;
@@ -295,6 +296,7 @@ impl State {
             self.browser = None;
             return None;
         };
+
         if self.browser.is_none() || self.browsed.0 != scope {
             self.browser = Some(Browser::new(Query {
                 topic,
@@ -304,12 +306,14 @@ impl State {
                 generation: self.browsed.1 + 1,
             }));
         }
+
         let generation = self.browser.as_ref()?.query().generation;
         if generation != self.browsed.1 {
             self.browsed = (scope, generation);
             self.page_mut().selected = None;
             self.invalidate(|_| true);
         }
+
         let selected = (!self.is_following()).then(|| self.selected_position().unwrap_or(0));
         self.browser.as_mut()?.request_page(selected)
     }
@@ -346,6 +350,7 @@ impl State {
             Update::Events(_) => |screen| screen == Screen::Events,
         };
         self.invalidate(concerns);
+
         match update {
             Update::Polled(data) => {
                 let known = &self.live.data.cluster.cluster_id;
@@ -389,6 +394,7 @@ impl State {
                 self.events.drain(..surplus);
             }
         }
+
         if !self.options.is_replay {
             // Build the rows now, so that the next key press need not wait for them.
             self.grid();
@@ -423,9 +429,10 @@ impl State {
         let list = &self.data().operations;
         let lines = list.operations.iter().filter_map(|operation| {
             let tracker = self.trackers.get(&operation.operation_id)?;
-            let tone = match operation.paused || tracker.stalled().is_some() {
-                true => Tone::Warn,
-                false => Tone::Plain,
+            let tone = if operation.paused || tracker.stalled().is_some() {
+                Tone::Warn
+            } else {
+                Tone::Plain
             };
             Some((tone, tracker.line(operation)))
         });
@@ -531,11 +538,15 @@ impl State {
     /// All rows of the page.
     pub(crate) fn grid(&self) -> Rc<Grid> {
         let page = self.page();
-        let is_match =
-            |cached: &&CachedGrid| cached.screen == page.screen && cached.scope == page.scope;
-        if let Some(cached) = self.cached.borrow().as_ref().filter(is_match) {
+        if let Some(cached) = self
+            .cached
+            .borrow()
+            .as_ref()
+            .filter(|cached| cached.screen == page.screen && cached.scope == page.scope)
+        {
             return cached.grid.clone();
         }
+
         let grid = Rc::new(screens::grid(self, page.screen, page.scope.as_ref()));
         *self.cached.borrow_mut() = Some(CachedGrid {
             screen: page.screen,
@@ -641,11 +652,13 @@ impl State {
             };
             return self.on_replay_key(command);
         }
+
         let now = u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX);
         let steps = INTERVALS_MS.iter();
-        let next = match is_faster {
-            true => steps.rev().find(|step| **step < now),
-            false => steps.into_iter().find(|step| **step > now),
+        let next = if is_faster {
+            steps.rev().find(|step| **step < now)
+        } else {
+            steps.into_iter().find(|step| **step > now)
         };
         self.interval = next.map_or(self.interval, |ms| Duration::from_millis(*ms));
         vec![Effect::Interval(self.interval)]
@@ -669,6 +682,7 @@ impl State {
             self.status_line = Some((Tone::Good, "no problems found".to_owned()));
             return;
         }
+
         let at = match (self.problem, is_forwards) {
             (None, true) => 0,
             (None, false) => count - 1,
@@ -684,12 +698,15 @@ impl State {
         let Some((code, item)) = problems.get(at) else {
             return;
         };
+
         let is_node = code.starts_with("NODE") || code == "DISK_FULL";
-        let (screen, id) = match is_node {
-            true => (Screen::Overview, format!("node {item}")),
-            false => (Screen::Raft, item.clone()),
+        let (screen, id) = if is_node {
+            (Screen::Overview, format!("node {item}"))
+        } else {
+            (Screen::Raft, item.clone())
         };
         self.problem = Some(at);
+
         let line = format!("problem {} of {}: {code} {item}", at + 1, problems.len());
         self.status_line = Some((Tone::Warn, line));
         self.go_to(screen);
@@ -703,6 +720,7 @@ impl State {
             self.status_line = Some((Tone::Plain, line.to_owned()));
             return Vec::new();
         }
+
         self.status_line = None;
         let was = self.play;
         let mut effects = Vec::new();
@@ -717,6 +735,7 @@ impl State {
             }
             _ => {}
         }
+
         if self.play != was {
             let Playback { speed, is_paused } = self.play;
             effects.insert(
@@ -724,6 +743,7 @@ impl State {
                 Effect::ReplayControl(ReplayControl::Speed { speed, is_paused }),
             );
         }
+
         effects
     }
 }

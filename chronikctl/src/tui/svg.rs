@@ -15,12 +15,15 @@ const BACKGROUND: &str = "#14171c";
 
 /// Lines, blocks and dots are drawn as shapes, because fonts differ in whether they have them and whether they join.
 pub(super) fn render(buffer: &Buffer) -> String {
-    let (mut backgrounds, mut texts) = (String::new(), String::new());
+    let mut backgrounds = String::new();
+    let mut texts = String::new();
     let mut shapes: BTreeMap<String, String> = BTreeMap::new();
     for (row, cells) in (0..).zip(buffer.content.chunks(buffer.area.width.into())) {
-        let (mut x, y) = (MARGIN, MARGIN + row * HEIGHT);
+        let mut x = MARGIN;
+        let y = MARGIN + row * HEIGHT;
         for run in cells.chunk_by(|one, other| one.style() == other.style()) {
-            let (first, length) = (&run[0], run.len() as u32 * WIDTH);
+            let first = &run[0];
+            let length = run.len() as u32 * WIDTH;
             let colour = format_colour(first.fg);
             if first.bg != Color::Reset {
                 let fill = format_colour(first.bg);
@@ -29,7 +32,9 @@ pub(super) fn render(buffer: &Buffer) -> String {
                     r#"<path fill="{fill}" d="M{x} {y}h{length}v{HEIGHT}h-{length}z"/>"#
                 );
             }
-            let (mut positions, mut text) = (String::new(), String::new());
+
+            let mut positions = String::new();
+            let mut text = String::new();
             for cell in run {
                 match outline(cell, x, y) {
                     Some(path) => shapes.entry(colour.clone()).or_default().push_str(&path),
@@ -49,13 +54,15 @@ pub(super) fn render(buffer: &Buffer) -> String {
                 }
                 x += WIDTH;
             }
+
             if !text.is_empty() {
                 let weight = if first.modifier.contains(Modifier::BOLD) {
                     r#" font-weight="bold""#
                 } else {
                     ""
                 };
-                let (positions, y) = (positions.trim_start(), y + 12);
+                let positions = positions.trim_start();
+                let y = y + 12;
                 _ = writeln!(
                     texts,
                     r#"<text x="{positions}" y="{y}" fill="{colour}"{weight}>{text}</text>"#
@@ -63,11 +70,13 @@ pub(super) fn render(buffer: &Buffer) -> String {
             }
         }
     }
+
     let shapes = shapes
         .iter()
         .map(|(fill, path)| format!("<path fill=\"{fill}\" d=\"{path}\"/>\n"));
     let width = u32::from(buffer.area.width) * WIDTH + 2 * MARGIN;
     let height = u32::from(buffer.area.height) * HEIGHT + 2 * MARGIN;
+
     format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" font-size=\"13\" \
          font-family=\"Menlo, 'DejaVu Sans Mono', Consolas, monospace\">\n\
@@ -78,7 +87,10 @@ pub(super) fn render(buffer: &Buffer) -> String {
 
 /// Returns the path of a line, block or Braille character.
 fn outline(cell: &Cell, x: u32, y: u32) -> Option<String> {
-    let (left, right, up, down) = ((0, 8, 5, 1), (4, 8, 4, 1), (4, 0, 1, 9), (4, 8, 1, 8));
+    let left = (0, 8, 5, 1);
+    let right = (4, 8, 4, 1);
+    let up = (4, 0, 1, 9);
+    let down = (4, 8, 1, 8);
     let sign = cell.symbol().chars().next()?;
     let rectangles = match sign {
         '─' => vec![(0, 8, WIDTH, 1)],
@@ -112,10 +124,15 @@ fn outline(cell: &Cell, x: u32, y: u32) -> Option<String> {
         }
         _ => return None,
     };
-    let path = |(dx, dy, width, height): (u32, u32, u32, u32)| {
-        format!("M{} {}h{width}v{height}h-{width}z", x + dx, y + dy)
-    };
-    Some(rectangles.into_iter().map(path).collect())
+
+    Some(
+        rectangles
+            .into_iter()
+            .map(|(dx, dy, width, height)| {
+                format!("M{} {}h{width}v{height}h-{width}z", x + dx, y + dy)
+            })
+            .collect(),
+    )
 }
 
 /// The palette uses only the colour cube and the greys of xterm's 256 colours.

@@ -37,8 +37,12 @@ pub(super) fn topic_grid(observed: &Observed, topics: Vec<&TopicSummary>) -> Gri
         "replicas#",
         "traffic~",
     ]);
-    let row = |topic: &TopicSummary| topic_row(topic, observed.trends.topic(&topic.topic_id));
-    grid.rows.extend(topics.into_iter().map(row));
+
+    grid.rows.extend(
+        topics
+            .into_iter()
+            .map(|topic| topic_row(topic, observed.trends.topic(&topic.topic_id))),
+    );
     grid
 }
 
@@ -72,6 +76,7 @@ fn topic_row(topic: &TopicSummary, trend: Option<&TopicTrend>) -> Row {
         Cell::number(topic.replication_factor.into()),
         Cell::series(history),
     ];
+
     Row {
         is_problem: topic.leaderless + topic.under_replicated > 0,
         ..Row::new(&topic.name, cells)
@@ -98,6 +103,7 @@ pub(super) fn partitions(state: &State, topic: &str) -> Grid {
         "records#",
         "problems",
     ]);
+
     let offsets = detail(state)
         .into_iter()
         .flat_map(|detail| &detail.partitions);
@@ -125,6 +131,7 @@ pub(super) fn partitions(state: &State, topic: &str) -> Grid {
         ]);
         grid.rows.push(group_row(group, cells));
     }
+
     grid
 }
 
@@ -136,10 +143,12 @@ pub(super) fn settings(state: &State) -> Grid {
         .flat_map(|detail| &detail.settings)
         .collect();
     settings.sort_by_key(|setting| setting.source != "topic");
+
     for setting in settings {
-        let (tone, source) = match setting.source == "topic" {
-            true => (Tone::Strong, Tone::Accent),
-            false => (Tone::Plain, Tone::Dim),
+        let (tone, source) = if setting.source == "topic" {
+            (Tone::Strong, Tone::Accent)
+        } else {
+            (Tone::Plain, Tone::Dim)
         };
         let cells = vec![
             Cell::text(&setting.name).toned(tone),
@@ -148,6 +157,7 @@ pub(super) fn settings(state: &State) -> Grid {
         ];
         grid.rows.push(Row::new(&setting.name, cells));
     }
+
     grid
 }
 
@@ -188,9 +198,8 @@ fn consumer_group_row(group: &GroupLag, trend: Option<&GroupTrend>) -> Row {
     let is_keeping_up = group.members > 0 && group.lag_ms.is_some_and(|ms| ms < KEEPING_UP_MS);
     let shrinking =
         growth.filter(|growth| *growth < -STEADY_PER_SECOND && group.lag > 0 && !is_keeping_up);
-    let (lag, speed) = (Unit::Count.format(group.lag as f64), |growth: f64| {
-        Unit::PerSecond.format(growth.abs())
-    });
+    let lag = Unit::Count.format(group.lag as f64);
+    let speed = |growth: f64| Unit::PerSecond.format(growth.abs());
     let (tone, course) = match growth {
         _ if group.below_start > 0 => (Tone::Bad, "MISSED RECORDS".to_owned()),
         _ if group.unknown > 0 => (Tone::Warn, "partly unknown".to_owned()),
@@ -202,6 +211,7 @@ fn consumer_group_row(group: &GroupLag, trend: Option<&GroupTrend>) -> Row {
         Some(growth) if growth < -STEADY_PER_SECOND => (Tone::Good, format!("↓ {}", speed(growth))),
         Some(_) => (Tone::Dim, "steady".to_owned()),
     };
+
     let cells = vec![
         Cell::text(&group.group),
         Cell::text(&group.state).toned(match group.state.as_str() {
@@ -224,6 +234,7 @@ fn consumer_group_row(group: &GroupLag, trend: Option<&GroupTrend>) -> Row {
         duration_cell(shrinking.map(|growth| (group.lag as f64 / -growth * 1000.0) as u64)),
         Cell::series(trend.into_iter().flat_map(GroupTrend::lags)),
     ];
+
     Row {
         is_problem: is_stalled || group.below_start > 0,
         ..Row::new(&group.group, cells)
@@ -241,6 +252,7 @@ pub(super) fn positions(state: &State) -> Grid {
         "note",
         "member",
     ]);
+
     for position in detail(state)
         .into_iter()
         .flat_map(|detail| &detail.partitions)
@@ -251,9 +263,10 @@ pub(super) fn positions(state: &State) -> Grid {
             offset_cell(position.end),
             offset_cell(position.lag),
             duration_cell(position.lag_ms),
-            match position.below_start {
-                true => Cell::text("deleted before they were consumed").toned(Tone::Bad),
-                false => Cell::default(),
+            if position.below_start {
+                Cell::text("deleted before they were consumed").toned(Tone::Bad)
+            } else {
+                Cell::default()
             },
             position
                 .member_id
@@ -265,6 +278,7 @@ pub(super) fn positions(state: &State) -> Grid {
             ..Row::new(position.name(), cells)
         });
     }
+
     grid
 }
 
@@ -287,18 +301,21 @@ pub(super) fn describe_members(state: &State) -> Vec<(Tone, String)> {
 pub(super) fn members(state: &State) -> Grid {
     let mut grid = Grid::new(&["client", "host", "assigned", "member"]);
     for member in detail(state).into_iter().flat_map(|detail| &detail.members) {
-        let (mut assigned, mut previous) = (String::new(), "");
+        let mut assigned = String::new();
+        let mut previous = "";
         for (topic, partition) in member
             .assigned
             .iter()
             .filter_map(|name| name.rsplit_once('/'))
         {
-            assigned += &match topic == previous {
-                true => format!(",{partition}"),
-                false => format!(" {topic}/{partition}"),
+            assigned += &if topic == previous {
+                format!(",{partition}")
+            } else {
+                format!(" {topic}/{partition}")
             };
             previous = topic;
         }
+
         let cells = [
             &member.client_id,
             &member.host,
@@ -308,5 +325,6 @@ pub(super) fn members(state: &State) -> Grid {
         grid.rows
             .push(Row::new(&member.member_id, cells.map(Cell::text).into()));
     }
+
     grid
 }

@@ -50,6 +50,7 @@ impl Trends {
         // The counters are sums over the nodes that responded.
         let is_comparable = self.sampled.1 == list.unreachable_nodes;
         self.sampled = (at_ms, list.unreachable_nodes.clone());
+
         let mut before = std::mem::take(&mut self.topics);
         for topic in &list.topics {
             let known = before.remove_entry(&topic.topic_id);
@@ -100,11 +101,13 @@ impl TopicTrend {
         });
         let sample = measured.map_or(f64::NAN, |rates| rates.bytes_in);
         push_bounded(&mut self.bytes_in, sample, SAMPLES);
+
         let before = self.rates.take();
         let Some(new) = measured else { return };
         let old = before.unwrap_or(new);
         let weight = (seconds / SMOOTHING_SECONDS).min(1.0);
         let mix = |old: f64, new: f64| old + (new - old) * weight;
+
         self.rates = Some(Rates {
             bytes_in: mix(old.bytes_in, new.bytes_in),
             bytes_out: mix(old.bytes_out, new.bytes_out),
@@ -182,6 +185,7 @@ mod tests {
             };
             trends.record_topics(second * 1000, &list);
         }
+
         let samples = &trends.topic("").unwrap().bytes_in;
         assert!(samples[1] == 10.0 && samples[2].is_nan());
     }

@@ -40,12 +40,14 @@ pub(crate) fn assess(state: &State) -> Verdict {
         None if state.is_stale() => ("STALE", Tone::Warn, format!("no response for {age}")),
         None => return assess_health(state, data),
     };
+
     let next = match tone {
         Tone::Bad => {
             "check that the nodes are running, and their addresses: chronikctl context show"
         }
         _ => "",
     };
+
     Verdict {
         word,
         tone,
@@ -64,6 +66,7 @@ fn assess_health(state: &State, data: &Data) -> Verdict {
             None => ("HEALTHY", Tone::Good),
         };
         let warning = health.and_then(|health| health.warnings.first());
+
         return Verdict {
             word,
             tone,
@@ -77,6 +80,7 @@ fn assess_health(state: &State, data: &Data) -> Verdict {
                 .unwrap_or_default(),
         };
     };
+
     let counts = data.cluster.partition_counts.unwrap_or_default();
     let is_tolerable = |reason: &Reason| {
         matches!(
@@ -84,6 +88,7 @@ fn assess_health(state: &State, data: &Data) -> Verdict {
             "NODE_UNREACHABLE" | "NODE_NOT_READY" | "UNDER_REPLICATED" | "LAGGING"
         )
     };
+
     let is_available = counts.offline + counts.under_min_isr == 0
         && is_tolerable(cause)
         && effects.iter().all(is_tolerable);
@@ -102,12 +107,14 @@ fn assess_health(state: &State, data: &Data) -> Verdict {
             ),
         ),
     }
+
     let since = data
         .cluster
         .nodes
         .iter()
         .filter_map(|row| row.unreachable_ms)
         .max();
+
     Verdict {
         word: "UNHEALTHY",
         tone: if is_available { Tone::Warn } else { Tone::Bad },

@@ -162,21 +162,25 @@ impl Client {
                 format!("{address} cannot be reached: {cause}"),
             )
         };
+
         let stream = connector
             .connect_async(address, &["h2"], timeouts.connect)
             .await;
         let (stream, refusal) =
             Watched::new(stream.map_err(|error| unreachable(error.to_string()))?);
+
         // It writes the preface into an empty socket buffer, and does not wait for the node.
         let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
             .await
             .map_err(|error| unreachable(error.to_string()))?;
+
         // The task ends when the last sender is dropped; its error reaches the callers that await a response.
         tokio::spawn(connection);
         let scheme = connector.credentials().scheme();
         let origin = format!("{scheme}://{address}").parse().map_err(|_| {
             AdminError::new(Code::InvalidArgument, format!("{address} is not HOST:PORT"))
         })?;
+
         Ok(Client {
             address: address.to_owned(),
             origin,
@@ -221,6 +225,7 @@ impl Client {
             .header("content-type", "application/json")
             .body(Body::new(Full::new(Bytes::from(body))))
             .map_err(|error| AdminError::new(Code::InvalidArgument, error.to_string()))?;
+
         let mut channel = self.channel.clone();
         let attempt = async move {
             std::future::poll_fn(|context| channel.poll_ready(context)).await?;
@@ -228,6 +233,7 @@ impl Client {
             let status = response.status().as_u16();
             Ok::<_, ChannelError>((status, response.into_body().collect().await?.to_bytes()))
         };
+
         match timeout(self.timeouts.call, attempt).await {
             Ok(response) => response.map_err(|error| failed(&error)),
             Err(_) => Err(failed(&format!(
@@ -276,7 +282,8 @@ impl Client {
     }
 
     fn timed_out(&self) -> AdminError {
-        let (address, limit) = (&self.address, self.timeouts.call);
+        let address = &self.address;
+        let limit = self.timeouts.call;
         let message = format!("{address} did not respond within {limit:?}");
         AdminError::new(Code::Deadline, message)
     }
@@ -302,7 +309,8 @@ impl Service<Request<Body>> for Channel {
         if let Some(value) = self.connector.authorization() {
             request.headers_mut().insert(AUTHORIZATION, value.clone());
         }
-        let (response, refusal) = (self.sender.send_request(request), self.refusal.clone());
+        let response = self.sender.send_request(request);
+        let refusal = self.refusal.clone();
         Box::pin(async move {
             response
                 .await

@@ -156,6 +156,7 @@ impl From<Status> for AdminError {
         if let Ok(error) = serde_json::from_slice(status.details()) {
             return error;
         }
+
         let code = match status.code() {
             Grpc::DeadlineExceeded | Grpc::Cancelled => Code::Deadline,
             // Unknown means that the connection broke in the middle of a response.

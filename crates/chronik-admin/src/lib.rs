@@ -39,7 +39,9 @@ hide_fields!(SetUserRequest, SaltedPassword, TokenCreated);
 
 impl std::fmt::Display for v1::RestoredPartition {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (group, start, end) = (&self.group, self.start_offset, self.end_offset);
+        let group = &self.group;
+        let start = self.start_offset;
+        let end = self.end_offset;
         if start >= end {
             return write!(
                 formatter,
@@ -47,6 +49,7 @@ impl std::fmt::Display for v1::RestoredPartition {
                 self.next_offset
             );
         }
+
         let place = if self.tiered {
             "in the bucket"
         } else {
@@ -58,13 +61,15 @@ impl std::fmt::Display for v1::RestoredPartition {
             end - 1,
             self.bytes
         )?;
-        match self.next_offset > end {
-            true => write!(
+
+        if self.next_offset > end {
+            write!(
                 formatter,
                 "; offsets {end} to {} are LOST",
                 self.next_offset - 1
-            ),
-            false => Ok(()),
+            )
+        } else {
+            Ok(())
         }
     }
 }

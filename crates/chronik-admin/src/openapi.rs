@@ -15,6 +15,7 @@ pub fn document(version: &str) -> Value {
         };
         paths.insert(method.path.to_owned(), json!({ verb: operation(method) }));
     }
+
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -36,6 +37,7 @@ fn operation(method: &Method) -> Value {
         "x-role": method.role.map_or("none".to_owned(), |role| role.to_string()),
         "responses": responses(method),
     });
+
     let request = (method.request)().to_value();
     match method.verb {
         Verb::Get => operation["parameters"] = parameters(&request),
@@ -46,6 +48,7 @@ fn operation(method: &Method) -> Value {
             });
         }
     }
+
     operation
 }
 
@@ -87,15 +90,18 @@ fn responses(method: &Method) -> Value {
             json!({ "type": "string", "format": "binary" }),
         ),
     };
+
     let success = json!({
         "description": description,
         "content": { form: { "schema": schema } },
     });
     responses.insert("200".to_owned(), success);
+
     let error = json!({
         "description": "An error.",
         "content": { "application/json": { "schema": { "$ref": "#/components/schemas/Error" } } },
     });
+
     // Several codes share a status: it is described once.
     for code in Code::ALL {
         responses.insert(code.http().to_string(), error.clone());
@@ -103,5 +109,6 @@ fn responses(method: &Method) -> Value {
     for status in ["405", "413"] {
         responses.insert(status.to_owned(), error.clone());
     }
+
     Value::Object(responses)
 }

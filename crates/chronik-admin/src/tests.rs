@@ -27,7 +27,8 @@ fn every_rpc_has_a_row_and_every_row_an_rpc() {
 #[test]
 fn every_rpc_has_a_route_schemas_an_impact_and_a_role() {
     for (service, rpc) in rpcs() {
-        let (service, name) = (service.as_str(), rpc.name());
+        let service = service.as_str();
+        let name = rpc.name();
         let grpc = format!("/chronik.admin.v1.{service}/{name}");
         let method = Method::at_grpc(&grpc).unwrap_or_else(|| panic!("{grpc} has no row"));
         assert!(method.path.starts_with("/v1/"), "{grpc}");
@@ -38,12 +39,14 @@ fn every_rpc_has_a_route_schemas_an_impact_and_a_role() {
             "{grpc}"
         );
         assert!(method.summary.ends_with('.'), "{grpc}");
+
         let fields = fields_of(rpc.input_type());
         let described = (method.request)().to_value();
         let described = described["properties"].as_object().into_iter().flatten();
         let described: BTreeSet<String> = described.map(|(name, _)| name.clone()).collect();
         assert_eq!(fields, described, "{grpc}");
         assert!((method.response)().to_value().is_object(), "{grpc}");
+
         let writes = method.impact != Impact::Read;
         assert!(!writes || method.verb == Verb::Post, "{grpc}");
         let minimum = match method.impact {
@@ -54,6 +57,7 @@ fn every_rpc_has_a_route_schemas_an_impact_and_a_role() {
         let is_about_caller = service == "Security" && matches!(name, "WhoAmI" | "CanI");
         assert!(is_about_caller || method.role >= Some(minimum), "{grpc}");
         assert_eq!(method.takes_secret, fields.contains("password"), "{grpc}");
+
         for field in ["expect", "dry_run", "request_id"] {
             assert_eq!(fields.contains(field), writes, "{grpc}: {field}");
         }

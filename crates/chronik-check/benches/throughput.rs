@@ -24,6 +24,7 @@ fn main() {
     if !std::env::args().any(|argument| argument == "--bench") {
         return;
     }
+
     let option = |name: &str, default: u64| {
         let mut arguments = std::env::args().skip_while(|argument| argument != name);
         let value = arguments.nth(1);
@@ -31,7 +32,9 @@ fn main() {
             value.parse().expect("an option is a number")
         })
     };
-    let (hours, batch) = (option("--hours", 24), option("--batch", 10));
+    let hours = option("--hours", 24);
+    let batch = option("--batch", 10);
+
     // Run first, while the heap is small, because freed memory stays resident.
     measure_soak(hours, batch);
     measure_rates(batch);
@@ -46,15 +49,18 @@ fn measure_rates(batch: u64) {
     {
         events.push(event);
     }
+
     let mut text = Vec::new();
     for event in &events {
         write_line(event, &mut text);
     }
+
     println!(
         "{} events, {batch} record(s) in a batch, {} bytes of JSON a line",
         events.len(),
         text.len() / events.len()
     );
+
     let checked = |checker: Checker| {
         check(
             checker,
@@ -64,6 +70,7 @@ fn measure_rates(batch: u64) {
                 .map(|(at, event)| (at as u64 + 1, event)),
         )
     };
+
     rate("  offline checker", events.len(), || {
         checked(Checker::offline(Contract::Chronik)).events
     });
@@ -75,6 +82,7 @@ fn measure_rates(batch: u64) {
             .map(|event| event.expect("it was just written").0)
             .sum()
     });
+
     rate("  JSON reader and offline checker", events.len(), || {
         let mut checker = Checker::offline(Contract::Chronik);
         for event in Reader::new(&text[..]) {
@@ -104,7 +112,8 @@ fn clean(report: Report) -> Report {
 
 fn rate(what: &str, events: usize, run: impl Fn() -> u64) {
     let timed = |_| {
-        let (wall, cpu) = (Instant::now(), cpu_time());
+        let wall = Instant::now();
+        let cpu = cpu_time();
         black_box(run());
         (wall.elapsed(), cpu_time() - cpu)
     };
@@ -112,6 +121,7 @@ fn rate(what: &str, events: usize, run: impl Fn() -> u64) {
     let million_a_second = |time: Option<Duration>| {
         events as f64 / time.expect("three runs were made").as_secs_f64() / 1e6
     };
+
     println!(
         "{what}: {:.2} M events a CPU second, {:.2} M a second",
         million_a_second(runs.iter().map(|(_, cpu)| *cpu).min()),
@@ -137,7 +147,9 @@ fn measure_soak(hours: u64, batch: u64) {
     let mut day = Day::new(batch, seconds);
     let mut checker = Checker::online(Contract::Chronik);
     let before_kib = resident_kib("VmRSS:");
-    let (mut line, mut in_checker, mut most_kib) = (0, Duration::ZERO, 0);
+    let mut line = 0;
+    let mut in_checker = Duration::ZERO;
+    let mut most_kib = 0;
     let mut chunk = Vec::new();
     loop {
         chunk.clear();
@@ -146,9 +158,11 @@ fn measure_soak(hours: u64, batch: u64) {
         {
             chunk.push(event);
         }
+
         if chunk.is_empty() {
             break;
         }
+
         let start = cpu_time();
         for event in &chunk {
             line += 1;
@@ -156,9 +170,11 @@ fn measure_soak(hours: u64, batch: u64) {
                 .feed(line, event)
                 .expect("the history is well formed");
         }
+
         in_checker += cpu_time() - start;
         most_kib = most_kib.max(resident_kib("VmRSS:"));
     }
+
     let report = clean(checker.finish());
     println!(
         "{hours} h at {RECORDS_PER_SECOND} records/s, batches of {batch}: {} records, {} events, {:.1} CPU s in the checker ({:.2} M events a CPU second)",
@@ -255,7 +271,8 @@ impl Day {
 
     /// The value of a partition's batch `k`.
     fn value(&self, k: u64) -> Value {
-        let (incarnation, within) = (k / self.per_hour, k % self.per_hour);
+        let incarnation = k / self.per_hour;
+        let within = k % self.per_hour;
         Value {
             producer: (within % PRODUCERS) as u32,
             incarnation: incarnation as u32,
@@ -264,14 +281,14 @@ impl Day {
     }
 
     fn produce(&mut self) {
-        let (partition, k) = (
-            (self.produced % PARTITIONS) as usize,
-            self.produced / PARTITIONS,
-        );
+        let partition = (self.produced % PARTITIONS) as usize;
+        let k = self.produced / PARTITIONS;
         self.produced += 1;
         self.op += 1;
         self.time_ns += self.ns_per_batch;
-        let (op, value) = (self.op, self.value(k));
+
+        let op = self.op;
+        let value = self.value(k);
         let wire = Wire {
             producer_id: i64::from(value.producer) + i64::from(value.incarnation) * 100,
             epoch: 0,
@@ -287,6 +304,7 @@ impl Day {
             transaction: None,
         };
         self.push(value.producer, Action::SendInvoke(invoke));
+
         let answered = !k.is_multiple_of(UNANSWERED_EVERY);
         let end = SendEnd {
             op,
@@ -301,6 +319,7 @@ impl Day {
         if !answered {
             self.send_without_append(partition, k);
         }
+
         if (k + 1).is_multiple_of(BATCHES_PER_POLL) {
             self.tail[partition] = self.poll(TAIL_AUDITOR, partition, self.tail[partition], k + 1);
             // The second auditor starts over whenever it reaches the tail; it reads three times as fast.
@@ -334,6 +353,7 @@ impl Day {
             transaction: None,
         };
         self.push(9, Action::SendInvoke(invoke));
+
         let end = SendEnd {
             op,
             outcome: Outcome::Info,
@@ -356,6 +376,7 @@ impl Day {
             leader_epoch: Some(5),
             count: self.batch as u32,
         });
+
         let poll = Poll {
             op,
             mode: PollMode::Assign,

@@ -8,6 +8,7 @@ pub fn classify(end: &SendEnd, contract: Contract) -> Outcome {
     if end.attempts.is_empty() {
         return end.outcome;
     }
+
     let classes = || {
         end.attempts
             .iter()
@@ -116,6 +117,7 @@ mod tests {
                 wire: None,
             })
             .collect();
+
         let end = SendEnd {
             op: 1,
             outcome: Outcome::Info,
@@ -131,6 +133,7 @@ mod tests {
     #[test]
     fn one_row_for_each_rule() {
         use Outcome::{Fail, Info, Ok};
+
         let rows: &[(&[&str], Outcome, Outcome)] = &[
             // attempts, under Kafka's contract, under Chronik's
             (&["OK"], Ok, Ok),
@@ -149,6 +152,7 @@ mod tests {
             // The second response is definite, but the first attempt is still indeterminate.
             (&["TIMEOUT", "OUT_OF_ORDER_SEQUENCE_NUMBER"], Info, Info),
         ];
+
         for (names, kafka, chronik) in rows {
             assert_eq!(
                 class(names, Contract::Kafka),

@@ -78,6 +78,7 @@ impl Header {
         bytes[20..24].copy_from_slice(&self.value.incarnation.to_le_bytes());
         bytes[24..32].copy_from_slice(&self.value.seq.to_le_bytes());
         bytes[32..40].copy_from_slice(&self.intended_ns.to_le_bytes());
+
         let sum = checksum(&bytes[..CHECKED_LEN], body_hash);
         bytes[CHECKED_LEN..].copy_from_slice(&sum.to_le_bytes());
         bytes
@@ -91,11 +92,13 @@ impl Header {
         if head[0..4] != MAGIC {
             return Err(HeaderError::NotOurs);
         }
+
         let found = u64_at(head, CHECKED_LEN);
         let computed = checksum(&head[..CHECKED_LEN], body_hash(body));
         if found != computed {
             return Err(HeaderError::Corrupt { found, computed });
         }
+
         Ok(Header {
             run: u64_at(head, 4),
             partition_hash: u32_at(head, 12),
@@ -192,6 +195,7 @@ mod tests {
             Header::verify(&bytes, 8, bound_partition),
             Err(HeaderError::OtherRun { found: 9 })
         );
+
         let other = partition_hash("orders", 4);
         assert_eq!(
             Header::verify(&bytes, 9, other),

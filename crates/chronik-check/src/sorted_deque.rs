@@ -102,7 +102,9 @@ impl<V> SortedDeque<V> {
         let len = self.entries.len();
         let is_lower = |position: usize| self.entries[position].0 < key;
         let start = self.cursor.get().min(len);
-        let (mut low, mut high, mut step) = (0, len, 1);
+        let mut low = 0;
+        let mut high = len;
+        let mut step = 1;
         if start < len && is_lower(start) {
             low = start + 1;
             while low + step <= len {
@@ -126,13 +128,16 @@ impl<V> SortedDeque<V> {
                 step *= 2;
             }
         }
+
         while low < high {
             let middle = low + (high - low) / 2;
-            match is_lower(middle) {
-                true => low = middle + 1,
-                false => high = middle,
+            if is_lower(middle) {
+                low = middle + 1;
+            } else {
+                high = middle;
             }
         }
+
         self.cursor.set(low);
         low
     }

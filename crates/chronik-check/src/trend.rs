@@ -26,6 +26,7 @@ pub fn slope(points: &[(f64, f64)]) -> Option<Slope> {
     if count < 4 {
         return None;
     }
+
     let mut slopes = Vec::with_capacity(count * (count - 1) / 2);
     let mut concordance = 0i64;
     for (index, first) in points.iter().enumerate() {
@@ -39,12 +40,14 @@ pub fn slope(points: &[(f64, f64)]) -> Option<Slope> {
             slopes.push(rise / (second.0 - first.0));
         }
     }
+
     slopes.sort_by(f64::total_cmp);
     let deviation =
         (count as f64 * (count as f64 - 1.0) * (2.0 * count as f64 + 5.0) / 18.0).sqrt();
     let reach = Z * deviation;
     let pairs = slopes.len() as f64;
     let at = |rank: f64| slopes[(rank.round().max(0.0) as usize).min(slopes.len() - 1)];
+
     Some(Slope {
         low: at((pairs - reach) / 2.0 - 1.0),
         value: median(&slopes),

@@ -24,6 +24,7 @@ fn check(path: &Path, make: fn(Contract) -> Checker) -> Report {
             .feed(line, &event)
             .unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     }
+
     checker.finish()
 }
 

@@ -114,6 +114,7 @@ fn a_run_of_records_is_bounded() {
         Reader::new(&huge[..]).next_event(),
         Err(ReadError::Line { line: 1, .. })
     ));
+
     let huge =
         br#"{"t":1,"ty":"inv","f":"send","op":1,"p":"t/0","v":[1,0,18446744073709551615],"n":2}"#;
     assert!(matches!(

@@ -87,10 +87,12 @@ fn a_loss_is_reported_before_the_end() {
             feed.read_batch(8, batch);
         }
     }
+
     assert!(feed.checker.has_error());
     let finding = &feed.checker.findings()[0];
     assert_eq!(finding.anomaly, Anomaly::LostWrite);
     assert_eq!(finding.offset, Some(3 * u64::from(RECORDS_PER_BATCH)));
+
     // Batch 3 was sent and acknowledged here.
     assert_eq!(finding.lines, [11, 12]);
 }
@@ -126,6 +128,7 @@ fn an_old_record_altered_by_a_restart_is_found() {
         ];
         feed.read(9, changed);
     }
+
     let report = feed.checker.finish();
     assert_eq!(report.findings.len(), 1, "{:#?}", report.findings);
     assert_eq!(report.findings[0].anomaly, Anomaly::InconsistentOffset);

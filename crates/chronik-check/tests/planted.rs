@@ -60,6 +60,7 @@ fn squeezed(event: &Event) -> Event {
             });
         }
     }
+
     event
 }
 
@@ -85,6 +86,7 @@ fn expect_only(events: &[Event], expected: &[Anomaly]) -> Result<(), TestCaseErr
             report.findings
         );
         prop_assert!(report.incomplete.is_empty());
+
         for finding in &report.findings {
             prop_assert!(
                 !finding.lines.is_empty(),
@@ -99,6 +101,7 @@ fn expect_only(events: &[Event], expected: &[Anomaly]) -> Result<(), TestCaseErr
             );
         }
     }
+
     Ok(())
 }
 
@@ -242,6 +245,7 @@ fn acked_sends(events: &[Event]) -> Vec<Acked> {
         else {
             continue;
         };
+
         let invoke = events.iter().find_map(|event| match &event.action {
             Action::SendInvoke(send) if send.op == op && send.transaction.is_none() => Some(send),
             _ => None,
@@ -255,6 +259,7 @@ fn acked_sends(events: &[Event]) -> Vec<Acked> {
             });
         }
     }
+
     acked
 }
 
@@ -304,6 +309,7 @@ fn remove(
             }
         }
     }
+
     removed
 }
 
@@ -319,6 +325,7 @@ fn hide(events: &mut Vec<Event>, rng: &mut Dice, modes: &[PollMode]) -> bool {
             ) == 2 * acked.count as usize
         }
     };
+
     let mut sends = acked_sends(events);
     sends.retain(|acked| acked.offset + u64::from(acked.count) < log_end(events, &acked.partition));
     sends.retain(read_before_final);
@@ -346,6 +353,7 @@ fn end_early(events: &mut Vec<Event>, _: &mut Dice) -> bool {
             read.reached = last;
         }
     }
+
     true
 }
 
@@ -358,6 +366,7 @@ fn read_another_value(events: &mut Vec<Event>, rng: &mut Dice) -> bool {
     let Action::Poll(poll) = &mut events[at].action else {
         unreachable!("a poll was picked");
     };
+
     poll.records[0].1[place].content = Content::Value(other);
     let name = poll.records[0].0.clone();
     let send = Event {
@@ -400,6 +409,7 @@ fn skip_one(events: &mut Vec<Event>, rng: &mut Dice) -> bool {
     let Action::Poll(poll) = &mut events[at].action else {
         return false;
     };
+
     // Without a later record the checker cannot tell that the consumer moved on.
     if place + 1 == poll.records[0].1.len() {
         return false;
@@ -460,6 +470,7 @@ fn read_and_lose(events: &mut Vec<Event>, rng: &mut Dice) -> bool {
     if !hide(events, rng, &[PollMode::Final]) {
         return false;
     }
+
     let finals: BTreeSet<(Name, u64)> = final_offsets(events);
     let hidden = before
         .iter()
@@ -482,6 +493,7 @@ fn final_offsets(events: &[Event]) -> BTreeSet<(Name, u64)> {
             }
         }
     }
+
     offsets
 }
 
@@ -511,8 +523,10 @@ fn ack_at_zero(events: &mut Vec<Event>, rng: &mut Dice) -> bool {
 
 fn land_before_acked(world: &mut World) -> bool {
     let name = world.logs[0].name.clone();
-    let (first, second) = (world.op(), world.op());
+    let first = world.op();
+    let second = world.op();
     world.record(91, invoke(first, &name, value(91, 0), None, 1, None));
+
     let place = world.stable_end(0);
     world.ack(91, first, 0, place + 1);
     world.record(92, invoke(second, &name, value(92, 0), None, 1, None));
@@ -524,7 +538,8 @@ fn land_before_acked(world: &mut World) -> bool {
 
 fn overtake(world: &mut World) -> bool {
     let name = world.logs[0].name.clone();
-    let (first, second) = (world.op(), world.op());
+    let first = world.op();
+    let second = world.op();
     world.record(91, invoke(first, &name, value(91, 0), None, 1, None));
     world.record(91, invoke(second, &name, value(91, 1), None, 1, None));
     let place = world.append(0, value(91, 1), 1);
@@ -545,11 +560,13 @@ fn idempotent(world: &mut World, late: bool) -> bool {
             invoke(*op, &name, value(91, seq as u64), stream, 1, None),
         );
     }
+
     let place = world.append(0, value(91, 0), 1);
     world.append(0, value(91, 2), 1);
     if late {
         world.append(0, value(91, 1), 1);
     }
+
     world.ack(91, ops[0], 0, place);
     world.record(
         91,
@@ -579,6 +596,7 @@ fn committed_transaction(
         if end.commit != commit {
             continue;
         }
+
         let mut writes = Vec::new();
         for (invoked_at, event) in events[..at].iter().enumerate() {
             if let Action::SendInvoke(send) = &event.action
@@ -589,8 +607,10 @@ fn committed_transaction(
                 writes.push((send.partition.clone(), send.value, offset));
             }
         }
+
         found.push((at, writes));
     }
+
     pick(rng, &found)
 }
 
@@ -606,6 +626,7 @@ fn insert_read(
     let mut seen = poll(op, PollMode::Assign);
     (seen.isolation, seen.transaction) = (isolation, reader);
     seen.records = vec![(name, vec![record(offset, Content::Value(value), 1)])];
+
     let time_ns = events[at].time_ns;
     let action = Action::Poll(seen);
     let proc = 300 + op as u32 % 100;
@@ -631,6 +652,7 @@ fn read_aborted(events: &mut Vec<Event>, rng: &mut Dice) -> bool {
     let Some((at, writes)) = committed_transaction(events, rng, false) else {
         return false;
     };
+
     insert_read(
         events,
         at + 2,
@@ -672,11 +694,13 @@ fn read_in_cycle(events: &mut Vec<Event>, rng: &mut Dice) -> bool {
     if at == other_at {
         return false;
     }
+
     let transaction = |at: usize| match &events[at].action {
         Action::TransactionInvoke(end) => end.transaction,
         _ => unreachable!("the place of an end was picked"),
     };
-    let (one, other) = (transaction(at), transaction(other_at));
+    let one = transaction(at);
+    let other = transaction(other_at);
     let late = at.max(other_at) + 2;
     insert_read(
         events,
@@ -745,12 +769,15 @@ enum Then {
 fn commit_then(world: &mut World, then: Then) {
     let name = Name::from("t/0");
     world.send_whole(91, 0, 0);
-    let (resumed, end) = (world.committed[0], world.stable_end(0));
+    let resumed = world.committed[0];
+    let end = world.stable_end(0);
     world.generation += 1;
+
     let generation = world.generation;
     world.record(62, assigned(generation, &name, resumed));
     deliver(world, 62, resumed, end - resumed);
     accept_commit(world, 62, generation, end);
+
     match then {
         Then::FetchLower => {
             let op = world.op();
@@ -791,8 +818,13 @@ fn deliver(world: &mut World, proc: u32, from: u64, most: u64) {
 fn accept_commit(world: &mut World, proc: u32, generation: i32, offset: u64) {
     let op = world.op();
     world.record(proc, commit(op, generation, &"t/0".into(), offset));
-    let outcome = Outcome::Ok;
-    world.record(proc, Action::CommitEnd(CommitEnd { op, outcome }));
+    world.record(
+        proc,
+        Action::CommitEnd(CommitEnd {
+            op,
+            outcome: Outcome::Ok,
+        }),
+    );
 }
 
 fn alter_digest(events: &mut Vec<Event>, rng: &mut Dice) -> bool {
@@ -807,6 +839,7 @@ fn alter_digest(events: &mut Vec<Event>, rng: &mut Dice) -> bool {
     let Some(at) = pick(rng, &digests) else {
         return false;
     };
+
     if let Action::LogDigest(digest) = &mut events[at].action {
         digest.digests[0].1 ^= 1;
     }

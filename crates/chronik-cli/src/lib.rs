@@ -73,10 +73,12 @@ fn documented_subcommands(command: &Command) -> impl Iterator<Item = &Command> {
 }
 
 fn render_completions(shell: Shell, mut root: Command) -> String {
-    let (name, mut script) = (root.get_name().to_owned(), Vec::new());
+    let name = root.get_name().to_owned();
+    let mut script = Vec::new();
     clap_complete::generate(shell, &mut root, &name, &mut script);
     let script = String::from_utf8_lossy(&script);
     // For bash, clap_complete spells a program name with a hyphen in two ways, and then completes no subcommand's flags.
-    let (wrong, right) = (name.replace('-', "__subcmd__"), name.replace('-', "__"));
+    let wrong = name.replace('-', "__subcmd__");
+    let right = name.replace('-', "__");
     script.trim_end().replace(&wrong, &right)
 }

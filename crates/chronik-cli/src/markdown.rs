@@ -64,6 +64,7 @@ fn describe_argument(arg: &Arg) -> String {
             notes.push(format!("default `{default}`"));
         }
     }
+
     if arg.is_global_set() {
         notes.push("also for every subcommand".to_owned());
     }
@@ -71,6 +72,7 @@ fn describe_argument(arg: &Arg) -> String {
     if !notes.is_empty() {
         item += &format!(" ({})", notes.join("; "));
     }
+
     if !help.is_empty() {
         let words: Vec<&str> = help.split_whitespace().collect();
         item += &format!(": {}", escape(&words.join(" ")));
@@ -84,7 +86,8 @@ fn fence(text: &str) -> String {
 
 /// Help is plain text with code in backticks: nothing else in it may become a tag or emphasis.
 fn escape(help: &str) -> String {
-    let (mut escaped, mut is_code) = (String::new(), false);
+    let mut escaped = String::new();
+    let mut is_code = false;
     for character in help.chars() {
         is_code ^= character == '`';
         if !is_code && matches!(character, '<' | '*' | '\\') {

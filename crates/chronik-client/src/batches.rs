@@ -20,7 +20,8 @@ pub fn verified_batches(
 ) -> impl Iterator<Item = Result<(BatchHeader, &[u8]), BatchError>> {
     complete_batches(bytes).map(|batch| {
         let (header, bytes) = batch?;
-        let (declared, computed) = (header.crc, batch::checksum(bytes));
+        let declared = header.crc;
+        let computed = batch::checksum(bytes);
         if declared != computed {
             return Err(BatchError::Checksum { declared, computed });
         }

@@ -60,6 +60,7 @@ impl Codec {
             .encode(&mut frame, R::header_version(version))
             .and_then(|()| request.encode(&mut frame, version))
             .map_err(ClientError::invalid_request)?;
+
         let len =
             i32::try_from(frame.len() - LENGTH_BYTES).map_err(ClientError::invalid_request)?;
         frame[..LENGTH_BYTES].copy_from_slice(&len.to_be_bytes());
@@ -79,7 +80,8 @@ impl<R: Request> InFlight<R> {
         // The header has no arrays, so it needs no check.
         let header = ResponseHeader::decode(&mut frame, R::Response::header_version(self.version))
             .map_err(ClientError::invalid_response)?;
-        let (found, expected) = (header.correlation_id, self.correlation_id);
+        let found = header.correlation_id;
+        let expected = self.correlation_id;
         if found != expected {
             let cause = format!("correlation id {found} instead of {expected}");
             return Err(ClientError::InvalidResponse(cause));

@@ -65,6 +65,7 @@ impl Connection {
             renewal: None,
             is_idle: true,
         };
+
         connection
             .log_in(deadline)
             .map_err(ClientError::during_login)?;
@@ -117,6 +118,7 @@ impl Connection {
         let Some(sasl) = &self.connector.credentials().sasl else {
             return Ok(());
         };
+
         let mut login = Login::start(sasl)?;
         let in_flight = self.send(login::VERSION, &login.handshake(), deadline)?;
         login.accept_handshake(&self.receive(in_flight, deadline)?)?;
@@ -124,6 +126,7 @@ impl Connection {
             let in_flight = self.send(login::VERSION, &request, deadline)?;
             login.accept(&self.receive(in_flight, deadline)?)?;
         }
+
         self.renewal = login.renewal();
         Ok(())
     }
@@ -139,6 +142,7 @@ impl Connection {
                 Err(error) => return Err(classify(written > 0, error)),
             }
         }
+
         self.stream.flush().map_err(|error| classify(true, error))
     }
 
@@ -198,6 +202,7 @@ impl AsyncConnection {
         let Some(sasl) = &self.connector.credentials().sasl else {
             return Ok(());
         };
+
         let mut login = Login::start(sasl)?;
         // Boxed, so that it does not add to the future of every call.
         let exchanges = Box::pin(async move {
@@ -300,7 +305,9 @@ mod tests {
         let address = listener.local_addr().unwrap();
         thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
-            let (mut length, mut exchange, mut logins) = ([0; LENGTH_BYTES], None, 0);
+            let mut length = [0; LENGTH_BYTES];
+            let mut exchange = None;
+            let mut logins = 0;
             while stream.read_exact(&mut length).is_ok() {
                 let mut frame = response_buffer(length).unwrap();
                 stream.read_exact(&mut frame).unwrap();
@@ -326,6 +333,7 @@ mod tests {
                             }
                             Some(server) => server.finish(&message).inspect(|_| logins += 1),
                         };
+
                         let body = SaslAuthenticateResponse::default()
                             .with_error_code(if reply.is_ok() { 0 } else { 58 })
                             .with_auth_bytes(reply.unwrap_or_default().into())
@@ -333,6 +341,7 @@ mod tests {
                         body.encode(&mut response, 1).unwrap();
                     }
                 }
+
                 let length = (response.len() as u32).to_be_bytes();
                 stream
                     .write_all(&[&length[..], &response].concat())
@@ -351,12 +360,15 @@ mod tests {
         };
         let refused = Connection::open_with(scram_broker(), "test", LONG, &with_password("wrong"));
         assert!(matches!(refused, Err(ClientError::Authentication(_))));
-        let (request, right) = (ApiVersionsRequest::default(), with_password("right"));
+
+        let request = ApiVersionsRequest::default();
+        let right = with_password("right");
         let mut blocking = Connection::open_with(scram_broker(), "test", LONG, &right).unwrap();
         let deadline = Instant::now() + LONG;
         for in_flight in [(); 2].map(|()| blocking.send(0, &request, deadline).unwrap()) {
             assert_eq!(blocking.receive(in_flight, deadline).unwrap().error_code, 2);
         }
+
         assert_eq!(blocking.call(0, &request, LONG).unwrap().error_code, 3);
         let address = scram_broker().to_string();
         let mut on_tokio = AsyncConnection::open_with(&address, "test", LONG, &right)

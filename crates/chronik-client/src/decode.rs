@@ -69,6 +69,7 @@ impl Buf for Input {
                 break;
             }
         }
+
         let available = self.remaining();
         if requested >= 0x80 && requested > available {
             return Err(TryGetError {

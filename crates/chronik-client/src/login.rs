@@ -33,6 +33,7 @@ impl Login {
             Sasl::Token(token) => ("", token),
         };
         let (client, message) = sasl::Client::start(sasl.mechanism(), user, secret)?;
+
         Ok(Self {
             mechanism: sasl.mechanism(),
             message: Some(message),
@@ -84,11 +85,13 @@ impl Login {
                 .error_message
                 .as_deref()
                 .unwrap_or("check the credentials");
-            let (mechanism, reason) = (self.mechanism, reason.replace(char::is_control, " "));
+            let mechanism = self.mechanism;
+            let reason = reason.replace(char::is_control, " ");
             return Err(ClientError::Authentication(format!(
                 "the broker refused the {mechanism} login: {reason}"
             )));
         }
+
         self.message = self.client.next(&response.auth_bytes)?;
         self.lifetime_ms = response.session_lifetime_ms;
         Ok(())

@@ -149,6 +149,7 @@ impl From<MetadataResponse> for Metadata {
             error: topic.error_code,
             partitions: topic.partitions.into_iter().map(Partition::from).collect(),
         });
+
         Self {
             brokers: brokers.collect(),
             controller: node_id(response.controller_id),
@@ -193,6 +194,7 @@ mod tests {
             .with_partitions(vec![partition]);
         let metadata = Metadata::from(MetadataResponse::default().with_topics(vec![topic]));
         assert_eq!(metadata.controller, None);
+
         let partition = metadata.partition("t", 3).unwrap();
         assert_eq!((partition.error, partition.leader), (5, None));
         assert_eq!(partition.replicas, [2]);

@@ -37,22 +37,23 @@ impl FeatureLevel {
     /// Reads a level, and rejects one that this program does not support.
     pub fn read(input: &mut Reader<'_>) -> Result<FeatureLevel, WireError> {
         let level = FeatureLevel(input.u16()?);
-        match LevelRange::supported().contains(level) {
-            true => Ok(level),
-            false => Err(input.unknown("feature level", level.0.into())),
+        if !LevelRange::supported().contains(level) {
+            return Err(input.unknown("feature level", level.0.into()));
         }
+        Ok(level)
     }
 
     /// Checks that a cluster at this level may use a feature.
     pub fn require(self, feature: Feature) -> Result<(), FeatureDisabled> {
         let is_skipped =
             feature == Feature::NodeVersions && FeatureFaults::installed().skips_version_gate;
-        match self >= feature.level() || is_skipped {
-            true => Ok(()),
-            false => Err(FeatureDisabled {
+        if self >= feature.level() || is_skipped {
+            Ok(())
+        } else {
+            Err(FeatureDisabled {
                 feature,
                 current: self,
-            }),
+            })
         }
     }
 }
@@ -105,9 +106,10 @@ impl LevelRange {
 /// Reads "level 1" or "levels 1 to 2".
 impl fmt::Display for LevelRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.min == self.max {
-            true => write!(f, "level {}", self.min),
-            false => write!(f, "levels {} to {}", self.min, self.max),
+        if self.min == self.max {
+            write!(f, "level {}", self.min)
+        } else {
+            write!(f, "levels {} to {}", self.min, self.max)
         }
     }
 }

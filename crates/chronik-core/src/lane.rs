@@ -13,9 +13,10 @@ pub fn choose_bulk_lane(
     lanes: usize,
     planted: Planted,
 ) -> usize {
-    match planted.is(Fault::GroupOnTwoLanes) {
-        true => GroupUid(group.0 ^ (message.index & 1)).spread_over(lanes),
-        false => group.spread_over(lanes),
+    if planted.is(Fault::GroupOnTwoLanes) {
+        GroupUid(group.0 ^ (message.index & 1)).spread_over(lanes)
+    } else {
+        group.spread_over(lanes)
     }
 }
 
@@ -37,6 +38,7 @@ mod tests {
                 queues[choose_bulk_lane(group, &message, lanes, planted)].push((group, index));
             }
         }
+
         let mut last = BTreeMap::new();
         let mut delivered = queues.into_iter().flatten();
         delivered.all(|(group, index)| last.insert(group, index).unwrap_or(0) + 1 == index)

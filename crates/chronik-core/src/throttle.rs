@@ -147,6 +147,7 @@ impl Throttle {
         let Some(rate) = self.bytes_per_second else {
             return;
         };
+
         let rate = i64::try_from(rate).unwrap_or(i64::MAX);
         let elapsed = i64::try_from(elapsed).unwrap_or(i64::MAX);
         self.credit = self
@@ -170,14 +171,17 @@ impl<K: Ord + Clone> Buckets<K> {
 
     /// Records usage, and returns the throttle time in milliseconds: 0 unless the key has overdrawn its bucket.
     pub fn charge(&mut self, key: &K, per_second: f64, amount: f64, now_ms: u64) -> u64 {
-        let (rate, amount) = (scale(per_second).max(1), scale(amount));
+        let rate = scale(per_second).max(1);
+        let amount = scale(amount);
         if let Some(bucket) = self.by_key.get_mut(key) {
             return bucket.charge(now_ms, rate, amount);
         }
+
         let full = Throttle::full(now_ms, rate, self.burst_ms);
-        let bucket = match self.make_room(now_ms) {
-            true => self.by_key.entry(key.clone()).or_insert(full),
-            false => self.shared.entry(rate).or_insert(full),
+        let bucket = if self.make_room(now_ms) {
+            self.by_key.entry(key.clone()).or_insert(full)
+        } else {
+            self.shared.entry(rate).or_insert(full)
         };
         bucket.charge(now_ms, rate, amount)
     }
@@ -186,9 +190,10 @@ impl<K: Ord + Clone> Buckets<K> {
     pub fn throttle_ms(&mut self, key: &K, per_second: f64, now_ms: u64) -> u64 {
         let rate = scale(per_second).max(1);
         let is_shared = !self.by_key.contains_key(key) && !self.make_room(now_ms);
-        let bucket = match is_shared {
-            true => self.shared.get_mut(&rate),
-            false => self.by_key.get_mut(key),
+        let bucket = if is_shared {
+            self.shared.get_mut(&rate)
+        } else {
+            self.by_key.get_mut(key)
         };
         bucket.map_or(0, |bucket| bucket.charge(now_ms, rate, 0))
     }
@@ -228,6 +233,7 @@ impl CatchUpLimit {
             self.next_sweep_ms = now_ms + CATCH_UP_EXPIRY_MS;
             self.groups.retain(|_, known| is_current(known));
         }
+
         let known = self.groups.get(&group).copied().filter(is_current);
         let mut free_entries = known.map_or(0, |known| {
             known.free_entries + last_index.saturating_sub(known.last_index)
@@ -239,6 +245,7 @@ impl CatchUpLimit {
                 _ => free_entries -= 1,
             }
         }
+
         let allowance = Allowance {
             read_at_ms: now_ms,
             last_index,
@@ -277,10 +284,12 @@ mod tests {
         assert!(!throttle.is_open(0));
         assert_eq!(throttle.opens_in_ms(), Some(1));
         assert!(throttle.is_open(1));
+
         throttle.spend(2001);
         assert!(!throttle.is_open(2000));
         assert_eq!(throttle.opens_in_ms(), Some(2));
         assert!(throttle.is_open(2002));
+
         // A long idle period does not allow a large burst.
         assert!(throttle.is_open(1_000_000));
         throttle.spend(101);
@@ -318,7 +327,9 @@ mod tests {
     fn a_catch_up_pays_for_its_backlog_and_not_for_what_is_written_meanwhile() {
         // Entries of 1,000 bytes: 1,000 of backlog, and nine new ones for every ten that are read.
         let mut limit = CatchUpLimit::new(10_000);
-        let (mut now_ms, mut matched, mut last_index) = (0, 0, 1000);
+        let mut now_ms = 0;
+        let mut matched = 0;
+        let mut last_index = 1000;
         while matched < last_index {
             let count = (last_index - matched).min(10);
             now_ms += limit.charge(GroupUid(7), last_index, (0..count).map(|_| 1000), now_ms);

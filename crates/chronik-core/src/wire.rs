@@ -146,6 +146,7 @@ impl<'a> Reader<'a> {
                 left,
             });
         }
+
         let bytes = &self.bytes[self.position..self.position + needed];
         self.position += needed;
         Ok(bytes)

@@ -23,6 +23,7 @@ pub fn inbox<T>(capacity: usize) -> (Sender<T>, Inbox<T>) {
         senders: 1,
         is_closed: false,
     };
+
     let shared = Arc::new(Shared {
         queue: Mutex::new(queue),
         capacity,

@@ -11,6 +11,7 @@ use super::*;
 fn every_senders_items_arrive_in_its_order() {
     const SENDERS: usize = 4;
     const ITEMS: usize = 20_000;
+
     let (sender, mut inbox) = inbox(16);
     let senders: Vec<_> = (0..SENDERS)
         .map(|number| {
@@ -22,12 +23,14 @@ fn every_senders_items_arrive_in_its_order() {
             })
         })
         .collect();
+
     drop(sender);
     let mut next = [0; SENDERS];
     while let Ok((number, item)) = inbox.recv() {
         assert_eq!(item, next[number]);
         next[number] += 1;
     }
+
     assert_eq!(next, [ITEMS; SENDERS]);
     for sender in senders {
         sender.join().expect("it sent everything");
@@ -48,6 +51,7 @@ fn a_parked_receiver_is_woken_by_every_item() {
         there.try_send(item).expect("the queue has capacity");
         assert_eq!(answers.recv_timeout(Duration::from_secs(30)), Ok(item));
     }
+
     drop(there);
     echo.join().expect("it ended with its sender");
 }
@@ -59,6 +63,7 @@ fn a_full_queue_rejects_and_returns_the_item() {
     sender.try_send(2).expect("the queue has capacity");
     assert_eq!(sender.try_send(3), Err(TrySendError::Full(3)));
     assert_eq!(inbox.try_recv(), Ok(1));
+
     sender.try_send(3).expect("the queue has capacity");
     drop(sender);
     assert_eq!(inbox.recv(), Ok(2));
@@ -77,9 +82,11 @@ fn a_blocked_sender_sees_the_disconnect() {
     };
     assert_eq!(inbox.recv(), Ok(1));
     assert_eq!(inbox.recv(), Ok(2));
+
     drop(inbox);
     let (second, third) = waiting.join().expect("the sender returns");
     assert_eq!(second, Ok(()));
+
     // The third item may have been enqueued before the queue closed.
     assert!(third.is_ok() || third == Err(SendError(3)));
     assert_eq!(sender.try_send(4), Err(TrySendError::Disconnected(4)));
@@ -139,6 +146,7 @@ fn a_full_queue_has_a_bounded_reserve_that_keeps_the_order() {
         [1, 2, 0].map(|it| sender.try_send(it).is_ok()),
         [true, true, false]
     );
+
     sender.send_reserved(3).expect("the receiver exists");
     assert_eq!(
         [4, 0].map(|it| sender.try_send_reserved(it).is_ok()),

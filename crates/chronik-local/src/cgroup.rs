@@ -48,14 +48,13 @@ impl Controller {
         let mounts = fs::read_to_string("/proc/mounts").ok()?;
         let rows = mounts.lines().filter_map(|line| {
             let mut fields = line.split(' ');
-            let (_, point, kind, options) = (
-                fields.next()?,
-                fields.next()?,
-                fields.next()?,
-                fields.next()?,
-            );
+            let _ = fields.next()?;
+            let point = fields.next()?;
+            let kind = fields.next()?;
+            let options = fields.next()?;
             Some((PathBuf::from(point), kind, options))
         });
+
         let mut v2 = None;
         for (point, kind, options) in rows {
             if kind == "cgroup" && options.split(',').any(|option| option == self.v1_name()) {
@@ -72,6 +71,7 @@ impl Controller {
                 }
             }
         }
+
         v2
     }
 }
@@ -138,9 +138,12 @@ impl Cgroup {
         };
         let text = fs::read_to_string(self.path.join(name)).unwrap_or_default();
         let mut lines = text.lines();
-        let count = lines.find_map(|line| match self.is_v2 {
-            true => line.strip_prefix("max "),
-            false => Some(line),
+        let count = lines.find_map(|line| {
+            if self.is_v2 {
+                line.strip_prefix("max ")
+            } else {
+                Some(line)
+            }
         });
         count
             .and_then(|count| count.trim().parse().ok())
@@ -183,6 +186,7 @@ impl Cgroup {
             // A process that has exited has left the cgroup too.
             let _ = fs::write(parent.join("cgroup.procs"), pid.to_string());
         }
+
         remove_dir(&self.path)
     }
 }
@@ -197,6 +201,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
             "the cgroup was not created by chronik-chaos",
         ));
     }
+
     // A throttled writer does not die before its limit is lifted.
     lift(path);
     for pid in processes(path) {
@@ -205,6 +210,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
         }
     }
+
     remove_dir(path)
 }
 
@@ -230,6 +236,7 @@ fn lift(path: &Path) {
     let _ = fs::write(path.join("cpu.max"), "max");
     let _ = fs::write(path.join("memory.limit_in_bytes"), "-1");
     let _ = fs::write(path.join("memory.max"), "max");
+
     for (name, none) in [
         ("blkio.throttle.write_iops_device", "0"),
         ("blkio.throttle.read_bps_device", "0"),

@@ -206,6 +206,7 @@ impl ChronikOptions {
                 next_step: "cargo build -p chronik-server",
             });
         }
+
         let flag = |name: &str, value: String| [name.into(), value.into()];
         let data_dir = self.dir.join("data");
         let args = [
@@ -214,6 +215,7 @@ impl ChronikOptions {
             flag("--admin-listen", listeners.admin.to_string()),
             flag("--node-data-dir", data_dir.display().to_string()),
         ];
+
         let mut environment = self.security_environment(listeners)?;
         for name in &self.named_listeners {
             let address = SocketAddr::new(listeners.kafka.ip(), free_port()?);
@@ -222,6 +224,7 @@ impl ChronikOptions {
                 address.to_string(),
             ));
         }
+
         let settings = self.settings.iter();
         environment.extend(settings.map(|(key, value)| (environment_name(key), value.clone())));
         Ok(Launch {
@@ -242,6 +245,7 @@ impl ChronikOptions {
         let Some(security) = &self.security else {
             return Ok(Vec::new());
         };
+
         let id = self
             .setting("node.id")
             .and_then(|id| id.parse().ok())
@@ -259,6 +263,7 @@ impl ChronikOptions {
             self.setting("cluster.name").unwrap_or("default"),
             &hosts,
         )?;
+
         let settings = security.chronik_settings(id).into_iter();
         Ok(settings
             .map(|(key, value)| (environment_name(key), value))
@@ -292,12 +297,14 @@ impl ChronikOptions {
             tls: all.tls.clone().filter(|_| protocol.ends_with("ssl")),
             sasl: all.sasl.filter(|_| protocol.starts_with("sasl")),
         })?;
+
         // Unlike the password, the certificate works without a quorum.
         let tls = all.tls.filter(|_| self.setting("admin.tls") != Some("off"));
         let admin = Connector::new(Credentials { tls, sasl: None })?;
         let kafka = Endpoint::new(listeners.kafka, &kafka);
         let admin = Endpoint::new(listeners.admin, &admin);
         let data_dir = launch.working_dir.join("data");
+
         Ok(Node::new(
             launch,
             kafka,

@@ -123,6 +123,7 @@ impl Cluster {
                 && known
                     .all(|one| one.leader.is_some() && one.leader == one.replicas.first().copied())
         };
+
         wait::until("preferred leaders", READY_TIMEOUT, || {
             let mut views = observer.iter().map(|id| self.metadata(*id, Some(&[topic])));
             views.all(|view| view.is_some_and(is_settled)).then_some(())

@@ -91,6 +91,7 @@ impl Contender {
         for (key, value) in settings {
             (kafka, chronik) = (kafka.with(key, value), chronik.with(key, value));
         }
+
         let mut cluster = match self.kind {
             Kind::Kafka => kafka.cluster(self.nodes)?,
             Kind::Chronik => chronik.cluster(self.nodes)?,

@@ -48,6 +48,7 @@ mod tests {
         let later = CpuTimes::parse("cpu  70 0 15 100 5 0 0 110 60 0\n").unwrap();
         assert_eq!(later.steal_since(earlier), Some(0.1));
         assert_eq!(later.steal_since(later), None);
+
         for invalid in [
             "",
             "cpu 1 2 3",

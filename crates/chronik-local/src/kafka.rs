@@ -131,7 +131,8 @@ impl KafkaOptions {
         let data_dir = self.dir.join("data");
         let properties = self.dir.join("server.properties");
         let logging = self.dir.join("log4j2.yaml");
-        let (mut named, mut environment) = (String::new(), Vec::new());
+        let mut named = String::new();
+        let mut environment = Vec::new();
         for (name, _) in &self.named_listeners {
             let address = format!("{}:{}", Ipv4Addr::LOCALHOST, free_port()?);
             named.push_str(&format!(",{name}://{address}"));
@@ -141,6 +142,7 @@ impl KafkaOptions {
                 address,
             ));
         }
+
         let mut settings = self.properties(id, listeners, &named, &data_dir);
         let mut connector = Connector::default();
         if let Some(security) = &self.security {
@@ -152,6 +154,7 @@ impl KafkaOptions {
             );
             connector = Connector::new(security.admin())?;
         }
+
         write_private(&properties, &settings.into())?;
         write(&logging, LOGGING)?;
         let full = self
@@ -165,12 +168,14 @@ impl KafkaOptions {
             listeners.len() == 1,
             full,
         )?;
+
         let mut args: Vec<OsString> = Vec::new();
         args.extend(SERVER_HEAP.map(OsString::from));
         args.extend(PERFORMANCE.map(OsString::from));
         args.push(logging_flag(&logging).into());
         args.extend(["-cp".into(), class_path.into(), "kafka.Kafka".into()]);
         args.push(properties.into());
+
         let launch = Launch {
             name: format!("kafka {id}"),
             program: "java".into(),
@@ -205,6 +210,7 @@ impl KafkaOptions {
         for (name, protocol) in &self.named_listeners {
             protocols.push_str(&format!(",{name}:{protocol}"));
         }
+
         let mut text = format!(
             "process.roles=broker,controller\n\
              node.id={id}\n\
@@ -232,6 +238,7 @@ impl KafkaOptions {
              log.retention.check.interval.ms=300000\n",
             data_dir.display()
         );
+
         for (key, value) in &self.settings {
             text.push_str(&format!("{key}={value}\n"));
         }
@@ -252,6 +259,7 @@ pub fn secure_node(
             .authority()?
             .issue_node(None, CLUSTER_NAME, hosts, Validity::days(365))?;
     issued.write_keystore(keystore)?;
+
     let mut text = format!(
         "ssl.keystore.type=PEM\n\
          ssl.keystore.location={}\n\
@@ -261,8 +269,10 @@ pub fn secure_node(
         keystore.display(),
         security.ca().display()
     );
+
     if security.level() == SecurityLevel::Full {
-        let (admin, password) = (Security::ADMIN, security.password().expose());
+        let admin = Security::ADMIN;
+        let password = security.password().expose();
         let node = node_name(None, CLUSTER_NAME);
         let module = "org.apache.kafka.common.security.scram.ScramLoginModule required";
         text.push_str(&format!(
@@ -275,6 +285,7 @@ pub fn secure_node(
              super.users=User:{admin};User:CN={admin};User:CN={node}\n"
         ));
     }
+
     Ok(text)
 }
 
@@ -349,11 +360,13 @@ pub fn format_storage(
 ) -> Result<(), LocalError> {
     let mut arguments = "kafka.tools.StorageTool format".to_owned();
     if let Some(security) = administrator {
-        let (name, password) = (Security::ADMIN, security.password().expose());
+        let name = Security::ADMIN;
+        let password = security.password().expose();
         for mechanism in ["SCRAM-SHA-256", "SCRAM-SHA-512"] {
             arguments += &format!(" --add-scram \"{mechanism}=[name={name},password={password}]\"");
         }
     }
+
     // Java reads arguments from a file too, which keeps the password out of the list of processes.
     let file = properties.with_extension("arguments");
     write_private(&file, &arguments.into())?;

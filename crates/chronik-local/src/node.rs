@@ -137,6 +137,7 @@ impl Node {
             }
             process.exit_status().map(Some)
         });
+
         let launch = &self.launch;
         match outcome {
             Ok(None) => Ok(()),
@@ -189,12 +190,14 @@ impl Node {
         let Some(mut process) = self.process.take() else {
             return Ok(Duration::ZERO);
         };
+
         let begin = Instant::now();
         let status = process.await_exit(STOP_TIMEOUT)?;
         // The Java launcher exits with 143 after a graceful shutdown on SIGTERM.
         if status.success() || status.code() == Some(143) {
             return Ok(begin.elapsed());
         }
+
         Err(LocalError::Command {
             what: format!("stopping {}", self.launch.name),
             status,

@@ -39,12 +39,15 @@ pub fn free_port() -> Result<u16, LocalError> {
 fn has_listener(port: u16) -> bool {
     const TABLES: [&str; 2] = ["/proc/thread-self/net/tcp", "/proc/thread-self/net/tcp6"];
     const LISTENING: &str = "0A";
+
     let end = format!(":{port:04X}");
     let is_present = |row: &str| {
         let mut fields = row.split_whitespace().skip(1);
-        let (local, state) = (fields.next(), fields.nth(1));
+        let local = fields.next();
+        let state = fields.nth(1);
         state == Some(LISTENING) && local.is_some_and(|local| local.ends_with(&end))
     };
+
     let tables = TABLES
         .iter()
         .filter_map(|path| fs::read_to_string(path).ok());

@@ -26,8 +26,10 @@ pub struct Endpoint {
 
 impl Endpoint {
     pub fn new(address: SocketAddr, connector: &Connector) -> Self {
-        let connector = connector.clone();
-        Self { address, connector }
+        Self {
+            address,
+            connector: connector.clone(),
+        }
     }
 
     /// Connects to a Kafka port and logs in.

@@ -216,6 +216,7 @@ pub fn thread_cpu_seconds(pid: u32) -> BTreeMap<String, BTreeMap<u32, f64>> {
         let (name, _) = rest.rsplit_once(')')?;
         Some((name.to_owned(), id.parse().ok()?, cpu_seconds(&stat).ok()?))
     };
+
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter();
     let mut threads: BTreeMap<String, BTreeMap<u32, f64>> = BTreeMap::new();
     for (name, id, seconds) in tasks.flatten().flatten().filter_map(read) {
@@ -337,6 +338,7 @@ mod tests {
         let sample = process.sample().unwrap();
         assert!(sample.resident_bytes > 0);
         assert_eq!(sample.threads, 1);
+
         process.pause().unwrap();
         let stat = proc_file(process.pid(), "stat").unwrap();
         assert!(stat.contains(") T "), "{stat}");

@@ -57,11 +57,13 @@ impl Security {
             security.password = Secret::read(&file).map_err(LocalError::file("use", file))?;
             return Ok(security);
         }
+
         let (_, ca) = Authority::create(Validity::days(VALID_DAYS))?;
         ca.write(&security.ca(), &security.ca_key())?;
         security.issue_client(Self::ADMIN, Validity::days(VALID_DAYS))?;
         let line = [Self::ADMIN, ":", security.password.expose(), "\n"].concat();
         write_private(&security.bootstrap_user_file(), &line.into())?;
+
         // Last, because it marks the directory as complete.
         write_private(&file, &security.password)?;
         Ok(security)
@@ -156,6 +158,7 @@ impl Security {
             )?;
             issued.write(&cert, &key)?;
         }
+
         Ok(())
     }
 
@@ -173,6 +176,7 @@ impl Security {
                 format!("User:{0},User:CN={0}", Self::ADMIN),
             ),
         ];
+
         settings.push(match self.level {
             SecurityLevel::Tls => ("security.initial_authorization", "off".to_owned()),
             SecurityLevel::Full => (

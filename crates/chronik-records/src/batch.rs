@@ -88,6 +88,7 @@ impl BatchHeader {
         if bytes[16] != 2 {
             return Err(BatchError::Magic(bytes[16]));
         }
+
         let header = BatchHeader {
             base_offset: i64::from_be_bytes(field(bytes, 0)),
             batch_length: i32::from_be_bytes(field(bytes, 8)),
@@ -110,10 +111,9 @@ impl BatchHeader {
             });
         }
         if header.last_offset_delta < 0 {
-            let (count, last_offset_delta) = (header.record_count, header.last_offset_delta);
             return Err(BatchError::Count {
-                count,
-                last_offset_delta,
+                count: header.record_count,
+                last_offset_delta: header.last_offset_delta,
             });
         }
         Ok(header)
@@ -135,7 +135,9 @@ impl BatchHeader {
                 computed,
             });
         }
-        let (count, last_offset_delta) = (header.record_count, header.last_offset_delta);
+
+        let count = header.record_count;
+        let last_offset_delta = header.last_offset_delta;
         if count <= 0 || last_offset_delta != count - 1 {
             return Err(BatchError::Count {
                 count,
@@ -245,6 +247,7 @@ pub fn assemble(header: &BatchHeader, records: &[u8]) -> Vec<u8> {
     batch.extend_from_slice(&header.base_sequence.to_be_bytes());
     batch.extend_from_slice(&header.record_count.to_be_bytes());
     batch.extend_from_slice(records);
+
     let crc = checksum(&batch);
     batch[17..21].copy_from_slice(&crc.to_be_bytes());
     batch

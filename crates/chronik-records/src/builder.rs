@@ -62,6 +62,7 @@ impl BatchBuilder {
         if header.record_count == 0 {
             header.base_timestamp = timestamp_ms;
         }
+
         header.max_timestamp = header.max_timestamp.max(timestamp_ms);
         header.last_offset_delta = header.record_count;
         header.record_count += 1;
@@ -70,6 +71,7 @@ impl BatchBuilder {
             put_nullable(&mut encoded_headers, Some(name));
             put_nullable(&mut encoded_headers, *value);
         }
+
         let record = Record {
             offset_delta: header.last_offset_delta,
             timestamp_ms,

@@ -27,6 +27,7 @@ impl Marker {
         if !header.is_control() {
             return None;
         }
+
         let record = records(header, batch.get(HEADER_LEN..)?).next()?.ok()?;
         match (record.key?, record.value?) {
             (&[0, 0, 0, kind @ (0 | 1)], [0, 0, epoch @ ..]) => Some(Marker {

@@ -93,6 +93,7 @@ impl<'a> Record<&'a [u8]> {
         put_nullable(out, self.value);
         put_varint(out, self.header_count as i64);
         out.extend_from_slice(self.encoded_headers);
+
         // The length goes in front, and is known only now.
         let len = out.len() - start;
         put_varint(out, len as i64);
@@ -167,6 +168,7 @@ impl<S: Source> RecordReader<S> {
             (false, true) => return Ok(None),
             (true, true) | (false, false) => return Err(RecordsError::Count),
         }
+
         self.bytes_left = VARINT_BYTES;
         self.bytes_left = self.read_length("length")?;
         let attributes = self.read_byte()?;
@@ -180,6 +182,7 @@ impl<S: Source> RecordReader<S> {
             header_count: self.read_length("header count")?,
             encoded_headers: self.source.peek_field(self.bytes_left),
         };
+
         for _ in 0..record.header_count {
             self.read_header()?;
         }
@@ -241,6 +244,7 @@ impl<S: Source> RecordReader<S> {
         if len > self.bytes_left {
             return Err(BAD_LENGTH);
         }
+
         self.bytes_left -= len;
         let field = self.source.peek_field(len);
         while len > 0 {
@@ -251,6 +255,7 @@ impl<S: Source> RecordReader<S> {
             self.source.consume(step);
             len -= step;
         }
+
         Ok(field)
     }
 }

@@ -26,6 +26,7 @@ pub fn first_at_or_after(
     if header.is_log_append_time() {
         return Ok(by_append_time);
     }
+
     let mut records = read_compressed(&header, batch, limit_bytes)?;
     let mut has_timestamps = false;
     while let Some(record) = records.next_record()? {
@@ -39,5 +40,6 @@ pub fn first_at_or_after(
         }
         has_timestamps |= timestamp_ms >= 0;
     }
+
     Ok(by_append_time.filter(|_| !has_timestamps))
 }

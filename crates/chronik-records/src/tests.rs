@@ -33,6 +33,7 @@ fn batch(compression: u8, timestamps: &[i64], compress: impl Fn(&[u8]) -> Vec<u8
         put_varint(&mut records, body.len() as i64);
         records.extend(body);
     }
+
     header(compression, timestamps.len() as i32, &compress(&records))
 }
 
@@ -105,6 +106,7 @@ fn the_first_record_that_is_late_enough_is_found_in_every_codec() {
         (3, lz4),
         (4, zstd),
     ];
+
     for (codec, compress) in codecs {
         let batch = batch(codec, &timestamps, compress);
         let find = |target| {
@@ -149,6 +151,7 @@ fn oversized_blocks_and_windows_are_rejected() {
         matches!(rejected, Err(RecordsError::TooLarge(_))),
         "{rejected:?}"
     );
+
     let segment_of_4_gib = [0x28, 0xb5, 0x2f, 0xfd, 0xa0, 0xff, 0xff, 0xff, 0xff, 0];
     assert!(matches!(
         first_at_or_after(&header(4, 1, &segment_of_4_gib), 0, 0, LARGE_BATCH_BYTES),
@@ -162,6 +165,7 @@ fn a_decompression_bomb_is_rejected() {
     assert!(
         first_at_or_after(&header(1, i32::MAX, &bomb), 0, i64::MAX, LARGE_BATCH_BYTES).is_err()
     );
+
     // One record whose length claims all the data.
     let mut long = Vec::new();
     put_varint(&mut long, 1 << 40);
@@ -182,6 +186,7 @@ fn validated(mut batch: Vec<u8>, limit_bytes: usize) -> Result<BatchHeader, Inva
         latest_timestamp_ms: i64::MAX,
         now_ms: 7_000,
     };
+
     let mut header = BatchHeader::read(&batch).unwrap();
     validate(&mut header, &mut batch, &rules, limit_bytes)?;
     assert_eq!(BatchHeader::check(&batch), Ok(header));
@@ -212,6 +217,7 @@ fn a_compressed_stream_must_end_where_the_batch_ends() {
             validated(extended, SMALL_BATCH_BYTES).is_err(),
             "codec {codec}"
         );
+
         for missing in 1..=8 {
             let truncated = batch(codec, &[1, 2], |records| {
                 let compressed = compress(records);
@@ -247,10 +253,12 @@ fn zstd_may_have_large_windows_and_several_frames_but_no_wrong_checksum() {
         frame
     });
     assert!(validated(window_of_128_mib, SMALL_BATCH_BYTES).is_ok());
+
     let frames = batch(4, &[1, 2], |records| {
         records.chunks(100).flat_map(zstd).collect()
     });
     assert!(validated(frames, SMALL_BATCH_BYTES).is_ok());
+
     let mut wrong_checksum = batch(4, &[1, 2], zstd);
     *wrong_checksum.last_mut().unwrap() ^= 1;
     assert!(validated(wrong_checksum, SMALL_BATCH_BYTES).is_err());

@@ -57,6 +57,7 @@ pub fn validate(
     {
         return Err(InvalidBatch::TimestampType);
     }
+
     let largest = match header.compression() {
         Ok(Compression::None) => {
             check_records(RecordReader::new(header, &batch[HEADER_LEN..]), rules)?
@@ -69,6 +70,7 @@ pub fn validate(
         batch::set_max_create_time(batch, max_timestamp);
         *header = BatchHeader::read(batch).map_err(RecordsError::from)?;
     }
+
     Ok(())
 }
 
@@ -95,6 +97,7 @@ fn check_records(
         largest = largest.max(record.timestamp_ms);
         position += 1;
     }
+
     match (invalid.is_empty(), has_invalid_timestamp) {
         (true, _) => Ok(largest),
         (false, true) => Err(InvalidBatch::Timestamp(invalid)),

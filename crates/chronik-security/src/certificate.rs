@@ -134,6 +134,7 @@ impl Authority {
                 "this is no unencrypted PKCS#8 key; convert it with `openssl pkey`",
             )
         })?;
+
         for der in &authorities {
             let Ok((_, parsed)) = parse_x509_certificate(der) else {
                 continue;
@@ -141,6 +142,7 @@ impl Authority {
             if !parsed.is_ca() || parsed.public_key().raw != pair.subject_public_key_info() {
                 continue;
             }
+
             let key_id =
                 parsed
                     .iter_extensions()
@@ -150,12 +152,14 @@ impl Authority {
                         }
                         _ => None,
                     });
+
             return Ok(Self {
                 issuer: Issuer::from_ca_cert_der(der, pair)
                     .map_err(|error| TlsError::in_file(cert, error))?,
                 key_id: key_id.unwrap_or(KeyIdMethod::Sha256),
             });
         }
+
         let problem = format!(
             "the key belongs to no CA in {}; use the key that was created with it",
             cert.display()
@@ -184,6 +188,7 @@ impl Authority {
                 names.push(host);
             }
         }
+
         let usages = [
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
@@ -214,6 +219,7 @@ impl Authority {
             reason_code: None,
             invalidity_date: None,
         });
+
         let params = CertificateRevocationListParams {
             this_update,
             next_update,
@@ -222,6 +228,7 @@ impl Authority {
             revoked_certs: revoked.collect(),
             key_identifier_method: self.key_id.clone(),
         };
+
         params
             .signed_by(&self.issuer)
             .and_then(|crl| crl.pem())
@@ -290,6 +297,7 @@ impl Description {
             .iter()
             .flat_map(|names| &names.value.general_names);
         let names: Vec<String> = names.filter_map(format_name).collect();
+
         // A certificate that names no usage allows all.
         let usage = parsed.extended_key_usage().ok()?.map(|usage| usage.value);
         let may_sign = parsed
@@ -304,6 +312,7 @@ impl Description {
             (false, true) => Kind::Server,
             (false, false) => Kind::Client,
         };
+
         Some(Self {
             kind,
             subject: parsed.subject().to_string(),
@@ -374,6 +383,7 @@ fn write_atomically(path: &Path, content: &str, mode: u32) -> Result<(), TlsErro
         file.sync_all()?;
         fs::rename(&draft, path)
     };
+
     write().map_err(|error| {
         _ = fs::remove_file(&draft);
         TlsError::in_file(path, format!("cannot write the file: {error}"))
@@ -391,6 +401,7 @@ fn parameters(
         .distinguished_name
         .push(DnType::CommonName, common_name);
     (params.not_before, params.not_after) = validity.dates()?;
+
     // Positive, and of the same length in every encoding.
     let mut serial = random_bytes::<16>();
     serial[0] = (serial[0] & 0x3f) | 0x40;

@@ -19,6 +19,7 @@ pub fn sasl_message(bytes: &[u8]) {
                 .is_err()
         );
     }
+
     let (client, _) = ClientExchange::start_with_nonce(Hash::Sha256, "u", &"pw".into(), "client");
     if let Ok((expected, _)) = client.prove(first) {
         assert!(expected.verify(rest).is_err());
@@ -35,6 +36,7 @@ pub fn jwt(bytes: &[u8]) {
     if let Ok(verified) = jwt::check_claims(bytes, &policy, 1000) {
         assert!(verified.expires_at_ms > 1000);
     }
+
     let (jwks, token) = split_line(bytes);
     let keys = jwt::Keys::parse(jwks).unwrap_or_default();
     let token = String::from_utf8_lossy(token).into_owned().into();

@@ -45,6 +45,7 @@ pub fn parse(message: &[u8]) -> Result<Message, Error> {
             return Err(malformed);
         }
     }
+
     let (scheme, token) = auth
         .and_then(|auth| auth.split_once(' '))
         .ok_or(malformed)?;
@@ -52,6 +53,7 @@ pub fn parse(message: &[u8]) -> Result<Message, Error> {
     if !scheme.eq_ignore_ascii_case("bearer") || !is_token(token) {
         return Err(malformed);
     }
+
     Ok(Message {
         token: Secret::new(token),
         authorization_id,
@@ -64,6 +66,7 @@ pub fn encode(token: &Secret, extensions: &[(&str, &str)]) -> Result<Vec<u8>, Er
             "the token is empty or contains a character that a bearer token cannot have",
         ));
     }
+
     let mut parts = vec!["n,,\x01auth=Bearer ", token.expose(), "\x01"];
     for &(key, value) in extensions {
         if key == "auth" || !is_pair(key, value) {
@@ -73,6 +76,7 @@ pub fn encode(token: &Secret, extensions: &[(&str, &str)]) -> Result<Vec<u8>, Er
         }
         parts.extend([key, "=", value, "\x01"]);
     }
+
     parts.push("\x01");
     Ok(parts.concat().into_bytes())
 }
@@ -87,8 +91,10 @@ fn is_pair(key: &str, value: &str) -> bool {
 
 /// The characters of RFC 6750.
 fn is_token(token: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte);
-    !token.is_empty() && token.bytes().all(is_allowed)
+    !token.is_empty()
+        && token
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte))
 }
 
 #[cfg(test)]
@@ -132,6 +138,7 @@ mod tests {
                 "{bad:?}"
             );
         }
+
         assert!(encode(&"t\x01admin=true".into(), &[]).is_err());
         assert!(encode(&"t".into(), &[("auth", "Bearer u")]).is_err());
     }

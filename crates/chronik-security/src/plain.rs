@@ -17,6 +17,7 @@ pub fn parse(message: &[u8]) -> Result<Message, Error> {
     else {
         return Err(Error::Malformed("PLAIN has three fields, separated by NUL"));
     };
+
     check_user(user).map_err(Error::Malformed)?;
     if password.is_empty() {
         return Err(Error::Malformed("the password is empty"));
@@ -24,6 +25,7 @@ pub fn parse(message: &[u8]) -> Result<Message, Error> {
     if !id.is_empty() && id != user {
         return Err(Error::AuthorizationId);
     }
+
     Ok(Message {
         user: user.to_owned(),
         password: Secret::new(password),

@@ -98,6 +98,7 @@ pub(crate) fn split_gs2_header(message: &str) -> Result<(Option<String>, &str), 
         _ if flag.starts_with("p=") => return Err(Error::Unsupported("channel binding is")),
         _ => return Err(malformed),
     }
+
     match id.strip_prefix("a=") {
         Some(id) => Ok((Some(unescape_name(id)?), rest)),
         None if id.is_empty() => Ok((None, rest)),
@@ -156,6 +157,7 @@ mod tests {
                 .0
         };
         assert_eq!(start().next(b""), Ok(None));
+
         let mut client = start();
         assert_eq!(
             client.next(oauth::ERROR_CHALLENGE.as_bytes()),

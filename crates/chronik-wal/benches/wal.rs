@@ -40,6 +40,7 @@ fn main() -> Result<ExitCode, Failure> {
         settings.rounds,
         settings.mib
     );
+
     let mut log = BenchLog::open(scratch.path())?;
     let mut results: Vec<Vec<Sample>> = vec![Vec::new(); Mode::ALL.len()];
     for _ in 0..settings.rounds {
@@ -47,6 +48,7 @@ fn main() -> Result<ExitCode, Failure> {
             samples.push(mode.measure(&mut log, scratch.path(), settings.mib << 20)?);
         }
     }
+
     let stats = log.writer.stats();
     log.writer.close();
     println!();
@@ -59,6 +61,7 @@ fn main() -> Result<ExitCode, Failure> {
         "sync p50 ms",
         "sync p99 ms"
     );
+
     let medians: Vec<Sample> = results
         .iter()
         .map(|samples| Sample::median(samples))
@@ -66,6 +69,7 @@ fn main() -> Result<ExitCode, Failure> {
     for (mode, median) in Mode::ALL.iter().zip(&medians) {
         println!("{:<32} {median}", mode.name());
     }
+
     println!();
     println!(
         "CPU: user and system time of this whole process, preallocation, sealing and checkpoints included."
@@ -123,6 +127,7 @@ impl Settings {
             mib: 512,
         };
         let mut arguments = std::env::args().skip(1);
+
         while let Some(argument) = arguments.next() {
             let mut value = || arguments.next().ok_or(format!("{argument} needs a value"));
             match argument.as_str() {
@@ -134,6 +139,7 @@ impl Settings {
                 other => return Err(format!("unknown argument {other}").into()),
             }
         }
+
         Ok(settings)
     }
 }
@@ -179,12 +185,14 @@ impl Mode {
         if !matches!(self, Mode::Log) {
             File::open(&path)?.sync_data()?;
         }
+
         let kernel = Cpu::now()?.kernel_s - before.kernel_s;
         let gb = total as f64 / 1e9;
         latencies.sort();
         let quantile = |share: f64| {
             latencies[((latencies.len() - 1) as f64 * share) as usize].as_secs_f64() * 1e3
         };
+
         Ok(Sample {
             cpu_s_per_gb: process / gb,
             with_kernel_s_per_gb: (process + kernel) / gb,
@@ -267,6 +275,7 @@ impl Cpu {
         for task in std::fs::read_dir("/proc/self/task")? {
             process_ns += ns_on_cpu(&task?.path()).unwrap_or(0);
         }
+
         let mut kernel_ns = 0;
         for process in std::fs::read_dir("/proc")? {
             let path = process?.path();
@@ -275,6 +284,7 @@ impl Cpu {
                 kernel_ns += ns_on_cpu(&path).unwrap_or(0);
             }
         }
+
         Ok(Self {
             process_s: process_ns as f64 / 1e9,
             kernel_s: kernel_ns as f64 / 1e9,
@@ -321,6 +331,7 @@ impl BenchLog {
             let _ = sink.send(event);
         })?;
         index.reset(GROUP, Trim::default());
+
         let started = Instant::now();
         while writer.stats().pool < wanted {
             if started.elapsed() > Duration::from_secs(120) {
@@ -328,6 +339,7 @@ impl BenchLog {
             }
             std::thread::sleep(Duration::from_millis(50));
         }
+
         // A commit of exactly 1 MiB: its headers are part of it.
         let overhead = 32 + ENTRIES_PER_COMMIT * 64;
         let body = Bytes::from(vec![
@@ -429,6 +441,7 @@ impl BenchLog {
                 .checkpoint(Vec::new(), Vec::new())
                 .map_err(|rejected| rejected.reason)?;
         }
+
         Ok(())
     }
 }

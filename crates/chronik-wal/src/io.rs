@@ -124,6 +124,7 @@ pub(crate) fn read_exact(file: &File, start: u64, len: usize) -> io::Result<Byte
             Err(errno) => return Err(errno.into()),
         }
     }
+
     // The allocator may have given more than was asked for, and the read used it.
     bytes.truncate(len);
     Ok(Bytes::from(bytes))
@@ -157,6 +158,7 @@ pub(crate) fn probe_direct(directory: &Path) -> bool {
         Err(error) if is_disk_full(&error) => open_write(&path, true).is_ok(),
         written => written.is_ok(),
     };
+
     // A leftover probe file is truncated by the next probe.
     let _ = std::fs::remove_file(&path);
     is_direct

@@ -291,10 +291,12 @@ fn quantile(buckets: &[u64], percent: u64) -> u64 {
     for (number, count) in buckets.iter().enumerate() {
         seen += count;
         if seen >= rank && *count > 0 {
-            let (exponent, quarter) = (number / 4, number as u64 % 4);
+            let exponent = number / 4;
+            let quarter = number as u64 % 4;
             return (5 + quarter) << exponent >> 2;
         }
     }
+
     0
 }
 

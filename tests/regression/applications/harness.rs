@@ -70,11 +70,13 @@ impl Harness {
             let topic = new_topic(topic, PARTITIONS as i32, 3, configs);
             create(&mut connect(&cluster, 1), topic);
         }
+
         for topic in topics {
             cluster
                 .await_preferred_leaders(&cluster.ids(), topic)
                 .unwrap();
         }
+
         Self {
             cluster,
             dir,
@@ -148,6 +150,7 @@ impl Harness {
             input.feed(cluster);
             zombie.exit_status().ok_or("it still runs".into())
         });
+
         let reason = zombie.output()[printed_before..].to_lowercase();
         assert!(
             FENCING_WORDS.iter().any(|word| reason.contains(word)),
@@ -261,6 +264,7 @@ fn describe_open(
     if state.transaction_state.as_str() != "Ongoing" {
         return None;
     }
+
     let topics = state.topics.iter();
     let leaders = topics
         .filter(|one| !one.topic.starts_with("__"))
@@ -268,6 +272,7 @@ fn describe_open(
             let partitions = one.partitions.iter();
             partitions.filter_map(|partition| find_leader(cluster, &one.topic, *partition))
         });
+
     Some(OpenTransaction {
         coordinator,
         leader: leaders.min_by_key(|leader| *leader == coordinator)?,

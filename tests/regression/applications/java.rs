@@ -81,7 +81,8 @@ fn streams_smoke_test_passes() {
     );
     fs::write(&properties, settings).unwrap();
     let spawn = |role| harness.spawn(role, java(&jars, MAIN).arg(&properties).arg(role));
-    let (mut streams, mut input) = (spawn("process"), SmokeTestDriver(spawn("run")));
+    let mut streams = spawn("process");
+    let mut input = SmokeTestDriver(spawn("run"));
     harness.check(Kind::Application, &mut streams, &mut input);
 
     // The driver produces the rest, and then verifies the aggregations and joins too.
@@ -159,6 +160,7 @@ fn check_flink(naming_strategy: &str) {
         .arg(harness.cluster().bootstrap())
         .arg(harness.dir().join("checkpoints"))
         .arg(naming_strategy);
+
     let mut job = harness.spawn("flink", &command);
     harness.check(Kind::Application, &mut job, &mut TopicInput::default());
     assert!(job.output().contains("restoring "));

@@ -10,10 +10,8 @@ use crate::support::{clients_dir, drive, test_dir, tolerant_options};
 #[test]
 #[ignore = "full: needs Kafka's tools"]
 fn every_case_of_the_command_line_tools_passes() {
-    let (source, cases) = (
-        clients_dir().join("tools/Tools.java"),
-        clients_dir().join("tools/cases.txt"),
-    );
+    let source = clients_dir().join("tools/Tools.java");
+    let cases = clients_dir().join("tools/cases.txt");
     let jars = kafka::class_path().unwrap();
     let classes =
         regression::javac::compile("tools-driver", slice::from_ref(&source), &jars).unwrap();

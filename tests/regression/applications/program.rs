@@ -76,13 +76,18 @@ impl Drop for Program {
         if !thread::panicking() {
             return;
         }
-        let (name, output) = (&self.launch.name, self.output());
+
+        let name = &self.launch.name;
+        let output = self.output();
         // Every client reports the killed node many times.
-        let is_problem = |line: &&str| {
-            PROBLEM_MARKS.iter().any(|mark| line.contains(mark))
-                && !line.contains("could not be established")
-        };
-        let problems: Vec<&str> = output.lines().filter(is_problem).collect();
+        let problems: Vec<&str> = output
+            .lines()
+            .filter(|line| {
+                PROBLEM_MARKS.iter().any(|mark| line.contains(mark))
+                    && !line.contains("could not be established")
+            })
+            .collect();
+
         println!("--- the last errors and warnings of {name}:");
         for line in &problems[problems.len().saturating_sub(PROBLEM_LINES)..] {
             println!("{line:.500}");

@@ -13,6 +13,7 @@ pub(super) fn assert_opens(page: &Path) {
     let Some(browser) = choice("CHRONIK_TEST_BROWSER") else {
         return;
     };
+
     let profile = tempfile::tempdir().expect("a folder for the browser");
     let picture = page.with_extension("png");
     let ended = Command::new(browser)
@@ -37,6 +38,7 @@ pub(super) fn assert_opens(page: &Path) {
         .expect("the browser starts");
     let log = String::from_utf8_lossy(&ended.stderr).into_owned();
     assert!(ended.status.success() && picture.is_file(), "{log}");
+
     let messages: Vec<&str> = log
         .lines()
         .filter(|line| line.contains("CONSOLE"))

@@ -17,9 +17,10 @@ pub(super) struct TestCluster {
 
 impl TestCluster {
     pub(super) fn start() -> Self {
-        let (kind, delay) = match is_kafka_the_target() {
-            true => (Kind::Kafka, ("group.initial.rebalance.delay.ms", "0")),
-            false => (Kind::Chronik, ("group.initial_rebalance_delay", "0ms")),
+        let (kind, delay) = if is_kafka_the_target() {
+            (Kind::Kafka, ("group.initial.rebalance.delay.ms", "0"))
+        } else {
+            (Kind::Chronik, ("group.initial_rebalance_delay", "0ms"))
         };
         let contender = Contender {
             kind,
@@ -31,6 +32,7 @@ impl TestCluster {
         let cluster = contender
             .start(&server(), dir.path(), &settings)
             .expect("a cluster");
+
         Self {
             contender,
             cluster,

@@ -43,11 +43,13 @@ fn the_documented_command_works() {
     assert_eq!(result["workload"]["loop"], "closed");
     assert_eq!(result["target"]["partitions"], 6);
     assert!(number(&result, "/throughput/msgs_per_second") > 100.0);
+
     // Every request has a latency breakdown.
     assert!(count(&result, "/decomposition_us/network_and_broker/count") > 0);
     let report = load.dir().expect("a result").join("report.html");
     let wrote = format!("wrote {}", report.display());
     assert!(load.log().contains(&wrote), "{}", load.log());
+
     let page = load.read("report.html");
     assert!(page.contains("<svg") && !page.contains("<script"));
     assert!(!page.contains("https://") && !page.contains("NaN"));
@@ -73,6 +75,7 @@ fn every_mode_runs() {
         "--messages 2k --rate 2k --message-size 50..900 --key zipf:1,100",
         "--rate 500 --until-steady --key seq",
     ];
+
     for (number, mode) in modes.into_iter().enumerate() {
         let mut load = cluster.load(&format!("--topic mode-{number} {mode} {short}"));
         load.end_with(0);
@@ -86,6 +89,7 @@ fn every_mode_runs() {
                 .max(throughput["consumed"].as_u64());
             assert!(done > Some(0), "{mode}: {throughput}");
             assert_eq!(count(&result, "/errors/failed"), 0, "{mode}");
+
             if mode.contains("connect") {
                 assert!(count(&result, "/latency_us/by_tag/group-join/count") > 0);
             }
@@ -95,6 +99,7 @@ fn every_mode_runs() {
             browser::assert_opens(&dir.join("report.html"));
         }
     }
+
     let mut load = cluster.load("--topic mode-0 --mode consume");
     let result = load.end_with(0);
     assert_eq!(result["time"]["window_end"], "end-of-data");
@@ -156,6 +161,7 @@ fn a_killed_tool_leaves_a_valid_result_and_a_snapshot_is_a_report() {
     let first = load.result();
     assert_valid(&first);
     assert_eq!(first["complete"], false);
+
     load.signal(Signal::USR1);
     wait::until("a snapshot", SNAPSHOT_TIMEOUT, || {
         let page = load.dir()?.join("report.html");
@@ -164,6 +170,7 @@ fn a_killed_tool_leaves_a_valid_result_and_a_snapshot_is_a_report() {
     })
     .unwrap_or_else(|late| panic!("{late}; {}", load.log()));
     load.kill();
+
     let result = load.result();
     assert_valid(&result);
     assert_eq!(result["time"]["window_end"], "running");
@@ -181,10 +188,12 @@ fn a_killed_broker_leaves_a_report_with_the_gap_in_it() {
     );
     load.await_window();
     cluster.kill_one();
+
     let code = load.end();
     let result = load.result();
     assert_valid(&result);
     browser::assert_opens(&load.dir().expect("a result").join("report.html"));
+
     if cluster.is_single_node() {
         assert_ne!(code, 0);
         let failed = count(&result, "/errors/failed") + count(&result, "/latency_us/censored");
@@ -199,6 +208,7 @@ fn a_killed_broker_leaves_a_report_with_the_gap_in_it() {
         let median = number(&result, &format!("{latency}/p50"));
         assert!(number(&result, &format!("{latency}/max")) > 20.0 * median);
     }
+
     assert_eq!(count(&result, "/integrity/lost"), 0, "{}", load.log());
 }
 

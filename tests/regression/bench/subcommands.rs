@@ -102,6 +102,7 @@ fn a_killed_soak_resumes_and_verifies_both_incarnations() {
             cluster.bootstrap()
         ),
     );
+
     let soak = chronik_local::wait::until(
         "the soak's folder",
         std::time::Duration::from_secs(60),
@@ -112,6 +113,7 @@ fn a_killed_soak_resumes_and_verifies_both_incarnations() {
         },
     )
     .unwrap_or_else(|late| panic!("{late}; {}", first.log()));
+
     first.kill();
     let mut second = Load::subcommand(cluster.dir(), &format!("soak --resume {}", soak.display()));
     let code = second.end();
@@ -122,6 +124,7 @@ fn a_killed_soak_resumes_and_verifies_both_incarnations() {
     assert_eq!(result["complete"], true);
     assert_eq!(result["repeats"].as_array().map(Vec::len), Some(2));
     assert!(number(&result, "/time/window_s") >= 7.0);
+
     for trouble in ["lost", "duplicated", "reordered", "corrupt"] {
         assert_eq!(
             count(&result, &format!("/integrity/{trouble}")),
@@ -129,6 +132,7 @@ fn a_killed_soak_resumes_and_verifies_both_incarnations() {
             "{trouble}"
         );
     }
+
     // For the killed process, only its interval rows show what was acknowledged.
     let incarnation =
         |number: usize| soak.join(result["repeats"][number].as_str().expect("an incarnation"));
@@ -142,6 +146,7 @@ fn a_killed_soak_resumes_and_verifies_both_incarnations() {
     let resumed: Value = serde_json::from_str(&text).expect("a JSON document");
     let resumed = count(&resumed, "/integrity/acked");
     assert!(killed > 0 && resumed > 0, "{killed} and {resumed}");
+
     let acked = count(&result, "/integrity/acked");
     assert_eq!(acked, killed + resumed);
     assert!(count(&result, "/integrity/read") >= acked, "{acked}");
@@ -219,6 +224,7 @@ fn an_interrupted_suite_resumes() {
             cluster.bootstrap()
         )
     };
+
     let text = format!(
         "name = \"two\"\nabout = \"Two names of one cluster.\"\n{}{}{}{}",
         target("one"),
@@ -227,6 +233,7 @@ fn an_interrupted_suite_resumes() {
         workload("second")
     );
     fs::write(&suite, text).expect("a file");
+
     let mut load = Load::subcommand(
         cluster.dir(),
         &format!("suite {} --rounds 1", suite.display()),
@@ -240,6 +247,7 @@ fn an_interrupted_suite_resumes() {
         },
     )
     .unwrap_or_else(|late| panic!("{late}; {}", load.log()));
+
     load.signal(Signal::INT);
     // Whatever the interrupted run reports, the suite stops here.
     load.end();
@@ -248,6 +256,7 @@ fn an_interrupted_suite_resumes() {
         "{}",
         load.log()
     );
+
     let mut rest = Load::subcommand(cluster.dir(), &format!("suite --resume {}", dir.display()));
     let code = rest.end();
     assert!([0, 6].contains(&code), "{code}: {}", rest.log());
@@ -324,6 +333,7 @@ fn two_clusters_are_compared_in_alternating_runs() {
     ));
     load.end_with(0);
     assert!(load.log().contains("2 base runs, 2 candidate runs"));
+
     let names: Vec<String> = load
         .dirs()
         .iter()

@@ -62,15 +62,15 @@ fn serve(
     let Ok(upstream) = TcpStream::connect(broker) else {
         return;
     };
-    let (mut client_reads, mut upstream_writes) = (
-        client.try_clone().expect("a second handle"),
-        upstream.try_clone().expect("a second handle"),
-    );
+
+    let mut client_reads = client.try_clone().expect("a second handle");
+    let mut upstream_writes = upstream.try_clone().expect("a second handle");
     thread::spawn(move || {
         // Requests pass unchanged; a close by either side ends both directions.
         let _ = std::io::copy(&mut client_reads, &mut upstream_writes);
         let _ = upstream_writes.shutdown(std::net::Shutdown::Both);
     });
+
     let has_tampered = Arc::clone(has_tampered);
     thread::spawn(move || {
         let _ = forward_responses(upstream, &client, tampering, &has_tampered);
@@ -109,9 +109,11 @@ fn tamper(tampering: Tampering, frame: &mut [u8]) -> bool {
         .map(|(at, _)| at)
         .filter(|at| at + PAYLOAD_BYTES <= frame.len())
         .collect();
+
     let [first, second, ..] = places[..] else {
         return false;
     };
+
     match tampering {
         Tampering::None => {}
         Tampering::FlipBit => frame[second + PAYLOAD_BYTES - 1] ^= 0x10,
@@ -122,5 +124,6 @@ fn tamper(tampering: Tampering, frame: &mut [u8]) -> bool {
             head[first..first + PAYLOAD_BYTES].swap_with_slice(&mut tail[..PAYLOAD_BYTES]);
         }
     }
+
     true
 }

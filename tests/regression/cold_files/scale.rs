@@ -44,7 +44,8 @@ fn costs_stay_flat_while_the_stored_bytes_double() {
 }
 
 fn count_growth(program: &Path, total: u64, figures: &mut Figures) {
-    let (dir, window) = (test_dir(), total / 16);
+    let dir = test_dir();
+    let window = total / 16;
     let options = ChronikOptions::new(with_few_descriptors(program, dir.path()), dir.path());
     let mut broker = Broker::of(with_window(options, window).start().unwrap(), dir);
     let [mut kept, mut doomed] = create_shared_topics(&broker, total);
@@ -52,7 +53,8 @@ fn count_growth(program: &Path, total: u64, figures: &mut Figures) {
     while small.stored_bytes() < total / 32 {
         assert!(small.write_round(&broker));
     }
-    let (mut stored, mut written) = (0, 0);
+    let mut stored = 0;
+    let mut written = 0;
     let [half, all] = [total / 2, total].map(|target| {
         let before = stored;
         while stored < target {
@@ -121,7 +123,8 @@ fn count_growth(program: &Path, total: u64, figures: &mut Figures) {
 }
 
 fn count_full_disk(program: &Path, disk_bytes: u64, figures: &mut Figures) {
-    let (dir, window) = (test_dir(), disk_bytes / 16);
+    let dir = test_dir();
+    let window = disk_bytes / 16;
     let options = with_window(ChronikOptions::new(program, dir.path()), window);
     let mut cluster = options.cluster(1).unwrap();
     let _disk = SmallDisk::mount(cluster.node(1).data_dir(), disk_bytes / MIB);
@@ -153,13 +156,15 @@ fn count_full_disk(program: &Path, disk_bytes: u64, figures: &mut Figures) {
 
 fn count_deletion(node: &Node, live: u64, window: u64, place: &str, figures: &mut Figures) {
     let used = || allocated_bytes(node.data_dir());
-    let (before, most) = (used(), live * 13 / 10 + window);
+    let before = used();
+    let most = live * 13 / 10 + window;
     println!(
         "{place} uses {} MiB, and {} MiB stay live",
         before / MIB,
         live / MIB
     );
     delete_topic(node, "doomed");
+
     // The check below reports a timeout. The figure is the first one within the limit, and may fall further.
     _ = wait::until("free space", BOUND, || (used() <= most).then_some(()));
     let name = format!("MiB used after a deletion on {place}");
@@ -174,7 +179,8 @@ fn create_shared_topics(node: &Node, bytes: u64) -> [Topic; 2] {
 }
 
 fn with_few_descriptors(program: &Path, dir: &Path) -> PathBuf {
-    let (script, program) = (dir.join("server"), program.display());
+    let script = dir.join("server");
+    let program = program.display();
     let text = format!("#!/bin/sh\nulimit -n {DESCRIPTOR_LIMIT} && exec '{program}' \"$@\"\n");
     fs::write(&script, text).unwrap();
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
@@ -213,6 +219,7 @@ fn restart(broker: &mut Broker, stored: u64) -> Start {
     let wal = watch_opens([broker.data_dir().join("wal")]);
     broker.start().unwrap();
     await_leaders(broker);
+
     let start = Start {
         stored,
         heap: process_figure(broker, "status", "RssAnon:") << 10,
@@ -235,7 +242,8 @@ fn watch_opens(directories: impl IntoIterator<Item = PathBuf>) -> OwnedFd {
 
 fn count_opens(watch: &OwnedFd) -> u64 {
     let mut buffer = [MaybeUninit::uninit(); 4096];
-    let (mut events, mut count) = (inotify::Reader::new(watch, &mut buffer), 0);
+    let mut events = inotify::Reader::new(watch, &mut buffer);
+    let mut count = 0;
     while let Ok(event) = events.next() {
         count += u64::from(event.events() == inotify::ReadFlags::OPEN);
     }
@@ -297,6 +305,7 @@ impl Topic {
                 .with_acks(-1)
                 .with_timeout_ms(30_000)
                 .with_topic_data(vec![topic]);
+
             for result in &wire.call(9, &request).responses[0].partition_responses {
                 assert!(
                     [0, STORAGE_ERROR].contains(&result.error_code),
@@ -306,6 +315,7 @@ impl Topic {
                 self.batches[result.index as usize] += u64::from(result.error_code == 0);
             }
         }
+
         is_complete
     }
 
@@ -318,7 +328,8 @@ impl Topic {
 
     /// Reads and verifies every acknowledged batch of a partition. Returns the bytes served.
     fn replay(&self, wire: &mut Wire, partition: usize) -> u64 {
-        let (mut offset, mut served) = (0, 0);
+        let mut offset = 0;
+        let mut served = 0;
         while offset < self.batches[partition] as i64 {
             let wanted = FetchPartition::default()
                 .with_partition(partition as i32)
@@ -335,12 +346,14 @@ impl Topic {
             let found = &response.responses[0].partitions[0];
             let records = found.records.as_deref().unwrap_or_default();
             assert!(found.error_code == 0 && !records.is_empty(), "{found:?}");
+
             for batch in verified_batches(records) {
                 assert_eq!(batch.unwrap().0.base_offset, offset);
                 offset += 1;
             }
             served += records.len() as u64;
         }
+
         served
     }
 }

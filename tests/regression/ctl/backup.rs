@@ -69,9 +69,9 @@ fn lose_and_restore(mut three: Three, bucket: &[(&str, String)]) {
         own_peer.unwrap(),
     ];
     let bucket = bucket.iter().filter(|(key, _)| *key != "object_store.url");
-    let as_flag =
-        |(key, value): &(&str, String)| format!("--{}={value}", key.replace(['.', '_'], "-"));
-    let bucket: Vec<String> = bucket.map(as_flag).collect();
+    let bucket: Vec<String> = bucket
+        .map(|(key, value)| format!("--{}={value}", key.replace(['.', '_'], "-")))
+        .collect();
     flags.extend(bucket.iter().map(String::as_str));
     let planned = restore(&three, &address, &data_dir, &flags, &["--dry-run"]);
     assert_eq!(planned["offsets"].as_array().map(Vec::len), Some(5));
@@ -202,6 +202,7 @@ fn a_relocated_cluster_holds_deletions_until_an_operator_confirms() {
     let hold = |three: &Three| backup_status(three)["deletion_hold"].clone();
     assert_eq!(hold(&three), Value::Null);
     three.cluster.stop().unwrap();
+
     let options = tolerant_options(&three.dir).with("object_store.url", &bucket_of(&three));
     let moved = options.cluster(ALL.len()).unwrap();
     let three = Three::of(moved, three.dir);
@@ -227,6 +228,7 @@ fn start_with_settings(settings: &[(&str, String)]) -> Three {
     for (key, value) in settings {
         options = options.with(key, value);
     }
+
     let cluster = options.cluster(ALL.len());
     let three = Three::of(cluster.expect("three nodes"), dir);
     let bootstrap = three.cluster.bootstrap();
@@ -279,6 +281,7 @@ fn restore(three: &Three, address: &str, to: &Path, settings: &[&str], flags: &[
     command
         .args(["restore", "--new-cluster", address])
         .args(flags);
+
     let ended = run(&mut command, &three.dir);
     assert_eq!(ended.code, 0, "{ended:?}");
     assert!(ended.stderr.contains("plain/0"), "{ended:?}");
@@ -294,9 +297,12 @@ fn end_of(restoration: &Value, partition: &str) -> Value {
 fn files_below(dir: &Path) -> BTreeSet<PathBuf> {
     let entries = fs::read_dir(dir).expect("a directory");
     let paths = entries.map(|entry| entry.expect("an entry").path());
-    let files = paths.flat_map(|path| match path.is_dir() {
-        true => files_below(&path),
-        false => BTreeSet::from([path]),
+    let files = paths.flat_map(|path| {
+        if path.is_dir() {
+            files_below(&path)
+        } else {
+            BTreeSet::from([path])
+        }
     });
     files.collect()
 }

@@ -33,6 +33,7 @@ impl Screen {
         line.extend(arguments);
         foreign::require("tmux", "apt-get install -y tmux")
             .unwrap_or_else(|missing| panic!("{missing}"));
+
         let opened = screen.tmux(&line);
         assert!(opened.status.success(), "{opened:?}");
         screen
@@ -60,6 +61,7 @@ impl Screen {
             command.split(' ').all(|word| words.contains(&word)),
             "{plan}"
         );
+
         self.keys(&["y"]);
         self.await_text("the end of the action", |text| {
             let status = text.lines().last().unwrap_or_default();
@@ -140,6 +142,7 @@ fn the_dashboard_filters_shows_a_failover_and_transfers_leadership() {
             text.contains("▸orders/0: make the leader step down")
         });
         screen.keys(&["Enter"]);
+
         let plan = screen.await_text("a plan", |text| {
             text.contains("y confirms") || text.contains("Rejected")
         });
@@ -154,8 +157,7 @@ fn the_dashboard_filters_shows_a_failover_and_transfers_leadership() {
     });
     moved.unwrap();
     screen.await_text("the new leader, and that it is new", |text| {
-        let shown = |now: usize| text.contains(&format!("node {now} is leader in term"));
-        leader_in(text).is_some_and(shown)
+        leader_in(text).is_some_and(|now| text.contains(&format!("node {now} is leader in term")))
     });
     let ended = screen.await_text("the end of the action", |text| {
         text.contains("leader node ") && text.contains(" -> node ")
@@ -341,6 +343,7 @@ fn frames_are_printed_without_a_terminal() {
         (one["start"].as_i64(), one["end"].as_i64()),
         (Some(0), Some(0))
     );
+
     let missing = three.run(&["partition", "describe", "orders/9", "-o", "json"]);
     assert_eq!(missing.error_code(), (1, "NOT_FOUND".to_owned()));
     for view in [
@@ -359,6 +362,7 @@ fn frames_are_printed_without_a_terminal() {
         assert!(!frame.stdout.contains('\x1b'), "{frame:?}");
         println!("{}", frame.stdout);
     }
+
     let nowhere = three.run(&["tui"]);
     assert_eq!(nowhere.code, 4, "{nowhere:?}");
     three.finish();
@@ -366,8 +370,9 @@ fn frames_are_printed_without_a_terminal() {
 
 /// Returns the node in the row marked as leader.
 fn leader_in(text: &str) -> Option<usize> {
-    let is_row = |line: &&str| line.split_whitespace().any(|word| word == "leader");
-    let row = text.lines().find(is_row)?;
+    let row = text
+        .lines()
+        .find(|line| line.split_whitespace().any(|word| word == "leader"))?;
     row.trim_start_matches(['│', '▸'])
         .split_whitespace()
         .next()?

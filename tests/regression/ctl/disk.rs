@@ -28,14 +28,21 @@ fn a_nearly_full_disk_is_unhealthy_until_space_is_freed() {
         let health = ctl(&["health", "-o", "json"]);
         let reasons = health.json()["data"]["reasons"].clone();
         let reasons = reasons.as_array().expect("reasons").clone();
-        let code = |reason: &Value| reason["code"].as_str().expect("a code").to_owned();
-        (health.code, reasons.iter().map(code).collect::<Vec<_>>())
+        (
+            health.code,
+            reasons
+                .iter()
+                .map(|reason| reason["code"].as_str().expect("a code").to_owned())
+                .collect::<Vec<_>>(),
+        )
     };
     assert_eq!(reasons(), (0, Vec::new()));
+
     // The node's own disk, seen through its process.
     let pid = broker.pid().expect("a running node");
     let disk = format!("/proc/{pid}/root{}", data.display());
     let filler = format!("{disk}/filler");
+
     // The node preallocates a segment after startup, which takes from the free space measured here.
     let spare = wait::until("a spare segment", CHANGE_BOUND, || {
         let pool = fs::read_dir(format!("{disk}/wal/pool")).ok()?;
@@ -43,6 +50,7 @@ fn a_nearly_full_disk_is_unhealthy_until_space_is_freed() {
         files.find(|path| path.extension().is_some_and(|end| end == "spare"))
     });
     spare.unwrap();
+
     let fs_stats = statvfs(disk.as_str()).expect("a file system");
     let leave = fs_stats.f_blocks * fs_stats.f_frsize / 20;
     let fill = (fs_stats.f_bavail * fs_stats.f_frsize).saturating_sub(leave);
@@ -50,12 +58,14 @@ fn a_nearly_full_disk_is_unhealthy_until_space_is_freed() {
     let file = file.expect("a file on the small disk");
     fallocate(&file, FallocateFlags::empty(), 0, fill).expect("space for the filler");
     assert_eq!(reasons(), (10, vec!["DISK_FULL".to_owned()]));
+
     let check = ctl(&["check", "disk"]);
     assert_eq!(check.code, 2, "{check:?}");
     assert!(
         check.stdout.starts_with("CHRONIK CRITICAL - 9"),
         "{check:?}"
     );
+
     let doctor = ctl(&["doctor", "-o", "json"]);
     assert_eq!(doctor.code, 10, "{doctor:?}");
     let finding = doctor.json()["data"]["findings"][0].clone();
@@ -63,10 +73,12 @@ fn a_nearly_full_disk_is_unhealthy_until_space_is_freed() {
         (&finding["number"], &finding["code"]),
         (&1.into(), &"DISK_FULL".into())
     );
+
     let explained = ctl(&["explain", "node", "1", "-o", "json"]);
     assert_eq!(explained.data()["causes"][0]["code"], "DISK_FULL");
     drop(file);
     fs::remove_file(&filler).expect("the filler is removed");
+
     let healthy = wait::until("free space", CHANGE_BOUND, || {
         (reasons().0 == 0).then_some(())
     });

@@ -43,8 +43,10 @@ fn a_dead_node_and_a_lost_quorum_are_named_and_a_recovered_cluster_has_no_proble
 
 fn assert_commands_name_the_lost_quorum(three: &Three) {
     fs::write(three.dir.path().join("record"), "one\n").unwrap();
-    let (admin, server) = (three.admin(3), three.cluster.bootstrap());
-    let (admin, server) = (["--admin", &admin], ["--server", &server]);
+    let admin = three.admin(3);
+    let server = three.cluster.bootstrap();
+    let admin = ["--admin", &admin];
+    let server = ["--server", &server];
     let table = [
         (admin, "health"),
         (admin, "raft step-down --group orders/0 --yes"),
@@ -57,10 +59,12 @@ fn assert_commands_name_the_lost_quorum(three: &Three) {
         (server, "produce orders --file record"),
         (server, "topic delete orders --yes"),
     ];
+
     // Most of these wait for their timeout, so they run at the same time.
     std::thread::scope(|scope| {
         for (flag, line) in table {
-            let (mut command, dir) = (three.command(), &three.dir);
+            let mut command = three.command();
+            let dir = &three.dir;
             command
                 .current_dir(dir.path())
                 .args(flag)

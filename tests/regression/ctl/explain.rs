@@ -66,11 +66,13 @@ fn explain_reports_a_consumer_group_without_members() {
         produce.try_wait().unwrap()
     })
     .unwrap();
+
     let seek = [
         "group", "seek", "billing", "--topic", "orders", "--to", "start", "--yes",
     ];
     let sought = three.run(&seek);
     assert_eq!(sought.code, 0, "{sought:?}");
+
     let line = ["explain", "group", "billing", "--between", "100ms"];
     assert_eq!(codes(&three, &line), ["NO_ACTIVE_MEMBERS"]);
     three.finish();
@@ -79,7 +81,8 @@ fn explain_reports_a_consumer_group_without_members() {
 #[test]
 fn shell_completion_offers_names_from_the_cluster() {
     let three = Three::with_topic("orders");
-    let (admin, server) = (three.admin(1), three.cluster.bootstrap());
+    let admin = three.admin(1);
+    let server = three.cluster.bootstrap();
     let complete = |words: &[&str]| {
         let mut line = vec!["chronikctl", "--admin", &admin, "--server", &server];
         line.extend(words);
@@ -91,6 +94,7 @@ fn shell_completion_offers_names_from_the_cluster() {
         assert_eq!(ended.code, 0, "{ended:?}");
         ended.stdout
     };
+
     // Shell completion does not wait for a slow cluster: its names are offered on the next attempt.
     let offers = |words: &[&str], wanted: &[&str]| {
         wait::until("names from the cluster", CHANGE_BOUND, || {
@@ -104,6 +108,7 @@ fn shell_completion_offers_names_from_the_cluster() {
         .unwrap()
     };
     assert_eq!(offers(&["topic", "describe", "or"], &["orders"]), 1);
+
     offers(&["consume", ""], &["orders"]);
     offers(&["explain", "partition", ""], &["orders/0", "meta"]);
     offers(&["node", "drain", ""], &["1", "2", "3"]);
@@ -115,8 +120,9 @@ fn codes(three: &Three, line: &[&str]) -> Vec<String> {
     let line: Vec<&str> = line.iter().copied().chain(["-o", "json"]).collect();
     let causes = three.run_on(&ALL, &line).data()["causes"].clone();
     let causes = causes.as_array().unwrap().iter();
-    let code = |cause: &Value| cause["code"].as_str().unwrap().to_owned();
-    causes.map(code).collect()
+    causes
+        .map(|cause| cause["code"].as_str().unwrap().to_owned())
+        .collect()
 }
 
 fn await_codes(three: &Three, line: &[&str], code: &'static str) {

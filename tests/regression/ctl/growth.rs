@@ -71,9 +71,10 @@ fn a_fourth_node_gets_its_share_without_a_command() {
     // Six partitions and the two of the offsets, with three replicas each.
     await_plan(&four, "six replicas and two leaders on each node", |plan| {
         let nodes = plan["nodes"].as_array().expect("nodes");
-        let has_share =
-            |node: &Value| node["replicas_before"] == 6 && node["preferred_before"] == 2;
-        nodes.len() == 4 && nodes.iter().all(has_share)
+        nodes.len() == 4
+            && nodes
+                .iter()
+                .all(|node| node["replicas_before"] == 6 && node["preferred_before"] == 2)
     });
     assert!(automatic_operations(&four) > 0);
     wait::until("the end of the automatic throttle", BOUND, || {
@@ -110,6 +111,7 @@ fn equal_counts_with_unequal_bytes_are_rebalanced() {
     ];
     let three = start(3, 0, &settings);
     create_on(&three, &[&[1], &[1], &[2], &[2], &[3], &[3]]);
+
     let large = "x".repeat(900_000);
     for partition in [0, 1].repeat(45) {
         // The partition may move while the last records are written.
@@ -120,6 +122,7 @@ fn equal_counts_with_unequal_bytes_are_rebalanced() {
         })
         .unwrap();
     }
+
     let is_apart = |metadata: &Metadata| {
         let partitions = metadata.partitions(TOPIC);
         partitions.iter().all(|one| one.replicas.len() == 1)
@@ -140,6 +143,7 @@ fn one_replica_of_the_offsets_is_unhealthy_until_it_is_raised() {
     })
     .unwrap();
     set_replication_factor(&three, OFFSETS, "1");
+
     let health = three.run(&["health", "-o", "json"]);
     assert_eq!(health.code, UNHEALTHY, "{health:?}");
     let raise = format!("topic set-replication-factor {OFFSETS} --replicas 3");
@@ -147,6 +151,7 @@ fn one_replica_of_the_offsets_is_unhealthy_until_it_is_raised() {
         let is_explained = report.contains("SINGLE_REPLICA") && report.contains(&raise);
         assert!(is_explained, "{report}");
     }
+
     let line = ["topic", "set-replication-factor", OFFSETS, "-r", "4"];
     let too_many = three.run(&line);
     assert_eq!(too_many.code, BLOCKED, "{too_many:?}");
@@ -164,6 +169,7 @@ fn start(initial: usize, later: usize, settings: &[(&str, &str)]) -> Three {
     for (key, value) in settings {
         options = options.with(key, value);
     }
+
     let mut cluster = options.cluster_with_joiners(initial, later).unwrap();
     cluster.spawn(&ALL[..initial]).unwrap();
     cluster.await_ready(&ALL[..initial]).unwrap();
@@ -200,8 +206,9 @@ fn send_creation(three: &Three, topic: CreatableTopic) {
 }
 
 fn running(three: &Three) -> usize {
-    let is_running = |id: &usize| three.cluster.node(*id).pid().is_some();
-    ALL.into_iter().find(is_running).expect("a running node")
+    ALL.into_iter()
+        .find(|id| three.cluster.node(*id).pid().is_some())
+        .expect("a running node")
 }
 
 fn set_replication_factor(three: &Three, topic: &str, replicas: &str) {
@@ -239,8 +246,9 @@ fn await_plan(three: &Three, condition: &'static str, is_met: impl Fn(&Value) ->
 }
 
 fn automatic_operations(three: &Three) -> u64 {
-    let started = |id| counter(three.cluster.node(id), "chronik_rebalance_operations_total");
-    ALL.into_iter().map(started).sum()
+    ALL.into_iter()
+        .map(|id| counter(three.cluster.node(id), "chronik_rebalance_operations_total"))
+        .sum()
 }
 
 /// The driver `checked_load.py`, which knows only the first node at its start. It is killed when the test ends.

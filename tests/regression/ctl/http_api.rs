@@ -21,16 +21,19 @@ fn every_route_conforms_to_openapi_for_valid_and_malformed_requests() {
         "group", "seek", "billing", "--topic", "orders", "--to", "start", "--yes",
     ];
     assert_eq!(three.run(&seek).code, 0);
+
     let address = three.admin(1);
     let (status, text) = http(&address, "GET", "/openapi.json", "");
     assert_eq!(status, 200);
     let document: Value = serde_json::from_str(&text).unwrap();
+
     // What the requests below delete.
     for path in ["users/set", "tokens/create", "roles/set"] {
         let path = format!("/v1/security/{path}");
         let body = valid_request(&path).1.replace("billing", "former");
         assert_eq!(http(&address, "POST", &path, &body).0, 200, "{path}");
     }
+
     let made = three.snapshots(&["snapshot", "create", "--node", "1", "--yes"]);
     let (_, snapshot) = made[0].0.split_once('/').unwrap();
     for (path, operations) in document["paths"].as_object().unwrap() {
@@ -42,6 +45,7 @@ fn every_route_conforms_to_openapi_for_valid_and_malformed_requests() {
                 assert!(path == "/v1/cluster/events" || path == "/v1/snapshots/download");
                 continue;
             }
+
             let (query, body) = valid_request(path);
             let [query, body] = [query, body].map(|text| text.replace("SNAPSHOT", snapshot));
             let (status, text) = http(&address, &verb, &format!("{path}{query}"), &body);
@@ -50,6 +54,7 @@ fn every_route_conforms_to_openapi_for_valid_and_malformed_requests() {
                 status == 200 || MAY_BE_REJECTED.contains(&path.as_str()),
                 "{path}: {text}"
             );
+
             for (path, body) in malformed_requests(path, &operation["parameters"]) {
                 let (status, text) = http(&address, &verb, &path, &body);
                 assert!(
@@ -60,6 +65,7 @@ fn every_route_conforms_to_openapi_for_valid_and_malformed_requests() {
             }
         }
     }
+
     three.finish();
 }
 
@@ -93,6 +99,7 @@ fn the_examples_of_the_guide_work() {
             .unwrap_or_else(|error| panic!("{line}: {error}: {output}"));
         tried += 1;
     }
+
     assert!(tried >= 3, "the guide has {tried} examples with curl");
     three.finish();
 }
@@ -183,6 +190,7 @@ fn conforms(operation: &Value, status: u16, text: &str) {
         described.is_object(),
         "{status} is not described: {operation}"
     );
+
     let schema = &described["content"]["application/json"]["schema"];
     let response: Value =
         serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"));
@@ -216,6 +224,7 @@ fn malformed_requests(path: &str, parameters: &Value) -> Vec<(String, String)> {
         "a%2Fb%2Fc",
         "1e9",
     ];
+
     let mut requests = vec![(
         format!("{path}?no-such-word=1"),
         r#"{"no-such-word":1}"#.to_owned(),
@@ -228,6 +237,7 @@ fn malformed_requests(path: &str, parameters: &Value) -> Vec<(String, String)> {
                 .map(|value| (format!("{path}?{name}={value}"), String::new())),
         );
     }
+
     let bodies = [
         "",
         "null",
@@ -242,11 +252,13 @@ fn malformed_requests(path: &str, parameters: &Value) -> Vec<(String, String)> {
         r#"{"level":"info","node_id":77}"#,
         r#"{"group":"orders/0","expect":{"cluster_id":"other"},"dry_run":true}"#,
     ];
+
     requests.extend(
         bodies
             .iter()
             .map(|body| (path.to_owned(), (*body).to_owned())),
     );
+
     let long = "x".repeat(70_000);
     requests.push((path.to_owned(), format!(r#"{{"group":"{long}"}}"#)));
     requests
@@ -272,14 +284,17 @@ fn http(address: &str, verb: &str, path: &str, body: &str) -> (u16, String) {
     stream
         .set_read_timeout(Some(Duration::from_secs(20)))
         .expect("a read timeout");
+
     let length = body.len();
     let request = format!(
         "{verb} {path} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
     );
+
     // The response to an oversized body may arrive before the server has read all of it.
     _ = stream.write_all(request.as_bytes());
     let mut response = Vec::new();
     _ = stream.read_to_end(&mut response);
+
     let response = String::from_utf8(response).expect("text");
     let (head, body) = response
         .split_once("\r\n\r\n")

@@ -80,6 +80,7 @@ fn a_wiped_node_is_not_ready_while_a_reassignment_still_counts_on_its_lost_repli
     let mut three = Three::with_later(1);
     create_on(&three, TOPIC, &ALL);
     three.cluster.node_mut(4).start().unwrap();
+
     // The reassignment cannot finish while its target is down.
     three.cluster.node_mut(4).stop().unwrap();
     reassign_of(&three.cluster, TOPIC, 1, &[0], &[1, 2, 4]);
@@ -132,12 +133,14 @@ fn a_decommissioned_node_learns_it_and_stops_serving() {
     let mut three = Three::with_later(2);
     three.cluster.spawn(&[4, 5]).unwrap();
     three.cluster.await_ready(&[4, 5]).unwrap();
+
     // One is running when it is removed, the other starts afterwards.
     three.cluster.node_mut(5).stop().unwrap();
     for node in ["4", "5"] {
         let left = three.run(&["node", "decommission", node, "--yes", "--checks", "warn"]);
         assert_eq!(left.code, 0, "{left:?}");
     }
+
     let admin = three.cluster.node(1).admin_address().unwrap();
     wait::until(
         "no circuit breaker of the removed node",
@@ -149,6 +152,7 @@ fn a_decommissioned_node_learns_it_and_stops_serving() {
     )
     .unwrap();
     three.cluster.spawn(&[5]).unwrap();
+
     for id in [4, 5] {
         let node = three.cluster.node(id);
         await_unready(node, "decommissioned");
@@ -157,6 +161,7 @@ fn a_decommissioned_node_learns_it_and_stops_serving() {
         })
         .unwrap();
     }
+
     three.finish();
 }
 
@@ -225,6 +230,7 @@ fn assert_doctor_protects_node_3(three: &Three) {
         assert!(found.contains("do not wipe node 3"), "{found}");
         assert!(!found.contains("OTHER_CLUSTER"), "{found}");
     }
+
     let status = three.run_on(&ALL, &["status"]);
     assert!(!status.stderr.contains("check the network"), "{status:?}");
 }

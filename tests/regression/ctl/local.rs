@@ -33,10 +33,12 @@ fn a_local_cluster_shows_its_logs_and_is_reset() {
     let again = ctl(&["cluster", "up", "--nodes", "1"]);
     let fresh = ctl(&["status", "-o", "json"]).json()["cluster_id"].clone();
     let down = ctl(&["cluster", "down"]);
+
     // Assert only after cleanup, so that a failure leaves nothing behind.
     for ended in [&up, &log, &dry_run, &reset, &again, &down] {
         assert_eq!(ended.code, 0, "{ended:?}");
     }
+
     assert!(!has_survived && dry_run.stdout.contains("stop the sample traffic"));
     for line in log.stdout.lines() {
         let line: Value = serde_json::from_str(line).unwrap();
@@ -45,6 +47,7 @@ fn a_local_cluster_shows_its_logs_and_is_reset() {
             "{line}"
         );
     }
+
     assert!(log.stdout.contains("listening"));
     assert_eq!(unknown_node.error_code(), (1, "NOT_FOUND".to_owned()));
     assert_eq!(dry_run.json()["kind"], "Plan");
@@ -52,10 +55,12 @@ fn a_local_cluster_shows_its_logs_and_is_reset() {
     assert!(id.is_string() && still == id && fresh.is_string() && fresh != id);
     assert!(up.stdout.contains("chronikctl -c local status"), "{up:?}");
     assert!(down.stdout.contains("data is kept in"), "{down:?}");
+
     for name in ["down", "reset", "logs"] {
         let missing = ctl(&["cluster", name, "--name", "nothing", "-o", "jsonl"]);
         assert_eq!(missing.error_code(), (1, "NOT_FOUND".to_owned()));
     }
+
     for output in [&reset, &dry_run] {
         assert_matches_schema(output, &ctl);
     }
@@ -74,7 +79,8 @@ fn cluster_up_starts_three_nodes_and_is_idempotent() {
             .filter_map(|node| node["pid"].as_u64())
             .collect()
     };
-    let (first, code) = (pids(&up.json()["data"]), up.code);
+    let first = pids(&up.json()["data"]);
+    let code = up.code;
     let again = ctl(&["cluster", "up", "-o", "json"]);
     let status = ctl(&["status", "-o", "json"]);
     let other = ctl(&["cluster", "up", "--nodes", "2"]);
@@ -83,12 +89,14 @@ fn cluster_up_starts_three_nodes_and_is_idempotent() {
     for output in [&up, &down] {
         assert_matches_schema(output, &ctl);
     }
+
     // Assert only after cleanup, so that a failure leaves nothing behind.
     assert_eq!((code, down.code), (0, 0), "{up:?} {down:?}");
     assert_eq!((first.len(), pids(&again.data())), (3, first));
     assert!(pids(&down.data()).is_empty());
     assert_eq!(status.data()["nodes"].as_array().map(Vec::len), Some(3));
     assert_eq!((other.code, secured.code), (1, 1), "{other:?} {secured:?}");
+
     let log = dir
         .path()
         .join(".local/share/chronik/clusters/local/node-1/chronik-server.log");
@@ -109,6 +117,7 @@ fn the_down_command_printed_by_up_works_with_any_directory_and_binary_name() {
     };
     let up = typed(r#"chronikctl cluster up --nodes 1 --dir "Ann's nodes" --program ./candidate"#);
     assert_eq!(up.code, 0, "{up:?}");
+
     let noted = fs::read(dir.path().join("Ann's nodes/cluster.json")).unwrap();
     let noted: Value = serde_json::from_slice(&noted).unwrap();
     let pid = u32::try_from(noted["nodes"][0]["pid"].as_u64().unwrap()).unwrap();
@@ -117,6 +126,7 @@ fn the_down_command_printed_by_up_works_with_any_directory_and_binary_name() {
         terminate(pid, Duration::from_secs(60)).unwrap();
         panic!("the node still runs: {up:?} {down:?}");
     }
+
     assert_eq!(down.code, 0, "{down:?}");
 }
 
@@ -144,6 +154,7 @@ fn demo_traffic_survives_a_killed_node_and_ends_with_the_cluster() {
         let line = format!("kill -9 {}", node["pid"]);
         Command::new("/bin/sh").args(["-c", &line]).status().ok()
     };
+
     // The committed offsets of both groups, once they have all members and partitions.
     let committed = || {
         let mut offsets = Vec::new();
@@ -155,6 +166,7 @@ fn demo_traffic_survives_a_killed_node_and_ends_with_the_cluster() {
         }
         (offsets.len() == 12).then_some(offsets)
     };
+
     let await_progress = || {
         let before = wait::until("both groups", CHANGE_BOUND, committed)?;
         wait::until("progress in every partition", CHANGE_BOUND, || {
@@ -164,11 +176,14 @@ fn demo_traffic_survives_a_killed_node_and_ends_with_the_cluster() {
             pairs.all(|(now, before)| *now > before + 30).then_some(())
         })
     };
-    let (up, again) = (start(), start());
+
+    let up = start();
+    let again = start();
     let healthy = await_progress();
     let topics = ctl(&["topic", "list", "--sort", "size", "-o", "json"]);
     let record = ctl(&["consume", "shop.orders", "-n", "1", "-o", "jsonl"]);
     kill(&up.json()["data"]["nodes"][0]);
+
     let degraded = await_progress();
     let down = ctl(&["cluster", "down"]);
     let has_survived = process_exists(demo_pid(&up));
@@ -176,20 +191,24 @@ fn demo_traffic_survives_a_killed_node_and_ends_with_the_cluster() {
     for node in restarted.data()["nodes"].as_array().unwrap() {
         kill(node);
     }
+
     let orphan = demo_pid(&restarted);
     let exited = wait::until("the traffic to end without nodes", CHANGE_BOUND, || {
         (!process_exists(orphan)).then_some(())
     });
     ctl(&["cluster", "down"]);
+
     // Assert only after cleanup, so that a failure leaves nothing behind.
     for outcome in [healthy, degraded, exited] {
         outcome.unwrap();
     }
+
     assert_eq!(demo_pid(&up), demo_pid(&again));
     assert!(down.code == 0 && !has_survived, "{down:?}");
     let largest = &topics.data()["topics"][0];
     assert_eq!(largest["name"], "shop.page-views", "{topics:?}");
     assert!(largest["records_in_per_second"].is_u64(), "{topics:?}");
+
     for part in ["customer-", "total_cents", "trace-id"] {
         assert!(record.stdout.contains(part), "{record:?}");
     }

@@ -39,7 +39,8 @@ fn migrate(source: &Node, also_found: &[&str]) {
     if is_kafka_the_target() {
         return;
     }
-    let (dir, home) = (test_dir(), test_dir());
+    let dir = test_dir();
+    let home = test_dir();
     let target = &tolerant_options(&dir).start().unwrap();
     let ctl = |line: &str| run(command(&home).args(line.split(' ')), &home);
     let succeed = |line: &str| {
@@ -157,6 +158,7 @@ fn commit_offset(node: &Node, topic: &str, offset: i64) {
         it.topics[0].partitions[0].error_code
     })
     .unwrap();
+
     // Kafka's broker lists no groups while it loads any partition of their offsets.
     call_any(&nodes, 4, &ListGroupsRequest::default(), |it| it.error_code).unwrap();
 }

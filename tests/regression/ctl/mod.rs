@@ -175,7 +175,8 @@ pub(crate) fn command(dir: &TestDir) -> Command {
 /// Runs the command to completion, and fails on a timeout.
 pub(crate) fn run(command: &mut Command, dir: &TestDir) -> Ended {
     let output_dir = TempDir::new_in(dir.path()).expect("a directory for the output");
-    let (out, err) = (output_dir.path().join("out"), output_dir.path().join("err"));
+    let out = output_dir.path().join("out");
+    let err = output_dir.path().join("err");
     let begun = Instant::now();
     let mut child = command
         .stdout(File::create(&out).expect("a file"))
@@ -188,10 +189,13 @@ pub(crate) fn run(command: &mut Command, dir: &TestDir) -> Ended {
     if ended.is_err() {
         _ = child.kill();
     }
+
     let took = begun.elapsed();
     let read = |path| String::from_utf8(fs::read(path).expect("the output file")).expect("text");
-    let (stdout, stderr) = (read(out), read(err));
+    let stdout = read(out);
+    let stderr = read(err);
     let status = ended.unwrap_or_else(|late| panic!("{late}: {stdout}{stderr}"));
+
     Ended {
         code: status.code().expect("no signal ended it"),
         stdout,

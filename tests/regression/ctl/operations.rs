@@ -153,6 +153,7 @@ fn settings(three: &Three) {
         (&node_id["value"], &node_id["source"]),
         (&json!("2"), &json!("environment"))
     );
+
     let late = three.run(&[
         "config",
         "set",
@@ -165,12 +166,14 @@ fn settings(three: &Three) {
     ]);
     assert_eq!(failed_check(&late), "NEEDS_RESTART");
     assert!(!logs_details(three, 2));
+
     let level = three.run(&["config", "set", "--node", "2", "log.level=debug", "--yes"]);
     assert_eq!(level.code, 0, "{level:?}");
     let logged = wait::until("a line that was not logged before", CHANGE_BOUND, || {
         logs_details(three, 2).then_some(())
     });
     logged.unwrap();
+
     let level = three.data(&["config", "get", "--node", "2", "log.level", "-o", "json"]);
     assert_eq!(level["settings"][0]["value"], "debug");
     assert_eq!(level["settings"][0]["source"], "operator");
@@ -185,6 +188,7 @@ fn settings(three: &Three) {
         "json",
     ];
     assert_eq!(three.run(&set).code, 0);
+
     let changed = three.data(&[
         "config",
         "get",
@@ -194,11 +198,13 @@ fn settings(three: &Three) {
         "-o",
         "json",
     ]);
+
     assert_eq!(
         changed["settings"].as_array().map(Vec::len),
         Some(1),
         "{changed}"
     );
+
     let reset = [
         "config",
         "set",
@@ -218,6 +224,7 @@ fn records(three: &Three) {
     fs::write(&lines, "one\ntwo\nthree\n").unwrap();
     let file = lines.display().to_string();
     assert_eq!(three.run(&["produce", "orders", "--file", &file]).code, 0);
+
     let planned = three.data(&[
         "topic",
         "trim",
@@ -228,17 +235,20 @@ fn records(three: &Three) {
         "-o",
         "json",
     ]);
+
     assert!(
         planned["changes"][0]
             .to_string()
             .contains("permanently delete 2 records"),
         "{planned}"
     );
+
     let trimmed = three.data(&[
         "topic", "trim", "orders", "--before", "2", "--yes", "-o", "json",
     ]);
     assert_eq!(trimmed["partitions"][0]["start_after"], 2, "{trimmed}");
     assert_eq!(three.run(&["consume", "orders"]).stdout, "three\n");
+
     let regex = [
         "topic", "delete", "--regex", "^orders$", "--yes", "-o", "json",
     ];
@@ -277,6 +287,6 @@ fn findings(ended: &Ended) -> Vec<String> {
         let consequences = finding["consequences"].as_array().expect("consequences");
         std::iter::once(finding).chain(consequences)
     });
-    let code = |finding: &Value| finding["code"].as_str().expect("a code").to_owned();
-    all.map(code).collect()
+    all.map(|finding| finding["code"].as_str().expect("a code").to_owned())
+        .collect()
 }

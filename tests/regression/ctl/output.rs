@@ -19,6 +19,7 @@ fn json_output_conforms_to_its_schema() {
     let file = file.to_str().unwrap().to_owned();
     let saved = three.run(&["rebalance", "plan", "--save", &file]);
     assert_eq!(saved.code, 0, "{saved:?}");
+
     let lines = [
         &["status"][..],
         &["health"],
@@ -69,6 +70,7 @@ fn json_output_conforms_to_its_schema() {
         &["context", "show"],
         &["version", "--nodes"],
     ];
+
     let mut schemas: BTreeMap<String, jsonschema::Validator> = BTreeMap::new();
     for line in lines {
         let json = three.run(&[line, &["-o", "json"]].concat());
@@ -83,6 +85,7 @@ fn json_output_conforms_to_its_schema() {
             .map(|error| error.to_string())
             .collect();
         assert!(errors.is_empty(), "{line:?}: {errors:?}");
+
         for form in ["table", "wide", "jsonl", "yaml", "tsv"] {
             let other = three.run(&[line, &["-o", form]].concat());
             let repeated = line.contains(&"create");
@@ -94,6 +97,7 @@ fn json_output_conforms_to_its_schema() {
             );
         }
     }
+
     three.finish();
 }
 
@@ -110,15 +114,18 @@ fn columns_are_selectable_and_a_closed_pipe_is_not_an_error() {
         "--no-headers",
     ]);
     assert_eq!(nodes.stdout, "1\tready\n2\tready\n3\tready\n");
+
     let unknown = three.run(&["node", "list", "--columns", "colour"]);
     assert_eq!(unknown.code, 2);
     assert!(
         unknown.stderr.contains("--columns node,state"),
         "{unknown:?}"
     );
+
     let painted = three.run(&["status", "--color", "always"]);
     assert!(painted.stdout.contains("\x1b["));
     assert!(!three.run(&["status"]).stdout.contains('\x1b'));
+
     // The reader takes one line of endless output and closes the pipe.
     let mut child = three
         .command()
@@ -129,6 +136,7 @@ fn columns_are_selectable_and_a_closed_pipe_is_not_an_error() {
     let mut out = child.stdout.take().unwrap();
     out.read_exact(&mut [0; 20]).unwrap();
     drop(out);
+
     let ended = wait::until("the end of a watch", RUN_BOUND, || {
         child.try_wait().unwrap()
     });
@@ -160,6 +168,7 @@ fn invalid_arguments_exit_with_2() {
         &["snapshot", "delete", "backup.snap"],
         &["snapshot", "restore", "backup.snap", "--data-dir", "d"],
     ];
+
     for line in lines {
         let ended = run(command(&dir).args(line), &dir);
         assert_eq!(ended.code, 2, "{line:?}: {ended:?}");
@@ -167,6 +176,7 @@ fn invalid_arguments_exit_with_2() {
             ended.stdout.is_empty() != ended.stderr.is_empty(),
             "{line:?}: {ended:?}"
         );
+
         // The output format flag comes before or after the invalid argument.
         for line in [
             [&["-o", "json"], line].concat(),
@@ -180,6 +190,7 @@ fn invalid_arguments_exit_with_2() {
             );
         }
     }
+
     let endless = run(command(&dir).args(["status", "-w", "-o", "json"]), &dir);
     assert_eq!(endless.error_code(), (2, "INVALID_ARGUMENT".to_owned()));
     let both = run(
@@ -195,7 +206,8 @@ fn invalid_arguments_exit_with_2() {
 #[test]
 fn contexts_pin_their_cluster_and_protect_it() {
     let three = Three::with_topic("orders");
-    let (admin, bootstrap) = (three.admin(1), three.cluster.bootstrap());
+    let admin = three.admin(1);
+    let bootstrap = three.cluster.bootstrap();
     let ctl = |line: &[&str]| run(three.command().args(line), &three.dir);
     let add = [
         "context",
@@ -208,6 +220,7 @@ fn contexts_pin_their_cluster_and_protect_it() {
         &bootstrap,
     ];
     assert_eq!(ctl(&add).code, 0);
+
     let status = ctl(&["status", "-o", "json"]);
     assert_eq!(status.code, 0, "{status:?}");
     let shown: Value = ctl(&["context", "show", "-o", "json"]).data();
@@ -216,12 +229,14 @@ fn contexts_pin_their_cluster_and_protect_it() {
         status.json()["cluster_id"],
         "it is pinned at first use"
     );
+
     let step_down = ["raft", "step-down", "--group", "meta"];
     assert_eq!(ctl(&[&step_down[..], &["--yes"]].concat()).code, 11);
     assert_eq!(
         ctl(&[&step_down[..], &["--confirm", "staging"]].concat()).code,
         11
     );
+
     let confirmed = ctl(&[&step_down[..], &["--confirm", "production"]].concat());
     assert_eq!(confirmed.code, 0, "{confirmed:?}");
     let journal = three.dir.path().join(".local/state/chronik/journal.jsonl");
@@ -231,14 +246,17 @@ fn contexts_pin_their_cluster_and_protect_it() {
         (&entry["context"], &entry["outcome"]),
         (&Value::from("production"), &Value::from("exit 0"))
     );
+
     let file = three.dir.path().join(".config/chronik/config.toml");
     let text = fs::read_to_string(&file).unwrap();
     let id = status.json()["cluster_id"].as_str().unwrap().to_owned();
     fs::write(&file, text.replace(&id, "another-cluster")).unwrap();
+
     let wrong = ctl(&["status", "-o", "json"]);
     assert_eq!(wrong.error_code(), (11, "WRONG_CLUSTER".to_owned()));
     let kafka = ["context", "add", "plain", "--kafka", "--server", &bootstrap];
     assert_eq!(ctl(&kafka).code, 0);
+
     let topics = ctl(&[
         "-c",
         "plain",

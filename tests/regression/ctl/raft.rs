@@ -26,6 +26,7 @@ fn leaders_step_down_and_every_node_reports_the_new_leader() {
         (group_of(&three, "meta")["leader"] == 1).then_some(())
     })
     .unwrap();
+
     let mut events = http_api::events(&three.admin(2));
     for group in ["meta", "orders/0"] {
         let before = group_of(&three, group);
@@ -40,6 +41,7 @@ fn leaders_step_down_and_every_node_reports_the_new_leader() {
         ]);
         assert!(planned["changes"].to_string().contains(group), "{planned}");
         assert_eq!(group_of(&three, group)["term"], before["term"]);
+
         let moved = three.data(&["raft", "step-down", "--group", group, "--yes", "-o", "json"]);
         println!("{group}: {} ms", moved["took_ms"]);
         assert_eq!(moved["from"], before["leader"], "{moved}");
@@ -49,6 +51,7 @@ fn leaders_step_down_and_every_node_reports_the_new_leader() {
             "{moved}"
         );
         assert_eq!(moved["verified"], true, "{moved}");
+
         let mut reported = Vec::new();
         let is_reported = |event: Value| {
             let about = (&event["kind"], &event["group"], &event["node_id"]);
@@ -58,12 +61,14 @@ fn leaders_step_down_and_every_node_reports_the_new_leader() {
         };
         let is_reported = events.any(is_reported);
         assert!(is_reported, "{moved} is not among {reported:?}");
+
         let elected = &group_of(&three, group)["last_election"];
         assert_eq!(
             (&elected["leader"], &elected["term"], &elected["cause"]),
             (&moved["to"], &moved["new_term"], &json!("operator")),
             "{elected}"
         );
+
         for queried in ALL {
             let views = three.run_on(
                 &[queried],
@@ -80,6 +85,7 @@ fn leaders_step_down_and_every_node_reports_the_new_leader() {
             );
         }
     }
+
     let back = group_of(&three, "orders/0")["leader"]
         .as_u64()
         .expect("a leader");
@@ -92,12 +98,14 @@ fn leaders_step_down_and_every_node_reports_the_new_leader() {
         "raft", "transfer", "--group", "orders/0", "--to", &named, "-y", "-o", "json",
     ]);
     assert_eq!(moved["to"], json!(other), "{moved}");
+
     // The reason for the transfer is known without the previous leader.
     three
         .cluster
         .node_mut(usize::try_from(back).unwrap())
         .kill()
         .unwrap();
+
     let line = ["raft", "history", "--group", "orders/0", "-o", "json"];
     let history = three.run_on(&[*other], &line).data();
     let changes = history["changes"].as_array().expect("changes");
@@ -120,6 +128,7 @@ fn invalid_transfers_are_rejected_with_a_reason() {
         ];
         three.run(&[&line, more].concat())
     };
+
     let error_with = |ended: &super::Ended, check: &str| {
         let message = ended.json()["error"]["message"].to_string();
         assert!(message.contains(check), "{message}");
@@ -128,6 +137,7 @@ fn invalid_transfers_are_rejected_with_a_reason() {
     let blocked = (11, "BLOCKED".to_owned());
     let unknown = transfer(&three, "9", &["--yes"]);
     assert_eq!(error_with(&unknown, "NOT_A_VOTER"), blocked);
+
     let leads = transfer(&three, &leader.to_string(), &["--yes"]);
     assert_eq!(error_with(&leads, "ALREADY_LEADER"), blocked);
     let other = leader % 3 + 1;
@@ -137,6 +147,7 @@ fn invalid_transfers_are_rejected_with_a_reason() {
         &["--yes", "--expect-term", "99"],
     );
     assert_eq!(stale.error_code(), (12, "STALE".to_owned()));
+
     let unconfirmed = transfer(&three, &other.to_string(), &[]);
     assert_eq!(unconfirmed.code, 4, "{unconfirmed:?}");
     let missing = three.run(&[
@@ -149,6 +160,7 @@ fn invalid_transfers_are_rejected_with_a_reason() {
         "json",
     ]);
     assert_eq!(missing.error_code(), (1, "NOT_FOUND".to_owned()));
+
     three
         .cluster
         .node_mut(usize::try_from(other).unwrap())
@@ -174,6 +186,7 @@ fn a_transfer_to_a_lagging_replica_is_rejected() {
         .cluster(ALL.len());
     let three = Three::of(cluster.expect("three nodes"), dir);
     three.create_topic("orders");
+
     let transfer_to = |node| {
         three.run(&[
             "raft", "transfer", "--group", "orders/0", "--to", node, "-y",
@@ -184,10 +197,12 @@ fn a_transfer_to_a_lagging_replica_is_rejected() {
         led.code == 0 || led.stderr.contains("ALREADY_LEADER"),
         "{led:?}"
     );
+
     three.cluster.node(3).pause().expect("a running node");
     write(&three, LAG);
     let rejected = transfer_to("3");
     assert_eq!(rejected.code, 11, "{rejected:?}");
+
     let reported = "TARGET_LAGGING: node 3 is ";
     assert!(rejected.stderr.contains(reported), "{rejected:?}");
     three.cluster.node(3).resume().expect("a frozen node");
@@ -209,6 +224,7 @@ fn a_dead_node_is_reported_and_stays_listed() {
         (!codes.iter().any(|code| code.starts_with("NODE"))).then_some(())
     })
     .unwrap();
+
     // Give the node a leadership to lose; a transfer to the current leader is rejected.
     let line = [
         "raft", "transfer", "--group", "orders/0", "--to", "2", "--yes",
@@ -218,6 +234,7 @@ fn a_dead_node_is_reported_and_stays_listed() {
         moved.code == 0 || moved.stderr.contains("ALREADY_LEADER"),
         "{moved:?}"
     );
+
     let created = three.run(&["topic", "create", "many", "-p", "30", "-r", "3", "--yes"]);
     assert_eq!(created.code, 0, "{created:?}");
     let even = BTreeMap::from([(1, 10), (2, 10), (3, 10)]);
@@ -230,6 +247,7 @@ fn a_dead_node_is_reported_and_stays_listed() {
         has_leader_without(&three, 2).then_some(())
     })
     .unwrap();
+
     let health = wait::until("an unhealthy cluster", CHANGE_BOUND, || {
         let health = three.run(&["health", "-o", "json"]);
         let reported = reasons_of(&health.json());
@@ -242,6 +260,7 @@ fn a_dead_node_is_reported_and_stays_listed() {
     })
     .unwrap();
     assert_eq!(health.code, 10);
+
     // A node that responds late also counts as unreachable.
     wait::until("one unreachable node", CHANGE_BOUND, || {
         let check = three.run(&["check", "nodes"]);
@@ -251,16 +270,19 @@ fn a_dead_node_is_reported_and_stays_listed() {
     })
     .unwrap();
     assert_eq!(three.run(&["check", "nodes", "--crit", "2"]).code, 1);
+
     let status = three.run(&["status", "-o", "json"]);
     assert_eq!(row(&status.json(), 2)["reachable"], false);
     assert_eq!(status.json()["warnings"][0]["code"], "NODE_UNREACHABLE");
     let described = three.run(&["node", "describe", "2", "-o", "json"]);
     assert_eq!(described.error_code(), (3, "UNREACHABLE".to_owned()));
+
     let table = three.run(&["status"]);
     assert!(
         table.stdout.contains("UNREACHABLE") && table.stdout.contains("UNHEALTHY"),
         "{table:?}"
     );
+
     group_of(&three, "orders/0");
     // The other nodes share its partitions; how evenly depends on which of them was running at that moment.
     let led = leaders_of(&three, "many");
@@ -268,11 +290,13 @@ fn a_dead_node_is_reported_and_stays_listed() {
         led.len() == 2 && !led.contains_key(&2) && led.values().sum::<usize>() == 30,
         "{led:?}"
     );
+
     let history = three.data(&["raft", "history", "--count", "1000", "-o", "json"]);
     let is_caused_by_it =
         |change: &Value| change["cause"] == "suspected" && change["cause_node"] == 2;
     let changes = history["changes"].as_array().expect("changes").clone();
     assert!(changes.iter().any(is_caused_by_it), "{history}");
+
     three.cluster.node_mut(2).start().unwrap();
     let waited = three.run(&[
         "health",
@@ -285,6 +309,7 @@ fn a_dead_node_is_reported_and_stays_listed() {
         "json",
     ]);
     let codes = reasons_of(&waited.json());
+
     // A full disk on the test machine is irrelevant here.
     assert!(codes.is_empty(), "{codes:?}");
     three.finish();
@@ -294,6 +319,7 @@ fn a_dead_node_is_reported_and_stays_listed() {
 fn no_command_hangs_while_two_of_three_nodes_are_unreachable() {
     let mut three = Three::with_topic("orders");
     three.cluster.node_mut(1).kill().unwrap();
+
     // A paused node accepts connections but never responds.
     three.cluster.node(2).pause().unwrap();
     let leaderless = wait::until("groups without a leader", CHANGE_BOUND, || {
@@ -301,19 +327,25 @@ fn no_command_hangs_while_two_of_three_nodes_are_unreachable() {
         assert_eq!(status.code, 0, "{status:?}");
         let groups = status.json()["data"]["groups"].clone();
         let groups = groups.as_array().expect("groups").clone();
-        let is_leaderless = |group: &Value| group["problems"].to_string().contains("LEADERLESS");
-        (!groups.is_empty() && groups.iter().all(is_leaderless)).then_some(groups)
+        (!groups.is_empty()
+            && groups
+                .iter()
+                .all(|group| group["problems"].to_string().contains("LEADERLESS")))
+        .then_some(groups)
     })
     .unwrap();
+
     for group in &leaderless {
         assert_eq!(group["views"].as_array().map(Vec::len), Some(3), "{group}");
         assert_eq!(group["leader"], Value::Null);
     }
+
     let status = three.run_on(&ALL, &["status", "-o", "json"]);
     assert_eq!(status.code, 0);
     assert_eq!(row(&status.json(), 1)["reachable"], false);
     assert_eq!(row(&status.json(), 2)["reachable"], false);
     assert_eq!(three.run_on(&ALL, &["health"]).code, 10);
+
     let step_down = [
         "raft",
         "step-down",
@@ -325,6 +357,7 @@ fn no_command_hangs_while_two_of_three_nodes_are_unreachable() {
     ];
     let rejected = three.run_on(&ALL, &step_down);
     assert_eq!(rejected.error_code(), (3, "NO_LEADER".to_owned()));
+
     for line in [
         &["status"][..],
         &["raft", "status", "--all"],
@@ -335,6 +368,7 @@ fn no_command_hangs_while_two_of_three_nodes_are_unreachable() {
         println!("{line:?}: exit {} after {:?}", ended.code, ended.took);
         assert!(ended.took < COMMAND_TIMEOUT, "{ended:?}");
     }
+
     three.cluster.node(2).resume().unwrap();
     three.cluster.node_mut(1).start().unwrap();
     let waited = three.run(&[
@@ -355,6 +389,7 @@ fn an_unreachable_cluster_exits_with_3() {
     for id in ALL {
         three.cluster.node_mut(id).kill().unwrap();
     }
+
     for line in [
         &["status"][..],
         &["health"],
@@ -365,6 +400,7 @@ fn an_unreachable_cluster_exits_with_3() {
         assert_eq!(ended.error_code(), (3, "UNREACHABLE".to_owned()));
         assert_ne!(ended.json()["error"]["hint"], "", "{ended:?}");
     }
+
     let table = three.run(&["status"]);
     assert!(
         table.stdout.is_empty() && table.stderr.starts_with("error: "),
@@ -405,6 +441,7 @@ fn a_node_with_a_full_disk_gives_up_leadership() {
     let three = Three::of(options.cluster(ALL.len()).expect("three nodes"), dir);
     let create = ["topic", "create", "orders", "-p", "3", "-r", "3", "--yes"];
     assert_eq!(three.run(&create).code, 0);
+
     let settled = three.cluster.await_preferred_leaders(&ALL, "orders");
     settled.expect("stable leaders");
     assert_eq!(leaders_of(&three, "orders")[&1], 1);
@@ -418,6 +455,7 @@ fn a_node_with_a_full_disk_gives_up_leadership() {
     );
     loaded.expect("two of three nodes have disk space");
     assert_eq!(leaders_of(&three, "orders").get(&1), None);
+
     let history = three.data(&["raft", "history", "-o", "json"]);
     let is_reported = |change: &Value| change["cause"] == "storage" && change["cause_node"] == 1;
     let mut changes = history["changes"].as_array().expect("changes").iter();
@@ -453,12 +491,14 @@ fn has_leader_without(three: &Three, dead: u64) -> bool {
     ];
     let rejected = three.run(&step_down);
     assert!([0, 3, 11, 12].contains(&rejected.code), "{rejected:?}");
+
     let topic = three.run(&["topic", "describe", "orders"]);
     let status = three.run(&["status", "-o", "json"]);
     let groups = three.run(&["raft", "status", "--group", "orders/0", "-o", "json"]);
     for ended in [&rejected, &topic, &status, &groups] {
         assert!(ended.took < COMMAND_TIMEOUT, "{ended:?}");
     }
+
     assert_eq!((topic.code, status.code), (0, 0), "{topic:?} {status:?}");
     assert_eq!(row(&status.json(), dead)["reachable"], false, "{status:?}");
     let group = groups.data()["groups"][0].clone();
@@ -470,6 +510,7 @@ fn has_leader_without(three: &Three, dead: u64) -> bool {
             (&json!(false), &Value::Null, &Value::Null)
         );
     }
+
     group["leader"].is_u64()
 }
 
@@ -479,8 +520,10 @@ fn reasons(three: &Three) -> Vec<String> {
 
 fn reasons_of(health: &Value) -> Vec<String> {
     let reasons = health["data"]["reasons"].as_array().expect("reasons");
-    let code = |reason: &Value| reason["code"].as_str().expect("a code").to_owned();
-    reasons.iter().map(code).collect()
+    reasons
+        .iter()
+        .map(|reason| reason["code"].as_str().expect("a code").to_owned())
+        .collect()
 }
 
 fn row(status: &Value, node: u64) -> Value {

@@ -116,6 +116,7 @@ fn a_cluster_shrinks_to_one_node() {
         // Once the command has succeeded, the cluster no longer needs this node.
         three.cluster.node_mut(node).kill().unwrap();
     }
+
     let created = three.run_on(&[1], &["topic", "create", "alone", "-r", "1", "--yes"]);
     assert_eq!(created.code, 0, "{created:?}");
     three.cluster.node_mut(1).kill().unwrap();
@@ -271,8 +272,11 @@ fn one_of_two_conflicting_plans_is_rejected() {
             let moves = serde_json::json!([{ "group": "moving/0", "from": from, "to": to }]);
             format!("reassignments={moves}")
         };
-        let (one, other) = (turn(1), turn(2));
-        let (three, lines) = (&three, [(1, &one), (2, &other)]);
+        let one = turn(1);
+        let other = turn(2);
+        let three = &three;
+        let lines = [(1, &one), (2, &other)];
+
         // Each request goes to a different node, which finds the layout that the plan expects.
         let ended = std::thread::scope(|scope| {
             let apply = |(node, moves): (usize, &String)| {
@@ -285,12 +289,14 @@ fn one_of_two_conflicting_plans_is_rejected() {
         let mut codes = ended.each_ref().map(|ended| ended.code);
         codes.sort_unstable();
         assert_eq!(codes, [0, 1], "round {round}: {ended:?}");
+
         let loser = ended.iter().find(|ended| ended.code == 1).unwrap();
         assert_eq!(loser.json()["code"], "STALE", "{loser:?}");
         let winner = ended.iter().find(|ended| ended.code == 0).unwrap();
         let id = winner.json()["operation_id"].to_string();
         let line = ["wait", "operation", &id, "--within", "1m"];
         assert_eq!(three.run(&line).code, 0);
+
         // The next round uses nodes 1 and 2, so both must have seen this one.
         wait::until("one layout on both nodes", CHANGE_BOUND, || {
             let at = |node| {
@@ -301,6 +307,7 @@ fn one_of_two_conflicting_plans_is_rejected() {
         })
         .unwrap();
     }
+
     three.finish();
 }
 
@@ -331,6 +338,7 @@ fn start_fourth_node(four: &mut Three) {
         (there.count() == ALL.len() + 1).then_some(())
     })
     .unwrap();
+
     // The node queried above may have seen the fourth node before the node that is queried next.
     wait::until("a plan with the fourth node", CHANGE_BOUND, || {
         let queried = ALL.iter().all(|id| {
@@ -370,6 +378,7 @@ fn roll_back_half_done_operation(four: &Three, before: &[u64], wanted: &[u64]) {
         (replicas(four, 0), replicas(four, 1)),
         (wanted.to_vec(), turned)
     );
+
     let declined = four.run(&["rebalance", "rollback", &id]);
     assert_eq!(declined.code, 4, "{declined:?}");
     let dry = four.run(&["rebalance", "rollback", &id, "--dry-run"]);
@@ -378,6 +387,7 @@ fn roll_back_half_done_operation(four: &Three, before: &[u64], wanted: &[u64]) {
             .contains("restore the previous replicas of 2 partitions"),
         "{dry:?}"
     );
+
     let back = four.run(&["rebalance", "rollback", &id, "--yes"]);
     assert_eq!(back.code, 0, "{back:?}");
     assert_eq!(
@@ -445,6 +455,7 @@ fn assert_throttled(four: &Three, id: &str) {
     const RATE: f64 = (64 << 10) as f64;
     /// One message of maximum size plus the throttle's burst allowance.
     const LARGEST_BURST: f64 = (1 << 20) as f64 + RATE;
+
     let since = Instant::now();
     let before = ALL.map(|node| copied_from(four, node));
     wait::until("a throttled reassignment", CHANGE_BOUND, || {
@@ -460,12 +471,14 @@ fn assert_throttled(four: &Three, id: &str) {
             .then_some(())
     })
     .unwrap();
+
     let status = four.data(&["rebalance", "status", "-o", "json"]);
     assert_eq!(status["throttle_bytes_per_second"], 64 << 10, "{status}");
     assert!(
         !status["senders"].as_array().unwrap().is_empty(),
         "{status}"
     );
+
     wait::until("some bytes from every node", CHANGE_BOUND, || {
         let pairs = ALL.iter().zip(before);
         let mut sent = pairs.map(|(node, before)| copied_from(four, *node) - before);
@@ -502,6 +515,7 @@ fn assert_pause_holds(four: &mut Three, id: &str) {
     let paused = four.run(&["rebalance", "pause", id, "--yes"]);
     assert_eq!(paused.code, 0, "{paused:?}");
     assert!(paused.stdout.contains("confirmed on node "), "{paused:?}");
+
     let counters = |operation: &Value| {
         let counter = |name: &str| operation[name].as_u64().unwrap();
         (
@@ -510,6 +524,7 @@ fn assert_pause_holds(four: &mut Three, id: &str) {
             counter("entries_total"),
         )
     };
+
     // In-flight data arrives. From then on, logs grow and copies do not.
     let mut seen = counters(&operation(four, id));
     let mut grows = |four: &Three, what: &'static str| {
@@ -528,6 +543,7 @@ fn assert_pause_holds(four: &mut Three, id: &str) {
         operation(four, id)["reassignments"][0]["waiting_for"],
         format!("operation {id} is paused")
     );
+
     let group = operation(four, id)["reassignments"][0]["group"]
         .as_str()
         .unwrap()
@@ -536,6 +552,7 @@ fn assert_pause_holds(four: &mut Three, id: &str) {
         let moved = four.run(&["raft", "step-down", "--group", group, "--yes"]);
         assert_eq!(moved.code, 0, "{moved:?}");
     }
+
     four.cluster.node_mut(2).stop().unwrap();
     four.cluster.node_mut(2).start().unwrap();
     four.cluster.await_ready(&ALL).unwrap();
@@ -597,14 +614,17 @@ fn assert_survives_interrupt(four: &Three, id: &str) {
     let mut stderr = BufReader::new(watcher.stderr.take().unwrap());
     let mut line = String::new();
     stderr.read_line(&mut line).unwrap();
+
     // From here on it is watching, and knows what to print on exit.
     stderr.read_line(&mut line).unwrap();
     let pid = Pid::from_raw(watcher.id().cast_signed()).unwrap();
     kill_process(pid, Signal::INT).unwrap();
+
     let ended = wait::until("the end of the watcher", CHANGE_BOUND, || {
         watcher.try_wait().unwrap()
     });
     assert_eq!(ended.unwrap().code(), Some(INTERRUPTED));
+
     stderr.read_to_string(&mut line).unwrap();
     let next = format!("chronikctl rebalance wait {id}");
     assert!(line.contains(&next), "{line}");

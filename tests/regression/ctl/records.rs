@@ -27,10 +27,12 @@ fn topics_are_created_altered_described_and_deleted() {
         "-o",
         "json",
     ]);
+
     assert_eq!(
         created["items"],
         json!([{"name": "a", "done": true, "error": null}, {"name": "b", "done": true, "error": null}])
     );
+
     let again = three.run(&["topic", "create", "a", "c", "-y", "-o", "json"]);
     let items = again.json()["data"]["items"].clone();
     assert_eq!(
@@ -38,6 +40,7 @@ fn topics_are_created_altered_described_and_deleted() {
         (1, &json!(false), &json!(true)),
         "{items}"
     );
+
     let rejected = three.run(&["topic", "create", "a", "-y", "-o", "json"]);
     assert_eq!(rejected.error_code(), (1, "ALREADY_EXISTS".to_owned()));
     let set = three.data(&[
@@ -52,6 +55,7 @@ fn topics_are_created_altered_described_and_deleted() {
         "-o",
         "json",
     ]);
+
     let retention = set["settings"]
         .as_array()
         .unwrap()
@@ -59,10 +63,12 @@ fn topics_are_created_altered_described_and_deleted() {
         .find(|config| config["name"] == "retention.ms")
         .unwrap()
         .clone();
+
     assert_eq!(
         (&retention["value"], &retention["source"]),
         (&json!("2000000"), &json!("topic"))
     );
+
     let wrong = three.run(&[
         "topic",
         "alter",
@@ -74,6 +80,7 @@ fn topics_are_created_altered_described_and_deleted() {
         "json",
     ]);
     assert_eq!(wrong.error_code(), (2, "INVALID_ARGUMENT".to_owned()));
+
     let described = three.data(&["topic", "describe", "a", "-o", "json"]);
     assert_eq!(described["partitions"].as_array().map(Vec::len), Some(2));
     assert_eq!(described["configs"], json!({"retention.ms": "1000000"}));
@@ -84,6 +91,7 @@ fn topics_are_created_altered_described_and_deleted() {
             .unwrap()
             .contains("permanently")
     );
+
     let names = three.run(&[
         "topic",
         "list",
@@ -104,6 +112,7 @@ fn topics_are_created_altered_described_and_deleted() {
             .error_code(),
         (1, "NOT_FOUND".to_owned())
     );
+
     let none = three.run(&["topic", "list"]);
     assert_eq!((none.code, none.stderr.as_str()), (0, "no topics\n"));
     three.finish();
@@ -117,6 +126,7 @@ fn produced_records_are_consumed() {
         .map(|number| format!("record {number}\n"))
         .collect();
     fs::write(&lines, &many).unwrap();
+
     let file = lines.display().to_string();
     let produced = three.data(&[
         "produce", "orders", "-k", "customer", "--file", &file, "-o", "json",
@@ -125,6 +135,7 @@ fn produced_records_are_consumed() {
         (&produced["records"], &produced["failed"]),
         (&json!(2500), &json!(0))
     );
+
     let consumed = three.run(&["consume", "orders"]);
     assert_eq!(consumed.stdout, many);
     let some = three.run(&["consume", "orders", "--from", "2499", "-o", "jsonl"]);
@@ -165,6 +176,7 @@ fn compressed_records_of_other_clients_are_decompressed() {
         "a producer of every codec",
         producer.args([&three.cluster.bootstrap(), "folded"]),
     );
+
     let consumed = three.run(&["consume", "folded"]);
     let expected: String = ["none", "gzip", "snappy", "lz4", "zstd"]
         .iter()
@@ -181,11 +193,13 @@ fn consumer_groups_show_lag_and_are_reset_and_deleted() {
     fs::write(&lines, "one\ntwo\nthree\n").unwrap();
     let file = lines.display().to_string();
     assert_eq!(three.run(&["produce", "orders", "--file", &file]).code, 0);
+
     let mut consumer = python("commit_one.py");
     drive(
         "a consumer that commits one record",
         consumer.args([&three.cluster.bootstrap(), "orders", "billing"]),
     );
+
     let list = three.data(&["group", "list", "-o", "json"]);
     assert_eq!(list["groups"][0]["group"], "billing", "{list}");
     assert_eq!(list["groups"][0]["lag"], 2, "{list}");
@@ -198,10 +212,12 @@ fn consumer_groups_show_lag_and_are_reset_and_deleted() {
         let plan = plan(set);
         assert!(plan.stdout.contains(expected), "{plan:?}");
     }
+
     let longer = plan("retention.ms=30d");
     assert!(longer.stdout.ends_with("7d -> 30d\n"), "{longer:?}");
     let lag = three.data(&["group", "lag", "-o", "json"]);
     assert_eq!(lag["groups"][0]["group"], "billing", "{lag}");
+
     let one = three.data(&["group", "lag", "billing", "-o", "json"]);
     assert_eq!(one["groups"], lag["groups"]);
     let group = three.data(&["group", "describe", "billing", "-o", "json"]);
@@ -210,10 +226,12 @@ fn consumer_groups_show_lag_and_are_reset_and_deleted() {
         (&json!(2), &json!(1)),
         "{group}"
     );
+
     let seek = ["group", "seek", "billing", "--to", "end", "-o", "json"];
     let planned = three.data(&[&seek[..], &["--dry-run"]].concat());
     assert_eq!(planned["changes"], json!(["orders/0: 1 -> 3"]));
     assert_eq!(three.run(&[&seek[..], &["--yes"]].concat()).code, 0);
+
     let group = three.data(&["group", "describe", "billing", "-o", "json"]);
     assert_eq!(group["total_lag"], 0, "{group}");
     assert_eq!(three.run(&["group", "delete", "billing", "--yes"]).code, 0);
@@ -221,6 +239,7 @@ fn consumer_groups_show_lag_and_are_reset_and_deleted() {
         three.data(&["group", "list", "-o", "json"])["groups"],
         json!([])
     );
+
     let missing = three.run(&["group", "describe", "no-such-group", "-o", "json"]);
     assert_eq!(missing.error_code(), (1, "NOT_FOUND".to_owned()));
     three.finish();
@@ -255,6 +274,7 @@ fn partitions_are_reassigned_and_preferred_leaders_elected() {
         "json",
     ]);
     assert_eq!(unknown.error_code(), (11, "BLOCKED".to_owned()));
+
     let moved = three.data(&[
         "partition",
         "reassign",
@@ -269,15 +289,18 @@ fn partitions_are_reassigned_and_preferred_leaders_elected() {
     ]);
     assert_eq!(moved["items"][0]["done"], true, "{moved}");
     assert_eq!(partition()["replicas"], json!([third, nodes[0]]));
+
     // The cluster moves leadership to the preferred leader automatically.
     three
         .cluster
         .await_preferred_leaders(&ALL, "orders")
         .unwrap();
+
     let displaced = ["raft", "transfer", "--group", "orders/0", "--to"];
     let back = nodes[0].to_string();
     let ended = three.run(&[&displaced[..], &[&back, "--yes"]].concat());
     assert_eq!(ended.code, 0, "{ended:?}");
+
     let balanced = three.run(&["leaders", "balance", "--yes", "-o", "json"]);
     assert_eq!(balanced.code, 0, "{balanced:?}");
     assert_eq!(partition()["leader"], json!(third));
@@ -298,11 +321,13 @@ fn a_bundle_contains_the_allowlist_and_reports_missing_files() {
             .all(|file| file["error"].is_null()),
         "{whole}"
     );
+
     let mut tar = std::process::Command::new("tar");
     let listed = drive("the files of the bundle", tar.args(["-tzf", &to]));
     for name in ["manifest.json", "raft-status.json", "node-3/metrics.txt"] {
         assert!(listed.lines().any(|line| line == name), "{listed}");
     }
+
     three.cluster.node_mut(3).kill().unwrap();
     let partial = three.run(&["bundle", "create", "--to", &to, "-o", "json"]);
     assert_eq!(partial.code, 1, "{partial:?}");
@@ -325,11 +350,13 @@ fn contexts_of_type_kafka_work_with_apache_kafka() {
     if !is_kafka_the_target() {
         return;
     }
+
     let dir = test_dir();
     let mut kafka = KafkaOptions::new(dir.path()).start().expect("a broker");
     let bootstrap = kafka.bootstrap();
     let lines = dir.path().join("lines");
     fs::write(&lines, "one\ntwo\n").unwrap();
+
     let file = lines.display().to_string();
     let ctl = |line: &[&str]| {
         let mut command = super::command(&dir);
@@ -343,12 +370,14 @@ fn contexts_of_type_kafka_work_with_apache_kafka() {
     done(&["topic", "create", "orders", "-p", "2", "-r", "1", "--yes"]);
     done(&["produce", "orders", "-k", "customer", "--file", &file]);
     assert_eq!(done(&["consume", "orders"]), "one\ntwo\n");
+
     let mut consumer = python("commit_one.py");
     drive(
         "a consumer that commits one record",
         consumer.args([&bootstrap, "orders", "billing"]),
     );
     assert!(done(&["group", "describe", "billing"]).contains("lag 1"));
+
     done(&["group", "seek", "billing", "--to", "start", "--yes"]);
     assert!(done(&["group", "describe", "billing"]).contains("lag 2"));
     done(&["group", "list"]);
@@ -363,6 +392,7 @@ fn contexts_of_type_kafka_work_with_apache_kafka() {
     ]);
     done(&["topic", "add-partitions", "orders", "--total", "3", "--yes"]);
     assert!(done(&["topic", "describe", "orders"]).contains("retention.ms=16m40s"));
+
     done(&["partition", "list"]);
     done(&["partition", "reassignments"]);
     done(&["leaders", "show"]);

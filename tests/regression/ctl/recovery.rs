@@ -146,7 +146,8 @@ fn a_lagging_survivor_loses_only_what_it_lacks_and_refuses_a_node_that_it_never_
         four.cluster.node_mut(id).kill().unwrap();
     }
 
-    let (dumped, plan) = (dump(&four, 3, 0), four.dir.path().join("plan"));
+    let dumped = dump(&four, 3, 0);
+    let plan = four.dir.path().join("plan");
     let planned = recover(&four, 3, "plan", &plan);
     let applied = apply(&four, 3, &plan, "1,2");
     assert_eq!(applied.code, 0, "{applied:?}");
@@ -324,7 +325,9 @@ fn kill_under_load(
     meanwhile: fn(&Three) -> Result<(), TimedOut>,
 ) -> Acknowledged {
     const RECORDS_PER_KILL: usize = 20;
-    let (acknowledged, is_done) = (Mutex::new(Acknowledged::new()), AtomicBool::new(false));
+
+    let acknowledged = Mutex::new(Acknowledged::new());
+    let is_done = AtomicBool::new(false);
     let nodes = addresses(three);
     let write = |partition: usize| {
         let mut number = 0;
@@ -342,6 +345,7 @@ fn kill_under_load(
         });
         written.unwrap();
     };
+
     let await_records = || {
         let count = |partition: usize| {
             let acknowledged = acknowledged.lock().unwrap();
@@ -355,6 +359,7 @@ fn kill_under_load(
             (0..partitions).all(has_grown).then_some(())
         })
     };
+
     thread::scope(|scope| {
         for partition in 0..partitions {
             scope.spawn(move || write(partition));
@@ -412,11 +417,13 @@ fn assert_recovered(
         let end: usize = rest.split(' ').next().unwrap().parse().unwrap();
         let held = read(three, TOPIC, partition);
         assert_eq!(held.len(), end, "{line}: {held:?}");
+
         let report = verify(partition, acknowledged, &held);
         assert!(report.is_clean(), "{name}: {report:?}");
         for ((_, offset), value) in acknowledged.range((partition, 0)..(partition + 1, 0)) {
             assert_eq!(held.get(*offset), Some(value), "{name} at {offset}");
         }
+
         let has_jumped = |node: SocketAddr| {
             let metadata = probe::metadata(node, Some(&[TOPIC])).ok()?;
             (metadata.partition(TOPIC, partition as i32)?.leader_epoch > 1000).then_some(())
@@ -442,6 +449,7 @@ fn verify(partition: usize, acknowledged: &Acknowledged, held: &[String]) -> Ver
     for (offset, text) in (0..).zip(held) {
         verifier.read(partition as u32, offset, value(text));
     }
+
     verifier.report()
 }
 
@@ -566,7 +574,8 @@ fn read_with_kcat(three: &Three, partition: usize) -> Vec<String> {
 }
 
 pub(super) fn create(three: &Three, topic: &str, partitions: usize, replicas: usize) {
-    let (partitions, replicas) = (partitions.to_string(), replicas.to_string());
+    let partitions = partitions.to_string();
+    let replicas = replicas.to_string();
     let sizes = [
         "-p",
         &partitions,

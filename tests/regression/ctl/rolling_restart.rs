@@ -130,6 +130,7 @@ fn roll(three: &mut Three, arguments: &[&str]) -> (Ended, Vec<usize>) {
         .args(["--admin", &ALL.map(|id| three.admin(id)).join(",")])
         .args(["cluster", "rolling-restart", "--yes", "-o", "json"])
         .args(arguments);
+
     let Three { cluster, dir } = three;
     let dir = &*dir;
     let mut restarted = Vec::new();

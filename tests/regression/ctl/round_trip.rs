@@ -51,6 +51,7 @@ fn check_json_lines(shell: &Shell<'_>) {
     ];
     let lines = records.each_ref().map(|record| format!("{record}\n"));
     fs::write(shell.dir.path().join("input"), lines.concat()).unwrap();
+
     let printed = shell.succeed(
         r"for codec in none gzip snappy lz4 zstd; do ctl produce orders --json -z $codec --file input >&2; done
         ctl consume orders -o jsonl | ctl produce copy --json >&2
@@ -61,21 +62,25 @@ fn check_json_lines(shell: &Shell<'_>) {
         ctl consume copy -o jsonl",
     );
     assert_eq!(printed.lines().count(), 15);
+
     for (line, expected) in printed.lines().zip(records.iter().cycle()) {
         let record: Value = serde_json::from_str(line).unwrap();
         for (name, field) in expected.as_object().unwrap() {
             assert_eq!(&record[name], field, "{line}");
         }
     }
+
     let expected = b"1000 2 \xff\0 3 \xc3\x28\x1b\n2000 4 gone -1 \n3000 -1  8 0xff\x1b[2J\n";
     for file in ["orders.kcat", "copy.kcat"] {
         let read = fs::read(shell.dir.path().join(file)).unwrap();
         assert_eq!(read, expected.repeat(5), "{file}");
     }
+
     assert_eq!(
         shell.succeed("ctl consume copy --last 1"),
         "0xff\\u001b[2J\n"
     );
+
     // Only the record that is produced now is younger than a day.
     let recent = "echo now | ctl produce copy -p 1 >&2; ctl consume copy --from 1d";
     assert_eq!(shell.succeed(recent), "now\n");

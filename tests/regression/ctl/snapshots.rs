@@ -169,6 +169,7 @@ fn restore_wiped_node(three: &mut Three, copy: &str) {
     let used = three.restore(2, copy, &peers, &["--yes", "-o", "json"]);
     assert_eq!(used.error_code(), (11, "BLOCKED".to_owned()));
     assert!(used.stdout.contains("IN_USE"), "{used:?}");
+
     three.wipe(2);
     // Changes made meanwhile are not in the snapshot.
     assert_eq!(
@@ -177,11 +178,13 @@ fn restore_wiped_node(three: &mut Three, copy: &str) {
             .code,
         0
     );
+
     let partial = three.run_on(&[1, 3], &["snapshot", "list"]);
     assert!(
         partial.code == 0 && partial.stdout.contains("UNREACHABLE"),
         "{partial:?}"
     );
+
     let planned = three
         .restore(2, copy, &peers, &["--dry-run", "-o", "json"])
         .data();
@@ -189,10 +192,12 @@ fn restore_wiped_node(three: &mut Three, copy: &str) {
         planned["changes"].to_string().contains("new incarnation"),
         "{planned}"
     );
+
     let restored = three
         .restore(2, copy, &peers, &["--yes", "-o", "json"])
         .data();
     assert_eq!(restored["groups"], 10);
+
     three
         .cluster
         .node_mut(2)
@@ -201,6 +206,7 @@ fn restore_wiped_node(three: &mut Three, copy: &str) {
     three.await_caught_up();
     assert!(three.log(2).contains("restoring this node from a snapshot"));
     assert_eq!(three.incarnation_of(2), incarnation + 1);
+
     // Make it the leader, so that reads return its data.
     let transfer = [
         "raft", "transfer", "--group", "orders/0", "--to", "2", "--yes",
@@ -215,7 +221,8 @@ fn restore_wiped_node(three: &mut Three, copy: &str) {
 }
 
 fn restore_lost_cluster(three: &mut Three, copy: &str) {
-    let (peers, old) = (three.peers(), three.data(&["status", "-o", "json"]));
+    let peers = three.peers();
+    let old = three.data(&["status", "-o", "json"]);
     ALL.into_iter().for_each(|id| three.wipe(id));
     let flags = ["--new-cluster", "--yes", "-o", "json"];
     let restored = three.restore(1, copy, &peers, &flags).data();
@@ -224,6 +231,7 @@ fn restore_lost_cluster(three: &mut Three, copy: &str) {
             .to_string()
             .contains("all records are lost")
     );
+
     let begin = |three: &mut Three| {
         three.cluster.node_mut(1).spawn().unwrap();
         three.cluster.node_mut(1).await_listening().unwrap();
@@ -242,6 +250,7 @@ fn restore_lost_cluster(three: &mut Three, copy: &str) {
     let new = begin(three);
     assert_eq!(new["cluster_id"], restored["cluster_id"]);
     assert_ne!(new["cluster_id"], old["cluster_id"]);
+
     // From here on its log has everything.
     three.cluster.node_mut(1).kill().unwrap();
     begin(three);
@@ -253,14 +262,17 @@ fn restore_lost_cluster(three: &mut Three, copy: &str) {
             .join("restored.snap")
             .exists()
     );
+
     three.cluster.spawn(&[2, 3]).unwrap();
     three.cluster.await_ready(&ALL).unwrap();
     three.await_caught_up();
     assert_eq!(three.records(), "");
+
     let group = three.data(&["group", "describe", "billing", "-o", "json"]);
     assert_eq!(group["partitions"][0]["committed"], 2, "{group}");
     let next = three.dir.path().join("next");
     fs::write(&next, "four\n").unwrap();
+
     let file = next.display().to_string();
     assert_eq!(three.run(&["produce", "orders", "--file", &file]).code, 0);
     let records: Value = serde_json::from_str(three.records().trim()).expect("one record");

@@ -184,20 +184,24 @@ fn a_promoted_zone_continues_with_what_it_had_and_bars_the_old_majority() {
 
 /// Starts three voters in zone east, and then nodes in the observer zone west, which get everything over the link.
 fn start_with_observers(remote: usize) -> (Three, Link) {
-    let (dir, link) = (test_dir(), Link::default());
+    let dir = test_dir();
+    let link = Link::default();
     let ids = 1..=ALL.len() + remote;
     let listeners = Vec::from_iter(ids.clone().map(|_| Listeners::free().unwrap()));
-    let entries = Vec::from_iter(ids.zip(&listeners).map(
-        |(id, listeners)| match ALL.contains(&id) {
-            true => format!("{id}@{}", listeners.peer),
-            false => format!("{id}@{}", link.lead_to(listeners.peer)),
-        },
-    ));
+    let entries = Vec::from_iter(ids.zip(&listeners).map(|(id, listeners)| {
+        if ALL.contains(&id) {
+            format!("{id}@{}", listeners.peer)
+        } else {
+            format!("{id}@{}", link.lead_to(listeners.peer))
+        }
+    }));
+
     let settings_of = |id: usize| {
         let east = entries[..ALL.len()].join(",");
-        let (zone, peers) = match ALL.contains(&id) {
-            true => ("east", east),
-            false => ("west", format!("{east},{}", entries[id - 1])),
+        let (zone, peers) = if ALL.contains(&id) {
+            ("east", east)
+        } else {
+            ("west", format!("{east},{}", entries[id - 1]))
         };
         let (_, own) = entries[id - 1].split_once('@').unwrap();
         vec![
@@ -219,6 +223,7 @@ fn start_with_observers(remote: usize) -> (Three, Link) {
     for id in ALL.len() + 1..=listeners.len() {
         zones.cluster.node_mut(id).start().unwrap();
     }
+
     (zones, link)
 }
 
@@ -307,7 +312,8 @@ impl Link {
     /// Returns the address of a new proxy, whose listener lasts until the process ends.
     fn lead_to(&self, node: SocketAddr) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (address, is_cut) = (listener.local_addr().unwrap(), self.is_cut.clone());
+        let address = listener.local_addr().unwrap();
+        let is_cut = self.is_cut.clone();
         let connect = move |near: TcpStream| -> io::Result<()> {
             let far = TcpStream::connect(node)?;
             forward(
@@ -319,6 +325,7 @@ impl Link {
             forward(far, near, Duration::ZERO, is_cut.clone());
             Ok(())
         };
+
         thread::spawn(move || {
             listener
                 .incoming()
@@ -340,6 +347,7 @@ fn forward(mut from: TcpStream, mut to: TcpStream, delay: Duration, is_cut: Arc<
             }
         }
     });
+
     thread::spawn(move || {
         _ = to.set_nodelay(true);
         for (arrival, bytes) in in_flight {

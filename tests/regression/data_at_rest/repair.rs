@@ -51,6 +51,7 @@ fn a_replica_with_a_damaged_segment_is_repaired_and_leads_again() {
     await_records(cluster.node(damaged));
     lead_on(&cluster, &dir, damaged);
     assert_eq!(counter(cluster.node(damaged), REPAIRS), 1);
+
     restart_with(cluster.node_mut(damaged), |_| ());
     await_records(cluster.node(damaged));
     let found = counter(cluster.node(damaged), "chronik_wal_damage_found_total");
@@ -147,6 +148,7 @@ fn a_compacted_replica_is_rebuilt() {
     await_healthy(node, &dir);
     assert_eq!(counter(node, "chronik_repair_rebuilds_total"), 1);
     assert_eq!(counter(node, "chronik_repair_fetched_bytes_total"), 0);
+
     lead_on(&cluster, &dir, 2);
     assert_eq!(consume(&cluster.bootstrap()), all_but(&[]));
     cluster.stop().unwrap();
@@ -165,6 +167,7 @@ fn damage_that_the_mover_finds_in_the_metadata_log_is_trimmed() {
     fill(&node, 10);
     await_first_segment_moved(&node);
     assert_eq!(damage_lines(&node).len(), 1);
+
     await_healthy(&node, &dir);
     restart_with(&mut node, |_| ());
     assert_eq!(consume(&node.bootstrap()), all_but(&[]));
@@ -190,16 +193,19 @@ fn with_cold_records(dir: &TestDir, cleanup_policy: &str) -> Cluster {
         create_topic(cluster.node(1), topic, 1, 3);
         cluster.await_preferred_leaders(&ALL, topic).unwrap();
     }
+
     let policy = format!("cleanup.policy={cleanup_policy}");
     let arguments = ["config", "set", "--topic", TOPIC, &policy, "--yes"];
     let set = chronikctl(cluster.node(1), dir, &arguments);
     assert_eq!(set.code, 0, "{set:?}");
+
     let lines = (0..RECORDS).map(|number| {
         let padding = ".".repeat(RECORD_BYTES);
         format!("key-{number}:{}{padding}\n", value(number))
     });
     let input = dir.path().join("records");
     fs::write(&input, lines.collect::<String>()).unwrap();
+
     let mut kcat = Command::new("kcat");
     kcat.args(["-b", &cluster.bootstrap(), "-P", "-t", TOPIC, "-K:"])
         .args([
@@ -209,6 +215,7 @@ fn with_cold_records(dir: &TestDir, cleanup_policy: &str) -> Cluster {
             "batch.num.messages=1",
         ]);
     drive("kcat", kcat.arg("-l").arg(input));
+
     let leader = cluster.await_leader(1, FILLER, 0, &ALL).unwrap();
     fill(cluster.node(leader), 16);
     for id in ALL {

@@ -81,6 +81,7 @@ fn run_drill(runbook: &str, needs: Needs, pages: &[&str], inhibited: &[&str]) {
     for alert in inhibited {
         stack.await_inhibited(alert);
     }
+
     drill.heal();
     stack.await_no_alerts("3s");
     for alert in pages {
@@ -100,6 +101,7 @@ fn create_login(drill: &Drill, dir: &TestDir) -> Login {
         assert_eq!(ended.code, 0, "{line}: {}", ended.stderr);
         token = ended.stdout;
     }
+
     let ca = dir.path().join("certs/ca.crt");
     Login { ca, token }
 }

@@ -50,6 +50,7 @@ fn every_alert_has_a_rule_test_a_runbook_and_a_row_in_the_guide() {
         let row = format!("| [{name}]({runbook}) | {severity} | {after} | {summary} |");
         writeln!(table, "{row}").unwrap();
     }
+
     let is_fresh = read("docs/monitoring.md").contains(&format!("{table}\n"));
     assert!(is_fresh, "docs/monitoring.md needs this table:\n{table}");
 }

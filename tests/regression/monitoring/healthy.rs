@@ -81,6 +81,7 @@ fn start_under_load(dir: &TestDir) -> (Cluster, [Process; 2]) {
         .with("metrics.consumer_lag_interval", "500ms");
     let mut cluster = options.cluster(ALL.len()).unwrap();
     cluster.start().unwrap();
+
     let mut wire = Wire::connect_to(cluster.node(1).kafka_address());
     assert_eq!(try_create(&mut wire, TOPIC, ALL.len()), 0);
     cluster.await_preferred_leaders(&ALL, TOPIC).unwrap();
@@ -96,6 +97,7 @@ fn start_under_load(dir: &TestDir) -> (Cluster, [Process; 2]) {
         };
         launch.spawn().unwrap()
     };
+
     let produce = "--rate 500 --message-size 100 --linger-ms 20 --duration 30m --no-spin";
     let consume = "-X auto.offset.reset=earliest -X auto.commit.interval.ms=500 -f .";
     let clients = [
@@ -128,6 +130,7 @@ fn dashboard_queries() -> Vec<String> {
             queries.push(query.replace("$__rate_interval", "1m"));
         }
     }
+
     assert!(queries.len() > 50, "{queries:?}");
     queries
 }

@@ -97,9 +97,10 @@ impl Stack {
         // Other tests write to the same file system.
         let margin = (20 << 30) / space.f_frsize;
         let usable = space.f_blocks - space.f_bfree + space.f_bavail;
-        let disk = match space.f_bavail < usable / 4 + margin {
-            true => "|ChronikDiskFilling",
-            false => "",
+        let disk = if space.f_bavail < usable / 4 + margin {
+            "|ChronikDiskFilling"
+        } else {
+            ""
         };
         Stack {
             prometheus,
@@ -155,12 +156,14 @@ impl Stack {
                 .cloned()
         };
         self.await_condition(alert, BOUND, |stack| find(stack).is_some());
+
         let event = find(self).unwrap();
         println!("{event}");
         assert_eq!(event["routing_key"], ROUTING_KEY);
         let text = |pointer| event.pointer(pointer).and_then(Value::as_str).unwrap();
         assert!(matches!(text("/payload/severity"), "warning" | "critical"));
         assert!(!text("/payload/source").is_empty());
+
         let summary = text("/payload/summary").strip_prefix("production: ");
         assert!(read(ALERTS).contains(&format!("summary: {}\n", summary.unwrap())));
         assert!(!text("/payload/custom_details/firing").contains("<error"));

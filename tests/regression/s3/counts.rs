@@ -57,16 +57,19 @@ fn the_bytes_of_a_replica_move_do_not_depend_on_the_remote_size() {
     let [small, large] = [500, 8000].map(|records| {
         tiered.produce(records);
         tiered.await_trimmed();
-        let (old, before) = (tiered.leader(), sent_bytes(&tiered));
+        let old = tiered.leader();
+        let before = sent_bytes(&tiered);
         let new = old % 3 + 1;
         reassign_of(&tiered.cluster, TOPIC, old, &[0], &[new]);
         await_settled(&tiered.cluster, old);
         tiered.cluster.await_leader(1, TOPIC, 0, &[new]).unwrap();
-        let (sent, remote) = (sent_bytes(&tiered) - before, tiered.written.len());
+        let sent = sent_bytes(&tiered) - before;
+        let remote = tiered.written.len();
         println!("with {remote} bytes in the bucket, the nodes sent {sent} during a move");
         tiered.consumer(0)();
         sent
     });
+
     // The manifest is longer, and the number of heartbeats varies.
     assert!(small > 0 && large < small + (64 << 10));
     tiered.finish(&[]);
@@ -90,7 +93,8 @@ fn latency_space_and_cpu_are_measured() {
 
     tiered.minio.proxy.state().delay = Duration::from_millis(50);
     let mut wire = Wire::connect_to(tiered.cluster.node(tiered.leader()).kafka_address());
-    let (mut offset, mut latencies) = (0, Vec::new());
+    let mut offset = 0;
+    let mut latencies = Vec::new();
     while offset < tiered.records {
         let began = Instant::now();
         let (error, batches) = fetch(&mut wire, offset);
@@ -114,6 +118,7 @@ fn measure_produce(program: &Path, lines: &[u8], is_tiered: bool) -> (Tiered, f6
         let set = tiered.run_ctl(&format!("config set --topic={TOPIC} {keys} --yes"));
         assert_eq!(set.code, 0, "{set:?}");
     }
+
     let cpu_seconds = |tiered: &Tiered| -> f64 {
         let samples = tiered.nodes().map(|node| node.sample().unwrap());
         samples.map(|sample| sample.cpu_seconds).sum()
@@ -131,7 +136,8 @@ fn measure_produce(program: &Path, lines: &[u8], is_tiered: bool) -> (Tiered, f6
 
 /// An access log with a random trace id in each line.
 fn json_lines(bytes: usize) -> Vec<u8> {
-    let (mut random, mut lines) = (Random(0), Vec::new());
+    let mut random = Random(0);
+    let mut lines = Vec::new();
     let mut time_ms = 1_790_000_000_000_u64;
     while lines.len() < bytes {
         let mut below = |limit: u64| random.draw() % limit;
@@ -150,6 +156,7 @@ fn json_lines(bytes: usize) -> Vec<u8> {
         });
         writeln!(lines, "{line}").unwrap();
     }
+
     lines
 }
 
@@ -158,7 +165,8 @@ fn next_offset(mut batches: &[u8]) -> Option<i64> {
     let mut next = None;
     while !batches.is_empty() {
         let int = |at: usize| i32::from_be_bytes(batches[at..at + 4].try_into().unwrap());
-        let (len, last_delta) = (int(8), int(23));
+        let len = int(8);
+        let last_delta = int(23);
         let base = i64::from_be_bytes(batches[..8].try_into().unwrap());
         next = Some(base + i64::from(last_delta) + 1);
         batches = &batches[12 + len as usize..];

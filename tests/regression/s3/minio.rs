@@ -25,10 +25,13 @@ pub(crate) struct Minio {
 
 impl Minio {
     pub(crate) fn start() -> Minio {
-        let (dir, minio) = (test_dir(), toolchain("minio", "minio-server"));
+        let dir = test_dir();
+        let minio = toolchain("minio", "minio-server");
         let address = SocketAddr::from(([127, 0, 0, 1], free_port().unwrap()));
         let text = |text: &OsStr| text.to_str().unwrap().to_owned();
-        let path = (minio.get_envs()).map(|(name, value)| (text(name), text(value.unwrap())));
+        let path = minio
+            .get_envs()
+            .map(|(name, value)| (text(name), text(value.unwrap())));
         let settings = [
             ("MINIO_ROOT_USER", USER),
             ("MINIO_ROOT_PASSWORD", SECRET),
@@ -49,6 +52,7 @@ impl Minio {
         let is_ready = || probe::http_ok(address, "/minio/health/cluster");
         wait::until("MinIO", BOUND, is_ready)
             .unwrap_or_else(|late| panic!("{late}: {}", launch.log_tail()));
+
         let minio = Minio {
             proxy: Proxy::start(address),
             address,

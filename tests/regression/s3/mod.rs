@@ -42,7 +42,8 @@ struct Random(u64);
 
 impl Tiered {
     fn start(program: &Path, nodes: usize, replicas: i16, settings: &[(&str, &str)]) -> Tiered {
-        let (minio, dir) = (Minio::start(), test_dir());
+        let minio = Minio::start();
+        let dir = test_dir();
         let mut cluster = tolerant_options(&dir).cluster(nodes).unwrap();
         let bucket = minio.settings();
         let bucket = bucket.iter().map(|(key, value)| (*key, value.as_str()));
@@ -53,6 +54,7 @@ impl Tiered {
             ("tier.sweep_interval", "2s"),
         ];
         let settings = bucket.chain(intervals).chain(settings.iter().copied());
+
         for id in cluster.ids() {
             let node = cluster.node_mut(id);
             node.set_program(program.to_owned(), &[]);
@@ -60,6 +62,7 @@ impl Tiered {
                 node.set(key, value);
             }
         }
+
         cluster.start().unwrap();
         let configs = [
             ("remote.storage.enable", "true".to_owned()),
@@ -69,7 +72,10 @@ impl Tiered {
         let created =
             chronik_client::create_topic(&mut connection, TOPIC, 1, replicas, &configs, BOUND);
         assert_eq!(created.unwrap(), 0);
-        (cluster.await_preferred_leaders(&cluster.ids(), TOPIC)).unwrap();
+
+        cluster
+            .await_preferred_leaders(&cluster.ids(), TOPIC)
+            .unwrap();
         Tiered {
             cluster,
             minio,
@@ -106,6 +112,7 @@ impl Tiered {
         let written = String::from_utf8_lossy(&self.written);
         let lines = written.split_terminator('\n').enumerate().skip(offset);
         let expected: Vec<String> = lines.map(|(at, line)| format!("{at} {line}")).collect();
+
         move || {
             let read = run_within("kcat", &mut kcat, BOUND).unwrap_or_else(|failed| {
                 let text = failed.to_string();
@@ -150,12 +157,16 @@ impl Tiered {
             objects.count() as u64 == self.sum("chronik_tier_objects")
                 && self.sum("chronik_tier_obsolete_objects") == 0
         });
-        let (listed, named) = (self.minio.list().len(), self.sum("chronik_tier_objects"));
+        let listed = self.minio.list().len();
+        let named = self.sum("chronik_tier_objects");
         println!("the manifest names {named} objects; with its pages the bucket has {listed}");
     }
 
     fn nodes(&self) -> impl Iterator<Item = &Node> {
-        (self.cluster.ids().into_iter()).map(|id| self.cluster.node(id))
+        self.cluster
+            .ids()
+            .into_iter()
+            .map(|id| self.cluster.node(id))
     }
 
     fn sum(&self, series: &str) -> u64 {

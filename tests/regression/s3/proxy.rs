@@ -136,6 +136,7 @@ fn forward(mut client: &TcpStream, server: SocketAddr, state: &Mutex<State>) -> 
         (state.delay, state.choose_fault(kind))
     };
     thread::sleep(delay);
+
     let fault = chosen.map(|(fault, _)| fault);
     let position_in = |len: usize| chosen.map_or(0, |(_, random)| random % len.max(1));
     match fault {
@@ -143,12 +144,14 @@ fn forward(mut client: &TcpStream, server: SocketAddr, state: &Mutex<State>) -> 
         Some(Fault::Stall) => _ = client.read(&mut [0]),
         _ => {}
     }
+
     let mut server = TcpStream::connect(server)?;
     server.set_nodelay(true)?;
     server.write_all(format!("{head}connection: close\r\n\r\n").as_bytes())?;
     if kind == Kind::Put && fault == Some(Fault::CutBody) {
         return server.write_all(&body[..position_in(body.len())]);
     }
+
     server.write_all(&body)?;
     let mut response = Vec::new();
     server.read_to_end(&mut response)?;
@@ -158,6 +161,7 @@ fn forward(mut client: &TcpStream, server: SocketAddr, state: &Mutex<State>) -> 
     if kind == Kind::Download && is_counted {
         state.lock().unwrap().downloaded_bytes += body_len as u64;
     }
+
     let position = body_start + position_in(body_len);
     match fault {
         Some(Fault::FalseFailure) => return respond(client, "400 Bad Request"),
@@ -165,13 +169,15 @@ fn forward(mut client: &TcpStream, server: SocketAddr, state: &Mutex<State>) -> 
         Some(Fault::FlippedBit) if body_len > 0 => response[position] ^= 1 << (position % 8),
         _ => {}
     }
+
     client.write_all(&response)
 }
 
 /// Returns the head without its empty line, and the body.
 fn read_request(client: &TcpStream) -> io::Result<(String, Vec<u8>)> {
     let mut reader = BufReader::new(client);
-    let (mut head, mut len) = (String::new(), 0);
+    let mut head = String::new();
+    let mut len = 0;
     loop {
         let mut line = String::new();
         if reader.read_line(&mut line)? == 0 {

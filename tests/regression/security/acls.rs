@@ -104,7 +104,8 @@ fn a_client_can_do_only_what_its_acls_allow() {
 
 #[test]
 fn acls_are_managed_and_changes_are_audited_without_enforcement() {
-    let (dir, logs) = (test_dir(), test_dir());
+    let dir = test_dir();
+    let logs = test_dir();
     let file = logs.path().join("audit.log");
     let options =
         ChronikOptions::new(server(), dir.path()).with("audit.file", file.to_str().unwrap());

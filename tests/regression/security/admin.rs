@@ -93,6 +93,7 @@ impl Fixture {
                 json!({"principal": principal, "role": role}),
             );
         }
+
         let created = self.as_admin(
             "/v1/security/tokens/create",
             json!({"name": name, "principal": principal}),
@@ -120,10 +121,8 @@ impl Fixture {
         for chunk in requests.chunks(8) {
             let mut calls = JoinSet::new();
             for request in chunk {
-                let (response, name) = (
-                    client.channel().call(request.to_http(client, id)),
-                    format!("{request:?}"),
-                );
+                let response = client.channel().call(request.to_http(client, id));
+                let name = format!("{request:?}");
                 let call = async move {
                     let response = response.await.unwrap();
                     let error = Status::from_header_map(response.headers()).map(AdminError::from);
@@ -134,10 +133,12 @@ impl Fixture {
                 };
                 calls.spawn_on(call, self.runtime.handle());
             }
+
             let statuses = self.runtime.block_on(calls.join_all()).into_iter();
             let statuses = statuses.filter(|(_, status)| !is_expected(*status));
             unexpected.extend(statuses.map(|(name, status)| format!("{status}: {name}")));
         }
+
         unexpected
     }
 
@@ -160,6 +161,7 @@ impl Fixture {
             "/v1/security/reload-certificates",
             json!({"request_id": "last-change"}),
         );
+
         let read = || fs::read_to_string(self.broker.dir().join("audit.log")).ok();
         let is_complete = |text: &String| text.contains("last-change") && text.ends_with('\n');
         let text = wait::until("the last audit line", TIMEOUT, || {
@@ -186,6 +188,7 @@ impl Request {
             (_, None, "SetMode") => r#"{"mode":"off"}"#,
             (_, None, _) => "{}",
         };
+
         let mut grpc = Request::grpc(&format!(
             "/chronik.admin.v1.{}/{}",
             method.service, method.rpc
@@ -193,6 +196,7 @@ impl Request {
         if let Some(number) = field {
             grpc.body = vec![0, 0, 0, 0, 2, number << 3, 1];
         }
+
         let http = Request {
             verb: method.verb,
             body: json.into(),
@@ -311,22 +315,19 @@ fn every_method_is_refused_without_its_role_and_served_with_it() {
     };
     let mut wrong = Vec::new();
     for credentials in [node.security.anonymous(), wrong_login] {
-        let (client, all) = (node.connect(&credentials), requests(false, &|_| true));
+        let client = node.connect(&credentials);
+        let all = requests(false, &|_| true);
         wrong.extend(node.unexpected(&client, "refused", &all, |status| status == 401));
     }
     for (role, token) in roles.into_iter().zip(&tokens) {
-        let (client, above) = (
-            node.connect_with_token(token),
-            requests(false, &|needed| needed > role),
-        );
+        let client = node.connect_with_token(token);
+        let above = requests(false, &|needed| needed > role);
         wrong.extend(node.unexpected(&client, "refused", &above, |status| status == 403));
     }
     assert_eq!(state(), before);
     for (role, token) in roles.into_iter().zip(&tokens) {
-        let (client, exact) = (
-            node.connect_with_token(token),
-            requests(true, &|needed| needed == role),
-        );
+        let client = node.connect_with_token(token);
+        let exact = requests(true, &|needed| needed == role);
         wrong.extend(node.unexpected(&client, "served", &exact, |status| {
             !matches!(status, 401 | 403)
         }));
@@ -453,7 +454,8 @@ fn rights_depend_on_the_request_and_end_with_the_role_or_the_token() {
 
 #[test]
 fn curl_logs_in_with_a_password_or_a_token_and_no_secret_is_logged() {
-    let (provider, forger) = (TestSigner::new("key"), TestSigner::new("key"));
+    let provider = TestSigner::new("key");
+    let forger = TestSigner::new("key");
     let node = Fixture::start(|options, security| {
         let jwks = security.dir().join("jwks.json");
         fs::write(&jwks, provider.jwks()).unwrap();
@@ -471,7 +473,8 @@ fn curl_logs_in_with_a_password_or_a_token_and_no_secret_is_logged() {
     let jwt = |signer: &TestSigner, expires: u64| {
         signer.sign(&json!({"iss": "https://issuer.example", "aud": "chronik", "sub": "jane", "exp": expires}))
     };
-    let (soon, past) = (certificate::now() + 3600, certificate::now() - 3600);
+    let soon = certificate::now() + 3600;
+    let past = certificate::now() - 3600;
     let valid = jwt(&provider, soon);
     let basic = format!("alice:{PASSWORD}");
     for (option, value, expected) in [
@@ -542,7 +545,8 @@ fn curl_logs_in_with_a_password_or_a_token_and_no_secret_is_logged() {
 #[test]
 fn only_recent_tls_and_trusted_certificates_are_accepted() {
     let write_crl = |security: &Security, serials: &[&[u8]]| {
-        let (path, authority) = (security.dir().join("ca.crl"), security.authority().unwrap());
+        let path = security.dir().join("ca.crl");
+        let authority = security.authority().unwrap();
         certificate::write_public(
             &path,
             &authority.create_crl(serials, Validity::days(1)).unwrap(),

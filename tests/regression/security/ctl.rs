@@ -198,6 +198,7 @@ fn check_refusals(home: &Home, admin: &str, kafka: &str) {
     home.succeed(&format!(
         "context add plain --admin {admin} --server {kafka}"
     ));
+
     for line in ["status", "consume greetings"] {
         home.fail(
             &format!("{line} --password-from env:WRONG"),
@@ -207,6 +208,7 @@ fn check_refusals(home: &Home, admin: &str, kafka: &str) {
         home.fail(&format!("{line} --tls-ca certs/ca.crt"), 1, "unknown CA");
         home.fail(&format!("{line} -c plain"), 1, "expects TLS");
     }
+
     let anonymous = format!("-c plain --tls-ca {CERTS}/ca.crt");
     home.fail(&format!("status {anonymous}"), 1, "log in with --sasl-user");
     home.fail(
@@ -225,6 +227,7 @@ fn check_refusals(home: &Home, admin: &str, kafka: &str) {
         2,
         "never holds one",
     );
+
     // A certificate of the right CA, whose principal has no role.
     home.succeed(&format!(
         "cert create-client bob --certs-dir {CERTS} --ca-key {CERTS}/ca.key"
@@ -234,6 +237,7 @@ fn check_refusals(home: &Home, admin: &str, kafka: &str) {
         1,
         "role",
     );
+
     // The current context's credentials do not go to another address.
     let elsewhere = home.data("context show --admin 127.0.0.9:1");
     assert!(elsewhere["sasl_user"].is_null(), "{elsewhere}");
@@ -251,6 +255,7 @@ fn check_prompt(home: &Home, security: &Security, admin: &str) {
     grantpt(&master)
         .and_then(|()| unlockpt(&master))
         .expect("a terminal that opens");
+
     let name = ptsname(&master, Vec::new()).expect("a name");
     let terminal = || {
         let mut options = File::options();
@@ -262,22 +267,27 @@ fn check_prompt(home: &Home, security: &Security, admin: &str) {
             .open(name.to_str().expect("text"))
             .expect("the other end")
     };
+
     let mut command = home.command("topic list -c prompt");
     command
         .stdin(terminal())
         .stderr(terminal())
         .stdout(Stdio::null());
+
     let mut child = command.spawn().expect("chronikctl starts");
     drop(command);
-    let (master, mut shown) = (File::from(master), Vec::new());
+    let master = File::from(master);
+    let mut shown = Vec::new();
     BufReader::new(&master)
         .read_until(b':', &mut shown)
         .expect("a prompt");
     assert_eq!(shown, b"Password for admin:");
+
     writeln!(&master, "{}", security.password().expose()).expect("a terminal takes it");
     let status = wait::until("chronikctl to exit", TIMEOUT, || {
         child.try_wait().expect("a status")
     });
+
     // A terminal that was closed reads as an error.
     _ = (&master).read_to_end(&mut shown);
     assert!(
@@ -285,6 +295,7 @@ fn check_prompt(home: &Home, security: &Security, admin: &str) {
         "{}",
         String::from_utf8_lossy(&shown)
     );
+
     (&home.transcript)
         .write_all(&shown)
         .expect("space on the disk");
@@ -295,6 +306,7 @@ pub(super) fn find_files_with(secrets: &[&str], dir: &Path) -> Vec<PathBuf> {
     grep.args(["-rlF", "-e", &secrets.join("\n")])
         .arg(dir)
         .env("LC_ALL", "C");
+
     let found = grep.output().expect("grep is installed").stdout;
     let mut files: Vec<PathBuf> = String::from_utf8_lossy(&found)
         .lines()
@@ -306,7 +318,8 @@ pub(super) fn find_files_with(secrets: &[&str], dir: &Path) -> Vec<PathBuf> {
 
 /// The flags for these admin addresses and the administrator's password.
 fn password_flags(admin: &str, security: &Security) -> String {
-    let (ca, password) = (security.ca(), security.password_file());
+    let ca = security.ca();
+    let password = security.password_file();
     format!(
         "--admin {admin} --tls-ca {} --sasl-user admin --password-from file:{}",
         ca.display(),
@@ -323,6 +336,7 @@ fn a_node_that_has_refused_its_key_is_not_restarted() {
     let good = fs::read(&key).unwrap();
     fs::write(&key, "damaged").unwrap();
     home.finish(&mut home.command(&format!("cert reload --yes {flags}")));
+
     for line in [
         "node restart-check 1",
         "cluster rolling-restart --exec false --force-unsafe --yes",
@@ -331,6 +345,7 @@ fn a_node_that_has_refused_its_key_is_not_restarted() {
             home.fail(&format!("{line} {flags}"), 11, part);
         }
     }
+
     fs::write(&key, good).unwrap();
     home.succeed(&format!("cert reload --yes {flags}"));
     home.succeed(&format!(
@@ -341,7 +356,8 @@ fn a_node_that_has_refused_its_key_is_not_restarted() {
 
 #[test]
 fn a_node_that_waits_for_its_cluster_says_how_to_log_in_and_reports_no_failover() {
-    let (home, dir) = (Home::new(), test_dir());
+    let home = Home::new();
+    let dir = test_dir();
     let (options, security) = secured_options(&dir);
     let mut cluster = options.cluster(3).unwrap();
     cluster.spawn(&[1]).unwrap();
@@ -386,7 +402,8 @@ fn a_node_that_waits_for_its_cluster_says_how_to_log_in_and_reports_no_failover(
 
 #[test]
 fn a_running_consumer_logs_in_with_a_replaced_token() {
-    let (home, signer) = (Home::new(), TestSigner::new("key"));
+    let home = Home::new();
+    let signer = TestSigner::new("key");
     fs::write(home.path("jwks"), signer.jwks()).unwrap();
     let (broker, security) = secured_broker(|options| {
         options
@@ -395,17 +412,20 @@ fn a_running_consumer_logs_in_with_a_replaced_token() {
             .with("oauth.issuer", "issuer")
             .with("oauth.audience", "chronik")
     });
+
     let issue = |user: &str| {
         let claims = json!({ "iss": "issuer", "aud": "chronik", "sub": user, "exp": certificate::now() + 3600 });
         write_private(&home.path("token"), &signer.sign(&claims).into()).unwrap();
     };
     issue(Security::ADMIN);
     fs::copy(security.ca(), home.path("ca.crt")).unwrap();
+
     let kafka = broker.bootstrap();
     home.succeed(&format!(
         "context add jwt --kafka --server {kafka} --tls-ca ca.crt --token-from file:token"
     ));
     home.check_round_trip();
+
     let mut consume = home.command("consume greetings -f");
     let mut child = consume
         .stdout(Stdio::piped())
@@ -419,12 +439,14 @@ fn a_running_consumer_logs_in_with_a_replaced_token() {
         .unwrap()
         .read_exact(&mut first)
         .unwrap();
+
     // The refusal shows that the new token is in use.
     issue("stranger");
     let exited = wait::until("the consumer to be denied", TIMEOUT, || {
         child.try_wait().unwrap()
     });
     _ = child.kill();
+
     let error = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
     assert!(
         exited.is_ok() && error.contains("chronikctl can-i"),
@@ -499,6 +521,7 @@ fn the_kafka_verbs_work_with_a_secured_apache_kafka() {
     ));
     home.check_round_trip();
     home.succeed("group list --sasl-mechanism SCRAM-SHA-512");
+
     home.fail(
         "topic list --password-from env:WRONG",
         1,

@@ -53,10 +53,12 @@ fn kcat_logs_in_with_scram() {
         }
         kcat
     };
+
     drive(
         "kcat -P",
         kcat().args(["-P", "-t", "allowed", "-l"]).arg(input),
     );
+
     let consume = [
         "-G",
         "readers",
@@ -114,6 +116,7 @@ fn java_and_librdkafka_use_every_mechanism() {
         .unwrap()
         .issue_client("bob", Validity::days(1));
     bob.unwrap().write_keystore(&keystore).unwrap();
+
     let certificate = format!(
         "{},SSL,bob,{}",
         setup.broker.listener("mutual"),
@@ -134,6 +137,7 @@ fn java_and_librdkafka_use_every_mechanism() {
     for version in JAVA_CLIENTS {
         setup.check(Driver::java(version, 0), &cases);
     }
+
     setup.check(Driver::confluent(), &cases);
     setup.broker.finish();
 }
@@ -156,6 +160,7 @@ fn kafka_python_logs_in_with_scram() {
     let mut cases = setup.scram_cases();
     // Its consumer waits for ever for a topic that it may not describe, with Apache Kafka too.
     cases.retain(|(case, _)| !case.ends_with(",hidden"));
+
     let driver = Driver {
         name: "kafka-python",
         command: python("secured_kafka_python.py"),
@@ -254,6 +259,7 @@ impl Setup {
                 0
             );
         }
+
         let mut wire = Wire::connect(&broker);
         for (mechanism, hash) in [(1, Hash::Sha256), (2, Hash::Sha512)] {
             let salted = SaltedPassword::new(hash, &PASSWORD.into(), DEFAULT_ITERATIONS).unwrap();
@@ -267,6 +273,7 @@ impl Setup {
                 AlterUserScramCredentialsRequest::default().with_upsertions(vec![upsertion]);
             assert_eq!(wire.call(0, &request).results[0].error_code, 0);
         }
+
         let mut grants = vec![("User:alice", DESCRIBE, TOPIC, "described")];
         for user in ["User:alice", "User:CN=bob", "User:carol"] {
             grants.extend([
@@ -275,6 +282,7 @@ impl Setup {
                 (user, READ, GROUP, "readers"),
             ]);
         }
+
         acls::replace(&[&broker], &grants).unwrap();
         Self { broker, security }
     }
@@ -310,6 +318,7 @@ impl Setup {
         driver.command.args(cases.iter().map(|(case, _)| case));
         let output = drive(driver.name, &mut driver.command);
         assert_eq!(output.lines().count(), cases.len());
+
         for ((case, expect), line) in cases.iter().zip(output.lines()) {
             let outcome = match expect {
                 Expect::Served => "ok",

@@ -60,6 +60,7 @@ fn kafka_configs_adds_lists_and_removes_users_and_quotas() {
             &tools.security.user("dave", "dave-secret"),
         )
     };
+
     // The entity, the filter that finds it, the setting, and the end of its line in a listing.
     let settings = [
         (
@@ -93,6 +94,7 @@ fn kafka_configs_adds_lists_and_removes_users_and_quotas() {
             "'192.0.2.1' are connection_creation_rate=10.0",
         ),
     ];
+
     let is_listed = |filter: &str, end: &str| {
         let listing = tools.configs(&format!("--describe {filter}"));
         listing.lines().any(|line| line.ends_with(end))
@@ -101,12 +103,14 @@ fn kafka_configs_adds_lists_and_removes_users_and_quotas() {
         tools.configs(&format!("--alter {entity} --add-config {setting}"));
         assert!(is_listed(filter, end), "{setting}");
     }
+
     dave().unwrap();
     for (entity, filter, setting, end) in settings {
         let (key, _) = setting.split_once('=').unwrap();
         tools.configs(&format!("--alter {entity} --delete-config {key}"));
         assert!(!is_listed(filter, end), "{setting}");
     }
+
     assert!(matches!(dave(), Err(ClientError::Authentication(_))));
     tools.broker.finish();
 }
@@ -143,7 +147,8 @@ impl Tools {
 
 /// Returns the values of each resource and entry in a listing, without the principal, sorted.
 fn parse_acls(listing: &str) -> Vec<String> {
-    let (mut resource, mut acls) = (String::new(), Vec::new());
+    let mut resource = String::new();
+    let mut acls = Vec::new();
     for line in listing.lines() {
         let values = line
             .split([',', ')'])
@@ -155,6 +160,7 @@ fn parse_acls(listing: &str) -> Vec<String> {
             acls.push(format!("{resource} {}", values[1..].join(" ")));
         }
     }
+
     acls.sort();
     acls
 }

@@ -127,6 +127,7 @@ fn clients_get_the_addresses_of_the_listener_that_they_asked() {
                 .iter()
                 .any(|partition| partition.error_code == error)
         );
+
         for partition in partitions {
             let expected = if partition.replica_nodes[0].0 == 1 {
                 (0, 1)
@@ -150,7 +151,8 @@ fn a_node_serves_without_the_default_listener() {
     let options = tolerant_options(&dir).with_listener("only", "plaintext");
     let mut cluster = options.with("kafka.enabled", "false").cluster(1).unwrap();
     let node = cluster.node_mut(1);
-    let (default, only) = (node.kafka_address(), node.listener("only"));
+    let default = node.kafka_address();
+    let only = node.listener("only");
     let admin = node.admin_endpoint().unwrap().clone();
     node.set_endpoints(Endpoint::new(only, &Connector::default()), admin);
     node.start().unwrap();
@@ -166,11 +168,9 @@ fn a_node_serves_without_the_default_listener() {
 fn only_a_trusted_client_certificate_connects_and_stays_connected() {
     let dir = test_dir();
     let (options, security) = secured_options(&dir);
-    let (authority, valid, crl) = (
-        security.authority().unwrap(),
-        Validity::days(1),
-        security.dir().join("ca.crl"),
-    );
+    let authority = security.authority().unwrap();
+    let valid = Validity::days(1);
+    let crl = security.dir().join("ca.crl");
     let revoke = |serials: &[&[u8]]| {
         write_public(&crl, &authority.create_crl(serials, valid).unwrap()).unwrap()
     };
@@ -252,11 +252,13 @@ fn a_slow_reader_gets_the_end_of_a_large_response_over_tls() {
     let mut wire = Wire::connect(&broker);
     assert_eq!(try_create(&mut wire, "t", 1), 0);
     assert_eq!(try_produce(&mut wire, "t", 0, &"x".repeat(900_000)), 0);
+
     let in_flight = [(); 2].map(|()| wire.send(4, &fetch("t")));
     wait::until("the first response", TIMEOUT, || {
         (counter(&broker, "chronik_kafka_requests_total{api=\"Fetch\"}") > 0).then_some(())
     })
     .unwrap();
+
     for response in in_flight.map(|in_flight| wire.receive(in_flight)) {
         assert!(
             response.responses[0].partitions[0]
@@ -267,6 +269,7 @@ fn a_slow_reader_gets_the_end_of_a_large_response_over_tls() {
                 > 900_000
         );
     }
+
     broker.finish();
 }
 
@@ -277,6 +280,7 @@ fn the_log_names_a_client_with_the_wrong_protocol() {
     for _ in 0..3 {
         assert!(log_in(broker.listener("open"), &security.anonymous()).is_err());
     }
+
     assert!(!probe::serves_kafka(broker.kafka_address()));
     let has_line = |text| {
         fs::read_to_string(broker.log())
@@ -286,6 +290,7 @@ fn the_log_names_a_client_with_the_wrong_protocol() {
     };
     wait::until("the warning", TIMEOUT, || has_line("does not speak TLS")).unwrap();
     broker.stop().unwrap();
+
     let log = fs::read_to_string(broker.log()).unwrap();
     assert_eq!(
         log.matches("a client began a TLS handshake").count(),

@@ -27,7 +27,8 @@ fn only_the_certificate_of_the_claimed_node_gets_a_response() {
     let learns = |credentials: &Credentials, request: &[u8]| {
         contains(&exchange(port, credentials, request), &cluster_id)
     };
-    let (ca, foreign) = (security.authority().unwrap(), new_authority().0);
+    let ca = security.authority().unwrap();
+    let foreign = new_authority().0;
     let issue = |name: &str, ca: &Authority, cluster: &str, validity: Validity| {
         let issued = ca.issue_node(Some(2), cluster, &["127.0.0.1"], validity);
         save(&security, name, &issued.unwrap())
@@ -82,10 +83,13 @@ fn a_misconfigured_node_is_explained_on_both_sides() {
     let (options, security) = secured_options(&dir);
     let mut cluster = options.cluster(ALL.len()).unwrap();
     cluster.start().unwrap();
-    let (ca, (foreign, foreign_ca)) = (security.authority().unwrap(), new_authority());
+
+    let ca = security.authority().unwrap();
+    let (foreign, foreign_ca) = new_authority();
     let both = dir.path().join("both.crt");
     let bundle = fs::read_to_string(security.ca()).unwrap() + &foreign_ca.cert;
     write_public(&both, &bundle).unwrap();
+
     let [cert, key] = ["peer.crt", "peer.key"].map(|name| dir.path().join(name));
     for (mode, name, issuer, seen_by_1, seen_by_3) in [
         (
@@ -119,6 +123,7 @@ fn a_misconfigured_node_is_explained_on_both_sides() {
                 node.set(setting, path.to_str().unwrap());
             }
         }
+
         node.set("peer.tls", mode);
         node.set("cluster.name", name);
         node.spawn().unwrap();
@@ -128,6 +133,7 @@ fn a_misconfigured_node_is_explained_on_both_sides() {
             await_log(cluster.node(3), text);
         }
     }
+
     let failures = r#"chronik_peer_tls_failures_total{peer="3"}"#;
     assert!(counter(cluster.node(1), failures) >= 3);
 }
@@ -226,7 +232,8 @@ pub(super) fn get(node: &Node, path: &str) -> Option<Value> {
 /// Returns what the port sends until it closes the connection.
 pub(super) fn exchange(port: SocketAddr, credentials: &Credentials, request: &[u8]) -> Vec<u8> {
     let connected = connector(credentials).connect(&port.to_string(), TIMEOUT);
-    let (mut stream, mut response) = (connected.unwrap(), Vec::new());
+    let mut stream = connected.unwrap();
+    let mut response = Vec::new();
     // A refusal ends in an alert or a reset.
     _ = stream.write_all(request).and_then(|()| stream.flush());
     _ = stream.read_to_end(&mut response);
@@ -264,6 +271,7 @@ fn grpc_call(method: &str, message: &[u8]) -> Vec<u8> {
         ]
         .concat()
     };
+
     let path = format!("/chronik.peer.v1.Peer/{method}");
     // HPACK for POST, http, the path and an authority.
     let headers = [
@@ -272,6 +280,7 @@ fn grpc_call(method: &str, message: &[u8]) -> Vec<u8> {
         b"\x01\x01x",
     ];
     let data = [&[0, 0, 0, 0, message.len() as u8][..], message];
+
     [
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
         frame(4, 0, 0, &[]),

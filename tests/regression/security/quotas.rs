@@ -56,6 +56,7 @@ fn quotas_are_validated_stored_and_described() {
         entry(twice, FETCH, Some(1.0)),
     ];
     let request = AlterClientQuotasRequest::default().with_entries(entries);
+
     for (version, validate_only) in [(1, true), (0, false), (1, false)] {
         let response = admin.call(version, &request.clone().with_validate_only(validate_only));
         let errors = Vec::from_iter(response.entries.iter().map(|entry| entry.error_code));
@@ -65,6 +66,7 @@ fn quotas_are_validated_stored_and_described() {
         let stored = describe(&mut admin, &[], false).unwrap();
         assert_eq!(stored.len(), if validate_only { 0 } else { 2 });
     }
+
     let of_user = "user=alice producer_byte_rate=1000";
     let of_both = "user=alice client-id=<default> consumer_byte_rate=2000";
     let mut find = |filter: Entity<'_>, is_strict| describe(&mut admin, filter, is_strict);
@@ -72,6 +74,7 @@ fn quotas_are_validated_stored_and_described() {
     assert_eq!(find(alice, true).unwrap(), [of_user]);
     assert_eq!(find(&[("client-id", None)], false).unwrap(), [of_both]);
     assert_eq!(find(&[("group", None)], false), Err(UNSUPPORTED_VERSION));
+
     let mixed = [("ip", None), ("user", None)];
     assert_eq!(find(&mixed, false), Err(INVALID_REQUEST));
     set_quota(&mut admin, alice, PRODUCE, None);
@@ -88,12 +91,15 @@ fn the_most_specific_quota_mutes_a_producer_until_it_is_removed() {
     set_quota(&mut other, WIRE, PRODUCE, Some(1000.0));
     set_quota(&mut other, &[("user", None)], PRODUCE, Some(1e9));
     assert_eq!(produce(&mut wire, 500_000), 0);
+
     let both = [("user", Some("admin")), WIRE[0]];
     set_quota(&mut other, &both, PRODUCE, Some(1000.0));
+
     // The mute lasts 499 s, and the test would not wait that long for any response.
     assert!(produce(&mut wire, 500_000) > 400_000);
     assert_eq!(produce(&mut other, 500_000), 0);
     assert_eq!(throttled(&broker, PRODUCE), 1);
+
     let unread = wire.send(3, &ApiVersionsRequest::default());
     set_quota(&mut other, &both, PRODUCE, None);
     assert_eq!(wire.receive(unread).throttle_time_ms, 0);
@@ -104,10 +110,12 @@ fn the_most_specific_quota_mutes_a_producer_until_it_is_removed() {
 fn pipelined_requests_without_acks_are_read_at_the_rate_of_the_quota() {
     let (broker, mut admin) = started(&[]);
     set_quota(&mut admin, WIRE, PRODUCE, Some(100_000.0));
-    let (mut wire, started_at) = (Wire::connect(&broker), Instant::now());
+    let mut wire = Wire::connect(&broker);
+    let started_at = Instant::now();
     for _ in 0..3 {
         _ = wire.send(9, &produce_request(50_000).with_acks(0));
     }
+
     wire.call(0, &ApiVersionsRequest::default());
     // One second's worth is the burst.
     assert!(started_at.elapsed() >= Duration::from_millis(490));
@@ -120,6 +128,7 @@ fn a_fetch_is_cut_to_the_quota_and_is_empty_while_that_is_overdrawn() {
     for _ in 0..3 {
         produce(&mut admin, 200_000);
     }
+
     set_quota(&mut admin, WIRE, FETCH, Some(1000.0));
     let partition = FetchPartition::default().with_partition_max_bytes(50 << 20);
     let topic = FetchTopic::default()
@@ -131,6 +140,7 @@ fn a_fetch_is_cut_to_the_quota_and_is_empty_while_that_is_overdrawn() {
     let first = Wire::connect(&broker).call(12, &request);
     let records = first.responses[0].partitions[0].records.as_ref().unwrap();
     assert_eq!(records.len(), batch(&vec![0; 200_000]).len());
+
     let second = Wire::connect(&broker).call(4, &request);
     assert!(second.responses.is_empty());
     for response in [first, second] {
@@ -146,10 +156,12 @@ fn a_fetch_session_outlasts_a_quota() {
     for _ in 0..2 {
         produce(&mut admin, 200_000);
     }
+
     set_quota(&mut admin, WIRE, FETCH, Some(1000.0));
     assert_eq!(with_records(&session.fetch(&[])), [0]);
     assert!(session.fetch(&[(0, 1)]).is_empty());
     set_quota(&mut admin, WIRE, FETCH, None);
+
     let rows = session.fetch(&[]);
     let records = rows[0].records.as_ref().unwrap();
     assert_eq!(records[..8], 1_i64.to_be_bytes(), "the base offset");
@@ -241,6 +253,7 @@ fn librdkafka_sees_no_error_under_a_produce_and_a_fetch_quota() {
     for key in [PRODUCE, FETCH] {
         set_quota(&mut admin, &[("client-id", None)], key, Some(200_000.0));
     }
+
     // Each record is larger than the burst.
     let input = format!("key:{}\n", "x".repeat(250_000)).repeat(3);
     kcat_produce(&broker.bootstrap(), TOPIC, "none", &input);
@@ -292,6 +305,7 @@ fn describe(admin: &mut Wire, filter: Entity<'_>, is_strict: bool) -> Result<Vec
             .with_match_type(name.is_none().into())
             .with_match(name.map(text))
     });
+
     let request = DescribeClientQuotasRequest::default()
         .with_components(components.collect())
         .with_strict(is_strict);
@@ -302,7 +316,10 @@ fn describe(admin: &mut Wire, filter: Entity<'_>, is_strict: bool) -> Result<Vec
             let name = part.entity_name.as_deref().unwrap_or("<default>");
             format!("{}={name}", part.entity_type)
         });
-        let values = (entry.values.iter()).map(|quota| format!("{}={}", quota.key, quota.value));
+        let values = entry
+            .values
+            .iter()
+            .map(|quota| format!("{}={}", quota.key, quota.value));
         Vec::from_iter(parts.chain(values)).join(" ")
     });
     Ok(lines.collect())

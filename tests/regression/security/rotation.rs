@@ -67,7 +67,9 @@ fn certificates_and_the_ca_are_replaced_under_load() {
     reload_all();
     write_private(&security.ca_key(), &next_ca.key).unwrap();
     (1..=3).for_each(|id| reissue(&security, &next, id));
-    (security.issue_client(Security::ADMIN, Validity::days(100))).unwrap();
+    security
+        .issue_client(Security::ADMIN, Validity::days(100))
+        .unwrap();
     reload_all();
     write_public(&security.ca(), &next_ca.cert).unwrap();
     reload_all();
@@ -93,7 +95,9 @@ fn a_plaintext_cluster_is_secured_by_three_rolling_restarts_under_load() {
     let secure = ALL.map(|_| Listeners::free().unwrap().kafka);
 
     for id in ALL {
-        (security.ensure_node(id as u32, "default", &["127.0.0.1"])).unwrap();
+        security
+            .ensure_node(id as u32, "default", &["127.0.0.1"])
+            .unwrap();
         let node = cluster.node_mut(id);
         for (key, value) in security.chronik_settings(id as u32) {
             if key.starts_with("tls.") || key == "security.super_users" {
@@ -192,6 +196,7 @@ fn create_application_user(cluster: &Cluster, security: &Security) -> Credential
         "users/set",
         &json!({ "name": "app", "password": PASSWORD }),
     );
+
     let credentials = security.user("app", PASSWORD);
     for id in ALL {
         let endpoint = Endpoint::new(cluster.node(id).kafka_address(), &connector(&credentials));
@@ -207,8 +212,9 @@ fn await_plaintext_on(cluster: &Cluster, expected: &[&str]) {
         let mut found = Vec::new();
         for node in status["nodes"].as_array()? {
             let ports = node["ports"].as_array().filter(|ports| !ports.is_empty())?;
-            let in_use =
-                (ports.iter()).filter(|port| port["plaintext_connections"].as_u64() > Some(0));
+            let in_use = ports
+                .iter()
+                .filter(|port| port["plaintext_connections"].as_u64() > Some(0));
             found.extend(in_use.filter_map(|port| port["name"].as_str()));
         }
         found.sort_unstable();
@@ -224,7 +230,8 @@ fn post(node: &Node, method: &str, body: &Value) -> Value {
     let request = admin.http_client(TIMEOUT).unwrap().post(url);
     let request = request.header("content-type", "application/json");
     let response = request.body(body.to_string()).send().unwrap();
-    let (status, text) = (response.status(), response.text().unwrap());
+    let status = response.status();
+    let text = response.text().unwrap();
     assert!(status.is_success(), "{method}: {text}");
     serde_json::from_str(&text).unwrap()
 }

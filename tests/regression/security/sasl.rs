@@ -42,10 +42,12 @@ struct Fixture {
 
 impl Fixture {
     fn start(session_max: &str) -> Fixture {
-        let (dir, signer) = (test_dir(), TestSigner::new("key"));
+        let dir = test_dir();
+        let signer = TestSigner::new("key");
         let (options, security) = secured_options(&dir);
         let jwks = security.dir().join("jwks.json");
         fs::write(&jwks, signer.jwks()).unwrap();
+
         let options = options
             .with(
                 "kafka.mechanisms",
@@ -62,6 +64,7 @@ impl Fixture {
             "/v1/security/users/set",
             r#"{"name":"alice","password":"right"}"#,
         );
+
         Fixture {
             broker,
             security,
@@ -150,6 +153,7 @@ fn wrong_credentials_get_their_error_before_the_close() {
         assert!(wrong.contains(mechanism.name()), "{wrong}");
         assert_eq!(fixture.refusal(mechanism, "unknown", "right"), wrong);
     }
+
     for token in [
         token(&TestSigner::new("key"), 600),
         token(&fixture.signer, -1),
@@ -159,6 +163,7 @@ fn wrong_credentials_get_their_error_before_the_close() {
             oauth::ERROR_CHALLENGE
         );
     }
+
     assert_eq!(closed(&fixture.broker, "unauthenticated"), 8);
     fixture.broker.finish();
 }
@@ -261,6 +266,7 @@ fn a_request_after_the_end_of_the_session_closes_the_connection() {
         authenticate(&mut wire, 1, Mechanism::Plain, "alice", "right").session_lifetime_ms,
         1000
     );
+
     wait::until("the close", TIMEOUT, || {
         (!is_served(&mut wire)).then_some(())
     })
@@ -282,6 +288,7 @@ fn the_login_decides_over_the_certificate_until_its_user_is_deleted() {
     let mut alice = Wire::from(log_in(broker.kafka_address(), &with_certificate_of_admin).unwrap());
     let mut admin = Wire::connect(&broker);
     assert_eq!(try_create(&mut alice, "t", 1), TOPIC_AUTHORIZATION_FAILED);
+
     post(&broker, "/v1/security/users/delete", r#"{"name":"alice"}"#);
     // The connection is silent meanwhile.
     wait::until("the close", TIMEOUT, || {
@@ -312,6 +319,7 @@ fn kcat_produces_and_consumes_over_sasl_ssl() {
         probe::create_topic(broker.kafka_endpoint(), "t", 1, 1).unwrap(),
         0
     );
+
     let kcat = |arguments: &[&str]| {
         let mut command = Command::new("kcat");
         for (key, value) in security.admin().kafka_properties() {
@@ -322,6 +330,7 @@ fn kcat_produces_and_consumes_over_sasl_ssl() {
             .args(arguments);
         run_within("kcat", &mut command, TIMEOUT).unwrap()
     };
+
     let file = broker.dir().join("record");
     fs::write(&file, "secured").unwrap();
     kcat(&["-P", file.to_str().unwrap()]);

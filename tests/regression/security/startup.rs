@@ -76,6 +76,7 @@ fn bad_certificates_are_named_before_the_start() {
     let [(ours, ca), (foreign, _)] = [(); 2].map(|()| Authority::create(valid).unwrap());
     ca.write(&path("ca.crt"), &path("ca.key")).unwrap();
     assert_refused(dir.path(), FILES, &["node.crt: the file does not exist"]);
+
     let node = |authority: &Authority, id, host: &str, validity| {
         authority
             .issue_node(Some(id), "default", &[host], validity)
@@ -84,6 +85,7 @@ fn bad_certificates_are_named_before_the_start() {
     let good = node(&ours, 1, "127.0.0.1", valid);
     let mut mismatched = good.clone();
     mismatched.key = ca.key.clone();
+
     for (issued, expected) in [
         (mismatched, "does not match"),
         (node(&foreign, 1, "127.0.0.1", valid), "does not verify"),
@@ -104,6 +106,7 @@ fn bad_certificates_are_named_before_the_start() {
         issued.write(&path("node.crt"), &path("node.key")).unwrap();
         assert_refused(dir.path(), FILES, &[expected]);
     }
+
     good.write(&path("node.crt"), &path("node.key")).unwrap();
     let check = |mode, flags: &str| {
         fs::set_permissions(path("node.key"), Permissions::from_mode(mode)).unwrap();
@@ -114,6 +117,7 @@ fn bad_certificates_are_named_before_the_start() {
         checked.starts_with("the configuration is valid"),
         "{checked}"
     );
+
     let checked = check(0o644, "");
     for warning in [
         "all users can read the secret in node.key",
@@ -126,11 +130,13 @@ fn bad_certificates_are_named_before_the_start() {
 #[test]
 fn missing_permissions_are_named_with_their_fix() {
     let dir = test_dir();
-    let (data, user) = (dir.path().join("data"), dir.path().join("user"));
+    let data = dir.path().join("data");
+    let user = dir.path().join("user");
     fs::create_dir(&data).unwrap();
     fs::write(&user, "admin:hunter2\n").unwrap();
     fs::set_permissions(&data, Permissions::from_mode(0o500)).unwrap();
     fs::set_permissions(&user, Permissions::from_mode(0o200)).unwrap();
+
     for (arguments, code, advice) in [
         ("--node-data-dir data config check", 2, "chown -R"),
         (
@@ -146,9 +152,10 @@ fn missing_permissions_are_named_with_their_fix() {
     ] {
         let mut command = Command::new("setpriv");
         // Permissions must bind root too.
-        command.arg(match rustix::process::geteuid().is_root() {
-            true => "--bounding-set=-dac_override,-dac_read_search",
-            false => "--no-new-privs",
+        command.arg(if rustix::process::geteuid().is_root() {
+            "--bounding-set=-dac_override,-dac_read_search"
+        } else {
+            "--no-new-privs"
         });
         command.arg(server());
         let Err(LocalError::Command { status, output, .. }) =
@@ -156,6 +163,7 @@ fn missing_permissions_are_named_with_their_fix() {
         else {
             panic!("accepted: {arguments}");
         };
+
         assert!(
             status.code() == Some(code) && output.contains(advice),
             "{arguments}: {output}"

@@ -16,15 +16,18 @@ fn check_kafka_logins(node: &Node, security: &Security) {
         probe::create_topic(node.kafka_endpoint(), "t", 1, 1).unwrap(),
         0
     );
+
     let address = node.kafka_address();
     let mut admin = Wire::from(log_in(address, &security.admin()).unwrap());
     let metadata = admin.call(8, &chronik_client::metadata_request(Some(&["t"])));
     assert_eq!(metadata.brokers.len(), 1);
+
     let wrong = log_in(address, &security.user(Security::ADMIN, "wrong"));
     assert!(
         matches!(wrong, Err(ClientError::Authentication(_))),
         "{wrong:?}"
     );
+
     let mut plaintext = log_in(address, &Credentials::default()).unwrap();
     let refused = chronik_client::metadata(&mut plaintext, None, TIMEOUT);
     assert!(matches!(refused, Err(ClientError::Tls(_))), "{refused:?}");
@@ -48,12 +51,14 @@ fn the_clients_log_in_and_explain_refusals() {
             Ok(status.node_id)
         })
     };
+
     let password = security.password().clone();
     assert_eq!(status(security.user(Security::ADMIN, password)), Ok(1));
     assert_eq!(
         status(security.anonymous()).unwrap_err().code,
         Code::Unauthenticated
     );
+
     let plaintext = status(Credentials::default()).unwrap_err();
     assert!(plaintext.message.contains(EXPECTS_TLS), "{plaintext}");
     assert!(probe::http_ok(broker.admin_endpoint().unwrap(), "/metrics").is_some());

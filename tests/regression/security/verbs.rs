@@ -142,10 +142,8 @@ fn check_roles_and_tokens(home: &Home) -> String {
         .command("token create ci --user alice --expires-in 1h --yes")
         .output()
         .unwrap();
-    let (token, notes) = (
-        String::from_utf8(created.stdout).unwrap(),
-        String::from_utf8(created.stderr).unwrap(),
-    );
+    let token = String::from_utf8(created.stdout).unwrap();
+    let notes = String::from_utf8(created.stderr).unwrap();
     assert!(
         created.status.success() && token.lines().count() == 1,
         "{notes}"
@@ -154,23 +152,27 @@ fn check_roles_and_tokens(home: &Home) -> String {
         notes.contains("chronikctl role set User:alice viewer")
             && !notes.contains(token.trim_end())
     );
+
     fs::write(home.path("token"), &token).unwrap();
     let caller = home.data(&format!("whoami {AS_TOKEN}"));
     assert!(
         caller["principal"] == "User:alice" && caller["role"].is_null(),
         "{caller}"
     );
+
     home.succeed("role set User:alice viewer --yes");
     home.succeed(&format!("security status {AS_TOKEN}"));
     home.fail(&format!("user list {AS_TOKEN}"), 1, "admin role");
     home.succeed("role set alice admin --yes");
     assert!(home.succeed("role list").contains("User:alice"));
+
     home.fail(
         &format!("role delete alice --yes {AS_TOKEN}"),
         11,
         "OWN_ACCESS",
     );
     assert!(home.succeed("token list").contains("valid"));
+
     home.fail(
         &format!("token delete {} --yes", token.trim_end()),
         2,

@@ -31,6 +31,7 @@ impl Source {
             .filter(|pair| matches!(pair[0].as_str(), "mod" | "struct" | "enum"))
             .map(|pair| [pair[0].clone(), pair[1].clone()])
             .collect();
+
         Source {
             name: name.to_owned(),
             module: segments.filter(|part| part != "mod").collect(),
@@ -68,6 +69,7 @@ impl Source {
     fn references(&self) -> Vec<Reference> {
         let mut references = Vec::new();
         let mut module = self.module.clone();
+
         // For each open brace, whether it belongs to an inline module.
         let mut braces = Vec::new();
         let mut at = 0;
@@ -88,6 +90,7 @@ impl Source {
                 }
                 continue;
             }
+
             if self.token(at) == "{" {
                 let is_module = at >= 2 && self.token(at - 2) == "mod";
                 module.extend(is_module.then(|| self.token(at - 1).to_owned()));
@@ -95,8 +98,10 @@ impl Source {
             } else if self.token(at) == "}" && braces.pop() == Some(true) {
                 module.pop();
             }
+
             at += 1;
         }
+
         references
     }
 
@@ -111,9 +116,11 @@ impl Source {
             }
             *at += 1;
         }
+
         if self.token(*at) != "{" {
             return vec![(path, String::new())];
         }
+
         let mut paths = Vec::new();
         while matches!(self.token(*at), "{" | ",") {
             *at += 1;
@@ -121,6 +128,7 @@ impl Source {
                 paths.extend(self.read_tree(at, path.clone()));
             }
         }
+
         *at += 1;
         paths
     }
@@ -131,6 +139,7 @@ impl Source {
         if !matches!(first, "crate" | "super" | "self") && !self.declares("mod", first) {
             return None;
         }
+
         let mut resolved = module.to_vec();
         for segment in path {
             match segment.as_str() {
@@ -140,6 +149,7 @@ impl Source {
                 _ => resolved.push(segment.clone()),
             }
         }
+
         Some(resolved)
     }
 
@@ -151,7 +161,8 @@ impl Source {
         let blocks =
             (0..self.tokens.len()).filter(|at| self.token(*at) == "impl" && starts_item(*at));
         let type_of = |at: usize| {
-            let (mut path, mut depth) = (Vec::new(), 0);
+            let mut path = Vec::new();
+            let mut depth = 0;
             for token in &self.tokens[at + 1..] {
                 match token.as_str() {
                     "{" | "where" => break,
@@ -194,6 +205,7 @@ pub(super) fn impl_files(sources: &[Source]) -> BTreeMap<(&str, String), BTreeSe
             let Some((name, parent)) = path.split_last() else {
                 continue;
             };
+
             // The path may be a re-export, so of several types with this name the nearest one is meant.
             let distance = |file: &&Source| {
                 let common = file
@@ -203,9 +215,12 @@ pub(super) fn impl_files(sources: &[Source]) -> BTreeMap<(&str, String), BTreeSe
                     .take_while(|(left, right)| left == right);
                 (parent.len() - common.count(), file.module.len())
             };
-            let defines =
-                |file: &&Source| file.declares("struct", name) || file.declares("enum", name);
-            if let Some(file) = sources.iter().filter(defines).min_by_key(distance) {
+
+            if let Some(file) = sources
+                .iter()
+                .filter(|file| file.declares("struct", name) || file.declares("enum", name))
+                .min_by_key(distance)
+            {
                 files
                     .entry((file.name(), name.clone()))
                     .or_default()
@@ -213,6 +228,7 @@ pub(super) fn impl_files(sources: &[Source]) -> BTreeMap<(&str, String), BTreeSe
             }
         }
     }
+
     files
 }
 
@@ -242,6 +258,7 @@ fn tokenize(mut text: &str) -> Vec<String> {
         tokens.extend((!first.is_whitespace()).then(|| text[..len].to_owned()));
         text = &text[len..];
     }
+
     tokens
 }
 
@@ -253,6 +270,7 @@ fn comment_or_literal_len(text: &str) -> Option<usize> {
         let end = format!("\"{}", &raw[..raw.len() - quoted.len()]);
         return through(text.len() - quoted.strip_prefix('"')?.len(), &end);
     }
+
     let mut characters = text.char_indices();
     match (characters.next()?.1, characters.clone().next()?.1) {
         ('/', '/') => through(2, "\n"),

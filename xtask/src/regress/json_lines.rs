@@ -30,6 +30,7 @@ pub(super) fn append(path: &Path, value: &impl Serialize) -> Result<(), XtaskErr
             .append(true)
             .create(true)
             .open(path)?;
+
         // Runs of different tiers share the history.
         file.lock()?;
         let mut bytes = Vec::new();
@@ -37,6 +38,7 @@ pub(super) fn append(path: &Path, value: &impl Serialize) -> Result<(), XtaskErr
         file.set_len(complete_lines(&bytes).len() as u64)?;
         file.write_all(&line)?;
         file.sync_all()?;
+
         // The file and its directory may both be new.
         let mut dirs = path.ancestors().skip(1).take(2);
         dirs.try_for_each(|dir| File::open(dir)?.sync_all())

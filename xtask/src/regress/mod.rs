@@ -65,6 +65,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
         }
         return Ok(());
     }
+
     let root = workspace_dir().join(".chronik/regress");
     let state = match &options.resume {
         Some(dir) => {
@@ -78,6 +79,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
             State::create(&root.join(&plan.id), plan)?
         }
     };
+
     // Here and not in a step, which has no terminal for the password of sudo.
     setup::install_missing(setup::TO_TEST)?;
     if state.plan().tier == Tier::Nightly && state.plan().only.is_none() {
@@ -86,6 +88,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
         setup::install_missing(setup::TO_PACKAGE)?;
         setup::install_missing(setup::TO_VERIFY)?;
     }
+
     let runner = Runner {
         table: STEPS,
         target_dir: target_dir(),
@@ -100,13 +103,16 @@ pub(crate) fn run(options: &Options) -> Outcome {
 fn create_plan(options: &Options) -> Result<Plan, XtaskError> {
     let tier = options.tier.unwrap_or(Tier::Pr);
     steps::select(STEPS, tier, options.only.as_deref())?;
-    let find = |path: &PathBuf| fs::canonicalize(path).map_err(XtaskError::file("find", path));
     Ok(Plan {
         id: format!("{}-{tier}", timestamp()),
         tier,
         only: options.only.clone(),
         scale: options.scale.unwrap_or(1.0),
-        server: options.server.as_ref().map(find).transpose()?,
+        server: options
+            .server
+            .as_ref()
+            .map(|path| fs::canonicalize(path).map_err(XtaskError::file("find", path)))
+            .transpose()?,
         checkout: describe_checkout()?,
         machine: describe_machine(),
     })
@@ -141,6 +147,7 @@ fn describe_checkout() -> Result<String, XtaskError> {
     if !workspace_dir().join(".git").exists() {
         return Ok("no-commit".to_owned());
     }
+
     let commit = git(&["rev-parse", "--short=10", "HEAD"])?;
     // Editing a document does not prevent resuming.
     let changes = git(&["diff", "HEAD", "--", "*.rs", "*.toml", "*.lock", "*.proto"])?;

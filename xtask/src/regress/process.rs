@@ -84,6 +84,7 @@ impl Group {
         let Some(chronikctl) = programs.iter().find(|program| program.is_file()) else {
             return Ok(());
         };
+
         let nodes = self.list_members().into_iter().filter_map(|pid| {
             let command = read_proc(&format!("{pid}/cmdline"));
             let mut rest = command
@@ -91,12 +92,14 @@ impl Group {
                 .skip_while(|word| *word != "--admin-listen");
             Some((pid, rest.nth(1)?.to_owned()))
         });
+
         let network = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/net")).ok();
         for (pid, address) in nodes.take(BUNDLES_MAX) {
             // `chronik-chaos` gives each node a network namespace.
-            let enter = match network(&pid.to_string()) == network("self") {
-                true => String::new(),
-                false => format!("nsenter --target {pid} --net"),
+            let enter = if network(&pid.to_string()) == network("self") {
+                String::new()
+            } else {
+                format!("nsenter --target {pid} --net")
             };
             let script = format!(
                 r#"{enter} "$CTL" --admin "$ADDRESS" bundle create --to "$OUT/bundle-{pid}.tar.gz""#
@@ -108,6 +111,7 @@ impl Group {
             ];
             Self::spawn(&script, &environment, &out.join("bundles.log"))?.wait(BUNDLE_TIMEOUT)?;
         }
+
         Ok(())
     }
 
@@ -120,7 +124,9 @@ impl Group {
             _ = writeln!(text, "process {pid}: {command}");
             for thread in list_ids(&format!("/proc/{pid}/task")) {
                 let read = |file| read_proc(&format!("{pid}/task/{thread}/{file}"));
-                let (name, wait, stack) = (read("comm"), read("wchan"), read("stack"));
+                let name = read("comm");
+                let wait = read("wchan");
+                let stack = read("stack");
                 _ = writeln!(
                     text,
                     "thread {thread} ({}) waits in {wait}\n{stack}",
@@ -128,6 +134,7 @@ impl Group {
                 );
             }
         }
+
         fs::write(path, text).map_err(XtaskError::file("write", path))?;
         for pid in members.iter().take(DEBUGGED_PROCESSES_MAX) {
             let script = format!("echo; echo stacks of process {pid}:; {debugger} {pid}");

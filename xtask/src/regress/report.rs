@@ -66,6 +66,7 @@ impl Report {
                 earlier: history.list_samples(plan, step.name),
             }
         };
+
         Self {
             run: plan.clone(),
             running,
@@ -79,6 +80,7 @@ impl Report {
 
     pub(super) fn headline(&self) -> String {
         use Verdict::{Failed, Flaky, Inconclusive, NotRun, Passed};
+
         let counts: Vec<String> = [Passed, Failed, Flaky, Inconclusive, NotRun]
             .into_iter()
             .filter(|&verdict| self.count(verdict) > 0)
@@ -111,11 +113,13 @@ impl Report {
             ("report.html", self.render_html()),
         ] {
             // A reader never sees half a file.
-            let (temporary, path) = (dir.join("report.tmp"), dir.join(name));
+            let temporary = dir.join("report.tmp");
+            let path = dir.join(name);
             fs::write(&temporary, text)
                 .and_then(|()| fs::rename(&temporary, &path))
                 .map_err(XtaskError::file("write", &path))?;
         }
+
         Ok(())
     }
 
@@ -160,6 +164,7 @@ impl Report {
                 table.push([row.name.to_owned(), name, value, previous, median]);
             }
         }
+
         table
     }
 
@@ -167,7 +172,8 @@ impl Report {
         let mut text = format!("# {}\n\n{}\n\n", self.headline(), self.describe_run());
         text.push_str("| step | outcome | time | trend |\n|---|---|---|---|\n");
         for row in &self.steps {
-            let (outcome, time) = (row.outcome.name(), format_seconds(row.seconds));
+            let outcome = row.outcome.name();
+            let time = format_seconds(row.seconds);
             _ = writeln!(
                 text,
                 "| {} | {outcome} | {time} | {} |",
@@ -175,12 +181,14 @@ impl Report {
                 row.describe_trend()
             );
         }
+
         if !self.list_figures().is_empty() {
             text.push_str("\n| step | figure | value | previous run | median of earlier runs |\n|---|---|---|---|---|\n");
         }
         for cells in self.list_figures() {
             _ = writeln!(text, "| {} |", cells.join(" | "));
         }
+
         for row in self.problems() {
             let details = row.describe_problem().replace('\n', "\n    ");
             _ = writeln!(
@@ -190,13 +198,16 @@ impl Report {
                 row.outcome.name()
             );
         }
+
         text
     }
 
     /// Only a passed step is green, so flaky and inconclusive steps are failures with their own `type`.
     fn render_junit(&self) -> String {
-        let (tier, tests) = (self.run.tier, self.steps.len());
-        let (failures, skipped) = (self.problems().count(), self.count(Verdict::NotRun));
+        let tier = self.run.tier;
+        let tests = self.steps.len();
+        let failures = self.problems().count();
+        let skipped = self.count(Verdict::NotRun);
         let mut text = format!(
             "<?xml version='1.0' encoding='UTF-8'?>\n\
              <testsuite name='{tier}' tests='{tests}' failures='{failures}' errors='0' skipped='{skipped}'>\n"
@@ -216,23 +227,29 @@ impl Report {
                 "<testcase classname='{tier}' name='{name}' time='{seconds}'>{body}</testcase>"
             );
         }
+
         text + "</testsuite>\n"
     }
 
     fn render_html(&self) -> String {
-        let (headline, run) = (self.headline(), escape(&self.describe_run()));
+        let headline = self.headline();
+        let run = escape(&self.describe_run());
         let mut text = format!(
             "<!doctype html>\n<html lang='en'><meta charset='utf-8'><title>{headline}</title><style>{STYLE}</style>\n\
              <h1>{headline}</h1><p>{run}</p>\n\
              <table><tr><th>step<th>outcome<th>time<th>recent runs<th>trend<th>output</tr>\n"
         );
         for row in &self.steps {
-            let (name, outcome, time) = (row.name, row.outcome.name(), format_seconds(row.seconds));
-            let (bars, trend) = (row.render_bars(), row.describe_trend());
+            let name = row.name;
+            let outcome = row.outcome.name();
+            let time = format_seconds(row.seconds);
+            let bars = row.render_bars();
+            let trend = row.describe_trend();
             _ = write!(
                 text,
                 "<tr><td>{name}<td class='{outcome}'><b>{outcome}</b><td>{time}<td>{bars}<td>{trend}<td>"
             );
+
             for (Attempt { dir, exit, .. }, label) in row.attempts.iter().zip(["log", "rerun"]) {
                 _ = write!(
                     text,
@@ -242,17 +259,21 @@ impl Report {
                     _ = write!(text, "<a href='{dir}/hang.txt'>stacks</a> ");
                 }
             }
+
             text.push_str("</tr>\n");
         }
+
         text.push_str("</table>\n");
         for row in self.problems() {
-            let (outcome, details) = (row.outcome.name(), escape(&row.describe_problem()));
+            let outcome = row.outcome.name();
+            let details = escape(&row.describe_problem());
             _ = writeln!(
                 text,
                 "<h2 class='{outcome}'>{}: {outcome}</h2><pre>{details}</pre>",
                 row.name
             );
         }
+
         if !self.list_figures().is_empty() {
             text.push_str("<h2>Figures</h2><table><tr><th>step<th>figure<th>value<th>previous run<th>median of earlier runs</tr>\n");
             for cells in self.list_figures() {
@@ -264,6 +285,7 @@ impl Report {
             }
             text.push_str("</table>\n");
         }
+
         text + "</html>\n"
     }
 }
@@ -293,6 +315,7 @@ impl Row {
             (Some(Verdict::Failed), Verdict::Passed) => notes.push("fixed".to_owned()),
             _ => {}
         }
+
         for outcome in [Verdict::Failed, Verdict::Flaky] {
             if let count @ 1.. = with(outcome).count() {
                 notes.push(format!(
@@ -302,6 +325,7 @@ impl Row {
                 ));
             }
         }
+
         let mut times: Vec<u64> = with(Verdict::Passed).map(|sample| sample.seconds).collect();
         times.sort_unstable();
         if let Some(&median) = times.get(times.len() / 2) {
@@ -321,16 +345,15 @@ impl Row {
             outcome, seconds, ..
         } in samples
         {
-            let (outcome, time, height) = (
-                outcome.name(),
-                format_seconds(seconds),
-                4 + 14 * seconds / longest,
-            );
+            let outcome = outcome.name();
+            let time = format_seconds(seconds);
+            let height = 4 + 14 * seconds / longest;
             _ = write!(
                 text,
                 "<i class='{outcome}' title='{outcome}, {time}' style='height:{height}px'></i>"
             );
         }
+
         text
     }
 
@@ -350,6 +373,7 @@ impl Row {
                 exit.describe()
             );
         }
+
         text.trim_end().to_owned()
     }
 }

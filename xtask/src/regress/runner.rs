@@ -32,13 +32,15 @@ pub(super) struct Runner<'a> {
 impl Runner<'_> {
     /// Fails unless every step passed.
     pub(super) fn run(&self, mut state: State) -> Outcome {
-        let (plan, dir) = (state.plan().clone(), state.dir().to_owned());
+        let plan = state.plan().clone();
+        let dir = state.dir().to_owned();
         let steps = steps::select(self.table, plan.tier, plan.only.as_deref())?;
         let history = History::read(&self.history)?;
         output::line(&format!(
             "After an interruption, continue with: cargo xtask regress --resume {}",
             dir.display()
         ));
+
         for (step, number) in steps.iter().zip(1..) {
             let label = format!("[{number}/{}] {}", steps.len(), step.name);
             while is_due(step, &state) {
@@ -49,6 +51,7 @@ impl Runner<'_> {
             let verdict = Verdict::of(&state.attempts_of(step.name));
             output::line(&format!("{label}: {}", verdict.name()));
         }
+
         let report = Report::new(&state, &steps, &history, None);
         report.write(&dir)?;
         history.append(report.history_entry())?;
@@ -74,7 +77,8 @@ impl Runner<'_> {
         let command = step.command_line(state.plan(), &self.target_dir, &out);
         output::line(&format!("{label}: {command}\n  log: {}", log.display()));
 
-        let (started, limit) = (Instant::now(), step.time_limit(scale));
+        let started = Instant::now();
+        let limit = step.time_limit(scale);
         let mut group = Group::spawn(&command, &[("CARGO_TARGET_DIR", &self.target_dir)], &log)?;
         let exit = loop {
             let remaining = limit.saturating_sub(started.elapsed());
@@ -82,7 +86,8 @@ impl Runner<'_> {
             if exit != Exit::Timeout || remaining <= PROGRESS_INTERVAL {
                 break exit;
             }
-            let (elapsed, limit) = (format_duration(started.elapsed()), format_duration(limit));
+            let elapsed = format_duration(started.elapsed());
+            let limit = format_duration(limit);
             let last_line = read_last_line(&log).unwrap_or_default();
             output::line(&format!(
                 "{label}: {elapsed} of at most {limit}: {last_line}"
@@ -124,6 +129,7 @@ impl Runner<'_> {
         let Some(command) = &self.notify else {
             return Ok(());
         };
+
         let log = dir.join("notify.log");
         let exit = Group::spawn(command, &[("REGRESS_DIR", dir)], &log)?.wait(NOTIFY_TIMEOUT)?;
         if exit != Exit::Code(0) {
@@ -132,6 +138,7 @@ impl Runner<'_> {
                 log.display()
             ));
         }
+
         Ok(())
     }
 }
@@ -167,6 +174,7 @@ fn read_last_line(log: &Path) -> Option<String> {
     file.seek(SeekFrom::Start(start)).ok()?;
     let mut tail = Vec::new();
     file.read_to_end(&mut tail).ok()?;
+
     Some(
         String::from_utf8_lossy(&tail)
             .trim_end()
@@ -179,7 +187,8 @@ fn read_last_line(log: &Path) -> Option<String> {
 /// Returns the end of the log, after the earlier lines that name a failed test, or a failed scenario with its seed.
 fn read_excerpt(log: &Path) -> Result<String, XtaskError> {
     let file = File::open(log).map_err(XtaskError::file("open", log))?;
-    let (mut lines, mut tail) = (Vec::new(), VecDeque::new());
+    let mut lines = Vec::new();
+    let mut tail = VecDeque::new();
     for line in BufReader::new(file).split(b'\n') {
         let line = line.map_err(XtaskError::file("read", log))?;
         tail.push_back(
@@ -188,6 +197,7 @@ fn read_excerpt(log: &Path) -> Result<String, XtaskError> {
                 .take(400)
                 .collect::<String>(),
         );
+
         if tail.len() > EXCERPT_LINES
             && let Some(line) = tail.pop_front()
             && lines.len() < EXCERPT_LINES
@@ -198,6 +208,7 @@ fn read_excerpt(log: &Path) -> Result<String, XtaskError> {
             lines.push(line);
         }
     }
+
     lines.extend(tail);
     Ok(lines.join("\n"))
 }

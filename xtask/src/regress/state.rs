@@ -90,6 +90,7 @@ impl State {
             fs::create_dir(dir)
         };
         create().map_err(XtaskError::file("create", dir))?;
+
         let lock = Lock::acquire(dir)?;
         json_lines::append(&dir.join(FILE), &Record::Plan(plan.clone()))?;
         Ok(Self {
@@ -109,13 +110,16 @@ impl State {
                 dir.display()
             ))
         };
-        let (mut plan, mut attempts) = (None, Vec::new());
+
+        let mut plan = None;
+        let mut attempts = Vec::new();
         for record in json_lines::read(&dir.join(FILE))? {
             match record {
                 Record::Plan(found) => plan = Some(found),
                 Record::Attempt(attempt) => attempts.push(attempt),
             }
         }
+
         let plan = plan.ok_or_else(|| refuse(format!("{FILE} is missing or empty")))?;
         if plan.checkout != checkout {
             return Err(refuse(format!(
@@ -123,11 +127,13 @@ impl State {
                 plan.checkout
             )));
         }
+
         for (path, built) in attempts.iter().flat_map(|attempt| &attempt.binaries) {
             if digest_file(path) != *built {
                 return Err(refuse(format!("{} has changed", path.display())));
             }
         }
+
         Ok(Self {
             dir: dir.to_owned(),
             plan,

@@ -129,6 +129,7 @@ pub(super) fn select(
     let Some(only) = only else {
         return Ok(steps);
     };
+
     let mut wanted = Vec::new();
     for name in only.split(',') {
         let Some(chosen) = steps.iter().find(|step| step.name == name) else {
@@ -139,6 +140,7 @@ pub(super) fn select(
         wanted.push(chosen.name);
         wanted.extend(chosen.needs);
     }
+
     steps.retain(|step| wanted.contains(&step.name));
     Ok(steps)
 }

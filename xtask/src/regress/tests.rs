@@ -116,6 +116,7 @@ fn every_outcome_is_reported_and_a_failure_stops_nothing() {
         read_outcomes(root),
         "failed/2 failed/1 flaky/2 inconclusive/1 not_run/0 passed/1"
     );
+
     wait_for_exit(&read(root, "pid"));
     assert_contains(&read(root, "run/notified"), "SAFETY seed 7");
     let junit = read(root, "run/junit.xml");
@@ -134,6 +135,7 @@ fn a_hung_step_is_diagnosed_and_killed() {
     ];
     run_table(root, "run", &table).unwrap_err();
     assert_eq!(read_outcomes(root), "failed/1 passed/1");
+
     let stacks = read(root, "run/steps/hangs.1/hang.txt");
     assert_contains(&stacks, "waits in");
     wait_for_exit(stacks.rsplit_once("debugged ").unwrap().1);
@@ -153,10 +155,12 @@ fn a_killed_runner_leaves_no_process_and_resumes_to_one_report() {
         ),
         step("third", "true"),
     ];
+
     if let Some(root) = env::var_os(RUNNER_ROOT) {
         // A parent that ignores SIGINT passes that on, so Ctrl-C is tested with SIGTERM; neither has a handler.
         return run_table(Path::new(&root), "run", &table).unwrap();
     }
+
     for signal in [Signal::KILL, Signal::TERM] {
         let root = create_root();
         let root = root.path();
@@ -229,6 +233,7 @@ fn figures_are_shown_next_to_those_of_earlier_runs() {
     ] {
         run_table(root, id, &[step("a", command)]).unwrap();
     }
+
     assert_contains(&read(root, "two/summary.md"), "| a | p99 | 2 | 1.5 | 1.5 |");
 }
 
@@ -261,6 +266,7 @@ fn only_selects_a_step_with_its_builds_and_scale_shortens_it() {
         Vec::from_iter(steps.iter().map(|step| step.name)),
         ["build", "soak"]
     );
+
     let plan = Plan {
         scale: 0.5,
         ..create_test_plan("run")

@@ -75,7 +75,8 @@ impl Measure {
 impl ChartDefinition {
     /// Leaves out the groups without any result; returns nothing if that is all of them.
     pub(super) fn fill(&self, state: &State, results: &Results) -> Option<BarChart> {
-        let (mut groups, mut notes) = (Vec::new(), Vec::new());
+        let mut groups = Vec::new();
+        let mut notes = Vec::new();
         for group in &self.groups {
             let mut bars = Vec::new();
             for target in &group.targets {
@@ -85,13 +86,18 @@ impl ChartDefinition {
                 if let Some(caveat) = rounds.iter().find_map(|result| caveat(result)) {
                     text.push_str(&note_mark(&mut notes, caveat));
                 }
-                let name = target.clone();
-                bars.push(Bar { name, value, text });
+                bars.push(Bar {
+                    name: target.clone(),
+                    value,
+                    text,
+                });
             }
+
             if bars.iter().any(|bar| bar.value.is_finite()) {
                 groups.push((group.label.clone(), bars));
             }
         }
+
         let notes = (1..).zip(notes);
         let chart = BarChart {
             title: self.title.clone(),
@@ -114,6 +120,7 @@ impl ChartDefinition {
             let cores = any.fingerprint.cores;
             text.push_str(&format!(" Brokers and client share {cores} cores."));
         }
+
         text.push_str(&match state.rounds {
             1 => " One round".to_owned(),
             rounds => format!(" Medians of {rounds} rounds"),
@@ -135,6 +142,7 @@ fn caveat(result: &BenchResult) -> Option<String> {
             "Overloaded: a round reached only {achieved} msg/s."
         ));
     }
+
     let failed = result.audit.red().next();
     match failed {
         _ if !result.integrity.violations.is_empty() => {

@@ -147,6 +147,7 @@ impl Suite {
                 }
             }
         }
+
         for text in &arguments.settings {
             let fields = text
                 .split_once(':')
@@ -158,6 +159,7 @@ impl Suite {
                 .settings
                 .insert(key.to_owned(), value.to_owned());
         }
+
         let names: Vec<&str> = self
             .workloads
             .iter()
@@ -170,6 +172,7 @@ impl Suite {
         {
             return Err(unknown("workload", name, &names));
         }
+
         if !arguments.only.is_empty() {
             self.workloads
                 .retain(|workload| workload.warms_up || arguments.only.contains(&workload.name));
@@ -197,6 +200,7 @@ impl Suite {
                 self.name
             ));
         }
+
         for target in &self.targets {
             if target.kind.is_some() == target.bootstrap.is_some() {
                 return usage(format!(
@@ -205,6 +209,7 @@ impl Suite {
                 ));
             }
         }
+
         for workload in &self.workloads {
             // The definition is stored next to the results, for --resume.
             let words = workload.arguments.split_whitespace().map(str::to_owned);
@@ -223,6 +228,7 @@ impl Suite {
                 }
             }
         }
+
         self.check_references()?;
         Ok(self)
     }
@@ -239,6 +245,7 @@ impl Suite {
             compared,
             self.targets.iter().map(|target| &target.name),
         )?;
+
         let selected = self
             .targets
             .iter()
@@ -248,6 +255,7 @@ impl Suite {
             selected,
             self.workloads.iter().map(|workload| &workload.name),
         )?;
+
         let reported = self.reported()?;
         let drawn = groups().map(|group| &group.workload);
         check_known("workload", drawn, reported.iter().map(|(name, _)| name))
@@ -258,6 +266,7 @@ impl Suite {
         if !self.ratios.is_empty() {
             return self.ratios.clone();
         }
+
         let pairs = self.targets.iter().filter_map(|target| {
             let base = self
                 .targets
@@ -294,6 +303,7 @@ impl Workload {
         if self.source == Source::ChronikBench {
             return parts(&load);
         }
+
         let mut options = self
             .arguments
             .split_whitespace()
@@ -309,6 +319,7 @@ impl Workload {
                 KAFKA_TOOLS_OPTIONS.join(", ")
             )));
         }
+
         let part = |(name, mode)| {
             let plan = Plan::of(&LoadArguments {
                 mode,
@@ -319,6 +330,7 @@ impl Workload {
                 plan,
             })
         };
+
         [("produce", Mode::Produce), ("consume", Mode::Consume)]
             .into_iter()
             .map(part)
@@ -326,9 +338,10 @@ impl Workload {
     }
 
     fn load(&self, bootstrap: &str, number: usize) -> Result<LoadArguments, BenchError> {
-        let topic = match self.arguments.contains("--topic ") {
-            true => String::new(),
-            false => format!("--topic suite-{number}"),
+        let topic = if self.arguments.contains("--topic ") {
+            String::new()
+        } else {
+            format!("--topic suite-{number}")
         };
         let text = format!(
             "chronik-bench --bootstrap-servers {bootstrap} {topic} {}",
@@ -396,12 +409,14 @@ mod tests {
                 .unwrap()
                 .with_overrides(&arguments)
         };
+
         let found =
             suite("--server base=/old --server /new --set candidate:a.b=c=d --only produce-100B")
                 .unwrap();
         let [base, candidate] = &found.targets[..] else {
             panic!("{found:?}");
         };
+
         assert_eq!(
             [&base.server, &candidate.server],
             [&Some("/old".into()), &Some("/new".into())]
@@ -414,6 +429,7 @@ mod tests {
             (found.workloads.len(), found.reported().unwrap().len()),
             (2, 1)
         );
+
         for wrong in ["--server other=/old", "--set base:key", "--only other"] {
             assert!(suite(wrong).is_err(), "{wrong}");
         }
@@ -433,6 +449,7 @@ mod tests {
             workload.parts("localhost:1", 0)
         };
         assert_eq!(parts("--messages 1k --partitions 2").unwrap().len(), 2);
+
         for wrong in [
             "",
             "--messages 1k --rate 5",

@@ -48,9 +48,10 @@ pub(super) fn run(
     let stored = || Ok::<_, BenchError>(cluster.end_offsets(&topics)?.values().sum::<i64>() as u64);
     let is_consumer = plan.mode == Mode::Consume;
     let stored_before = stored()?;
-    let requested = match is_consumer {
-        true => stored_before,
-        false => plan.messages.unwrap_or_default(),
+    let requested = if is_consumer {
+        stored_before
+    } else {
+        plan.messages.unwrap_or_default()
     };
     let subjects = Subjects::new(plan, &cluster.brokers()?)?;
     let started = wall_now();
@@ -60,9 +61,10 @@ pub(super) fn run(
     tool.arg("--command-config").arg(credentials.path());
     let cpu_before = CpuTimes::now();
     let (text, hosts) = execute(&mut tool, &subjects, &dir, signals)?;
-    let found = match is_consumer {
-        true => parse_consumer(&text),
-        false => parse_producer(&text),
+    let found = if is_consumer {
+        parse_consumer(&text)
+    } else {
+        parse_producer(&text)
     };
     let found = found
         .filter(|found| found.records > 0)
@@ -92,15 +94,14 @@ pub(super) fn run(
     result.workload.load_loop = "closed".to_owned();
     result.workload.message_bytes_mean = plan.size.mean_bytes();
     result.integrity.level = "counts".to_owned();
-    let (expected, actual) = match is_consumer {
-        true => (requested, found.records),
-        false => {
-            let growth = stored()?.saturating_sub(stored_before);
-            result.errors.failed = requested.saturating_sub(found.records);
-            result.integrity.acked = found.records;
-            result.integrity.offset_growth = Some(growth);
-            (found.records, growth)
-        }
+    let (expected, actual) = if is_consumer {
+        (requested, found.records)
+    } else {
+        let growth = stored()?.saturating_sub(stored_before);
+        result.errors.failed = requested.saturating_sub(found.records);
+        result.integrity.acked = found.records;
+        result.integrity.offset_growth = Some(growth);
+        (found.records, growth)
     };
     if actual < expected {
         result.integrity.violations.push(format!(
@@ -184,16 +185,19 @@ fn execute(
             let _ = child.wait();
             return Err(BenchError::Interrupted);
         }
+
         let at_s = begin.elapsed().as_secs_f64();
         if at_s >= next_sample_s || status.is_some() {
             next_sample_s = at_s + SAMPLE_INTERVAL_S;
             hosts.extend(subjects.sample(at_s, child.id(), true));
         }
+
         match status {
             Some(status) => break status,
             None => thread::sleep(POLL_INTERVAL),
         }
     };
+
     if !status.success() {
         return Err(tool_failed(&format!("failed ({status})"), dir));
     }
@@ -214,6 +218,7 @@ fn set_measurements(result: &mut BenchResult, found: ToolSummary, hosts: &[HostR
     let window_s = found.records as f64 / rate;
     result.time.window_s = window_s;
     result.time.window_end = "messages".to_owned();
+
     let throughput = &mut result.throughput;
     throughput.headline_per_second = rate;
     match found.latency_us {
@@ -232,6 +237,7 @@ fn set_measurements(result: &mut BenchResult, found: ToolSummary, hosts: &[HostR
             throughput.consumed_mb_per_second = megabytes;
         }
     }
+
     // The tool's window excludes the start of its JVM, and the samples do not. Fitting the samples into the window
     // makes a cost per gigabyte the total cost divided by the total bytes.
     let scale = window_s / hosts.last().map_or(window_s, |row| row.at_s);
@@ -240,6 +246,7 @@ fn set_measurements(result: &mut BenchResult, found: ToolSummary, hosts: &[HostR
         ..row.clone()
     });
     result.resources = summary::resources_of(&fitted.collect::<Vec<_>>(), throughput);
+
     let generators = result
         .resources
         .iter_mut()
@@ -256,6 +263,7 @@ fn parse_producer(output: &str) -> Option<ToolSummary> {
     };
     let us = |label: &str| Some(number_before(label)? * 1e3);
     let records = number_before(" records sent")? as u64;
+
     Some(ToolSummary {
         records,
         records_per_second: number_before(" records/sec")?,
@@ -297,6 +305,7 @@ mod tests {
 ";
         let found = parse_producer(output).unwrap();
         assert_eq!((found.records, found.records_per_second), (20_000, 4166.66));
+
         let latency = found.latency_us.unwrap();
         assert_eq!(
             [latency.p50, latency.p99, latency.p999, latency.max],

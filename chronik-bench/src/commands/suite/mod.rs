@@ -77,6 +77,7 @@ pub(crate) fn run(arguments: &SuiteArguments, signals: &Signals) -> Result<Exit,
             ));
         }
     };
+
     let mut session = Session {
         results: Results::read(&dir)?,
         arguments,
@@ -85,9 +86,10 @@ pub(crate) fn run(arguments: &SuiteArguments, signals: &Signals) -> Result<Exit,
         state,
     };
     let exit = session.rounds()?;
-    let failed = match session.state.failures.is_empty() {
-        true => Exit::Pass,
-        false => Exit::CouldNotRun,
+    let failed = if session.state.failures.is_empty() {
+        Exit::Pass
+    } else {
+        Exit::CouldNotRun
     };
     let exit = exit.worst(failed).worst(session.results.exit());
     report::write(&session.dir, &session.state, &session.results)?;
@@ -100,6 +102,7 @@ fn begin(arguments: &SuiteArguments, name: &str) -> Result<(PathBuf, State), Ben
     let folder = format!("{}-{}", utc_compact(started), suite.name);
     let dir = arguments.output.out.join(folder);
     fs::create_dir_all(&dir).map_err(BenchError::file("create the directory", &dir))?;
+
     let state = State {
         started_utc: utc(started),
         commit: checkout_commit().ok(),
@@ -140,12 +143,14 @@ impl Session<'_> {
         if self.has_all(target, round)? {
             return Ok(Exit::Pass);
         }
+
         output::note(&format!(
             "== round {} of {}: {}",
             round + 1,
             self.state.rounds,
             target.name
         ));
+
         let mut running = match self.start(target, round) {
             Err(BenchError::Interrupted) => return Ok(Exit::Interrupted),
             started => started?,
@@ -164,11 +169,13 @@ impl Session<'_> {
                 }
             }
         }
+
         if let Err(failed) = running.stop(target) {
             output::error(&failed);
             let key = Key::new("shutdown", &target.name, round);
             self.failed(&key, output::chain(&failed))?;
         }
+
         running.end(&self.dir.join("logs"))?;
         Ok(exit)
     }
@@ -198,6 +205,7 @@ impl Session<'_> {
         plan.messages = plan
             .messages
             .map(|messages| (messages as f64 * self.state.scale).ceil() as u64);
+
         let output = OutputArguments {
             name: key.to_string(),
             out: self.dir.join(if warms_up { "warm-ups" } else { "" }),
@@ -213,6 +221,7 @@ impl Session<'_> {
                 kafka_tools::run(&plan, &output, &key.target, self.signals)
             }
         };
+
         match outcome {
             Ok(mut done) => {
                 if done.result.is_interrupted() {
@@ -254,15 +263,18 @@ impl Session<'_> {
                 cluster: None,
             });
         };
+
         let root = match &self.arguments.data {
             Some(data) => data.clone(),
             None => self.dir.join("data"),
         };
         let data = root.join(format!("{}-{round}", crate::store::plain(&target.name)));
+
         // Remove data left behind by a killed suite.
         if data.exists() {
             fs::remove_dir_all(&data).map_err(BenchError::file("remove", &data))?;
         }
+
         fs::create_dir_all(&data).map_err(BenchError::file("create the directory", &data))?;
         // Brokers run in another working directory, so their data path must be absolute.
         let data = fs::canonicalize(&data).map_err(BenchError::file("find", &data))?;
@@ -277,6 +289,7 @@ impl Session<'_> {
         let mut cluster = contender.spawn(&server, &data, &target.settings, security.as_ref())?;
         let spawned = Instant::now();
         self.await_ready(&mut cluster)?;
+
         let starts = self.state.startup_s.entry(target.name.clone()).or_default();
         starts.push(spawned.elapsed().as_secs_f64());
         write_json(&self.dir.join(STATE), &self.state)?;
@@ -295,13 +308,13 @@ impl Session<'_> {
     fn await_ready(&self, cluster: &mut Cluster) -> Result<(), BenchError> {
         for id in cluster.ids() {
             let node = cluster.node_mut(id);
-            let (kafka, admin) = (
-                node.kafka_endpoint().clone(),
-                node.admin_endpoint().cloned(),
-            );
+            let kafka = node.kafka_endpoint().clone();
+            let admin = node.admin_endpoint().cloned();
             let is_ready = || {
-                let says_so = |admin| probe::http_ok(admin, "/readyz").is_some();
-                probe::serves_kafka(&kafka) && admin.as_ref().is_none_or(says_so)
+                probe::serves_kafka(&kafka)
+                    && admin
+                        .as_ref()
+                        .is_none_or(|admin| probe::http_ok(admin, "/readyz").is_some())
             };
             let outcome = node.await_condition("ready", || self.signals.is_over() || is_ready());
             if self.signals.is_over() {
@@ -320,9 +333,10 @@ impl RunningTarget {
         };
         // Dirty pages left by a build or an earlier load would stall this load's fsyncs, and cannot be evicted.
         rustix::fs::sync();
-        match workload.cold {
-            true => evict(data).map_err(BenchError::file("evict from the page cache", data)),
-            false => Ok(()),
+        if workload.cold {
+            evict(data).map_err(BenchError::file("evict from the page cache", data))
+        } else {
+            Ok(())
         }
     }
 
@@ -345,6 +359,7 @@ impl RunningTarget {
         let Some((cluster, _)) = &mut self.cluster else {
             return Ok(());
         };
+
         let stopped = match target.kind {
             Some(Kind::Kafka) => Ok(()),
             _ => cluster.stop(),
@@ -352,6 +367,7 @@ impl RunningTarget {
         for id in cluster.ids() {
             cluster.node_mut(id).kill()?;
         }
+
         stopped.map_err(BenchError::from)
     }
 
@@ -360,6 +376,7 @@ impl RunningTarget {
         let Some((cluster, data)) = self.cluster else {
             return Ok(());
         };
+
         fs::create_dir_all(logs).map_err(BenchError::file("create the directory", logs))?;
         let name = data.file_name().unwrap_or_default().to_string_lossy();
         for id in cluster.ids() {
@@ -367,6 +384,7 @@ impl RunningTarget {
             let copy = logs.join(format!("{name}-node-{id}.log"));
             fs::copy(log, copy).map_err(BenchError::file("copy", log))?;
         }
+
         fs::remove_dir_all(&data).map_err(BenchError::file("remove", &data))
     }
 }
@@ -382,6 +400,7 @@ fn add_syncs(
     if after.is_empty() || gigabytes <= 0.0 {
         return Ok(());
     }
+
     for broker in &mut result.resources {
         if let (Some(before), Some(after)) =
             (before.get(&broker.subject), after.get(&broker.subject))
@@ -389,6 +408,7 @@ fn add_syncs(
             broker.syncs_per_gb = Some((after - before) / gigabytes);
         }
     }
+
     done.save()
 }
 

@@ -111,14 +111,17 @@ pub(super) fn write(dir: &Path, state: &State, results: &Results) -> Result<(), 
         &content.sections,
         &content.problems,
     );
+
     for (name, text) in [("report.md", &markdown), ("report.html", &page)] {
         let path = dir.join(name);
         fs::write(&path, text).map_err(BenchError::file("write", &path))?;
     }
+
     for (file, chart) in &content.charts {
         let path = dir.join(file);
         fs::write(&path, chart.render()).map_err(BenchError::file("write", &path))?;
     }
+
     write_json(
         &dir.join("figures.json"),
         &figures(state, results, &reported),
@@ -139,6 +142,7 @@ fn markdown(suite: &Suite, content: &ReportContent<'_>) -> String {
     if !content.overview.is_empty() {
         let _ = writeln!(text, "{}", content.overview.markdown());
     }
+
     for section in &content.sections {
         let _ = writeln!(
             text,
@@ -151,10 +155,13 @@ fn markdown(suite: &Suite, content: &ReportContent<'_>) -> String {
             let _ = writeln!(text, "{}", section.threads.markdown());
         }
     }
-    match content.problems.is_empty() {
-        true => text.push_str("No audit failed and no integrity violation was found.\n"),
-        false => text.push_str("## Invalid or failed runs\n\n"),
+
+    if content.problems.is_empty() {
+        text.push_str("No audit failed and no integrity violation was found.\n");
+    } else {
+        text.push_str("## Invalid or failed runs\n\n");
     }
+
     for problem in &content.problems {
         let _ = writeln!(text, "- {problem}");
     }
@@ -180,15 +187,22 @@ fn lead(state: &State, results: &Results) -> Vec<String> {
             facts.push(format!("librdkafka {}", first.tool.librdkafka));
         }
     }
+
     facts.extend(
         results
             .max_steal()
             .map(|share| format!("CPU steal up to {:.0} %", share * 100.0)),
     );
-    let has_kafka = |target: &Target| target.kind == Some(Kind::Kafka);
-    if state.suite.targets.iter().any(has_kafka) {
+
+    if state
+        .suite
+        .targets
+        .iter()
+        .any(|target| target.kind == Some(Kind::Kafka))
+    {
         facts.push(format!("Apache Kafka {}", kafka::VERSION));
     }
+
     let scale = match state.scale {
         1.0 => String::new(),
         scale => format!(" Windows are scaled by {scale}."),
@@ -201,6 +215,7 @@ fn lead(state: &State, results: &Results) -> Vec<String> {
             state.rounds
         ),
     ];
+
     let starts = state.startup_s.iter();
     let starts: Vec<String> = starts
         .map(|(target, seconds)| format!("{target} {:.2} s", stats::median(seconds)))
@@ -211,6 +226,7 @@ fn lead(state: &State, results: &Results) -> Vec<String> {
             starts.join(", ")
         ));
     }
+
     lead
 }
 
@@ -232,6 +248,7 @@ fn figures(
             figures.insert(name("p99 ms"), Measure::P99.median(&rounds) / 1e3);
         }
     }
+
     figures.retain(|_, value| value.is_finite());
     figures
 }
@@ -256,6 +273,7 @@ fn overview(
             table.row([workload.clone(), who, rate, p99, cpu, relative_cpu, memory]);
         }
     }
+
     table
 }
 
@@ -267,10 +285,12 @@ impl Metric {
                 .filter_map(|result| (self.of)(result))
                 .collect()
         };
-        let (base, values) = (values(base), values(results));
+        let base = values(base);
+        let values = values(results);
         if base.is_empty() || values.is_empty() {
             return "-".to_owned();
         }
+
         let ratio = stats::typical_ratio(&base, &values);
         if !ratio.value.is_finite() {
             return "-".to_owned();
@@ -278,6 +298,7 @@ impl Metric {
         if base.len().min(values.len()) < ROUNDS_FOR_AN_INTERVAL {
             return format!("{:.2}", ratio.value);
         }
+
         let word = match (
             ratio.excludes(1.0),
             (ratio.value > 1.0) == self.is_more_better,
@@ -286,6 +307,7 @@ impl Metric {
             (true, true) => "better",
             (true, false) => "WORSE",
         };
+
         format!(
             "{:.2} [{:.2}, {:.2}] {word}",
             ratio.value, ratio.low, ratio.high
@@ -314,12 +336,14 @@ fn table(state: &State, results: &Results, workload: &str) -> Table {
         "busiest thread",
         "failed",
     ]);
+
     let mut commits = Vec::new();
     for target in &state.suite.targets {
         let results = results.of(workload, &target.name, state.rounds);
         if results.is_empty() {
             continue;
         }
+
         let median = |of: &dyn Fn(&BenchResult) -> Option<f64>| {
             let values: Vec<f64> = results.iter().filter_map(|result| of(result)).collect();
             stats::median(&values)
@@ -329,10 +353,14 @@ fn table(state: &State, results: &Results, workload: &str) -> Table {
                 result.headline_latency().map(|(_, found)| of(found))
             }))
         };
-        let number = |value: f64| match value.is_finite() && value > 0.0 {
-            true => format!("{value:.2}"),
-            false => "-".to_owned(),
+        let number = |value: f64| {
+            if value.is_finite() && value > 0.0 {
+                format!("{value:.2}")
+            } else {
+                "-".to_owned()
+            }
         };
+
         let resident =
             median(&|result| Some(sum(result, |broker| Some(broker.resident_max_bytes)) / 1e6));
         let resident = (resident > 0.0).then_some(resident);
@@ -344,6 +372,7 @@ fn table(state: &State, results: &Results, workload: &str) -> Table {
             commit(|found| found.p50),
             commit(|found| found.p99),
         ));
+
         let failed: u64 = results.iter().map(|result| result.errors.failed).sum();
         table.row([
             target.name.clone(),
@@ -379,6 +408,7 @@ fn table(state: &State, results: &Results, workload: &str) -> Table {
             failed.to_string(),
         ]);
     }
+
     if commits.iter().any(|row| row.0 > 0.0) {
         table.column("commits/s", commits.iter().map(|row| grouped(row.0)));
         table.column("commit p50", commits.iter().map(|row| latency(row.1)));
@@ -425,10 +455,8 @@ mod tests {
 
     #[test]
     fn ratios_are_labelled_better_worse_or_even() {
-        let (slow, fast) = (
-            results([99.0, 100.0, 101.0]),
-            results([198.0, 200.0, 202.0]),
-        );
+        let slow = results([99.0, 100.0, 101.0]);
+        let fast = results([198.0, 200.0, 202.0]);
         let slow: Vec<&BenchResult> = slow.iter().collect();
         let fast: Vec<&BenchResult> = fast.iter().collect();
         let rate = &METRICS[0];

@@ -46,6 +46,7 @@ pub(super) fn run(
             of_search.out.join("find-max.html").display()
         )));
     };
+
     let held = plan.at_rate(maximum * HELD_SHARE);
     let mut done = run_plan(&held, output, Some(software), signals)?;
     if done.result.complete {
@@ -55,6 +56,7 @@ pub(super) fn run(
         judge(&mut done.result, &goal.parse()?, maximum * HELD_SHARE);
         done.save()?;
     }
+
     Ok(done)
 }
 
@@ -65,6 +67,7 @@ fn judge(result: &mut BenchResult, goal: &Slo, rate: f64) {
             entry.light = Light::Amber;
         }
     }
+
     let (mut exit, mut reasons) = result.problems();
     let leaks = result.leaks.iter().filter(|leak| leak.is_over);
     let missed = missed_goals(result, goal, rate).into_iter();
@@ -72,6 +75,7 @@ fn judge(result: &mut BenchResult, goal: &Slo, rate: f64) {
         exit = exit.worst(Exit::Fail);
         reasons.push(reason);
     }
+
     result.verdict.exit = Some(exit);
     result.verdict.code = exit.code();
     result.verdict.reasons = reasons;

@@ -44,6 +44,7 @@ impl Live {
         if !io::stdout().is_terminal() || !io::stdin().is_terminal() {
             return Err(io::Error::other("not running in a terminal"));
         }
+
         let mut terminal = ratatui::try_init()?;
         let (update, updates) = sync_channel(UPDATES_MAX);
         let mut state = State::new(title, expected);
@@ -56,6 +57,7 @@ impl Live {
             }
             ratatui::restore();
         });
+
         Ok(Self {
             update: Some(update),
             screen: Some(screen),

@@ -118,6 +118,7 @@ mod tests {
                 ..Row::default()
             })));
         }
+
         let curve = state.curve(|row| Some(row.acked as f64));
         assert_eq!(curve.len(), SECONDS);
         assert_eq!(curve.last(), Some(&(399.0, 399.0)));

@@ -26,6 +26,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &State) {
     ])
     .areas(frame.area());
     frame.render_widget(Paragraph::new(head_lines(state)), head);
+
     let [left, right] = halves(curves);
     draw_rates(frame, left, state);
     draw_latencies(frame, right, state);
@@ -54,6 +55,7 @@ fn head_lines(state: &State) -> Vec<Line<'static>> {
         None => format!("{second} s"),
     };
     let numbers = state.latest().map_or(String::new(), describe);
+
     vec![
         Line::from(vec![
             Span::styled(state.title.clone(), strong),
@@ -73,6 +75,7 @@ fn describe(row: &Row) -> String {
             row.acked_bytes as f64 / 1e6
         ));
     }
+
     if row.consumed > 0 {
         parts.push(format!("read {} msg/s", grouped(row.consumed as f64)));
     }
@@ -83,6 +86,7 @@ fn describe(row: &Row) -> String {
     if row.failed > 0 {
         parts.push(format!("FAILED {}", grouped(row.failed as f64)));
     }
+
     parts.join("   ")
 }
 
@@ -92,9 +96,10 @@ fn foot_lines(state: &State) -> Vec<Line<'static>> {
         .iter()
         .map(|(name, count)| format!("{name} {}", grouped(*count as f64)))
         .collect();
-    let errors = match errors.is_empty() {
-        true => Line::styled("no errors", soft()),
-        false => Line::styled(errors.join("   "), Style::default().fg(Color::Red)),
+    let errors = if errors.is_empty() {
+        Line::styled("no errors", soft())
+    } else {
+        Line::styled(errors.join("   "), Style::default().fg(Color::Red))
     };
     vec![errors, Line::styled(KEYS, soft())]
 }
@@ -171,6 +176,7 @@ fn draw_chart(
                 .style(Style::default().fg(curve.colour))
                 .data(&curve.points)
         });
+
     let labels =
         [low, f64::midpoint(low, high), high].map(|value| Span::styled(label(value), soft()));
     let seconds = [first, last].map(|second| Span::styled(format!("{second:.0} s"), soft()));
@@ -213,6 +219,7 @@ fn processes(state: &State) -> Table<'static> {
             number(process.written_mb_per_second),
         ])
     });
+
     let widths = [
         Constraint::Min(12),
         Constraint::Length(6),
@@ -288,6 +295,7 @@ mod tests {
                 ..HostRow::default()
             })));
         }
+
         state
     }
 

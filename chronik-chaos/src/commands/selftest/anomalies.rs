@@ -39,6 +39,7 @@ pub(super) fn are_found(run: Option<&Path>) -> Result<bool, CommandError> {
             &BTreeSet::from([*anomaly]),
         );
     }
+
     Ok(is_good)
 }
 
@@ -154,6 +155,7 @@ fn alter_record(events: &mut Vec<Event>, content: Content) -> Option<()> {
     let Content::Value(value) = first.content else {
         return None;
     };
+
     // The rest of the record range is unchanged.
     let rest = Record {
         offset: first.offset + 1,
@@ -161,6 +163,7 @@ fn alter_record(events: &mut Vec<Event>, content: Content) -> Option<()> {
         count: first.count - 1,
         ..*first
     };
+
     *first = Record {
         content,
         count: 1,
@@ -169,6 +172,7 @@ fn alter_record(events: &mut Vec<Event>, content: Content) -> Option<()> {
     if rest.count > 0 {
         records.insert(1, rest);
     }
+
     Some(())
 }
 
@@ -205,6 +209,7 @@ fn panic_line(events: &mut Vec<Event>) -> Option<()> {
 fn generate_history() -> Vec<Event> {
     const BATCHES: u64 = 40;
     const COUNT: u32 = 3;
+
     let partition = Name::from("t/0");
     let mut events = Vec::new();
     let push = |proc: u32, action: Action, events: &mut Vec<Event>| {
@@ -215,6 +220,7 @@ fn generate_history() -> Vec<Event> {
             action,
         });
     };
+
     let value = |batch: u64| Value {
         producer: (batch % 2) as u32 + 1,
         incarnation: 0,
@@ -226,6 +232,7 @@ fn generate_history() -> Vec<Event> {
         leader_epoch: Some(1),
         count: COUNT,
     };
+
     let poll = |op: u64, mode: PollMode, records: Vec<Record>| {
         Action::Poll(Poll {
             op,
@@ -238,11 +245,13 @@ fn generate_history() -> Vec<Event> {
             high_watermarks: Vec::new(),
         })
     };
+
     push(
         9,
         Action::Assign(vec![(partition.clone(), Some(0))]),
         &mut events,
     );
+
     for batch in 0..BATCHES {
         let op = batch + 1;
         let invoke = SendInvoke {
@@ -254,11 +263,13 @@ fn generate_history() -> Vec<Event> {
             acks: -1,
             transaction: None,
         };
+
         push(
             value(batch).producer,
             Action::SendInvoke(invoke),
             &mut events,
         );
+
         let end = SendEnd {
             op,
             outcome: Outcome::Ok,
@@ -269,12 +280,14 @@ fn generate_history() -> Vec<Event> {
             attempts: Vec::new(),
         };
         push(value(batch).producer, Action::SendEnd(end), &mut events);
+
         push(
             9,
             poll(1_000 + batch, PollMode::Assign, vec![record(batch)]),
             &mut events,
         );
     }
+
     push(
         10,
         Action::Assign(vec![(partition.clone(), Some(0))]),
@@ -285,6 +298,7 @@ fn generate_history() -> Vec<Event> {
         poll(2_000, PollMode::Final, (0..BATCHES).map(record).collect()),
         &mut events,
     );
+
     let end = BATCHES * u64::from(COUNT);
     let read = FinalRead {
         partition: partition.clone(),

@@ -32,6 +32,7 @@ pub(super) fn leave_nothing(wanted: &[String], options: &RunOptions) -> Result<b
         output::line(format!("{mark} killed during {fault:<16} {description}"));
         is_good &= found.is_ok();
     }
+
     Ok(is_good)
 }
 
@@ -57,6 +58,7 @@ fn kill_during(
     // The directory of an earlier attempt would be mistaken for this one's.
     let _ = fs::remove_dir_all(&dir);
     fs::create_dir_all(&dir).map_err(CommandError::file("create", &dir))?;
+
     let dir = fs::canonicalize(&dir).map_err(CommandError::file("find", &dir))?;
     let file = dir.join("scenario.toml");
     fs::write(&file, scenario(fault).to_toml()).map_err(CommandError::file("write", &file))?;
@@ -67,6 +69,7 @@ fn kill_during(
             "the fault was never injected: {ended:?}"
         )]));
     };
+
     let footprint = Footprint::of(&run_dir);
     parent_process.kill().map_err(CommandError::Processes)?;
     parent_process.wait().map_err(CommandError::Processes)?;

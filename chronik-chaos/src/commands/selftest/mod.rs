@@ -30,9 +30,11 @@ pub(crate) fn selftest(arguments: &SelftestArguments, options: &RunOptions) -> C
     if let Some(faults) = &arguments.killed {
         is_good &= killed::leave_nothing(faults, options)?;
     }
+
     let Some(wanted) = &arguments.mutants else {
         return Ok(exit_code(is_good));
     };
+
     let cases = chosen(wanted)?;
     let options = RunOptions {
         server: Some(server(options)?),
@@ -47,6 +49,7 @@ pub(crate) fn selftest(arguments: &SelftestArguments, options: &RunOptions) -> C
         rows.push(row);
         write(arguments, &campaign, &rows, &[])?;
     }
+
     let clean = clean_runs(&campaign, &rows, arguments.clean, &options)?;
     is_good &= clean.iter().all(page::Clean::is_good);
     write(arguments, &campaign, &rows, &clean)?;
@@ -76,13 +79,16 @@ fn chosen(wanted: &[String]) -> Result<Vec<&'static MutantCase>, CommandError> {
     if wanted.iter().any(|name| name == "all") {
         return Ok(MUTANT_CASES.iter().collect());
     }
+
     let find = |name: &String| {
-        let is_it = |case: &&MutantCase| case.mutant.to_string() == *name || case.number == name;
-        MUTANT_CASES.iter().find(is_it).ok_or_else(|| {
-            CommandError::Usage(format!(
-                "no scenario targets `{name}`; see `chronik-chaos list --mutants`"
-            ))
-        })
+        MUTANT_CASES
+            .iter()
+            .find(|case| case.mutant.to_string() == *name || case.number == name)
+            .ok_or_else(|| {
+                CommandError::Usage(format!(
+                    "no scenario targets `{name}`; see `chronik-chaos list --mutants`"
+                ))
+            })
     };
     wanted.iter().map(find).collect()
 }
@@ -108,6 +114,7 @@ fn test_mutant(
             }
         }
     }
+
     Ok(page::Row { case, runs })
 }
 
@@ -135,6 +142,7 @@ fn clean_runs(
         output::line(clean.summary());
         all.push(clean);
     }
+
     Ok(all)
 }
 
@@ -155,6 +163,7 @@ fn server(options: &RunOptions) -> Result<PathBuf, CommandError> {
     if let Some(server) = &options.server {
         return Ok(server.clone());
     }
+
     let mut cargo = Command::new("cargo");
     cargo
         .current_dir(workspace_dir())
@@ -186,6 +195,7 @@ mod tests {
                 Scenario::find(scenario).unwrap();
             }
         }
+
         assert_eq!(
             chosen(&["all".to_owned()]).unwrap().len(),
             MUTANT_CASES.len()

@@ -42,6 +42,7 @@ impl Row {
             ),
             None => format!("not detected in {} runs", self.runs.len()),
         };
+
         format!(
             "{mark} {:<4} {:<26} caught by {by}",
             self.case.number, self.case.mutant
@@ -73,8 +74,10 @@ impl Clean {
     }
 
     fn passed(&self) -> usize {
-        let passed = |ended: &&RunResult| ended.verdict.outcome == Outcome::Pass;
-        self.runs.iter().filter(passed).count()
+        self.runs
+            .iter()
+            .filter(|ended| ended.verdict.outcome == Outcome::Pass)
+            .count()
     }
 }
 
@@ -87,9 +90,10 @@ fn findings(verdict: &Verdict) -> String {
     let mut classes: Vec<&str> = errors.map(|violation| violation.anomaly.as_str()).collect();
     classes.sort_unstable();
     classes.dedup();
-    match classes.is_empty() {
-        false => classes.join(", "),
-        true => verdict.liveness_failures.join("; "),
+    if classes.is_empty() {
+        verdict.liveness_failures.join("; ")
+    } else {
+        classes.join(", ")
     }
 }
 
@@ -151,6 +155,7 @@ pub(super) fn page(commit: &str, rows: &[Row], clean: &[Clean]) -> String {
             .max()
             .unwrap_or(0)
     );
+
     for row in rows {
         let (scenario, found) = match row.caught() {
             Some(ended) => (
@@ -169,6 +174,7 @@ pub(super) fn page(commit: &str, rows: &[Row], clean: &[Clean]) -> String {
             row.case.predicted,
         );
     }
+
     if !clean.is_empty() {
         page.push_str("\n## Control runs\n\nThe same build and scenarios without a mutant:\n\n| scenario | passed |\n|---|---|\n");
         for clean in clean {
@@ -181,5 +187,6 @@ pub(super) fn page(commit: &str, rows: &[Row], clean: &[Clean]) -> String {
             );
         }
     }
+
     page + NIGHTLY_STEPS
 }

@@ -65,10 +65,12 @@ mod tests {
                 since,
             })
         };
+
         let long = Duration::from_secs(3600);
         assert!(is_stale(true, long));
         endpoints.insert(node, "10.0.0.2:9292".to_owned());
         assert!(!is_stale(true, long));
+
         // The node went down and may come back on another address; until then the last address is kept.
         assert!(!is_stale(false, Duration::ZERO));
         assert!(is_stale(true, Duration::ZERO));

@@ -82,6 +82,7 @@ fn find_unshared(buckets: &Buckets<'_>, has_records: bool) -> Option<Reason> {
             return Some(warning("BUCKET_NOT_SHARED", message, &[*one, *other]));
         }
     }
+
     None
 }
 

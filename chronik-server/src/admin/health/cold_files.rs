@@ -12,6 +12,7 @@ pub(in crate::admin) fn check_cold_files(catalog: &Catalog) -> Option<Reason> {
     if catalog.cluster_id.is_empty() || catalog.require(Feature::ColdFiles).is_ok() {
         return None;
     }
+
     let topics = catalog.topics.values();
     let compacted: Vec<&str> = topics
         .filter(|topic| !topic.internal && LogConfig::of(topic, 1).compaction.is_some())
@@ -24,6 +25,7 @@ pub(in crate::admin) fn check_cold_files(catalog: &Catalog) -> Option<Reason> {
             format!("compaction of {} is suspended, ", plural(count, "topic")),
         ),
     };
+
     let level = Feature::ColdFiles.level();
     Some(Reason {
         code: code.to_owned(),
@@ -32,7 +34,9 @@ pub(in crate::admin) fn check_cold_files(catalog: &Catalog) -> Option<Reason> {
             "below feature level {level}, {stopped}damage is not repaired, and disk space is freed only in whole WAL segments"
         ),
         hint: "chronikctl upgrade status".to_owned(),
-        items: (compacted.into_iter().take(EXAMPLES))
+        items: compacted
+            .into_iter()
+            .take(EXAMPLES)
             .map(str::to_owned)
             .collect(),
     })

@@ -25,6 +25,7 @@ impl LeaderlessLogs {
                 _ => *logs = None,
             }
         }
+
         LeaderlessLogs(groups)
     }
 
@@ -40,10 +41,12 @@ pub(super) fn mark_lost_majorities(groups: &mut [RaftGroup], reports: &Reports<'
     if groups.iter().all(|group| group.leader.is_some()) {
         return;
     }
+
     let logs = LeaderlessLogs::of(reports);
     let has_metadata_leader = groups
         .iter()
         .any(|group| is_metadata(group) && group.leader.is_some());
+
     // The replicas of a live node that did not report may have a leader.
     let is_report_missing = reports
         .iter()
@@ -52,9 +55,10 @@ pub(super) fn mark_lost_majorities(groups: &mut [RaftGroup], reports: &Reports<'
         let Some(logs) = logs.get(GroupUid(group.group_id)) else {
             continue;
         };
-        let is_recoverable = match is_metadata(group) {
-            true => logs.iter().any(|log| log.last_index > 1),
-            false => has_metadata_leader && !is_report_missing,
+        let is_recoverable = if is_metadata(group) {
+            logs.iter().any(|log| log.last_index > 1)
+        } else {
+            has_metadata_leader && !is_report_missing
         };
         if is_recoverable && !has_majority(logs) {
             group.problems.push("MAJORITY_LOST".to_owned());

@@ -66,6 +66,7 @@ pub(in crate::admin) fn find_other_cluster(
     let clauses = found
         .iter()
         .map(|(node, id)| format!("node {node} has the data of another cluster, {id}"));
+
     Some(Reason {
         code: "OTHER_CLUSTER".to_owned(),
         count: found.len() as u64,

@@ -29,6 +29,7 @@ pub(in crate::admin) fn check_replication(catalog: &Catalog, health: &mut Health
                 .iter()
                 .any(|partition| partition.is_reassigning())
         };
+
         let hint = match single.first() {
             Some(topic) if is_growing(topic) => "chronikctl rebalance status".to_owned(),
             Some(topic) => raise_command(&topic.name),

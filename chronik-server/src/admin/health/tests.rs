@@ -24,6 +24,7 @@ fn report(node: u64, role: &str, term: u64, leader: Option<u64>) -> NodeReport {
         in_sync: true,
         ..Progress::default()
     };
+
     let view = RaftView {
         node_id: node,
         reachable: true,
@@ -37,6 +38,7 @@ fn report(node: u64, role: &str, term: u64, leader: Option<u64>) -> NodeReport {
         },
         ..RaftView::default()
     };
+
     NodeReport {
         bucket: None,
         feature_levels: None,
@@ -70,10 +72,8 @@ fn row(node_id: u64, report: Option<&NodeReport>) -> NodeRow {
 
 #[test]
 fn three_replicas_in_sync_are_healthy() {
-    let (one, two) = (
-        report(1, "leader", 7, Some(1)),
-        report(2, "follower", 7, Some(1)),
-    );
+    let one = report(1, "leader", 7, Some(1));
+    let two = report(2, "follower", 7, Some(1));
     let three = report(3, "follower", 7, Some(1));
     let reports = Reports::from([
         (NodeId(1), Ok(&one)),
@@ -83,6 +83,7 @@ fn three_replicas_in_sync_are_healthy() {
     let groups = assess_groups(&assignments(), &reports, None);
     assert_eq!((groups[0].leader, groups[0].term), (Some(1), Some(7)));
     assert!(groups[0].problems.is_empty());
+
     let rows = [row(1, Some(&one)), row(2, Some(&two)), row(3, Some(&three))];
     assert!(assess_cluster(&HealthRequest::default(), "c", &rows, &groups).healthy);
     let four = HealthRequest {
@@ -109,11 +110,9 @@ fn the_last_election_is_merged_from_the_nodes_that_observed_it() {
         });
         reports
     };
-    let (late, one, other) = (
-        observed(1, 6, 1, "operator"),
-        observed(2, 7, 3, ""),
-        observed(3, 7, 3, "suspected"),
-    );
+    let late = observed(1, 6, 1, "operator");
+    let one = observed(2, 7, 3, "");
+    let other = observed(3, 7, 3, "suspected");
     let reports = Reports::from([
         (NodeId(1), Ok(&late)),
         (NodeId(2), Ok(&one)),
@@ -130,10 +129,8 @@ fn the_last_election_is_merged_from_the_nodes_that_observed_it() {
 
 #[test]
 fn an_unreachable_node_keeps_its_row_and_is_reported() {
-    let (one, two) = (
-        report(1, "leader", 7, Some(1)),
-        report(2, "follower", 7, Some(1)),
-    );
+    let one = report(1, "leader", 7, Some(1));
+    let two = report(2, "follower", 7, Some(1));
     let reports = Reports::from([
         (NodeId(1), Ok(&one)),
         (NodeId(2), Ok(&two)),
@@ -141,6 +138,7 @@ fn an_unreachable_node_keeps_its_row_and_is_reported() {
     ]);
     let groups = assess_groups(&assignments(), &reports, None);
     assert_eq!(groups[0].problems, ["UNDER_REPLICATED"]);
+
     let unreachable = groups[0]
         .views
         .iter()
@@ -151,6 +149,7 @@ fn an_unreachable_node_keeps_its_row_and_is_reported() {
         (false, "unknown")
     );
     assert_eq!((unreachable.term, unreachable.commit), (None, None));
+
     let status = raft_status(groups.clone(), &reports, |_| true);
     assert_eq!(status.nodes[2].leaders, None, "it is unknown");
     let rows = [row(1, Some(&one)), row(2, Some(&two)), row(3, None)];
@@ -178,10 +177,8 @@ fn a_partition_with_an_unreachable_leader_is_leaderless() {
 
 #[test]
 fn two_leaders_are_a_problem_only_in_the_same_term() {
-    let (one, two) = (
-        report(1, "leader", 7, Some(1)),
-        report(2, "leader", 7, Some(2)),
-    );
+    let one = report(1, "leader", 7, Some(1));
+    let two = report(2, "leader", 7, Some(2));
     let three = report(3, "follower", 8, Some(2));
     let reports = Reports::from([
         (NodeId(1), Ok(&one)),
@@ -189,6 +186,7 @@ fn two_leaders_are_a_problem_only_in_the_same_term() {
         (NodeId(3), Ok(&three)),
     ]);
     assert_eq!(problems(&reports), ["TWO_LEADERS"]);
+
     let newer = report(2, "leader", 8, Some(2));
     let reports = Reports::from([
         (NodeId(1), Ok(&one)),
@@ -209,10 +207,9 @@ fn a_full_disk_and_a_lagging_replica_are_reasons() {
         used_percent: 91,
         ..Disk::default()
     });
-    let (two, three) = (
-        report(2, "follower", 7, Some(1)),
-        report(3, "follower", 7, Some(1)),
-    );
+
+    let two = report(2, "follower", 7, Some(1));
+    let three = report(3, "follower", 7, Some(1));
     let reports = Reports::from([
         (NodeId(1), Ok(&one)),
         (NodeId(2), Ok(&two)),
@@ -224,6 +221,7 @@ fn a_full_disk_and_a_lagging_replica_are_reasons() {
             .problems
             .is_empty()
     );
+
     let rows = [row(1, Some(&one)), row(2, Some(&two)), row(3, Some(&three))];
     let health = assess_cluster(&HealthRequest::default(), "c", &rows, &[]);
     assert_eq!(health.reasons[0].code, "DISK_FULL");
@@ -236,9 +234,11 @@ fn a_reassignment_is_not_a_problem_and_hides_none() {
     let reassigning = assignments.get_mut(&GROUP).unwrap();
     reassigning.nodes = [4, 2, 3].map(NodeId).to_vec();
     (reassigning.adding, reassigning.removing) = (vec![NodeId(4)], vec![NodeId(1)]);
+
     let mut one = report(1, "leader", 7, Some(1));
     let others = [2, 3].map(|node| report(node, "follower", 7, Some(1)));
     let learner = report(4, "learner", 7, Some(1));
+
     // Node 4 has been catching up for hours.
     let catching_up = Progress {
         node_id: 4,
@@ -246,6 +246,7 @@ fn a_reassignment_is_not_a_problem_and_hides_none() {
         lag_entries: 1_000_000,
         ..Progress::default()
     };
+
     let view = one.replicas[0].view.as_mut().unwrap();
     view.progress.push(catching_up);
     let problems = |one: &NodeReport, second: Result<(), &'static str>| {
@@ -261,10 +262,12 @@ fn a_reassignment_is_not_a_problem_and_hides_none() {
     };
     assert_eq!(problems(&one, Ok(())), Vec::<String>::new());
     assert_eq!(problems(&one, Err("gone")), ["UNDER_REPLICATED"]);
+
     // The departing replica counts until it is no longer a voter.
     let view = one.replicas[0].view.as_mut().unwrap();
     view.progress[0].in_sync = false;
     assert_eq!(problems(&one, Ok(())), ["UNDER_REPLICATED"]);
+
     let view = one.replicas[0].view.as_mut().unwrap();
     view.voters = vec![2, 3, 4];
     view.progress[3] = Progress {

@@ -26,6 +26,7 @@ pub(in crate::admin) fn check_tiering(nodes: &[NodeRow], health: &mut Health) {
             items: lost.take(EXAMPLES).cloned().collect(),
         });
     }
+
     let failing: Vec<_> = tiered.filter(|(_, it)| it.error.is_some()).collect();
     health.warnings.extend(describe_failures(&failing));
 }
@@ -44,6 +45,7 @@ fn describe_failures(failing: &[(&NodeStatus, &Tiering)]) -> Option<Reason> {
     });
     let outlook = outlook.unwrap_or_default();
     let examples = failing.iter().take(EXAMPLES);
+
     Some(Reason {
         code: "UPLOADS_FAILING".to_owned(),
         count: failing.len() as u64,

@@ -40,6 +40,7 @@ pub(in crate::admin) fn check_zones(view: &View) -> Vec<Reason> {
         hint: hint.to_owned(),
         ..Reason::default()
     });
+
     let mut remote = Vec::from_iter(catalog.nodes.keys().copied());
     remote.retain(|node| catalog.is_in_observer_zone(*node));
     let mut check = |name: &dyn Fn() -> String, voters: &[NodeId], is_missing, is_lagging| {
@@ -54,6 +55,7 @@ pub(in crate::admin) fn check_zones(view: &View) -> Vec<Reason> {
         }
     };
     check(&|| META.to_owned(), &catalog.meta_voters, false, false);
+
     for topic in catalog.topics.values() {
         let wanted = catalog.wanted_observers(topic);
         let wanted: usize = wanted.into_values().map(usize::from).sum();
@@ -64,6 +66,7 @@ pub(in crate::admin) fn check_zones(view: &View) -> Vec<Reason> {
             check(&name, &partition.replicas, is_missing, is_lagging);
         }
     }
+
     let found = reasons.into_iter().filter(|reason| reason.count > 0);
     let describe = |reason: Reason| Reason {
         message: format!(

@@ -69,6 +69,7 @@ impl BackupService {
             let message = format!("FEATURE_DISABLED: a backup needs feature level {}", level.0);
             return Err(AdminError::new(Code::Blocked, message).hint("chronikctl upgrade status"));
         }
+
         let upload = !request.dry_run;
         if upload && !view.catalog.bucket.is_used() {
             self.propose(BucketChange::Use).await?;
@@ -90,6 +91,7 @@ impl BackupService {
                 "deletions in the bucket allowed by an operator"
             );
         }
+
         Ok(DeletionsAllowed {
             catalog_version: self.broker.view().catalog.version,
             dry_run: request.dry_run,
@@ -100,13 +102,15 @@ impl BackupService {
         &self,
         request: NodeBackupRequest,
     ) -> Result<NodeBackupReport, AdminError> {
-        let (view, tier) = (self.broker.view(), self.broker.tier());
+        let view = self.broker.view();
+        let tier = self.broker.tier();
         // A node that has not heard of the first backup yet is asked again.
         if request.upload && view.catalog.bucket.is_used() {
             let groups = user_partitions(&view.catalog).map(|(group, _)| group);
             let requested = tier.request_backup(Some(groups.collect())).await;
             requested.ok_or_else(overloaded)?;
         }
+
         let uploads = tier.uploads(Duration::ZERO).await.ok_or_else(overloaded)?;
         let node_id = self.fanout.local_id().0;
         let describe = |upload: UploadState| PartitionBackup {
@@ -119,6 +123,7 @@ impl BackupService {
             missing_bytes: upload.backlog_bytes,
             error: upload.error,
         };
+
         Ok(NodeBackupReport {
             node: Some(self.describe_snapshots()),
             partitions: uploads.into_iter().map(describe).collect(),
@@ -135,6 +140,7 @@ impl BackupService {
             State::Creating { .. } | State::Complete(_) => None,
         });
         let (failed_snapshot_id, error) = failed.unzip();
+
         NodeBackup {
             node_id: self.fanout.local_id().0,
             snapshot_id: uploads.newest,
@@ -146,7 +152,8 @@ impl BackupService {
     async fn collect(&self, request: NodeBackupRequest) -> Result<BackupStatus, AdminError> {
         let others = self.fanout.broadcast_to(request, REPORT_TIMEOUT, |_| true);
         let (own, others) = tokio::join!(self.report_local(request), others);
-        let (mut reports, mut nodes) = (vec![own?], Vec::new());
+        let mut reports = vec![own?];
+        let mut nodes = Vec::new();
         for (node, response) in others? {
             match response.result {
                 Ok(report) => reports.push(report),
@@ -157,6 +164,7 @@ impl BackupService {
                 }),
             }
         }
+
         // A topic that is missing from the response must not exist.
         let newest = reports.iter().map(|it| it.catalog_version).max();
         let mut views = self.broker.view_changes();
@@ -171,11 +179,13 @@ impl BackupService {
                 "this node may not know all topics: it is behind, or reaches no other node";
             return Err(AdminError::new(Code::NotReady, message).hint("chronikctl status"));
         }
+
         let mut partitions = Vec::new();
         for report in reports {
             nodes.extend(report.node);
             partitions.extend(report.partitions);
         }
+
         nodes.sort_unstable_by_key(|node| node.node_id);
         // Of two nodes that claim to lead, the deposed one is behind, and the later entry of a map wins.
         partitions.sort_by_key(|it| (it.end_offset, it.uploaded_offset));
@@ -189,6 +199,7 @@ impl BackupService {
                 ..PartitionBackup::default()
             },
         };
+
         Ok(BackupStatus {
             cluster_id: catalog.cluster_id.to_string(),
             address: self.bucket.url().join(&catalog.cluster_id).to_string(),

@@ -26,9 +26,10 @@ pub(super) async fn fetch_bounds(
             positions: positions.to_vec(),
         };
         request.group_ids.dedup();
-        let response = match leader == fanout.local_id() {
-            true => Ok(bounds_local(broker, &request).await),
-            false => fanout.forward(leader, request).await,
+        let response = if leader == fanout.local_id() {
+            Ok(bounds_local(broker, &request).await)
+        } else {
+            fanout.forward(leader, request).await
         };
         let Ok(response) = response else {
             return (all, Some(leader));
@@ -36,6 +37,7 @@ pub(super) async fn fetch_bounds(
         all.partitions.extend(response.partitions);
         all.positions.extend(response.positions);
     }
+
     (all, None)
 }
 
@@ -58,6 +60,7 @@ pub(super) async fn bounds_local(broker: &Broker, request: &OffsetBoundsRequest)
             Some((id.0, bounds))
         })
         .collect();
+
     let (behind, unconsumed): (Vec<LogPosition>, Vec<(GroupUid, u64)>) = request
         .positions
         .iter()
@@ -76,6 +79,7 @@ pub(super) async fn bounds_local(broker: &Broker, request: &OffsetBoundsRequest)
             ..position
         })
     });
+
     OffsetBounds {
         positions: positions.collect(),
         partitions: partitions.into_values().collect(),

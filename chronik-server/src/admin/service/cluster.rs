@@ -66,6 +66,7 @@ impl ClusterService {
                 _ = stopping.wait_for(|stopping| *stopping) => return,
                 _ = ticks.tick() => {}
             }
+
             let liveness = match self.broker.view().catalog.nodes.len() {
                 // There are no other nodes to observe.
                 1 => Ok(Vec::new()),
@@ -100,13 +101,15 @@ impl ClusterService {
                 name: listener.name,
             });
             let kafka_listeners: Vec<KafkaListener> = listeners.collect();
+
             NodeRow {
                 node_id: node.0,
                 reachable: report.is_some(),
                 error: response.result.as_ref().err().cloned(),
                 unreachable_ms: unreachable_ms.get(&node.0).copied(),
                 response_time_ms: report.map(|_| response.elapsed.as_millis() as u64),
-                kafka_address: (kafka_listeners.first())
+                kafka_address: kafka_listeners
+                    .first()
                     .map(|listener| listener.address.clone())
                     .unwrap_or_default(),
                 kafka_listeners,
@@ -125,12 +128,14 @@ impl ClusterService {
         health.warnings.extend(health::check_zones(&view));
         health::check_bucket(&reports, catalog, &mut health);
         health::check_tiering(&nodes, &mut health);
+
         let foreign = self.peers.foreign_clusters();
         let only_copy = health::find_only_copy(&cluster_id, &nodes, &foreign);
         if let Some(reason) = only_copy.or_else(|| health::find_other_cluster(&nodes, &foreign)) {
             health.healthy = false;
             health.reasons.insert(0, reason);
         }
+
         let metadata = groups.first();
         let min_isr = self.broker.topics().default_min_insync_replicas();
         Ok(ClusterView {

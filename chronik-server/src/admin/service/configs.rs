@@ -81,6 +81,7 @@ impl ConfigService {
                 Err(_) => unreachable_nodes.push(node.0),
             }
         }
+
         configs.sort_unstable_by_key(|config| config.node_id);
         let mut settings = diff_configs(&configs);
         settings.retain(|setting| request.all || setting.differs);
@@ -102,7 +103,9 @@ impl ConfigService {
         let topic = find_topic(&view.catalog, &request.topic)?;
         let mut changed = Topic::clone(topic);
         let changes = parse_changes(&request)?;
-        let wanted = (changes.iter()).map(|(name, value)| (name.as_str(), value.as_deref()));
+        let wanted = changes
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_deref()));
         let configs = view.catalog.changed_configs(Some(&changed), wanted);
         changed.configs = configs.map_err(catalog_error)?;
         if !request.dry_run && changed.configs != topic.configs {
@@ -162,10 +165,12 @@ fn parse_changes(
     for (name, value) in &request.set {
         topic_config::check(name, value).map_err(|error| invalid(error.to_string()))?;
     }
+
     let is_known = |name: &String| KEYS.iter().any(|row| row.name == name);
     if let Some(name) = request.reset.iter().find(|name| !is_known(name)) {
         return Err(invalid(format!("unknown topic config {name:?}")));
     }
+
     if let Some(name) = request
         .reset
         .iter()
@@ -173,9 +178,11 @@ fn parse_changes(
     {
         return Err(invalid(format!("{name} is both set and reset")));
     }
+
     if request.set.is_empty() && request.reset.is_empty() {
         return Err(invalid("the request contains no changes".to_owned()));
     }
+
     let set = request.set.iter();
     let set = set.map(|(name, value)| (name.clone(), Some(value.clone())));
     let reset = request.reset.iter().map(|name| (name.clone(), None));
@@ -192,10 +199,12 @@ fn diff_configs(configs: &[NodeConfig]) -> Vec<SettingDiff> {
             Some((config.node_id, setting.value.clone()))
         });
         let values: BTreeMap<u64, String> = values.collect();
+
         // A node that only joins may leave out the keys that form a cluster.
         let is_optional = matches!(name, "cluster.peers" | "cluster.expected_nodes");
         let counts = |value: &&String| !is_optional || !value.is_empty();
         let key = definition::find(name);
+
         // Each node may keep a file elsewhere, so it only matters whether there is one.
         let may_be_path = key.is_some_and(|key| key.kind.placeholder.starts_with("PATH"));
         let is_path = |value: &str| may_be_path && !value.is_empty() && !value.contains("://");
@@ -206,6 +215,7 @@ fn diff_configs(configs: &[NodeConfig]) -> Vec<SettingDiff> {
             .collect();
         let is_everywhere = values.len() == configs.len();
         let is_per_node = key.is_some_and(|key| PER_NODE_KEYS.contains(&key.path));
+
         SettingDiff {
             name: name.to_owned(),
             differs: !is_per_node && (distinct.len() > 1 || !is_everywhere),
@@ -277,6 +287,7 @@ mod tests {
             reset: reset.iter().map(ToString::to_string).collect(),
             ..ConfigAlterRequest::default()
         };
+
         assert_eq!(
             parse_changes(&request(&[("retention.ms", "1")], &["cleanup.policy"])).unwrap(),
             [
@@ -284,6 +295,7 @@ mod tests {
                 ("cleanup.policy".to_owned(), None)
             ]
         );
+
         for invalid in [
             request(&[], &[]),
             request(&[("retention.ms", "soon")], &[]),

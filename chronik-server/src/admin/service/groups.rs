@@ -76,6 +76,7 @@ impl GroupService {
             group_protocol: listing.kind.name().to_owned(),
             coordinator: self.fanout.local_id().0,
         });
+
         Ok(GroupList {
             cluster_id: self.broker.view().catalog.cluster_id.to_string(),
             groups: groups.collect(),
@@ -110,6 +111,7 @@ impl GroupService {
         if description.is_none() && topics.is_empty() {
             return Err(unknown_group(name));
         }
+
         let mut group = Group {
             group: name.to_owned(),
             state: GroupState::Dead.name().to_owned(),
@@ -117,6 +119,7 @@ impl GroupService {
             offsets: topics.into_iter().flat_map(committed_offsets).collect(),
             ..Group::default()
         };
+
         if let Some(description) = description {
             add_description(&mut group, description);
         }
@@ -136,6 +139,7 @@ impl GroupService {
                 unreachable_nodes: Vec::new(),
             });
         }
+
         let list = self.list(GroupListRequest {}).await?;
         let describe = |GroupSummary { group, .. }| self.describe(GroupDescribeRequest { group });
         // Limit the concurrency to leave capacity for other requests.
@@ -143,6 +147,7 @@ impl GroupService {
             .buffered(limits::ADMIN_GROUPS_AT_ONCE)
             .collect()
             .await;
+
         Ok(GroupLags {
             cluster_id: list.cluster_id,
             // An error means that the group or its coordinator has gone away in the meantime.
@@ -172,6 +177,7 @@ impl GroupService {
             add_missing_partitions(&mut group, &self.broker.view().catalog, &request.topic)?;
             group.offsets.retain(|offset| offset.topic == request.topic);
         }
+
         if let Some(partition) = request.partition {
             group.offsets.retain(|offset| offset.partition == partition);
         }
@@ -179,14 +185,17 @@ impl GroupService {
             let message = format!("group {} has no matching committed offsets", request.group);
             return Err(AdminError::new(Code::NotFound, message).hint("specify a topic"));
         }
+
         self.compute_lag(slice::from_mut(&mut group)).await;
         for offset in &mut group.offsets {
             offset.committed = resolve_target(offset, target)?;
         }
+
         if !request.dry_run {
             self.commit_offsets(&group).await?;
             info!(request = request.request_id, group = %request.group, to = request.to, "consumer group offsets reset by an operator");
         }
+
         self.compute_lag(slice::from_mut(&mut group)).await;
         group.dry_run = request.dry_run;
         Ok(group)
@@ -214,6 +223,7 @@ impl GroupService {
             result.map_err(group_error)?;
             info!(request = request.request_id, group = %request.group, "consumer group deleted by an operator");
         }
+
         Ok(GroupDeleted {
             group: group.group,
             offsets: group.offsets.len() as u64,
@@ -254,6 +264,7 @@ impl GroupService {
         let offsets = groups.iter().flat_map(|group| &group.offsets);
         let positions: BTreeSet<(u64, i64)> = offsets.filter_map(position_of).collect();
         let mut by_leader: BTreeMap<NodeId, Vec<LogPosition>> = BTreeMap::new();
+
         for (group_id, offset) in positions {
             if let Some(leader) = view.reachable_leader(GroupUid(group_id)).node {
                 by_leader.entry(leader).or_default().push(LogPosition {
@@ -263,17 +274,20 @@ impl GroupService {
                 });
             }
         }
+
         by_leader.retain(|leader, _| !failed.contains(leader));
         let requests = by_leader.into_iter().map(|(leader, positions)| {
             bounds::fetch_bounds(&self.fanout, &self.broker, leader, positions)
         });
-        let (mut bounds, mut timestamps) = (BTreeMap::new(), BTreeMap::new());
+        let mut bounds = BTreeMap::new();
+        let mut timestamps = BTreeMap::new();
         for (response, failed_leader) in futures_util::future::join_all(requests).await {
             failed.extend(failed_leader);
             bounds.extend(response.partitions.into_iter().map(|it| (it.group_id, it)));
             let positions = response.positions.into_iter();
             timestamps.extend(positions.map(|it| ((it.group_id, it.offset), it.timestamp_ms)));
         }
+
         let now_ms = clock::wall_ms();
         for group in groups {
             for offset in &mut group.offsets {
@@ -306,6 +320,7 @@ impl GroupService {
                 }),
             }
         }
+
         let request = CommitRequest {
             group: group.group.clone(),
             member: MemberRef::default(),
@@ -315,6 +330,7 @@ impl GroupService {
         };
         let results = self.coordinator.commit_offsets(request).await;
         let results = results.map_err(group_error)?.into_iter();
+
         match results
             .flat_map(|topic| topic.partitions)
             .find_map(|(_, error)| error)
@@ -359,6 +375,7 @@ fn add_description(group: &mut Group, description: GroupDescription) {
     group.group_protocol = description.kind().name().to_owned();
     group.protocol_type = description.protocol_type;
     group.protocol = description.protocol_name;
+
     let members = description.members.into_iter().map(|it| GroupMember {
         member_id: it.member.member_id,
         instance_id: it.member.instance_id,
@@ -482,12 +499,14 @@ mod tests {
             end: 100,
             last_stable_offset: None,
         };
+
         let mut offset = GroupOffset {
             committed: 10,
             ..GroupOffset::default()
         };
         set_bounds(&mut offset, &bounds);
         assert_eq!((offset.lag, offset.below_start), (Some(60), true));
+
         offset.committed = 120;
         set_bounds(&mut offset, &bounds);
         assert_eq!((offset.lag, offset.below_start), (Some(0), false));
@@ -515,10 +534,12 @@ mod tests {
             let target = parse_target(text).unwrap();
             assert_eq!(resolve_target(&offset, target).unwrap(), expected, "{text}");
         }
+
         for text in ["", "-1", "soon", "1e9", "99999999999999999999"] {
             let error = parse_target(text).unwrap_err();
             assert_eq!(error.code, Code::InvalidArgument, "{text}");
         }
+
         let error = resolve_target(&GroupOffset::default(), SeekTarget::End).unwrap_err();
         assert_eq!(error.code, Code::NoLeader);
     }

@@ -167,6 +167,7 @@ impl AdminServices {
             bucket,
             metric_limits,
         } = components;
+
         let fanout = Fanout::new(
             local.clone(),
             shard.clone(),
@@ -175,6 +176,7 @@ impl AdminServices {
             snapshots.uploads(),
         );
         let fanout = Arc::new(fanout);
+
         AdminServices {
             node: NodeService::new(fanout.clone(), broker.clone(), local.clone()),
             cluster: ClusterService::new(fanout.clone(), broker.clone(), peers, events),
@@ -250,6 +252,7 @@ impl AdminServices {
                 "this server version does not support the request",
             )),
         };
+
         // The caller would close the connection, which also carries the heartbeats. 64 bytes are for the envelope.
         let response = response.and_then(|response| match response.encoded_len() + 64 {
             ..=CALL_BYTES => Ok(response),

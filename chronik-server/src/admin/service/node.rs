@@ -70,6 +70,7 @@ impl NodeService {
         };
         let mut nodes: Vec<NodeClock> = others.chain([local]).collect();
         nodes.sort_unstable_by_key(|clock| clock.node_id);
+
         Ok(Clocks {
             cluster_id: self.broker.view().catalog.cluster_id.to_string(),
             queried_node: self.local.id().0,
@@ -111,6 +112,7 @@ fn estimate_skew(node: NodeId, response: &NodeResponse<NodeClock>) -> NodeClock 
             };
         }
     };
+
     let one_way_ms = response.elapsed.as_millis() as i64 / 2;
     let midpoint = response.completed_at_ms - one_way_ms;
     NodeClock {
@@ -145,6 +147,7 @@ mod tests {
             (clock.ahead_ms, clock.uncertainty_ms),
             (Some(500), Some(21))
         );
+
         let unreachable = NodeResponse {
             result: Err("not connected".to_owned()),
             ..response

@@ -48,9 +48,12 @@ impl PlacementService {
         let liveness = self.fanout.liveness().await?;
         let is_alive = |node: NodeId| {
             node == self.fanout.local_id()
-                || (liveness.iter()).any(|peer| peer.node == node && peer.is_alive)
+                || liveness
+                    .iter()
+                    .any(|peer| peer.node == node && peer.is_alive)
         };
         let plan = plan::compute(&view.catalog, goal, request.topic.as_deref(), is_alive)?;
+
         Ok(PlacementPlan {
             goal: request.goal,
             node_id: request.node_id,
@@ -73,6 +76,7 @@ impl PlacementService {
             let message = "the request contains no reassignments";
             return Err(AdminError::new(Code::InvalidArgument, message));
         }
+
         let mark = request.mark.map(|mark| DrainMark {
             node: NodeId(mark.node_id),
             is_drained: mark.drained,
@@ -83,6 +87,7 @@ impl PlacementService {
             throttle,
             ..ReassignmentPlan::default()
         };
+
         let partitions = request.reassignments.len() as u64;
         if request.dry_run {
             validate(&view.catalog, Command::Reassign(order))?;
@@ -91,6 +96,7 @@ impl PlacementService {
                 ..Operation::default()
             });
         }
+
         let operation = submit_reassignments(&self.broker, order).await?;
         info!(
             request = request.request_id,
@@ -118,6 +124,7 @@ impl PlacementService {
         if let (Some(id), true) = (request.operation_id, operations.is_empty()) {
             return Err(unknown_operation(id));
         }
+
         Ok(OperationList {
             cluster_id: catalog.cluster_id.to_string(),
             catalog_version: catalog.version,
@@ -135,6 +142,7 @@ impl PlacementService {
         check_cluster(&view.catalog, request.expect.as_ref())?;
         let limit = request.bytes_per_second;
         check_throttle(limit)?;
+
         let expected = request.expected.map(|limit| limit.bytes_per_second);
         let mut catalog_version = view.catalog.version;
         if request.dry_run {
@@ -153,6 +161,7 @@ impl PlacementService {
             );
             catalog_version = self.broker.view().catalog.version;
         }
+
         Ok(Throttle {
             previous_bytes_per_second: view.catalog.throttle,
             bytes_per_second: limit,
@@ -187,6 +196,7 @@ impl PlacementService {
         if request.dry_run {
             return Ok(running);
         }
+
         let order = ReassignmentPlan {
             moves: revert::redirect(
                 &view.catalog,
@@ -224,6 +234,7 @@ impl PlacementService {
             ..ReassignmentPlan::default()
         };
         validate(catalog, Command::Reassign(order.clone()))?;
+
         let mark = mark.map(|mark| v1::DrainMark {
             node_id: mark.node.0,
             drained: mark.is_drained,
@@ -236,6 +247,7 @@ impl PlacementService {
                 ..Operation::default()
             });
         }
+
         let operation = submit_reassignments(&self.broker, order).await?;
         info!(
             request = request.request_id,
@@ -282,6 +294,7 @@ impl PlacementService {
             result.map_err(propose_error)?.map_err(catalog_error)?;
             info!(request = request.request_id, %node, "node removed from the cluster by an operator");
         }
+
         Ok(NodeRemoved {
             node_id: node.0,
             dry_run: request.dry_run,
@@ -294,25 +307,30 @@ impl PlacementService {
     ) -> Result<LeadersBalanced, AdminError> {
         let view = self.broker.view();
         check_cluster(&view.catalog, request.expect.as_ref())?;
-        let (mut transfers, mut eligible) = (Vec::new(), Vec::new());
+        let mut transfers = Vec::new();
+        let mut eligible = Vec::new();
         for (name, partition) in names::partitions(&view.catalog) {
             let leader = view.leader(partition.group).node;
             let preferred = partition.replicas.first().copied();
             let Some(preferred) = preferred.filter(|preferred| leader != Some(*preferred)) else {
                 continue;
             };
+
             let mut transfer = LeaderTransfer {
                 group: name,
                 from: leader.map(|leader| leader.0),
                 to: preferred.0,
                 reason: String::new(),
             };
-            match view.is_in_sync(partition.group, preferred) {
-                true => eligible.push((partition.group, preferred)),
-                false => transfer.reason = "the preferred leader is not in sync".to_owned(),
+
+            if view.is_in_sync(partition.group, preferred) {
+                eligible.push((partition.group, preferred));
+            } else {
+                transfer.reason = "the preferred leader is not in sync".to_owned();
             }
             transfers.push((partition.group, transfer));
         }
+
         if !request.dry_run {
             let timeout = match request.within_ms {
                 0 => BALANCE_TIMEOUT,
@@ -330,6 +348,7 @@ impl PlacementService {
                 }
             }
         }
+
         let transfers = transfers.into_iter().map(|(_, transfer)| transfer);
         let (transferred, not_transferred) =
             transfers.partition(|transfer| transfer.reason.is_empty());
@@ -351,12 +370,14 @@ impl PlacementService {
         if request.dry_run {
             return Ok(running);
         }
+
         let result = self
             .broker
             .reassignments()
             .set_paused(id, is_paused, PROPOSE_TIMEOUT)
             .await;
         result.map_err(propose_error)?.map_err(catalog_error)?;
+
         let action = if is_paused { "paused" } else { "resumed" };
         info!(
             request = request.request_id,

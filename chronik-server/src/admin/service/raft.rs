@@ -66,6 +66,7 @@ impl RaftService {
             Some(only) => group.group_id == only.0,
             None => request.all || !group.problems.is_empty(),
         };
+
         Ok(RaftStatus {
             cluster_id: view.catalog.cluster_id.to_string(),
             queried_node: self.fanout.local_id().0,
@@ -89,17 +90,20 @@ impl RaftService {
         };
         let mut changes = self.history_local().await?.changes;
         let mut unreachable_nodes = Vec::new();
+
         for (node, response) in self.fanout.broadcast(request).await? {
             match response.result {
                 Ok(history) => changes.extend(history.changes),
                 Err(_) => unreachable_nodes.push(node.0),
             }
         }
+
         changes.retain(|change| {
             change.at_ms >= since && only.is_none_or(|group| change.group_id == group.0)
         });
         let mut changes = history::merge(changes);
         changes.drain(..changes.len().saturating_sub(limit));
+
         let assignments = names::assignments(&view.catalog);
         for change in &mut changes {
             change.group = match assignments.get(&GroupUid(change.group_id)) {
@@ -108,6 +112,7 @@ impl RaftService {
                 None => change.group_id.to_string(),
             };
         }
+
         Ok(RaftHistory {
             cluster_id: view.catalog.cluster_id.to_string(),
             queried_node: self.fanout.local_id().0,
@@ -118,9 +123,11 @@ impl RaftService {
 
     pub(super) async fn history_local(&self) -> Result<RaftHistory, AdminError> {
         let changes = self.shard.history().await.ok_or_else(overloaded)?;
-        let to_proto = |change| history::to_proto(self.fanout.local_id(), change);
         Ok(RaftHistory {
-            changes: changes.iter().map(to_proto).collect(),
+            changes: changes
+                .iter()
+                .map(|change| history::to_proto(self.fanout.local_id(), change))
+                .collect(),
             ..RaftHistory::default()
         })
     }
@@ -185,13 +192,12 @@ impl RaftService {
         let view = self.broker.view();
         let catalog = &view.catalog;
         check_cluster(catalog, request.expect.as_ref())?;
-        let (node, change) = (
-            NodeId(request.node_id),
-            membership::parse_change(&request.change)?,
-        );
+        let node = NodeId(request.node_id);
+        let change = membership::parse_change(&request.change)?;
         if !catalog.nodes.contains_key(&node) {
             return Err(unknown_node(node));
         }
+
         let group = names::find_group(catalog, &request.group)?;
         let members = membership::current_members(catalog, group, &request.group)?;
         let voters = membership::voters_after(&members, node, change)?;
@@ -199,11 +205,17 @@ impl RaftService {
             let target = growth::target_replicas(catalog, self.broker.settings().metadata_replicas);
             membership::check_metadata_voters(change, voters.len(), target)?;
         }
+
         let liveness = self.fanout.liveness().await?;
-        let is_alive = |node| !(liveness.iter()).any(|peer| peer.node == node && !peer.is_alive);
+        let is_alive = |node| {
+            !liveness
+                .iter()
+                .any(|peer| peer.node == node && !peer.is_alive)
+        };
         let before = membership::quorum(&members.voters, is_alive);
         let after = membership::quorum(&voters, is_alive);
         membership::check_quorum(&members.name, &after)?;
+
         let mut operation_id = None;
         if !request.dry_run {
             if group == GroupUid::META {
@@ -221,6 +233,7 @@ impl RaftService {
             }
             info!(request = request.request_id, partition = members.name, %node, change = request.change, "membership change started by an operator");
         }
+
         Ok(MemberChange {
             group_id: group.0,
             group: members.name,
@@ -242,6 +255,7 @@ impl RaftService {
         view.catalog
             .require(Feature::Recovery)
             .map_err(feature_disabled)?;
+
         let responses = self.fanout.collect_reports().await?;
         let plans = recovery::plan(&view, &reports_of(&responses), &request.partitions)?;
         let partitions: Vec<_> = plans.iter().map(recovery::to_proto).collect();
@@ -250,6 +264,7 @@ impl RaftService {
             let hint = "chronikctl partition recover --all --dry-run";
             return Err(AdminError::new(Code::Stale, message).hint(hint));
         }
+
         if !request.dry_run && !plans.is_empty() {
             let recoveries = plans.iter().map(|plan| plan.recovery).collect();
             let reassignments = self.broker.reassignments();
@@ -261,6 +276,7 @@ impl RaftService {
                 "an operator recovered partitions that had lost their majority; records may be lost"
             );
         }
+
         Ok(Recovery {
             partitions,
             dry_run: request.dry_run,
@@ -290,6 +306,7 @@ impl RaftService {
         let group = names::find_group(&view.catalog, params.group)?;
         let name = names::group_name(&view.catalog, group);
         check_cluster(&view.catalog, params.expect)?;
+
         let term = params.expect.and_then(|expect| expect.term);
         let planned = self.shard.transfer_leadership(group, params.to, term, true);
         let planned = planned.await.ok_or_else(overloaded)?;
@@ -306,6 +323,7 @@ impl RaftService {
             plan = started.map_err(|error| self.transfer_error(&name, &error))?;
             info!(request = params.request_id, partition = %name, to = %plan.to, "leadership transfer started by an operator");
         }
+
         Ok(Transfer {
             group_id: group.0,
             group: name,
@@ -329,6 +347,7 @@ impl RaftService {
             );
             self.fanout.not_leader(name, leader, message)
         };
+
         match error {
             // A node without a replica returns the same error as a follower.
             TransferError::Unknown => not_leader(None),

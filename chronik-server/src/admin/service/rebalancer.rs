@@ -86,6 +86,7 @@ impl Rebalancer {
             if let Some(holds) = &mut self.holds {
                 holds.observe(started.elapsed(), catalog);
             }
+
             let is_due = Instant::now() >= next_check;
             let must_grow = growth::is_needed(catalog, self.broker.settings().metadata_replicas);
             let is_leader = view.leader(GroupUid::META).node == Some(self.broker.settings().node);
@@ -98,10 +99,12 @@ impl Rebalancer {
                     "an automatic operation was not started; it will be planned again"
                 );
             }
+
             if is_due {
                 next_check = Instant::now() + self.settings.interval;
             }
             sleep(PASS_DELAY.min(self.settings.interval)).await;
+
             // Readiness, liveness and leadership can change without a new view.
             let is_waiting = must_grow || self.holds.is_none();
             if !is_waiting && let Ok(Err(_)) = timeout_at(next_check, views.changed()).await {
@@ -131,8 +134,11 @@ impl Rebalancer {
         let liveness = self.admin.fanout.liveness().await?;
         let is_alive = |node: NodeId| {
             node == settings.node
-                || (liveness.iter()).any(|peer| peer.node == node && peer.is_alive)
+                || liveness
+                    .iter()
+                    .any(|peer| peer.node == node && peer.is_alive)
         };
+
         if let Some(wanted) = growth::plan_voters(catalog, settings.metadata_replicas, is_alive) {
             let voters = replica_list(&wanted);
             let reassignments = self.broker.reassignments();
@@ -146,6 +152,7 @@ impl Rebalancer {
                 "nodes have joined; adding voters to the metadata log"
             );
         }
+
         let changes = growth::plan_internal_topics(catalog, settings.metadata_replicas, is_alive);
         if !changes.is_empty() {
             let operation = submit_reassignments(&self.broker, to_plan(catalog, &changes)).await?;
@@ -156,6 +163,7 @@ impl Rebalancer {
                 "nodes have joined; adding replicas to the internal topics"
             );
         }
+
         Ok(())
     }
 
@@ -163,6 +171,7 @@ impl Rebalancer {
         if self.settings.auto == AutoRebalance::Off || catalog.nodes.len() < 2 {
             return Ok(());
         }
+
         self.metrics.rebalance.checks.increment();
         if catalog.reassigning().next().is_some() {
             self.metrics.rebalance.postponed.increment();
@@ -172,11 +181,13 @@ impl Rebalancer {
         if self.settings.auto != AutoRebalance::Replicas && self.balanced_at == state {
             return Ok(());
         }
+
         let mut changes = self.plan(catalog).await?;
         if changes.is_empty() {
             self.balanced_at = state;
             return Ok(());
         }
+
         let health = self.admin.cluster.health(HealthRequest::default()).await?;
         let current = self.broker.view();
         let is_current = current.catalog.throttle == catalog.throttle
@@ -185,6 +196,7 @@ impl Rebalancer {
             self.metrics.rebalance.postponed.increment();
             return Ok(());
         }
+
         changes.truncate(MAX_PARTITIONS);
         let copies: usize = changes.iter().map(Change::copies).sum();
         let sets_throttle = copies > 0 && catalog.throttle.is_none();
@@ -192,6 +204,7 @@ impl Rebalancer {
             throttle: sets_throttle.then_some(Some(self.settings.throttle.bytes())),
             ..to_plan(catalog, &changes)
         };
+
         // A proposal that times out may still be committed.
         self.has_set_throttle |= sets_throttle;
         let operation = submit_reassignments(&self.broker, plan).await?;
@@ -215,6 +228,7 @@ impl Rebalancer {
         else {
             return Ok(Vec::new());
         };
+
         let layout = Layout::from_catalog(catalog, |node| !catalog.drained.contains(&node));
         let mut layout = layout.restricted_to(catalog, |_, partition| !holds.is_held(partition));
         let (goal, free) = match self.settings.auto {
@@ -232,7 +246,8 @@ impl Rebalancer {
     /// Gives each partition the size of its largest replica, and returns the bytes that each node can take.
     async fn measure(&self, layout: &mut Layout) -> Result<BTreeMap<NodeId, u64>, AdminError> {
         let responses = self.admin.fanout.collect_reports().await?;
-        let (mut sizes, mut free) = (BTreeMap::new(), BTreeMap::new());
+        let mut sizes = BTreeMap::new();
+        let mut free = BTreeMap::new();
         for (node, response) in &*responses {
             let Ok(report) = &response.result else {
                 continue;
@@ -247,6 +262,7 @@ impl Rebalancer {
                 .and_then(|status| status.disk.as_ref());
             free.extend(disk.map(|disk| (*node, bytes_until_full(disk))));
         }
+
         for assignment in &mut layout.partitions {
             assignment.bytes = sizes.get(&assignment.group).copied().unwrap_or(0);
         }
@@ -291,5 +307,6 @@ fn to_plan(catalog: &Catalog, changes: &[Change]) -> ReassignmentPlan {
                 }));
         }
     }
+
     plan
 }

@@ -85,6 +85,7 @@ impl MetricSampler {
         if self.limits.max_consumer_lags == 0 {
             return std::future::pending().await;
         }
+
         let metrics = &self.broker.metrics().consumer;
         loop {
             let started = Instant::now();
@@ -96,10 +97,12 @@ impl MetricSampler {
                 is_complete,
             } = measured.unwrap_or_default();
             metrics.incomplete.set((!is_complete).into());
+
             let records = lags
                 .iter()
                 .map(|(labels, lag)| (labels.clone(), lag.records as f64));
             metrics.lag_records.replace(records);
+
             let seconds = lags
                 .into_iter()
                 .filter_map(|(labels, lag)| Some((labels, lag.ms? as f64 / 1e3)));
@@ -119,6 +122,7 @@ impl MetricSampler {
                 return result;
             }
         };
+
         result.is_complete = true;
         let mut failed_leaders = BTreeSet::new();
         for chunk in list.groups.chunks(limits::ADMIN_GROUPS_AT_ONCE) {
@@ -127,6 +131,7 @@ impl MetricSampler {
                 // An error means that the group or its coordinator has gone away in the meantime.
                 described.extend(groups.describe_local(&summary.group).await);
             }
+
             groups
                 .compute_lag_skipping(&mut described, &mut failed_leaders)
                 .await;
@@ -146,9 +151,11 @@ impl MetricSampler {
                     }
                 }
             }
+
             let limit = self.limits.max_consumer_lags;
             result.omitted += keep_largest(&mut result.lags, limit, |(_, lag)| lag.records);
         }
+
         result
     }
 
@@ -159,12 +166,18 @@ impl MetricSampler {
             usage.size_bytes + usage.bytes_in + usage.bytes_out
         });
         self.report_omitted(SeriesKind::Topic, omitted);
+
         let series = |value: fn(&TopicUsage) -> u64| {
             topics.iter().map(move |(topic, usage)| {
-                let topic = topic.clone();
-                (TopicLabels { topic }, value(usage) as f64)
+                (
+                    TopicLabels {
+                        topic: topic.clone(),
+                    },
+                    value(usage) as f64,
+                )
             })
         };
+
         let metrics = &self.broker.metrics().topic;
         metrics.bytes_in.replace(series(|it| it.bytes_in));
         metrics.records_in.replace(series(|it| it.records_in));
@@ -176,25 +189,31 @@ impl MetricSampler {
     }
 
     fn sample_partitions(&self, view: &View) {
-        let (me, metrics) = (self.broker.settings().node, self.broker.metrics());
+        let me = self.broker.settings().node;
+        let metrics = self.broker.metrics();
         let mut led = Vec::new();
         let min_isr = self.broker.topics().default_min_insync_replicas();
-        let (mut observers, mut serving, mut outside) = (0, 0, 0);
+        let mut observers = 0;
+        let mut serving = 0;
+        let mut outside = 0;
         let counts = statistics::count_partitions(view, min_isr, |topic, number, state| {
             let partition = &topic.partitions[number];
             if state.leader == me {
                 observers += partition.observers.len();
                 serving += view.serving_observers(partition).count();
             }
+
             if state.leader == me && partition.is_ranked {
                 let zones = view.catalog.leader_zones(topic.config(LEADER_ZONES));
                 outside += usize::from(view.catalog.zone_rank(&zones, me) > 0);
             }
+
             let has_series = match self.limits.partitions {
                 PartitionSeries::Problems => state.missing > 0,
                 PartitionSeries::All => true,
                 PartitionSeries::None => false,
             };
+
             // A second series with the labels of the metadata log would make the scrape invalid.
             if state.leader == me && has_series && &*topic.name != METADATA_TOPIC {
                 let name = topic.name.clone();
@@ -207,7 +226,9 @@ impl MetricSampler {
         metrics.zone.outside_leaders.set_len(outside);
         let gauges = &metrics.replication;
         gauges.offline.set_unsigned(counts.offline);
-        (gauges.under_replicated).set_unsigned(counts.under_replicated);
+        gauges
+            .under_replicated
+            .set_unsigned(counts.under_replicated);
         gauges.under_min_isr.set_unsigned(counts.under_min_isr);
         gauges.reassigning.set_unsigned(counts.reassigning);
         let omitted = keep_largest(&mut led, self.limits.max_partitions, |partition| {
@@ -231,8 +252,10 @@ impl MetricSampler {
             led.iter()
                 .flat_map(move |partition| partition.follower_series(value))
         };
-        (gauges.follower_lag_entries).replace(lags(|lag| lag.entries));
-        (gauges.follower_lag_ms).replace(lags(|lag| lag.age.as_millis() as u64));
+        gauges.follower_lag_entries.replace(lags(|lag| lag.entries));
+        gauges
+            .follower_lag_ms
+            .replace(lags(|lag| lag.age.as_millis() as u64));
     }
 
     fn report_omitted(&self, kind: SeriesKind, count: usize) {
@@ -279,6 +302,7 @@ fn lag_by_topic(mut offsets: Vec<GroupOffset>) -> Vec<(Arc<str>, Option<Consumer
         let ms = max_lag_ms(offsets);
         Some(ConsumerLag { records, ms })
     };
+
     let topics = offsets.chunk_by(|a, b| a.topic == b.topic);
     topics
         .map(|offsets| (offsets[0].topic.as_str().into(), sum(offsets)))
@@ -309,6 +333,7 @@ mod tests {
             ("no-timestamp", Some(9), None),
             ("known", Some(2), Some(30)),
         ];
+
         let offsets = offsets.map(|(topic, lag, lag_ms)| GroupOffset {
             topic: topic.to_owned(),
             lag,

@@ -74,6 +74,7 @@ impl<'a> SecurityService<'a> {
             self.call
                 .require(Role::Admin, "asking about another principal", "")?;
         }
+
         let principal = other.map_or_else(|| Ok(caller.principal().clone()), parse::<Principal>)?;
         let address = request
             .host
@@ -84,14 +85,15 @@ impl<'a> SecurityService<'a> {
             address: address.to_canonical(),
             is_super_user: self.local.auth().is_super_user(principal.as_str()),
         };
-        let (operation, resource_type) =
-            (parse(&request.operation)?, parse(&request.resource_type)?);
+        let operation = parse(&request.operation)?;
+        let resource_type = parse(&request.resource_type)?;
         let name = convert::resource_name(resource_type, &request.resource_name);
         if operation == security::Operation::All || name.is_empty() {
             return Err(invalid(
                 "name one operation other than all, and one resource",
             ));
         }
+
         let state = self.state()?;
         let decision =
             state
@@ -103,6 +105,7 @@ impl<'a> SecurityService<'a> {
             Decision::Denied(_) => "denied-by-acl",
             Decision::NoMatch => "no-acl",
         };
+
         Ok(AccessDecision {
             principal: principal.to_string(),
             host: requester.address.to_string(),
@@ -124,6 +127,7 @@ impl<'a> SecurityService<'a> {
             .await?;
         let view = self.broker.view();
         let state = &view.catalog.security;
+
         Ok(SecurityStatus {
             cluster_id: view.catalog.cluster_id.to_string(),
             queried_node: self.fanout.local_id().0,
@@ -145,7 +149,8 @@ impl<'a> SecurityService<'a> {
         check_cluster(&self.broker.view().catalog, request.expect.as_ref())?;
         self.fanout.remote_target(request.node_id)?;
         let is_target = |node: NodeId| request.node_id.is_none_or(|wanted| wanted == node.0);
-        let (caller, local_id) = (&self.call.caller().identity, self.fanout.local_id());
+        let caller = &self.call.caller().identity;
+        let local_id = self.fanout.local_id();
         let reload_for = (!request.dry_run).then(|| ForwardedCaller {
             principal: caller.principal().to_string(),
             mechanism: caller.method().name().to_owned(),
@@ -153,6 +158,7 @@ impl<'a> SecurityService<'a> {
             request_id: self.call.request_id(&request.request_id).to_owned(),
             node_id: local_id.0,
         });
+
         let others = self
             .fanout
             .broadcast_to(
@@ -161,6 +167,7 @@ impl<'a> SecurityService<'a> {
                 is_target,
             )
             .await?;
+
         // This node comes last: its new files may make it close the connections to the others.
         let local = match (is_target(local_id), request.dry_run) {
             (false, _) => None,
@@ -190,7 +197,8 @@ impl<'a> SecurityService<'a> {
         request: SetUserRequest,
     ) -> Result<UserChanged, AdminError> {
         let changes = self.changes(request.expect.as_ref(), request.dry_run)?;
-        let (name, dry_run) = (request.name.clone(), request.dry_run);
+        let name = request.name.clone();
+        let dry_run = request.dry_run;
         let derived = tokio::task::spawn_blocking(|| convert::derive_credentials(request)).await;
         let set = derived.map_err(|_| overloaded())??;
         let state = self.state()?;
@@ -201,6 +209,7 @@ impl<'a> SecurityService<'a> {
             dry_run,
             ..UserChanged::default()
         };
+
         // A credential that stayed would keep the previous password valid.
         let delete = before.iter().map(|old| old.mechanism);
         let delete = delete.filter(|old| set.iter().all(|new| new.mechanism != *old));
@@ -221,7 +230,8 @@ impl<'a> SecurityService<'a> {
         request: DeleteUserRequest,
     ) -> Result<UserChanged, AdminError> {
         let changes = self.changes(request.expect.as_ref(), request.dry_run)?;
-        let (state, name) = (self.state()?, request.name);
+        let state = self.state()?;
+        let name = request.name;
         let credentials = state.credentials(&name);
         let before = convert::user_to_proto(&state, &name, credentials).ok_or_else(|| {
             AdminError::new(Code::NotFound, format!("there is no user {name:?}"))
@@ -236,6 +246,7 @@ impl<'a> SecurityService<'a> {
             delete: credentials.iter().map(|old| old.mechanism).collect(),
         };
         all_items(changes.alter_users(vec![Ok(change)]).await)?;
+
         Ok(UserChanged {
             before: Some(before),
             after: None,
@@ -263,7 +274,8 @@ impl<'a> SecurityService<'a> {
         request: CreateTokenRequest,
     ) -> Result<TokenCreated, AdminError> {
         let changes = self.changes(request.expect.as_ref(), request.dry_run)?;
-        let (secret, now_ms) = (api_token::generate(), clock::wall_ms());
+        let secret = api_token::generate();
+        let now_ms = clock::wall_ms();
         let token = ApiToken {
             name: request.name.into(),
             principal: parse(&request.principal)?,
@@ -275,6 +287,7 @@ impl<'a> SecurityService<'a> {
         };
         let summary = convert::token_to_proto(&token);
         changes.create_token(token).await.map_err(change_error)?;
+
         Ok(TokenCreated {
             summary: Some(summary),
             token: if request.dry_run { "" } else { secret.expose() }.to_owned(),
@@ -303,7 +316,8 @@ impl<'a> SecurityService<'a> {
         &self,
         filter: AclFilter,
     ) -> Result<AclList, AdminError> {
-        let (filter, state) = (convert::parse_filter(filter)?, self.state()?);
+        let filter = convert::parse_filter(filter)?;
+        let state = self.state()?;
         Ok(AclList {
             acls: state
                 .acls()
@@ -324,10 +338,12 @@ impl<'a> SecurityService<'a> {
         if acls.is_empty() {
             return Err(invalid("the request contains no ACL"));
         }
+
         let state = self.state()?;
         let new = acls.iter().filter(|acl| !state.acls().contains(acl));
         let new: Vec<security::Acl> = new.cloned().collect();
         let audited = self.reserve_audit(request.dry_run)?;
+
         // This node's catalog may be stale, so those that seem to exist are proposed too.
         all_items(
             changes
@@ -347,6 +363,7 @@ impl<'a> SecurityService<'a> {
         if filters.is_empty() {
             return Err(invalid("the request contains no filter"));
         }
+
         let audited = self.reserve_audit(request.dry_run)?;
         let matches = all_items(
             changes
@@ -379,6 +396,7 @@ impl<'a> SecurityService<'a> {
                 change.add_succeeded(self.call.event(action, resource, request_id).detail(acl));
             }
         }
+
         AclsChanged {
             acls: acls.iter().map(convert::acl_to_proto).collect(),
             dry_run,
@@ -432,6 +450,7 @@ impl<'a> SecurityService<'a> {
             .set_role(principal.clone(), role)
             .await
             .map_err(change_error)?;
+
         Ok(RoleChanged {
             principal: principal.to_string(),
             previous_role: previous.map(|role| role.to_string()),
@@ -470,12 +489,14 @@ impl<'a> SecurityService<'a> {
         if edits.is_empty() {
             return Err(invalid("the request contains no changes"));
         }
+
         let change = QuotaChange::new(entity.clone(), edits.clone()).map_err(invalid)?;
         let state = self.state()?;
         let previous = state.quotas().iter().find(|(other, _)| **other == entity);
         let previous = previous.map(|(_, values)| convert::values_to_proto(values));
         let previous_values: BTreeMap<String, f64> = previous.unwrap_or_default();
         all_items(changes.alter_quotas(vec![Ok(change)]).await)?;
+
         let mut values = previous_values.clone();
         for (key, value) in edits {
             match value {
@@ -483,6 +504,7 @@ impl<'a> SecurityService<'a> {
                 None => values.remove(key),
             };
         }
+
         Ok(QuotaChanged {
             entity: convert::entity_to_proto(&entity),
             previous_values,
@@ -497,13 +519,15 @@ impl<'a> SecurityService<'a> {
         request: SetModeRequest,
     ) -> Result<ModeChanged, AdminError> {
         let changes = self.changes(request.expect.as_ref(), request.dry_run)?;
-        let (mode, previous) = (parse(&request.mode)?, self.state()?.mode());
+        let mode = parse(&request.mode)?;
+        let previous = self.state()?.mode();
         let caller = &self.call.caller().identity;
         let caller = (!caller.is_anonymous()).then(|| caller.principal().clone());
         changes
             .set_mode(mode, self.local.auth().has_super_users(), caller)
             .await
             .map_err(change_error)?;
+
         Ok(ModeChanged {
             previous_mode: previous.to_string(),
             mode: mode.to_string(),
@@ -515,10 +539,10 @@ impl<'a> SecurityService<'a> {
     /// Until the catalog has caught up, it may lack users or show the wrong mode.
     fn state(&self) -> Result<security::Security, AdminError> {
         let view = self.broker.view();
-        match view.is_caught_up {
-            true => Ok(view.catalog.security.clone()),
-            false => Err(catching_up()),
+        if !view.is_caught_up {
+            return Err(catching_up());
         }
+        Ok(view.catalog.security.clone())
     }
 
     fn changes(

@@ -149,7 +149,8 @@ impl SnapshotService {
         &self,
         request: &ChunkRequest,
     ) -> Result<SnapshotChunk, AdminError> {
-        let (id, offset) = (request.snapshot_id, request.offset);
+        let id = request.snapshot_id;
+        let offset = request.offset;
         self.find(id)?;
         let data = self
             .snapshots
@@ -177,6 +178,7 @@ impl SnapshotService {
         if let Some(node) = targets.iter().find(|node| !members.contains(node)) {
             return Err(unknown_node(*node));
         }
+
         let is_target = |node: NodeId| targets.contains(&node);
         let local = is_target(self.fanout.local_id()).then(|| self.create_local(&request));
         let local = local.transpose()?;
@@ -200,6 +202,7 @@ impl SnapshotService {
             // No snapshot has id 0, so the node is listed without any.
             return Ok(self.list_local(Some(0)));
         }
+
         let group = group.map(|group| (group, names::group_name(&view.catalog, group)));
         let id = self
             .snapshots
@@ -235,12 +238,14 @@ impl SnapshotService {
             let message = format!("snapshot {id} is still being created");
             return Err(blocked("OPERATION_RUNNING", message).hint("chronikctl snapshot list"));
         }
+
         let mut deleted = SnapshotDeleted {
             node_id: self.fanout.local_id().0,
             snapshot_id: id,
             freed_bytes: file_to_proto(id, &row).bytes,
             dry_run: request.dry_run,
         };
+
         if !request.dry_run {
             let removed = self.snapshots.remove(id).await.ok_or_else(queue_full)?;
             deleted.freed_bytes = removed.or_else(|error| match error.kind() {
@@ -254,6 +259,7 @@ impl SnapshotService {
                 "snapshot deleted by an operator"
             );
         }
+
         Ok(deleted)
     }
 
@@ -286,6 +292,7 @@ impl SnapshotService {
         });
         let mut nodes: Vec<SnapshotNode> = remote.chain(local).collect();
         nodes.sort_by_key(|node| node.node_id);
+
         SnapshotList {
             cluster_id: self.broker.view().catalog.cluster_id.to_string(),
             queried_node: self.fanout.local_id().0,
@@ -339,6 +346,7 @@ fn content_to_proto(file: SnapshotFile, content: Content) -> SnapshotContent {
         let known = || names.get(&group).map(|assignment| assignment.name.clone());
         only.or_else(known).unwrap_or_else(|| group.to_string())
     };
+
     let group = |summary: &GroupSummary| SnapshotGroup {
         group_id: summary.group.0,
         name: name(summary.group),
@@ -350,11 +358,13 @@ fn content_to_proto(file: SnapshotFile, content: Content) -> SnapshotContent {
         consumer_groups: summary.consumer_groups as u64,
         bytes: summary.bytes as u64,
     };
+
     let consumer_groups: usize = content
         .groups
         .iter()
         .map(|group| group.consumer_groups)
         .sum();
+
     SnapshotContent {
         cluster_id: content.header.cluster_id.clone(),
         node_id: content.header.node.0,
@@ -377,6 +387,7 @@ fn verification_to_proto(verified: &Verified) -> SnapshotVerification {
     };
     let info = verified.content().map(|content| content.info.clone());
     let info = info.unwrap_or_default();
+
     SnapshotVerification {
         node_id: 0,
         snapshot_id: 0,
@@ -394,6 +405,7 @@ fn file_to_proto(id: u64, row: &Row) -> SnapshotFile {
         cause: row.cause.as_str().to_owned(),
         ..SnapshotFile::default()
     };
+
     match &row.state {
         State::Creating { done, total } => {
             file.state = "creating".to_owned();
@@ -415,5 +427,6 @@ fn file_to_proto(id: u64, row: &Row) -> SnapshotFile {
             file.error = Some(cause.clone());
         }
     }
+
     file
 }

@@ -75,6 +75,7 @@ impl StorageService {
             let of_replica = replica.view.unwrap_or_default().damaged_ranges;
             ranges.extend(of_replica.into_iter().map(|it| (replica.group_id, it)));
         }
+
         ranges.sort_by_key(|(group, range)| (range.state != "lost", *group));
         let damaged_ranges = ranges.len() as u64;
         let listed = ranges.into_iter().take(MAX_LISTED_RANGES);
@@ -83,6 +84,7 @@ impl StorageService {
             range: Some(range),
         });
         let wal = &inspection.wal;
+
         Ok(NodeStorage {
             node_id: self.fanout.local_id().0,
             reachable: true,
@@ -115,9 +117,13 @@ impl StorageService {
             && request.node_id.is_none()
         {
             let assignments = names::assignments(&view.catalog);
-            let assigned = (scope.groups.iter()).filter_map(|it| assignments.get(&GroupUid(*it)));
+            let assigned = scope
+                .groups
+                .iter()
+                .filter_map(|it| assignments.get(&GroupUid(*it)));
             nodes.retain(|node| assigned.clone().any(|it| it.nodes.contains(node)));
         }
+
         let local = self.scrub_local(&request);
         self.collect(&nodes, request.clone(), SCRUB_TIMEOUT, local)
             .await
@@ -130,9 +136,10 @@ impl StorageService {
         let scope = find_scope(&self.broker.view().catalog, request)?;
         if !request.dry_run {
             let command = async {
-                match request.cancel {
-                    true => self.scrubber.cancel_passes().await,
-                    false => self.scrubber.request_pass(scope).await,
+                if request.cancel {
+                    self.scrubber.cancel_passes().await
+                } else {
+                    self.scrubber.request_pass(scope).await
                 }
             };
             let accepted = tokio::time::timeout(SCRUB_TIMEOUT, command).await;
@@ -142,6 +149,7 @@ impl StorageService {
                 AdminError::new(Code::Deadline, message).hint("chronikctl storage status")
             })?;
             accepted.ok_or_else(overloaded)?;
+
             let action = if request.cancel {
                 "cancelled"
             } else {
@@ -152,6 +160,7 @@ impl StorageService {
                 "scrub {action} by an operator"
             );
         }
+
         self.status_local().await
     }
 
@@ -203,6 +212,7 @@ impl StorageService {
         if is_target(self.fanout.local_id()) {
             nodes.push(run_locally.await?);
         }
+
         let responses = self.fanout.broadcast_to(request, timeout, is_target);
         for (node, response) in responses.await? {
             nodes.push(response.result.unwrap_or_else(|error| NodeStorage {
@@ -211,6 +221,7 @@ impl StorageService {
                 ..NodeStorage::default()
             }));
         }
+
         nodes.sort_unstable_by_key(|node| node.node_id);
         Ok(StorageStatus {
             cluster_id: self.broker.view().catalog.cluster_id.to_string(),
@@ -232,8 +243,10 @@ fn find_scope(catalog: &Catalog, request: &ScrubRequest) -> Result<Option<Scope>
             return Err(AdminError::new(Code::InvalidArgument, message));
         }
     };
-    let name = name.to_owned();
-    Ok(Some(Scope { name, groups }))
+    Ok(Some(Scope {
+        name: name.to_owned(),
+        groups,
+    }))
 }
 
 fn pass_to_proto(pass: Pass) -> ScrubPass {

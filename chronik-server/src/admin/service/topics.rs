@@ -49,6 +49,7 @@ impl TopicService {
                 }
             }
         }
+
         Ok(list)
     }
 
@@ -118,11 +119,13 @@ impl TopicService {
             configs: request.configs.into_iter().collect(),
             ..TopicSpec::default()
         };
+
         if request.dry_run {
             return Ok(describe_planned_topic(
                 &broker.topics().plan(&spec).map_err(create_error)?,
             ));
         }
+
         let created = broker.topics().create(&[spec], PROPOSE_TIMEOUT).await.pop();
         let created = created.expect("one result for one topic");
         let topic = created.map_err(create_error)?;
@@ -143,6 +146,7 @@ impl TopicService {
         let view = broker.view();
         let topic = find_topic(&view.catalog, &request.name)?;
         check_not_internal(topic)?;
+
         if !request.dry_run {
             let deleted = broker
                 .topics()
@@ -158,6 +162,7 @@ impl TopicService {
                 "topic deleted by an operator"
             );
         }
+
         Ok(TopicDeleted {
             name: request.name,
             partitions: topic.partitions.len() as u32,
@@ -179,6 +184,7 @@ impl TopicService {
             plan.map_err(add_partitions_error)?;
             return Ok(describe_topic(&view, topic));
         }
+
         let extended = broker
             .topics()
             .add_partitions(topic, request.total, &[], PROPOSE_TIMEOUT)
@@ -206,6 +212,7 @@ impl TopicService {
         let view = broker.view();
         let (topic, number, partition) = find_partition(&view.catalog, &request.group)?;
         check_not_internal(topic)?;
+
         let name = format!("{}/{number}", topic.name);
         let group = partition.group;
         let offset = match request.before_offset {
@@ -221,10 +228,12 @@ impl TopicService {
             self.fanout
                 .not_leader(&name, leader, format!("{name}: {error}"))
         })?;
-        let (start, end) = (bounds.start_offset, bounds.high_watermark);
+        let start = bounds.start_offset;
+        let end = bounds.high_watermark;
         if offset > end {
             return Err(above_high_watermark(&name, end));
         }
+
         let start_after = match (request.dry_run, offset) {
             (true, HIGH_WATERMARK) => end,
             (true, offset) => offset.max(start),
@@ -243,6 +252,7 @@ impl TopicService {
                 trimmed
             }
         };
+
         Ok(Trimmed {
             group: name,
             start_before: start.unsigned_abs(),
@@ -269,12 +279,11 @@ fn add_usage(topics: &mut [TopicSummary], node: &NodeUsage) {
 
 /// Operators may not change internal topics.
 fn check_not_internal(topic: &catalog::Topic) -> Result<(), AdminError> {
-    match topic.internal {
-        false => Ok(()),
-        true => {
-            let message = format!("{} is an internal topic and cannot be changed", topic.name);
-            Err(blocked("INTERNAL_TOPIC", message).hint("chronikctl topic list"))
-        }
+    if topic.internal {
+        let message = format!("{} is an internal topic and cannot be changed", topic.name);
+        Err(blocked("INTERNAL_TOPIC", message).hint("chronikctl topic list"))
+    } else {
+        Ok(())
     }
 }
 
@@ -332,6 +341,7 @@ fn describe_planned_topic(topic: &NewTopic) -> Topic {
         replicas: raw_ids(replicas),
         ..Partition::default()
     });
+
     Topic {
         name: topic.name.clone(),
         internal: topic.internal,
@@ -349,6 +359,7 @@ fn summarize_topic(view: &View, topic: &catalog::Topic) -> TopicSummary {
         partitions: topic.partitions.len() as u32,
         ..TopicSummary::default()
     };
+
     for partition in &topic.partitions {
         let replicas = partition.replicas.len();
         summary.replication_factor = summary.replication_factor.max(replicas as u32);
@@ -357,6 +368,7 @@ fn summarize_topic(view: &View, topic: &catalog::Topic) -> TopicSummary {
             Some(state) => summary.under_replicated += u32::from(state.missing > 0),
         }
     }
+
     summary
 }
 

@@ -56,6 +56,7 @@ impl TransactionService {
                 Err(_) => list.unreachable_nodes.push(node.0),
             }
         }
+
         list.transactions
             .sort_by_key(|transaction| Reverse(transaction.age_ms));
         Ok(list)
@@ -78,6 +79,7 @@ impl TransactionService {
                 transactions.push(self.summarize(&description));
             }
         }
+
         Ok(TransactionList {
             cluster_id: self.broker.view().catalog.cluster_id.to_string(),
             transactions,
@@ -110,6 +112,7 @@ impl TransactionService {
                 partition: format!("{}/{}", it.topic, it.partition),
                 ..TransactionPartition::default()
             });
+
         Ok(Transaction {
             partitions: partitions.collect(),
             ..self.summarize(&description)
@@ -140,11 +143,13 @@ impl TransactionService {
             let message = format!("that transaction of {id:?} has ended, and another one is open");
             return Err(AdminError::new(Code::Stale, message).hint("chronikctl txn list"));
         }
+
         if !request.dry_run {
             let aborted = self.coordinator.abort(id.clone()).await;
             aborted.map_err(coordinator_error)?;
             info!(request = request.request_id, transactional_id = %id, "transaction aborted by an operator; its producer is fenced");
         }
+
         Ok(TransactionAborted {
             transaction: Some(transaction),
             dry_run: request.dry_run,
@@ -180,8 +185,10 @@ impl TransactionService {
     /// Adds the leader and the offsets of those partitions whose leaders respond.
     async fn add_offsets(&self, partitions: &mut [TransactionPartition]) {
         let view = self.broker.view();
-        let find = |it: &TransactionPartition| names::find_group(&view.catalog, &it.partition).ok();
-        let groups: Vec<Option<GroupUid>> = partitions.iter().map(find).collect();
+        let groups: Vec<Option<GroupUid>> = partitions
+            .iter()
+            .map(|it| names::find_group(&view.catalog, &it.partition).ok())
+            .collect();
         let mut by_leader: BTreeMap<NodeId, Vec<LogPosition>> = BTreeMap::new();
         for group in groups.iter().flatten() {
             if let Some(leader) = view.reachable_leader(*group).node {
@@ -194,6 +201,7 @@ impl TransactionService {
                 by_leader.entry(leader).or_default().push(position);
             }
         }
+
         let requests = by_leader.into_iter().map(|(leader, positions)| async move {
             let (response, _) = fetch_bounds(&self.fanout, &self.broker, leader, positions).await;
             response

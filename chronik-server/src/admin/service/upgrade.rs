@@ -44,8 +44,10 @@ impl UpgradeService {
                 levels: known.map(|known| levels_to_proto(known.levels)),
             }
         };
-        let is_pending = |feature: &&Feature| level < feature.level() && feature.level() <= target;
-        let pending = Feature::ALL.iter().filter(is_pending);
+
+        let pending = Feature::ALL
+            .iter()
+            .filter(|feature| level < feature.level() && feature.level() <= target);
         let blockers = catalog.upgrade_blockers(target, &reported);
         Ok(UpgradeStatus {
             cluster_id: catalog.cluster_id.to_string(),
@@ -69,6 +71,7 @@ impl UpgradeService {
         })?;
         let (catalog, nodes) = self.collect_versions().await?;
         let command = Command::FinalizeUpgrade { level, nodes };
+
         // This node's catalog may be stale, so the metadata leader checks again.
         validate(&catalog, command.clone())?;
         if !request.dry_run && level > catalog.feature_level {
@@ -83,6 +86,7 @@ impl UpgradeService {
                 "upgrade finalized by an operator"
             );
         }
+
         Ok(UpgradeFinalized {
             previous_level: catalog.feature_level.0.into(),
             level: request.level,
@@ -115,6 +119,7 @@ fn version_of(node: NodeId, report: &NodeReport) -> Option<NodeVersion> {
         },
         None => LevelRange::V1_ONLY,
     };
+
     Some(NodeVersion {
         node,
         incarnation: status.incarnation,

@@ -22,7 +22,8 @@ type Inputs = (u64, Vec<NodeId>);
 
 /// Returns when the shard has stopped.
 pub(super) async fn follow_zone_configs(broker: Broker) {
-    let (mut views, mut leaders) = (broker.view_changes(), broker.leader_changes());
+    let mut views = broker.view_changes();
+    let mut leaders = broker.leader_changes();
     let mut planned: Option<Inputs> = None;
     let mut due: Option<Instant> = None;
     loop {
@@ -42,6 +43,7 @@ pub(super) async fn follow_zone_configs(broker: Broker) {
                 Some(Instant::now())
             });
         }
+
         drop(view);
         sleep(PASS_DELAY).await;
         let changed = tokio::select! {
@@ -62,17 +64,22 @@ async fn run_pass(broker: &Broker, view: &View) -> Result<Option<Instant>, Propo
         .map(|(node, since)| (*node, since.elapsed().as_millis() as u64))
         .collect();
     let plan = zones::plan(&view.catalog, &absences);
-    let due =
-        (plan.expires_in_ms).and_then(|ms| Instant::now().checked_add(Duration::from_millis(ms)));
+    let due = plan
+        .expires_in_ms
+        .and_then(|ms| Instant::now().checked_add(Duration::from_millis(ms)));
+
     for (topic, changes) in plan.changes {
         let partitions = changes.len();
         let reassignments = broker.reassignments();
-        (reassignments.set_zoning(topic, changes, PROPOSE_TIMEOUT)).await?;
+        reassignments
+            .set_zoning(topic, changes, PROPOSE_TIMEOUT)
+            .await?;
         let topic = view.catalog.topic_by_id(topic).map(|topic| &*topic.name);
         info!(
             topic,
             partitions, "changed observers or preferred leaders to follow the zone configs"
         );
     }
+
     Ok(due)
 }

@@ -60,6 +60,7 @@ impl Client {
         let unusable_certificate = identified.as_ref().err().cloned();
         let identity =
             identified.unwrap_or_else(|_| Identity::anonymous(ADMIN_PORT.into(), address));
+
         Client {
             _counted: auth.track_connection(&identity, stream.is_tls()),
             is_tls: stream.is_tls(),
@@ -90,6 +91,7 @@ impl Client {
                 token_hash: None,
             })
         };
+
         self.security.admit_request(self.identity.address())?;
         let checked = self.policy.check(request, self.is_tls);
         checked.map_err(|error| unverified().deny("", error))?;
@@ -109,6 +111,7 @@ impl Client {
         if !self.is_tls {
             return true;
         }
+
         if headers.contains_key(AUTHORIZATION)
             && self
                 .security
@@ -117,12 +120,14 @@ impl Client {
         {
             return false;
         }
+
         let caller = timeout(limits::ADMIN_PROBE_LOGIN, self.authenticate(headers)).await;
         matches!(caller, Ok(Ok(Caller { role: Some(_), .. })))
     }
 
     async fn authenticate(&self, headers: &HeaderMap) -> Result<Caller, AdminError> {
-        let (auth, connection) = (self.security.auth(), &self.identity);
+        let auth = self.security.auth();
+        let connection = &self.identity;
         let mut values = headers.get_all(AUTHORIZATION).iter();
         let mut token_hash = None;
         let identity = match (values.next(), values.next()) {
@@ -153,14 +158,17 @@ impl Client {
                 }
             },
         };
+
         let identity = identity.map_err(|error| match error {
             LoginError::Refused(reason) => unauthenticated(reason),
             LoginError::Unavailable(cause) => unavailable(cause),
         })?;
-        let role = match self.is_tls {
-            true => auth.role_of(&identity).await.map_err(unavailable)?,
-            false => Some(Role::Admin),
+        let role = if self.is_tls {
+            auth.role_of(&identity).await.map_err(unavailable)?
+        } else {
+            Some(Role::Admin)
         };
+
         Ok(Caller {
             identity,
             role,
@@ -186,6 +194,7 @@ impl Login {
         if scheme.eq_ignore_ascii_case("bearer") {
             return Some(Login::Bearer(rest.into()));
         }
+
         let pair = STANDARD
             .decode(rest)
             .ok()
@@ -256,6 +265,7 @@ mod tests {
             request_id(&headers)
         };
         assert_eq!(with(b"night-run-7"), "night-run-7");
+
         for invalid in [&b""[..], &[b'x'; MAX_REQUEST_ID_BYTES + 1], b"\xff"] {
             let fresh = with(invalid);
             assert_ne!(fresh.as_bytes(), invalid);

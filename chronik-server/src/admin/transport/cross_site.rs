@@ -28,10 +28,12 @@ impl CrossSitePolicy {
         let reject = |message: &str, hint: &str| {
             Err(AdminError::new(Code::PermissionDenied, message).hint(hint))
         };
+
         // A link or an image has no Origin header.
         let site = request.headers().get("sec-fetch-site");
         let is_from_other_site =
             is_tls && site.is_some_and(|site| site != "none" && site != "same-origin");
+
         // The node serves no web pages, so every origin is foreign, also one that DNS rebinding makes equal to `Host`.
         if request.headers().contains_key(ORIGIN) || is_from_other_site {
             return reject(
@@ -39,6 +41,7 @@ impl CrossSitePolicy {
                 "use chronikctl or curl",
             );
         }
+
         // With TLS a browser accepts only the names in the node's certificate.
         if !is_tls && !self.accepts_host(request) {
             return reject(
@@ -60,12 +63,14 @@ impl CrossSitePolicy {
         let Some(configured) = &self.loopback_host else {
             return true;
         };
+
         let authority = match (request.uri().authority(), request.headers().get(HOST)) {
             (Some(authority), _) => Ok(authority.clone()),
             (None, Some(host)) => Authority::try_from(host.as_bytes()),
             // Browsers always send one.
             (None, None) => return true,
         };
+
         authority.is_ok_and(|authority| {
             let host = authority.host();
             host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
@@ -112,6 +117,7 @@ mod tests {
             assert!(public.check(&http1, false).is_ok(), "{host}");
             assert!(loopback.check(&http1, true).is_ok(), "{host}");
         }
+
         let http2 = Request::get("http://evil.example/metrics")
             .body(())
             .unwrap();

@@ -40,6 +40,7 @@ pub(super) async fn serve(api: Api, call: Call, request: Request<Incoming>) -> R
                 .await
         };
     }
+
     let response = match service {
         "chronik.admin.v1.Node" => serve!(NodeServer, max_bytes),
         "chronik.admin.v1.Cluster" => serve!(ClusterServer, max_bytes),
@@ -56,6 +57,7 @@ pub(super) async fn serve(api: Api, call: Call, request: Request<Incoming>) -> R
         "chronik.admin.v1.Security" => serve!(SecurityServer, max_bytes),
         _ => Ok(Status::unimplemented("unknown service").into_http()),
     };
+
     match response {
         Ok(response) => response,
         Err(never) => match never {},

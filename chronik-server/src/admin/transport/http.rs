@@ -50,10 +50,12 @@ pub(super) async fn serve_page(
     request: &Request<Incoming>,
     is_viewer: bool,
 ) -> Response {
-    let (path, verb) = (request.uri().path(), request.method());
+    let path = request.uri().path();
+    let verb = request.method();
     if !matches!(*verb, hyper::Method::GET | hyper::Method::HEAD) {
         return method_not_allowed(verb, "GET, HEAD", "use GET");
     }
+
     match path {
         "/" => index(),
         "/metrics" => metrics(state).await,
@@ -82,6 +84,7 @@ pub(super) async fn serve_method(
         let hint = format!("use {expected}");
         return method_not_allowed(request.method(), expected, &hint);
     }
+
     let raw = match expected {
         "GET" => RawRequest::Query(request.uri().query().unwrap_or_default().to_owned()),
         _ => match read_body(request).await {
@@ -90,6 +93,7 @@ pub(super) async fn serve_method(
             Err(error) => return error,
         },
     };
+
     let result = match method.form {
         Form::Object => call_unary(api, call, method, raw)
             .await
@@ -149,7 +153,8 @@ fn parse<T: DeserializeOwned>(raw: &RawRequest) -> Result<T, AdminError> {
         }
         RawRequest::Body(body) => serde_json::from_slice(body).map_err(|error| error.to_string()),
         RawRequest::SecretBody(body) => serde_json::from_slice(body).map_err(|error| {
-            let (line, column) = (error.line(), error.column());
+            let line = error.line();
+            let column = error.column();
             format!("bad syntax, an unknown field or a wrong type at line {line} column {column}")
         }),
     };
@@ -173,9 +178,10 @@ async fn read_body(request: Request<Incoming>) -> Result<Bytes, Response> {
     match body.collect().await {
         Ok(body) => Ok(body.to_bytes()),
         Err(failed) => Err(http_error(
-            match failed.is::<LengthLimitError>() {
-                true => StatusCode::PAYLOAD_TOO_LARGE,
-                false => StatusCode::BAD_REQUEST,
+            if failed.is::<LengthLimitError>() {
+                StatusCode::PAYLOAD_TOO_LARGE
+            } else {
+                StatusCode::BAD_REQUEST
             },
             HttpError {
                 code: "INVALID_ARGUMENT",
@@ -200,7 +206,9 @@ fn index() -> Response {
 async fn metrics(state: &State) -> Response {
     let metrics = state.metrics.clone();
     metrics.node.ready.set(state.local.readiness().ready.into());
-    let (local, api) = (state.local.clone(), state.api.borrow().clone());
+    let local = state.local.clone();
+    let api = state.api.borrow().clone();
+
     // Process and disk metrics come from the file system, and reading them may block.
     let render = move || {
         let (_, used, available) = local.disk_space();
@@ -211,6 +219,7 @@ async fn metrics(state: &State) -> Response {
         }
         metrics.render()
     };
+
     match tokio::task::spawn_blocking(render).await {
         Ok(lines) => text(
             StatusCode::OK,
@@ -303,6 +312,7 @@ pub(super) fn error_response(error: &AdminError) -> Response {
                 .append(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
         }
     }
+
     response
 }
 

@@ -63,6 +63,7 @@ pub(super) async fn serve(
     let is_loopback = listener
         .local_addr()
         .is_ok_and(|address| address.ip().to_canonical().is_loopback());
+
     // A flood from one host must leave places for the others. On loopback there are no others.
     let share = max_connections - if is_loopback { 0 } else { max_connections / 4 };
     let mut connections = Connections::new(
@@ -72,6 +73,7 @@ pub(super) async fn serve(
         metrics,
     )
     .with_address_cap(state.security.connections_per_address().min(share));
+
     let policy = CrossSitePolicy::new(is_loopback, &state.local.admin_endpoint().admin_address);
     let (stop, stopping) = watch::channel(false);
     let serve = |tcp, address, activity| {
@@ -84,11 +86,13 @@ pub(super) async fn serve(
             activity,
         )
     };
+
     tokio::select! {
         () = shutdown => {}
         () = connections.accept(listener, serve) => {}
     }
     stop.send_replace(true);
+
     // Connections that are not done by then are closed with the set.
     let _ = timeout(limits::ADMIN_DRAIN, connections.drain()).await;
 }
@@ -112,22 +116,28 @@ async fn serve_connection(
             Err(_) => return,
         }
     }
+
     let Some((stream, mut trust)) = port.accept(tcp, address).await else {
         return;
     };
+
     let client = Arc::new(Client::new(
         state.security.clone(),
         policy,
         &stream,
         address.ip(),
     ));
+
     let service = service_fn(move |request| {
-        let (state, client, busy) = (state.clone(), client.clone(), activity.mark_busy());
+        let state = state.clone();
+        let client = client.clone();
+        let busy = activity.mark_busy();
         async move {
             let response = respond(state, &client, request).await;
             Ok::<_, Infallible>(response.map(|body| hold_until_sent(body, busy)))
         }
     });
+
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -139,6 +149,7 @@ async fn serve_connection(
         .http2()
         .max_concurrent_streams(limits::ADMIN_STREAMS)
         .max_header_list_size(limits::ADMIN_BUFFER_BYTES as u32);
+
     let mut connection = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
     let served = async {
         tokio::select! {
@@ -147,6 +158,7 @@ async fn serve_connection(
         }
         connection.await
     };
+
     tokio::select! {
         biased;
         error = trust.lost() => info!(%address, %error, "admin connection closed: its certificate is no longer trusted"),
@@ -171,6 +183,7 @@ async fn refuse_plaintext(mut tcp: TcpStream, metrics: &Metrics) {
         .handshake_failures
         .at(Listener::Admin)
         .increment();
+
     let error = AdminError::new(Code::InvalidArgument, "this port requires TLS").hint("use https");
     let body = format!("{}\n", error.to_json());
     let response = format!(
@@ -204,17 +217,21 @@ async fn respond(state: State, client: &Client, request: Request<Incoming>) -> R
     if !client.is_tls() {
         state.metrics.admin.plaintext_requests.increment();
     }
-    let (headers, path) = (request.headers(), request.uri().path());
+
+    let headers = request.headers();
+    let path = request.uri().path();
     // Probes change nothing, and orchestrators send them without credentials and under any host name.
     if matches!(path, "/healthz" | "/readyz") {
         let is_viewer = path == "/readyz" && client.is_viewer(headers).await;
         return http::serve_page(&state, &request, is_viewer).await;
     }
+
     let content_type = headers.get(CONTENT_TYPE);
     let is_grpc = content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    let method = match is_grpc {
-        true => Method::at_grpc(path),
-        false => Method::at(path),
+    let method = if is_grpc {
+        Method::at_grpc(path)
+    } else {
+        Method::at(path)
     };
     let span = method.map(|method| traces::start_span(method, is_grpc, client.is_tls(), headers));
     let span = span.unwrap_or_default();
@@ -244,6 +261,7 @@ async fn dispatch(
         (Err(error), true) => return Status::from(error).into_http(),
         (Err(error), false) => return http::error_response(&error),
     };
+
     if let Some(Method { service, rpc, .. }) = method {
         debug!(request = request_id, "admin API call {service}.{rpc}");
     }

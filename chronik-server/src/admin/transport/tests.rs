@@ -48,6 +48,7 @@ impl AdminServer {
             receiver,
             LogControl::silent(),
         );
+
         let shutdown = async move { _ = stopped.await };
         let served =
             tokio::spawn(admin.serve(listener, crate::limits::ADMIN_CONNECTIONS, shutdown));
@@ -117,6 +118,7 @@ async fn every_route_responds() {
             .starts_with("HTTP/1.1 200 ")
     );
     assert!(server.request("GET /").await.contains("/readyz"));
+
     let metrics = server.request("GET /metrics").await;
     assert!(metrics.contains("text/plain; version=0.0.4"));
     assert!(metrics.contains("chronik_produce_records_total 7\n"));
@@ -133,6 +135,7 @@ async fn readiness_follows_the_node() {
     let starting = server.request("GET /readyz").await;
     assert!(starting.starts_with("HTTP/1.1 503 "));
     assert!(starting.contains("\"ready\":false") && starting.contains("the node is starting"));
+
     server.readiness.send_replace(Readiness::serving());
     assert!(
         server
@@ -155,6 +158,7 @@ async fn errors_are_json_with_a_hint() {
     ] {
         assert!(missing.contains(part), "{part}: {missing}");
     }
+
     let posted = server.request("POST /metrics").await;
     assert!(posted.starts_with("HTTP/1.1 405 ") && posted.contains("allow: GET, HEAD"));
 }
@@ -185,12 +189,14 @@ async fn a_connection_beyond_the_cap_closes_the_one_idle_longest() {
         stream.read_exact(&mut first).await.expect("a response");
         held.push(stream);
     }
+
     assert!(
         server
             .request("GET /healthz")
             .await
             .starts_with("HTTP/1.1 200 ")
     );
+
     read_all(&mut held[0]).await;
     held[1]
         .write_all(b"GET /readyz HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n")
@@ -207,6 +213,7 @@ async fn incomplete_headers_time_out() {
         .write_all(b"GET /metrics HTTP/1.1\r\n")
         .await
         .expect("the write succeeds");
+
     let response = read_all(&mut stream).await;
     assert!(
         response.is_empty() || response.starts_with("HTTP/1.1 408 "),
@@ -231,6 +238,7 @@ async fn a_starting_node_serves_only_requests_about_itself() {
     let status = server.request("GET /v1/node/status").await;
     assert!(status.starts_with("HTTP/1.1 200 "), "{status}");
     assert!(status.contains("\"ready\":false"), "{status}");
+
     for (path, code) in [
         ("config", 200),
         ("system?node_id=1", 200),
@@ -242,6 +250,7 @@ async fn a_starting_node_serves_only_requests_about_itself() {
             "{response}"
         );
     }
+
     let cluster = server.request("GET /v1/cluster/view").await;
     assert!(cluster.starts_with("HTTP/1.1 503 "), "{cluster}");
     assert!(cluster.contains("\"code\":\"NOT_READY\"") && cluster.contains("\"retryable\":true"));
@@ -276,6 +285,7 @@ async fn credentials_are_refused_in_plain_text_and_never_quoted() {
         refused.starts_with("HTTP/1.1 401 ") && !refused.contains("hunter2"),
         "{refused}"
     );
+
     let body = r#"{"iterations":"hunter2"}"#;
     let invalid = server
         .request_with("POST /v1/security/users/set", "", body)
@@ -299,6 +309,7 @@ async fn a_change_that_cannot_be_audited_is_refused() {
             .await
             .starts_with("HTTP/1.1 200 ")
     );
+
     server.audit = None;
     assert!(
         change(&server, r#"{"level":"error"}"#)

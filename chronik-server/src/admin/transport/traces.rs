@@ -23,15 +23,20 @@ pub(super) fn start_span(
         path,
         ..
     } = method;
+
     let verb = match verb {
         Verb::Get => "GET",
         Verb::Post => "POST",
     };
     let header = headers.get("traceparent");
-    let name = std::fmt::from_fn(|formatter| match is_grpc {
-        true => write!(formatter, "chronik.admin.v1.{service}/{rpc}"),
-        false => write!(formatter, "{verb} {path}"),
+    let name = std::fmt::from_fn(|formatter| {
+        if is_grpc {
+            write!(formatter, "chronik.admin.v1.{service}/{rpc}")
+        } else {
+            write!(formatter, "{verb} {path}")
+        }
     });
+
     let span = match header.and_then(|header| TraceContext::parse_traceparent(header.as_bytes())) {
         Some((parent, true)) => Span::for_remote_parent(&name, parent),
         Some((_, false)) => Span::default(),
@@ -46,6 +51,7 @@ pub(super) fn start_span(
         span.set_text("url.path", path);
         span.set_text("url.scheme", if is_tls { "https" } else { "http" });
     }
+
     span
 }
 

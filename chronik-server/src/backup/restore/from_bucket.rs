@@ -59,20 +59,24 @@ impl Backup {
             let message = format!("{address} is not a snapshot; a backup needs --new-cluster");
             return Err(invalid(message));
         }
+
         // The new cluster goes on reading the old objects, through its own bucket.
         let url = config.object_store.url.as_ref();
         let Some(key) = url.and_then(|url| url.key_of(&address)) else {
             let message = format!("set `object_store.url` to that of the cluster in {address}");
             return Err(invalid(message));
         };
+
         let bucket = Bucket::new(config, Arc::default());
         let clusters = bucket.list_dirs("").wait()?;
         if !clusters.iter().any(|cluster| cluster == key) {
-            let (url, clusters) = (bucket.url(), clusters.join(", "));
+            let url = bucket.url();
+            let clusters = clusters.join(", ");
             return Err(invalid(format!(
                 "{address} is not a backup; name {url}/CLUSTER_ID with one of [{clusters}]"
             )));
         }
+
         Ok(Some(Backup {
             bucket,
             cluster_id: key.to_owned(),
@@ -90,11 +94,14 @@ impl Backup {
 
     /// Reads the newest intact snapshot of each node.
     pub(super) fn read_snapshots(&mut self) -> Result<(Files, Vec<Part>), RestoreRejected> {
-        let (mut files, mut parts, mut nodes) = (Files::new(), Vec::new(), BTreeSet::new());
+        let mut files = Files::new();
+        let mut parts = Vec::new();
+        let mut nodes = BTreeSet::new();
         for snapshot in stored::list(&self.bucket, &self.cluster_id)?.iter().rev() {
             if nodes.contains(&snapshot.node) {
                 continue;
             }
+
             let address = self.bucket.url().join(&snapshot.object.key).to_string();
             let path = PathBuf::from(&address);
             match self.download_snapshot(&snapshot.object)? {
@@ -112,6 +119,7 @@ impl Backup {
                 )),
             }
         }
+
         if files.is_empty() {
             let message = format!("cluster {} has no intact snapshot", self.cluster_id);
             return Err(RestoreRejected::NoBackup(message));
@@ -160,6 +168,7 @@ impl Backup {
                 }
             }
         }
+
         let mut all = BTreeMap::new();
         for chunk in partitions.chunks(CONCURRENT_LISTS) {
             let list = |(topic, number, _): &(&Topic, u32, GroupUid)| {
@@ -180,6 +189,7 @@ impl Backup {
                 all.extend(source.plan(part)?.map(|records| (*group, records)));
             }
         }
+
         Ok(all)
     }
 }
@@ -208,35 +218,43 @@ impl PartitionSource<'_> {
         let origin = self.catalog.bucket.origin();
         let names: Vec<ObjectName> = self.listed[&origin].keys().copied().collect();
         part.term = names.iter().map(|name| name.term).fold(part.term, u64::max);
+
         let planner = RestorePlanner::new(&log, origin, names, Planted::NOTHING);
         let mut found = Vec::new();
         for name in planner.footers_needed() {
             found.extend(self.read_footer(name, part.group)?);
         }
+
         let plan = planner.finish(found);
         part.high_watermark = part.high_watermark.max(plan.end.offset);
         if let Some(offsets) = &plan.beyond_gap {
             part.high_watermark = part.high_watermark.max(offsets.end);
-            let (first, last) = (offsets.start, offsets.end - 1);
+            let first = offsets.start;
+            let last = offsets.end - 1;
             self.warn(&format!(
                 "offsets {first} to {last} follow a gap and are left out"
             ));
         }
+
         if plan.lines.is_empty() || plan.end.offset <= plan.start_offset {
             return Ok(None);
         }
+
         if plan.start_offset > log.start_offset() {
-            let (first, last) = (log.start_offset(), plan.start_offset - 1);
+            let first = log.start_offset();
+            let last = plan.start_offset - 1;
             self.warn(&format!(
                 "offsets {first} to {last} are no longer in the bucket"
             ));
         }
+
         let mut objects = Vec::new();
         for line in &plan.lines {
             for object in self.resolve_page(line)? {
                 let key = self.find(object.name)?.map(|info| info.key);
                 if key.is_none() && object.next_offset > plan.start_offset {
-                    let (first, last) = (object.first_offset(), object.next_offset - 1);
+                    let first = object.first_offset();
+                    let last = object.next_offset - 1;
                     self.warn(&format!(
                         "offsets {first} to {last} are LOST: their object is missing"
                     ));
@@ -244,12 +262,14 @@ impl PartitionSource<'_> {
                 objects.push((object, key));
             }
         }
+
         let config = TierConfig::of(self.topic, self.catalog.feature_level);
         let was_remote = !log.remote_lines(log.start_offset()).is_empty();
         let mut transactions = TransactionScan::new(&log);
         if LogConfig::of(self.topic, 1).compaction.is_none() {
             transactions.infer_openings();
         }
+
         Ok((!objects.is_empty()).then_some(Records {
             plan,
             objects,
@@ -270,6 +290,7 @@ impl PartitionSource<'_> {
             };
             self.add_list(origin, objects);
         }
+
         Ok(self.listed[&origin].get(&name).cloned())
     }
 
@@ -282,6 +303,7 @@ impl PartitionSource<'_> {
         let Some(info) = self.find(name)? else {
             return Ok(None);
         };
+
         let footer = match download_footer(&self.backup.bucket, &info.key, info.size) {
             Ok(footer) if footer.summary().group == group.0 => footer,
             Err(RemoteError::Bucket(BucketError::NotFound(_))) => return Ok(None),

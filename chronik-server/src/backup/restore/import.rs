@@ -54,6 +54,7 @@ pub(super) fn write_log(
             import.add(log, create, hard_state, state)?;
         }
     }
+
     import.commit()?;
     Ok(has_transactions)
 }
@@ -64,12 +65,15 @@ fn write_partition(
     mut records: Records,
     part: &Part,
 ) -> Result<(GroupImport, Restore), RestoreRejected> {
-    let (end, first) = (records.plan.end, records.objects[0].0);
-    let (index, term, offset) = match records.stays_in_bucket {
-        true => (end.index, end.term, end.offset),
+    let end = records.plan.end;
+    let first = records.objects[0].0;
+    let (index, term, offset) = if records.stays_in_bucket {
+        (end.index, end.term, end.offset)
+    } else {
         // The term of that entry is unknown. No replica of the new cluster has it, so any lower bound will do.
-        false => (first.first_index.saturating_sub(1), 1, first.first_offset()),
+        (first.first_index.saturating_sub(1), 1, first.first_offset())
     };
+
     let mut stored = Stored::empty();
     stored.install(&Install {
         trim: Trim { index, term },
@@ -77,6 +81,7 @@ fn write_partition(
         members_as_of: end.index,
         state: Bytes::new(),
     });
+
     let start = chronik_wal::Trim {
         index,
         term,
@@ -87,6 +92,7 @@ fn write_partition(
         stored,
         batches_end: start.offset,
     };
+
     // Later epochs have no restored records.
     let mut epochs = part.epochs.clone();
     epochs.retain(|start| i64::from(start.epoch) <= end.term as i64);
@@ -104,25 +110,31 @@ fn write_partition(
             }
             downloaded = Some((footer, bytes));
         }
+
         if !records.stays_in_bucket {
             partition.add_object(object, downloaded)?;
         }
     }
-    let mut log = match records.stays_in_bucket {
-        true => records.plan.into_log(end, &epochs, None),
-        false => records.plan.into_local_log(end, &epochs, None),
+
+    let mut log = if records.stays_in_bucket {
+        records.plan.into_log(end, &epochs, None)
+    } else {
+        records.plan.into_local_log(end, &epochs, None)
     };
     log.restore_transactions(records.transactions);
+
     // Offsets that are known to have been used are not given again.
     let next_offset = part.high_watermark.max(end.offset + 1) as u64;
-    let filler = match partition.batches_end < part.high_watermark as u64 {
-        true => Some(partition.put_empty_batch(end.index + 1, end.term, next_offset)?),
-        false => None,
+    let filler = if partition.batches_end < part.high_watermark as u64 {
+        Some(partition.put_empty_batch(end.index + 1, end.term, next_offset)?)
+    } else {
+        None
     };
     let mut restore = Restore::from_parts(partition.stored, log);
     if let Some(filler) = &filler {
         restore.entry(filler);
     }
+
     restore.hard_state(HardState {
         term: part.term.max(end.term),
         vote: 0,
@@ -173,14 +185,17 @@ impl PartitionImport {
         self.erase_through(object.first_index.saturating_sub(1))?;
         let Some((footer, bytes)) = downloaded else {
             self.erase_through(object.last_index.saturating_sub(1))?;
-            let (index, term) = (object.last_index, object.last_term);
-            match self.log.end().offset < object.next_offset as u64 {
-                true => _ = self.put_empty_batch(index, term, object.next_offset as u64)?,
-                false => self.log.erase_through(index, term)?,
+            let index = object.last_index;
+            let term = object.last_term;
+            if self.log.end().offset < object.next_offset as u64 {
+                _ = self.put_empty_batch(index, term, object.next_offset as u64)?;
+            } else {
+                self.log.erase_through(index, term)?;
             }
             self.note_entry(index, term);
             return Ok(());
         };
+
         let next_index = self.log.end().index + 1;
         // Membership changes and control entries belong to the old cluster; the snapshot has their effects.
         let mut keep_batches = |row: &Row, stored: &[u8]| {
@@ -194,6 +209,7 @@ impl PartitionImport {
         for start in footer.terms() {
             self.note_entry(start.index.max(next_index), start.term);
         }
+
         self.note_entry(object.last_index, object.last_term);
         Ok(())
     }
@@ -239,6 +255,7 @@ impl PartitionImport {
         };
         self.log.put(&row, &data)?;
         self.batches_end = next_offset;
+
         Ok(Entry {
             index,
             term,

@@ -100,6 +100,7 @@ pub fn run(
             _ => return Err(RestoreRejected::TooMany),
         }
     }
+
     let (files, parts) = match &mut backup {
         Some(backup) => backup.read_snapshots()?,
         None => read_all(&request.files)?,
@@ -122,11 +123,14 @@ pub fn run(
         catalog.feature_level = catalog.feature_level.max(Feature::ObjectStore.level());
         _ = catalog.apply(Command::ChangeBucket(BucketChange::Use));
     }
-    let mut plan = match request.new_cluster {
-        true => plan_new_cluster(config, header, &parts, &catalog)?,
-        false => plan_rejoin(config, header, parts.values().cloned().collect())?,
+
+    let mut plan = if request.new_cluster {
+        plan_new_cluster(config, header, &parts, &catalog)?
+    } else {
+        plan_rejoin(config, header, parts.values().cloned().collect())?
     };
     plan.records = records;
+
     let restoration = report(config, request, &plan, &catalog, files, backup.as_ref());
     if backup.is_some() {
         restoration
@@ -135,6 +139,7 @@ pub fn run(
             .for_each(|it| print(&it.to_string()));
         restoration.changes.iter().for_each(|line| print(line));
     }
+
     if !request.dry_run {
         write(config, plan, backup.as_ref(), print)?;
     }
@@ -151,6 +156,7 @@ fn plan_rejoin(
     if let Some(configured) = config.cluster.id.clone().filter(|id| *id != found) {
         return Err(RestoreRejected::OtherCluster { configured, found });
     }
+
     Ok(RestorePlan {
         identity: Identity {
             cluster_id: found,
@@ -172,6 +178,7 @@ fn plan_new_cluster(
     if let Some(configured) = &config.cluster.id {
         return Err(RestoreRejected::FixedCluster(configured.clone()));
     }
+
     let first = NodeId(config.node.id.into());
     let peers = config
         .cluster
@@ -182,6 +189,7 @@ fn plan_new_cluster(
     if nodes.is_empty() {
         nodes.push(first);
     }
+
     nodes.sort_unstable();
     let cluster = NewCluster {
         cluster_id: uuid::Uuid::new_v4().to_string(),
@@ -191,6 +199,7 @@ fn plan_new_cluster(
     let restored = restore_cluster::new_cluster_parts(parts, catalog, &cluster);
     let parts =
         restored.map_err(|error: NewClusterError| RestoreRejected::NewCluster(Box::new(error)))?;
+
     Ok(RestorePlan {
         identity: Identity {
             cluster_id: cluster.cluster_id.clone(),
@@ -232,16 +241,19 @@ fn write(
         parts,
         mut records,
     } = plan;
+
     let (imported, mut parts): (Vec<Part>, Vec<Part>) = parts
         .into_iter()
         .partition(|part| records.contains_key(&part.group));
     let data_dir = DataDir::take_vacant(&config.node.data_dir)?;
     let path = data_dir.path().join(RESTORED_FILE);
     let write_file = |parts: &[Part]| {
-        let (sha256, path) = (write_parts(&path, &header, parts), path.clone());
+        let sha256 = write_parts(&path, &header, parts);
+        let path = path.clone();
         sha256.map_err(|source| RestoreRejected::Write { path, source })
     };
     let mut sha256 = write_file(&parts)?;
+
     if let Some(backup) = backup.filter(|_| !imported.is_empty()) {
         let meta = parts.iter_mut().find(|part| part.group == GroupUid::META);
         let state = &mut meta.expect("it has no records").install.state;
@@ -255,6 +267,7 @@ fn write(
             take,
             print,
         )?;
+
         if has_transactions && catalog.require(Feature::Transactions).is_err() {
             // The snapshots are older than the upgrade, and no older program may get these logs.
             catalog.feature_level = Feature::Transactions.level();
@@ -263,6 +276,7 @@ fn write(
         }
         identity.feature_level = catalog.feature_level;
     }
+
     identity.restored = Some(hex(&sha256));
     data_dir.write_identity(&identity)?;
     Ok(())
@@ -281,6 +295,7 @@ fn write_parts(path: &Path, header: &Header, parts: &[Part]) -> Result<[u8; 32],
         partial.writer().section(&parts[from..from + count])?;
         from += count;
     }
+
     let (_, sha256) = partial.end()?;
     Ok(sha256)
 }
@@ -299,6 +314,7 @@ fn read_all(paths: &[PathBuf]) -> Result<(Files, Vec<Part>), RestoreRejected> {
         if content.header.group.is_some() || content.catalog.is_none() {
             return Err(RestoreRejected::OneGroup { path: path.clone() });
         }
+
         let other = &content.header.cluster_id;
         if let Some((_, first)) = files.first()
             && first.header.cluster_id != *other
@@ -308,9 +324,11 @@ fn read_all(paths: &[PathBuf]) -> Result<(Files, Vec<Part>), RestoreRejected> {
                 other: other.clone(),
             });
         }
+
         files.push((path.clone(), content));
         parts.extend(more);
     }
+
     Ok((files, parts))
 }
 
@@ -328,7 +346,8 @@ fn report(
         Image::restore(image).ok()
     });
     let consumer_groups: usize = images.map(|image| image.groups().count()).sum();
-    let (topics, partitions) = (catalog.topics.len(), catalog.partition_count());
+    let topics = catalog.topics.len();
+    let partitions = catalog.partition_count();
     let node = config.node.id;
     let from = files[0].1.header.cluster_id.clone();
     let mut changes = vec![format!(
@@ -340,6 +359,7 @@ fn report(
             "; no records are in it"
         }
     )];
+
     let start_first =
         "start this node first; the other nodes join it once it runs, with empty data directories";
     match request.new_cluster {
@@ -359,6 +379,7 @@ fn report(
             "records and changes since the snapshot are replicated from the other nodes".to_owned(),
         ]),
     }
+
     if request.new_cluster && catalog.topic(TRANSACTIONS_TOPIC).is_some() {
         changes.push("open transactions are aborted, a committed one may be restored only in part, and every transactional id gets a new producer id".to_owned());
     }
@@ -369,6 +390,7 @@ fn report(
         )),
         None => {}
     }
+
     let file = |(path, content): (PathBuf, Content)| RestoredFile {
         path: path.display().to_string(),
         bytes: content.info.bytes,
@@ -376,16 +398,18 @@ fn report(
         node_id: content.header.node.0,
         created_ms: content.header.created_ms,
     };
+
     Restoration {
         dry_run: request.dry_run,
         data_dir: config.node.data_dir.display().to_string(),
         node_id: node.into(),
         new_cluster: request.new_cluster,
         from_cluster_id: from,
-        cluster_id: match request.dry_run && request.new_cluster {
+        cluster_id: if request.dry_run && request.new_cluster {
             // The id is generated only in a real restore.
-            true => String::new(),
-            false => plan.identity.cluster_id.clone(),
+            String::new()
+        } else {
+            plan.identity.cluster_id.clone()
         },
         groups: plan.parts.len() as u64,
         topics: topics as u64,
@@ -417,6 +441,7 @@ fn report_offsets(plan: &RestorePlan, catalog: &Catalog) -> Vec<RestoredPartitio
             });
         }
     }
+
     offsets
 }
 

@@ -70,7 +70,8 @@ pub(super) fn new_cluster_parts(
     let consumed = consumed(parts)?;
     let catalog_after = catalog.restore_cluster(&cluster.cluster_id, cluster.first, &cluster.nodes);
     let mut restored = Vec::with_capacity(parts.len());
-    let (mut absent, mut holders) = (Vec::new(), Vec::new());
+    let mut absent = Vec::new();
+    let mut holders = Vec::new();
     for topic in catalog.topics.values() {
         for (number, partition) in topic.partitions.iter().enumerate() {
             let Some(part) = parts.get(&partition.group) else {
@@ -83,6 +84,7 @@ pub(super) fn new_cluster_parts(
             restored.push(without_records(part, end_offset, cluster));
         }
     }
+
     if !absent.is_empty() {
         holders.sort_unstable();
         holders.dedup();
@@ -91,6 +93,7 @@ pub(super) fn new_cluster_parts(
             nodes: holders,
         });
     }
+
     let state = catalog_after.encode();
     restored.push(single_voter_part(meta, state, cluster));
     Ok(restored)
@@ -127,6 +130,7 @@ fn consumed(
             }
         }
     }
+
     Ok(consumed)
 }
 
@@ -166,6 +170,7 @@ fn missing(partitions: &[String], nodes: &[NodeId]) -> String {
         more => format!(" and {more} more"),
     };
     let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+
     format!(
         "{} partitions are in none of these snapshots ({}{more}): add one of a node that held them ({})",
         partitions.len(),

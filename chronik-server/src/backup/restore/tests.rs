@@ -63,6 +63,7 @@ fn a_rejoining_node_has_its_cluster_id_and_no_incarnation() {
     let file = saved(&scratch, 1, &header(), &[part(1024, 40, 33), meta()]);
     let mut dry = request(&[&file]);
     dry.dry_run = true;
+
     let planned = run(&config, &dry).unwrap();
     assert!(!config.node.data_dir.exists(), "a dry run writes nothing");
     let done = run(&config, &request(&[&file])).unwrap();
@@ -71,12 +72,14 @@ fn a_rejoining_node_has_its_cluster_id_and_no_incarnation() {
         (done.groups, &done.changes)
     );
     assert_eq!(done.cluster_id, "green");
+
     let identity = identity(&config);
     assert_eq!((identity.incarnation, identity.awaits_rejoin()), (0, true));
     let restored =
         Restored::of(&config.node.data_dir, &identity).expect("the identity names the snapshot");
     let parts = restored.read().unwrap();
     assert_eq!(parts.len(), 2);
+
     let again = rejection(&config, &request(&[&file]));
     assert!(again.message.starts_with("NOT_EMPTY"), "{again}");
     fs::write(config.node.data_dir.join(RESTORED_FILE), "something else").unwrap();
@@ -99,6 +102,7 @@ fn invalid_requests_are_rejected_with_their_own_codes() {
     let group = saved(&scratch, 3, &of_one_group, &[part(1024, 40, 33)]);
     let mut damaged = fs::read(&whole).unwrap();
     damaged[60] ^= 1;
+
     let broken = scratch.path().join("broken.snap");
     fs::write(&broken, damaged).unwrap();
     let missing = scratch.path().join("missing.snap");
@@ -114,20 +118,24 @@ fn invalid_requests_are_rejected_with_their_own_codes() {
         (new_cluster(&[&whole, &other]), "SEVERAL_CLUSTERS"),
         (new_cluster(&[&whole]), "INCOMPLETE"),
     ];
+
     for (request, expected) in cases {
         let error = rejection(&config, &request);
         assert!(error.message.contains(expected), "{expected}: {error}");
         assert!(!config.node.data_dir.exists());
     }
+
     let incomplete = rejection(&config, &new_cluster(&[&whole]));
     assert!(
         incomplete.message.contains("orders/0, orders/1"),
         "{incomplete}"
     );
+
     config.cluster.id = Some("blue".to_owned());
     let elsewhere = rejection(&config, &request(&[&whole]));
     assert_eq!(elsewhere.code, Code::WrongCluster);
     config.cluster = Config::default().cluster;
+
     let alone = rejection(&config, &request(&[&whole]));
     assert!(alone.message.starts_with("ALONE"), "{alone}");
     DataDir::open(&config).expect("a node uses it");
@@ -151,24 +159,28 @@ fn a_new_cluster_starts_after_every_known_offset() {
     let older = saved(&scratch, 1, &header(), &[part(1024, 40, 33), meta()]);
     let mut offsets = part(1025, 9, 7);
     offsets.consumer_groups = Some(image(&[("orders", 0, 57), ("orders", 1, i64::MAX)]));
+
     let newer = saved(
         &scratch,
         2,
         &header(),
         &[part(1024, 55, 50), offsets.clone(), meta()],
     );
+
     let request = RestoreRequest {
         new_cluster: true,
         ..request(&[&older, &newer])
     };
     let done = run(&config, &request).unwrap();
     assert_eq!((done.partitions, done.consumer_groups), (2, 1));
+
     let identity = identity(&config);
     assert_eq!(
         (identity.incarnation, identity.bootstrap_voters.as_slice()),
         (1, &[1][..])
     );
     assert!(identity.cluster_id != "green" && identity.cluster_id == done.cluster_id);
+
     let restored = Restored::of(&config.node.data_dir, &identity).unwrap();
     let parts = restore_cluster::newest(restored.read().unwrap());
     let log = |group| Log::installed(&parts[&GroupUid(group)].install.state).unwrap();
@@ -182,12 +194,14 @@ fn a_new_cluster_starts_after_every_known_offset() {
         log(1025).kept(),
         Some(&(7, offsets.consumer_groups.unwrap()))
     );
+
     let first = ReplicaId::new(NodeId(1), 1);
     for part in parts.values() {
         assert_eq!(part.install.members.voters, [first.0]);
         assert_eq!(part.install.trim.index, part.committed);
         assert!(part.term > 1000, "clients may have seen later leaders");
     }
+
     let catalog = Catalog::decode(&parts[&GroupUid::META].install.state).unwrap();
     assert_eq!(*catalog.cluster_id, *done.cluster_id);
 }
@@ -195,6 +209,7 @@ fn a_new_cluster_starts_after_every_known_offset() {
 /// One consumer group that committed these offsets.
 fn image(offsets: &[(&str, i32, i64)]) -> bytes::Bytes {
     use chronik_core::consumer_group::records::{OffsetKey, OffsetValue, Record};
+
     let mut image = Image::default();
     for (topic, partition, offset) in offsets {
         image.apply(Record::Offset {
@@ -212,5 +227,6 @@ fn image(offsets: &[(&str, i32, i64)]) -> bytes::Bytes {
             }),
         });
     }
+
     image.snapshot()
 }

@@ -16,14 +16,17 @@ pub(super) fn violations(config: &Config) -> Vec<Violation> {
 
 fn join(config: &Config) -> Option<Violation> {
     let join = &config.cluster.join;
-    let is_unusable = |address: &&Endpoint| address.is_wildcard() || address.port() == 0;
-    if let Some(address) = join.iter().find(is_unusable) {
+    if let Some(address) = join
+        .iter()
+        .find(|address| address.is_wildcard() || address.port() == 0)
+    {
         let message = format!(
             "`cluster.join` names \"{address}\", an address that cannot be connected to; \
              write the peer address of a running node, like \"node-1.example:9192\""
         );
         return Some(("cluster.join", message));
     }
+
     let remote = join.iter().find(|address| !address.is_loopback())?;
     let own = config.advertised_peer_address(config.peer.listen.port());
     own.is_loopback().then(|| {
@@ -42,6 +45,7 @@ fn mode(config: &Config) -> Option<Violation> {
         let is_missing = cluster.dns_service.is_none();
         return is_missing.then(|| ("cluster.discovery", message.to_owned()));
     }
+
     let keys = [
         ("cluster.dns_service", cluster.dns_service.is_some()),
         ("cluster.dns_server", cluster.dns_server.is_some()),

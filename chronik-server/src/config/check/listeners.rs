@@ -20,6 +20,7 @@ pub(super) fn violations(config: &Config) -> Vec<Violation<String>> {
         );
         violations.push(("kafka.enabled".to_owned(), message));
     }
+
     let listeners = config.kafka_listeners();
     for listener in &listeners {
         violations.extend(advertised(
@@ -28,6 +29,7 @@ pub(super) fn violations(config: &Config) -> Vec<Violation<String>> {
         ));
         violations.extend(wildcard(listener));
     }
+
     violations.extend(advertised(
         "admin.advertised".to_owned(),
         &config.admin.advertised,
@@ -75,7 +77,8 @@ fn advertised(path: String, address: &Option<Endpoint>) -> Option<Violation<Stri
 }
 
 fn wildcard(listener: &KafkaListener) -> Option<Violation<String>> {
-    let (path, listen) = (listener.path("listen"), &listener.listen);
+    let path = listener.path("listen");
+    let listen = &listener.listen;
     (listener.advertised.is_none() && listen.is_wildcard()).then(|| {
         let message = format!(
             "`{path}` = \"{listen}\" listens on every address, so one of them must be advertised to clients: \
@@ -92,6 +95,7 @@ fn collisions(config: &Config, listeners: &[KafkaListener]) -> Vec<Violation<Str
         .iter()
         .map(|listener| (listener.path("listen"), &listener.listen));
     let mut ports: Vec<_> = kafka.collect();
+
     // The later of two is blamed, so the sections whose address is never a default come last.
     let fixed = [
         ("peer.listen", &config.peer.listen),
@@ -99,6 +103,7 @@ fn collisions(config: &Config, listeners: &[KafkaListener]) -> Vec<Violation<Str
     ];
     ports.extend(fixed.map(|(path, listen)| (path.to_owned(), listen)));
     ports.sort_by_key(|(path, _)| path.starts_with("listener."));
+
     let mut violations = Vec::new();
     for (position, (path, listen)) in ports.iter().enumerate() {
         for (other_path, other) in &ports[..position] {
@@ -110,5 +115,6 @@ fn collisions(config: &Config, listeners: &[KafkaListener]) -> Vec<Violation<Str
             }
         }
     }
+
     violations
 }

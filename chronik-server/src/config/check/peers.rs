@@ -63,8 +63,11 @@ fn repeated_addresses(config: &Config) -> Option<Violation> {
 }
 
 fn unusable_addresses(config: &Config) -> Option<Violation> {
-    let unusable = |peer: &&Peer| peer.endpoint.is_wildcard() || peer.endpoint.port() == 0;
-    let peer = config.cluster.peers.iter().find(unusable)?;
+    let peer = config
+        .cluster
+        .peers
+        .iter()
+        .find(|peer| peer.endpoint.is_wildcard() || peer.endpoint.port() == 0)?;
     list(format!(
         "`cluster.peers` names \"{peer}\", an address that cannot be connected to; \
          write the host and port by which other nodes reach node {}, like \"{}@node-{}.example:9192\"",
@@ -77,6 +80,7 @@ fn own_id(config: &Config) -> Option<Violation> {
     if cluster.peers.is_empty() || config.own_peer().is_some() {
         return None;
     }
+
     let ids: BTreeSet<u32> = cluster.peers.iter().map(|peer| peer.id).collect();
     let ids: Vec<String> = ids.iter().map(u32::to_string).collect();
     list(format!(
@@ -133,6 +137,7 @@ fn loopback_only(config: &Config) -> Option<Violation> {
         && config.peer.advertised.is_none()
         && listen.is_loopback()
         && !own.endpoint.is_loopback();
+
     unreachable.then(|| {
         let message = format!(
             "`peer.listen` = \"{listen}\" accepts connections from this machine only, \

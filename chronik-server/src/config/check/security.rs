@@ -27,12 +27,14 @@ pub(super) fn violations(config: &Config) -> Vec<Violation<String>> {
                 .map(|(path, message)| (path.to_owned(), message)),
         );
     }
+
     let rules = [
         oauth(config),
         cluster_name(config),
         mapping_rules(config),
         administrator(config),
     ];
+
     violations.extend(
         rules
             .into_iter()
@@ -47,6 +49,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     listeners.retain(|listener| {
         listener.tls.is_none() && listener.mechanisms.contains(&Mechanism::OauthBearer)
     });
+
     let warning = |listener: &KafkaListener| {
         format!(
             "`{}` has OAUTHBEARER without TLS: an eavesdropper can log in with the tokens that clients send",
@@ -66,6 +69,7 @@ fn half_pairs(config: &Config) -> Vec<Violation<String>> {
     let named = config.listeners.iter();
     let named = named.map(|(name, keys)| (format!("listener.{name}"), &keys.cert, &keys.key));
     let sections = fixed.into_iter().chain(named);
+
     sections
         .filter_map(|(section, cert, key)| {
             let (set, missing) = match (cert, key) {
@@ -88,6 +92,7 @@ fn kafka_listener(config: &Config, listener: &KafkaListener) -> Option<Violation
         tls,
         ..
     } = listener;
+
     let protocol_path = listener.path("protocol");
     let section = config.listeners.get(&*listener.name);
     let has_own_cert = section.is_some_and(|keys| keys.cert.is_some());
@@ -157,6 +162,7 @@ fn oauth(config: &Config) -> Option<Violation> {
         let message = "`oauth.principal_claim` is empty; write the name of a claim, like \"sub\"";
         return Some(("oauth.principal_claim", message.to_owned()));
     }
+
     let keys = [
         ("oauth.jwks", oauth.jwks.is_some()),
         ("oauth.issuer", oauth.issuer.is_some()),
@@ -172,10 +178,12 @@ fn oauth(config: &Config) -> Option<Violation> {
 
 fn cluster_name(config: &Config) -> Option<Violation> {
     let name = &config.cluster.name;
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let is_label = (1..=63).contains(&name.len())
-        && name.bytes().all(is_allowed)
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
         && name.trim_matches('-') == name;
+
     (!is_label).then(|| {
         let message = format!(
             "`cluster.name` = \"{name}\" cannot be part of a DNS name; use at most 63 lowercase letters, digits and inner `-`"

@@ -13,9 +13,11 @@ fn a_listener_is_merged_from_the_file_the_environment_and_flags() {
     let flags = [("listener.out_side.advertised", "a:2")];
     let (config, warnings) = load(&file, &variables, &flags).expect("valid");
     assert!(warnings.is_empty(), "{warnings:?}");
+
     let [default, outside] = &config.kafka_listeners()[..] else {
         panic!("two listeners");
     };
+
     assert_eq!((&*default.name, &default.tls), ("default", &None));
     assert!(default.mechanisms.is_empty());
     assert_eq!(outside.advertised_address(1).to_string(), "a:2");
@@ -24,6 +26,7 @@ fn a_listener_is_merged_from_the_file_the_environment_and_flags() {
         outside.mechanisms,
         [Mechanism::ScramSha256, Mechanism::ScramSha512]
     );
+
     let files = outside.tls.clone().expect("TLS");
     assert_eq!(
         (files.key, files.ca),
@@ -56,6 +59,7 @@ fn auto_requires_tls_on_a_port_with_a_certificate() {
         modes("admin = { cert = 'c', key = 'k' }"),
         (TlsMode::Off, TlsMode::Require)
     );
+
     let file = format!("{FILES}peer.tls = 'prefer'\nadmin.tls = 'off'");
     assert_eq!(modes(&file), (TlsMode::Prefer, TlsMode::Off));
     assert_eq!(accepted(&file).admin_tls_files(), None);
@@ -164,6 +168,7 @@ fn contradictions_name_their_line_and_the_fix() {
         let rejection = rejection(file);
         assert!(rejection.contains(expected), "{file}: {rejection}");
     }
+
     accepted("oauth = { jwks = 'http://[::1]:80/keys', issuer = 'i', audience = 'a b' }");
     assert!(!rejection("oauth.jwks = 'https://me:hunter2@example.com'").contains("hunter2"));
 }
@@ -194,6 +199,7 @@ fn a_port_beyond_loopback_needs_tls_and_authentication_or_consent() {
         let names: Vec<String> = ports.into_iter().map(|port| port.name).collect();
         names.join(" ")
     };
+
     for (keys, expected) in [
         ("kafka.protocol = 'sasl_ssl'", ""),
         ("kafka.protocol = 'ssl'\nkafka.client_auth = 'required'", ""),
@@ -210,6 +216,7 @@ fn a_port_beyond_loopback_needs_tls_and_authentication_or_consent() {
     ] {
         assert_eq!(exposed(keys), expected, "{keys}");
     }
+
     let loopback = Config::default();
     assert_eq!(loopback.unsecured_ports().len(), 3);
     assert!(loopback.check_exposure().is_ok() && !loopback.has_security_settings());

@@ -43,7 +43,8 @@ impl CoordinatorHandle {
     }
 
     pub async fn join(&self, request: JoinRequest) -> Result<Joined, JoinError> {
-        let (group, member_id) = (request.group.clone(), request.member_id.clone());
+        let group = request.group.clone();
+        let member_id = request.member_id.clone();
         match self.send(group, Request::Join(request)).await {
             Ok(Reply::Join(response)) => response,
             Ok(other) => unreachable!("unexpected reply to Join: {other:?}"),
@@ -127,6 +128,7 @@ impl CoordinatorHandle {
         if request.stability == Stability::Any {
             return send!(self, request.group.clone(), FetchOffsets(request));
         }
+
         let leadership = self
             .runtime
             .confirm_leadership(&request.group)
@@ -163,14 +165,13 @@ impl CoordinatorHandle {
     /// Every group that this node coordinates.
     pub async fn list(&self) -> Result<Vec<GroupListing>, GroupError> {
         let replies = self.runtime.broadcast(|| Request::List).await;
-        let groups = |reply| match reply {
-            Reply::List(groups) => groups,
-            other => unreachable!("unexpected reply to List: {other:?}"),
-        };
         Ok(replies
             .map_err(group_error)?
             .into_iter()
-            .flat_map(groups)
+            .flat_map(|reply| match reply {
+                Reply::List(groups) => groups,
+                other => unreachable!("unexpected reply to List: {other:?}"),
+            })
             .collect())
     }
 

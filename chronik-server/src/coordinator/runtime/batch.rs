@@ -42,6 +42,7 @@ pub(super) fn decode<'a>(
     if header.compression() != Ok(Compression::None) {
         return Err(DecodeError::Compressed);
     }
+
     let mut decoded = Vec::new();
     for record in chronik_records::records(header, &batch[HEADER_LEN..]) {
         let record = record?;

@@ -133,6 +133,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
             self.submit_writes();
             self.start_calls();
         }
+
         for partition in std::mem::take(&mut self.partitions).into_values() {
             partition.unload(RuntimeError::NotCoordinator);
         }
@@ -145,6 +146,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
             .queue
             .record_depth(Queue::Coordinator, waiting);
         self.route_request(first);
+
         for _ in 1..BURST {
             match self.inbox.try_recv() {
                 Ok(message) => self.route_request(message),
@@ -164,6 +166,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
             }
             Route::Partition(partition) => partition,
         };
+
         let Some(group) = topic
             .as_ref()
             .and_then(|topic| topic.partitions.get(partition))
@@ -171,11 +174,13 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         else {
             return request.reject(RuntimeError::NotCoordinator);
         };
+
         if let Some((required, partition)) = required.zip(self.partitions.get(&group))
             && partition.is_behind(required.high_watermark)
         {
             self.unload(group);
         }
+
         self.reconcile_partition(group);
         let now_ms = self.clock.now_ms();
         let partition = self.partitions.get_mut(&group);
@@ -206,17 +211,20 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
             .copied()
             .filter(|group| !groups.contains(group))
             .collect();
+
         for group in removed {
             self.unload(group);
         }
         groups
             .into_iter()
             .for_each(|group| self.reconcile_partition(group));
+
         let timeout_ms = self.options.load_timeout.as_millis() as u64;
         let before_ms = self.clock.now_ms().saturating_sub(timeout_ms);
         for partition in self.partitions.values_mut() {
             partition.reject_waiting(before_ms);
         }
+
         self.report_deleted_topics();
         self.report_key_count();
     }
@@ -263,6 +271,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         {
             self.unload(group);
         }
+
         if leads
             && !self.partitions.contains_key(&group)
             && let Entry::Vacant(unfinished) = self.unfinished.entry((group, leader.epoch))
@@ -270,8 +279,9 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
             unfinished.insert(1);
             self.partitions
                 .insert(group, Partition::loading(group, leader.epoch));
-            let (broker, timeout, epoch) =
-                (self.broker.clone(), self.options.load_timeout, leader.epoch);
+            let broker = self.broker.clone();
+            let timeout = self.options.load_timeout;
+            let epoch = leader.epoch;
             let topic = self.topic.name;
             self.loads.spawn(async move {
                 let result = load::load(&broker, topic, group, epoch, timeout).await;
@@ -311,6 +321,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         else {
             return;
         };
+
         match (load.result, config) {
             (Ok(loaded), Some(config)) => {
                 let catalog = &self.broker.view().catalog;
@@ -338,6 +349,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         let Some(partition) = partition else {
             return;
         };
+
         if let Err(StaleImage) = partition.on_append_result(now_ms, result.batch, result.outcome) {
             // The next request or leader change loads it again.
             self.unload(result.group);
@@ -354,7 +366,8 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
     /// Runs after every event: submits all writes requested by the state machines to the log at once.
     fn submit_writes(&mut self) {
         let now_ms = self.clock.now_ms();
-        let (mut appends, mut in_flight) = (Appends::default(), Vec::new());
+        let mut appends = Appends::default();
+        let mut in_flight = Vec::new();
         for serving in self.partitions.values_mut().filter_map(Partition::serving) {
             // A batch that is rejected immediately lets the state machine request more writes.
             while serving.has_writes() {
@@ -368,6 +381,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
                 offsets.save_snapshot(group, epoch, offset, state);
             }
         }
+
         self.broker.append(appends);
         for append in &in_flight {
             *self
@@ -375,6 +389,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
                 .entry((append.group, append.epoch))
                 .or_default() += 1;
         }
+
         self.in_flight.extend(
             in_flight
                 .into_iter()
@@ -385,7 +400,10 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
     fn report_deleted_topics(&mut self) {
         let view = self.broker.view();
         let is_same = |old: &Topic, new: &Topic| old.id == new.id;
-        let removed: Vec<Arc<str>> = (self.seen.topics.diff(&view.catalog.topics))
+        let removed: Vec<Arc<str>> = self
+            .seen
+            .topics
+            .diff(&view.catalog.topics)
             .filter_map(|change| match change {
                 DiffItem::Remove(name, _) => Some(name.clone()),
                 // Deleted and recreated since the last scan.
@@ -396,6 +414,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
                 DiffItem::Update { .. } | DiffItem::Add(..) => None,
             })
             .collect();
+
         let now_ms = self.clock.now_ms();
         for serving in self.partitions.values_mut().filter_map(Partition::serving) {
             removed
@@ -443,6 +462,7 @@ async fn await_append(append: InFlightBatch) -> AppendResult {
         batch,
         pending,
     } = append;
+
     let outcome = pending.wait().await;
     AppendResult {
         group,

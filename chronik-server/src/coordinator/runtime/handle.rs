@@ -79,6 +79,7 @@ impl<M: StateMachine> RuntimeHandle<M> {
             .leadership()
             .await_leaders(vec![partition])
             .await;
+
         let view = self.broker.view();
         let leader = view.leader(partition.group).node?;
         view.catalog.nodes.get(&leader).cloned()
@@ -128,15 +129,16 @@ impl<M: StateMachine> RuntimeHandle<M> {
             .ok_or(RuntimeError::NotCoordinator)?
             .group;
         let leader = self.broker.view().leader(group);
-        match leader.node == Some(self.broker.settings().node) {
-            true => Ok(Leadership {
-                group,
-                partition,
-                epoch: leader.epoch,
-                high_watermark: 0,
-            }),
-            false => Err(RuntimeError::NotCoordinator),
+        if leader.node != Some(self.broker.settings().node) {
+            return Err(RuntimeError::NotCoordinator);
         }
+
+        Ok(Leadership {
+            group,
+            partition,
+            epoch: leader.epoch,
+            high_watermark: 0,
+        })
     }
 
     /// Like [`Self::leadership`], once a majority has confirmed it: no other node has acknowledged a newer write.
@@ -195,6 +197,7 @@ impl<M: StateMachine> RuntimeHandle<M> {
             }
             return Err(RuntimeError::Unavailable);
         }
+
         response.await.unwrap_or(Err(RuntimeError::NotCoordinator))
     }
 }

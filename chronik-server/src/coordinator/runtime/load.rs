@@ -50,6 +50,7 @@ impl LoadError {
     fn is_transient(&self) -> bool {
         use GroupError as Group;
         use ReadError as Read;
+
         matches!(
             self,
             LoadError::Group(Group::NotLeader(_) | Group::Unknown)
@@ -77,6 +78,7 @@ pub(crate) async fn read_local_image<M: StateMachine>(
         epoch: None,
         timeout: Duration::MAX,
     };
+
     let mut attempts = 1;
     loop {
         match loader.read_all::<M>().await {
@@ -151,6 +153,7 @@ impl Loader<'_> {
             bytes_since_snapshot: 0,
             lacks_records: false,
         };
+
         // After an empty snapshot, the image itself is what the records give.
         let mut from_records = (loaded.image != M::Image::default()).then(M::Image::default);
         loop {
@@ -177,6 +180,7 @@ impl Loader<'_> {
             max_bytes: READ_BYTES,
             expected_epoch: self.epoch,
         };
+
         let limits = FetchLimits {
             source: self.source,
             read_committed: false,
@@ -184,6 +188,7 @@ impl Loader<'_> {
             max_bytes: READ_BYTES,
             max_wait: Duration::ZERO,
         };
+
         let session = &mut ReadSession::default();
         let mut results = self
             .broker
@@ -205,6 +210,7 @@ impl Loader<'_> {
             if header.next_offset() <= loaded.next_offset {
                 continue;
             }
+
             loaded.next_offset = header.next_offset();
             loaded.bytes_since_snapshot += batch.len() as u64;
             let offset = header.base_offset;
@@ -218,6 +224,7 @@ impl Loader<'_> {
                     M::replay_marker(image, header.producer_id, outcome);
                 }
             }
+
             let records = batch::decode(&header, batch).inspect_err(|error| {
                 warn!(partition = name(), offset, %error, "cannot decode a batch of coordinator state; skipping it");
             });
@@ -239,9 +246,10 @@ fn replay_record<M: StateMachine>(
     key: &[u8],
     value: Option<&[u8]>,
 ) -> Result<(), String> {
-    match batch.is_transactional() {
-        true => M::replay_transactional(image, batch.producer_id, key, value)
-            .map_err(|error| error.to_string()),
-        false => M::replay(image, key, value).map_err(|error| error.to_string()),
+    if batch.is_transactional() {
+        M::replay_transactional(image, batch.producer_id, key, value)
+            .map_err(|error| error.to_string())
+    } else {
+        M::replay(image, key, value).map_err(|error| error.to_string())
     }
 }

@@ -170,6 +170,7 @@ impl<M: StateMachine> Partition<M> {
             snapshot: None,
         };
         serving.observe_catalog(catalog);
+
         let before = std::mem::replace(&mut self.stage, Stage::Serving(Box::new(serving)));
         if let Stage::Loading { waiting } = before {
             waiting
@@ -196,12 +197,14 @@ impl<M: StateMachine> Partition<M> {
         outcome: Result<Appended, broker::AppendError>,
     ) -> Result<(), StaleImage> {
         use broker::AppendError::{NotLeader, Unknown};
+
         let Some(serving) = self.serving() else {
             return Ok(());
         };
         if matches!(outcome, Err(Unknown | NotLeader(_))) {
             return Err(StaleImage);
         }
+
         let outcome = match outcome {
             Ok(appended) if appended.base_offset == broker::NO_MARKER => {
                 Err(AppendError::AlreadyMarked)
@@ -285,6 +288,7 @@ impl<M: StateMachine> Serving<M> {
         {
             submitted.outcome = Some(outcome);
         }
+
         while let Some(outcome) = self
             .submitted
             .front()
@@ -304,6 +308,7 @@ impl<M: StateMachine> Serving<M> {
                 self.snapshot
                     .take_if(|snapshot| submitted.batch <= snapshot.last_batch);
             }
+
             for token in submitted.tokens {
                 self.step(
                     now_ms,
@@ -314,6 +319,7 @@ impl<M: StateMachine> Serving<M> {
                 );
             }
         }
+
         Ok(())
     }
 
@@ -338,6 +344,7 @@ impl<M: StateMachine> Serving<M> {
                 }
             };
             let mut bytes = payload_bytes(&records);
+
             while transaction.is_none()
                 && let Some((token, Write::Records(more, _))) = writes.next_if(|(_, next)| {
                     matches!(next, Write::Records(more, None) if bytes + payload_bytes(more) <= BATCH_BYTES_MAX)
@@ -347,6 +354,7 @@ impl<M: StateMachine> Serving<M> {
                 tokens.push(token);
                 records.extend(more);
             }
+
             let records = records.into_iter().map(|record| (timestamp, record));
             self.submit_batch(
                 now_ms,
@@ -379,8 +387,10 @@ impl<M: StateMachine> Serving<M> {
             .iter()
             .flat_map(|batch| &batch.keys)
             .collect();
-        let (mut batches, mut bytes) = (Vec::<Vec<_>>::new(), 0);
+        let mut batches = Vec::<Vec<_>>::new();
+        let mut bytes = 0;
         let live = self.machine.live_records();
+
         for (at_ms, record) in live.filter(|(_, record)| !changing.contains(&record.key)) {
             let size = payload_bytes(std::slice::from_ref(&record));
             bytes += size;
@@ -392,6 +402,7 @@ impl<M: StateMachine> Serving<M> {
                 }
             }
         }
+
         let state = self.machine.snapshot();
         self.snapshot_bytes = state.len() as u64;
         self.bytes_since_snapshot = 0;
@@ -434,11 +445,14 @@ impl<M: StateMachine> Serving<M> {
         let header = BatchHeader::read(&encoded).expect("the batch was just encoded");
         let keys = records.into_iter().map(|(_, record)| record.key).collect();
         let contents = (tokens, keys, encoded.len());
+
         // This still means a majority has it. Requiring more would block the coordinator as soon as one replica is down.
         let acks = Acks::All { min_replicas: 1 };
         let timestamp = i64::try_from(now_ms).unwrap_or(i64::MAX);
-        let (group, config) = (self.group, &self.config);
+        let group = self.group;
+        let config = &self.config;
         appends.expect_epoch(self.epoch);
+
         let pending = match transaction {
             None => appends.push(group, config, header, encoded, acks, timestamp),
             Some((_, grant)) => {
@@ -468,7 +482,9 @@ impl<M: StateMachine> Serving<M> {
         in_flight: &mut Vec<InFlightBatch>,
     ) {
         self.batches += 1;
-        let (group, epoch, batch) = (self.group, self.epoch, self.batches);
+        let group = self.group;
+        let epoch = self.epoch;
+        let batch = self.batches;
         self.submitted.push_back(SubmittedBatch {
             batch,
             tokens,
@@ -476,6 +492,7 @@ impl<M: StateMachine> Serving<M> {
             bytes,
             outcome: None,
         });
+
         match pending {
             Ok(pending) => in_flight.push(InFlightBatch {
                 group,

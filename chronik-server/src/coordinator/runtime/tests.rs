@@ -86,6 +86,7 @@ fn committing() -> (
         configs: Default::default(),
         defaults: Default::default(),
     };
+
     let loaded = Loaded {
         image: Image::default(),
         next_offset: 0,
@@ -93,6 +94,7 @@ fn committing() -> (
         bytes_since_snapshot: 0,
         lacks_records: false,
     };
+
     let group = GroupUid::FIRST_PARTITION;
     let mut partition = Partition::loading(group, EPOCH);
     partition.activate(
@@ -116,6 +118,7 @@ fn commit(
         leader_epoch: -1,
         metadata: String::new(),
     };
+
     let request = Request::CommitOffsets(CommitRequest {
         group: group.to_owned(),
         member: MemberRef::default(),
@@ -126,6 +129,7 @@ fn commit(
             partitions: vec![offset],
         }],
     });
+
     let (reply, response) = oneshot::channel();
     partition.submit(0, PendingRequest { request, reply });
     let mut appends = Appends::default();
@@ -222,7 +226,8 @@ fn trimmed_below(partition: &mut Partition<Coordinator>) -> Option<i64> {
 #[test]
 fn a_snapshot_appends_the_live_records_again_except_those_with_a_newer_one_in_flight() {
     let (mut partition, appends) = snapshotting();
-    let (again, first) = (appends.into_batches(), committing().1.into_batches());
+    let again = appends.into_batches();
+    let first = committing().1.into_batches();
     assert_eq!(again.len(), 1);
     assert_eq!(again[0].payload, first[0].payload, "also the timestamp");
     complete(&mut partition, 3);
@@ -246,8 +251,14 @@ fn nothing_is_trimmed_if_a_record_that_the_snapshot_relies_on_is_rejected() {
 fn a_request_waits_for_a_long_load_only_for_a_while() {
     let mut partition = Partition::<Coordinator>::loading(GroupUid::FIRST_PARTITION, EPOCH);
     let [mut early, mut late] = [1, 2].map(|now_ms| {
-        let ((reply, response), request) = (oneshot::channel(), Request::List);
-        partition.submit(now_ms, PendingRequest { request, reply });
+        let (reply, response) = oneshot::channel();
+        partition.submit(
+            now_ms,
+            PendingRequest {
+                request: Request::List,
+                reply,
+            },
+        );
         response
     });
     partition.reject_waiting(2);

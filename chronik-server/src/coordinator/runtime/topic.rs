@@ -38,6 +38,7 @@ impl InternalTopic {
         if let Some(topic) = self.get(broker) {
             return Ok(topic);
         }
+
         let spec = TopicSpec {
             name: self.name.to_owned(),
             partitions: Some(self.partitions),
@@ -48,6 +49,7 @@ impl InternalTopic {
             ..TopicSpec::default()
         };
         let mut created = broker.topics().create(&[spec], CREATION_TIMEOUT).await;
+
         match created.pop().expect("one result for one topic") {
             // A concurrent request created it.
             Err(error @ CreateTopicError::Catalog(CatalogError::TopicExists(_))) => {

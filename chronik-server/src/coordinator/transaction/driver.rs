@@ -24,11 +24,13 @@ impl Driver<Coordinator> for TransactionDriver {
     }
 
     fn report(&self, now_ms: u64, machines: &[&Coordinator]) {
-        let (mut open, mut oldest_ms) = (0, now_ms);
+        let mut open = 0;
+        let mut oldest_ms = now_ms;
         for (_, entry) in machines.iter().flat_map(|one| one.image().unfinished()) {
             open += usize::from(entry.phase == Phase::Ongoing);
             oldest_ms = oldest_ms.min(entry.started_ms.unwrap_or(now_ms));
         }
+
         let metrics = &self.broker.metrics().transaction;
         metrics.open.set_len(open);
         metrics
@@ -61,7 +63,8 @@ impl TransactionDriver {
                     coordinator: index as u32,
                     coordinator_epoch: epoch,
                 };
-                let (calls, id) = (self.broker.transactions().clone(), id.to_string());
+                let calls = self.broker.transactions().clone();
+                let id = id.to_string();
                 return Some(Box::pin(async move {
                     let groups = calls.mark(groups, end).await;
                     Request::Marked { id, serial, groups }
@@ -96,6 +99,7 @@ impl TransactionDriver {
                 }
             }
         }
+
         None
     }
 }

@@ -67,5 +67,6 @@ async fn ask(broker: &Broker, question: Question) -> Option<Enlisted> {
             }
         },
     }
+
     None
 }

@@ -42,12 +42,14 @@ impl TransactionReceiver {
     /// Executes the requests concurrently, so that they share an fsync. Returns a reply to each.
     pub(crate) async fn serve(&self, requests: Vec<TransactionRequest>) -> Vec<TransactionReply> {
         let view = &self.broker.view();
-        let (deadline, now_ms) = (Instant::now() + SERVE_TIMEOUT, clock::wall_ms());
+        let deadline = Instant::now() + SERVE_TIMEOUT;
+        let now_ms = clock::wall_ms();
         let mut appends = Appends::default();
         let mut additions: HashMap<_, Vec<_>> = HashMap::new();
         for (producer, participant) in requests.iter().filter_map(addition) {
             additions.entry(producer).or_default().push(participant);
         }
+
         let start = |request: TransactionRequest| {
             // A producer's first request adds the partitions of its others too, so that they share one record.
             let added = addition(&request).map(|(producer, participant)| {
@@ -61,6 +63,7 @@ impl TransactionReceiver {
                 }
                 _ => None,
             };
+
             async move {
                 let reply = timeout_at(deadline, self.execute(view, request, marker, added)).await;
                 reply.ok().flatten().unwrap_or(TransactionReply::Failed)
@@ -83,8 +86,9 @@ impl TransactionReceiver {
         let destination = destination(view, &request)?;
         Some(match request {
             TransactionRequest::Enlist { enlist, .. } => {
-                let (id, producer, group) =
-                    (enlist.transactional_id, enlist.producer, enlist.partition);
+                let id = enlist.transactional_id;
+                let producer = enlist.producer;
+                let group = enlist.partition;
                 let coordinator = coordinator_of(view, &id)?;
                 let serial = if let Some(participants) = added {
                     self.transactions
@@ -93,6 +97,7 @@ impl TransactionReceiver {
                 } else {
                     self.transactions.verify(id, producer, group).await
                 };
+
                 let grant = serial.map(|serial| Grant {
                     serial,
                     coordinator,
@@ -100,21 +105,26 @@ impl TransactionReceiver {
                 TransactionReply::Enlisted(grant.map_err(to_enlist_error))
             }
             TransactionRequest::Inquire { inquiry, aborts } => {
-                let (id, serial) = (inquiry.producer.id, inquiry.serial);
+                let id = inquiry.producer.id;
+                let serial = inquiry.serial;
                 let is_finished = self
                     .transactions
                     .query(destination, id, serial, aborts)
                     .await;
-                TransactionReply::Standing(match is_finished.ok()? {
-                    true => Standing::Finished,
-                    false => Standing::Ongoing,
+                TransactionReply::Standing(if is_finished.ok()? {
+                    Standing::Finished
+                } else {
+                    Standing::Ongoing
                 })
             }
             TransactionRequest::End { group, end } => {
                 let is_appended = match marker {
                     Some(marker) => marker.wait().await.ok()?.base_offset != NO_MARKER,
                     // The group coordinator applies the pending offsets with the marker.
-                    None => (self.groups.end_transaction(group, end).await)
+                    None => self
+                        .groups
+                        .end_transaction(group, end)
+                        .await
                         .map(|()| false)
                         .ok()?,
                 };

@@ -62,10 +62,13 @@ impl Sender {
     }
 
     pub(super) async fn run(mut self, mut queue: TransactionQueue) {
-        let (local, peers) = (self.local.clone(), self.peers.clone());
+        let local = self.local.clone();
+        let peers = self.peers.clone();
         let own = self.broker.settings().node;
-        let (local, peers) = (&local, &peers);
-        let (mut in_flight, mut queued) = (FuturesUnordered::new(), Vec::new());
+        let local = &local;
+        let peers = &peers;
+        let mut in_flight = FuturesUnordered::new();
+        let mut queued = Vec::new();
         loop {
             tokio::select! {
                 1.. = queue.recv_many(&mut queued, BURST) => {
@@ -78,9 +81,10 @@ impl Sender {
             while let Some((key, calls)) = self.start_call() {
                 let (requests, callers): (Vec<_>, Vec<_>) = calls.into_iter().unzip();
                 in_flight.push(async move {
-                    let replies = match key.0 == own {
-                        true => local.serve(requests).await,
-                        false => call_peer(peers, key.0, requests).await,
+                    let replies = if key.0 == own {
+                        local.serve(requests).await
+                    } else {
+                        call_peer(peers, key.0, requests).await
                     };
                     (key, callers, replies)
                 });
@@ -95,7 +99,8 @@ impl Sender {
             is_marker: matches!(request, TransactionRequest::End { .. }),
         };
         let key = caller.destination.and_then(|group| {
-            let (node, is_failing) = (view.leader(group).node?, self.failing.contains(&group));
+            let node = view.leader(group).node?;
+            let is_failing = self.failing.contains(&group);
             Some((node, discriminant(&request), is_failing))
         });
         let lane = key.map(|key| self.lanes.entry(key).or_default());
@@ -130,11 +135,17 @@ impl Sender {
     fn respond(&mut self, caller: Caller, mut reply: TransactionReply) {
         if reply == TransactionReply::Failed {
             let marked = caller.destination.filter(|_| caller.is_marker);
-            match marked.is_some_and(|group| self.is_deleted(group)) {
-                true => reply = TransactionReply::Marked { is_appended: false },
-                false => (self.broker.metrics().partition_transaction.failed_calls).increment(),
+            if marked.is_some_and(|group| self.is_deleted(group)) {
+                reply = TransactionReply::Marked { is_appended: false };
+            } else {
+                self.broker
+                    .metrics()
+                    .partition_transaction
+                    .failed_calls
+                    .increment()
             }
         }
+
         if let Some(group) = caller.destination {
             match reply {
                 TransactionReply::Failed => self.failing.insert(group),

@@ -56,6 +56,7 @@ fn matching_resources(
     );
     let filter = filter.map_err(rejection)?;
     let mut by_resource = BTreeMap::<_, Vec<AclDescription>>::new();
+
     for acl in state.acls().matching(&filter) {
         let description = AclDescription::default()
             .with_principal(text(acl.principal.as_str()))
@@ -65,6 +66,7 @@ fn matching_resources(
         let resource = (acl.resource_type, &acl.name, acl.pattern_type);
         by_resource.entry(resource).or_default().push(description);
     }
+
     let resources = by_resource.into_iter();
     let resources = resources.map(|((resource_type, name, pattern_type), acls)| {
         DescribeAclsResource::default()
@@ -137,6 +139,7 @@ pub(in crate::kafka) async fn delete(
     for acl in results.iter().flatten().flatten() {
         change.add_succeeded(acl_event(context, acl));
     }
+
     security::finish(change, &results, &is_valid);
     DeleteAclsResponse::default()
         .with_filter_results(results.into_iter().map(filter_result).collect())
@@ -174,6 +177,7 @@ fn filter_result(result: Result<Vec<Acl>, Rejection>) -> DeleteAclsFilterResult 
             .with_operation(acl.operation.code())
             .with_permission_type(acl.permission.code())
     };
+
     let (error, message) = code_and_message(&result);
     DeleteAclsFilterResult::default()
         .with_error_code(error)
@@ -190,7 +194,9 @@ fn filter_event(context: &RequestContext, filter: &AclFilter) -> Event {
     fn or_any(value: Option<impl Display>) -> String {
         value.map_or_else(|| "(any)".to_owned(), |value| value.to_string())
     }
-    let (resource_type, name) = (or_any(filter.resource_type), or_any(filter.name.as_ref()));
+
+    let resource_type = or_any(filter.resource_type);
+    let name = or_any(filter.name.as_ref());
     changes::event(context, format_args!("{resource_type}:{name}")).detail(format_args!(
         "filter: {} {} from {} to {}, pattern type {}",
         or_any(filter.permission),

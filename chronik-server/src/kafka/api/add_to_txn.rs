@@ -25,10 +25,8 @@ pub(in crate::kafka) async fn partitions(
     request: AddPartitionsToTxnRequest,
 ) -> AddPartitionsToTxnResponse {
     let access = Access::of(context);
-    let (id, topics) = (
-        request.v3_and_below_transactional_id,
-        request.v3_and_below_topics,
-    );
+    let id = request.v3_and_below_transactional_id;
+    let topics = request.v3_and_below_topics;
     let allowed = access.check(authorization::transactional_id(&id));
     let mut found: Vec<Result<Participant, ErrorCode>> = Vec::new();
     for asked in &topics {
@@ -46,6 +44,7 @@ pub(in crate::kafka) async fn partitions(
             }),
         }));
     }
+
     let producer = ProducerEpoch {
         id: request.v3_and_below_producer_id.0,
         epoch: request.v3_and_below_producer_epoch,
@@ -57,12 +56,16 @@ pub(in crate::kafka) async fn partitions(
     };
     let mut errors = found.into_iter().map(|found| found.err().unwrap_or(shared));
     let results = topics.into_iter().map(|topic| {
-        let results = (topic.partitions.iter().zip(&mut errors)).map(|(&index, error)| {
-            context.count_error(error);
-            AddPartitionsToTxnPartitionResult::default()
-                .with_partition_index(index)
-                .with_partition_error_code(error.number())
-        });
+        let results = topic
+            .partitions
+            .iter()
+            .zip(&mut errors)
+            .map(|(&index, error)| {
+                context.count_error(error);
+                AddPartitionsToTxnPartitionResult::default()
+                    .with_partition_index(index)
+                    .with_partition_error_code(error.number())
+            });
         AddPartitionsToTxnTopicResult::default()
             .with_results_by_partition(results.collect())
             .with_name(topic.name)
@@ -105,6 +108,7 @@ async fn find_offsets_partition(
     if context.broker().topic(OFFSETS_TOPIC).is_none() {
         context.coordinator().find(&request.group_id).await?;
     }
+
     let topic = context.broker().topic(OFFSETS_TOPIC);
     let topic = topic.ok_or(ErrorCode::CoordinatorNotAvailable)?;
     let partition = partition_index(&request.group_id, topic.partitions.len()) as i32;

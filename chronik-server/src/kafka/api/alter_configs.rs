@@ -27,6 +27,7 @@ pub(in crate::kafka) async fn handle(
             )),
             Err(_) => alter(context, &access, &resource, request.validate_only).await,
         };
+
         let response = AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name);
@@ -37,6 +38,7 @@ pub(in crate::kafka) async fn handle(
                 .with_error_message(Some(text(&message))),
         });
     }
+
     AlterConfigsResponse::default().with_responses(responses)
 }
 
@@ -62,6 +64,7 @@ async fn alter(
         };
         changes.insert(config.name.to_string(), Some(value.to_string()));
     }
+
     target.apply(context, changes, validate_only).await
 }
 

@@ -23,7 +23,9 @@ pub(in crate::kafka) async fn handle(
 ) -> AlterPartitionReassignmentsResponse {
     let view = context.broker().view();
     let may_change_factor = request.allow_replication_factor_change;
-    let (mut moves, mut events, mut checks) = (Vec::new(), Vec::new(), Vec::new());
+    let mut moves = Vec::new();
+    let mut events = Vec::new();
+    let mut checks = Vec::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
             let wanted = wanted(&view, &topic.name, partition, may_change_factor);
@@ -32,11 +34,13 @@ pub(in crate::kafka) async fn handle(
             moves.extend(wanted);
         }
     }
+
     let change = match changes::begin(context, events).await {
         Ok(change) => change,
         Err(rejection) => return refuse(&request, rejection),
     };
-    let (count, time) = (moves.len(), timeout(request.timeout_ms));
+    let count = moves.len();
+    let time = timeout(request.timeout_ms);
     let started = context.broker().reassignments().start(moves, time).await;
     let results: Vec<_> = match started.map_err(rejection) {
         Ok(results) => results
@@ -49,6 +53,7 @@ pub(in crate::kafka) async fn handle(
         }
     };
     changes::finish(change, results.iter().map(changes::error_of));
+
     let mut results = results.into_iter();
     let rows = checks.into_iter().map(|refusal| {
         code_and_message(&match refusal {
@@ -124,6 +129,7 @@ fn wanted(
         Some(nodes) => Destination::Nodes(nodes.iter().copied().map(node_id).collect()),
         None => Destination::Cancel,
     };
+
     Ok(Reassignment {
         topic: topic.id,
         partition,

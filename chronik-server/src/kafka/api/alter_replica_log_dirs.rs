@@ -15,17 +15,19 @@ pub(in crate::kafka) async fn handle(
     context: &RequestContext,
     request: AlterReplicaLogDirsRequest,
 ) -> AlterReplicaLogDirsResponse {
-    let (view, own) = (context.broker().view(), context.broker().settings().node);
+    let view = context.broker().view();
+    let own = context.broker().settings().node;
     response(&request, |path, topic, index| {
         if Path::new(path) != context.kafka().node().log_dir {
             return ErrorCode::LogDirNotFound;
         }
         let topic = view.catalog.topic(topic);
         let partition = topic.and_then(|topic| topic.partitions.get(usize::try_from(index).ok()?));
-        match partition.is_some_and(|partition| partition.all_replicas().contains(&own)) {
-            true => ErrorCode::None,
+        if partition.is_some_and(|partition| partition.all_replicas().contains(&own)) {
+            ErrorCode::None
+        } else {
             // The tool asks again until this node knows of the reassignment.
-            false => ErrorCode::ReplicaNotAvailable,
+            ErrorCode::ReplicaNotAvailable
         }
     })
 }
@@ -50,5 +52,6 @@ pub(in crate::kafka) fn response(
             );
         }
     }
+
     AlterReplicaLogDirsResponse::default().with_results(results)
 }

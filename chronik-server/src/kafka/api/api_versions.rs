@@ -44,21 +44,25 @@ pub(in crate::kafka) fn handle(
             .with_error_code(ErrorCode::UnsupportedVersion.number())
             .with_api_keys(own);
     };
+
     let named = is_software_name(&request.client_software_name)
         && is_software_name(&request.client_software_version);
     if version >= NAMED_SOFTWARE_FROM && !named {
         return ApiVersionsResponse::default().with_error_code(ErrorCode::InvalidRequest.number());
     }
+
     let response = ApiVersionsResponse::default()
         .with_api_keys(versions::APIS.iter().map(advertised).collect());
-    match version >= FEATURES_FROM {
-        true => with_features(response, catalog),
-        false => response,
+    if version >= FEATURES_FROM {
+        with_features(response, catalog)
+    } else {
+        response
     }
 }
 
 fn with_features(response: ApiVersionsResponse, catalog: &Catalog) -> ApiVersionsResponse {
-    let (own, newest) = (FeatureLevel::V1.0, FeatureLevel::newest().0);
+    let own = FeatureLevel::V1.0;
+    let newest = FeatureLevel::newest().0;
     let own = (FEATURE_NAME, own.cast_signed(), newest.cast_signed());
     let of_kafka = KAFKA_FEATURES.iter();
     let of_kafka = of_kafka.filter(|(_, _, from)| *from <= FeatureLevel::newest());
@@ -70,16 +74,19 @@ fn with_features(response: ApiVersionsResponse, catalog: &Catalog) -> ApiVersion
             .with_max_version(max)
     });
     let response = response.with_supported_features(supported.collect());
+
     // A node that has no catalog yet does not know the cluster's level.
     if catalog.cluster_id.is_empty() {
         return response;
     }
+
     let finalized = finalized_features(catalog.feature_level).map(|(name, level)| {
         FinalizedFeatureKey::default()
             .with_name(StrBytes::from_static_str(name))
             .with_min_version_level(level)
             .with_max_version_level(level)
     });
+
     // The level never decreases, so it is its own epoch.
     response
         .with_finalized_features_epoch(catalog.feature_level.0.into())

@@ -20,7 +20,8 @@ const OUTSIDE_CATALOG: [ApiKey; 4] = [
 
 /// An event of this request on a resource like `topic:orders`.
 pub(super) fn event(context: &RequestContext, resource: impl Display) -> Event {
-    let (api, correlation_id) = (context.api(), context.header().correlation_id);
+    let api = context.api();
+    let correlation_id = context.header().correlation_id;
     let event = context.identity().event(format_args!("{api:?}"), resource);
     event.request_id(format_args!("{correlation_id}@{:.64}", context.client_id()))
 }

@@ -19,7 +19,9 @@ pub(in crate::kafka) async fn describe(
     request: DescribeClientQuotasRequest,
 ) -> DescribeClientQuotasResponse {
     let entries = security::current_state(context).and_then(|state| {
-        let components = (request.components.iter())
+        let components = request
+            .components
+            .iter()
             .map(|part| (&*part.entity_type, part.match_type, part._match.as_deref()));
         let filter = QuotaFilter::from_wire(components, request.strict).map_err(rejection)?;
         let quotas = state.quotas().iter();
@@ -63,13 +65,16 @@ pub(in crate::kafka) async fn alter(
     let is_valid: Vec<bool> = quotas.iter().map(Result::is_ok).collect();
     let mut change = None;
     if !request.validate_only {
-        let events = (quotas.iter().zip(&request.entries))
+        let events = quotas
+            .iter()
+            .zip(&request.entries)
             .filter_map(|(quota, entry)| Some(event(context, quota.as_ref().ok()?, entry)));
         match changes::begin(context, events.collect()).await {
             Ok(begun) => change = Some(begun),
             Err(rejection) => return refuse_alter(&request, rejection),
         }
     }
+
     let submit = security::changes(context).dry_run(request.validate_only);
     let results = security::item_results(submit.alter_quotas(quotas).await, is_valid.len());
     if let Some(change) = change {
@@ -126,9 +131,12 @@ fn parse_entries(entries: &[EntryData]) -> Vec<Result<QuotaChange, SecurityError
 }
 
 fn event(context: &RequestContext, change: &QuotaChange, entry: &EntryData) -> Event {
-    let describe = |op: &OpData| match op.remove {
-        true => format!("remove {}", op.key),
-        false => format!("set {}={}", op.key, op.value),
+    let describe = |op: &OpData| {
+        if op.remove {
+            format!("remove {}", op.key)
+        } else {
+            format!("set {}={}", op.key, op.value)
+        }
     };
     let detail = Vec::from_iter(entry.ops.iter().map(describe)).join(", ");
     changes::event(context, format_args!("quota:{}", change.entity())).detail(detail)

@@ -95,6 +95,7 @@ impl Target {
             }),
             Target::Node | Target::Loggers | Target::Group(_) => None,
         };
+
         match found {
             Some((key, value)) if key.kind == Kind::List => {
                 Ok(value.unwrap_or(key.default).to_owned())
@@ -135,17 +136,22 @@ async fn change_topic(
             topic_config::check(key, value).map_err(invalid_config)?;
         }
     }
+
     changes
         .retain(|key, value| topic.configs.get(key.as_str()).map(|set| &**set) != value.as_deref());
     if changes.is_empty() {
         return Ok(());
     }
+
     if validate_only {
-        let wanted = (changes.iter()).map(|(key, value)| (key.as_str(), value.as_deref()));
+        let wanted = changes
+            .iter()
+            .map(|(key, value)| (key.as_str(), value.as_deref()));
         let view = context.broker().view();
         let configs = view.catalog.changed_configs(Some(topic), wanted);
         return configs.map(drop).map_err(rejection);
     }
+
     let event = changes::topic_event(context, &topic.name).detail(describe(&changes));
     let topics = context.broker().topics();
     let set = topics.set_configs(topic.id, changes.into_iter().collect(), CHANGE_TIMEOUT);
@@ -170,9 +176,11 @@ async fn change_defaults(
             }
         }
     }
+
     if defaults.is_empty() {
         return Ok(());
     }
+
     let event = changes::event(context, "cluster").detail(describe(&defaults));
     let defaults = Vec::from_iter(defaults);
     let view = context.broker().view();
@@ -181,6 +189,7 @@ async fn change_defaults(
     if validate_only {
         return Ok(());
     }
+
     let set = context
         .broker()
         .topics()
@@ -209,6 +218,7 @@ async fn change_throttle(
         };
         rates.push(rate.ok_or_else(malformed)?.max(MIN_REASSIGNMENT_RATE));
     }
+
     if validate_only
         || !THROTTLE_RATES
             .iter()
@@ -216,6 +226,7 @@ async fn change_throttle(
     {
         return Ok(());
     }
+
     let limit = rates.into_iter().min();
     let detail = limit.map_or_else(|| "none".to_owned(), |rate| rate.to_string());
     let event =
@@ -236,7 +247,8 @@ async fn change_group(
     for (name, value) in &changes {
         let unknown = || invalid_config(format!("unknown group config {name:?}"));
         let key = GroupKey::from_name(name).ok_or_else(unknown)?;
-        let (allowed, value) = (key.allowed(), value.as_deref());
+        let allowed = key.allowed();
+        let value = value.as_deref();
         let number = value.and_then(|value| value.trim().parse::<u32>().ok());
         if value.is_some() && !number.is_some_and(|number| allowed.contains(&number)) {
             return Err(invalid_config(format!(
@@ -245,9 +257,11 @@ async fn change_group(
         }
         parsed.push((key, number));
     }
+
     if parsed.is_empty() || validate_only {
         return Ok(());
     }
+
     let event = changes::event(context, format!("group:{group}")).detail(describe(&changes));
     let topics = context.broker().topics();
     let set = topics.set_group_configs(group.to_owned(), parsed, CHANGE_TIMEOUT);
@@ -260,13 +274,16 @@ async fn change_loggers(
     validate_only: bool,
 ) -> Result<(), Rejection> {
     let log = &context.kafka().node().log;
-    let (filter, mut levels) = (log.targets(), Vec::new());
+    let filter = log.targets();
+    let mut levels = Vec::new();
     for (name, level) in &changes {
         levels.push(loggers::parse_change(&filter, name, level.as_deref())?);
     }
+
     if validate_only || levels.is_empty() {
         return Ok(());
     }
+
     let node = format!("node:{}", context.broker().settings().node);
     let event = changes::event(context, node).detail(describe(&changes));
     let set = async {

@@ -93,13 +93,13 @@ pub(super) fn authorize(access: &Access<'_>, resource_type: i8, name: &str) -> R
 /// Clients send a request about a broker to that broker.
 pub(super) fn check_own_node(broker: &Broker, name: &str) -> Result<(), Rejection> {
     let own = broker.settings().node;
-    match name.parse() == Ok(own.0) {
-        true => Ok(()),
-        false => Err((
+    if name.parse() != Ok(own.0) {
+        return Err((
             ErrorCode::InvalidRequest,
             format!("this is node {own}, not {name:?}"),
-        )),
+        ));
     }
+    Ok(())
 }
 
 pub(super) fn check_group_id(name: &str) -> Result<(), Rejection> {
@@ -155,6 +155,7 @@ pub(super) fn of_node(
     });
     let mut entries = topic_defaults(context.broker(), detail);
     entries.extend(fixed);
+
     if let Some(rate) = context.broker().view().catalog.throttle {
         entries.extend(THROTTLE_RATES.map(|name| {
             let values = vec![(name, rate.to_string(), Source::Node)];
@@ -163,6 +164,7 @@ pub(super) fn of_node(
             entry(name, Kind::Long, documentation, values, detail)
         }));
     }
+
     entries.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     entries
 }
@@ -185,7 +187,8 @@ pub(super) fn of_group(
     broker: &Broker,
     detail: Detail,
 ) -> Vec<DescribeConfigsResourceResult> {
-    let (view, settings) = (broker.view(), broker.settings());
+    let view = broker.view();
+    let settings = broker.settings();
     let describe = |key: GroupKey| {
         let default = match key {
             GroupKey::HeartbeatInterval => settings.consumer_heartbeat_interval,
@@ -202,7 +205,8 @@ pub(super) fn of_group(
 
 /// The read-only configs that depend on the catalog or on the client's listener.
 fn derived_configs(context: &RequestContext) -> Vec<StaticConfig> {
-    let (broker, listener) = (context.broker(), &context.client().listener);
+    let broker = context.broker();
+    let listener = &context.client().listener;
     let (host, port) = listener.advertised();
     let protocol = listener.settings().protocol.name().to_uppercase();
     let listen = &listener.settings().listen;
@@ -227,6 +231,7 @@ fn derived_configs(context: &RequestContext) -> Vec<StaticConfig> {
         ),
         number("transaction.state.log.replication.factor", internal_factor),
     ];
+
     let view = broker.view();
     let own = view.catalog.nodes.get(&broker.settings().node);
     let rack = own.and_then(|node| node.rack.clone());
@@ -271,9 +276,11 @@ fn entry(
         .with_config_source(source.number())
         .with_config_type(type_number(kind))
         .with_documentation(detail.documentation.then(|| text(documentation)));
-    match detail.synonyms {
-        true => entry.with_synonyms(values.into_iter().map(synonym).collect()),
-        false => entry,
+
+    if detail.synonyms {
+        entry.with_synonyms(values.into_iter().map(synonym).collect())
+    } else {
+        entry
     }
 }
 

@@ -32,6 +32,7 @@ pub(in crate::kafka) async fn handle(
         let described = described.with_authorized_operations(operations);
         groups.push(described.with_group_id(GroupId(id)));
     }
+
     ConsumerGroupDescribeResponse::default().with_groups(groups)
 }
 
@@ -48,11 +49,13 @@ async fn describe(
         let message = format!("there is no group {id} with the consumer protocol");
         return Err((ErrorCode::GroupIdNotFound, message));
     };
+
     for details in group.members.iter().filter_map(|it| it.details.as_ref()) {
         for topic in details.assigned.iter().chain(&details.target) {
             access.check(authorization::topic(&topic.name))?;
         }
     }
+
     Ok(DescribedGroup::default()
         .with_group_state(text(group.state.name()))
         .with_group_epoch(epochs.group)

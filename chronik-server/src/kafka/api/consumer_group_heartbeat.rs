@@ -48,6 +48,7 @@ async fn serve(
             .consumer_assignments
             .increment();
     }
+
     Ok(ConsumerGroupHeartbeatResponse::default()
         .with_member_id(Some(member_id))
         .with_member_epoch(response.epoch)
@@ -73,15 +74,17 @@ fn heartbeat_request(
     request: ConsumerGroupHeartbeatRequest,
 ) -> ConsumerHeartbeatRequest {
     let needs_id = context.version() < CLIENT_ID_FROM && request.member_epoch == 0;
-    let member_id = match request.member_id.is_empty() && needs_id {
-        true => Uuid::new_v4().to_string(),
-        false => request.member_id.to_string(),
+    let member_id = if request.member_id.is_empty() && needs_id {
+        Uuid::new_v4().to_string()
+    } else {
+        request.member_id.to_string()
     };
     let of_topic = |topic: Owned| {
         let id = topic_id(topic.topic_id);
         topic.partitions.into_iter().map(move |index| (id, index))
     };
     let names = request.subscribed_topic_names;
+
     ConsumerHeartbeatRequest {
         group: request.group_id.to_string(),
         member: MemberRef {
@@ -96,14 +99,17 @@ fn heartbeat_request(
         topics: names.map(|names| names.iter().map(|name| name.to_string()).collect()),
         pattern: request.subscribed_topic_regex.map(|it| it.to_string()),
         assignor: request.server_assignor.map(|name| name.to_string()),
-        owned: (request.topic_partitions).map(|it| it.into_iter().flat_map(of_topic).collect()),
+        owned: request
+            .topic_partitions
+            .map(|it| it.into_iter().flat_map(of_topic).collect()),
         may_describe: may_describe(context),
     }
 }
 
 /// It reads the view when it is asked, so that its ACLs are never older than the coordinator's catalog.
 fn may_describe(context: &RequestContext) -> TopicFilter {
-    let (auth, identity) = (context.kafka().auth().clone(), context.identity().clone());
+    let auth = context.kafka().auth().clone();
+    let identity = context.identity().clone();
     let broker = context.broker().clone();
     TopicFilter::new(move |name| {
         let topic = authorization::topic(name);

@@ -42,6 +42,7 @@ pub(in crate::kafka) async fn handle(
                 .with_error_message(Some(text(&message))),
         });
     }
+
     CreatePartitionsResponse::default().with_results(results)
 }
 
@@ -60,6 +61,7 @@ async fn extend(
             "the partition count must be positive".to_owned(),
         )
     })?;
+
     let nodes = requested.assignments.iter().flatten();
     let assignments: Vec<Vec<_>> = nodes
         .map(|assignment| assignment.broker_ids.iter().copied().map(node_id).collect())
@@ -69,12 +71,14 @@ async fn extend(
         let planned = topics.plan_partitions(&topic, total, &assignments);
         return planned.map(drop).map_err(rejection);
     }
+
     if context.throttle().has_mutation_quota()
         && let Ok(added) = topics.plan_partitions(&topic, total, &assignments)
     {
         let strictness = Strictness::of_version(context.version(), STRICT_QUOTA_FROM);
         mutation_quota::admit(context, added.len(), strictness)?;
     }
+
     let event =
         changes::topic_event(context, &topic.name).detail(format_args!("{total} partitions"));
     let remaining = deadline.saturating_duration_since(Instant::now());

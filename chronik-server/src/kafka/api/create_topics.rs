@@ -55,14 +55,15 @@ pub(in crate::kafka) async fn handle(
                 ErrorCode::InvalidRequest,
                 "the request names this topic more than once",
             ),
-            Err(_) => (access
+            Err(_) => access
                 .check(authorization::topic(&name))
-                .map_err(Rejection::from))
-            .and_then(|()| spec(topic))
-            .and_then(|spec| check_partition_budget(context, spec, &mut partitions_left)),
+                .map_err(Rejection::from)
+                .and_then(|()| spec(topic))
+                .and_then(|spec| check_partition_budget(context, spec, &mut partitions_left)),
         };
         names.push((name, spec.map(|spec| specs.push(spec))));
     }
+
     if !request.validate_only {
         let strictness = Strictness::of_version(context.version(), STRICT_QUOTA_FROM);
         let admitted = mutation_quota::admit_topics(context, &mut specs, strictness);
@@ -71,18 +72,21 @@ pub(in crate::kafka) async fn handle(
             *result = admitted;
         }
     }
-    let mut outcomes = match request.validate_only {
-        true => context
+
+    let mut outcomes = if request.validate_only {
+        context
             .broker()
             .topics()
             .plan_all(&specs)
             .into_iter()
             .map(|plan| planned(context.broker(), plan))
-            .collect(),
-        false => create(context, &specs, request.timeout_ms).await,
+            .collect()
+    } else {
+        create(context, &specs, request.timeout_ms).await
     }
     .into_iter()
     .zip(&specs);
+
     let configs = Access::as_for(context, ApiKey::DescribeConfigs);
     let results = names.into_iter().map(|(name, accepted)| {
         let mut notice = None;
@@ -127,6 +131,7 @@ fn spec(topic: CreatableTopic) -> Result<TopicSpec, Rejection> {
             "the partition count and replication factor must be -1 when a replica assignment is given",
         );
     }
+
     let counts = "must be positive, or -1 for the default";
     let partitions = count(topic.num_partitions).or_else(|()| {
         reject(
@@ -134,12 +139,14 @@ fn spec(topic: CreatableTopic) -> Result<TopicSpec, Rejection> {
             &format!("the partition count {counts}"),
         )
     })?;
+
     let replication_factor = count(topic.replication_factor.into()).or_else(|()| {
         reject(
             ErrorCode::InvalidReplicationFactor,
             &format!("the replication factor {counts}"),
         )
     })?;
+
     let mut configs = Vec::with_capacity(topic.configs.len());
     for config in topic.configs {
         match config.value {
@@ -152,10 +159,10 @@ fn spec(topic: CreatableTopic) -> Result<TopicSpec, Rejection> {
             }
         }
     }
+
     let assignments = assignments(topic.assignments)?;
-    let name = topic.name.to_string();
     Ok(TopicSpec {
-        name,
+        name: topic.name.to_string(),
         partitions,
         replication_factor,
         assignments,
@@ -184,10 +191,11 @@ fn assignments(mut given: Vec<CreatableReplicaAssignment>) -> Result<Vec<Vec<Nod
             "partitions must be numbered from 0 without gaps",
         );
     }
-    let nodes = |assignment: CreatableReplicaAssignment| {
-        assignment.broker_ids.into_iter().map(node_id).collect()
-    };
-    Ok(given.into_iter().map(nodes).collect())
+
+    Ok(given
+        .into_iter()
+        .map(|assignment| assignment.broker_ids.into_iter().map(node_id).collect())
+        .collect())
 }
 
 fn check_partition_budget(
@@ -205,6 +213,7 @@ fn check_partition_budget(
             return reject(ErrorCode::PolicyViolation, &message);
         }
     }
+
     Ok(spec)
 }
 
@@ -232,6 +241,7 @@ fn planned(broker: &Broker, plan: Result<NewTopic, CreateTopicError>) -> Created
             .find(|(name, _)| name == key)
             .map(|(_, value)| value.clone())
     };
+
     Ok(CreatedTopic {
         id: TopicId::ZERO,
         partitions: topic.partitions.len(),
@@ -253,9 +263,12 @@ fn configs(broker: &Broker, set: impl Fn(&str) -> Option<String>) -> Vec<Creatab
             .with_value(Some(text(&value)))
             .with_config_source(source.number())
     };
+
     // As in DescribeConfigs.
-    let is_listed = |row: &&ConfigKey| !ZONE_KEYS.contains(&row.name) || set(row.name).is_some();
-    KEYS.iter().filter(is_listed).map(entry).collect()
+    KEYS.iter()
+        .filter(|row| !ZONE_KEYS.contains(&row.name) || set(row.name).is_some())
+        .map(entry)
+        .collect()
 }
 
 /// A dry run also names the configs without effect, which `chronikctl migrate check` relies on.
@@ -268,11 +281,10 @@ fn notices(
     let raised = broker
         .topics()
         .raised_factor_notice(spec, topic.replication_factor);
-    let is_set = |row: &&ConfigKey| spec.configs.iter().any(|(name, _)| name == row.name);
     let ignored = KEYS
         .iter()
         .filter(|row| is_dry_run && !row.has_effect())
-        .filter(is_set);
+        .filter(|row| spec.configs.iter().any(|(name, _)| name == row.name));
     let ignored = ignored.map(|row| format!("{}: {}", row.name, row.description));
     let notices = Vec::from_iter(raised.into_iter().chain(ignored));
     (!notices.is_empty()).then(|| notices.join("; "))

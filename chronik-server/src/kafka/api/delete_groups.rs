@@ -25,6 +25,7 @@ pub(in crate::kafka) async fn handle(
                 .with_error_code(code.number()),
         );
     }
+
     DeleteGroupsResponse::default().with_results(results)
 }
 

@@ -43,6 +43,7 @@ pub(in crate::kafka) async fn handle(
             trims.push((topic, partition));
         }
     }
+
     let mut rows = Vec::with_capacity(trims.len());
     for together in trims.chunks(CONCURRENT_TRIMS) {
         let mut pending = Vec::with_capacity(together.len());
@@ -55,6 +56,7 @@ pub(in crate::kafka) async fn handle(
         }
         rows.extend(join_all(pending).await);
     }
+
     let mut rows = rows.into_iter();
     let topics = request.topics.iter().map(|requested| {
         DeleteRecordsTopicResult::default()
@@ -73,8 +75,11 @@ async fn trim(
     if topic.internal {
         return Err(ErrorCode::InvalidTopic);
     }
-    let (index, offset) = (requested.partition_index, requested.offset);
+
+    let index = requested.partition_index;
+    let offset = requested.offset;
     let group = group_of(topic, index)?;
+
     // A compact-only topic keeps the newest value of each key forever, so its records must not be deleted this way.
     let config = LogConfig::of(topic, 0);
     if config.compaction.is_some() && !config.deletes {
@@ -83,6 +88,7 @@ async fn trim(
     if offset < HIGH_WATERMARK {
         return Err(ErrorCode::OffsetOutOfRange);
     }
+
     let event = changes::topic_event(context, &topic.name)
         .detail(format_args!("partition {index} below offset {offset}"));
     let change = changes::begin(context, vec![event])

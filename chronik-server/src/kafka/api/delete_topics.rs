@@ -29,21 +29,23 @@ pub(in crate::kafka) async fn handle(
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
     let access = Access::of(context);
-    let mut requested: Vec<RequestedTopic> = match context.version() >= BY_ID_FROM {
-        true => request
+    let mut requested: Vec<RequestedTopic> = if context.version() >= BY_ID_FROM {
+        request
             .topics
             .into_iter()
             .map(|topic| resolve(&access, topic))
-            .collect(),
-        false => request
+            .collect()
+    } else {
+        request
             .topic_names
             .into_iter()
             .map(|name| by_name(&access, name))
-            .collect(),
+            .collect()
     };
     let found = |requested: &RequestedTopic| requested.found.as_ref().ok().copied();
     let duplicates = repeated(requested.iter().filter_map(found));
     let strictness = Strictness::of_version(context.version(), STRICT_QUOTA_FROM);
+
     for requested in &mut requested {
         if found(requested).is_some_and(|id| duplicates.binary_search(&id).is_ok()) {
             let message = "the request names this topic more than once".to_owned();
@@ -55,6 +57,7 @@ pub(in crate::kafka) async fn handle(
             requested.found = Err(refused);
         }
     }
+
     let deleted = delete(context, &requested, request.timeout_ms).await;
     let mut deleted = deleted.into_iter();
     let results = requested.into_iter().map(|requested| {
@@ -77,17 +80,20 @@ async fn delete(
     requested: &[RequestedTopic],
     timeout_ms: i32,
 ) -> Vec<Result<(), Rejection>> {
-    let (mut ids, mut events) = (Vec::new(), Vec::new());
+    let mut ids = Vec::new();
+    let mut events = Vec::new();
     for topic in requested {
         if let (Ok(id), Some(name)) = (&topic.found, &topic.name) {
             ids.push(*id);
             events.push(changes::topic_event(context, name));
         }
     }
+
     let count = ids.len();
     if count == 0 {
         return Vec::new();
     }
+
     let change = match changes::begin(context, events).await {
         Ok(change) => change,
         Err(rejection) => return vec![Err(rejection); count],
@@ -131,10 +137,8 @@ fn by_name(access: &Access<'_>, name: TopicName) -> RequestedTopic {
 }
 
 fn find_by_name(access: &Access<'_>, name: &str) -> Result<TopicId, Rejection> {
-    let (resource, topic) = (
-        authorization::topic(name),
-        access.view().catalog.topic(name),
-    );
+    let resource = authorization::topic(name);
+    let topic = access.view().catalog.topic(name);
     if topic.is_some() {
         access.check(resource)?;
     }
@@ -152,12 +156,14 @@ fn by_id(access: &Access<'_>, id: TopicId) -> RequestedTopic {
             found,
         };
     };
+
     let resource = authorization::topic(&topic.name);
     let checked = access.check(resource).map_err(Rejection::from);
     let may_know_name = checked.is_ok()
         || access
             .check_operation(Operation::Describe, resource)
             .is_ok();
+
     RequestedTopic {
         name: may_know_name.then(|| topic_name(&topic.name)),
         id,
@@ -170,11 +176,11 @@ fn no_such_topic(error: ErrorCode) -> Rejection {
 }
 
 fn deletable(id: TopicId, internal: bool) -> Result<TopicId, Rejection> {
-    match internal {
-        true => Err((
+    if internal {
+        return Err((
             ErrorCode::InvalidTopic,
             "this operation is not allowed on an internal topic".to_owned(),
-        )),
-        false => Ok(id),
+        ));
     }
+    Ok(id)
 }

@@ -33,8 +33,10 @@ pub(in crate::kafka) async fn handle(
             .with_error_code(error.number())
             .with_error_message(Some(text("only the broker endpoint type is supported")));
     }
+
     let is_requested = request.include_cluster_authorized_operations;
     let operations = Access::of(context).operations_if(is_requested, Resource::CLUSTER);
+
     // A node that has been unreachable for too long to be advertised counts as fenced.
     let advertised = Vec::from_iter(view.advertised_nodes().map(|node| node.id));
     let brokers = view.catalog.nodes.values().filter_map(|node| {
@@ -43,6 +45,7 @@ pub(in crate::kafka) async fn handle(
         let broker = broker(context, node).filter(|_| is_listed)?;
         Some(broker.with_is_fenced(is_fenced))
     });
+
     response
         .with_controller_id(controller(context, &view))
         .with_brokers(brokers.collect())

@@ -61,6 +61,7 @@ fn result(
                     entry.config_source == own.number() || !ZONE_KEYS.contains(&entry.name.as_str())
                 });
             }
+
             result.with_error_message(None).with_configs(entries)
         }
         Err((error, message)) => result
@@ -75,7 +76,8 @@ fn describe(
     resource: &DescribeConfigsResource,
     detail: Detail,
 ) -> Described {
-    let (broker, name) = (context.broker(), &resource.resource_name);
+    let broker = context.broker();
+    let name = &resource.resource_name;
     config_entries::authorize(access, resource.resource_type, name)?;
     match Resource::from_number(resource.resource_type) {
         Some(Resource::Topic) => match broker.topic(name) {

@@ -24,11 +24,14 @@ pub(in crate::kafka) async fn handle(
     for GroupId(id) in requested {
         let resource = authorization::group(&id);
         let found = match access.check(resource) {
-            Ok(()) => {
-                (context.coordinator().describe(id.to_string()).await).map_err(ErrorCode::from)
-            }
+            Ok(()) => context
+                .coordinator()
+                .describe(id.to_string())
+                .await
+                .map_err(ErrorCode::from),
             Err(denied) => Err(denied.into()),
         };
+
         let mut described = match found {
             Ok(Some(group)) if group.kind() == GroupKind::Classic => described(group),
             // Admin clients then try ConsumerGroupDescribe.
@@ -39,6 +42,7 @@ pub(in crate::kafka) async fn handle(
         described.authorized_operations = access.operations_if(with_operations, resource);
         groups.push(described.with_group_id(GroupId(id)));
     }
+
     DescribeGroupsResponse::default().with_groups(groups)
 }
 

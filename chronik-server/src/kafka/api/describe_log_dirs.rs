@@ -31,6 +31,7 @@ pub(in crate::kafka) async fn handle(
         .describe(groups)
         .await
         .into_iter();
+
     let topic = |(topic, indexes): &Wanted| {
         let partition = |index: &usize| {
             let description = described.next().flatten()?;
@@ -45,6 +46,7 @@ pub(in crate::kafka) async fn handle(
             .with_name(topic_name(&topic.name))
             .with_partitions(partitions)
     };
+
     let topics = wanted
         .iter()
         .map(topic)
@@ -67,9 +69,14 @@ pub(in crate::kafka) fn refuse((error, _): Rejection) -> DescribeLogDirsResponse
 /// No list means everything; topics and partitions that do not exist are left out.
 fn wanted(view: &View, request: DescribeLogDirsRequest) -> Vec<Wanted> {
     let Some(requested) = request.topics else {
-        let all = |topic: &Arc<Topic>| (topic.clone(), (0..topic.partitions.len()).collect());
-        return view.catalog.topics.values().map(all).collect();
+        return view
+            .catalog
+            .topics
+            .values()
+            .map(|topic| (topic.clone(), (0..topic.partitions.len()).collect()))
+            .collect();
     };
+
     let find =
         |requested: kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic| {
             let topic = view.catalog.topic(&requested.topic)?.clone();

@@ -19,7 +19,8 @@ pub(in crate::kafka) async fn handle(
     request: DescribeProducersRequest,
 ) -> DescribeProducersResponse {
     let access = Access::of(context);
-    let (mut topics, mut seen) = (Vec::with_capacity(request.topics.len()), BTreeSet::new());
+    let mut topics = Vec::with_capacity(request.topics.len());
+    let mut seen = BTreeSet::new();
     for requested in request.topics {
         let topic = access.find_topic(&requested.name);
         let mut partitions = Vec::new();
@@ -36,6 +37,7 @@ pub(in crate::kafka) async fn handle(
         let topic = TopicResponse::default().with_name(requested.name);
         topics.push(topic.with_partitions(partitions));
     }
+
     DescribeProducersResponse::default().with_topics(topics)
 }
 
@@ -59,15 +61,14 @@ async fn describe(
 }
 
 fn to_kafka(state: &broker::ProducerState) -> ProducerState {
-    let (batch, marker) = (
-        state.producer.batches.back(),
-        state.producer.marker.as_ref(),
-    );
+    let batch = state.producer.batches.back();
+    let marker = state.producer.marker.as_ref();
     let last_timestamp = match (batch, marker) {
         (Some(batch), Some(marker)) if marker.offset < batch.last_offset => batch.max_timestamp,
         (_, Some(marker)) => marker.timestamp_ms,
         (batch, None) => batch.map_or(-1, |batch| batch.max_timestamp),
     };
+
     ProducerState::default()
         .with_producer_id(ProducerId(state.id))
         .with_producer_epoch(state.producer.epoch.into())

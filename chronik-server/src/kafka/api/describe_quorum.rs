@@ -36,6 +36,7 @@ pub(in crate::kafka) async fn handle(
             .with_partitions(partitions.collect())
             .with_topic_name(topic.topic_name)
     });
+
     let response = DescribeQuorumResponse::default()
         .with_error_message(None)
         .with_topics(topics.collect());

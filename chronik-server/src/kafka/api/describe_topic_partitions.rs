@@ -28,6 +28,7 @@ pub(in crate::kafka) async fn handle(
     let mut names = Vec::from_iter(request.topics.iter().map(|topic| topic.name.as_str()));
     names.sort_unstable();
     names.dedup();
+
     let mut response = DescribeTopicPartitionsResponse::default();
     let lacks_cursor =
         request.cursor.is_some() && !names.is_empty() && !names.contains(&first_topic);
@@ -37,15 +38,18 @@ pub(in crate::kafka) async fn handle(
             .map(|name| failed(name, ErrorCode::InvalidRequest));
         return response.with_topics(invalid.collect());
     }
+
     if names.is_empty() {
         let all = access.view().catalog.topics.keys().map(|name| &**name);
         names.extend(all.filter(|name| access.allows(authorization::topic(name))));
     }
+
     let mut room = request
         .response_partition_limit
         .clamp(1, MAX_PAGE_PARTITIONS) as usize;
     names.retain(|name| *name >= first_topic);
     await_leaders(context, &access, &names).await;
+
     let view = context.broker().view();
     for name in names {
         let topic = match access.find_topic(name) {
@@ -55,6 +59,7 @@ pub(in crate::kafka) async fn handle(
                 continue;
             }
         };
+
         let first = if name == first_topic {
             first_index as usize
         } else {
@@ -74,12 +79,14 @@ pub(in crate::kafka) async fn handle(
                     .with_topic_authorized_operations(operations),
             );
         }
+
         if end < topic.partitions.len() {
             let next = Cursor::default().with_topic_name(topic_name(name));
             return response.with_next_cursor(Some(next.with_partition_index(end as i32)));
         }
         room -= end.saturating_sub(first);
     }
+
     response
 }
 
@@ -94,6 +101,7 @@ async fn await_leaders(context: &RequestContext, access: &Access<'_>, names: &[&
             partitions.extend(&topic.partitions);
         }
     }
+
     context
         .broker()
         .leadership()

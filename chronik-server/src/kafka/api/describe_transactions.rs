@@ -19,7 +19,10 @@ pub(in crate::kafka) async fn handle(
     let mut states = Vec::new();
     for id in deduplicate(request.transactional_ids, Clone::clone) {
         let described = match access.check(authorization::transactional_id(&id)) {
-            Ok(()) => (context.transactions().describe(id.to_string()).await)
+            Ok(()) => context
+                .transactions()
+                .describe(id.to_string())
+                .await
                 .map_err(|error| ErrorCode::of_transaction(error, true)),
             Err(denied) => Err(denied.into()),
         };
@@ -29,6 +32,7 @@ pub(in crate::kafka) async fn handle(
         };
         states.push(state.with_transactional_id(id));
     }
+
     DescribeTransactionsResponse::default().with_transaction_states(states)
 }
 
@@ -43,6 +47,7 @@ fn state(access: &Access<'_>, mut description: Description) -> TransactionState 
                 .with_topic(topic_name(&topic[0].topic))
                 .with_partitions(topic.iter().map(|one| one.partition).collect())
         });
+
     TransactionState::default()
         .with_transaction_state(text(description.phase.name()))
         .with_transaction_timeout_ms(description.timeout_ms)

@@ -41,6 +41,7 @@ pub(in crate::kafka) async fn handle(
             .collect(),
         None => every_partition(&view),
     };
+
     let decide = |(name, partitions): (TopicName, Vec<i32>)| {
         let topic = view.catalog.topic(&name).map(|topic| &**topic);
         let decided = partitions
@@ -57,7 +58,9 @@ pub(in crate::kafka) async fn handle(
             rows.retain(|(_, decision)| !is_not_needed(*decision));
         }
     }
-    let (mut wanted, mut events) = (BTreeMap::new(), BTreeMap::new());
+
+    let mut wanted = BTreeMap::new();
+    let mut events = BTreeMap::new();
     for (name, rows) in &decided {
         for (index, decision) in rows {
             if let Decision::Transfer(group, node) = *decision {
@@ -70,19 +73,25 @@ pub(in crate::kafka) async fn handle(
             }
         }
     }
+
     let change = match changes::begin(context, events.into_values().collect()).await {
         Ok(change) => change,
         Err(rejection) => return refuse(context, &request, rejection),
     };
-    let (leadership, time) = (context.broker().leadership(), timeout(request.timeout_ms));
+    let leadership = context.broker().leadership();
+    let time = timeout(request.timeout_ms);
     let missing = leadership
         .transfer(Vec::from_iter(wanted.clone()), time)
         .await;
-    let transferred = |group: GroupUid| match missing.contains(&group) {
-        true => ErrorCode::PreferredLeaderNotAvailable,
-        false => ErrorCode::None,
+    let transferred = |group: GroupUid| {
+        if missing.contains(&group) {
+            ErrorCode::PreferredLeaderNotAvailable
+        } else {
+            ErrorCode::None
+        }
     };
     changes::finish(change, wanted.into_keys().map(transferred));
+
     let result = |(index, decision): (i32, Decision)| match decision {
         Decision::Known(error) => row(index, error),
         Decision::Transfer(group, _) => row(index, transferred(group)),
@@ -130,6 +139,7 @@ fn decide(view: &View, topic: Option<&Topic>, index: i32, kind: i8) -> Decision 
     let Some(partition) = partition else {
         return Decision::Known(ErrorCode::UnknownTopicOrPartition);
     };
+
     let leader = view.leader(partition.group).node;
     let preferred = partition.replicas.first().copied();
     match (leader, preferred) {

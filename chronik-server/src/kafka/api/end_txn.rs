@@ -35,14 +35,16 @@ async fn end(context: &RequestContext, request: EndTxnRequest) -> Result<Produce
         id: request.producer_id.0,
         epoch: request.producer_epoch,
     };
-    let outcome = match request.committed {
-        true => Outcome::Commit,
-        false => Outcome::Abort,
+    let outcome = if request.committed {
+        Outcome::Commit
+    } else {
+        Outcome::Abort
     };
     let transactions = context.transactions();
     let raises_epoch = context.version() >= RAISES_EPOCH_FROM;
     let connection = transactions.connection(context.client().connected_at);
     let ended = transactions.end(id, producer, outcome, raises_epoch, connection);
+
     ended.await.map_err(|error| {
         if error == TransactionError::StaleConnection {
             context.mark_connection_stale();

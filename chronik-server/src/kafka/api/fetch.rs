@@ -55,7 +55,8 @@ pub(in crate::kafka) async fn handle(
     mut request: FetchRequest,
     mut permit: FetchPermit,
 ) -> Outcome {
-    let (read_committed, throttle) = (request.read_committed, context.throttle());
+    let read_committed = request.read_committed;
+    let throttle = context.throttle();
     let empty = |throttle_ms, error, session_id| {
         Outcome::Respond(response::encode(
             context.header(),
@@ -66,7 +67,9 @@ pub(in crate::kafka) async fn handle(
             &[],
         ))
     };
-    let (slot, epoch) = (&mut permit.fetch_session, request.session_epoch);
+
+    let slot = &mut permit.fetch_session;
+    let epoch = request.session_epoch;
     match epoch {
         INITIAL_EPOCH => *slot = None,
         FINAL_EPOCH => drop(slot.take_if(|session| session.id() == request.session_id)),
@@ -78,20 +81,24 @@ pub(in crate::kafka) async fn handle(
             }
         }
     }
+
     let quota_bytes = throttle.admit_fetch();
     if epoch == INITIAL_EPOCH && quota_bytes.is_some() {
         *slot = FetchSession::open(&context, &request);
     }
+
     let mut session = slot.as_deref_mut().filter(|_| epoch != FINAL_EPOCH);
     let session_id = session.as_deref().map_or(NO_SESSION, FetchSession::id);
     let Some(quota_bytes) = quota_bytes else {
         // Java expects a throttle time in a response without partitions. The ready partitions of a session stay so.
         return empty(throttle.settle().max(1), ErrorCode::None, session_id);
     };
+
     let sessions = (session.as_deref_mut(), &mut permit.read_session);
     let (mut topics, planned) = fetch(&context, request, quota_bytes, sessions).await;
     context.span().start_phase("fetch.respond");
     drop(planned);
+
     let reservation = reserve_memory(&context, &mut topics);
     if let Some(session) = session {
         session.settle(&mut topics);
@@ -99,11 +106,13 @@ pub(in crate::kafka) async fn handle(
     if context.span().is_sampled() {
         describe_response(&context, &topics);
     }
+
     record_metrics(&context, &topics);
     if quota_bytes != usize::MAX {
         let rows = topics.iter().flat_map(|topic| &topic.partitions);
         throttle.charge_fetch(rows.map(PartitionResponse::record_bytes).sum());
     }
+
     let hints = topics
         .iter()
         .flat_map(|topic| topic.partitions.iter().filter_map(|row| row.leader));
@@ -116,6 +125,7 @@ pub(in crate::kafka) async fn handle(
         topics,
         &endpoints,
     );
+
     response.hold = Some(Box::new(Hold {
         permit,
         _reservation: reservation,
@@ -147,6 +157,7 @@ fn reserve_memory(context: &RequestContext, topics: &mut [TopicResponse]) -> Opt
             row.aborted.retain(|aborted| aborted.first_offset < end);
         }
     }
+
     reservation
 }
 
@@ -156,6 +167,7 @@ fn record_metrics(context: &RequestContext, topics: &[TopicResponse]) {
         .latency
         .at(FetchPhase::Total)
         .observe(context.arrived_at().elapsed());
+
     let view = LazyCell::new(|| context.broker().view());
     for row in topics.iter().flat_map(|topic| &topic.partitions) {
         context.count_error(row.error);
@@ -181,6 +193,7 @@ fn describe_response(context: &RequestContext, topics: &[TopicResponse]) {
             span.set_text("messaging.destination.partition.id", row.index);
         }
     }
+
     span.set_number("chronik.partitions", rows().count());
     let bytes: usize = rows().map(PartitionResponse::record_bytes).sum();
     span.set_number("chronik.bytes", bytes);
@@ -203,11 +216,13 @@ async fn fetch(
     };
     rows.add(context, &access, &request, topics);
     drop(access);
+
     let max_bytes = request.max_bytes.clamp(0, MAX_RESPONSE_BYTES) as usize;
     // There is nothing to wait for in a request that closes a session.
-    let max_wait_ms = match rows.reads.is_empty() && session.is_none() {
-        true => 0,
-        false => request.max_wait_ms.clamp(0, MAX_WAIT_MS),
+    let max_wait_ms = if rows.reads.is_empty() && session.is_none() {
+        0
+    } else {
+        request.max_wait_ms.clamp(0, MAX_WAIT_MS)
     };
     let mut limits = FetchLimits {
         source: match context.version() {
@@ -222,7 +237,9 @@ async fn fetch(
         max_bytes: max_bytes.min(quota_bytes),
         max_wait: Duration::from_millis(max_wait_ms as u64),
     };
-    let (fetcher, span) = (context.broker().fetcher(), context.span());
+
+    let fetcher = context.broker().fetcher();
+    let span = context.span();
     let deadline = Instant::now() + limits.max_wait;
     let (mut fetched, reservation) = loop {
         if rows.has_resolved {
@@ -241,6 +258,7 @@ async fn fetch(
         if let Some(fetched) = outcome {
             break (fetched.into_iter(), reservation);
         }
+
         limits.max_wait = deadline.saturating_duration_since(Instant::now());
         if let Some(session) = &mut session {
             rows.add(
@@ -251,6 +269,7 @@ async fn fetch(
             );
         }
     };
+
     let rack = request.rack.as_deref();
     let mut response = |row: Row| match row {
         Row::Resolved(response) => response,
@@ -265,6 +284,7 @@ async fn fetch(
             }
         }
     };
+
     let responses = rows.topics.into_iter().map(|(topic, rows)| TopicResponse {
         topic,
         partitions: rows.into_iter().map(&mut response).collect(),
@@ -296,11 +316,13 @@ impl Rows {
         request: &FetchRequest,
         topics: Vec<FetchTopic>,
     ) {
-        let (view, rack) = (access.view(), request.rack.as_deref());
+        let view = access.view();
+        let rack = request.rack.as_deref();
         for FetchTopic { topic, partitions } in topics {
-            let found = match request.claims_replica {
-                true => find_for_replica(context, access, &topic),
-                false => find_for_consumer(access, &topic),
+            let found = if request.claims_replica {
+                find_for_replica(context, access, &topic)
+            } else {
+                find_for_consumer(access, &topic)
             };
             let row = |it: FetchPartition| match resolve(context, view, &found, rack, &it) {
                 Ok(read) => {
@@ -338,6 +360,7 @@ fn find_for_replica(
     let checked = access.check(Resource::CLUSTER);
     checked.map_err(|_| ErrorCode::TopicAuthorizationFailed)?;
     let topic = find_topic(access.view(), key)?;
+
     // Otherwise a replica id would keep a read out of the audit log.
     let auth = context.kafka().auth();
     if auth.records_data_requests() {
@@ -345,6 +368,7 @@ fn find_for_replica(
         let event = identity.event(Operation::Read, format_args!("topic:{}", topic.name));
         auth.audit().record(event, audit::Outcome::Allowed);
     }
+
     Ok(topic)
 }
 
@@ -385,6 +409,7 @@ fn resolve(
             broker_id(node).0,
         ));
     }
+
     let position = requested.position;
     Ok(ReadPartition {
         group: partition.group,

@@ -33,6 +33,7 @@ pub(in crate::kafka) async fn handle(
             .with_host(found.host)
             .with_port(found.port);
     }
+
     let mut coordinators = Vec::with_capacity(request.coordinator_keys.len());
     for key in request.coordinator_keys {
         coordinators.push(find(context, &access, request.key_type, key).await);
@@ -54,6 +55,7 @@ async fn find(
     if let Err((error, message)) = checked.map_err(Rejection::from) {
         return error_response(key, error, &message);
     }
+
     let node = match find_node(context, key_type, &key).await {
         Ok(node) => node,
         Err((error, message)) => return error_response(key, error, &message),
@@ -66,6 +68,7 @@ async fn find(
         );
         return error_response(key, ErrorCode::CoordinatorNotAvailable, &message);
     };
+
     Coordinator::default()
         .with_key(key)
         .with_node_id(broker_id(node.id))

@@ -15,6 +15,7 @@ pub(in crate::kafka) async fn handle(
     if let Err(denied) = Access::of(context).check(authorization::group(&request.group_id)) {
         return HeartbeatResponse::default().with_error_code(ErrorCode::from(denied).number());
     }
+
     let heartbeat = GroupHeartbeat {
         group: request.group_id.to_string(),
         member: member(request.member_id, request.group_instance_id),

@@ -36,6 +36,7 @@ pub(in crate::kafka) async fn handle(
             )),
             Err(_) => alter(context, &access, &resource, request.validate_only).await,
         };
+
         let response = AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name);
@@ -46,6 +47,7 @@ pub(in crate::kafka) async fn handle(
                 .with_error_message(Some(text(&message))),
         });
     }
+
     IncrementalAlterConfigsResponse::default().with_responses(responses)
 }
 
@@ -65,6 +67,7 @@ async fn alter(
             format!("{name} is altered more than once"),
         ));
     }
+
     let mut changes = Changes::new();
     for config in &resource.configs {
         let value = new_value(broker, &target, config)?;

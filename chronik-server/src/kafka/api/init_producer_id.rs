@@ -28,6 +28,7 @@ pub(in crate::kafka) async fn handle(
     if let Err(denied) = checked {
         return error_response(denied.into());
     }
+
     if let Some(id) = &request.transactional_id {
         return match init_transactional(context, id, &request).await {
             Ok(producer) => InitProducerIdResponse::default()
@@ -39,6 +40,7 @@ pub(in crate::kafka) async fn handle(
             }
         };
     }
+
     // A client that had an id gets a new one as well: that is always right, and no state is needed for it.
     match context.broker().proposals().new_producer_id(TIMEOUT).await {
         Ok(id) => InitProducerIdResponse::default()

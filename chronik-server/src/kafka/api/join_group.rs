@@ -29,6 +29,7 @@ pub(in crate::kafka) async fn handle(
     if let Err(denied) = Access::of(context).check(authorization::group(&request.group_id)) {
         return rejected(version, denied.into(), "");
     }
+
     match context
         .coordinator()
         .join(join_request(context, request))
@@ -57,6 +58,7 @@ fn join_request(context: &RequestContext, request: JoinGroupRequest) -> JoinRequ
                 metadata: protocol.metadata,
             }
         };
+
     JoinRequest {
         group: request.group_id.to_string(),
         member_id: request.member_id.to_string(),

@@ -20,6 +20,7 @@ pub(in crate::kafka) async fn handle(
     if let Err(denied) = Access::of(context).check(authorization::group(&request.group_id)) {
         return LeaveGroupResponse::default().with_error_code(ErrorCode::from(denied).number());
     }
+
     let members = if context.version() >= MANY_FROM {
         request
             .members
@@ -29,6 +30,7 @@ pub(in crate::kafka) async fn handle(
     } else {
         vec![member(request.member_id, None)]
     };
+
     let request = LeaveRequest {
         group: request.group_id.to_string(),
         members,

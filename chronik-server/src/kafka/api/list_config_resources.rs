@@ -38,6 +38,7 @@ pub(in crate::kafka) async fn handle(
             _ => return refuse(ErrorCode::UnsupportedVersion),
         }
     }
+
     ListConfigResourcesResponse::default().with_config_resources(resources)
 }
 

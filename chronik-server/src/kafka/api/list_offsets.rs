@@ -58,6 +58,7 @@ pub(in crate::kafka) async fn handle(
 ) -> ListOffsetsResponse {
     let access = Access::of(context);
     let read_committed = request.isolation_level == READ_COMMITTED;
+
     // From version 10 on, the client limits the wait for the bucket.
     let limit = (request.timeout_ms > 0).then(|| timeout(request.timeout_ms));
     let deadline = limit.map(|limit| context.arrived_at() + limit);
@@ -75,12 +76,14 @@ pub(in crate::kafka) async fn handle(
             })
             .buffered(CONCURRENT_LOOKUPS);
         let partitions = partitions.collect().await;
+
         topics.push(
             ListOffsetsTopicResponse::default()
                 .with_name(requested.name)
                 .with_partitions(partitions),
         );
     }
+
     ListOffsetsResponse::default().with_topics(topics)
 }
 
@@ -126,9 +129,11 @@ async fn locate(
         }
         code => code,
     };
+
     if context.version() < first_version(requested.timestamp) {
         return Err(ErrorCode::UnsupportedVersion);
     }
+
     match requested.timestamp {
         LATEST => {
             let bounds = broker
@@ -202,6 +207,7 @@ async fn at_time(
         let Some(bytes) = found.batch else {
             return Ok(NOT_FOUND);
         };
+
         let headers = batch::each(&bytes).flatten().map(|(header, _)| header);
         let end = headers.last().map(|header| header.next_offset());
         let first = batch::each(&bytes).flatten().next();
@@ -211,6 +217,7 @@ async fn at_time(
             let is_visible = position.offset < found.bounds.visible_end(read_committed);
             return Ok(if is_visible { position } else { NOT_FOUND });
         }
+
         match end {
             // The matching record may have been deleted from the first batch of the log; then search on after that
             // batch.
@@ -264,8 +271,9 @@ fn first_record(
     bounds: Bounds,
     lane: Lane,
 ) -> Result<Option<Position>, Lane> {
-    let is_newer = |(header, _): &(BatchHeader, &[u8])| header.max_timestamp >= timestamp_ms;
-    for (header, batch) in readable(bytes, bounds).filter(is_newer) {
+    for (header, batch) in
+        readable(bytes, bounds).filter(|(header, _)| header.max_timestamp >= timestamp_ms)
+    {
         let found = match chronik_records::first_at_or_after(
             batch,
             bounds.start_offset,

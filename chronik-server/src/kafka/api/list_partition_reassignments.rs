@@ -30,6 +30,7 @@ pub(in crate::kafka) async fn handle(
             rows.push(ongoing(index, partition));
         }
     }
+
     let topics = topics.into_iter().map(|(name, rows)| {
         OngoingTopicReassignment::default()
             .with_name(topic_name(&name))
@@ -53,8 +54,7 @@ fn is_requested(
     partition: i32,
 ) -> bool {
     requested.is_none_or(|topics| {
-        let of_topic = |requested: &&ListPartitionReassignmentsTopics| &**requested.name == topic;
-        let mut requested = topics.iter().filter(of_topic);
+        let mut requested = topics.iter().filter(|requested| &**requested.name == topic);
         requested.any(|requested| requested.partition_indexes.contains(&partition))
     })
 }

@@ -34,6 +34,7 @@ pub(in crate::kafka) async fn handle(
             .with_producer_id(ProducerId(description.producer.id))
             .with_transaction_state(text(description.phase.name()))
     });
+
     let mut unknown = request.state_filters;
     unknown.retain(|name| {
         let mut known = Phase::ALL
@@ -64,11 +65,13 @@ async fn list(
     };
     let all = context.transactions().list(filter).await;
     let mut listed = Vec::new();
+
     for one in all.map_err(|error| ErrorCode::of_transaction(error, true))? {
         // There may be millions, and a pattern takes long on a long one.
-        match pattern.is_some() && one.id.len() > LONG_ID_BYTES {
-            true => tokio::task::yield_now().await,
-            false => tokio::task::consume_budget().await,
+        if pattern.is_some() && one.id.len() > LONG_ID_BYTES {
+            tokio::task::yield_now().await;
+        } else {
+            tokio::task::consume_budget().await;
         }
         if access.allows(authorization::transactional_id(&one.id))
             && pattern.as_ref().is_none_or(|it| it.is_match(&one.id))
@@ -76,6 +79,7 @@ async fn list(
             listed.push(one);
         }
     }
+
     Ok(listed)
 }
 

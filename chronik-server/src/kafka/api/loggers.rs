@@ -57,6 +57,7 @@ pub(super) fn parse_change(
         (ROOT, Some(_)) => Some(""),
         _ => targets(filter).find(|target| name_of(target) == name),
     };
+
     let unknown = || {
         (
             ErrorCode::InvalidConfig,
@@ -104,6 +105,7 @@ mod tests {
             "chronik_server.shard",
             "chronik_server.shard.reads",
         ];
+
         assert_eq!(
             names.map(|name| levels[name].as_str()),
             ["WARN", "WARN", "INFO", "TRACE"]

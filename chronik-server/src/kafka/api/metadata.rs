@@ -60,6 +60,7 @@ pub(in crate::kafka) async fn handle(
         }
         _ => BTreeMap::new(),
     };
+
     await_failover(context, topics.as_deref()).await;
     let access = Access::of(context);
     let view = access.view().clone();
@@ -69,6 +70,7 @@ pub(in crate::kafka) async fn handle(
         view: &view,
         with_operations: request.include_topic_authorized_operations,
     };
+
     let topics = match topics {
         None => view
             .catalog
@@ -82,6 +84,7 @@ pub(in crate::kafka) async fn handle(
             .map(|requested| builder.requested(requested, &creation_errors))
             .collect(),
     };
+
     let cluster_operations = request.include_cluster_authorized_operations
         && CLUSTER_OPERATIONS_IN.contains(&context.version());
     MetadataResponse::default()
@@ -117,6 +120,7 @@ async fn await_failover(context: &RequestContext, requested: Option<&[MetadataRe
             .await_failover(FAILURE_DETECTION_WAIT)
             .await;
     }
+
     let access = Access::of(context);
     let view = access.view();
     let named = |requested: &MetadataRequestTopic| match &requested.name {
@@ -128,6 +132,7 @@ async fn await_failover(context: &RequestContext, requested: Option<&[MetadataRe
         Some(requested) => requested.iter().filter_map(named).collect(),
     };
     topics.retain(|topic| access.allows(authorization::topic(&topic.name)));
+
     let partitions = topics.iter().flat_map(|topic| &topic.partitions);
     context
         .broker()
@@ -146,15 +151,14 @@ async fn create_missing(
     context: &RequestContext,
     requested: &[MetadataRequestTopic],
 ) -> BTreeMap<StrBytes, ErrorCode> {
-    let (access, creation) = (
-        Access::of(context),
-        Access::as_for(context, ApiKey::CreateTopics),
-    );
+    let access = Access::of(context);
+    let creation = Access::as_for(context, ApiKey::CreateTopics);
     let named = requested
         .iter()
         .filter(|topic| topic.topic_id.is_nil())
         .filter_map(|topic| topic.name.as_ref());
-    let (mut missing, mut errors) = (Vec::new(), BTreeMap::new());
+    let mut missing = Vec::new();
+    let mut errors = BTreeMap::new();
     for TopicName(name) in named {
         let resource = authorization::topic(name);
         if access.view().catalog.topic(name).is_some() || !access.allows(resource) {
@@ -166,16 +170,21 @@ async fn create_missing(
             missing.push(name);
         }
     }
+
     missing.sort_unstable();
     missing.truncate(MAX_CREATIONS);
-    let spec = |name: &&StrBytes| TopicSpec {
-        name: name.to_string(),
-        ..TopicSpec::default()
-    };
-    let mut specs: Vec<TopicSpec> = missing.iter().map(spec).collect();
+    let mut specs: Vec<TopicSpec> = missing
+        .iter()
+        .map(|name| TopicSpec {
+            name: name.to_string(),
+            ..TopicSpec::default()
+        })
+        .collect();
+
     if specs.is_empty() {
         return errors;
     }
+
     let admitted = mutation_quota::admit_topics(context, &mut specs, Strictness::Automatic);
     let mut created = create(context, &specs).await.into_iter();
     for (name, admitted) in missing.into_iter().zip(admitted) {
@@ -185,6 +194,7 @@ async fn create_missing(
         };
         errors.extend(error.map(|error| (name.clone(), error)));
     }
+
     errors
 }
 
@@ -196,6 +206,7 @@ async fn create(context: &RequestContext, specs: &[TopicSpec]) -> Vec<Option<Err
     let Ok(change) = changes::begin(context, events.collect()).await else {
         return vec![Some(ErrorCode::LeaderNotAvailable); specs.len()];
     };
+
     let created = context
         .broker()
         .topics()
@@ -206,6 +217,7 @@ async fn create(context: &RequestContext, specs: &[TopicSpec]) -> Vec<Option<Err
         change,
         errors.map(|error| error.map_or(ErrorCode::None, ErrorCode::from)),
     );
+
     let error = |result: Result<Arc<Topic>, CreateTopicError>| match result {
         // The topic exists, possibly created by a concurrent request.
         Ok(_) | Err(CreateTopicError::Catalog(CatalogError::TopicExists(_))) => None,
@@ -232,14 +244,20 @@ fn brokers(context: &RequestContext, view: &View) -> Vec<MetadataResponseBroker>
             .with_host(text(host))
             .with_port(port.into())
     };
+
     if view.catalog.nodes.is_empty() {
         let own = context.broker().settings().node;
         return vec![broker(own, context.client().listener.advertised())];
     }
-    let listed = |node: &Arc<Node>| {
-        Some(broker(node.id, context.address_of(node)?).with_rack(node.rack.as_deref().map(text)))
-    };
-    view.advertised_nodes().filter_map(listed).collect()
+
+    view.advertised_nodes()
+        .filter_map(|node| {
+            Some(
+                broker(node.id, context.address_of(node)?)
+                    .with_rack(node.rack.as_deref().map(text)),
+            )
+        })
+        .collect()
 }
 
 /// What all topics of one response share.
@@ -265,6 +283,7 @@ impl ResponseBuilder<'_> {
         if let Err(denied) = self.access.check(authorization::topic(name)) {
             return self.unknown(Some(name), denied.into());
         }
+
         let error = match (self.view.catalog.topic(name), creation_errors.get(name)) {
             (Some(topic), _) => return self.known(topic),
             (None, Some(error)) => *error,
@@ -339,6 +358,7 @@ pub(super) fn describe_partition(
         .filter(|node| view.is_in_sync(partition.group, **node))
         .map(|node| broker_id(*node));
     let mut described = MetadataResponsePartition::default();
+
     if !partition.observers.is_empty() && context.client_id() == CTL_CLIENT_ID {
         let ids = partition.observers.iter();
         let ids = Vec::from_iter(ids.flat_map(|node| broker_id(*node).0.to_be_bytes()));
@@ -346,6 +366,7 @@ pub(super) fn describe_partition(
             .unknown_tagged_fields
             .insert(OBSERVERS_TAG, ids.into());
     }
+
     described
         .with_error_code(error.number())
         .with_partition_index(index as i32)

@@ -27,6 +27,7 @@ pub(super) fn admit_topics(
     if !context.throttle().has_mutation_quota() {
         return vec![Ok(()); specs.len()];
     }
+
     let plans = context.broker().topics().plan_all(specs).into_iter();
     let results = plans.map(|plan| match plan {
         Ok(topic) => admit(context, topic.partitions.len(), strictness),

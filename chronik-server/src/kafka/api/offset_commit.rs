@@ -30,9 +30,10 @@ pub(in crate::kafka) async fn handle(
         topics: topics.collect(),
     };
     let requested = Requested::authorize(&Access::of(context), Ok(()), &mut commit);
-    let result = match requested.is_denied() {
-        true => Ok(Vec::new()),
-        false => context.coordinator().commit_offsets(commit).await,
+    let result = if requested.is_denied() {
+        Ok(Vec::new())
+    } else {
+        context.coordinator().commit_offsets(commit).await
     };
     let partition = |(index, error): (i32, ErrorCode)| {
         OffsetCommitResponsePartition::default()
@@ -88,6 +89,7 @@ impl Requested {
                 partitions.retain(|it| (0..count as i32).contains(&it.partition));
                 (topic_name(topic), indexes, right)
             });
+
         Requested {
             group,
             topics: topics.collect(),
@@ -116,6 +118,7 @@ impl Requested {
                     .peekable()),
                 Err(error) => Err(*error),
             };
+
             let partitions = indexes.into_iter().map(|index| {
                 let error = match (right, &mut decided) {
                     (Err(denied), _) => denied.into(),

@@ -26,9 +26,11 @@ async fn delete_allowed(
     context: &RequestContext,
     request: OffsetDeleteRequest,
 ) -> Result<Vec<OffsetDeleteResponseTopic>, ErrorCode> {
-    let (access, group) = (Access::of(context), request.group_id.to_string());
+    let access = Access::of(context);
+    let group = request.group_id.to_string();
     access.check(authorization::group(&group))?;
-    let (mut topics, mut responses) = (Vec::new(), Vec::new());
+    let mut topics = Vec::new();
+    let mut responses = Vec::new();
     for topic in request.topics {
         let name = topic.name.to_string();
         let indexes = topic.partitions.iter().map(|one| one.partition_index);
@@ -38,6 +40,7 @@ async fn delete_allowed(
         }
         topics.push((name, indexes.collect::<Vec<i32>>()));
     }
+
     let event = changes::event(context, format_args!("group:{group}"));
     let event = event.detail(format_args!("{topics:?}"));
     let events = Vec::from_iter((!topics.is_empty()).then_some(event));
@@ -75,6 +78,7 @@ fn deleted(context: &RequestContext, outcome: TopicOutcome) -> OffsetDeleteRespo
         };
         (index, code)
     };
+
     response(
         &outcome.topic,
         outcome.partitions.into_iter().map(partition),

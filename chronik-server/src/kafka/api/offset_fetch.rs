@@ -39,6 +39,7 @@ pub(in crate::kafka) async fn handle(
     if context.version() < MANY_FROM {
         return single(context, &access, request, stability).await;
     }
+
     let requested = deduplicate(request.groups, |group| group.group_id.clone());
     let mut groups = Vec::with_capacity(requested.len());
     for group in requested {
@@ -66,6 +67,7 @@ async fn single(
         stability,
         member: None,
     };
+
     let response = OffsetFetchResponse::default();
     match fetch_allowed(context, access, fetch).await {
         Ok(topics) => response.with_topics(topics.into_iter().map(single_topic).collect()),
@@ -101,6 +103,7 @@ async fn one_of_many(
             )
         }),
     };
+
     let response = OffsetFetchResponseGroup::default().with_group_id(GroupId(group_id));
     match fetch_allowed(context, access, fetch).await {
         Ok(topics) => response.with_topics(topics.into_iter().map(topic_of_many).collect()),
@@ -122,6 +125,7 @@ async fn fetch_allowed(
         denied
             .extend(topics.map(|topic| error_response(topic, ErrorCode::TopicAuthorizationFailed)));
     }
+
     let mut topics = context.coordinator().fetch_offsets(fetch).await?;
     topics.retain(|fetched| access.allows(authorization::topic(&fetched.topic)));
     let allowed = topics.into_iter().map(|topic| (topic, ErrorCode::None));

@@ -32,6 +32,7 @@ pub(in crate::kafka) async fn handle(
                 .with_partitions(partitions),
         );
     }
+
     OffsetForLeaderEpochResponse::default().with_topics(topics)
 }
 

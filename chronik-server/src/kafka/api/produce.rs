@@ -71,6 +71,7 @@ pub(in crate::kafka) fn start(
         let progress = submit(&context, rows, now_ms);
         return Box::pin(respond(context, acks, topics, progress, deadline));
     }
+
     let pause = order.pause_reading();
     Box::pin(async move {
         let rows = validation::validate_off_thread(&context, rows, now_ms).await;
@@ -92,10 +93,12 @@ async fn respond(
     }
     let responses = await_acks(&context, topics, progress, deadline).await;
     context.span().start_phase("produce.respond");
+
     let latency = &context.kafka().metrics().produce.latency;
     latency
         .at(ProducePhase::Total)
         .observe(context.arrived_at().elapsed());
+
     let throttle_ms = context.throttle().settle();
     if acks != NO_ACK {
         let endpoints = redirect::endpoints_of(&context, responses.iter().flat_map(leader_hints));
@@ -106,24 +109,28 @@ async fn respond(
             &endpoints,
         ));
     }
-    match responses
+
+    if responses
         .iter()
         .flat_map(|topic| &topic.partitions)
         .all(|row| row.error == ErrorCode::None)
     {
-        true => Outcome::Silent,
-        false => Outcome::Close(CloseReason::FailedWithoutAck),
+        Outcome::Silent
+    } else {
+        Outcome::Close(CloseReason::FailedWithoutAck)
     }
 }
 
 fn describe_request(span: &Span, acks: i16, topics: &[TopicRows], progress: &[Progress]) {
-    let (mut records, mut bytes) = (0, 0);
+    let mut records = 0;
+    let mut bytes = 0;
     for row in progress {
         if let Progress::Pending(pending) = row {
             records += pending.records;
             bytes += pending.bytes;
         }
     }
+
     if let [(name, ..)] = topics {
         span.set_text("messaging.destination.name", name);
     }
@@ -134,6 +141,7 @@ fn describe_request(span: &Span, acks: i16, topics: &[TopicRows], progress: &[Pr
     {
         span.set_text("messaging.destination.partition.id", index);
     }
+
     span.set_number("messaging.batch.message_count", records);
     span.set_number("chronik.partitions", progress.len());
     span.set_number("chronik.bytes", bytes);
@@ -180,6 +188,7 @@ fn check_headers(context: &RequestContext, request: ProduceRequest) -> (Vec<Topi
         version: context.version(),
         acks: request.acks,
     };
+
     let min_insync_replicas = broker.topics().default_min_insync_replicas();
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut rows = Vec::new();
@@ -198,6 +207,7 @@ fn check_headers(context: &RequestContext, request: ProduceRequest) -> (Vec<Topi
                 .check(authorization::topic(&name))
                 .map_err(ErrorCode::from)
         });
+
         if let Err(error) = allowed {
             rows.extend(
                 partitions
@@ -207,6 +217,7 @@ fn check_headers(context: &RequestContext, request: ProduceRequest) -> (Vec<Topi
             topics.push((name, id, partitions.len()));
             continue;
         }
+
         let topic = parameters.view.catalog.topic(&name);
         let topic = topic.map(|topic| (topic, LogConfig::of(topic, min_insync_replicas)));
         topics.push((name, id, partitions.len()));
@@ -219,6 +230,7 @@ fn check_headers(context: &RequestContext, request: ProduceRequest) -> (Vec<Topi
             None => reject(data.index, ErrorCode::UnknownTopicOrPartition, None),
         }));
     }
+
     (topics, rows)
 }
 
@@ -243,6 +255,7 @@ fn submit(context: &RequestContext, rows: Vec<Row>, now_ms: i64) -> Vec<Progress
     context.span().start_phase("produce.queue");
     appends.note_dequeue(context.span().add_phase("produce.commit"));
     context.broker().append(appends);
+
     let latency = &context.kafka().metrics().produce.latency;
     latency
         .at(ProducePhase::Check)
@@ -261,6 +274,7 @@ fn push_batch(appends: &mut Appends, batch: Batch, now_ms: i64) -> Progress {
         bytes,
         enlist,
     } = batch;
+
     let len = bytes.len() as u64;
     let pushed = match enlist.map(|enlist| Admission::Ask(*enlist)) {
         None => appends.push(group, &config, header, bytes, acks, now_ms),
@@ -303,19 +317,23 @@ impl RequestParameters {
         else {
             return reject(index, ErrorCode::UnknownTopicOrPartition, None);
         };
+
         let (header, bytes) = match self.check(records) {
             Ok(checked) => checked,
             Err((error, message)) => return reject(index, error, Some(message)),
         };
         check_batch_size(config, bytes.len()).map_err(|error| failed(index, &error))?;
+
         let enlist = self.plan_enlistment(&header, partition.group);
         let enlist = enlist
             .map_err(|(error, message)| PartitionResponse::failed(index, error, Some(message)))?;
         // A transaction must not commit without a batch that only an earlier leader had.
-        let acks = match self.acks == ALL || enlist.is_some() {
-            true => all_replicas(config, partition.replication_factor()),
-            false => Acks::Leader,
+        let acks = if self.acks == ALL || enlist.is_some() {
+            all_replicas(config, partition.replication_factor())
+        } else {
+            Acks::Leader
         };
+
         Ok(Batch {
             index,
             group: partition.group,
@@ -337,12 +355,14 @@ impl RequestParameters {
         if !header.is_transactional() {
             return Ok(None);
         }
+
         let enabled = self.view.catalog.require(Feature::Transactions);
         enabled.map_err(|error| (ErrorCode::UnsupportedVersion, error.to_string()))?;
         let Some(transactional_id) = self.transactional_id.as_deref() else {
             let message = "a transactional batch needs a transactional id".to_owned();
             return Err((ErrorCode::TransactionalIdAuthorizationFailed, message));
         };
+
         Ok(Some(Box::new(Enlist {
             transactional_id: transactional_id.to_owned(),
             producer: ProducerEpoch {
@@ -400,12 +420,14 @@ async fn await_acks(
             context.count_error(response.error);
             partitions.push(response);
         }
+
         responses.push(TopicResponse {
             name,
             id,
             partitions,
         });
     }
+
     responses
 }
 

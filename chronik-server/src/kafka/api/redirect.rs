@@ -39,6 +39,7 @@ pub(super) fn endpoints_of(
     if nodes.is_empty() {
         return Vec::new();
     }
+
     nodes.sort_unstable();
     nodes.dedup();
     let view = context.broker().view();

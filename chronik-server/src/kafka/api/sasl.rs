@@ -23,9 +23,10 @@ pub(in crate::kafka) async fn authenticate(
     _: SaslAuthenticateRequest,
 ) -> SaslAuthenticateResponse {
     context.count_error(ERROR);
-    let message = match context.client().listener.settings().protocol.has_sasl() {
-        true => "this connection has logged in already",
-        false => "this listener does not use SASL; check the port and `security.protocol`",
+    let message = if context.client().listener.settings().protocol.has_sasl() {
+        "this connection has logged in already"
+    } else {
+        "this listener does not use SASL; check the port and `security.protocol`"
     };
     SaslAuthenticateResponse::default()
         .with_error_code(ERROR.number())

@@ -37,6 +37,7 @@ pub(in crate::kafka) async fn describe(
     if names.is_empty() {
         names.extend(state.users().map(|(name, _)| text(name)));
     }
+
     let duplicates = repeated(names.iter().cloned());
     let results = deduplicate(names, Clone::clone).into_iter().map(|name| {
         let found = match state.credentials(&name) {
@@ -81,6 +82,7 @@ fn description(
             .with_iterations(credential.iterations.cast_signed())
     };
     let (error, message) = code_and_message(found);
+
     DescribeUserScramCredentialsResult::default()
         .with_user(user)
         .with_error_code(error)
@@ -133,6 +135,7 @@ fn parse_changes(
             .and_modify(|earlier| *earlier = Err(SecurityError::DuplicateUser))
             .or_insert(change);
     }
+
     by_user
 }
 
@@ -153,6 +156,7 @@ fn parse_upsertion(upsertion: &ScramCredentialUpsertion) -> Result<UserChange, S
     );
     let record =
         record.map_err(|error| SecurityError::UnacceptableCredential(error.to_string()))?;
+
     Ok(UserChange {
         name: upsertion.name.to_string(),
         set: vec![to_credential(&record)],

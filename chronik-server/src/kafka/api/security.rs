@@ -35,7 +35,10 @@ pub(super) fn item_results<T: Clone>(
     count: usize,
 ) -> Vec<Result<T, Rejection>> {
     match results {
-        Ok(items) => (items.into_iter().map(|item| item.map_err(rejection))).collect(),
+        Ok(items) => items
+            .into_iter()
+            .map(|item| item.map_err(rejection))
+            .collect(),
         Err(error) => vec![Err(rejection(error)); count],
     }
 }

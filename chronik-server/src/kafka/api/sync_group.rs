@@ -27,6 +27,7 @@ pub(in crate::kafka) async fn handle(
         let synced = context.coordinator().sync(sync_request(request)).await;
         synced.map_err(ErrorCode::from)
     };
+
     match result {
         Ok(synced) => SyncGroupResponse::default()
             .with_protocol_type(synced.protocol_type.as_deref().map(text))
@@ -37,15 +38,16 @@ pub(in crate::kafka) async fn handle(
 }
 
 fn sync_request(request: SyncGroupRequest) -> SyncRequest {
-    let assignment = |assignment: SyncGroupRequestAssignment| {
-        (assignment.member_id.to_string(), assignment.assignment)
-    };
     SyncRequest {
         group: request.group_id.to_string(),
         member: member(request.member_id, request.group_instance_id),
         generation: request.generation_id,
         protocol_type: request.protocol_type.map(|name| name.to_string()),
         protocol_name: request.protocol_name.map(|name| name.to_string()),
-        assignments: request.assignments.into_iter().map(assignment).collect(),
+        assignments: request
+            .assignments
+            .into_iter()
+            .map(|assignment| (assignment.member_id.to_string(), assignment.assignment))
+            .collect(),
     }
 }

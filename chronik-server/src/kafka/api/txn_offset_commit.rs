@@ -38,23 +38,27 @@ pub(in crate::kafka) async fn handle(
         retention_ms: None,
         topics: topics.collect(),
     };
+
     let id = request.transactional_id.to_string();
     let access = Access::of(context);
     let may_write = access.check(authorization::transactional_id(&id));
     let requested = Requested::authorize(&access, may_write, &mut commit);
     drop(access);
+
     let producer = ProducerEpoch {
         id: request.producer_id.0,
         epoch: request.producer_epoch,
     };
-    let result = match commit
+    let result = if commit
         .topics
         .iter()
         .all(|topic| topic.partitions.is_empty())
     {
-        true => Ok(Vec::new()),
-        false => enlist_and_commit(context, id, producer, commit).await,
+        Ok(Vec::new())
+    } else {
+        enlist_and_commit(context, id, producer, commit).await
     };
+
     let result = result.map_err(|error| match error {
         ErrorCode::CoordinatorLoadInProgress if context.version() < LOADING_FROM => {
             ErrorCode::CoordinatorNotAvailable
@@ -64,6 +68,7 @@ pub(in crate::kafka) async fn handle(
         }
         error => error,
     });
+
     let partition = |(index, error): (i32, ErrorCode)| {
         TxnOffsetCommitResponsePartition::default()
             .with_partition_index(index)
@@ -88,6 +93,7 @@ async fn enlist_and_commit(
     if transactional_id.len() > i16::MAX as usize {
         return Err(ErrorCode::InvalidRequest);
     }
+
     let coordinator = context.coordinator();
     let leadership = coordinator.leadership(&commit.group)?;
     let enlist = Enlist {
@@ -96,6 +102,7 @@ async fn enlist_and_commit(
         partition: leadership.group,
         adds_partition: context.version() >= ADDS_PARTITION_FROM,
     };
+
     let transactions = context.broker().transactions();
     let granted = transactions
         .enlist(enlist, OFFSETS_TOPIC.into(), leadership.partition as i32)

@@ -28,6 +28,7 @@ pub(in crate::kafka) async fn handle(
         let result = UpdatableFeatureResult::default().with_error_message(None);
         results.push(result.with_feature(update.feature));
     }
+
     UpdateFeaturesResponse::default()
         .with_error_message(None)
         .with_results(results)

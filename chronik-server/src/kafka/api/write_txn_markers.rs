@@ -38,6 +38,7 @@ pub(in crate::kafka) async fn handle(
         }
     };
     _ = timeout_at(deadline, aborts).await;
+
     let mut errors = errors.into_iter();
     response(&request, || {
         errors.next().unwrap_or(ErrorCode::RequestTimedOut)
@@ -60,6 +61,7 @@ async fn abort(
     if marker.transaction_result {
         return Err(ErrorCode::InvalidRequest);
     }
+
     let group = group_of(topic.ok_or(ErrorCode::UnknownTopicOrPartition)?, index)?;
     let producers = context
         .broker()
@@ -76,6 +78,7 @@ async fn abort(
     if marker.producer_epoch < open.producer.epoch {
         return Err(ErrorCode::InvalidProducerEpoch);
     }
+
     let inquiry = Inquiry {
         producer: open.producer,
         serial: open.serial,
@@ -87,6 +90,7 @@ async fn abort(
         Standing::Finished => !calls.mark(vec![group], inquiry.abort()).await.is_empty(),
         Standing::Unknown => false,
     };
+
     // Admin clients retry this error.
     is_done.then_some(()).ok_or(ErrorCode::NotLeaderOrFollower)
 }
@@ -112,5 +116,6 @@ fn response(
         }
         response.markers.push(result);
     }
+
     response
 }

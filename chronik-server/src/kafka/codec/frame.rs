@@ -167,6 +167,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     continue;
                 }
             }
+
             if self.receive().await? == 0 {
                 let between_frames = self.partial.is_none() && self.read_buffer.is_empty();
                 return if between_frames {
@@ -203,11 +204,16 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 return Ok(None);
             }
         }
-        let (len, allowed) = (self.read_buffer.get_u32() as usize, LOGIN_FRAME_BYTES);
+
+        let len = self.read_buffer.get_u32() as usize;
+        let allowed = LOGIN_FRAME_BYTES;
         if len > allowed {
-            let announced = len as i64;
-            return Err(FrameError::TooLarge { announced, allowed });
+            return Err(FrameError::TooLarge {
+                announced: len as i64,
+                allowed,
+            });
         }
+
         let reservation = match self.reserve.try_take(len) {
             Some(reservation) => reservation,
             None => budget.take(len).await?,
@@ -231,14 +237,17 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         let Some(partial) = &mut self.partial else {
             return Ok(self.read().await?);
         };
+
         if partial.bytes.len() >= partial.progress.1 + MIN_PROGRESS_BYTES {
             partial.progress = (Instant::now(), partial.bytes.len());
         }
         let mut check_at = partial.progress.0 + STALL_TIMEOUT;
+
         // Bytes that have already arrived need no timer, and the fuzz target has no runtime for one.
         if let Some(received) = self.read().now_or_never() {
             return Ok(received?);
         }
+
         loop {
             match timeout_at(check_at, self.read()).await {
                 Ok(received) => return Ok(received?),
@@ -271,6 +280,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         let Some((prefix, _)) = self.read_buffer.split_first_chunk::<PREFIX_AND_KEY_BYTES>() else {
             return Ok(None);
         };
+
         let [a, b, c, d, key @ ..] = *prefix;
         let announced = i64::from(i32::from_be_bytes([a, b, c, d]));
         let is_produce = i16::from_be_bytes(key) == PRODUCE_KEY;
@@ -285,11 +295,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         if announced > allowed as i64 {
             return Err(FrameError::TooLarge { announced, allowed });
         }
+
         let len = announced as usize;
         // Six bytes alone do not reserve more than this connection has sent before.
         if len > self.largest_frame_bytes && self.read_buffer.len() < READ_BUFFER_BYTES {
             return Ok(None);
         }
+
         self.read_buffer.advance(4);
         let arrival = Duration::from_secs(len as u64 / self.limits.slowest_bytes_per_s.max(1));
         Ok(Some(Partial {
@@ -330,6 +342,7 @@ pub fn fuzz_stream(bytes: &[u8]) -> usize {
     while let Some(Ok(Some(frame))) = reader.next().now_or_never() {
         requests += usize::from(dispatch::decode(frame.bytes).is_ok());
     }
+
     requests
 }
 
@@ -350,6 +363,7 @@ impl Partial {
         if self.reservation.is_some() {
             return Ok(());
         }
+
         let free = shared
             .class_of(self.len)
             .try_take(self.len)
@@ -486,6 +500,7 @@ mod tests {
             );
             lengths.push(frame.bytes.len());
         }
+
         Ok(lengths)
     }
 
@@ -603,10 +618,12 @@ mod tests {
         let (mut reader, mut client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
         assert_eq!(budget.held_bytes(), 1 << 20);
         assert!(reader.deadline().is_some());
+
         client
             .write_all(&framed(0, 1 << 20)[READ_BUFFER_BYTES..])
             .await
             .unwrap();
+
         let frame = reader.next().await.unwrap().unwrap();
         assert_eq!(budget.held_bytes(), 1 << 20);
         drop(frame);

@@ -43,11 +43,13 @@ impl HeaderPrefix {
         let client_id = input.nullable_text()?.map(Box::from);
         let mut tags = WireReader::new(&rest[rest.len() - input.remaining()..], flexible);
         tags.skip_tags()?;
+
         let HeaderPrefix {
             key,
             version,
             correlation_id,
         } = self;
+
         Ok((
             Header {
                 key,

@@ -49,6 +49,7 @@ impl Response {
                 .map_err(|error| format!("{error:#}"))?;
             Ok(bytes)
         };
+
         let bytes = encode().map_err(|reason| Unencodable {
             key: header.key,
             version,

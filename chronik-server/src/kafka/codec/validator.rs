@@ -239,6 +239,7 @@ impl Validator<'_> {
                 Err(ValidationError::Null)
             };
         };
+
         // Every element takes at least a byte, and the decoder reserves for all of them at once.
         self.need(count)?;
         self.charge(count.saturating_mul(memory))?;

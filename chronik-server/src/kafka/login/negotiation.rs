@@ -49,8 +49,10 @@ pub(super) enum Action {
 
 impl<'a> Negotiation<'a> {
     pub(super) fn new(offered: &'a [Mechanism]) -> Self {
-        let phase = Phase::Handshake;
-        Negotiation { offered, phase }
+        Negotiation {
+            offered,
+            phase: Phase::Handshake,
+        }
     }
 
     pub(super) fn expects_raw_token(&self) -> bool {

@@ -80,10 +80,12 @@ impl Gate {
         let Some(key) = reader.peek_api_key().await? else {
             return Ok(());
         };
+
         if may_be_first_produce && key == ApiKey::Produce as i16 {
             self.has_produced = true;
             self.throttle.delay_first_produce();
         }
+
         while let wait_ms @ 1.. = self.throttle.muted_for_ms() {
             match timeout(Duration::from_millis(wait_ms), self.views.changed()).await {
                 Ok(Ok(())) => self.reload(),
@@ -92,6 +94,7 @@ impl Gate {
                 Err(_) => {}
             }
         }
+
         Ok(())
     }
 

@@ -78,8 +78,10 @@ impl Usage {
         let Some(rate) = security.quotas().connection_rate(address) else {
             return true;
         };
+
         let (wait_ms, is_admitted) = {
-            let (mut buckets, now_ms) = (lock(&self.connections), self.now_ms());
+            let mut buckets = lock(&self.connections);
+            let now_ms = self.now_ms();
             let wait_ms = buckets.throttle_ms(&address, rate, now_ms);
             let is_admitted = wait_ms <= MAX_CONNECTION_DELAY_MS;
             if is_admitted {
@@ -87,6 +89,7 @@ impl Usage {
             }
             (wait_ms.min(MAX_CONNECTION_DELAY_MS), is_admitted)
         };
+
         if wait_ms > 0 {
             self.count_throttle(QuotaKind::ConnectionCreationRate, wait_ms);
             sleep(Duration::from_millis(wait_ms)).await;

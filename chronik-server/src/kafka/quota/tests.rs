@@ -36,6 +36,7 @@ impl Node {
             feature_level: FeatureLevel::newest(),
             security: Founding::default(),
         });
+
         let views = watch::Sender::new(Arc::new(view));
         let usage = Arc::new(Usage::new(
             views.subscribe(),
@@ -57,6 +58,7 @@ impl Node {
         let entity = QuotaEntity::new([(entity_type, None)]).unwrap();
         let change = QuotaChange::new(entity, [(key, value)]).unwrap();
         let change = SecurityChange::AlterQuotas(vec![change]);
+
         self.views.send_modify(|view| {
             let catalog = &mut Arc::make_mut(view).catalog;
             let id = catalog.version;
@@ -129,6 +131,7 @@ async fn producers_share_the_rate_that_the_wal_allows() {
     })
     .await;
     node.usage.producer_limit.set(None);
+
     let gate = node.connect();
     gate.throttle().charge_produce(1 << 30);
     assert_eq!(gate.throttle().settle(), 0);
@@ -163,6 +166,7 @@ async fn metadata_changes_and_new_connections_keep_to_their_rates() {
         }
     })
     .await;
+
     assert_rate(10.0, async |connections| {
         while node.usage.admit_connection(ADDRESS).await {
             connections.fetch_add(1, Relaxed);
@@ -183,8 +187,10 @@ async fn connections_that_would_wait_more_than_a_second_are_refused() {
 #[tokio::test(start_paused = true)]
 async fn a_large_batch_is_paid_for_in_short_mutes() {
     let node = Node::with_quota("consumer_byte_rate", 1000.0);
-    let (mut gate, started_at) = (node.connect(), Instant::now());
+    let mut gate = node.connect();
+    let started_at = Instant::now();
     assert_eq!(gate.throttle().admit_fetch(), Some(250));
+
     gate.throttle().charge_fetch(101_000);
     assert_eq!(node.connect().throttle().admit_fetch(), None);
     while gate.throttle().admit_fetch().is_none() {

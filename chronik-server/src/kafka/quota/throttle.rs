@@ -63,9 +63,10 @@ struct ClientQuotas {
 
 impl Strictness {
     pub(in crate::kafka) fn of_version(version: i16, strict_from: i16) -> Strictness {
-        match version >= strict_from {
-            true => Strictness::Strict,
-            false => Strictness::Permissive,
+        if version >= strict_from {
+            Strictness::Strict
+        } else {
+            Strictness::Permissive
         }
     }
 }
@@ -111,6 +112,7 @@ impl Throttle {
         let Some(quota) = &state.quotas.fetch else {
             return Some(usize::MAX);
         };
+
         let now_ms = self.usage.now_ms();
         // A client does not escape its debt by connecting again.
         let first_turn = || now_ms.saturating_add(self.usage.debt_ms(quota));
@@ -149,6 +151,7 @@ impl Throttle {
         else {
             return true;
         };
+
         let kind = QuotaKind::ControllerMutationRate;
         match (strictness, self.usage.debt_ms(quota)) {
             (Strictness::Permissive, _) => {
@@ -229,10 +232,12 @@ impl Throttle {
             }),
             mutation: find(QuotaKey::ControllerMutationRate),
         };
+
         let mut state = lock(&self.state);
         if state.quotas == quotas {
             return;
         }
+
         let is_timed = quotas.request.is_some();
         self.is_timed.store(is_timed, Relaxed);
         self.has_quotas
@@ -263,7 +268,8 @@ impl Throttle {
     }
 
     fn charge_processing(&self, elsewhere: Duration) {
-        let (mut state, now) = (lock(&self.state), Instant::now());
+        let mut state = lock(&self.state);
+        let now = Instant::now();
         let mut busy = std::mem::take(&mut state.busy) + elsewhere;
         if let Some(since) = &mut state.busy_since {
             busy += now - std::mem::replace(since, now);

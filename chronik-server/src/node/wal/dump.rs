@@ -49,6 +49,7 @@ pub(super) fn list_replicas(log: &OfflineLog) -> Result<(), Cause> {
         "BYTES",
     ];
     let mut rows = vec![header.map(str::to_owned)];
+
     for replica in &log.replicas {
         let group = replica.group();
         let name = match (replica.name.topic_partition(), group.uid()) {
@@ -60,6 +61,7 @@ pub(super) fn list_replicas(log: &OfflineLog) -> Result<(), Cause> {
             GroupUid::META => "-".to_owned(),
             _ => offset.to_string(),
         };
+
         rows.push([
             name,
             offset(replica.offsets.start),
@@ -70,6 +72,7 @@ pub(super) fn list_replicas(log: &OfflineLog) -> Result<(), Cause> {
             log.wal.bytes(group.uid().0).to_string(),
         ]);
     }
+
     // Damage is the result even if the pipe is closed.
     let printed = print_table(&rows);
     report_problems(log)?;
@@ -87,21 +90,24 @@ fn print_table(rows: &[[String; 7]]) -> io::Result<()> {
         }
         writeln!(out)?;
     }
+
     out.flush()
 }
 
 pub(super) fn export_records(log: &OfflineLog, selection: &Selection) -> Result<(), Cause> {
-    let is_selected = |one: &&OfflineReplica| match selection {
+    let Some(replica) = log.replicas.iter().find(|one| match selection {
         Selection::Named(topic, number) => one.name.topic_partition() == Some((topic, *number)),
         Selection::Group(uid) => one.group().uid() == *uid && *uid != GroupUid::META,
-    };
-    let Some(replica) = log.replicas.iter().find(is_selected) else {
+    }) else {
         report_problems(log)?;
         return Err(Cause::NoReplica(selection.clone()));
     };
+
     let topic = replica.name.topic_partition().map(|(topic, _)| topic);
     let mut out = BufWriter::new(io::stdout().lock());
-    let (mut records, mut uncommitted, mut has_gap) = (0u64, 0u64, false);
+    let mut records = 0u64;
+    let mut uncommitted = 0u64;
+    let mut has_gap = false;
     let exported = log.read_replica(replica, &mut |found| {
         match found {
             Found::Entry(_) => {}
@@ -117,9 +123,10 @@ pub(super) fn export_records(log: &OfflineLog, selection: &Selection) -> Result<
                     partition: replica.number,
                     offset,
                     committed: offset < replica.high_watermark,
-                    timestamp_ms: match header.is_log_append_time() {
-                        true => header.max_timestamp,
-                        false => record.timestamp_ms,
+                    timestamp_ms: if header.is_log_append_time() {
+                        header.max_timestamp
+                    } else {
+                        record.timestamp_ms
                     },
                     key: record.key.map(Field::from),
                     value: record.value.map(Field::from),
@@ -127,6 +134,7 @@ pub(super) fn export_records(log: &OfflineLog, selection: &Selection) -> Result<
                         .map(|(name, value)| (name.into(), value.map(Field::from)))
                         .collect(),
                 };
+
                 records += 1;
                 uncommitted += u64::from(!line.committed);
                 if let Err(error) = write_line(&mut out, &line) {
@@ -137,6 +145,7 @@ pub(super) fn export_records(log: &OfflineLog, selection: &Selection) -> Result<
         ControlFlow::Continue(())
     });
     let printed = exported.break_value().map_or_else(|| out.flush(), Err);
+
     match printed {
         Ok(()) => note(format_args!(
             "records exported: {records}; not known to be committed: {uncommitted}"
@@ -145,11 +154,12 @@ pub(super) fn export_records(log: &OfflineLog, selection: &Selection) -> Result<
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
         Err(error) => return Err(error.into()),
     }
+
     report_problems(log)?;
-    match has_gap {
-        true => Err(Cause::Incomplete),
-        false => Ok(()),
+    if has_gap {
+        return Err(Cause::Incomplete);
     }
+    Ok(())
 }
 
 fn write_line(out: &mut impl Write, line: &Line<'_>) -> io::Result<()> {

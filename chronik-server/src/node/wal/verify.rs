@@ -70,12 +70,15 @@ pub(super) fn verify(path: &Path, directory: &ReadOnlyDir, log: &OfflineLog) -> 
 /// Returns the number of intact records.
 fn check_replicas(log: &OfflineLog, report: &mut Report) -> u64 {
     let sizes = log.wal.groups.iter().map(|group| log.wal.bytes(group.uid));
-    let (total, mut done, mut records) = (sizes.sum(), 0, 0);
+    let total = sizes.sum();
+    let mut done = 0;
+    let mut records = 0;
     report.begin_step(format_args!(
         "checking the entries of {} replicas, {}",
         log.replicas.len(),
         bytesize::ByteSize(total)
     ));
+
     for replica in &log.replicas {
         let ControlFlow::Continue(()) = log.read_replica(replica, &mut |found| {
             match found {
@@ -89,6 +92,7 @@ fn check_replicas(log: &OfflineLog, report: &mut Report) -> u64 {
             ControlFlow::<Infallible>::Continue(())
         });
     }
+
     records
 }
 

@@ -27,8 +27,10 @@ async fn a_connection_ends_when_the_node_closes_it_or_freezes() {
         client.set_read_timeout(Some(bound)).unwrap();
         client
     };
-    let (mut first, closed) = (connect(), listener.accept().unwrap().0);
-    let (mut second, open) = (connect(), listener.accept().unwrap().0);
+    let mut first = connect();
+    let closed = listener.accept().unwrap().0;
+    let mut second = connect();
+    let open = listener.accept().unwrap().0;
     listener.set_nonblocking(true).unwrap();
 
     let _listener = link.hand_over(listener.as_fd()).await.unwrap();

@@ -27,6 +27,7 @@ fn payloads_share_the_memory_of_their_frame() {
         ..Entry::default()
     };
     message.set_entries(vec![entry].into());
+
     let frame = PeerFrame::Messages(vec![GroupMessage { group: 9, message }]);
     let bytes = encoded(&frame);
     let Ok(PeerFrame::Messages(read)) = PeerFrame::decode(bytes.clone()) else {
@@ -44,6 +45,7 @@ fn a_heartbeat_is_small() {
     message.from = 1;
     message.term = 7;
     message.commit = 1000;
+
     let message = GroupMessage {
         group: 1024,
         message,
@@ -108,6 +110,7 @@ fn any_frame() -> impl Strategy<Value = PeerFrame> {
             identity,
         })
     });
+
     prop_oneof![
         hello,
         vec(any_message(), 0..6).prop_map(PeerFrame::Messages),
@@ -162,6 +165,7 @@ fn any_message() -> impl Strategy<Value = GroupMessage> {
         MessageType::MsgReadIndexResp,
         MessageType::MsgRequestPreVoteResponse,
     ]);
+
     let numbers = vec(prop_oneof![Just(0), any::<u64>()], 12);
     let parts = (
         kind,
@@ -171,6 +175,7 @@ fn any_message() -> impl Strategy<Value = GroupMessage> {
         vec(any_entry(), 0..4),
         prop::option::of(any_snapshot()),
     );
+
     parts.prop_map(|(kind, numbers, reject, context, entries, snapshot)| {
         let mut message = Message::default();
         message.set_msg_type(kind);
@@ -191,6 +196,7 @@ fn any_message() -> impl Strategy<Value = GroupMessage> {
         if let Some(snapshot) = snapshot {
             message.set_snapshot(snapshot);
         }
+
         GroupMessage {
             group: numbers[11],
             message,
@@ -205,6 +211,7 @@ fn any_entry() -> impl Strategy<Value = Entry> {
         EntryType::EntryConfChangeV2,
     ]);
     let parts = (kind, any::<[u64; 2]>(), any_bytes(), any_bytes());
+
     parts.prop_map(|(kind, [term, index], context, data)| {
         let mut entry = Entry::default();
         entry.set_entry_type(kind);
@@ -233,6 +240,7 @@ fn any_snapshot() -> impl Strategy<Value = Snapshot> {
             learners_next: std::mem::take(&mut members[3]),
             ..ConfState::default()
         });
+
         let mut snapshot = Snapshot::default();
         snapshot.set_metadata(metadata);
         snapshot.data = data;

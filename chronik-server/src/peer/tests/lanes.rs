@@ -118,6 +118,7 @@ impl Node {
             planted: Planted::NOTHING,
             metrics: metrics.clone(),
         });
+
         let (recorder, events) = mpsc::channel(100_000);
         let is_stuck = Arc::<AtomicBool>::default();
         let (stop, stopping) = watch::channel(false);
@@ -126,6 +127,7 @@ impl Node {
             is_stuck: is_stuck.clone(),
         });
         let running = tokio::spawn(transport.run(listener, inbox, stopping));
+
         Self {
             id: NodeId(id),
             address,
@@ -249,6 +251,7 @@ async fn messages_arrive_whole_and_in_order() {
     one.send_heartbeat(two.id);
     two.await_messages(1).await;
     const COUNT: u64 = 3_000;
+
     for index in 0..COUNT {
         let bytes = (index as usize * 37) % 20_000;
         one.peers
@@ -258,6 +261,7 @@ async fn messages_arrive_whole_and_in_order() {
             one.peers.flush();
         }
     }
+
     one.peers.flush();
     let received = two.await_messages(COUNT as usize).await;
     let indexes: Vec<u64> = received
@@ -265,11 +269,13 @@ async fn messages_arrive_whole_and_in_order() {
         .map(|m| m.message.entries[0].index)
         .collect();
     assert_eq!(indexes, (0..COUNT).collect::<Vec<_>>());
+
     let lens_fit = received.iter().all(|received| {
         let entry = &received.message.entries[0];
         entry.data.len() == (entry.index as usize * 37) % 20_000
     });
     assert!(lens_fit);
+
     // Pings keep going in both directions, so round trips are measured.
     assert!(one.metrics.peer.round_trip.at(PeerNode(2)).count() > 0);
     assert_eq!(one.metrics.peer.breaker.at(PeerNode(2)).get(), 0);
@@ -293,6 +299,7 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, edit: impl Fn(
 async fn replicate_to_version(version: u8) -> BTreeSet<u8> {
     const GROUPS: u64 = 32;
     const APPENDS: u64 = 50;
+
     let limits = Limits {
         bulk_lanes: 4,
         ..Limits::default()
@@ -322,6 +329,7 @@ async fn replicate_to_version(version: u8) -> BTreeSet<u8> {
         peer_address,
     }]);
     one.await_alive().await;
+
     for index in 0..APPENDS {
         for group in 0..GROUPS {
             let message = append(group, index, (index * group * 7) as usize);
@@ -329,11 +337,13 @@ async fn replicate_to_version(version: u8) -> BTreeSet<u8> {
         }
         one.peers.flush();
     }
+
     let mut indexes = BTreeMap::<u64, Vec<u64>>::new();
     for received in two.await_messages((GROUPS * APPENDS) as usize).await {
         let index = received.message.entries[0].index;
         indexes.entry(received.group).or_default().push(index);
     }
+
     let in_order = Vec::from_iter(0..APPENDS);
     assert!(indexes.values().all(|indexes| *indexes == in_order));
     lanes.borrow().clone()
@@ -368,6 +378,7 @@ async fn a_node_in_another_zone_has_its_own_failure_timeout() {
         peer_address: silent.local_addr().unwrap().to_string(),
     };
     one.peers.set_remote_nodes([NodeId(2)].into());
+
     // The second near node is added only when a whole local timeout has passed for the remote one.
     for near in [3, 4] {
         one.peers.set_members((2..=near).map(member).collect());
@@ -395,10 +406,12 @@ async fn a_message_larger_than_a_lane_goes_alone() {
     one.peers
         .send(two.id, Lane::Bulk, append(5, 1, 5 << 20))
         .expect("an empty lane");
+
     let rejected = one.peers.send(two.id, Lane::Bulk, append(5, 2, 1 << 20));
     one.peers.flush();
     let received = two.await_messages(1).await;
     assert_eq!(received[0].message.entries[0].data.len(), 5 << 20);
+
     // The first one may have left before the second one came.
     assert!(matches!(rejected, Ok(()) | Err(SendError::QueueFull)));
 }
@@ -410,12 +423,14 @@ async fn requests_succeed_are_rejected_or_time_out() {
     assert_eq!(call(b"echo", TIMEOUT).await, Ok("echo".into()));
     let rejected = CallError::Rejected("not for node 1".into());
     assert_eq!(call(b"reject", TIMEOUT).await, Err(rejected));
+
     let late = call(b"never", Duration::from_millis(20)).await;
     assert_eq!(late, Err(CallError::TimedOut));
     let non_member = one
         .peers
         .call(NodeId(9), "echo".into(), Duration::from_millis(20));
     assert_eq!(non_member.await, Err(CallError::Unreachable));
+
     let many = (0..500).map(|_| call(b"echo", TIMEOUT));
     let responses = futures_util::future::join_all(many).await;
     assert!(responses.iter().all(Result::is_ok));
@@ -442,9 +457,11 @@ async fn a_stopped_node_is_suspected_at_once_and_its_breaker_opens() {
         let to = two.id;
         tokio::spawn(async move { peers.call(to, "never".into(), TIMEOUT).await })
     };
-    let (to, address) = (two.id, two.stop().await);
+    let to = two.id;
+    let address = two.stop().await;
     one.await_suspect().await;
     assert_eq!(waiting.await.unwrap(), Err(CallError::Unreachable));
+
     let start = Instant::now();
     let rejected = one.peers.send(to, Lane::Control, heartbeat(1));
     assert_eq!(rejected, Err(SendError::BreakerOpen));
@@ -457,6 +474,7 @@ async fn a_stopped_node_is_suspected_at_once_and_its_breaker_opens() {
         "an open breaker does not wait"
     );
     assert!(one.metrics.peer.breaker.at(PeerNode(2)).get() > 0);
+
     // The node comes back as a new process and is reconnected automatically.
     let listener = TcpListener::bind(address).await.unwrap();
     let mut two = Node::start_on(2, Some("c"), listener, Limits::default());
@@ -606,6 +624,7 @@ async fn idle_connections_do_not_lock_a_member_out() {
     for _ in 0..2 * limits.connections {
         idle_clients.push(TcpStream::connect(two.address).await.unwrap());
     }
+
     let mut one = Node::start(1, Some("c")).await;
     connect_nodes(&one, &two);
     one.await_alive().await;
@@ -629,6 +648,7 @@ async fn a_flood_from_one_address_evicts_only_itself() {
         socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
         flood.push(socket.connect(node.address).await.unwrap());
     }
+
     let evicted = timeout(TIMEOUT, flood[limits.connections].read_u8()).await;
     assert!(evicted.expect("in time").is_err());
     slow.write_all(b"PRI").await.unwrap();

@@ -33,6 +33,7 @@ fn a_timeout_suspects_a_node_until_its_next_heartbeat() {
         detector.on_signal(HEALTHY, start + FAILURE_TIMEOUT / 2),
         None
     );
+
     let deadline = start + FAILURE_TIMEOUT * 3 / 2;
     assert_eq!(detector.deadline(), Some(deadline));
     assert_eq!(detector.check_timeout(start + FAILURE_TIMEOUT), None);
@@ -52,6 +53,7 @@ fn a_stalled_detector_grants_a_grace_period() {
     detector.on_signal(HEALTHY, start);
     let woken = start + FAILURE_TIMEOUT * 5;
     assert_eq!(detector.check_timeout(woken), None);
+
     let deadline = detector.deadline().expect("it is not suspected yet");
     assert!(deadline > woken && deadline < woken + FAILURE_TIMEOUT);
     assert_eq!(
@@ -69,6 +71,7 @@ fn a_new_suspect_reason_is_reported() {
     let stalled = detector.on_signal(LivenessSignal::Stalled, later);
     assert_eq!(stalled, Some(suspect(SuspectReason::Stalled)));
     assert_eq!(detector.on_signal(LivenessSignal::Stalled, later), None);
+
     let deadline = later + FAILURE_TIMEOUT;
     assert_eq!(detector.deadline(), Some(deadline));
     assert_eq!(
@@ -76,6 +79,7 @@ fn a_new_suspect_reason_is_reported() {
         Some(suspect(SuspectReason::Silent))
     );
     assert_eq!(detector.deadline(), None);
+
     let refused =
         (0..FAILED_DIALS).find_map(|_| detector.on_signal(LivenessSignal::DialFailed, deadline));
     assert_eq!(refused, Some(suspect(SuspectReason::Refused)));
@@ -152,11 +156,13 @@ fn the_breaker_opens_after_two_failures_and_closes_on_a_response() {
     breaker.attempt();
     breaker.failed();
     assert_eq!(breaker.state(), State::Closed);
+
     breaker.attempt();
     breaker.failed();
     assert_eq!(breaker.state(), State::Open);
     breaker.attempt();
     assert_eq!(breaker.state(), State::HalfOpen);
+
     breaker.failed();
     assert_eq!(breaker.state(), State::Open);
     breaker.attempt();

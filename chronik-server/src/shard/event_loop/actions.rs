@@ -95,6 +95,7 @@ impl Shard {
                 }
             }
         }
+
         self.actions = actions;
     }
 
@@ -103,17 +104,20 @@ impl Shard {
         let Some(replica) = self.replicas.get_mut(group) else {
             return;
         };
+
         for latency in replica.take_commit_latencies() {
             self.metrics.raft.commit_latency.observe(latency);
             let phases = &self.metrics.produce.latency;
             phases.at(ProducePhase::Commit).observe(latency);
         }
+
         replica.evict_if_unreplicated();
         self.transactions.watch_if_open(replica);
         let is_timed_out = replica.group().is_timed_out();
         if replica.poll_started_serving() {
             self.metadata.stop_waiting_for_leader(group);
         }
+
         // After every drain, because a leader that has stalled accepts no proposal until it is confirmed.
         if group == GroupUid::META && replica.group().is_serving() {
             self.metadata.bootstrap_if_new(&mut self.replicas);
@@ -121,6 +125,7 @@ impl Shard {
         if is_timed_out {
             self.step_group_election(group, GroupEvent::TimedOut);
         }
+
         // The leader may confirm its commit index without any entry being applied.
         if group == GroupUid::META && self.metadata.has_just_caught_up(&self.replicas) {
             self.publish_view();
@@ -128,10 +133,12 @@ impl Shard {
         if group == GroupUid::META {
             self.publish_metadata_state();
         }
+
         self.check_readiness(group);
         if let Some(replica) = self.replicas.get(group) {
             self.commit_notifier.schedule(replica);
         }
+
         self.catch_up.enqueue(group, &self.replicas);
         self.replicas
             .after_drain(group, |peer| self.ticker.health(peer));
@@ -149,7 +156,9 @@ impl Shard {
             let found = self.replicas.touch(replica.group);
             let found = found.filter(|found| found.key() == replica);
             if let Some(partition) = found.and_then(Replica::partition_mut) {
-                (partition.core_mut()).enlisted(question, answer, now_ms, &mut self.actions);
+                partition
+                    .core_mut()
+                    .enlisted(question, answer, now_ms, &mut self.actions);
                 self.execute_actions(replica.group);
             }
         }
@@ -201,7 +210,8 @@ impl Shard {
             // The index has the clean offset that this made durable.
             WalEvent::Replaced { .. } => {}
             WalEvent::Damaged { group, damage } => {
-                let (group, index) = (GroupUid(group), self.log.index());
+                let group = GroupUid(group);
+                let index = self.log.index();
                 if self
                     .damaged
                     .record(group, &damage, &self.replicas, index, &self.metrics)
@@ -227,6 +237,7 @@ impl Shard {
         let listeners = membership.listeners.clone();
         self.health.readiness().set_listeners(listeners);
         self.metadata.set_membership(membership.clone());
+
         if !self.replicas.contains(GroupUid::META) {
             // Restore the partitions first, so that the snapshot is no longer needed if a restart finds the metadata
             // group.
@@ -245,6 +256,7 @@ impl Shard {
                 voters,
             );
         }
+
         self.on_joined();
         self.publish_catalog(|copy| CatalogUpdate::Joined(copy, Arc::new(membership)));
         self.publish_metadata_state();
@@ -362,16 +374,19 @@ impl Shard {
         let Some(replica) = self.replicas.get_mut(group) else {
             return;
         };
+
         let leader = (leadership.leader != 0).then(|| ReplicaId(leadership.leader).node());
         let is_new_term = replica.epoch() > replica.status().leader().epoch;
         let history = self.elections.history();
         let change = history.record(group, leadership.term, leader);
         let leaderless = change.leaderless;
         replica.on_leader_change(change);
+
         let unknown = GroupEvent::LeaderUnknown { is_new_term };
         self.step_group_election(group, leader.map_or(unknown, GroupEvent::LeaderElected));
         self.metadata.notify_leader_change();
         self.tiering.on_leader_change(group);
+
         match leader {
             Some(node) if node == self.settings.node => {
                 self.metrics.raft.election_count.increment();
@@ -403,6 +418,7 @@ impl Shard {
             self.publish_catalog(|copy| CatalogUpdate::Applied(copy, Arc::new(applied.clone())));
             outcomes.push((applied.origin, applied.outcome));
         }
+
         self.on_catalog_changed();
         if self.publisher.has_followers() && !outcomes.is_empty() {
             self.log.write_catalog_commit(&self.replicas);
@@ -410,6 +426,7 @@ impl Shard {
             // Before the view, so that a request that follows from it usually finds the other shards up to date.
             self.publisher.release(self.log.has_unsubmitted());
         }
+
         self.publish_view();
         for (origin, outcome) in outcomes {
             if let Some(creation) = self.metadata.respond(origin, outcome) {
@@ -427,11 +444,10 @@ impl Shard {
         if let Outcome::Topics(topics) = &applied.outcome {
             // A plan has an outcome for each partition, and each of them is the whole topic.
             let mut reassigned = BTreeSet::new();
-            let is_new = |outcome: &&TopicOutcome| match outcome {
+            for outcome in topics.iter().filter(|outcome| match outcome {
                 TopicOutcome::Reassigned(topic) => reassigned.insert(topic.id),
                 _ => true,
-            };
-            for outcome in topics.iter().filter(is_new) {
+            }) {
                 self.on_topic_change(outcome, applied);
             }
         }
@@ -485,6 +501,7 @@ impl Shard {
                 partitions, first, "topic partitions created"
             );
         }
+
         for partition in &topic.partitions[first..] {
             self.metadata.register_group(partition.group);
         }
@@ -493,6 +510,7 @@ impl Shard {
             number: first,
             is_first_time,
         });
+
         // Readiness has to know every replica.
         if !self.health.readiness().is_ready() {
             self.create_queued(usize::MAX);
@@ -521,7 +539,11 @@ impl Shard {
     /// A later change of a topic must not overtake the creation of its partitions.
     fn create_queued_of(&mut self, topic: &Topic) {
         let last = topic.partitions.last().map(|partition| partition.group);
-        while (self.creations.next_group()).is_some_and(|next| Some(next) <= last) {
+        while self
+            .creations
+            .next_group()
+            .is_some_and(|next| Some(next) <= last)
+        {
             self.create_queued(1);
         }
     }
@@ -552,6 +574,7 @@ impl Shard {
             .map(Replica::uid)
             .filter(is_deleted)
             .collect();
+
         deleted
             .into_iter()
             .for_each(|group| self.destroy_replica(group));
@@ -581,6 +604,7 @@ impl Shard {
         let Some(me) = self.metadata.identity() else {
             return;
         };
+
         let partition = &topic.partitions[number];
         let group = partition.group;
         if !self.replicas.shard().owns(group) {
@@ -588,13 +612,13 @@ impl Shard {
             self.metadata.register_group(group);
             return;
         }
+
         // A replica that left the group must no longer take part in it. This catalog may be older than the replica,
         // as after a restart, so a replica is destroyed only if the catalog records that it left.
-        let has_left = |replica: &Replica| {
+        if self.replicas.get(group).is_some_and(|replica| {
             ReplicaId(replica.group().replica()).removal_count()
                 < partition.removal_count(me.node())
-        };
-        if self.replicas.get(group).is_some_and(has_left) {
+        }) {
             info!(
                 topic = &*topic.name,
                 partition = number,
@@ -602,12 +626,14 @@ impl Shard {
             );
             self.destroy_replica(group);
         }
+
         if !self.replicas.contains(group) {
             match ReplicaCreation::of_partition(me, topic, number, self.restored.contains(group)) {
                 Some(creation) => self.create_replica(group, &creation, partition.replicas.clone()),
                 None => _ = self.metadata.register_group(group),
             }
         }
+
         if let Some(replica) = self.replicas.get_mut(group) {
             replica.assign(topic, number);
             self.step_group_election(group, GroupEvent::Assigned);
@@ -623,6 +649,7 @@ impl Shard {
         else {
             return;
         };
+
         let is_due = |replica: &&mut Replica| {
             let raft = replica.group();
             raft.replica() == chosen.replica.0
@@ -630,14 +657,17 @@ impl Shard {
                 && raft.last_index() > 0
                 && !raft.has_pending_writes()
         };
+
         let Some(replica) = self.replicas.get_mut(group).filter(is_due) else {
             return;
         };
+
         let name = replica.name();
         replica.mark_dirty();
         let Some(partition) = replica.partition_mut() else {
             return;
         };
+
         let settings = self.settings.of_group(group, chosen.replica);
         let core = partition.core_mut();
         let forced = core.force_leadership(&settings, chosen.term, &mut self.actions);
@@ -659,6 +689,7 @@ impl Shard {
             .unwrap_or_else(|| creation.initial_state(&settings));
         self.log
             .write_creation(group, creation, initial.start, initial.records);
+
         let mut replica = Replica::new(initial.state, nodes, self.metadata.register_group(group));
         self.health.readiness().add_replica(&mut replica);
         self.replicas.insert(replica);
@@ -673,6 +704,7 @@ impl Shard {
         let Some(mut replica) = self.replicas.remove(group) else {
             return;
         };
+
         if let Some(partition) = replica.partition_mut() {
             partition.wake_all_fetches();
         }

@@ -177,7 +177,8 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         states.push((uid, state, nodes));
     }
     let mut restored = restored_state(&start, &recovered.groups)?;
-    let (count, metrics) = (start.shards, &start.metrics);
+    let count = start.shards;
+    let metrics = &start.metrics;
     let (senders, receivers): (Vec<_>, Vec<_>) = (0..count)
         .map(|_| chronik_inbox::inbox(INBOX_EVENTS))
         .unzip();
@@ -225,7 +226,8 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     }));
     let (leader_changes, leader_receiver) = watch::channel(0);
     let (updates, update_receiver) = mpsc::channel(QUEUED_UPDATES * count);
-    let (throttle, damaged_groups) = (Arc::default(), Arc::default());
+    let throttle = Arc::default();
+    let damaged_groups = Arc::default();
     let producer_limit = ProducerLimit::default();
     let mut shards = Vec::new();
     for (id, inbox) in ShardId::all(count).zip(receivers) {
@@ -237,6 +239,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             &start.catch_up.of_shard(id),
             start.planted,
         )?;
+
         let mut shard = Shard {
             inbox,
             replicas: ReplicaTable::default(),
@@ -325,7 +328,8 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
 
 /// Returns what the WAL thread calls for each of its events.
 fn wal_sink(start: &Start, inboxes: Inboxes) -> impl FnMut(WalEvent<Token>) + use<> {
-    let (sync_watch, metrics) = (start.sync_watch.clone(), start.metrics.clone());
+    let sync_watch = start.sync_watch.clone();
+    let metrics = start.metrics.clone();
     move |event| {
         if let WalEvent::Durable(tasks) = &event {
             sync_watch.on_synced(tasks.len(), &metrics);
@@ -342,6 +346,7 @@ fn add_replicas(shards: &mut [Shard], states: Vec<(GroupUid, State, Vec<NodeId>)
         owner.health.readiness().add_replica(&mut replica);
         owner.replicas.insert(replica);
     }
+
     let (first, others) = shards.split_first_mut().expect("a node has a shard");
     let state = first.metadata_state();
     let copy = first.replicas.catalog().map(|it| first.metadata.copy(it));
@@ -354,9 +359,11 @@ fn add_replicas(shards: &mut [Shard], states: Vec<(GroupUid, State, Vec<NodeId>)
         }
         shard.step_elections(election::Event::Started);
     }
+
     // Apply the entries known to be committed before any replica is created from the catalog.
     first.replicas.touch(GroupUid::META);
     first.step_elections(election::Event::Started);
+
     // Before any peer can ask whether it is still a member.
     first.publish_view();
 }
@@ -365,10 +372,10 @@ fn add_replicas(shards: &mut [Shard], states: Vec<(GroupUid, State, Vec<NodeId>)
 /// acknowledgement counts towards their majority.
 fn check_committed(state: &State, lost: &[LostEntries]) -> Result<(), StartError> {
     let group = state.group();
-    let is_uncommitted = |lost: &&LostEntries| {
-        lost.group == group.uid().0 && lost.damage.last_index > group.committed()
-    };
-    match lost.iter().find(is_uncommitted) {
+    match lost
+        .iter()
+        .find(|lost| lost.group == group.uid().0 && lost.damage.last_index > group.committed())
+    {
         Some(lost) if !group.is_sole_member() => Err(StartError::UncommittedLost {
             group: GroupName::from_uid(group.uid()),
             source: Box::new(lost.damage.clone()),

@@ -90,7 +90,9 @@ impl CatchUpReader {
         let start_threads = |pacer: &Option<Arc<Pacer>>| {
             let start_thread = |_| -> io::Result<SyncSender<Job>> {
                 let (jobs, queue) = sync_channel(MAX_QUEUED_READS);
-                let (reader, inbox, pacer) = (reader.clone(), inbox.clone(), pacer.clone());
+                let reader = reader.clone();
+                let inbox = inbox.clone();
+                let pacer = pacer.clone();
                 std::thread::Builder::new()
                     .name("catch-up".to_owned())
                     .spawn(move || {
@@ -113,10 +115,10 @@ impl CatchUpReader {
 
     /// Returns false if the queue is full.
     pub(super) fn try_read(&self, replica: &Replica, fetch: Fetch, plan: Plan) -> bool {
-        let queues = match !self.throttled.is_empty() && replica.group().may_throttle_fetch(&fetch)
-        {
-            true => &self.throttled,
-            false => &self.unthrottled,
+        let queues = if !self.throttled.is_empty() && replica.group().may_throttle_fetch(&fetch) {
+            &self.throttled
+        } else {
+            &self.unthrottled
         };
         let job = Job {
             group: replica.uid(),
@@ -157,12 +159,15 @@ fn serve_reads(
             fetch: job.fetch,
             entries,
         };
+
         // Its plan keeps segments from being recycled.
         drop(job);
+
         // The shard has stopped, so the entries are no longer needed.
         if inbox.send(read.into()).is_err() {
             return;
         }
+
         if let Some(pause) = pause {
             std::thread::sleep(pause);
         }
@@ -183,6 +188,7 @@ fn read_entries(reader: &Reader, job: &Job, planted: Planted) -> Vec<Entry> {
             Vec::new()
         }
     };
+
     if planted.is(Fault::CatchUpDropsBatch)
         && let Some(last) = entries.last_mut()
     {

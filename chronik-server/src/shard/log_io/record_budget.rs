@@ -58,7 +58,8 @@ impl RecordBudget {
 
     /// Charges a batch to the budget, unless it does not fit.
     pub(crate) fn admit_batch(&mut self, bytes: usize) -> bool {
-        let (bytes, admitted) = (bytes as u64, &self.claims.admitted);
+        let bytes = bytes as u64;
+        let admitted = &self.claims.admitted;
         if admitted.fetch_add(bytes, Ordering::Relaxed) + bytes > self.limit && bytes > 0 {
             admitted.fetch_sub(bytes, Ordering::Relaxed);
             return false;
@@ -73,6 +74,7 @@ impl RecordBudget {
         if group.uid() == GroupUid::META || message.get_msg_type() != MessageType::MsgAppend {
             return;
         }
+
         let is_rejected = |entry: &Entry| {
             batches_of(entry).is_some_and(|batches| {
                 let is_stored = group.term_of(entry.index) == Some(entry.term);

@@ -89,6 +89,7 @@ impl SharedLog {
         if !next.barrier.arrive() {
             return;
         }
+
         let states = std::mem::take(&mut next.states).into_iter().collect();
         let policies = next.policies.iter().map(|(group, it)| (*group, *it));
         match writer.checkpoint(states, policies.collect()) {
@@ -108,9 +109,10 @@ impl SharedLog {
     /// that is still open would take them.
     pub(super) fn contribute_final(&self, states: Vec<(u64, Bytes)>, has_unsubmitted: bool) {
         let mut next = self.lock();
-        match has_unsubmitted {
-            true => next.is_incomplete = true,
-            false => next.states.extend(states),
+        if has_unsubmitted {
+            next.is_incomplete = true;
+        } else {
+            next.states.extend(states)
         }
     }
 
@@ -132,6 +134,8 @@ impl SharedLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, NextCheckpoint> {
-        (self.checkpoint.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.checkpoint
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -53,10 +53,12 @@ impl SyncWatch {
 
     /// Counts tasks as durable. The wait of any remaining tasks for their own fsync starts now.
     pub(crate) fn on_synced(&self, tasks: usize, metrics: &Metrics) {
-        let (io, waited) = (&metrics.io, self.waited());
-        match waited < self.stall {
-            true => io.duration.at(Operation::WalSync).observe(waited),
-            false => io.timeouts.at(Operation::WalSync).increment(),
+        let io = &metrics.io;
+        let waited = self.waited();
+        if waited < self.stall {
+            io.duration.at(Operation::WalSync).observe(waited);
+        } else {
+            io.timeouts.at(Operation::WalSync).increment();
         }
         self.update(|unsynced| unsynced - tasks, true);
     }
@@ -68,7 +70,8 @@ impl SyncWatch {
         if *unsynced == 0 {
             self.waiting_since_us.store(0, Ordering::Relaxed);
         } else if before == 0 || restarts {
-            (self.waiting_since_us).store(self.now_us().max(1), Ordering::Relaxed);
+            self.waiting_since_us
+                .store(self.now_us().max(1), Ordering::Relaxed);
         }
     }
 

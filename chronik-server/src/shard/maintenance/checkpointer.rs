@@ -71,9 +71,10 @@ impl Checkpointer {
     }
 
     pub(crate) fn next_deadline(&self) -> Instant {
-        match self.is_requested {
-            true => self.last_attempt,
-            false => self.last_attempt + INTERVAL,
+        if self.is_requested {
+            self.last_attempt
+        } else {
+            self.last_attempt + INTERVAL
         }
     }
 
@@ -97,6 +98,7 @@ impl Checkpointer {
             }
             return None;
         }
+
         let catalog_index = replicas.metadata().map_or(0, MetadataReplica::applied);
         let is_old = now.saturating_duration_since(self.last_started) >= self.max_age;
         // After a crash a node dials its peers by the catalog of its checkpoint, so that must be recent.
@@ -106,6 +108,7 @@ impl Checkpointer {
         if !self.is_requested || self.is_running || log.has_unsubmitted() {
             return None;
         }
+
         let round = log.shared().begin_checkpoint(now)?;
         self.is_requested = false;
         self.is_running = true;
@@ -148,6 +151,7 @@ impl Checkpointer {
         let total = log.writer().stats().checkpoint_bytes;
         let bytes = total - std::mem::replace(&mut self.written_bytes, total);
         self.max_age = Duration::from_secs(bytes / AGED_BYTES_PER_S).min(MAX_AGE);
+
         let index = self.catalog_index;
         if let Some(replica) = replicas.get(GroupUid::META)
             && index >= replica.group().trim().index + self.snapshot_log_entries
@@ -173,14 +177,17 @@ impl Checkpointer {
             let before = std::mem::replace(&mut self.policy_catalog, catalog.clone());
             groups.extend(reconfigured(&before, catalog).filter(|it| replicas.contains(*it)));
         }
+
         groups.retain(|group| replicas.visit(*group, Visit::Maintenance).is_some());
         // These were counted as visited when they were encoded.
         groups.extend(states.iter().map(|(group, _)| GroupUid(*group)));
-        let (mut policies, mut topics) = (Vec::new(), FxHashMap::default());
+        let mut policies = Vec::new();
+        let mut topics = FxHashMap::default();
         for group in groups {
             let Some(replica) = replicas.get(group) else {
                 continue;
             };
+
             let limits = match replicas.topic_of(replica) {
                 Some((topic, _)) => {
                     let known = topics.entry(topic.id);
@@ -188,10 +195,12 @@ impl Checkpointer {
                 }
                 None => (group == GroupUid::META).then(Limits::default),
             };
+
             let committed = replica.group().trimmable();
             if limits.is_none() || committed < replica.group().last_index() {
                 self.open_policies.insert(group);
             }
+
             if let Some(limits) = limits {
                 let part = |retention: Option<u64>| Some(retention? / FILES_PER_RETENTION);
                 let bytes = part(limits.bytes).unwrap_or(u64::MAX);
@@ -203,6 +212,7 @@ impl Checkpointer {
                 policies.push((group.0, policy));
             }
         }
+
         policies
     }
 }
@@ -216,6 +226,7 @@ fn reconfigured(before: &Catalog, after: &Catalog) -> impl Iterator<Item = Group
                 || old.defaults != topic.defaults
         })
     };
+
     let topics = (before.version != after.version).then(|| after.topics.values());
     let changed = topics.into_iter().flatten().filter(has_changed);
     changed
@@ -227,11 +238,12 @@ fn reconfigured(before: &Catalog, after: &Catalog) -> impl Iterator<Item = Group
 fn local_limits(topic: &Topic, catalog: &Catalog) -> Limits {
     let config = LogConfig::of(topic, 1);
     let tier = TierConfig::of(topic, catalog.feature_level);
-    match tier.trims_locally() {
-        true => tier.local_retention,
-        false => Limits {
+    if tier.trims_locally() {
+        tier.local_retention
+    } else {
+        Limits {
             ms: config.retention_ms.filter(|_| config.deletes),
             bytes: config.retention_bytes.filter(|_| config.deletes),
-        },
+        }
     }
 }

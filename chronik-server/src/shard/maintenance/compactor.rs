@@ -106,9 +106,10 @@ impl Compactor {
     }
 
     pub(crate) fn next_deadline(&self) -> Instant {
-        match self.check.is_running() {
-            true => self.last_check,
-            false => self.last_check + self.interval,
+        if self.check.is_running() {
+            self.last_check
+        } else {
+            self.last_check + self.interval
         }
     }
 
@@ -124,21 +125,25 @@ impl Compactor {
         if log.has_unsubmitted() {
             return;
         }
+
         let is_new = !self.check.is_running();
         if is_new {
             self.last_check = now;
         }
+
         // An outdated catalog may name a topic that is no longer compacted.
         let is_current = replicas.is_catalog_current();
         if !is_current || !log.writer().has_cold_files_enabled() {
             return;
         }
+
         let now_ms = clock::wall_ms();
         if is_new {
             let is_compacted = |topic: &Topic| compaction_config(topic).is_some();
             self.check
                 .begin(replicas, is_compacted, self.logs.keys().copied());
         }
+
         let mut settled = Vec::new();
         for group in self.check.step(replicas) {
             let known = self.logs.remove(&group);
@@ -148,6 +153,7 @@ impl Compactor {
                 self.queue.retain(|queued| *queued != group);
                 continue;
             };
+
             self.unreported.insert(group);
             let mut compacted = known.unwrap_or_else(|| CompactedLog {
                 schedule: Schedule::new(&config, now_ms),
@@ -171,26 +177,33 @@ impl Compactor {
                 is_due |= compacted.take_finished_move(group, log.index());
                 self.moving.extend(compacted.awaited_index.map(|_| group));
             }
+
             if replica.group().is_serving()
                 && let Some(partition) = replica.partition()
             {
                 let below = self.tombstones_below(replica, log.index());
                 settled.extend(partition.log().plan_settled(below).map(|it| (group, it)));
             }
+
             self.logs.insert(group, compacted);
             if is_due {
                 self.enqueue(group);
             }
         }
+
         for (group, control) in settled {
             replicas.propose_control(group, Ticket::Unawaited, control, None);
         }
         if !self.check.is_running() && !self.moving.is_empty() {
-            let awaited = |group: GroupUid| Some((group.0, self.logs.get(&group)?.awaited_index?));
-            let moves = self.moving.drain(..).filter_map(awaited).collect();
+            let moves = self
+                .moving
+                .drain(..)
+                .filter_map(|group| Some((group.0, self.logs.get(&group)?.awaited_index?)))
+                .collect();
             // The next check repeats a request that was rejected.
             _ = log.writer().move_to_cold(moves);
         }
+
         self.start_passes(replicas, log.index(), damaged);
     }
 
@@ -236,8 +249,10 @@ impl Compactor {
         replicas: &ReplicaTable,
         index: &Index,
     ) -> Vec<CleanLog> {
-        let visit = |group| replicas.visit(group, Visit::Maintenance);
-        let compacted = self.unreported.drain().filter_map(visit);
+        let compacted = self
+            .unreported
+            .drain()
+            .filter_map(|group| replicas.visit(group, Visit::Maintenance));
         compacted.map(|replica| clean_log(replica, index)).collect()
     }
 
@@ -299,6 +314,7 @@ impl Compactor {
             let Some(compacted) = self.logs.get_mut(&group) else {
                 continue;
             };
+
             compacted.is_queued = false;
             // A later check finds these again.
             if self.running.contains_key(&group) || damaged.local(group).is_some() {
@@ -307,12 +323,14 @@ impl Compactor {
             let Some(job) = self.plan_pass(group, replicas, index) else {
                 continue;
             };
+
             // Once the log counts as clean, neither a consumer nor a new replica may get an erased record from memory.
             if let Some(partition) = replicas.partition_mut(group) {
                 let cold_index = index.cold_index(group.0);
                 partition.cache_mut().remove_through(cold_index);
                 partition.core_mut().group_mut().evict(cold_index);
             }
+
             let running = RunningPass {
                 thread: self.idle_threads.pop().expect("a thread is idle"),
                 config: job.config,
@@ -335,9 +353,11 @@ impl Compactor {
         let schedule = &self.logs.get(&group)?.schedule;
         let files = cold_files(group, index);
         let state = self.log_state(replica, &files, index);
-        let (now_ms, dirty_from) = (clock::wall_ms(), schedule.dirty_from(&state));
+        let now_ms = clock::wall_ms();
+        let dirty_from = schedule.dirty_from(&state);
         let core = replica.partition().filter(|_| !files.is_empty())?.core();
         let transactions = core.transaction_view(self.tombstones_below(replica, index));
+
         Some(Job {
             group,
             files: index.cold_files(group.0).collect(),
@@ -363,7 +383,9 @@ impl Compactor {
         let Some(CompactedLog { schedule, .. }) = self.logs.get_mut(&group) else {
             return;
         };
-        let (partition, now_ms) = (replicas.name(group), clock::wall_ms());
+
+        let partition = replicas.name(group);
+        let now_ms = clock::wall_ms();
         let metrics = &self.metrics.compaction;
         let report = match result {
             Ok(report) => report,
@@ -375,12 +397,14 @@ impl Compactor {
             }
         };
         schedule.on_pass(&report, &running.config, now_ms);
+
         let clean_offset = report.clean_offset;
         if let Some(bytes) = report.clean_bytes {
             let took_ms = running.since.elapsed().as_millis() as u64;
             info!(%partition, clean_offset, bytes, took_ms, "compaction pass finished");
             metrics.passes.increment();
         }
+
         match report.end {
             PassEnd::MapFull => self.enqueue(group),
             PassEnd::CorruptBatch => {
@@ -415,6 +439,7 @@ impl Compactor {
         if members.is_joint() {
             return 0;
         }
+
         let own = clean_log(replica, index);
         let report_of = |member: u64| {
             let others = self.reported.get(&own.group).into_iter().flatten();
@@ -425,6 +450,7 @@ impl Compactor {
                 clean_offset: report.offset,
             })
         };
+
         let all = members.voters.iter().chain(&members.learners).copied();
         let partition = replica.partition();
         let bucket = partition.map_or(0, |partition| partition.log().manifest().clean_offset());
@@ -435,8 +461,9 @@ impl Compactor {
 impl CompactedLog {
     /// Returns true once, when the awaited entry has reached a cold file.
     fn take_finished_move(&mut self, group: GroupUid, index: &Index) -> bool {
-        let is_moved = |awaited: &mut u64| *awaited <= index.cold_index(group.0);
-        self.awaited_index.take_if(is_moved).is_some()
+        self.awaited_index
+            .take_if(|awaited| *awaited <= index.cold_index(group.0))
+            .is_some()
     }
 }
 

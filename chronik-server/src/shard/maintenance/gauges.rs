@@ -28,15 +28,20 @@ impl ReassignmentAges {
                 self.first_seen.insert(partition.reassigned_at, since);
             }
         }
+
         let oldest = self.first_seen.values().min();
         let seconds = oldest.map_or(0, |since| (now - *since).as_secs());
-        (metrics.replication.oldest_reassignment).set_unsigned(seconds);
+        metrics
+            .replication
+            .oldest_reassignment
+            .set_unsigned(seconds);
     }
 }
 
 /// Publishes the size of a replica, the lag of its followers if it leads, and the ISR of the metadata log.
 pub(crate) fn publish_replica(replica: &Replica, replicas: &ReplicaTable, index: &Index) {
-    let (now, status) = (Instant::now(), replica.status());
+    let now = Instant::now();
+    let status = replica.status();
     let peers = replica.group().peers();
     let lags = peers.iter().map(|peer| replica.follower_lag(now, peer));
     status.set_follower_lags(lags.filter(|lag| lag.entries > 0).collect());
@@ -52,6 +57,7 @@ fn lagging_metadata_voters(metadata: &Replica, replicas: &ReplicaTable) -> Vec<N
     let Some(catalog) = replicas.catalog().filter(|_| group.is_leader()) else {
         return Vec::new();
     };
+
     let mut lagging = catalog.meta_voters.clone();
     for voter in group.members().voters.into_iter().map(ReplicaId) {
         if group.is_in_sync(voter.0) && replicas.is_current_incarnation(voter) {
@@ -73,6 +79,7 @@ pub(crate) fn update(metrics: &Metrics, replicas: &ReplicaTable, stats: &Stats) 
     if !replicas.shard().is_first() {
         return;
     }
+
     if let Some(catalog) = replicas.catalog() {
         let level = catalog.feature_level.0;
         metrics.catalog.feature_level.set(level.into());
@@ -86,6 +93,7 @@ pub(crate) fn update(metrics: &Metrics, replicas: &ReplicaTable, stats: &Stats) 
             .partitions
             .set_len(catalog.partition_count());
     }
+
     if let Some(group) = replicas.get(GroupUid::META).map(Replica::group) {
         let metadata = &metrics.metadata;
         metadata.leader.set(group.is_leader().into());
@@ -96,7 +104,8 @@ pub(crate) fn update(metrics: &Metrics, replicas: &ReplicaTable, stats: &Stats) 
 }
 
 fn update_storage(metrics: &Metrics, stats: &Stats) {
-    let (wal, cold) = (&metrics.wal, &metrics.cold);
+    let wal = &metrics.wal;
+    let cold = &metrics.cold;
     wal.bytes.follow(stats.frame_bytes);
     wal.frames.follow(stats.frames);
     wal.records.follow(stats.records);
@@ -125,6 +134,7 @@ fn update_storage(metrics: &Metrics, stats: &Stats) {
     wal.direct_io.set(stats.direct_io.into());
     wal.disk_full.set(stats.disk_full.into());
     metrics.queue.record_depth(Queue::Wal, stats.queue);
+
     for (state, count) in [
         (SegmentState::Open, stats.segments_unsealed),
         (SegmentState::Sealed, stats.segments_sealed),

@@ -31,12 +31,14 @@ pub(crate) fn is_unsettled(
     let Some(catalog) = replicas.catalog().filter(|_| replica.group().is_serving()) else {
         return false;
     };
+
     let (voters, mut learners) = current_target(replica, catalog);
     learners.retain(|learner| {
         !is_observer(replica, *learner)
             || is_available(*learner, replicas, is_alive)
             || replica.group().members().contains(*learner)
     });
+
     // Resuming a reassignment changes the target, but not the replica.
     replica.assignment().reassignment().is_some() || !has_members(replica, &(voters, learners))
 }
@@ -50,6 +52,7 @@ pub(crate) fn plan_changes(
     let Some(catalog) = replicas.catalog() else {
         return Vec::new();
     };
+
     let is_available = |replica: u64| is_available(replica, replicas, is_alive);
     let mut used_slots = used_slots(unsettled, replicas, is_alive);
     let mut steps = Vec::new();
@@ -59,8 +62,10 @@ pub(crate) fn plan_changes(
         if has_members(replica, &target) {
             continue;
         }
+
         let group = replica.group();
         let (mut voters, mut learners) = target;
+
         // An observer that cannot be added now must not block the other changes.
         let members = group.members();
         learners.retain(|learner| {
@@ -68,13 +73,15 @@ pub(crate) fn plan_changes(
                 || members.contains(*learner)
                 || (is_available(*learner) && new_observers < MAX_NEW_OBSERVERS)
         });
+
         // An unavailable replica must not block the others from catching up.
         voters.sort_by_key(|voter| !is_available(*voter));
+
         // The metadata log has no record of its earlier voters; after a recovery, its target omits the lost nodes.
-        let next_step = match group.uid() == GroupUid::META || replica.assignment().grows_from_one()
-        {
-            true => membership::next_growth_step,
-            false => membership::next_step,
+        let next_step = if group.uid() == GroupUid::META || replica.assignment().grows_from_one() {
+            membership::next_growth_step
+        } else {
+            membership::next_step
         };
         let Some(changes) = next_step(
             &members,
@@ -85,11 +92,12 @@ pub(crate) fn plan_changes(
         ) else {
             continue;
         };
+
         // Voters are not throttled: a voter receives all missing entries at once.
-        let promotes_throttled = |change: &Change| matches!(change, Change::Voter(voter) if group.has_throttled_message_for(*voter));
-        if changes.iter().any(promotes_throttled) {
+        if changes.iter().any(|change| matches!(change, Change::Voter(voter) if group.has_throttled_message_for(*voter))) {
             continue;
         }
+
         let adds_learner = changes
             .iter()
             .any(|change| matches!(change, Change::Learner(_)));
@@ -106,8 +114,10 @@ pub(crate) fn plan_changes(
             }
             used_slots += usize::from(needs_slot);
         }
+
         steps.push((group.uid(), changes));
     }
+
     steps
 }
 
@@ -121,11 +131,13 @@ pub(crate) fn propose_changes(
     let Some(replica) = replicas.get_mut(group) else {
         return true;
     };
+
     let me = replica.group().replica();
     changes.retain(|change| !matches!(change, Change::Remove(removed) if *removed == me));
     if changes.is_empty() {
         return false;
     }
+
     if replica.group_mut().change_members(&changes).is_ok() {
         let changes: Vec<String> = changes.iter().map(describe).collect();
         info!(partition = %replica.name(), changes = changes.join(", "), "changing replicas");
@@ -170,8 +182,9 @@ fn led<'a>(
     groups: &BTreeSet<GroupUid>,
     replicas: &'a ReplicaTable,
 ) -> impl Iterator<Item = &'a Replica> {
-    let visit = move |group: &GroupUid| replicas.visit(*group, Visit::Maintenance);
-    let local = groups.iter().filter_map(visit);
+    let local = groups
+        .iter()
+        .filter_map(move |group| replicas.visit(*group, Visit::Maintenance));
     local.filter(|replica| replica.group().is_serving())
 }
 
@@ -201,6 +214,7 @@ fn uses_slot(
             && membership::is_caught_up(learner, &group.peers(), group.committed())
     };
     let mut learners = group.members().learners.into_iter();
+
     !is_paused
         && learners.any(|learner| {
             !is_observer(replica, learner)

@@ -59,22 +59,26 @@ impl Retention {
         if !self.pass.is_running() {
             self.last_run = now;
         }
-        let count = match log.is_disk_full() {
-            true => FULL_DISK_STEP,
-            false => STEP,
+        let count = if log.is_disk_full() {
+            FULL_DISK_STEP
+        } else {
+            STEP
         };
         let now_ms = clock::wall_ms();
+
         for group in self.pass.step(replicas, count) {
             let replica = replicas.visit(group, Visit::Maintenance);
             let topic = replica.and_then(|replica| replicas.topic_of(replica));
             if let Some((topic, _)) = topic.filter(|(topic, _)| !topic.internal) {
                 let config = LogConfig::of(topic, self.min_insync_replicas);
-                let (bytes, ms) = (config.retention_bytes, config.retention_ms);
+                let bytes = config.retention_bytes;
+                let ms = config.retention_ms;
                 if config.deletes && (bytes.is_some() || ms.is_some()) {
                     let oldest_ts = ms.map(|ms| now_ms.saturating_sub_unsigned(ms));
                     trim_partition(group, bytes, oldest_ts, replicas, log);
                 }
             }
+
             // The reserve of a full disk is for entries that free space.
             if !log.is_disk_full()
                 && let Some(control) = self.plan_expiry(group, replicas, now_ms)
@@ -94,7 +98,9 @@ impl Retention {
         let replica = replicas.get(group).filter(|it| it.group().is_serving())?;
         let log = replica.partition()?.log();
         let expiration_ms = self.producer_id_expiration.as_millis() as i64;
-        let expiry = (log.producers()).plan_expiry(log.high_watermark(), now_ms, expiration_ms)?;
+        let expiry = log
+            .producers()
+            .plan_expiry(log.high_watermark(), now_ms, expiration_ms)?;
         Some(Control::ExpireProducers(expiry))
     }
 }
@@ -116,19 +122,23 @@ fn trim_partition(
     let Some(partition) = replica.partition().filter(|_| is_leader || trims_locally) else {
         return;
     };
+
     let limits = chronik_wal::Retention {
         bytes,
         oldest_ts,
         below_offset: None,
         limit_index: replica.group().trimmable(),
     };
+
     let Some(start) = log.index().offset_to_keep(group.0, limits) else {
         return;
     };
+
     let offset = start.offset as i64;
     if trims_locally {
         log.trim_below(replica, offset);
     }
+
     // Records that are only in the bucket expire first, by the decision of the partition's uploader.
     let start_offset = partition.log().start_offset();
     if is_leader && offset > start_offset && partition.log().first_entry_offset() <= start_offset {
@@ -154,6 +164,7 @@ pub(crate) fn delete_records(
         }
     };
     let offset = if offset == -1 { high_watermark } else { offset };
+
     if offset > high_watermark {
         let _ = reply.send(Err(TrimError::AboveHighWatermark(high_watermark)));
     } else if offset <= start {
@@ -177,6 +188,7 @@ pub(crate) fn keep_state(
         warn!(partition = %replicas.name(group), bytes = state.len(), "the coordinator's snapshot exceeds half of `wal.segment_size`; the partition is not trimmed");
         return;
     }
+
     metrics.raft.record_snapshot(state.len());
     replicas.propose_control(
         group,

@@ -48,6 +48,7 @@ impl Ticker {
             period,
             deadline: now + period,
         };
+
         Ticker {
             tick: interval(tick),
             reconcile: interval(RECONCILE_INTERVAL),
@@ -82,13 +83,15 @@ impl Ticker {
     ) -> Tick {
         self.tick.fire(now);
         self.update_nodes(replicas, liveness);
-        let (partitions, level) = (replicas.catalog())
+        let (partitions, level) = replicas
+            .catalog()
             .map(|catalog| (catalog.partition_count(), catalog.feature_level))
             .unwrap_or((0, FeatureLevel::V1));
         let period = slowdown(partitions, level) * self.heartbeat_ticks;
         for _ in 0..=self.planted_ticks(planted) {
             replicas.tick(period, |replica| self.health(replica));
         }
+
         Tick {
             reconcile: self.reconcile.fire(now),
             balance: self.balance.fire(now),
@@ -118,6 +121,7 @@ impl Ticker {
                 previous != incarnation || (was != health && !(was.is_down() && health.is_down()))
             });
         }
+
         if has_changed {
             replicas.wake_all();
         }

@@ -61,28 +61,37 @@ impl WindowMonitor {
     ) {
         let shard = replicas.shard();
         if shard.is_first() {
-            let (led, all) = (metrics.raft.leader_count.get(), metrics.raft.groups.get());
-            let share = |rate| producers_share(rate, led as usize, all as usize);
-            self.limit.set(stats.rate_limit.map(share));
+            let led = metrics.raft.leader_count.get();
+            let all = metrics.raft.groups.get();
+            self.limit.set(
+                stats
+                    .rate_limit
+                    .map(|rate| producers_share(rate, led as usize, all as usize)),
+            );
         }
+
         if now < self.next_warning {
             return;
         }
-        let (wal_bytes, keep_bytes) = (stats.wal_bytes, stats.keep_bytes);
-        let is_pinned_here =
-            |group: &u64| wal_bytes / 2 > keep_bytes && shard.owns(GroupUid(*group));
+
+        let wal_bytes = stats.wal_bytes;
+        let keep_bytes = stats.keep_bytes;
         if stats.rate_limit.is_some() && shard.is_first() {
             warn!(
                 wal_bytes,
                 keep_bytes,
                 "the WAL grows faster than its records move to cold files; slowing producers until the disk keeps up"
             );
-        } else if let Some(group) = stats.pinned_by.filter(is_pinned_here) {
+        } else if let Some(group) = stats
+            .pinned_by
+            .filter(|group| wal_bytes / 2 > keep_bytes && shard.owns(GroupUid(*group)))
+        {
             let partition = replicas.name(GroupUid(group));
             warn!(%partition, segments = stats.pinned_segments, "uncommitted or damaged entries keep WAL segments from being freed; see `chronikctl doctor`");
         } else {
             return;
         }
+
         self.next_warning = now + WARN_AGAIN_AFTER;
     }
 }

@@ -47,13 +47,15 @@ impl ReplicaCreation {
         let is_hosted = partition.replicas.contains(&me.node())
             || partition.observers.contains(&me.node())
             || (is_initial_voter && is_restored);
+
         is_hosted.then(|| ReplicaCreation {
             topic: topic.id,
             partition: number as u32,
             replica,
-            voters: match is_initial_voter {
-                true => partition.initial_voters.clone(),
-                false => Vec::new(),
+            voters: if is_initial_voter {
+                partition.initial_voters.clone()
+            } else {
+                Vec::new()
             },
         })
     }
@@ -71,19 +73,22 @@ impl ReplicaCreation {
     /// Creates a replica of a new group, or one that joins an existing group.
     pub(crate) fn initial_state(&self, settings: &GroupSettings) -> InitialState {
         let voters: Vec<u64> = self.voters.iter().map(|voter| voter.0).collect();
-        let start = match voters.is_empty() {
-            true => Trim::default(),
-            false => Trim {
+        let start = if voters.is_empty() {
+            Trim::default()
+        } else {
+            Trim {
                 index: 1,
                 term: 1,
                 offset: 0,
-            },
+            }
         };
+
         let state = match settings.uid {
             GroupUid::META => {
-                let stored = match voters.is_empty() {
-                    true => Stored::empty(),
-                    false => Stored::new(voters),
+                let stored = if voters.is_empty() {
+                    Stored::empty()
+                } else {
+                    Stored::new(voters)
                 };
                 let applied = stored.applied.max(stored.trim.index);
                 let group = RaftGroup::new(settings, stored);
@@ -94,15 +99,17 @@ impl ReplicaCreation {
                 )))
             }
             _ => {
-                let restore = match voters.is_empty() {
-                    true => Restore::joining(),
-                    false => Restore::new_group(voters),
+                let restore = if voters.is_empty() {
+                    Restore::joining()
+                } else {
+                    Restore::new_group(voters)
                 };
                 State::Partition(Box::new(PartitionReplica::new(
                     restore.into_replica(settings),
                 )))
             }
         };
+
         InitialState {
             state,
             start,
@@ -127,6 +134,7 @@ impl ReplicaCreation {
             VERSION => {}
             other => return Err(input.unknown("replica creation version", other.into())),
         }
+
         let topic = TopicId(input.array()?);
         let partition = input.u32()?;
         let replica = ReplicaId(input.u64()?);
@@ -134,6 +142,7 @@ impl ReplicaCreation {
             .map(|_| Ok(ReplicaId(input.u64()?)))
             .collect::<Result<_, _>>()?;
         input.end()?;
+
         Ok(ReplicaCreation {
             topic,
             partition,

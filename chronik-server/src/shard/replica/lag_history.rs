@@ -17,6 +17,7 @@ impl LagHistory {
         if self.samples.back().is_some_and(|(_, known)| *known >= last) {
             return;
         }
+
         if self.samples.len() == MAX_SAMPLES {
             let mut position = 0;
             self.samples.retain(|_| {
@@ -24,6 +25,7 @@ impl LagHistory {
                 position % 2 == 1
             });
         }
+
         self.samples.push_back((now, last));
     }
 

@@ -96,6 +96,7 @@ impl MetadataReplica {
                 }
                 _ => None,
             };
+
             let finished_partition = match &proposal.command {
                 Command::FinishReassignment { partition, .. } => Some(*partition as usize),
                 _ => None,
@@ -123,6 +124,7 @@ impl MetadataReplica {
             Catalog::decode(&install.state)
                 .map_err(|error| classify(error, InvalidMessage::Snapshot))?;
         }
+
         Self::check_entries(self.group.new_entries(&message))
             .map_err(|error| classify(error, InvalidMessage::Payload))?;
         self.group.step(message)
@@ -193,6 +195,7 @@ impl MetadataReplica {
                 action => out.push(Action::Raft(action)),
             }
         }
+
         offered_snapshot
     }
 }

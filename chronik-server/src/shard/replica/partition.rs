@@ -62,18 +62,24 @@ impl PartitionReplica {
 
     /// The offset bounds as readers see them.
     pub(crate) fn bounds(&self) -> Bounds {
-        let (log, group) = (self.log(), self.core.group());
+        let log = self.log();
+        let group = self.core.group();
         Bounds {
             start_offset: log.start_offset(),
             local_start_offset: log.first_entry_offset().max(log.start_offset()),
-            last_remote_offset: (log.manifest().lines().last()).map(|line| line.next_offset - 1),
+            last_remote_offset: log
+                .manifest()
+                .lines()
+                .last()
+                .map(|line| line.next_offset - 1),
             last_stable_offset: match group.planted().is(Fault::ServeAboveCommit) {
                 true if !log.transactions().has_open() => log.end_offset(),
                 _ => self.core.last_stable_offset(),
             },
-            high_watermark: match group.planted().is(Fault::ServeAboveCommit) {
-                true => log.end_offset(),
-                false => log.high_watermark(),
+            high_watermark: if group.planted().is(Fault::ServeAboveCommit) {
+                log.end_offset()
+            } else {
+                log.high_watermark()
             },
             end_offset: log.end_offset(),
             epoch: super::leader_epoch(group),
@@ -81,7 +87,8 @@ impl PartitionReplica {
     }
 
     pub(crate) fn append(&mut self, append: Append) {
-        let (ticket, epoch) = (Ticket::Append(append.reply), append.expected_epoch);
+        let ticket = Ticket::Append(append.reply);
+        let epoch = append.expected_epoch;
         match append.payload {
             Payload::Batch {
                 header,
@@ -90,7 +97,7 @@ impl PartitionReplica {
                 admission,
             } => match admission {
                 None => self.core.produce(ticket, header, bytes, acks, epoch),
-                Some(admission) => (self.core).produce_transactional(
+                Some(admission) => self.core.produce_transactional(
                     ticket,
                     (header, bytes),
                     acks,
@@ -122,27 +129,35 @@ impl PartitionReplica {
     /// Counts the bytes that have become visible towards each waiting fetch's `min_bytes`.
     pub(crate) fn notify_fetches(&mut self) {
         self.mark_sessions();
-        let (committed, stable) = (self.log().high_watermark(), self.core.last_stable_offset());
+        let committed = self.log().high_watermark();
+        let stable = self.core.last_stable_offset();
         let committed = std::mem::replace(&mut self.announced, committed)..committed;
         let stable = std::mem::replace(&mut self.announced_stable, stable)..stable;
         if self.waiters.is_empty() {
             return;
         }
+
         // Count at least one byte, because the new batches may already have been evicted from the cache.
-        let count_bytes = |offsets: &Range<i64>| match offsets.start == offsets.end {
-            true => 0,
-            false => self.cache.bytes_between(offsets.start, offsets.end).max(1),
+        let count_bytes = |offsets: &Range<i64>| {
+            if offsets.start == offsets.end {
+                0
+            } else {
+                self.cache.bytes_between(offsets.start, offsets.end).max(1)
+            }
         };
         let committed_bytes = count_bytes(&committed);
-        let stable_bytes = match stable == committed {
-            true => committed_bytes,
-            false => count_bytes(&stable),
+        let stable_bytes = if stable == committed {
+            committed_bytes
+        } else {
+            count_bytes(&stable)
         };
+
         self.waiters.retain(|waiter| {
             waiter.upgrade().is_some_and(|waiter| {
-                waiter.add(match waiter.is_read_committed() {
-                    true => stable_bytes,
-                    false => committed_bytes,
+                waiter.add(if waiter.is_read_committed() {
+                    stable_bytes
+                } else {
+                    committed_bytes
                 });
                 !waiter.is_done()
             })

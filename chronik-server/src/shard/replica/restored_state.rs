@@ -47,6 +47,7 @@ impl RestoredState {
                 return Err(RestoredStateError::Wire { group, source });
             }
         }
+
         let parts = parts.into_iter().map(|part| (part.group, part)).collect();
         Ok(RestoredState { parts })
     }
@@ -75,7 +76,8 @@ impl RestoredState {
 }
 
 fn initial_state(part: &Part, settings: &GroupSettings) -> InitialState {
-    let (group, install) = (part.group, &part.install);
+    let group = part.group;
+    let install = &part.install;
     // This replica has not voted in any term.
     let hard_state = HardState {
         term: part.term.max(install.trim.term),
@@ -101,12 +103,14 @@ fn initial_state(part: &Part, settings: &GroupSettings) -> InitialState {
             )))
         }
     };
+
     let log = match &state {
         State::Partition(partition) => Some(partition.log()),
         State::Metadata(_) => None,
     };
     let (installed, start) = install_record(group, install, log);
     let vote = Record::new(Kind::HardState, group.0, hard_state.encode());
+
     InitialState {
         state,
         start,

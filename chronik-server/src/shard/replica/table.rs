@@ -174,8 +174,10 @@ impl ReplicaTable {
     /// Encodes the replicas that have changed since the last checkpoint.
     pub(crate) fn take_dirty_states(&mut self) -> Vec<(u64, Bytes)> {
         let groups = self.dirty.take();
-        let state = |group: GroupUid| Some((group.0, self.visit_mut(group)?.take_dirty_state()?));
-        groups.into_iter().filter_map(state).collect()
+        groups
+            .into_iter()
+            .filter_map(|group| Some((group.0, self.visit_mut(group)?.take_dirty_state()?)))
+            .collect()
     }
 
     /// Returns a replica to work that goes through a list of groups, and counts that.
@@ -214,7 +216,9 @@ impl ReplicaTable {
     }
 
     pub(crate) fn catalog(&self) -> Option<&Catalog> {
-        (self.published_catalog.as_ref()).or_else(|| self.metadata().map(MetadataReplica::catalog))
+        self.published_catalog
+            .as_ref()
+            .or_else(|| self.metadata().map(MetadataReplica::catalog))
     }
 
     /// Returns the topic of a partition's replica, and the partition's number.
@@ -247,6 +251,7 @@ impl ReplicaTable {
             2..=MAX_NAMES => Some(format!("partitions {names}")),
             count => Some(format!("{count} partitions ({names}, ...)")),
         };
+
         metadata
             .into_iter()
             .chain(partitions)
@@ -290,6 +295,7 @@ impl ReplicaTable {
         let Some(replica) = self.replicas.get_mut(&group) else {
             return;
         };
+
         let role = match replica.leader() {
             None => Role::Leaderless,
             Some(_) if replica.group().is_leader() => Role::Leader,

@@ -119,6 +119,7 @@ impl State {
         let Some((file, _)) = remaining.last() else {
             return Action::Complete;
         };
+
         let share = pass.done_bytes as f64 / pass.total_bytes.max(1) as f64;
         let due_after_ms = (share.min(1.0) * interval_ms as f64 / 2.0) as u64;
         match due_after_ms.saturating_sub(since(pass.started_at_ms)) {
@@ -334,7 +335,8 @@ mod tests {
     fn a_requested_pass_pauses_the_scheduled_one_and_replaces_it_if_it_reads_everything() {
         let mut state = State::new(0);
         work(&mut state, &FILES, 0);
-        let (name, groups) = ("orders".to_owned(), [8].into());
+        let name = "orders".to_owned();
+        let groups = [8].into();
         state.request_pass(Some(Scope { name, groups }), 10);
         assert_eq!(work(&mut state, &FILES, 10), (ids(&[0, 1, 3]), 90));
         assert_eq!(state.status(INTERVAL).completed_at_ms, None);

@@ -96,6 +96,7 @@ impl Worker {
             if self.saved_at.elapsed() + pause >= SAVE_INTERVAL {
                 self.save();
             }
+
             let reply = match self.commands.recv_timeout(pause) {
                 Ok(Command::Request(scope, reply)) => {
                     self.state.request_pass(scope, now_ms());
@@ -132,11 +133,13 @@ impl Worker {
                     continue;
                 }
             };
+
             self.reading = None;
             // So that the response has the size of the pass; after a failure the next step lists them.
             if let Ok(files) = self.store.list_files() {
                 self.state.set_files(&files);
             }
+
             self.note_change();
             _ = reply.send(());
             self.save();
@@ -149,6 +152,7 @@ impl Worker {
         if let Some(reading) = self.reading.take() {
             return self.read_step(reading);
         }
+
         let action = match self.suspects.last() {
             Some(file) => Action::Verify(*file),
             None => self.state.next_action(now_ms(), self.interval_ms()),
@@ -182,6 +186,7 @@ impl Worker {
                 self.note_change();
             }
         }
+
         Ok(Duration::ZERO)
     }
 
@@ -197,11 +202,13 @@ impl Worker {
             self.finish_file(reading.file, is_damaged);
             return Ok(Duration::ZERO);
         };
+
         self.metrics.scrub.bytes.add(step.bytes);
         for (group, damage) in step.damage {
             reading.has_damaged_entries = true;
             self.shard.report_damage(group, damage);
         }
+
         if let Some(damage) = step.file_damage {
             reading.has_damaged_structure = true;
             warn!(
@@ -211,6 +218,7 @@ impl Worker {
                 "a file is damaged outside its records; nothing is lost, but check the disk"
             );
         }
+
         self.reading = Some(reading);
         let bytes = step.bytes.max(MIN_STEP_BYTES) as f64;
         let seconds = bytes / self.settings.bytes_per_second as f64;
@@ -225,6 +233,7 @@ impl Worker {
         else {
             return;
         };
+
         let replacement = self.store.replace(group, first_index..=first_index);
         match replacement.and_then(|replacement| replacement.commit(None)) {
             Ok(()) | Err(ReplaceError::Gone | ReplaceError::Stopped) => {}
@@ -235,9 +244,10 @@ impl Worker {
     }
 
     fn finish_file(&mut self, file: FileId, is_damaged: bool) {
-        match is_damaged {
-            true => self.metrics.scrub.damaged_files.increment(),
-            false => self.state.forget_damage(file),
+        if is_damaged {
+            self.metrics.scrub.damaged_files.increment();
+        } else {
+            self.state.forget_damage(file);
         }
         if self.suspects.pop().is_none() {
             self.state.advance(is_damaged);
@@ -251,7 +261,8 @@ impl Worker {
     }
 
     fn publish(&self) {
-        let (gauges, state) = (&self.metrics.scrub, &self.state);
+        let gauges = &self.metrics.scrub;
+        let state = &self.state;
         gauges.remaining.set_unsigned(state.remaining_bytes());
         gauges.completed.set_unsigned(state.verified_at_ms() / 1000);
         gauges.interval.set_unsigned(self.interval_ms() / 1000);

@@ -101,8 +101,8 @@ impl Location {
     pub(crate) fn of(replica: &Replica, replicas: &ReplicaTable) -> Option<Location> {
         let catalog = replicas.catalog()?;
         let (topic, number) = replicas.topic_of(replica)?;
-        let prefix = |origin| catalog.partition_prefix(origin, topic.id, number as u32);
-        let prefixes = (0..=catalog.bucket.origin()).map(prefix);
+        let prefixes = (0..=catalog.bucket.origin())
+            .map(|origin| catalog.partition_prefix(origin, topic.id, number as u32));
         Some(Location {
             topic: topic.id,
             prefixes: prefixes.collect::<Option<_>>()?,

@@ -45,14 +45,15 @@ impl Identity {
     /// one.
     pub(super) fn new(config: &Config) -> Self {
         let cluster_id = config.cluster.id.clone();
-        match config.cluster.is_single_node() {
-            true => Self {
+        if config.cluster.is_single_node() {
+            Self {
                 cluster_id: cluster_id.unwrap_or_else(|| Uuid::new_v4().to_string()),
                 incarnation: 1,
                 bootstrap_voters: vec![config.node.id],
                 ..Self::unjoined(config)
-            },
-            false => Self::unjoined(config),
+            }
+        } else {
+            Self::unjoined(config)
         }
     }
 
@@ -143,10 +144,12 @@ impl Identity {
                 });
             }
         };
+
         // A flipped bit must not pass for another format.
         if text.contains("checksum = ") && !has_valid_checksum(&text) {
             return Err(damaged("it does not match its checksum".to_owned()));
         }
+
         let fields = Fields::parse(&text).map_err(damaged)?;
         // Check the format first: a newer one may give the other fields another meaning.
         let format = fields.number("format").map_err(damaged)?;
@@ -157,6 +160,7 @@ impl Identity {
                 known: FORMAT,
             });
         }
+
         if format < FORMAT_OF_LEVEL_1 {
             return Err(DataDirError::OlderFormat {
                 path: directory.to_owned(),
@@ -164,9 +168,11 @@ impl Identity {
                 known: FORMAT,
             });
         }
+
         if !has_valid_checksum(&text) {
             return Err(damaged("it has no checksum".to_owned()));
         }
+
         let feature_level = match format {
             FORMAT_OF_LEVEL_1 => FeatureLevel::V1,
             _ => {
@@ -174,6 +180,7 @@ impl Identity {
                 FeatureLevel(u16::try_from(level).unwrap_or(u16::MAX))
             }
         };
+
         if !LevelRange::supported().contains(feature_level) {
             return Err(DataDirError::UnsupportedLevel {
                 path: directory.to_owned(),

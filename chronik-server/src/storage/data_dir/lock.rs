@@ -19,13 +19,13 @@ impl Lock {
     pub(super) fn take(directory: &Path) -> Result<Self, DataDirError> {
         let path = directory.join(FILE);
         let failed = |action| {
-            let path = path.clone();
             move |source: io::Error| DataDirError::Io {
                 action,
-                path,
+                path: path.clone(),
                 source,
             }
         };
+
         let mut file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -33,11 +33,13 @@ impl Lock {
             .truncate(false)
             .open(&path)
             .map_err(failed("open the lock file"))?;
+
         lock(
             &mut file,
             directory,
             FlockOperation::NonBlockingLockExclusive,
         )?;
+
         // The pid is only informational: the OS holds the actual lock.
         match write_pid(&mut file) {
             // A node must start on a full disk to be able to free it.
@@ -48,6 +50,7 @@ impl Lock {
                 ) => {}
             left => left.map_err(failed("write the process id to"))?,
         }
+
         Ok(Self { _file: file })
     }
 

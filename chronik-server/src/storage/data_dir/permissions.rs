@@ -28,6 +28,7 @@ pub fn check_writable(directory: &Path) -> Result<(), DataDirError> {
         (directory.join(lock::FILE), Access::READ_OK),
         (directory.join(LOG_DIR), Access::EXEC_OK),
     ];
+
     for (path, also) in needs {
         if access(&path, Access::WRITE_OK | also) == Err(Errno::ACCESS)
             && let Ok(metadata) = fs::metadata(&path)
@@ -41,6 +42,7 @@ pub fn check_writable(directory: &Path) -> Result<(), DataDirError> {
             });
         }
     }
+
     Ok(())
 }
 
@@ -57,11 +59,13 @@ pub(super) fn restrict(directory: &Path) {
         SNAPSHOTS_DIR,
     ];
     let mut entries = Vec::from(own_entries.map(|name| directory.join(name)));
+
     // A start must not visit every cold file, and a private directory hides them all.
     let cold = directory.join(COLD_DIR);
     if fs::metadata(&cold).is_ok_and(|cold| cold.mode() & GROUP_AND_OTHERS != 0) {
         entries.push(cold);
     }
+
     let mut existing = entries.iter().filter(|path| path.exists());
     let restricted =
         restrict_one(directory).and_then(|()| existing.try_for_each(|path| restrict_tree(path)));
@@ -85,10 +89,8 @@ fn restrict_tree(path: &Path) -> io::Result<()> {
 
 fn restrict_one(path: &Path) -> io::Result<()> {
     let metadata = fs::metadata(path)?;
-    let (mode, is_own) = (
-        metadata.mode(),
-        metadata.uid() == rustix::process::geteuid().as_raw(),
-    );
+    let mode = metadata.mode();
+    let is_own = metadata.uid() == rustix::process::geteuid().as_raw();
     if is_own && mode & GROUP_AND_OTHERS != 0 && mode & STICKY == 0 {
         fs::set_permissions(path, fs::Permissions::from_mode(mode & !GROUP_AND_OTHERS))?;
     }

@@ -19,6 +19,7 @@ impl ReadOnlyDir {
         if path.is_file() {
             return Ok(None);
         }
+
         let lock = Lock::share(path)?;
         match Identity::read(path)? {
             Some(identity) => Ok(Some(ReadOnlyDir {

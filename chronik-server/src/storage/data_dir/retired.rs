@@ -24,6 +24,7 @@ pub(super) fn read(directory: &Path) -> Result<RetiredAddresses, DataDirError> {
         copy.inspect(|retired| _ = write(directory, retired))
             .map_err(|_| error)
     });
+
     read.map_err(|source| DataDirError::Io {
         action: "read",
         path,
@@ -39,8 +40,10 @@ pub(super) fn write(directory: &Path, retired: &RetiredAddresses) -> Result<(), 
 }
 
 fn format(retired: &RetiredAddresses) -> String {
-    let line = |(node, address): &(NodeId, String)| format!("{}@{address}\n", node.0);
-    retired.iter().map(line).collect()
+    retired
+        .iter()
+        .map(|(node, address)| format!("{}@{address}\n", node.0))
+        .collect()
 }
 
 fn parse(text: &str) -> io::Result<RetiredAddresses> {

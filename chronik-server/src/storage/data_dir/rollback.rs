@@ -50,6 +50,7 @@ pub(super) fn complete(data_dir: &Path, config: &Config) -> Result<(), DataDirEr
     if !pending.is_dir() {
         return Ok(());
     }
+
     let kept = move_aside(data_dir, || {
         // With the cluster id the node can only rejoin; it never forms a new cluster.
         let old = Identity::read(&pending)?;
@@ -78,9 +79,11 @@ fn move_aside(
     sync_directory(&pending)?;
     sync_directory(data_dir)?;
     on_moved()?;
-    let prefix = match pending.join(DAMAGED_MARK).exists() {
-        true => DAMAGED_PREFIX,
-        false => PREFIX,
+
+    let prefix = if pending.join(DAMAGED_MARK).exists() {
+        DAMAGED_PREFIX
+    } else {
+        PREFIX
     };
     let kept = data_dir.join(format!("{prefix}{}", clock::wall_ms()));
     fs::rename(&pending, &kept).map_err(failed)?;

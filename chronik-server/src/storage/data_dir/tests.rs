@@ -29,6 +29,7 @@ fn the_identity_is_created_once() {
     assert_eq!(created, found);
     assert_eq!((created.node_id, created.incarnation), (1, 1));
     assert_eq!(opened.path(), config.node.data_dir);
+
     let (_other_scratch, config) = self::scratch();
     let (_, other) = DataDir::open(&config).expect("created");
     assert_ne!(
@@ -58,6 +59,7 @@ fn another_node_or_cluster_is_rejected_with_the_fix() {
             .to_string()
             .contains("set `cluster.id` to green")
     );
+
     config.cluster.id = None;
     config.node.id = 2;
     assert!(
@@ -111,6 +113,7 @@ fn a_truncated_identity_is_not_recreated() {
     drop(DataDir::open(&config).expect("created"));
     let whole = fs::read_to_string(meta_of(&config)).expect("text");
     fs::remove_file(config.node.data_dir.join(identity::COPY)).expect("removed");
+
     for length in 0..whole.len() {
         fs::write(meta_of(&config), &whole[..length]).expect("written");
         assert!(

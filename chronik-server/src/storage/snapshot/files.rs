@@ -55,6 +55,7 @@ impl SnapshotDir {
                 _ => {}
             }
         }
+
         ids.sort_unstable();
         Ok(ids)
     }

@@ -129,6 +129,7 @@ impl<W: Write> SnapshotWriter<W> {
         };
         writer.put(&MAGIC)?;
         writer.put(&VERSION.to_le_bytes())?;
+
         // The header is uncompressed, so that a file can be identified without decompressing anything.
         writer.block(HEADER, SnapshotCompression::None, &header.encode())?;
         Ok(writer)
@@ -149,6 +150,7 @@ impl<W: Write> SnapshotWriter<W> {
             .u32(self.written.crc);
         self.block(END, SnapshotCompression::None, &end.finish())?;
         self.out.flush().map_err(FormatError::Io)?;
+
         Ok((
             self.out,
             self.written.bytes,
@@ -208,10 +210,12 @@ impl<R: Read> SnapshotReader<R> {
         if read < start.len() {
             return Err(FormatError::Truncated { at: read as u64 });
         }
+
         let found = u32_at(version, 0);
         if found > VERSION {
             return Err(FormatError::Newer { found });
         }
+
         let mut written = Written::default();
         written.update(&start);
         let at = written.bytes;
@@ -220,6 +224,7 @@ impl<R: Read> SnapshotReader<R> {
         if kind != HEADER || found == 0 {
             return Err(damaged("it does not begin with a header".to_owned()));
         }
+
         let header = Header::decode(&plain).map_err(|error| damaged(error.to_string()))?;
         Ok(SnapshotReader {
             input,
@@ -239,7 +244,9 @@ impl<R: Read> SnapshotReader<R> {
         if self.has_ended {
             return Ok(None);
         }
-        let (at, crc) = (self.written.bytes, self.written.crc);
+
+        let at = self.written.bytes;
+        let crc = self.written.crc;
         let (kind, plain) = block(&mut self.input, &mut self.written)?;
         let damaged = |what: String| FormatError::Damaged { at, what };
         match kind {
@@ -258,8 +265,9 @@ impl<R: Read> SnapshotReader<R> {
                     return Err(damaged(what));
                 }
                 if read_some(&mut self.input, &mut [0])? > 0 {
-                    let at = self.written.bytes;
-                    return Err(FormatError::Trailing { at });
+                    return Err(FormatError::Trailing {
+                        at: self.written.bytes,
+                    });
                 }
                 self.has_ended = true;
                 Ok(None)
@@ -303,6 +311,7 @@ impl Header {
             Some((group, name)) => out.u8(1).u64(group.0).text(name),
             None => out.u8(0),
         };
+
         out.finish()
     }
 
@@ -366,11 +375,14 @@ fn block(input: &mut impl Read, written: &mut Written) -> Result<(u8, Vec<u8>), 
             at: at + read as u64,
         });
     }
+
     let damaged = |what: String| FormatError::Damaged { at, what };
-    let (stored_len, plain_len) = (u32_at(&head, 2) as usize, u32_at(&head, 6) as usize);
+    let stored_len = u32_at(&head, 2) as usize;
+    let plain_len = u32_at(&head, 6) as usize;
     if stored_len > BLOCK_BYTES_MAX || plain_len > BLOCK_BYTES_MAX {
         return Err(damaged("a block is too large".to_owned()));
     }
+
     // Allocate as bytes arrive instead of trusting the length field.
     let mut stored = Vec::new();
     let mut bounded = input.take(stored_len as u64);
@@ -383,6 +395,7 @@ fn block(input: &mut impl Read, written: &mut Written) -> Result<(u8, Vec<u8>), 
     if checksum != u32_at(&head, 10) {
         return Err(damaged("a block does not match its checksum".to_owned()));
     }
+
     written.update(&head);
     written.update(&stored);
     let compression = match head[1] {
@@ -397,12 +410,12 @@ fn block(input: &mut impl Read, written: &mut Written) -> Result<(u8, Vec<u8>), 
     let mut bounded = decompressed.take(plain_len as u64 + 1);
     let read = bounded.read_to_end(&mut plain);
     read.map_err(|error| damaged(format!("cannot decompress a block: {error}")))?;
-    match plain.len() == plain_len {
-        true => Ok((head[0], plain)),
-        false => Err(damaged(
+    if plain.len() != plain_len {
+        return Err(damaged(
             "a block decompresses to the wrong length".to_owned(),
-        )),
+        ));
     }
+    Ok((head[0], plain))
 }
 
 fn compress(codec: SnapshotCompression, plain: &[u8]) -> Option<Vec<u8>> {

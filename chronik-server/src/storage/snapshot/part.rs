@@ -49,6 +49,7 @@ impl Part {
         for start in &self.epochs {
             out.i32(start.epoch).i64(start.offset);
         }
+
         out.blob(&self.install.encode());
         match &self.consumer_groups {
             Some(image) => out.u8(1).blob(image),

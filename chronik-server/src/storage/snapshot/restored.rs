@@ -36,10 +36,10 @@ impl Restored {
             path: path(),
             source,
         })?;
-        match content.info.sha256 == self.sha256 {
-            true => Ok(parts),
-            false => Err(RestoredError::Other { path: path() }),
+        if content.info.sha256 != self.sha256 {
+            return Err(RestoredError::Other { path: path() });
         }
+        Ok(parts)
     }
 
     /// Removes the file once the log contains all of its state.

@@ -75,6 +75,7 @@ pub(crate) fn meta() -> Part {
         }],
         max_partitions: u32::MAX,
     });
+
     let mut meta = part(GroupUid::META.0, 12, 0);
     meta.epochs.clear();
     meta.install.trim = Trim { index: 12, term: 5 };
@@ -129,6 +130,7 @@ fn truncation_and_trailing_bytes_are_reported() {
         };
         assert!(is_reported, "{len}: {error}");
     }
+
     let more = [bytes.as_slice(), b"x"].concat();
     let error = read(&more).unwrap_err();
     assert!(matches!(error, FormatError::Trailing { at } if at == bytes.len() as u64));
@@ -155,11 +157,13 @@ fn a_file_is_renamed_once_it_is_complete() {
     let mut partial = dir.begin(7, SnapshotCompression::Gzip, &header()).unwrap();
     partial.writer().section(&[meta()]).unwrap();
     assert!(dir.list().unwrap().is_empty());
+
     drop(partial);
     let mut partial = dir.begin(8, SnapshotCompression::Zstd, &header()).unwrap();
     partial.writer().section(&[meta()]).unwrap();
     let (bytes, sha256) = partial.end().unwrap();
     assert_eq!(dir.list().unwrap(), [8]);
+
     let verified = verify(&dir.file(8));
     let content = verified.content().expect("it is valid");
     assert_eq!(

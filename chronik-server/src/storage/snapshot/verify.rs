@@ -146,12 +146,14 @@ fn run_checks<R: Read>(
             header.node, header.cluster_id
         )
     })?;
+
     let mut content = Content {
         header: reader.header().clone(),
         info: FileInfo::default(),
         catalog: None,
         groups: Vec::new(),
     };
+
     let mut validity = Ok(());
     let read = loop {
         match reader.section() {
@@ -164,6 +166,7 @@ fn run_checks<R: Read>(
             Err(error) => break Err(error),
         }
     };
+
     let summary = record_check(checks, "CHECKSUMS", read, |summary| {
         format!("{} sections and the trailer", summary.sections)
     })?;
@@ -171,6 +174,7 @@ fn run_checks<R: Read>(
     content.info.bytes = bytes;
     content.info.sha256 = hex(&sha256);
     content.info.groups = content.groups.len();
+
     let validity = validity.and_then(|()| content.check_not_empty(summary));
     let validity = validity.map_err(|error| FormatError::Damaged {
         at: bytes,
@@ -212,8 +216,10 @@ impl Content {
             }
             _ => Log::installed(state)?.producers().iter().count(),
         };
+
         let image = part.consumer_groups.as_deref().map(Image::restore);
         let image = image.transpose()?;
+
         // The metadata group comes last in a node snapshot, and a group snapshot has only one part.
         (self.info.index, self.info.term) = (part.committed, part.committed_term);
         self.groups.push(GroupSummary {
@@ -230,11 +236,11 @@ impl Content {
     }
 
     fn check_not_empty(&self, summary: Summary) -> Result<(), InvalidContent> {
-        match self.groups.is_empty() {
-            true => Err(InvalidContent::Empty {
+        if self.groups.is_empty() {
+            return Err(InvalidContent::Empty {
                 declared: summary.groups,
-            }),
-            false => Ok(()),
+            });
         }
+        Ok(())
     }
 }

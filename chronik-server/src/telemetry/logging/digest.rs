@@ -134,6 +134,7 @@ mod tests {
             info!("all is well");
             error!(error = %"no space", "{}", "long ".repeat(1000));
         });
+
         let summaries = digest.since(0);
         assert_eq!(summaries.len(), 2);
         let slow = summaries.iter().find(|known| known.level == Level::WARN);
@@ -142,6 +143,7 @@ mod tests {
             (slow.count, slow.message.as_str(), slow.fields.as_str()),
             (3, "node 3 is slow", "node=3")
         );
+
         let long = summaries.iter().find(|known| known.level == Level::ERROR);
         let long = long.unwrap();
         assert!(long.message.len() < MAX_TEXT_BYTES + 8);

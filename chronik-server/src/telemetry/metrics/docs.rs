@@ -17,7 +17,9 @@ pub fn reference() -> String {
         }
         let labels = series.labels().iter().map(|label| format!("`{label}`"));
         let label = labels.collect::<Vec<_>>().join(", ");
-        let (name, kind, help) = (definition.name, series.kind(), definition.help);
+        let name = definition.name;
+        let kind = series.kind();
+        let help = definition.help;
         let _ = writeln!(text, "| `{name}` | {kind} | {label} | {help} |");
     });
     text

@@ -13,16 +13,19 @@ pub(super) fn refresh(metrics: &ProcessMetrics) {
         set(&metrics.resident_memory_peak, kibibytes("VmHWM:"));
         set(&metrics.threads, field(&status, "Threads:"));
     }
+
     if let Ok(directory) = fs::read_dir("/proc/self/fd") {
         // The directory itself is open while it is counted.
         metrics
             .open_files
             .set_len(directory.count().saturating_sub(1));
     }
+
     let io = fs::read_to_string("/proc/self/io").ok();
     if let Some(bytes) = io.and_then(|io| field(&io, "read_bytes:")) {
         metrics.disk_read.follow(bytes.unsigned_abs());
     }
+
     if let Some(times) = Times::read() {
         metrics.cpu.follow(times.cpu);
         let booted = fs::read_to_string("/proc/stat").ok();
@@ -46,7 +49,9 @@ impl Times {
         let (_, rest) = stat.rsplit_once(')')?;
         let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
         let ticks = |position: usize| fields.get(position)?.parse::<u64>().ok();
-        let (user, system, start) = (ticks(11)?, ticks(12)?, ticks(19)?);
+        let user = ticks(11)?;
+        let system = ticks(12)?;
+        let start = ticks(19)?;
         let duration = |ticks: u64| Duration::from_millis(ticks * 1_000 / TICKS_PER_SECOND);
         Some(Self {
             cpu: duration(user + system),

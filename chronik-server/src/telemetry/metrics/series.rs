@@ -429,6 +429,7 @@ impl<const PER_SECOND: u64> Series for Histogram<PER_SECOND> {
                 count,
             );
         }
+
         let sum = in_unit(self.sum_us.load(RELAXED), PER_SECOND);
         sample(text, &format!("{name}_sum"), labels, sum);
         sample(text, &format!("{name}_count"), labels, count);
@@ -455,6 +456,7 @@ impl Series for SecondsSummary {
             let labels = format!("{labels}{comma}quantile=\"{quantile}\"");
             sample(text, name, &labels, in_unit(value_us.load(RELAXED), 1));
         }
+
         let sum = in_unit(self.sum_us.load(RELAXED), 1);
         sample(text, &format!("{name}_sum"), labels, sum);
         sample(

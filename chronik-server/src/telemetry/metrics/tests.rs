@@ -31,6 +31,7 @@ fn a_histogram_counts_cumulatively() {
     for duration_us in [1, 50, 51, 40_000_000] {
         total.observe(Duration::from_micros(duration_us));
     }
+
     let text = metrics.render();
     for line in [
         "# TYPE chronik_produce_latency_seconds histogram",
@@ -66,6 +67,7 @@ fn sparse_series_appear_once_they_count() {
     metrics.kafka.errors.at(ErrorNumber(-1)).increment();
     metrics.kafka.errors.at(ErrorNumber(i16::MIN)).increment();
     metrics.kafka.errors.at(ErrorNumber(i16::MAX)).increment();
+
     let text = metrics.render();
     for line in [
         "chronik_kafka_requests_total{api=\"Produce\"} 1\n",

@@ -64,6 +64,7 @@ fn parse_hex<const BYTES: usize>(text: &[u8]) -> Option<[u8; BYTES]> {
     if text.len() != 2 * BYTES {
         return None;
     }
+
     let mut bytes = [0; BYTES];
     for (byte, pair) in bytes.iter_mut().zip(text.chunks(2)) {
         *byte = digit(pair[0])? * 16 + digit(pair[1])?;

@@ -65,10 +65,12 @@ impl Exporter {
         let Some(endpoint) = config.tracing.endpoint.clone() else {
             return Ok(None);
         };
+
         let sample_ratio = config.tracing.sample_ratio;
         info!(%endpoint, sample_ratio, "exporting traces");
         let (spans, queue) = mpsc::sync_channel(QUEUE_SPANS);
         TRACER.get_or_init(|| Tracer::new(sample_ratio, spans, metrics.clone()));
+
         let export_loop = ExportLoop {
             endpoint,
             node: config.node.id,
@@ -77,6 +79,7 @@ impl Exporter {
             metrics,
             warned: None,
         };
+
         let (stop, stopping) = mpsc::sync_channel(0);
         let (done, stopped) = oneshot::channel();
         thread::Builder::new()
@@ -119,16 +122,20 @@ impl ExportLoop {
 
     /// Returns whether another batch should follow at once. A batch that fails is not retried.
     fn export_batch(&mut self, exporter: &mut SpanExporter) -> bool {
-        let (mut batch, mut taken) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut taken = 0;
         for span in self.queue.try_iter().take(BATCH_SPANS) {
             push_with_phases(&mut batch, *span);
             taken += 1;
         }
+
         if batch.is_empty() {
             return false;
         }
+
         let count = batch.len() as u64;
         exporter.set_resource(&self.resource());
+
         // The HTTP client blocks, so the future is ready when it is first polled.
         let result = exporter.export(batch).now_or_never();
         let result = result.unwrap_or(Err(OTelSdkError::Timeout(Duration::ZERO)));
@@ -136,6 +143,7 @@ impl ExportLoop {
             Ok(()) => self.metrics.trace.exported.add(count),
             Err(_) => self.metrics.trace.failed.add(count),
         }
+
         self.warn_about_losses(result.as_ref().err());
         result.is_ok() && taken == BATCH_SPANS
     }
@@ -143,10 +151,14 @@ impl ExportLoop {
     fn warn_about_losses(&mut self, error: Option<&OTelSdkError>) {
         let total = self.metrics.trace.failed.get() + self.metrics.trace.dropped.get();
         let lost = total - self.warned.map_or(0, |(_, reported)| reported);
-        let is_due = |(at, _): (Instant, u64)| at.elapsed() >= WARNING_INTERVAL;
-        if lost == 0 || !self.warned.is_none_or(is_due) {
+        if lost == 0
+            || !self
+                .warned
+                .is_none_or(|(at, _)| at.elapsed() >= WARNING_INTERVAL)
+        {
             return;
         }
+
         self.warned = Some((Instant::now(), total));
         let cause = match error {
             Some(OTelSdkError::InternalFailure(cause)) => cause.clone(),
@@ -215,9 +227,13 @@ pub(super) fn push_with_phases(batch: &mut Vec<SpanData>, span: FinishedSpan) {
         status: Status::Unset,
         instrumentation_scope: InstrumentationScope::builder("chronik-server").build(),
     };
+
     let mut attributes = span.attributes;
-    let error_type = |error| KeyValue::new("error.type", error);
-    attributes.extend(span.error.clone().map(error_type));
+    attributes.extend(
+        span.error
+            .clone()
+            .map(|error| KeyValue::new("error.type", error)),
+    );
     batch.push(SpanData {
         parent_span_id: match span.parent {
             Parent::None => SpanId::INVALID,
@@ -230,6 +246,7 @@ pub(super) fn push_with_phases(batch: &mut Vec<SpanData>, span: FinishedSpan) {
         status: span.error.map_or(Status::Unset, Status::error),
         ..data(span.context, span.start, span.end)
     });
+
     let next_starts = span.phases.iter().skip(1).map(|(_, start)| *start);
     for (&(name, start), end) in span.phases.iter().zip(next_starts.chain([span.end])) {
         batch.push(SpanData {

@@ -47,14 +47,17 @@ fn phases_add_up_even_if_a_start_is_noted_late_or_never() {
     let (tracer, queue) = tracer(1.0);
     let span = root(tracer);
     span.start_phase("first");
-    let (_never, late) = (span.add_phase("never"), span.add_phase("late"));
+    let _never = span.add_phase("never");
+    let late = span.add_phase("late");
     span.start_phase("last");
     late.note();
     drop(span);
+
     let spans = exported(&queue);
     let [parent, first, late, last] = &spans[..] else {
         panic!("{spans:?}");
     };
+
     assert_eq!(late.name, "late");
     assert_eq!(
         [parent.start_time, first.end_time, late.end_time],
@@ -115,6 +118,7 @@ fn only_a_valid_traceparent_is_accepted() {
     assert_eq!(is_sampled(&TRACEPARENT.replace("-01", "-02")), Some(false));
     let later_version = format!("01{}-more", &TRACEPARENT[2..]);
     assert_eq!(is_sampled(&later_version), Some(true));
+
     for invalid in [
         String::new(),
         format!("{TRACEPARENT}-more"),

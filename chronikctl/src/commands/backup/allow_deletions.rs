@@ -21,6 +21,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let action = "allow deletions in the bucket".to_owned();
     let mut plan = Plan::new(session, &status.cluster_id, action);
     plan.status_command = "chronikctl backup status".to_owned();
+
     match &status.deletion_hold {
         Some(cause) => {
             plan.change(format!(
@@ -32,6 +33,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         }
         None => plan.change("none: deletions are allowed already"),
     }
+
     let request = AllowDeletionsRequest {
         expect: Some(Expect {
             cluster_id: Some(status.cluster_id.clone()),
@@ -40,6 +42,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         dry_run: false,
         request_id: plan.request_id.clone(),
     };
+
     let act = async {
         let mut backup = client.backup();
         let allowed = client.with_timeout(backup.allow_deletions(request)).await?;

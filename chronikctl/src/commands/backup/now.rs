@@ -80,6 +80,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     };
     let planned = request_uploads(session, &request).await?;
     session.check_cluster(&planned.cluster_id)?;
+
     let action = format!("back up the cluster to {}", planned.address);
     let mut plan = Plan::new(session, &planned.cluster_id, action);
     plan.status_command = "chronikctl backup status".to_owned();
@@ -97,6 +98,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         cluster_id: Some(planned.cluster_id.clone()),
         term: None,
     });
+
     let act = async {
         let missing_records = upload_records(session, &request, args.within).await?;
         // Also after a failure: without a snapshot, none of the records can be restored.
@@ -128,8 +130,10 @@ async fn upload_records(
     within: Duration,
 ) -> Result<Vec<MissingRecords>, Failure> {
     let mut backlog = Backlog::new(request_uploads(session, request).await?.partitions);
-    let (started, mut progress) = (Instant::now(), Progress::new());
-    let (total, mut requested_at) = (backlog.0.len() as u64, started);
+    let started = Instant::now();
+    let mut progress = Progress::new();
+    let total = backlog.0.len() as u64;
+    let mut requested_at = started;
     while !backlog.0.is_empty() && started.elapsed() < within {
         progress.show(&backlog.describe_progress(total));
         sleep(POLL_INTERVAL).await;
@@ -146,6 +150,7 @@ async fn upload_records(
             Err(failure) => return Err(failure),
         }
     }
+
     progress.end();
     Ok(backlog.into_missing())
 }
@@ -203,7 +208,9 @@ impl Backlog {
         let missing = |Pending { latest, target, .. }| MissingRecords {
             offsets: target.map(|end| (latest.uploaded_offset, end - 1)),
             partition: latest.group,
-            cause: (latest.error).unwrap_or_else(|| "the upload is still running".to_owned()),
+            cause: latest
+                .error
+                .unwrap_or_else(|| "the upload is still running".to_owned()),
         };
         self.0.into_values().map(missing).collect()
     }
@@ -230,7 +237,10 @@ async fn store_snapshots(
     let mut snapshots: Vec<NodeSnapshot> = nodes.collect();
     let mut waiting: Vec<&mut NodeSnapshot> = snapshots.iter_mut().collect();
     waiting.retain(|snapshot| snapshot.snapshot_id.is_some());
-    let (started, total, mut progress) = (Instant::now(), waiting.len(), Progress::new());
+
+    let started = Instant::now();
+    let total = waiting.len();
+    let mut progress = Progress::new();
     while !waiting.is_empty() && started.elapsed() < SNAPSHOT_TIMEOUT {
         let done = total - waiting.len();
         progress.show_count(done as u64, total as u64, "snapshot", None);
@@ -240,6 +250,7 @@ async fn store_snapshots(
             Err(failure) if failure.error.retryable => continue,
             Err(failure) => return Err(failure),
         };
+
         waiting.retain_mut(|snapshot| {
             let Some(node) = nodes.iter().find(|it| it.node_id == snapshot.node_id) else {
                 return false;
@@ -254,6 +265,7 @@ async fn store_snapshots(
             node.failed_snapshot_id < snapshot.snapshot_id
         });
     }
+
     progress.end();
     Ok(snapshots)
 }
@@ -265,6 +277,7 @@ fn render(cluster_id: &str, result: &BackupResult) -> Report {
         report.headlines.push((Tone::Good, line));
         return report;
     }
+
     report.verdict = Verdict::No;
     let mut lines = vec![format!("NOT COMPLETE: {} lacks", result.address)];
     for missing in result.missing_records.iter().take(NAMED) {
@@ -277,6 +290,7 @@ fn render(cluster_id: &str, result: &BackupResult) -> Report {
             missing.partition, missing.cause
         ));
     }
+
     if result.missing_records.len() > NAMED {
         let more = (result.missing_records.len() - NAMED) as u64;
         lines.push(format!(
@@ -284,10 +298,16 @@ fn render(cluster_id: &str, result: &BackupResult) -> Report {
             plural(more, "other partition")
         ));
     }
+
     for snapshot in &result.snapshots {
-        let line = |error| format!("  a new snapshot of node {}: {error}", snapshot.node_id);
-        lines.extend(snapshot.error.as_ref().map(line));
+        lines.extend(
+            snapshot
+                .error
+                .as_ref()
+                .map(|error| format!("  a new snapshot of node {}: {error}", snapshot.node_id)),
+        );
     }
+
     report.headlines = lines.into_iter().map(|line| (Tone::Bad, line)).collect();
     report
 }

@@ -38,6 +38,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             Cell::maybe(partition.error.as_ref()),
         ]);
     }
+
     let mut report = Report::of("BackupStatus", &status.cluster_id, &status);
     report.rows = Rows::Field("partitions");
     if status.nodes.iter().all(|node| node.snapshot_id.is_none()) {
@@ -46,10 +47,12 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             "NO BACKUP: no node reports a snapshot in the bucket; run `chronikctl backup now`";
         report.headlines.push((Tone::Bad, line.to_owned()));
     }
+
     report.headlines.push(summarize_records(&status));
     if !table.is_empty() {
         report.tables.push(table);
     }
+
     for node in &status.nodes {
         let id = node.node_id;
         report.footers.push(match node.snapshot_id {
@@ -60,9 +63,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             }
             None => (Tone::Warn, format!("node {id}: no snapshot reported")),
         });
-        let problem = |error| (Tone::Warn, format!("node {id}: {error}"));
-        report.footers.extend(node.error.as_ref().map(problem));
+        report.footers.extend(
+            node.error
+                .as_ref()
+                .map(|error| (Tone::Warn, format!("node {id}: {error}"))),
+        );
     }
+
     let address = format!("backup address: {}", status.address);
     report.footers.push((Tone::Plain, address));
     if let Some(cause) = &status.deletion_hold {
@@ -71,6 +78,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         );
         report.footers.push((Tone::Warn, line));
     }
+
     Ok(report)
 }
 
@@ -84,6 +92,7 @@ fn summarize_records(status: &BackupStatus) -> (Tone, String) {
     if known.is_empty() && unknown.is_empty() {
         return (Tone::Good, "all records are in the bucket".to_owned());
     }
+
     let offsets = known.iter().map(|it| it.end_offset - it.uploaded_offset);
     let mut line = format!(
         "not in the bucket: {} ({}) of {}",
@@ -91,6 +100,7 @@ fn summarize_records(status: &BackupStatus) -> (Tone, String) {
         bytes(known.iter().map(|it| it.missing_bytes).sum()),
         plural(known.len() as u64, "partition")
     );
+
     if !unknown.is_empty() {
         let partitions = plural(unknown.len() as u64, "partition");
         line = format!("{line}; unknown for {partitions} without a leader");

@@ -24,6 +24,7 @@ pub(super) fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
         let message = format!("{path} is not a support bundle: it has no manifest");
         return Err(Failure::usage(message).hint(hint));
     }
+
     let evidence = Evidence::read(&files);
     Ok(doctor::render(
         &session.settings,

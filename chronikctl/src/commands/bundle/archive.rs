@@ -29,6 +29,7 @@ pub(super) fn write(path: &Path, contents: &[(String, Vec<u8>)]) -> io::Result<u
         header.set_mtime(clock::wall_ms() / 1000);
         builder.append_data(&mut header, name, content.as_slice())?;
     }
+
     let file = builder.into_inner()?.finish()?;
     file.sync_all()?;
     std::fs::rename(&part, path)?;
@@ -55,6 +56,7 @@ fn read_tar(tar: impl Read, max_bytes: u64) -> io::Result<BTreeMap<String, Vec<u
             );
         }
     }
+
     // `tar` stops at the first of the two empty end blocks, but also at the end of the input.
     let end = archive.into_inner().read_exact(&mut [0; BLOCK_BYTES]);
     end.map_err(|_| io::Error::other("the archive is truncated or too large"))?;

@@ -47,9 +47,10 @@ const LATER_STATUS: &str = "raft-status-later.json";
 /// Returns the file name and route of each cluster-wide request. The status of one Raft group is over a kilobyte of
 /// JSON, so that of a large cluster lists only those with a problem.
 fn cluster_routes(since_ms: u64, is_large: bool) -> Vec<(&'static str, String)> {
-    let status = match is_large {
-        true => "/v1/raft/status",
-        false => "/v1/raft/status?all=true",
+    let status = if is_large {
+        "/v1/raft/status"
+    } else {
+        "/v1/raft/status?all=true"
     };
     let routes = [
         ("cluster-view.json", "/v1/cluster/view"),
@@ -62,11 +63,13 @@ fn cluster_routes(since_ms: u64, is_large: bool) -> Vec<(&'static str, String)> 
         ("config-diff.json", "/v1/configs/diff?all=true"),
         ("security-status.json", "/v1/security/status"),
     ];
+
     let mut routes: Vec<(&str, String)> = routes
         .map(|(name, route)| (name, route.to_owned()))
         .to_vec();
     let history = format!("/v1/raft/history?within_ms={since_ms}");
     routes.push(("raft-history.json", history));
+
     // The last request, which shows what changed since the first status.
     routes.extend((!is_large).then(|| (LATER_STATUS, status.to_owned())));
     routes
@@ -97,6 +100,7 @@ pub(crate) async fn collect(
     let steps = Steps::default();
     let is_large = view.partitions > MANY_PARTITIONS;
     let cluster_routes = cluster_routes(since_ms, is_large);
+
     // Two more steps: the events, and whether the nodes are reachable from this machine.
     let count = cluster_routes.len() + 2 + view.nodes.len() * node_routes(since_ms).len();
     let work = async {
@@ -105,12 +109,14 @@ pub(crate) async fn collect(
             let content = steps.step(name, fetch(&client, &route)).await;
             files.push((name.to_owned(), content));
         }
+
         if is_large {
             let reason = format!(
                 "above {MANY_PARTITIONS} partitions, only Raft groups with a problem are collected, and only once"
             );
             files.push((LATER_STATUS.to_owned(), Err(reason)));
         }
+
         let events = steps.step(EVENTS, collect_events(session, since_ms)).await;
         files.push((EVENTS.to_owned(), events));
         let nodes = view.nodes.iter();
@@ -120,6 +126,7 @@ pub(crate) async fn collect(
         (files, steps.step("direct node probes", probe).await)
     };
     let (files, warnings) = steps.with_progress(count, work).await;
+
     Ok(Collected {
         view,
         files,
@@ -142,6 +149,7 @@ async fn collect_node(
             client.map_err(|failure| failure.error.message)
         }
     };
+
     let mut files = Vec::new();
     for (name, route) in node_routes(since_ms) {
         let name = format!("node-{}/{name}", node.node_id);
@@ -152,6 +160,7 @@ async fn collect_node(
         let content = steps.step(&name, work).await;
         files.push((name, content));
     }
+
     files
 }
 
@@ -180,5 +189,6 @@ async fn collect_events(session: &Session, since_ms: u64) -> Result<Vec<u8>, Str
     while let Ok(Some(Ok(event))) = timeout(EVENTS_IDLE_TIMEOUT, stream.next()).await {
         lines.push_str(&format!("{}\n", json!(event)));
     }
+
     Ok(lines.into_bytes())
 }

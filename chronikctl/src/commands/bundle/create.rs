@@ -47,14 +47,17 @@ struct Entry {
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let collected = collect::collect(session, args.since).await?;
     let name = collected.taken_at.replace([':', '.'], "-");
-    let default_path = || PathBuf::from(format!("chronik-bundle-{name}.tar.gz"));
-    let path = args.to.clone().unwrap_or_else(default_path);
+    let path = args
+        .to
+        .clone()
+        .unwrap_or_else(|| PathBuf::from(format!("chronik-bundle-{name}.tar.gz")));
     let Collected {
         view,
         files,
         warnings,
         taken_at,
     } = collected;
+
     let entries = files.iter().map(|(name, content)| Entry {
         name: name.clone(),
         bytes: content.as_ref().map_or(0, |content| content.len() as u64),
@@ -66,6 +69,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         bytes: 0,
         path: path.clone(),
     };
+
     let manifest = json!({
         "bundle": 1,
         "ts": taken_at,
@@ -85,6 +89,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let message = format!("cannot write {}: {error}", path.display());
         Failure::new(Code::Internal, message).hint("chronikctl bundle create --to FILE")
     })?;
+
     let mut report = render(&view.cluster_id, &summary);
     report.warnings = warnings;
     Ok(report)
@@ -107,16 +112,20 @@ fn render(cluster_id: &str, summary: &BundleSummary) -> Report {
         };
         table.row(vec![entry.name.as_str().into(), size, note]);
     }
+
     let mut report = Report::of("Bundle", cluster_id, summary);
     report.rows = Rows::Field("files");
-    let (path, size) = (summary.path.display(), bytes(summary.bytes));
+    let path = summary.path.display();
+    let size = bytes(summary.bytes);
     report
         .headlines
         .push((Tone::Good, format!("wrote {path} ({size})")));
+
     let excluded = format!("never included: {}", summary.excluded.join("; "));
     let next = format!("chronikctl bundle analyze {path}");
     report.footers = vec![(Tone::Plain, excluded), (Tone::Dim, next)];
     report.tables.push(table);
+
     let has_gap = summary.files.iter().any(|entry| entry.error.is_some());
     if has_gap {
         report.verdict = Verdict::SomeFailed;

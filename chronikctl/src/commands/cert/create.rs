@@ -95,16 +95,21 @@ const NODE_CERTS_DIR: &str = "/etc/chronik/certs";
 
 /// The name is also a file name, and needs no escaping in a principal.
 fn parse_name(text: &str) -> Result<String, String> {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "._-@".contains(letter);
-    match !text.is_empty() && text.chars().all(is_plain) {
-        true => Ok(text.to_owned()),
-        false => Err("a name consists of letters, digits and . _ - @".to_owned()),
+    if !text.is_empty()
+        && text
+            .chars()
+            .all(|letter| letter.is_ascii_alphanumeric() || "._-@".contains(letter))
+    {
+        Ok(text.to_owned())
+    } else {
+        Err("a name consists of letters, digits and . _ - @".to_owned())
     }
 }
 
 pub(super) fn create_ca(args: &CaArgs) -> Result<Report, Failure> {
     let files = &args.files;
-    let (cert, key) = (files.directory.ca(), &files.ca_key);
+    let cert = files.directory.ca();
+    let key = &files.ca_key;
     // After a rotation, this file replaces the bundle.
     let alone = key.with_added_extension("crt");
     let mut trusted = String::new();
@@ -120,10 +125,12 @@ pub(super) fn create_ca(args: &CaArgs) -> Result<Report, Failure> {
         let hint = "--rotate adds a second CA; --overwrite replaces this one, and invalidates its certificates";
         refuse_existing(&[&cert, key], hint)?;
     }
+
     let (_, issued) = Authority::create(Validity::days(args.days)).map_err(invalid)?;
     create_parent(key)?;
     create_parent(&cert)?;
     write_private(key, &issued.key).map_err(unwritten)?;
+
     let flags = format!(
         "--certs-dir {} --ca-key {}",
         word(&files.directory.certs_dir),
@@ -150,6 +157,7 @@ pub(super) fn create_ca(args: &CaArgs) -> Result<Report, Failure> {
             format!("chronikctl cert create-client admin {flags}"),
         ]);
     }
+
     write_public(&cert, &[issued.cert.as_str(), &trusted].concat()).map_err(unwritten)?;
     Ok(render(&issued, &cert, key, next))
 }
@@ -168,6 +176,7 @@ pub(super) fn create_node(args: &NodeArgs) -> Result<Report, Failure> {
         let file_name = file.file_name().unwrap_or_default();
         set(name, &format!("{NODE_CERTS_DIR}/{}", file_name.display()));
     }
+
     set("kafka.protocol", "sasl_ssl");
     if args.shared {
         set("peer.identity", "any-node");
@@ -175,6 +184,7 @@ pub(super) fn create_node(args: &NodeArgs) -> Result<Report, Failure> {
     if args.cluster_name != DEFAULT_CLUSTER {
         set("cluster.name", &args.cluster_name);
     }
+
     Ok(render(&issued, &cert, &key, next))
 }
 
@@ -194,6 +204,7 @@ pub(super) fn create_client(args: &ClientArgs) -> Result<Report, Failure> {
         tls_key,
         ..Access::default()
     };
+
     let next = vec![
         format!(
             "its principal is User:CN={name}; list it in security.super_users, or give it a role and ACLs"
@@ -223,6 +234,7 @@ impl Leaf {
         if !overwrite {
             refuse_existing(&[&cert, &key], "add --overwrite to replace it")?;
         }
+
         let authority = Authority::load(&directory.ca(), ca_key).map_err(|error| {
             invalid(error).hint("check --certs-dir and --ca-key, or run chronikctl cert create-ca")
         })?;

@@ -51,6 +51,7 @@ pub(super) fn run(directory: &Directory) -> Result<Report, Failure> {
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     files.retain(|file| file.extension().is_some_and(|ending| ending == "crt"));
     files.sort();
+
     let authorities = Description::read(&directory.ca()).unwrap_or_default();
     let mut certificates = Vec::new();
     for file in files {
@@ -65,6 +66,7 @@ pub(super) fn run(directory: &Directory) -> Result<Report, Failure> {
             problem: find_problem(&file, one, authorities.iter().chain(&chain)),
         }));
     }
+
     let mut table = Table::new(&COLUMNS);
     for one in &certificates {
         table.row(vec![
@@ -79,6 +81,7 @@ pub(super) fn run(directory: &Directory) -> Result<Report, Failure> {
                 .map_or(Cell::none(), |problem| Cell::toned(Tone::Bad, problem)),
         ]);
     }
+
     let list = CertificateList { certificates };
     let mut report = Report::of("CertificateList", "", &list);
     report.rows = Rows::Field("certificates");
@@ -87,6 +90,7 @@ pub(super) fn run(directory: &Directory) -> Result<Report, Failure> {
         let line = format!("no *.crt file in {}", directory.certs_dir.display());
         report.headlines.push((Tone::Plain, line));
     }
+
     if list.certificates.iter().any(|one| one.problem.is_some()) {
         report.verdict = Verdict::No;
     }
@@ -104,6 +108,7 @@ fn find_problem<'a>(
     if !issuers.any(|issuer| issuer.subject == one.issuer) {
         return Some("its CA is not in ca.crt".to_owned());
     }
+
     let key = file.with_extension("key");
     let is_paired = one.kind != Kind::Ca && key.exists();
     let pair = is_paired.then(|| TlsFiles {

@@ -40,6 +40,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     });
     plan.change("connections that the new CAs and revocation lists do not accept are closed");
     plan.status_command = "chronikctl security status".to_owned();
+
     let request = ReloadCertificatesRequest {
         node_id: args.node,
         expect: Some(Expect {
@@ -49,6 +50,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         dry_run: false,
         request_id: plan.request_id.clone(),
     };
+
     let act = async {
         let reload = async |to: &Client| {
             to.with_timeout(to.security().reload_certificates(request.clone()))
@@ -72,6 +74,7 @@ fn render(cluster_id: &str, reloaded: &CertificatesReloaded) -> Report {
         }
         None => Cell::toned(Tone::Good, "ok"),
     };
+
     for node in &reloaded.nodes {
         if !node.reachable {
             let result = judge(Some(format!(
@@ -104,6 +107,7 @@ fn render(cluster_id: &str, reloaded: &CertificatesReloaded) -> Report {
             ]);
         }
     }
+
     report
         .headlines
         .push(match (report.verdict, table.is_empty()) {

@@ -17,6 +17,7 @@ pub(super) fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     if cluster.demo_pid.is_some() {
         stopped.push_str(" and the sample traffic");
     }
+
     cluster.stop_all()?;
     cluster.write()?;
     let mut report = cluster.report();

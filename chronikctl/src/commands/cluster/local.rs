@@ -82,6 +82,7 @@ pub(super) fn stop(pids: &[u32]) -> Result<(), Failure> {
             .map(|end| end.expect("the waiting thread does not panic"))
             .collect()
     });
+
     for outcome in outcomes {
         outcome.map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
     }
@@ -96,6 +97,7 @@ pub(crate) fn server_program(session: &Session, named: Option<&Path>) -> Result<
             Failure::usage(format!("cannot find {}: {error}", program.display()))
         });
     }
+
     let own = std::env::current_exe().ok();
     let beside = own.as_deref().and_then(Path::parent).map(Path::to_path_buf);
     let places = beside
@@ -112,8 +114,9 @@ pub(crate) fn server_program(session: &Session, named: Option<&Path>) -> Result<
 
 impl ClusterArgs {
     pub(super) fn directory(&self, session: &Session) -> PathBuf {
-        let named = || session.settings.paths.clusters.join(&self.name);
-        self.dir.clone().unwrap_or_else(named)
+        self.dir
+            .clone()
+            .unwrap_or_else(|| session.settings.paths.clusters.join(&self.name))
     }
 
     /// Returns the command line that runs `verb` on this cluster.
@@ -210,6 +213,7 @@ impl LocalCluster {
             Column::text("log"),
         ];
         let mut table = Table::new(&columns);
+
         for node in &self.nodes {
             let state = match node.pid {
                 Some(pid) => Cell::toned(Tone::Good, format!("running, pid {pid}")),
@@ -224,6 +228,7 @@ impl LocalCluster {
                 node.log.display().into(),
             ]);
         }
+
         let mut report = Report::of("LocalCluster", "", self);
         report.tables.push(table);
         report

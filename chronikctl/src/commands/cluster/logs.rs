@@ -47,6 +47,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         let message = "logs are a stream, which -o json and -o yaml cannot represent";
         return Err(Failure::usage(message).hint("-o jsonl"));
     }
+
     let cluster = args.target.cluster(session)?;
     let nodes = cluster.nodes.iter();
     let wanted = nodes.filter(|node| args.node.is_none_or(|wanted| wanted == node.node_id));
@@ -58,11 +59,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
             rest: String::new(),
         })
         .collect();
+
     if let (Some(node), true) = (args.node, logs.is_empty()) {
         let message = format!("cluster {} has no node {node}", cluster.name);
         let hint = args.target.command("up");
         return Err(Failure::new(Code::NotFound, message).hint(hint));
     }
+
     for log in &mut logs {
         log.skip_to_tail().map_err(|error| log.unreadable(&error))?;
         let lines = log.lines().map_err(|error| log.unreadable(&error))?;
@@ -71,9 +74,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
             return Ok(Verdict::Yes);
         }
     }
+
     if !args.follow {
         return Ok(Verdict::Yes);
     }
+
     loop {
         sleep(POLL_INTERVAL).await;
         for log in &mut logs {
@@ -100,11 +105,13 @@ impl Log {
             self.read_bytes = 0;
             self.rest.clear();
         }
+
         file.seek(SeekFrom::Start(self.read_bytes))?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         self.read_bytes += bytes.len() as u64;
         self.rest.push_str(&String::from_utf8_lossy(&bytes));
+
         let whole = self.rest.rfind('\n').map_or(0, |end| end + 1);
         let lines = self.rest[..whole].lines().map(str::to_owned).collect();
         self.rest.drain(..whole);
@@ -144,11 +151,13 @@ mod tests {
             read_bytes: 0,
             rest: String::new(),
         };
+
         write!(file, "one\ntw").unwrap();
         assert_eq!(log.lines().unwrap(), ["one"]);
         assert_eq!(log.lines().unwrap(), Vec::<String>::new());
         writeln!(file, "o").unwrap();
         assert_eq!(log.lines().unwrap(), ["two"]);
+
         file.as_file().set_len(0).unwrap();
         file.seek(SeekFrom::Start(0)).unwrap();
         writeln!(file, "3").unwrap();

@@ -30,6 +30,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         name: cluster.name.clone(),
         ..known.contexts.remove(&cluster.name).unwrap_or_default()
     };
+
     let own = Session::new(settings);
     let running = cluster.node_pids();
     let mut plan = Plan::new(&own, "", format!("reset cluster {}", cluster.name));
@@ -38,6 +39,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if cluster.demo_pid.is_some() {
         plan.change("stop the sample traffic");
     }
+
     plan.change(format!("stop {}", plural(running.len() as u64, "node")));
     for node in &cluster.nodes {
         let data = node.data();
@@ -46,6 +48,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             data.display()
         ));
     }
+
     let act = async {
         cluster.stop_all()?;
         for node in &cluster.nodes {
@@ -55,6 +58,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
                 Failure::new(Code::Internal, message)
             })?;
         }
+
         cluster.write()?;
         unpin(session, &cluster.name)?;
         let mut report = cluster.report();

@@ -87,6 +87,7 @@ fn check_command_ended(resume: Resume) -> Result<(), Failure> {
     let Some(pid) = resume.command.filter(|pid| test_kill_process(*pid).is_ok()) else {
         return Ok(());
     };
+
     let pid = pid.as_raw_nonzero();
     let message = format!(
         "OPERATION_RUNNING: the command of the stopped run is still running as process {pid}"
@@ -103,19 +104,24 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     args.resume.map_or(Ok(()), check_command_ended)?;
     let began_ms = args.resume.map_or(now_ms, |resume| resume.began_ms);
     let (_, view) = node::view(session).await?;
-    let is_done = |row: &&NodeRow| started_within(row, now_ms.saturating_sub(began_ms));
-    let (done, mut pending): (Vec<&NodeRow>, Vec<&NodeRow>) = view.nodes.iter().partition(is_done);
+    let (done, mut pending): (Vec<&NodeRow>, Vec<&NodeRow>) = view
+        .nodes
+        .iter()
+        .partition(|row| started_within(row, now_ms.saturating_sub(began_ms)));
     pending.sort_by_key(|row| restart_order(&view, row));
+
     let action = format!("restart {}", plural(pending.len() as u64, "node"));
     let mut plan = Plan::new(session, &view.cluster_id, action);
     let mut down = view.nodes.iter().filter(|row| !row.reachable);
     let unreachable = down.next();
+
     // The stopped run may have left one node down, which goes first.
     let is_allowed = unreachable.is_none() || (args.resume.is_some() && down.next().is_none());
     let message = unreachable.map_or("all nodes are reachable".to_owned(), |row| {
         format!("node {} is unreachable", row.node_id)
     });
     plan.check("NODE_UNREACHABLE", is_allowed, message);
+
     let (_, groups) = status::fetch(session, "", true).await?;
     let mut refused = restart_check::fetch_refused_files(session).await?;
     for row in &pending {
@@ -133,6 +139,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         }
         plan.change(format!("restart node {} on {}", row.node_id, host_of(row)));
     }
+
     let act = async {
         let mut running = None;
         let outcome = tokio::select! {
@@ -175,6 +182,7 @@ async fn restart_all(
         })
         .await?;
     }
+
     let total = pending.len();
     let mut restarted = Vec::new();
     while !pending.is_empty() {
@@ -182,6 +190,7 @@ async fn restart_all(
         if let Ok((_, view)) = node::view(session).await {
             pending.sort_by_key(|row| restart_order(&view, row));
         }
+
         let row = pending.remove(0);
         let id = row.node_id;
         wait_for(args, id, Code::Blocked, async || {
@@ -206,6 +215,7 @@ async fn restart_all(
             "[{}/{total}] restarting node {id}",
             restarted.len() + 1
         ));
+
         let began = Instant::now();
         run_command(args, began_ms, row, running).await?;
         wait_for(args, id, Code::Deadline, async || {
@@ -215,6 +225,7 @@ async fn restart_all(
         note(&format!("node {id} is ready and in sync"));
         restarted.push(id);
     }
+
     Ok(restarted)
 }
 
@@ -242,6 +253,7 @@ async fn run_command(
             format!("the command failed for node {id}: {cause}"),
         )
     };
+
     let child = Command::new("/bin/sh")
         .args(["-c", &args.exec])
         .env("NODE_ID", id.to_string())
@@ -255,11 +267,13 @@ async fn run_command(
         .spawn()
         .map_err(|error| failed(error.to_string()))?;
     let (_, child) = running.insert((id, child));
+
     // A run that is killed cannot print this at its end.
     note(&format!(
         "if this run is cut off, repeat it with {}",
         resume_flag(began_ms, Some(child))
     ));
+
     let began = Instant::now();
     loop {
         match child
@@ -285,6 +299,7 @@ async fn run_command(
             None => sleep(POLL_INTERVAL).await,
         }
     }
+
     *running = None;
     Ok(())
 }
@@ -322,6 +337,7 @@ async fn wait_for(
             }
             Err(failure) => failure.error.message,
         };
+
         if began.elapsed() >= args.within {
             return Err(Failure::new(
                 code,
@@ -352,6 +368,7 @@ async fn why_not_back(
     if !own.ready {
         return Ok(Some(format!("it is not ready: {}", own.reasons.join("; "))));
     }
+
     let (_, status) = status::fetch(session, "", true).await?;
     let lagging = status.groups.iter().find(|group| {
         let mut peers = leader(group).into_iter().flat_map(|view| &view.progress);

@@ -59,6 +59,7 @@ impl SecurityFiles {
             write_private(&file, &text.into()).map_err(|error| failed(&error))?;
             Ok::<_, Failure>(file)
         };
+
         let credentials = security.user(Security::ADMIN, security.password().clone());
         let java = credentials
             .java_properties()
@@ -67,6 +68,7 @@ impl SecurityFiles {
         let kcat: String = kcat
             .map(|(name, value)| format!("{name}={}\n", value.expose()))
             .collect();
+
         Ok(SecurityFiles {
             user: Security::ADMIN.to_owned(),
             password_file: security.password_file(),

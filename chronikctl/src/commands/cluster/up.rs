@@ -60,16 +60,19 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let known = LocalCluster::read(&directory);
     let nodes = usize::from(args.nodes);
     if let Some(known) = known.as_ref().filter(|known| known.nodes.len() != nodes) {
-        let (name, count) = (&args.target.name, known.nodes.len());
+        let name = &args.target.name;
+        let count = known.nodes.len();
         let message =
             format!("cluster {name} has {count} nodes, and cannot be started with {nodes}");
         return Err(Failure::new(Code::AlreadyExists, message).hint(format!(
             "chronikctl cluster up --nodes {nodes} --name OTHER"
         )));
     }
+
     let is_secure = secure::decide(args.secure, known.as_ref())?;
     fs::create_dir_all(&directory)
         .map_err(|error| failed(format!("cannot create {}: {error}", directory.display())))?;
+
     // The processes use it as their working directory, where a relative path would resolve differently.
     let directory = fs::canonicalize(&directory)
         .map_err(|error| failed(format!("cannot find {}: {error}", directory.display())))?;
@@ -86,6 +89,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if let Some(security) = &security {
         options = options.secured(security);
     }
+
     let launches = match listeners.as_slice() {
         [one] => vec![options.launch(*one).map_err(start_failure)?],
         several => options.launches(several).map_err(start_failure)?,
@@ -99,6 +103,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     );
     let files = security.map(|security| SecurityFiles::write(&security, &cluster.bootstrap));
     cluster.security = files.transpose()?;
+
     // From here on SIGINT is handled, so it cannot fall between starting a node and recording its pid.
     let mut interrupts = signal(SignalKind::interrupt())
         .map_err(|error| failed(format!("cannot install the SIGINT handler: {error}")))?;
@@ -112,6 +117,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         // Written immediately, so that `down` also finds the nodes left running after another node failed to start.
         cluster.write()?;
     }
+
     tokio::select! {
         biased;
         _ = interrupts.recv() => {
@@ -120,6 +126,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         ready = await_all(&cluster, &launches, args) => ready?,
     }
     save_context(session, &cluster)?;
+
     if args.demo && cluster.demo_pid.is_none() {
         let launch = tokio::select! {
             biased;
@@ -132,6 +139,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         cluster.demo_pid = Some(launch.spawn_detached().map_err(start_failure)?);
         cluster.write()?;
     }
+
     Ok(render(&cluster, &args.target, started.len()))
 }
 
@@ -142,6 +150,7 @@ fn roll_back_start(cluster: &mut LocalCluster, started: &[u32]) -> Result<Failur
     for node in &mut cluster.nodes {
         node.pid = node.pid.filter(|pid| !started.contains(pid));
     }
+
     cluster.write()?;
     let message = format!(
         "interrupted: stopped {}; data is kept in {}",
@@ -184,6 +193,7 @@ fn describe_cluster(
         admin: listeners.admin,
         log: launch.log.clone(),
     });
+
     let bootstrap: Vec<String> = listeners
         .iter()
         .map(|listeners| listeners.kafka.to_string())
@@ -215,6 +225,7 @@ fn free_listeners(nodes: u16) -> Result<Vec<Listeners>, Failure> {
     let defaults: Vec<Listeners> = (0..nodes).map(defaults).collect();
     let is_free = |address: SocketAddr| TcpListener::bind(address).is_ok();
     let mut taken = defaults.iter().flat_map(Listeners::all);
+
     match taken.find(|address| !is_free(*address)) {
         None => Ok(defaults),
         Some(address) => {
@@ -253,6 +264,7 @@ async fn await_ready(
         }
         sleep(POLL_INTERVAL).await;
     };
+
     Err(failed(format!(
         "{why}; last log lines:\n{}",
         launch.log_tail()
@@ -265,14 +277,19 @@ fn save_context(session: &Session, cluster: &LocalCluster) -> Result<(), Failure
     let mut known = config::read_contexts(file)?;
     let name = &cluster.name;
     let present = known.contexts.get(name).cloned().unwrap_or_default();
+
     // The ports of local clusters change occasionally.
-    let is_local = |address: &String| address.starts_with("127.0.0.1:");
-    if !present.admin.iter().all(is_local) {
+    if !present
+        .admin
+        .iter()
+        .all(|address| address.starts_with("127.0.0.1:"))
+    {
         let message =
             format!("warning: context {name} points to another cluster and was not changed");
         note(&message);
         return Ok(());
     }
+
     let access = cluster.access();
     if present.admin != cluster.admin || present.access.tls_ca != access.tls_ca {
         let context = Context {
@@ -284,6 +301,7 @@ fn save_context(session: &Session, cluster: &LocalCluster) -> Result<(), Failure
         };
         known.contexts.insert(name.clone(), context);
     }
+
     known.current.get_or_insert_with(|| cluster.name.clone());
     known.write(file)
 }
@@ -297,6 +315,7 @@ fn render(cluster: &LocalCluster, place: &ClusterArgs, started: usize) -> Report
             cluster.nodes.len()
         ),
     };
+
     let mut report = cluster.report();
     report.headlines.push((Tone::Good, headline));
     let examples = match cluster.demo_pid {
@@ -316,6 +335,7 @@ fn render(cluster: &LocalCluster, place: &ClusterArgs, started: usize) -> Report
             format!("chronikctl -c {name} consume greetings"),
         ],
     };
+
     let first = [
         format!("bootstrap.servers={}", cluster.bootstrap),
         format!("chronikctl -c {name} status"),

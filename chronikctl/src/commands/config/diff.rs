@@ -48,6 +48,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     } else if !warnings.is_empty() {
         report.verdict = Verdict::SomeFailed;
     }
+
     report.warnings = warnings;
     Ok(report)
 }
@@ -80,6 +81,7 @@ async fn by_kafka(session: &Session, all: bool) -> Result<ConfigDiff, Failure> {
             Err(_) => unreachable_nodes.push(node),
         }
     }
+
     let mut settings = compare(&responses);
     settings.retain(|setting| all || setting.differs);
     Ok(ConfigDiff {
@@ -124,13 +126,15 @@ fn render(diff: &ConfigDiff, differs: usize) -> Report {
                 setting.name.as_str().into(),
                 (*node).into(),
                 Cell::maybe(Some(value).filter(|value| !value.is_empty())),
-                match setting.differs {
-                    true => Cell::toned(Tone::Bad, "DIFFERS"),
-                    false => Cell::toned(Tone::Dim, "ok"),
+                if setting.differs {
+                    Cell::toned(Tone::Bad, "DIFFERS")
+                } else {
+                    Cell::toned(Tone::Dim, "ok")
                 },
             ]);
         }
     }
+
     let nodes = plural(diff.nodes.len() as u64, "node");
     let headline = match differs {
         0 => (Tone::Good, format!("no differences between {nodes}")),
@@ -142,6 +146,7 @@ fn render(diff: &ConfigDiff, differs: usize) -> Report {
             )
         }
     };
+
     let mut report = Report::of("ConfigDiff", &diff.cluster_id, diff);
     report.rows = Rows::Field("settings");
     report.headlines.push(headline);
@@ -164,12 +169,14 @@ mod tests {
         };
         let same = BTreeMap::from([(1, values("1", "3")), (2, values("2", "3"))]);
         assert!(compare(&same).iter().all(|setting| !setting.differs));
+
         let drift = BTreeMap::from([(1, values("1", "3")), (2, values("2", "1"))]);
         let differs = compare(&drift)
             .into_iter()
             .filter(|setting| setting.differs);
         let names: Vec<String> = differs.map(|setting| setting.name).collect();
         assert_eq!(names, ["num.partitions"]);
+
         // A node of another version may not know a setting.
         let older = BTreeMap::from([(1, values("1", "3")), (2, Values::new())]);
         assert!(compare(&older).iter().any(|setting| setting.differs));

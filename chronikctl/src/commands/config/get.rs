@@ -71,6 +71,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if chosen.is_empty() {
         note("all settings have their default values");
     }
+
     Ok(render(&cluster_id, &of, chosen))
 }
 
@@ -81,6 +82,7 @@ fn chosen(settings: Vec<Setting>, args: &Args) -> Result<Vec<Setting>, Failure> 
         return Err(Failure::new(chronik_admin::Code::NotFound, message)
             .hint("omit the name to list all settings"));
     }
+
     let is_wanted = |setting: &Setting| {
         let is_named = args.names.is_empty() || args.names.contains(&setting.name);
         let is_changed = !args.changed || setting.source != "default";
@@ -126,6 +128,7 @@ pub(crate) async fn cluster_defaults(
             break;
         }
     }
+
     let mut settings = settings?;
     settings
         .retain(|setting| setting.change != "restart" && !setting.name.ends_with("throttled.rate"));
@@ -141,6 +144,7 @@ async fn node_settings(session: &Session, node: u64) -> Result<(String, Vec<Sett
         let settings = broker_settings(&mut kafka, broker).await?;
         return Ok((kafka.cluster_id, settings));
     }
+
     let (_, view) = crate::commands::node::view(session).await?;
     crate::commands::node::find(&view, node)?;
     let call = |client: Client| async move {
@@ -189,16 +193,19 @@ fn read(
                 .map(|config| setting(config, is_topic)),
         );
     }
+
     settings.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(settings)
 }
 
 fn setting(config: DescribeConfigsResourceResult, is_topic: bool) -> Setting {
     let value = config.value.map(|value| value.to_string());
-    let value = match config.is_sensitive {
-        true => "(secret)".to_owned(),
-        false => value.unwrap_or_default(),
+    let value = if config.is_sensitive {
+        "(secret)".to_owned()
+    } else {
+        value.unwrap_or_default()
     };
+
     // Synonyms are in the order of precedence, and the last one is the built-in default.
     let of_cluster = config
         .synonyms
@@ -212,6 +219,7 @@ fn setting(config: DescribeConfigsResourceResult, is_topic: bool) -> Setting {
         2 | 4 => "node",
         _ => "default",
     };
+
     Setting {
         name: config.name.to_string(),
         default: default.map_or_else(|| value.clone(), |default| default.to_string()),
@@ -238,6 +246,7 @@ pub(crate) fn render(cluster_id: &str, of: &Resource<'_>, settings: Vec<Setting>
         Column::text("description").wide(),
     ];
     let mut table = Table::new(&columns);
+
     for setting in &settings {
         let from = match setting.source.as_str() {
             "default" => Cell::toned(Tone::Dim, "default"),
@@ -248,6 +257,7 @@ pub(crate) fn render(cluster_id: &str, of: &Resource<'_>, settings: Vec<Setting>
             Resource::Topic(_) | Resource::Cluster => some(&readable_value(&setting.name, text)),
             Resource::Node(_) => some(text),
         };
+
         table.row(vec![
             setting.name.as_str().into(),
             value(&setting.value),
@@ -257,6 +267,7 @@ pub(crate) fn render(cluster_id: &str, of: &Resource<'_>, settings: Vec<Setting>
             some(&setting.description),
         ]);
     }
+
     let settings = Settings {
         resource: of.to_string(),
         settings,

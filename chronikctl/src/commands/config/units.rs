@@ -35,9 +35,10 @@ pub(crate) fn plain_value(name: &str, value: &str) -> Result<String, String> {
         ),
         _ => return Ok(value.to_owned()),
     };
+
     let number = match value {
         UNLIMITED => Some(unlimited_value(name)),
-        _ => (value.parse().ok()).or_else(|| i64::try_from(number?).ok()),
+        _ => value.parse().ok().or_else(|| i64::try_from(number?).ok()),
     };
     let number = number.ok_or_else(|| format!("{name}: {value:?} is not {expected}"))?;
     Ok(number.to_string())

@@ -38,6 +38,7 @@ pub(super) fn assign_ranges(
             assignment.assigned_partitions.push(range);
         }
     }
+
     assignments
 }
 

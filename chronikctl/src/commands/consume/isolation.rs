@@ -55,6 +55,7 @@ mod tests {
     fn a_producer_is_dropped_from_its_first_offset_to_its_marker() {
         const DATA: i16 = 0x10;
         const MARKER: i16 = 0x30;
+
         let aborted = |(producer, first_offset)| {
             AbortedTransaction::default()
                 .with_producer_id(ProducerId(producer))
@@ -72,6 +73,7 @@ mod tests {
             (7, MARKER),
             (7, DATA),
         ];
+
         let dropped = (0..)
             .zip(log)
             .filter(|&(offset, (producer_id, attributes))| {

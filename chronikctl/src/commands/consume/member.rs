@@ -77,10 +77,12 @@ impl<'a> Member<'a> {
         let fetch = async |kafka: &mut Kafka, node| committed(kafka, node, group).await;
         let mut offsets = self.retry_on_coordinator(kafka, fetch).await?;
         self.committed = offsets.remove(self.topic).unwrap_or_default();
+
         let list: Vec<String> = partitions.iter().map(i32::to_string).collect();
-        note(&match list.is_empty() {
-            true => format!("group {group}: other members have all partitions"),
-            false => format!("group {group}: assigned {}/{}", self.topic, list.join(",")),
+        note(&if list.is_empty() {
+            format!("group {group}: other members have all partitions")
+        } else {
+            format!("group {group}: assigned {}/{}", self.topic, list.join(","))
         });
         Ok((partitions, self.committed.clone()))
     }
@@ -99,6 +101,7 @@ impl<'a> Member<'a> {
             .with_member_id(self.id.clone())
             .with_protocol_type(text("consumer"))
             .with_protocols(vec![protocol]);
+
         let wait = REBALANCE_TIMEOUT;
         let joined = self
             .call(kafka, JOIN_GROUP, &request, wait, |it| it.error_code)
@@ -106,13 +109,16 @@ impl<'a> Member<'a> {
         if matches!(joined.error_code, 0 | MEMBER_ID_REQUIRED) {
             self.id = joined.member_id;
         }
+
         if !self.check_membership(joined.error_code)? {
             return Ok(None);
         }
+
         self.generation = joined.generation_id;
-        let assignments = match joined.leader == self.id {
-            true => assign_partitions(kafka, joined.members).await?,
-            false => Vec::new(),
+        let assignments = if joined.leader == self.id {
+            assign_partitions(kafka, joined.members).await?
+        } else {
+            Vec::new()
         };
         let request = SyncGroupRequest::default()
             .with_group_id(GroupId(text(self.group)))
@@ -125,9 +131,11 @@ impl<'a> Member<'a> {
         if !self.check_membership(synced.error_code)? {
             return Ok(None);
         }
-        let assignment = match synced.assignment.is_empty() {
-            true => ConsumerProtocolAssignment::default(),
-            false => decode_versioned(synced.assignment)?,
+
+        let assignment = if synced.assignment.is_empty() {
+            ConsumerProtocolAssignment::default()
+        } else {
+            decode_versioned(synced.assignment)?
         };
         let topics = assignment.assigned_partitions.into_iter();
         let own = topics.filter(|assigned| assigned.topic.as_str() == self.topic);
@@ -146,6 +154,7 @@ impl<'a> Member<'a> {
         if !self.commit(kafka, positions).await? {
             return Ok(false);
         }
+
         let request = HeartbeatRequest::default()
             .with_group_id(GroupId(text(self.group)))
             .with_generation_id(self.generation)
@@ -169,12 +178,14 @@ impl<'a> Member<'a> {
         if changed.is_empty() {
             return Ok(true);
         }
+
         let request = commit_request(
             self.group,
             &[(self.topic.to_owned(), changed.clone())].into(),
         )
         .with_generation_id_or_member_epoch(self.generation)
         .with_member_id(self.id.clone());
+
         let wait = kafka.timeout();
         let response = self
             .call(kafka, OFFSET_COMMIT, &request, wait, first_error)
@@ -183,6 +194,7 @@ impl<'a> Member<'a> {
         if is_committed {
             self.committed.extend(changed);
         }
+
         Ok(is_committed)
     }
 
@@ -203,6 +215,7 @@ impl<'a> Member<'a> {
                 .await?;
             self.check_membership(response.error_code)?;
         }
+
         if !is_committed? {
             let message = format!("group {} rebalanced before the last commit", self.group);
             let hint = format!("chronikctl group describe {}", self.group);
@@ -268,6 +281,7 @@ impl<'a> Member<'a> {
                 self.coordinator = Some(node);
                 request(kafka, node).await
             };
+
             let failure = match attempt.await {
                 Err(failure) if failure.error.retryable => failure,
                 outcome => return outcome,
@@ -298,6 +312,7 @@ async fn assign_partitions(
         let topics = subscription.topics.iter().map(ToString::to_string);
         subscriptions.insert(member.member_id.to_string(), topics.collect());
     }
+
     let topics: BTreeSet<String> = subscriptions.values().flatten().cloned().collect();
     let topics = Vec::from_iter(topics);
     let metadata = match kafka.metadata(Some(&topics)).await {
@@ -308,6 +323,7 @@ async fn assign_partitions(
     let known = metadata.topics.into_iter();
     let counts = known.filter_map(|topic| Some((topic.name?.to_string(), topic.partitions.len())));
     let mut assignments = Vec::new();
+
     for (member, assignment) in assign_ranges(&subscriptions, &counts.collect()) {
         assignments.push(
             SyncGroupRequestAssignment::default()
@@ -315,5 +331,6 @@ async fn assign_partitions(
                 .with_assignment(encode_versioned(&assignment)?),
         );
     }
+
     Ok(assignments)
 }

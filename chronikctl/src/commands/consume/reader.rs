@@ -47,6 +47,7 @@ pub(crate) fn fetch_request(
             .with_log_start_offset(-1)
             .with_partition_max_bytes(partition_bytes)
     });
+
     let requested = FetchTopic::default()
         .with_topic(topic_name(topic))
         .with_partitions(requested.collect());
@@ -129,6 +130,7 @@ impl<'a> Reader<'a> {
                 "warning: the leader of {topic}/{partition} is unreachable: skipping its records"
             ));
         }
+
         let reachable: Vec<i32> = start.keys().copied().collect();
         let end = require_offsets(kafka, topic, &reachable, LATEST).await?;
         let from = args.from.resolve(kafka, topic, &start, &end).await?;
@@ -149,6 +151,7 @@ impl<'a> Reader<'a> {
                 self.ends.insert(partition, stop);
             }
         }
+
         self.next = next;
         Ok(())
     }
@@ -173,6 +176,7 @@ impl<'a> Reader<'a> {
                 None => "use --last COUNT or --from end, or choose partitions with -p".to_owned(),
             }));
         }
+
         if offset < start {
             note(&format!(
                 "warning: {topic}/{partition} starts at offset {start}: the records from {offset} were deleted"
@@ -188,19 +192,23 @@ impl<'a> Reader<'a> {
         if served.is_empty() {
             sleep(POLL_INTERVAL).await;
         }
+
         self.failing
             .retain(|partition, _| !served.contains(partition));
         for partition in self.unfinished() {
             if served.contains(&partition) || self.is_satisfied() {
                 continue;
             }
+
             let failing = self.failing.entry(partition);
             let (since, is_reported) = failing.or_insert_with(|| (Instant::now(), false));
             if *is_reported || since.elapsed() < kafka.timeout() {
                 continue;
             }
+
             *is_reported = true;
-            let (topic, from) = (&self.args.topic, self.next[&partition]);
+            let topic = &self.args.topic;
+            let from = self.next[&partition];
             let action = if self.args.follow {
                 "waiting for"
             } else {
@@ -211,6 +219,7 @@ impl<'a> Reader<'a> {
             ));
             self.has_skipped |= self.ends.remove(&partition).is_some();
         }
+
         Ok(())
     }
 
@@ -227,6 +236,7 @@ impl<'a> Reader<'a> {
             let added = added.filter_map(|partition| i32::try_from(partition).ok());
             self.next.extend(added.map(|partition| (partition, 0)));
         }
+
         self.partition_count = self.partition_count.max(topic.partitions.len());
         let led = leaders(&topic);
         let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
@@ -235,6 +245,7 @@ impl<'a> Reader<'a> {
                 by_leader.entry(*leader).or_default().push(partition);
             }
         }
+
         let wait = if by_leader.len() == 1 {
             WAIT
         } else {
@@ -249,9 +260,11 @@ impl<'a> Reader<'a> {
                 response => response?,
             };
             check(response.error_code, &args.topic, None)?;
+
             let topics = response.responses.into_iter();
             for data in topics.flat_map(|topic| topic.partitions) {
-                let (partition, code) = (data.partition_index, data.error_code);
+                let partition = data.partition_index;
+                let code = data.error_code;
                 if !partitions.contains(&partition) {
                     continue;
                 }
@@ -266,6 +279,7 @@ impl<'a> Reader<'a> {
                 }
             }
         }
+
         Ok(served)
     }
 
@@ -287,10 +301,9 @@ impl<'a> Reader<'a> {
 
     /// Partitions that have something left to read.
     fn unfinished(&self) -> Vec<i32> {
-        let is_open = |(partition, next): &(&i32, &i64)| {
+        let open = self.next.iter().filter(|(partition, next)| {
             self.args.follow || self.ends.get(partition).is_some_and(|end| *next < end)
-        };
-        let open = self.next.iter().filter(is_open);
+        });
         open.map(|(partition, _)| *partition).collect()
     }
 
@@ -306,6 +319,7 @@ impl<'a> Reader<'a> {
             self.stop_at_open_transaction(partition, data.last_stable_offset);
             aborted = data.aborted_transactions.unwrap_or_default();
         }
+
         let mut aborted = AbortedBatches::new(aborted);
         let batches = data.records.unwrap_or_default();
         for batch in complete_batches(&batches) {
@@ -320,6 +334,7 @@ impl<'a> Reader<'a> {
             }
             self.print_batch(partition, &records, next);
         }
+
         Ok(())
     }
 
@@ -353,6 +368,7 @@ impl<'a> Reader<'a> {
                 output.extend(self.renderer.render(topic, partition, record));
             }
         }
+
         match print_bytes(&output) {
             Ok(()) => _ = self.next.insert(partition, next),
             Err(_) => self.is_output_closed = true,

@@ -56,6 +56,7 @@ impl Template {
                 parts.push(Part::Literal(first));
                 continue;
             }
+
             // rpk's modifiers, as in `%h{%k=%v}`, would otherwise be printed as text.
             let mut ahead = characters.clone();
             if first == '%' && ahead.next() != Some('%') && ahead.next() == Some('{') {
@@ -63,6 +64,7 @@ impl Template {
                     r"directives take no {...}; %h prints the headers as NAME=VALUE pairs, and \{ prints a brace".to_owned(),
                 );
             }
+
             parts.push(match (first, characters.next()) {
                 ('%', Some('t')) => Part::Topic,
                 ('%', Some('p')) => Part::Partition,
@@ -87,6 +89,7 @@ impl Template {
                 }
             });
         }
+
         if parts.iter().all(|part| matches!(part, Part::Literal(_))) {
             return Err(
                 r"it prints no part of a record; try '%k %v\n', or -o jsonl for JSON".to_owned(),
@@ -180,6 +183,7 @@ impl Renderer {
             ]
             .join(separator)
         };
+
         let line = match self {
             Renderer::Template {
                 template,
@@ -189,13 +193,15 @@ impl Renderer {
             }
             Renderer::Value => show(&record.value, LAYOUT),
             Renderer::Wide => {
-                let pair = |(name, value): &(String, Option<Bytes>)| {
-                    format!("{}={}", escape(name, &[]), show(value, &[]))
-                };
-                let pairs: Vec<String> = record.headers.iter().map(pair).collect();
-                let headers = match pairs.is_empty() {
-                    true => "-".to_owned(),
-                    false => pairs.join(","),
+                let pairs: Vec<String> = record
+                    .headers
+                    .iter()
+                    .map(|(name, value)| format!("{}={}", escape(name, &[]), show(value, &[])))
+                    .collect();
+                let headers = if pairs.is_empty() {
+                    "-".to_owned()
+                } else {
+                    pairs.join(",")
                 };
                 [up_to_key("  "), headers, show(&record.value, &[])].join("  ")
             }
@@ -216,6 +222,7 @@ impl Renderer {
                         .collect(),
                 };
                 let row = serde_json::to_string(&row).expect("a record serializes to JSON");
+
                 // serde_json escapes only the characters below a space.
                 escape(&row, &[])
             }
@@ -274,7 +281,8 @@ mod tests {
     #[test]
     fn wide_output_has_the_headers_and_tsv_does_not() {
         let mut fetched = record(b"x");
-        let (wide, tsv) = (Renderer::Wide, Renderer::Tsv);
+        let wide = Renderer::Wide;
+        let tsv = Renderer::Tsv;
         assert!(wide.render("a", 1, &fetched).ends_with(b"Z  x  x=x  x\n"));
         assert!(tsv.render("a", 1, &fetched).ends_with(b"Z\tx\tx\n"));
         fetched.headers.clear();

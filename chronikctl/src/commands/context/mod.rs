@@ -123,6 +123,7 @@ fn list(session: &Session) -> Result<Report, Failure> {
     if contexts.is_empty() {
         note("no contexts yet; commands use 127.0.0.1:9292");
     }
+
     let mut report = Report::of("ContextList", "", &ContextList { contexts });
     report.rows = Rows::Field("contexts");
     report.tables.push(table);
@@ -146,9 +147,11 @@ fn show(session: &Session, name: Option<&str>) -> Result<Report, Failure> {
 /// Shows the context that commands would use now, with the source of each value.
 fn show_sources(session: &Session) -> Result<Report, Failure> {
     let known = config::read_contexts(&session.settings.paths.contexts)?;
-    let (context, sources) = (&session.settings.context, &session.settings.sources);
+    let context = &session.settings.context;
+    let sources = &session.settings.sources;
     let mut report = described(context.clone(), &known);
     report.data["sources"] = serde_json::to_value(sources).expect("text serializes to JSON");
+
     let mut table = Table::new(&[
         Column::text("property"),
         Column::text("value"),
@@ -162,6 +165,7 @@ fn show_sources(session: &Session) -> Result<Report, Failure> {
     ] {
         table.row(vec![what.into(), some(&value), some(from)]);
     }
+
     for (key, value) in context.access.entries() {
         table.row(vec![
             key.into(),
@@ -169,6 +173,7 @@ fn show_sources(session: &Session) -> Result<Report, Failure> {
             Cell::maybe(sources.access.get(key)),
         ]);
     }
+
     report.tables = vec![table];
     Ok(report)
 }
@@ -204,6 +209,7 @@ fn add_context(session: &Session, add: &Add) -> Result<Report, Failure> {
         return Err(Failure::usage("a context needs addresses")
             .hint("add --admin HOST:PORT, or --kafka --server HOST:PORT"));
     }
+
     // The new context inherits no credentials from the current one.
     let access = session.settings.given_access.clone().with_absolute_paths();
     access.mechanism()?;
@@ -247,6 +253,7 @@ fn described(context: context::Context, known: &context::ContextFile) -> Report 
         context,
         sources: None,
     };
+
     let mut table = Table::new(&COLUMNS);
     table.row(row(&one));
     let mut report = Report::of("Context", "", &one);
@@ -256,14 +263,19 @@ fn described(context: context::Context, known: &context::ContextFile) -> Report 
 
 fn row(one: &NamedContext) -> Vec<Cell> {
     let context = &one.context;
-    let name = match one.current {
-        true => Cell::toned(Tone::Good, format!("{} *", one.name)),
-        false => Cell::from(&one.name),
+    let name = if one.current {
+        Cell::toned(Tone::Good, format!("{} *", one.name))
+    } else {
+        Cell::from(&one.name)
     };
-    let list = |addresses: &[String]| match addresses.is_empty() {
-        true => Cell::none(),
-        false => addresses.join(",").into(),
+    let list = |addresses: &[String]| {
+        if addresses.is_empty() {
+            Cell::none()
+        } else {
+            addresses.join(",").into()
+        }
     };
+
     let kind = match context.kind {
         Kind::Chronik => "chronik",
         Kind::Kafka => "kafka",
@@ -273,6 +285,7 @@ fn row(one: &NamedContext) -> Vec<Cell> {
         (true, false) => Cell::toned(Tone::Warn, "PROTECTED"),
         (false, false) => Cell::none(),
     };
+
     vec![
         name,
         kind.into(),

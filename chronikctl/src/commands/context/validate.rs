@@ -54,14 +54,16 @@ pub(super) async fn run(session: &Session) -> Report {
     .await;
     let mut addresses: Vec<Address> = admin.into_iter().chain(kafka).collect();
     let has_admin_tls = context.kind == Kind::Chronik && context.access.tls_files().is_some();
-    let identity = match has_admin_tls {
-        true => session.identify().await.ok(),
-        false => None,
+    let identity = if has_admin_tls {
+        session.identify().await.ok()
+    } else {
+        None
     };
     if identity.is_some() && context.bootstrap.is_empty() {
         let found = session.kafka().await.map(|kafka| kafka.cluster_id);
         addresses.push(Address::new("kafka", "(from the admin API)", found));
     }
+
     let found = addresses.iter().find_map(|one| one.cluster_id.clone());
     let cluster_id = context.cluster_id.clone().or(found);
     for one in &mut addresses {
@@ -71,6 +73,7 @@ pub(super) async fn run(session: &Session) -> Report {
             one.error = Some(format!("belongs to another cluster: {present}"));
         }
     }
+
     let checked = ContextCheck {
         context: context.name.clone(),
         cluster_id,
@@ -90,6 +93,7 @@ impl Address {
                 Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument
             ) && !error.hint.is_empty()
         };
+
         Address {
             listener,
             address: address.to_owned(),
@@ -106,26 +110,30 @@ async fn admin(session: &Session, address: &str) -> Address {
         let status = client
             .with_timeout(client.node().status(NodeStatusRequest {}))
             .await?;
-        match status.cluster_id.is_empty() {
-            true => Err(Failure::new(
+        if status.cluster_id.is_empty() {
+            Err(Failure::new(
                 Code::NotReady,
                 "the node has not joined a cluster yet",
-            )),
-            false => Ok(status.cluster_id),
+            ))
+        } else {
+            Ok(status.cluster_id)
         }
     };
+
     let login = &session.settings.login;
-    let found = probe
-        .await
-        .map_err(|failure| match names_refusal(&failure.error.message) {
-            true => login.tls_failure(&failure.error.message),
-            false => login.record_refusal(Port::Admin, failure),
-        });
+    let found = probe.await.map_err(|failure| {
+        if names_refusal(&failure.error.message) {
+            login.tls_failure(&failure.error.message)
+        } else {
+            login.record_refusal(Port::Admin, failure)
+        }
+    });
     Address::new("admin", address, found)
 }
 
 async fn kafka(session: &Session, address: &str) -> Address {
-    let (addresses, settings) = ([address.to_owned()], &session.settings);
+    let addresses = [address.to_owned()];
+    let settings = &session.settings;
     let connected = Kafka::connect(&addresses, settings.timeouts, &settings.login).await;
     Address::new("kafka", address, connected.map(|kafka| kafka.cluster_id))
 }
@@ -150,6 +158,7 @@ fn render(checked: &ContextCheck, kind: Kind) -> Report {
             Cell::maybe(one.cluster_id.as_ref()),
         ]);
     }
+
     let name = &checked.context;
     let failed = checked.addresses.iter().filter(|one| one.error.is_some());
     let (tone, line) = match (failed.count(), checked.addresses.len()) {
@@ -166,12 +175,14 @@ fn render(checked: &ContextCheck, kind: Kind) -> Report {
             format!("context {name}: {failed} of {count} addresses FAILED"),
         ),
     };
+
     let cluster_id = checked.cluster_id.as_deref().unwrap_or_default();
     let mut report = Report::of("ContextCheck", cluster_id, checked);
     report.rows = Rows::Field("addresses");
     if tone == Tone::Bad {
         report.verdict = Verdict::No;
     }
+
     report.headlines.push((tone, line));
     report
         .footers
@@ -185,6 +196,7 @@ fn render(checked: &ContextCheck, kind: Kind) -> Report {
                 ),
             )
         }));
+
     let hints: BTreeSet<&String> = checked.addresses.iter().flat_map(|one| &one.hint).collect();
     report.footers.extend(
         hints
@@ -196,6 +208,7 @@ fn render(checked: &ContextCheck, kind: Kind) -> Report {
             "this context has no admin API: only topic, group, produce and consume work".to_owned();
         report.footers.push((Tone::Dim, line));
     }
+
     report.tables.push(table);
     report
 }

@@ -56,6 +56,7 @@ impl Evidence {
         reader.json("operations.json", &mut evidence.operations);
         reader.json("groups-lag.json", &mut evidence.lags);
         reader.json("security-status.json", &mut evidence.security);
+
         for row in &evidence.view.nodes {
             let mut node = NodeEvidence::default();
             let name = |file: &str| format!("node-{}/{file}", row.node_id);
@@ -65,6 +66,7 @@ impl Evidence {
             node.metrics = String::from_utf8_lossy(metrics.unwrap_or_default()).into_owned();
             evidence.nodes.insert(row.node_id, node);
         }
+
         evidence.gaps = gaps;
         evidence
     }

@@ -63,6 +63,7 @@ pub(super) fn examine(evidence: &Evidence) -> Vec<Problem> {
     let mut causes = check_raft_groups(evidence, &mut outage);
     causes.extend(check_nodes(evidence, &mut outage));
     causes.extend(check_reassignments(evidence, &mut outage));
+
     let checks: [fn(&Evidence) -> Vec<Cause>; _] = [
         find_two_replica_partitions,
         check_invariants,
@@ -79,6 +80,7 @@ pub(super) fn examine(evidence: &Evidence) -> Vec<Problem> {
     if !outage.is_ongoing() {
         causes.extend(summarize_past_events(evidence));
     }
+
     let mut problems = outage.into_problems();
     problems.extend(causes.into_iter().map(Problem::from));
     problems
@@ -107,6 +109,7 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         "OBSERVERS_MISSING",
         "OBSERVERS_LAGGING",
     ];
+
     for reason in all.filter(|reason| from_health.contains(&&*reason.code)) {
         causes.push(Cause::from(reason).with(reason.items.clone()));
     }
@@ -118,6 +121,7 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
                 .next("chronikctl status"),
         );
     }
+
     for row in &view.nodes {
         let name = format!("node {}", row.node_id);
         let own = explain::node_causes(row, view);
@@ -129,12 +133,14 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
             },
             ..cause
         });
+
         let reported = ["LEADERLESS", "NODE_UNREACHABLE", "OTHER_CLUSTER"];
         let mut named: Vec<Cause> = named
             .filter(|cause| !reported.contains(&&*cause.code))
             .collect();
         add_full_wal(evidence, row.node_id, &mut named);
         causes.append(&mut named);
+
         let disk = row.status.as_ref().and_then(|status| status.disk.as_ref());
         let fills = disk.filter(|disk| {
             (DISK_WARNING_PERCENT + 1..=explain::DISK_FULL_PERCENT).contains(&disk.used_percent)
@@ -147,6 +153,7 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
                 .advise("reduce the retention of large topics, or add disk space")
         }));
     }
+
     if outage.stops_the_cluster() {
         let is_symptom =
             |cause: &mut Cause| ["NODE_NOT_READY", "NO_CLUSTER"].contains(&&*cause.code);
@@ -154,6 +161,7 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
             .extract_if(.., is_symptom)
             .for_each(|symptom| outage.attribute(symptom));
     }
+
     causes
 }
 
@@ -163,6 +171,7 @@ fn add_full_wal(of: &Evidence, node: u64, causes: &mut Vec<Cause>) {
     if own.is_none_or(|own| own.metric("chronik_wal_disk_full") <= 0.0) {
         return;
     }
+
     let message = format!("node {node} cannot allocate a WAL segment: its disk is full");
     match causes.iter_mut().find(|cause| cause.code == "DISK_FULL") {
         Some(full) => full.evidence.push(message),
@@ -195,6 +204,7 @@ fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
             }
         }
     }
+
     let cause = |(problem, groups): (&str, Vec<&RaftGroup>)| {
         let what = match problem {
             "LEADERLESS" => "without a leader",
@@ -206,6 +216,7 @@ fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
             "TWO_LEADERS" => "with two leaders in one term, which is a bug in Chronik",
             _ => "with a problem",
         };
+
         let count = count_raft_groups(groups.iter().map(|group| group.name.as_str()));
         let shown = groups.iter().take(MAX_EXAMPLES).flat_map(|group| {
             let lines = evidence(problem, group).into_iter();
@@ -221,6 +232,7 @@ fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
             _ => cause.next(next),
         }
     };
+
     for symptom in explained.into_iter().map(cause) {
         outage.attribute(symptom);
     }
@@ -230,16 +242,23 @@ fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
 /// Partitions that stop when either of their two nodes does, although the cluster has a node for a third replica.
 fn find_two_replica_partitions(of: &Evidence) -> Vec<Cause> {
     // A group has one view for each of its replicas; only the names of partitions contain a slash.
-    let has_two = |group: &&RaftGroup| group.views.len() == 2 && group.name.contains('/');
-    let found: Vec<&RaftGroup> = of.raft.groups.iter().filter(has_two).collect();
+    let found: Vec<&RaftGroup> = of
+        .raft
+        .groups
+        .iter()
+        .filter(|group| group.views.len() == 2 && group.name.contains('/'))
+        .collect();
+
     let Some(first) = found.first().filter(|_| of.view.nodes.len() > 2) else {
         return Vec::new();
     };
+
     let count = plural(found.len() as u64, "partition");
     let message =
         format!("{count} with 2 replicas: under Raft, 2 replicas tolerate no node failure");
     let examples = found.iter().take(MAX_EXAMPLES).map(|group| {
-        let (one, other) = (group.views[0].node_id, group.views[1].node_id);
+        let one = group.views[0].node_id;
+        let other = group.views[1].node_id;
         format!("{}: on nodes {one} and {other}", group.name)
     });
     let is_replica = |node: u64| first.views.iter().any(|view| view.node_id == node);
@@ -251,6 +270,7 @@ fn find_two_replica_partitions(of: &Evidence) -> Vec<Cause> {
             row.node_id, first.name
         )
     });
+
     vec![
         Cause::new("TWO_REPLICAS", message)
             .with(examples)
@@ -267,6 +287,7 @@ fn check_invariants(of: &Evidence) -> Vec<Cause> {
         .iter()
         .map(|group| (group.group_id, group))
         .collect();
+
     let mut causes = Vec::new();
     for group in &of.raft.groups {
         let Some(view) = leader(group) else {
@@ -280,6 +301,7 @@ fn check_invariants(of: &Evidence) -> Vec<Cause> {
         );
         causes.extend(find_stale_incarnation(of, group, view));
     }
+
     causes.truncate(MAX_EXAMPLES);
     causes
 }
@@ -290,13 +312,15 @@ fn find_stale_term(group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
     if since_ms < TERM_PROPAGATION_MS {
         return None;
     }
+
     let is_behind = |view: &&RaftView| {
         let takes_part = view.reachable && view.role != "absent";
         takes_part && view.term < leader.term && leader.voters.contains(&view.node_id)
     };
     let behind = group.views.iter().find(is_behind)?;
     let term = behind.term?;
-    let (name, node) = (&group.name, behind.node_id);
+    let name = &group.name;
+    let node = behind.node_id;
     let message = format!("{name}: node {node} is in a stale term");
     let known = format!("node {node} is in term {term}");
     let newest = format!(
@@ -310,10 +334,12 @@ fn find_stale_term(group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
 
 /// Checks that entries committed in the first sample are in the leader's log in the second, if the leader is unchanged.
 fn find_commit_beyond_leader(before: &RaftGroup, now: &RaftGroup) -> Option<Cause> {
-    let (old, new) = (leader(before)?, leader(now)?);
+    let old = leader(before)?;
+    let new = leader(now)?;
     if (old.node_id, old.term) != (new.node_id, new.term) {
         return None;
     }
+
     let (term, last) = new.term.zip(new.last)?;
     let views = before.views.iter();
     let committed = views.filter_map(|view| Some((view.commit?, view.node_id)));
@@ -327,6 +353,7 @@ fn find_commit_beyond_leader(before: &RaftGroup, now: &RaftGroup) -> Option<Caus
         new.node_id
     );
     let cause = Cause::new("COMMIT_BEYOND_LEADER", message).with([detail, has]);
+
     Some(
         cause
             .advise("attach a support bundle to a bug report")
@@ -347,7 +374,8 @@ fn find_stale_incarnation(of: &Evidence, group: &RaftGroup, leader: &RaftView) -
     };
     let mut peers = leader.progress.iter();
     let stale = peers.find(|peer| is_stale(peer.node_id, peer.incarnation))?;
-    let (name, node) = (&group.name, stale.node_id);
+    let name = &group.name;
+    let node = stale.node_id;
     let message = format!("{name} still has a replica from a previous incarnation of node {node}");
     let detail = format!(
         "the replica belongs to incarnation {} of node {node}, which is now at incarnation {}",
@@ -365,6 +393,7 @@ fn check_elections(of: &Evidence) -> Vec<Cause> {
     let since = now.unwrap_or(0).saturating_sub(ELECTIONS_WITHIN_MS);
     let starts = statuses().map(|status| status.now_ms.saturating_sub(status.uptime_ms));
     let last_start = starts.max().unwrap_or(0);
+
     // A restart explains the elections before it, but repeated failures count: a node may be in a crash loop.
     let is_unexplained = |change: &&LeaderChanged| match change.cause.as_str() {
         "operator" | "stopping" | "reassigned" => false,
@@ -375,16 +404,19 @@ fn check_elections(of: &Evidence) -> Vec<Cause> {
     let recent = changes
         .iter()
         .filter(|change| change.at_ms >= since && change.leader.is_some());
+
     for change in recent.filter(is_unexplained) {
         by_group
             .entry(&change.group)
             .or_default()
             .push(change.at_ms);
     }
+
     by_group.retain(|_, times| times.len() >= MANY_ELECTIONS);
     let Some((first, times)) = by_group.iter().max_by_key(|(_, times)| times.len()) else {
         return Vec::new();
     };
+
     let count = count_raft_groups(by_group.keys().copied());
     let message = format!("{count} changed leader repeatedly within ten minutes");
     let shown = by_group.iter().take(MAX_EXAMPLES).map(|(group, times)| {
@@ -419,6 +451,7 @@ fn check_configs(of: &Evidence) -> Vec<Cause> {
     if differs.is_empty() {
         return Vec::new();
     }
+
     let count = plural(differs.len() as u64, "setting");
     let shown = differs.iter().take(MAX_EXAMPLES).map(|setting| {
         let values = setting.values.iter();
@@ -427,6 +460,7 @@ fn check_configs(of: &Evidence) -> Vec<Cause> {
             .collect();
         format!("{}: {}", setting.name, values.join(", "))
     });
+
     let cause = Cause::new(
         "CONFIGS_DIFFER",
         format!("{count} should be the same on all nodes"),
@@ -468,6 +502,7 @@ fn check_versions(of: &Evidence) -> Vec<Cause> {
     if distinct.len() < 2 {
         return Vec::new();
     }
+
     let shown = versions.iter();
     let shown = shown.map(|(node, version)| format!("node {node} runs {version}"));
     let cause = Cause::new("VERSIONS_DIFFER", "the nodes run different versions");
@@ -488,13 +523,15 @@ fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
             .iter()
             .filter(|one| !one.waiting_for.is_empty());
         let stuck: Vec<_> = stuck.collect();
-        let (done, all) = (operation.done, operation.partitions);
+        let done = operation.done;
+        let all = operation.partitions;
         if stuck.is_empty() {
             let message = format!("operation {id} is in progress: {done}/{all} partitions");
             let cause = Cause::new("REASSIGNING", message);
             causes.push(cause.next(format!("chronikctl rebalance wait {id}")));
             continue;
         }
+
         let shown = stuck.iter().take(MAX_EXAMPLES);
         let shown = shown.map(|one| format!("{}: {}", one.group, one.waiting_for));
         let message = format!(
@@ -502,14 +539,16 @@ fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
             plural(stuck.len() as u64, "reassignment")
         );
         let cause = Cause::new("REASSIGNMENT_STALLED", message).with(shown);
-        match stuck
+        if stuck
             .iter()
             .all(|one| outage.explains_wait(&one.waiting_for))
         {
-            true => outage.attribute(cause),
-            false => causes.push(cause.next(format!("chronikctl explain operation {id}"))),
+            outage.attribute(cause)
+        } else {
+            causes.push(cause.next(format!("chronikctl explain operation {id}")))
         }
     }
+
     causes
 }
 
@@ -525,6 +564,7 @@ fn check_consumer_groups(of: &Evidence) -> Vec<Cause> {
             );
             causes.push(Cause::new("OFFSET_OUT_OF_RANGE", message).next(next.clone()));
         }
+
         if group.beyond_end > 0 {
             let partitions = plural(group.beyond_end, "partition");
             let message = format!(
@@ -532,6 +572,7 @@ fn check_consumer_groups(of: &Evidence) -> Vec<Cause> {
             );
             causes.push(Cause::new("OFFSET_OUT_OF_RANGE", message).next(next.clone()));
         }
+
         if group.members == 0 && group.lag > 0 {
             let message = format!(
                 "consumer group {name} has no active members and lags by {} records",
@@ -540,6 +581,7 @@ fn check_consumer_groups(of: &Evidence) -> Vec<Cause> {
             causes.push(Cause::new("NO_ACTIVE_MEMBERS", message).next(next));
         }
     }
+
     causes
 }
 
@@ -562,6 +604,7 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
         let cause = Cause::new("FILES_NEAR_LIMIT", message);
         causes.push(cause.advise("raise the limit (LimitNOFILE=), and restart the node"));
     }
+
     let free = percent(system.memory_available_bytes, system.memory_total_bytes);
     if system.memory_total_bytes > 0 && free < MEMORY_LOW_PERCENT {
         let left = bytes(system.memory_available_bytes);
@@ -570,6 +613,7 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
             Cause::new("MEMORY_LOW", message).next(format!("chronikctl node describe {node}")),
         );
     }
+
     let slow_s = own.metric("chronik_wal_sync_latency_seconds{quantile=\"0.99\"}");
     let writes = own.metric("chronik_wal_sync_latency_seconds_count");
     let total_s = own.metric("chronik_wal_sync_latency_seconds_sum");
@@ -583,12 +627,14 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
                 .next("chronikctl status"),
         );
     }
+
     let timeouts = count_disk_timeouts(own);
     if timeouts > 0.0 {
         let message = format!("node {node} had {timeouts} disk timeouts since it started");
         let cause = Cause::new("IO_TIMEOUTS", message);
         causes.push(cause.advise("check its disk; see docs/runbooks/high-latency.md"));
     }
+
     for (level, code) in [("ERROR", "LOG_ERRORS"), ("WARN", "LOG_WARNINGS")] {
         let summaries = own.digest.summaries.iter();
         let summaries: Vec<_> = summaries
@@ -605,6 +651,7 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
         let cause = cause.advise(format!("check the log of node {node}"));
         causes.push(cause.next(format!("chronikctl api get node/log-digest node_id={node}")));
     }
+
     causes
 }
 
@@ -622,6 +669,7 @@ fn summarize_past_events(of: &Evidence) -> Option<Cause> {
             ));
         }
     }
+
     let cause = Cause::new(
         "PAST_EVENTS",
         "the nodes recorded earlier failovers, warnings or timeouts",
@@ -650,7 +698,9 @@ fn is_transient(summary: &LogSummary) -> bool {
 
 fn describe_log(summary: &LogSummary) -> String {
     let last = clock::rfc3339(summary.last_at_ms);
-    let (count, message, fields) = (summary.count, &summary.message, &summary.last_fields);
+    let count = summary.count;
+    let message = &summary.message;
+    let fields = &summary.last_fields;
     let line = format!("{count}x, last {last}: {message} {fields}");
     line.trim_end().to_owned()
 }

@@ -102,11 +102,13 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             Err(reason) => gaps.push(Gap { file: name, reason }),
         }
     }
+
     let mut evidence = Evidence::read(&files);
     evidence.taken_at = collected.taken_at;
     evidence.gaps.extend(gaps);
     let mut report = render(&session.settings, "live", &evidence);
     report.warnings = collected.warnings;
+
     // The findings include the unreachable nodes.
     report
         .warnings
@@ -127,6 +129,7 @@ pub(crate) fn render(settings: &Settings, source: &str, evidence: &Evidence) -> 
             problem,
         }
     });
+
     let diagnosis = Diagnosis {
         source: source.to_owned(),
         taken_at: evidence.taken_at.clone(),
@@ -135,6 +138,7 @@ pub(crate) fn render(settings: &Settings, source: &str, evidence: &Evidence) -> 
     };
     let mut report = Report::of("Diagnosis", &evidence.cluster_id(), &diagnosis);
     report.rows = Rows::Field("findings");
+
     let counts = diagnosis.findings.iter();
     let serious = counts.filter(|finding| finding.severity < Severity::Note);
     let (tone, verdict) = match serious.count() {
@@ -150,6 +154,7 @@ pub(crate) fn render(settings: &Settings, source: &str, evidence: &Evidence) -> 
     for finding in &diagnosis.findings {
         report.footers.extend(lines(finding));
     }
+
     // The finding about an unreachable node implies that its files are missing.
     let unreachable = evidence
         .view
@@ -164,6 +169,7 @@ pub(crate) fn render(settings: &Settings, source: &str, evidence: &Evidence) -> 
         let line = format!("not checked: {} ({})", gap.file, gap.reason);
         report.footers.push((Tone::Dim, line));
     }
+
     report.verdict = verdict;
     report
 }
@@ -177,6 +183,7 @@ fn lines(finding: &Finding) -> Vec<(Tone, String)> {
             consequences,
         },
     } = finding;
+
     let (tone, word) = match severity {
         Severity::Critical => (Tone::Bad, "CRITICAL"),
         Severity::Warning => (Tone::Warn, "WARNING"),

@@ -31,10 +31,12 @@ impl Outage {
         let has_only_copy = only_copy.is_some();
         let foreign = only_copy.or_else(|| reported("OTHER_CLUSTER"));
         let down = describe_down_nodes(view, has_lost_quorum && foreign.is_none());
-        let (causes, symptoms) = match has_only_copy {
-            true => (Vec::from_iter(foreign), Vec::from_iter(down)),
-            false => (foreign.into_iter().chain(down).collect(), Vec::new()),
+        let (causes, symptoms) = if has_only_copy {
+            (Vec::from_iter(foreign), Vec::from_iter(down))
+        } else {
+            (foreign.into_iter().chain(down).collect(), Vec::new())
         };
+
         Outage {
             unreachable,
             has_lost_quorum,
@@ -70,8 +72,11 @@ impl Outage {
 
     /// Whether a reassignment waits for a missing node, or for the quorum.
     pub(super) fn explains_wait(&self, waiting_for: &str) -> bool {
-        let is_named = |node: &u64| waiting_for.contains(&format!("node {node} is unreachable"));
-        self.stops_the_cluster() || self.unreachable.iter().any(is_named)
+        self.stops_the_cluster()
+            || self
+                .unreachable
+                .iter()
+                .any(|node| waiting_for.contains(&format!("node {node} is unreachable")))
     }
 
     /// Records a symptom that this outage explains.
@@ -88,6 +93,7 @@ impl Outage {
         else {
             return problems;
         };
+
         for symptom in self.symptoms {
             // Starting the nodes may not be enough, so the remedy includes the recovery.
             if symptom.code == "MAJORITY_LOST" && cause.code == "NODE_UNREACHABLE" {
@@ -101,6 +107,7 @@ impl Outage {
                 message: symptom.message,
             });
         }
+
         problems
     }
 }

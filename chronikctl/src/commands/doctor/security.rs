@@ -22,6 +22,7 @@ pub(super) fn check_security(of: &Evidence) -> Vec<Cause> {
             .filter(|at_ms| (from_ms..until_ms).contains(at_ms))?;
         Some(format!("valid until {}", clock::rfc3339(at_ms)))
     };
+
     let exposed = report_ports(
         of,
         "INSECURE_PORT",
@@ -30,24 +31,28 @@ pub(super) fn check_security(of: &Evidence) -> Vec<Cause> {
             (!port.secured && !port.loopback).then(|| format!("{} is {}", port.address, port.mode))
         },
     );
+
     let expired = report_ports(
         of,
         "CERTIFICATE_EXPIRED",
         "with an expired certificate",
         |port| expiry_within(port, 0, now_ms),
     );
+
     let expiring = report_ports(
         of,
         "CERTIFICATE_EXPIRING",
         "with a certificate that expires within 30 days",
         |port| expiry_within(port, now_ms, now_ms + EXPIRY_WARNING_MS),
     );
+
     let refused = report_ports(
         of,
         "RELOAD_FAILED",
         "with refused TLS files, on which a restart would fail",
         |port| port.reload_error.clone(),
     );
+
     let causes = [
         exposed.map(|cause| {
             cause
@@ -83,6 +88,7 @@ fn report_ports(
             );
         }
     }
+
     let message = format!("{} {problem}", plural(lines.len() as u64, "port"));
     (!lines.is_empty())
         .then(|| Cause::new(code, message).with(lines.into_iter().take(MAX_EXAMPLES)))
@@ -94,6 +100,7 @@ fn check_authorization_mode(of: &Evidence) -> Option<Cause> {
     if of.view.cluster_id.is_empty() {
         return None;
     }
+
     let mode = &of.security.authorization_mode;
     let mut ports = of.security.nodes.iter().flat_map(|node| &node.ports);
     (mode != "enforce" && ports.any(|port| port.kind == "kafka" && port.secured)).then(|| {
@@ -120,6 +127,7 @@ mod tests {
             ..PortSecurity::default()
         };
         change(&mut port);
+
         let mut evidence = Evidence {
             taken_at: "2026-01-01T00:00:00Z".to_owned(),
             ..Evidence::default()

@@ -46,6 +46,7 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
     let lagging = |position: &&PartitionOffset| position.lag.is_some_and(|lag| lag > 0);
     let lagging: Vec<&PartitionOffset> = after.partitions.iter().filter(lagging).collect();
     let name = |position: &PartitionOffset| format!("{}/{}", position.topic, position.partition);
+
     if after.members.is_empty() && !lagging.is_empty() {
         let records = plural(after.total_lag.unsigned_abs(), "record");
         causes.push(
@@ -56,12 +57,14 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
             .advise("start its consumers"),
         );
     }
+
     let leaderless = after.partitions.iter().filter(|item| item.end.is_none());
     causes.extend(leaderless.map(|position| {
         let name = name(position);
         Cause::new("LEADERLESS", format!("{name} has no leader to read from"))
             .next(format!("chronikctl explain partition {name}"))
     }));
+
     let removed = after.partitions.iter().filter(|item| item.below_start);
     causes.extend(removed.map(|position| {
         let message = format!(
@@ -75,6 +78,7 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
             )])
             .next(format!("chronikctl topic describe {}", position.topic))
     }));
+
     for position in &after.partitions {
         let Some(end) = position.end.filter(|end| position.committed > *end) else {
             continue;
@@ -89,9 +93,11 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
             after.group, position.topic, position.partition
         )));
     }
+
     if after.members.is_empty() {
         return causes;
     }
+
     let known: BTreeMap<String, i64> = before
         .partitions
         .iter()
@@ -102,9 +108,11 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
         was.is_some_and(|was| *was == position.committed)
     });
     let stalled: Vec<_> = stalled.collect();
+
     if !stalled.is_empty() {
         let evidence = stalled.iter().take(MAX_EXAMPLES).map(|position| {
-            let (at, lag) = (position.committed, position.lag.unwrap_or_default());
+            let at = position.committed;
+            let lag = position.lag.unwrap_or_default();
             format!("{}: committed offset {at}, lag {lag}", name(position))
         });
         let partitions = plural(stalled.len() as u64, "partition");
@@ -113,5 +121,6 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
         let cause = Cause::new("CONSUMER_STALLED", message).with(evidence);
         causes.push(cause.next(format!("chronikctl group describe {}", after.group)));
     }
+
     causes
 }

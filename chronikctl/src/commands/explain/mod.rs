@@ -106,9 +106,10 @@ impl From<&Reason> for Cause {
     /// A node's hint is either a command or advice.
     fn from(reason: &Reason) -> Cause {
         let cause = Cause::new(&reason.code, &reason.message);
-        match reason.hint.starts_with("chronikctl ") {
-            true => cause.next(&reason.hint),
-            false => cause.advise(&reason.hint),
+        if reason.hint.starts_with("chronikctl ") {
+            cause.next(&reason.hint)
+        } else {
+            cause.advise(&reason.hint)
         }
     }
 }
@@ -135,6 +136,7 @@ fn render(settings: &Settings, cluster_id: &str, mut explanation: Explanation) -
     };
     let headline = format!("{subject}: {state}: {verdict}");
     report.headlines.push((tone, headline));
+
     for cause in causes {
         let first = format!("! {}  {}", cause.code, cause.message);
         report.footers.push((Tone::Bad, first));
@@ -143,5 +145,6 @@ fn render(settings: &Settings, cluster_id: &str, mut explanation: Explanation) -
         report.footers.extend(lines);
         report.footers.extend(cause.remedy_lines("    "));
     }
+
     report
 }

@@ -33,6 +33,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         ),
         None => "unreachable".to_owned(),
     };
+
     let explanation = Explanation {
         subject: format!("node {}", args.node),
         state,
@@ -68,6 +69,7 @@ pub(crate) fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Cause {
     if let Some(reason) = foreign.filter(|reason| reason.items.contains(&node.to_string())) {
         return reason.into();
     }
+
     let why = row.error.clone().into_iter();
     let since = row.unreachable_ms.map(duration_ms);
     let since = since.map(|since| {
@@ -76,15 +78,19 @@ pub(crate) fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Cause {
             view.queried_node
         )
     });
+
     let statuses = view.nodes.iter().filter_map(|row| row.status.as_ref());
     let others = statuses.flat_map(|status| {
         let peers = status.peers.iter().filter(|peer| peer.node_id == node);
-        peers.map(|peer| match peer.alive {
-            true => format!(
-                "node {} can reach it, which suggests a network partition",
-                status.node_id
-            ),
-            false => format!("node {} cannot reach it either", status.node_id),
+        peers.map(|peer| {
+            if peer.alive {
+                format!(
+                    "node {} can reach it, which suggests a network partition",
+                    status.node_id
+                )
+            } else {
+                format!("node {} cannot reach it either", status.node_id)
+            }
         })
     });
     let others =
@@ -106,6 +112,7 @@ fn self_reported_causes(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
                 .next("chronikctl wait healthy"),
         );
     }
+
     if status.leaderless > 0 {
         let groups = plural(status.leaderless, "Raft group");
         let cause = Cause::new(
@@ -114,16 +121,19 @@ fn self_reported_causes(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
         );
         causes.push(cause.next("chronikctl raft status"));
     }
+
     let full = status.disk.iter();
     let full = full.filter(|disk| disk.used_percent > DISK_FULL_PERCENT);
     causes.extend(full.map(|disk| {
-        let (free, total) = (bytes(disk.available_bytes), bytes(disk.total_bytes));
+        let free = bytes(disk.available_bytes);
+        let total = bytes(disk.total_bytes);
         let message = format!("disk is {} % full", disk.used_percent);
         Cause::new("DISK_FULL", message)
             .with([format!("{free} of {total} free in {}", disk.path)])
             .advise("free space or grow the disk; see docs/runbooks/disk-full.md")
             .next(format!("chronikctl node describe {node}"))
     }));
+
     // For a node that is unreachable anyway, it adds nothing that this node cannot reach it.
     let is_unreachable = |node: u64| {
         let mut unreachable = view.nodes.iter().filter(|row| !row.reachable);
@@ -200,6 +210,7 @@ mod tests {
             }),
             ..NodeRow::default()
         };
+
         let removed = NodeRow {
             node_id: 3,
             error: Some("not connected".to_owned()),
@@ -207,6 +218,7 @@ mod tests {
             drained: true,
             ..NodeRow::default()
         };
+
         let view = ClusterView {
             queried_node: 1,
             nodes: vec![peers(1, false), peers(2, true), removed.clone()],
@@ -232,17 +244,20 @@ mod tests {
         let found = causes(&removed, &view, &groups);
         let codes: Vec<&str> = found.iter().map(|cause| cause.code.as_str()).collect();
         assert_eq!(codes, ["NODE_UNREACHABLE", "DRAINED", "OUT_OF_SYNC"]);
+
         let render = [
             "not connected",
             "node 1 has received no heartbeat for 900ms",
             "node 2 can reach it, which suggests a network partition",
         ];
         assert_eq!(found[0].evidence, render);
+
         let cut_off = |view: &ClusterView| causes(&view.nodes[0], view, &RaftStatus::default());
         assert!(
             cut_off(&view).is_empty(),
             "the outage is reported for node 3 only"
         );
+
         let mut reachable_for_others = view;
         reachable_for_others.nodes[2].reachable = true;
         assert_eq!(cut_off(&reachable_for_others)[0].code, "PEER_UNREACHABLE");
@@ -262,6 +277,7 @@ mod tests {
                 lag_ms,
                 ..Progress::default()
             };
+
             let view = RaftView {
                 role: "leader".to_owned(),
                 progress: vec![own],

@@ -36,13 +36,15 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
 /// Explains why a partition's reassignment is still in progress.
 pub(super) fn reassignment_cause(operation: u64, one: &ReassignmentProgress) -> Cause {
-    let (from, to) = (listed(&one.from), listed(&one.to));
+    let from = listed(&one.from);
+    let to = listed(&one.to);
     let mut evidence = Vec::new();
     let copied = one.entries_done.zip(one.entries_total);
     if let Some((done, total)) = copied.filter(|_| !one.adding.is_empty()) {
         let nodes = listed(&one.adding);
         evidence.push(format!("node {nodes} has copied {done} of {total} entries"));
     }
+
     if !one.waiting_for.is_empty() {
         evidence.push(format!("waiting for: {}", one.waiting_for));
     }

@@ -60,11 +60,13 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
             _ => cause.next(format!("{} {}", next(problem), group.name)),
         }
     });
+
     let unreachable = group.views.iter().filter(|view| !view.reachable);
     let unreachable = unreachable.filter_map(|unreachable| {
         let mut rows = view.nodes.iter();
         let row = rows.find(|row| row.node_id == unreachable.node_id)?;
-        let (node, why) = (row.node_id, row.error.as_deref().unwrap_or("no response"));
+        let node = row.node_id;
+        let why = row.error.as_deref().unwrap_or("no response");
         let since = row.unreachable_ms.map(duration_ms);
         let since = since.map(|since| {
             format!(
@@ -76,6 +78,7 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
         let cause = cause.with([why.to_owned()].into_iter().chain(since));
         Some(cause.next(format!("chronikctl explain node {node}")))
     });
+
     let reassignments = operations.iter().flat_map(|operation| {
         let own = operation
             .reassignments
@@ -83,6 +86,7 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
             .filter(|one| one.group == group.name);
         own.map(|one| operation::reassignment_cause(operation.operation_id, one))
     });
+
     let metadata =
         lost_metadata_majority(view).filter(|_| group.leader.is_none() && group.name != META);
     problems
@@ -136,8 +140,10 @@ fn describe_problem(problem: &str, group: &RaftGroup) -> String {
         .views
         .iter()
         .filter(|view| view.reachable && voters.contains(&view.node_id));
-    let (reachable_count, all) = (responses.count(), voters.len());
+    let reachable_count = responses.count();
+    let all = voters.len();
     let is_majority_lost = group.problems.iter().any(|it| it == "MAJORITY_LOST");
+
     match problem {
         "MAJORITY_LOST" => {
             "too few replicas are left to elect a leader; a wiped node has no vote".to_owned()
@@ -179,12 +185,14 @@ mod tests {
             voters: if reachable { vec![1, 2, 3] } else { Vec::new() },
             ..RaftView::default()
         };
+
         let group = RaftGroup {
             name: "orders/0".to_owned(),
             problems: vec!["LEADERLESS".to_owned()],
             views: vec![view(1, true), view(2, false), view(3, false)],
             ..RaftGroup::default()
         };
+
         let cluster = ClusterView {
             queried_node: 1,
             nodes: vec![NodeRow {
@@ -195,6 +203,7 @@ mod tests {
             }],
             ..ClusterView::default()
         };
+
         let operation = Operation {
             operation_id: 9,
             reassignments: vec![ReassignmentProgress {
@@ -209,6 +218,7 @@ mod tests {
         let found = causes(&group, &cluster, &[operation]);
         let codes: Vec<&str> = found.iter().map(|cause| cause.code.as_str()).collect();
         assert_eq!(codes, ["LEADERLESS", "NODE_UNREACHABLE", "REASSIGNING"]);
+
         let message = "no quorum: 2 of 3 voters are needed, 1 reachable";
         assert_eq!(found[0].message, message);
         assert_eq!(found[0].evidence.len(), 3);

@@ -33,6 +33,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if described.group_state.as_str() == "Dead" && positions.is_empty() {
         return Err(rejection(69, &format!("group {group}"), None));
     }
+
     let count: usize = positions.values().map(|offsets| offsets.len()).sum();
     let mut plan = Plan::new(session, &cluster_id, format!("delete group {group}"));
     let members = described.members.len();
@@ -45,12 +46,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         "delete group {group} and its {}",
         plural(count as u64, "committed offset")
     ));
+
     let act = async {
         let request = DeleteGroupsRequest::default().with_groups_names(vec![GroupId(text(group))]);
         let response = kafka.call(coordinator, DELETE_GROUPS, &request).await?;
         for result in response.results {
             check(result.error_code, &format!("group {group}"), None)?;
         }
+
         let late = verify::poll_brokers(
             &mut kafka,
             VERIFY_TIMEOUT,

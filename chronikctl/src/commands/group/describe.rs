@@ -108,6 +108,7 @@ async fn add_lag_times(session: &Session, group: &mut GroupDescription) -> Resul
     if group.partitions.is_empty() || !session.settings.printer.shows(LAG_TIME) {
         return Ok(());
     }
+
     let describe = |client: Client| {
         let group = group.group.clone();
         async move {
@@ -119,13 +120,16 @@ async fn add_lag_times(session: &Session, group: &mut GroupDescription) -> Resul
     let response = session.query(describe).await;
     let (_, described) =
         response.map_err(|failure| Warning::columns_empty(&[LAG_TIME], &failure))?;
-    let times: BTreeMap<(String, i32), u64> = (described.offsets.into_iter())
+    let times: BTreeMap<(String, i32), u64> = described
+        .offsets
+        .into_iter()
         .filter_map(|it| Some(((it.topic, it.partition.cast_signed()), it.lag_ms?)))
         .collect();
     for position in &mut group.partitions {
         let key = (position.topic.clone(), position.partition);
         position.lag_ms = times.get(&key).copied();
     }
+
     Ok(())
 }
 
@@ -138,6 +142,7 @@ pub(crate) async fn read(kafka: &mut Kafka, name: &str) -> Result<GroupDescripti
     if described.group_state.as_str() == "Dead" && committed.is_empty() {
         return Err(rejection(69, &format!("group {name}"), None));
     }
+
     let mut partitions = Vec::new();
     for (topic, offsets) in committed {
         let (start, end) = offset_bounds(kafka, &topic).await;
@@ -146,7 +151,9 @@ pub(crate) async fn read(kafka: &mut Kafka, name: &str) -> Result<GroupDescripti
             let owner = members
                 .iter()
                 .find(|member| member.assigned.contains(&name));
-            let (start, end) = (start.get(&partition).copied(), end.get(&partition).copied());
+            let start = start.get(&partition).copied();
+            let end = end.get(&partition).copied();
+
             partitions.push(PartitionOffset {
                 topic: topic.clone(),
                 partition,
@@ -160,6 +167,7 @@ pub(crate) async fn read(kafka: &mut Kafka, name: &str) -> Result<GroupDescripti
             });
         }
     }
+
     Ok(GroupDescription {
         group: name.to_owned(),
         state: described.group_state,
@@ -199,12 +207,14 @@ pub(super) async fn describe(
     let described = response.groups.into_iter().next();
     let described = described.ok_or_else(|| rejection(69, &format!("group {group}"), None))?;
     check(described.error_code, &format!("group {group}"), None)?;
+
     // DescribeGroups reports a group with the consumer protocol as dead.
     if described.group_state.as_str() == "Dead"
         && let Some(membership) = describe_consumer_protocol(kafka, coordinator, group).await?
     {
         return Ok(membership);
     }
+
     Ok(Membership {
         group_state: described.group_state.to_string(),
         members: described.members.iter().map(member).collect(),
@@ -225,6 +235,7 @@ async fn describe_consumer_protocol(
     if !versions.api_keys.iter().any(|api| api.api_key == key) {
         return Ok(None);
     }
+
     let request =
         ConsumerGroupDescribeRequest::default().with_group_ids(vec![GroupId(text(group))]);
     let mut groups = kafka.call(coordinator, 0, &request).await?.groups;
@@ -232,6 +243,7 @@ async fn describe_consumer_protocol(
     let Some(described) = groups.pop().filter(|it| !is_absent(it.error_code)) else {
         return Ok(None);
     };
+
     check(described.error_code, &format!("group {group}"), None)?;
     let member = |member: &consumer_group_describe_response::Member| {
         let assigned = member.assignment.topic_partitions.iter().flat_map(|topic| {
@@ -246,6 +258,7 @@ async fn describe_consumer_protocol(
             assigned: assigned.collect(),
         }
     };
+
     Ok(Some(Membership {
         group_state: described.group_state.to_string(),
         members: described.members.iter().map(member).collect(),
@@ -265,6 +278,7 @@ pub(crate) async fn committed(
         .with_topics(None);
     let response = kafka.call(coordinator, OFFSET_FETCH, &request).await?;
     check(response.error_code, &format!("offsets of {group}"), None)?;
+
     let mut topics = BTreeMap::new();
     for topic in response.topics {
         let known = topic.partitions.into_iter();
@@ -275,6 +289,7 @@ pub(crate) async fn committed(
             .collect();
         topics.insert(topic.name.to_string(), offsets);
     }
+
     Ok(topics)
 }
 
@@ -298,6 +313,7 @@ fn member(
             }
         }
     }
+
     Member {
         member_id: member.member_id.to_string(),
         client_id: member.client_id.to_string(),
@@ -317,12 +333,14 @@ fn report(cluster_id: &str, group: &GroupDescription) -> Report {
         group.total_lag,
         group.coordinator
     );
+
     if let Some(epoch) = group.epoch {
         line += &format!(
             "; consumer protocol, epoch {epoch}, assignor {}",
             group.protocol
         );
     }
+
     report.headlines.push((Tone::Strong, line));
     let mut table = Table::new(&PARTITIONS);
     for position in &group.partitions {
@@ -334,12 +352,14 @@ fn report(cluster_id: &str, group: &GroupDescription) -> Report {
             Cell::maybe(position.lag),
             Cell::maybe(position.lag_ms.map(duration_ms)),
             Cell::maybe(position.member_id.as_ref()),
-            match position.below_start {
-                true => Cell::toned(Tone::Bad, "BELOW LOG START"),
-                false => Cell::default(),
+            if position.below_start {
+                Cell::toned(Tone::Bad, "BELOW LOG START")
+            } else {
+                Cell::default()
             },
         ]);
     }
+
     report.tables.push(table);
     if !group.members.is_empty() {
         let columns = [
@@ -357,7 +377,9 @@ fn report(cluster_id: &str, group: &GroupDescription) -> Report {
                 member.assigned.join(" ").into(),
             ]);
         }
+
         report.tables.push(members);
     }
+
     report
 }

@@ -102,11 +102,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             )
         }
     };
+
     let mut groups = Vec::new();
     for name in &names {
         let group = describe::read(&mut kafka, name).await?;
         groups.push((Instant::now(), group));
     }
+
     let mut groups: Vec<GroupLag> = match args.rates {
         None => groups.into_iter().map(|(_, group)| lag(group)).collect(),
         Some(between) => {
@@ -123,12 +125,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             with_rates
         }
     };
+
     if args.sort == Order::Lag {
         groups.sort_by_key(|group| Reverse(group.lag));
     }
     if groups.is_empty() {
         note("no consumer groups");
     }
+
     // Omit the rate columns unless rates were requested.
     let columns = match args.rates {
         Some(_) => &COLUMNS[..],
@@ -140,12 +144,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         cells.truncate(columns.len());
         table.row(cells);
     }
+
     let mut report = Report::of("GroupLagList", &kafka.cluster_id, &GroupLagList { groups });
     report.rows = Rows::Field("groups");
     report.tables.push(table);
     if !warnings.is_empty() {
         report.verdict = Verdict::SomeFailed;
     }
+
     report.warnings = warnings;
     Ok(report)
 }
@@ -182,7 +188,10 @@ fn rates(before: &GroupDescription, after: &GroupDescription, between: Duration)
         .iter()
         .map(|position| (key(position), position))
         .collect();
-    let (mut produced, mut consumed, mut stalled) = (0, 0, 0);
+    let mut produced = 0;
+    let mut consumed = 0;
+    let mut stalled = 0;
+
     for now in &after.partitions {
         let Some(was) = previous.get(&key(now)) else {
             continue;
@@ -193,6 +202,7 @@ fn rates(before: &GroupDescription, after: &GroupDescription, between: Duration)
         consumed += read.max(0);
         stalled += u64::from(read == 0 && now.lag.is_some_and(|lag| lag > 0));
     }
+
     let left = after.total_lag;
     let trend = match left.cmp(&before.total_lag) {
         Ordering::Equal => Trend::Steady,
@@ -205,6 +215,7 @@ fn rates(before: &GroupDescription, after: &GroupDescription, between: Duration)
         left if net_rate > 0.0 => Some((left as f64 / net_rate * 1000.0) as u64),
         _ => None,
     };
+
     Rates {
         produced_per_second: produced as f64 / seconds,
         consumed_per_second: consumed as f64 / seconds,
@@ -221,11 +232,13 @@ fn row(group: &GroupLag) -> Vec<Cell> {
             .as_ref()
             .map(|rates| format!("{:.0}", of(rates)))
     };
+
     let eta = group
         .rates
         .as_ref()
         .and_then(|rates| rates.eta_ms)
         .map(duration_ms);
+
     vec![
         group.group.as_str().into(),
         group.state.as_str().into(),
@@ -269,6 +282,7 @@ mod tests {
             ..PartitionOffset::default()
         });
         let partitions: Vec<PartitionOffset> = partitions.collect();
+
         GroupDescription {
             total_lag: partitions.iter().filter_map(|item| item.lag).sum(),
             partitions,
@@ -288,6 +302,7 @@ mod tests {
             stalled: 0,
         };
         assert_eq!(shrinks, expected);
+
         let stalls = rates(
             &group(&[(0, 100), (5, 5)]),
             &group(&[(0, 100), (5, 9)]),
@@ -297,6 +312,7 @@ mod tests {
             (stalls.trend, stalls.eta_ms, stalls.stalled),
             (Trend::Growing, None, 2)
         );
+
         let done = rates(&group(&[(9, 9)]), &group(&[(9, 9)]), second);
         assert_eq!(
             (done.trend, done.eta_ms, done.stalled),

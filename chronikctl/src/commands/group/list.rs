@@ -58,6 +58,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if args.sort == Order::Lag {
         groups.sort_by_key(|group| Reverse(group.lag));
     }
+
     let mut table = Table::new(&COLUMNS);
     for group in &groups {
         table.row(vec![
@@ -68,6 +69,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             Cell::maybe(group.lag),
         ]);
     }
+
     if groups.is_empty() {
         note("no consumer groups");
     }
@@ -77,6 +79,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if !is_complete {
         report.verdict = Verdict::SomeFailed;
     }
+
     report.warnings = warnings;
     Ok(report)
 }
@@ -91,6 +94,7 @@ async fn add_lags(kafka: &mut Kafka, groups: &mut [GroupSummary]) -> Option<Warn
             incomplete.push(group.group.clone());
             continue;
         };
+
         let mut lags = Vec::new();
         for (topic, committed) in topics {
             if !ends.contains_key(&topic) {
@@ -98,14 +102,19 @@ async fn add_lags(kafka: &mut Kafka, groups: &mut [GroupSummary]) -> Option<Warn
                 ends.insert(topic.clone(), end);
             }
             let end = &ends[&topic];
-            let lag = |(partition, at): (i32, i64)| Some((end.get(&partition)? - at).max(0));
-            lags.extend(committed.into_iter().map(lag));
+            lags.extend(
+                committed
+                    .into_iter()
+                    .map(|(partition, at)| Some((end.get(&partition)? - at).max(0))),
+            );
         }
+
         if lags.contains(&None) {
             incomplete.push(group.group.clone());
         }
         group.lag = Some(lags.into_iter().flatten().sum());
     }
+
     (!incomplete.is_empty()).then(|| Warning {
         code: "LAG_INCOMPLETE".to_owned(),
         message: format!(
@@ -131,6 +140,7 @@ pub(crate) async fn read(kafka: &mut Kafka) -> (Vec<GroupSummary>, Vec<Warning>)
             }),
         }
     }
+
     groups.sort_by(|one, other| one.group.cmp(&other.group));
     (groups, warnings)
 }
@@ -141,6 +151,7 @@ pub(super) async fn of_broker(kafka: &mut Kafka, node: i32) -> Result<Vec<GroupS
         .call(node, LIST_GROUPS, &ListGroupsRequest::default())
         .await?;
     check(response.error_code, &format!("broker {node}"), None)?;
+
     let groups = response.groups.into_iter().map(|group| GroupSummary {
         group: group.group_id.to_string(),
         state: group.group_state.to_string(),

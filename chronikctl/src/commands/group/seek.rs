@@ -59,6 +59,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         members == 0,
         super::describe_members(&args.group, members),
     );
+
     for (topic, offsets) in &wanted {
         for (partition, to) in offsets {
             let from = before.get(topic).and_then(|offsets| offsets.get(partition));
@@ -66,6 +67,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             plan.change(format!("{topic}/{partition}: {from} -> {to}"));
         }
     }
+
     let act = async {
         commit(&mut kafka, coordinator, &args.group, &wanted).await?;
         let after = committed(&mut kafka, coordinator, &args.group).await?;
@@ -88,6 +90,7 @@ async fn wanted(
         let message = format!("group {} has no committed offsets", args.group);
         return Err(Failure::usage(message).hint("name a topic with --topic"));
     }
+
     let mut positions = TopicOffsets::new();
     for topic in topics {
         let resolved = args
@@ -98,6 +101,7 @@ async fn wanted(
         let offsets = resolved.map(|(partition, found)| (partition, found.at));
         positions.insert(topic, offsets.collect());
     }
+
     Ok(positions)
 }
 
@@ -152,5 +156,6 @@ fn verified(
             outcomes.push(Item::accepted(&format!("{topic}/{partition}"), otherwise));
         }
     }
+
     items(cluster_id, "partition", "reset", outcomes)
 }

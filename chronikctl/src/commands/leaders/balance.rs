@@ -59,16 +59,19 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             target.topic, target.partition, target.preferred
         ));
     }
+
     if eligible.is_empty() {
         note("no preferred leader election is needed");
         return Ok(items(&cluster_id, "partition", "elected", Vec::new()));
     }
+
     let action = format!(
         "elect the preferred leader of {}",
         plural(eligible.len() as u64, "partition")
     );
     let mut plan = Plan::new(session, &cluster_id, action);
     plan.status_command = "chronikctl leaders show".to_owned();
+
     for target in &eligible {
         let ElectionTarget {
             topic,
@@ -80,6 +83,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             "{topic}/{partition}: leader node {leader} -> node {preferred}"
         ));
     }
+
     let act = async {
         let errors = elect(&mut kafka, &eligible).await?;
         let outcomes = verified(&mut kafka, args, &eligible, &errors).await?;
@@ -97,10 +101,12 @@ fn not_preferred(metadata: &MetadataResponse) -> Vec<ElectionTarget> {
             .map(|name| name.to_string())
             .unwrap_or_default();
         for partition in &topic.partitions {
-            let (leader, preferred) = (partition.leader_id, partition.replica_nodes.first());
+            let leader = partition.leader_id;
+            let preferred = partition.replica_nodes.first();
             // A leaderless partition has no leader to transfer leadership from.
-            let is_not_preferred = |preferred: &&_| leader.0 >= 0 && **preferred != leader;
-            if let Some(preferred) = preferred.filter(is_not_preferred) {
+            if let Some(preferred) =
+                preferred.filter(|preferred| leader.0 >= 0 && **preferred != leader)
+            {
                 found.push(ElectionTarget {
                     topic: name.clone(),
                     partition: partition.partition_index,
@@ -110,6 +116,7 @@ fn not_preferred(metadata: &MetadataResponse) -> Vec<ElectionTarget> {
             }
         }
     }
+
     found.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
     found
 }
@@ -124,6 +131,7 @@ fn is_in_sync(metadata: &MetadataResponse, target: &ElectionTarget) -> bool {
     });
     let mut partitions = topic.into_iter().flat_map(|topic| &topic.partitions);
     let partition = partitions.find(|partition| partition.partition_index == target.partition);
+
     partition.is_some_and(|partition| {
         partition
             .isr_nodes
@@ -143,6 +151,7 @@ async fn elect(kafka: &mut Kafka, wanted: &[ElectionTarget]) -> Result<Errors, F
             .or_default()
             .push(target.partition);
     }
+
     let topics = by_topic.into_iter().map(|(topic, partitions)| {
         TopicPartitions::default()
             .with_topic(topic_name(topic))
@@ -154,6 +163,7 @@ async fn elect(kafka: &mut Kafka, wanted: &[ElectionTarget]) -> Result<Errors, F
         .with_timeout_ms(kafka.timeout_ms());
     let response = kafka.call_controller(ELECT_LEADERS, &request).await?;
     check(response.error_code, "preferred leader election", None)?;
+
     let mut errors = Errors::new();
     for topic in response.replica_election_results {
         let name = topic.topic.to_string();
@@ -171,6 +181,7 @@ async fn elect(kafka: &mut Kafka, wanted: &[ElectionTarget]) -> Result<Errors, F
             }
         }
     }
+
     Ok(errors)
 }
 

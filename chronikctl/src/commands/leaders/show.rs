@@ -44,6 +44,7 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
     for node in kafka.nodes() {
         shares.entry(node).or_default();
     }
+
     for partition in metadata.topics.iter().flat_map(|topic| &topic.partitions) {
         let leader = partition.leader_id.0;
         match leader {
@@ -58,6 +59,7 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
             shares.entry(replica.0).or_default().replicas += 1;
         }
     }
+
     let nodes = shares
         .into_iter()
         .map(|(node_id, share)| NodeLeaders { node_id, ..share });
@@ -82,7 +84,9 @@ fn report(cluster_id: &str, shares: &LeaderDistribution) -> Report {
             share.replicas.into(),
         ]);
     }
-    let (not_preferred, leaderless) = (shares.not_preferred, shares.leaderless);
+
+    let not_preferred = shares.not_preferred;
+    let leaderless = shares.leaderless;
     let line = format!(
         "{} not on the preferred leader, {leaderless} leaderless",
         plural(not_preferred as u64, "partition")

@@ -47,6 +47,7 @@ pub(super) async fn read(cluster: &mut Cluster) -> Result<Option<BTreeSet<Acl>>,
     if response.error_code == ResponseError::SecurityDisabled.code() {
         return Ok(None);
     }
+
     let what = format!("context {}", cluster.context);
     check(response.error_code, &what, None)?;
     let acls = response.resources.iter().flat_map(|resource| {
@@ -69,12 +70,15 @@ pub(super) async fn read(cluster: &mut Cluster) -> Result<Option<BTreeSet<Acl>>,
 
 /// Returns the ACLs that the target needs: without those that name an unselected topic, and with the names of the copies.
 pub(super) fn translate(acls: BTreeSet<Acl>, selection: &Selection) -> BTreeSet<Acl> {
-    let translate = |acl: Acl| match acl.resource_type == TOPIC && acl.name != "*" {
-        false => Some(acl),
-        true => (acl.is_prefixed || selection.includes(&acl.name)).then(|| Acl {
-            name: selection.copy_name(&acl.name),
-            ..acl
-        }),
+    let translate = |acl: Acl| {
+        if acl.resource_type == TOPIC && acl.name != "*" {
+            (acl.is_prefixed || selection.includes(&acl.name)).then(|| Acl {
+                name: selection.copy_name(&acl.name),
+                ..acl
+            })
+        } else {
+            Some(acl)
+        }
     };
     acls.into_iter().filter_map(translate).collect()
 }

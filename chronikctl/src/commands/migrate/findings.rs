@@ -98,6 +98,7 @@ impl Findings {
         } else {
             (Verdict::Yes, Tone::Good, headlines[0])
         };
+
         let counts = self.examined.iter();
         let summary = Vec::from_iter(counts.clone().map(|(noun, count)| plural(*count, noun)));
         let key = |noun: &str| format!("{}s", noun.to_lowercase().replace(' ', "_"));
@@ -108,6 +109,7 @@ impl Findings {
             subjects,
             next,
         };
+
         let data = MigrationReport {
             source_cluster_id: source.kafka.cluster_id.clone(),
             passed: verdict == Verdict::Yes,
@@ -121,12 +123,14 @@ impl Findings {
             (tone, headline.to_owned()),
             (Tone::Dim, format!("examined: {}", summary.join(", "))),
         ];
+
         let mut table = Table::new(&COLUMNS);
         for finding in &data.findings {
             table.row(row(finding));
             let next = format!("{}: {}", finding.code, finding.next);
             report.footers.push((Tone::Plain, next));
         }
+
         report.footers.dedup();
         report.tables.push(table);
         if report.cluster_id == data.source_cluster_id {
@@ -135,6 +139,7 @@ impl Findings {
                 message: "the source and the target have the same cluster id".to_owned(),
             });
         }
+
         report
     }
 }

@@ -84,10 +84,12 @@ pub(crate) async fn run(session: &Session, migrate: &Migrate) -> Result<Report, 
 impl Selection {
     /// Returns the source and the target.
     async fn connect(&self, session: &Session) -> Result<(Cluster, Cluster), Failure> {
-        let (settings, name) = (&session.settings, &self.source_context);
+        let settings = &session.settings;
+        let name = &self.source_context;
         let source = settings.with_context(name).map_err(|failure| {
             failure.hint("chronikctl context add NAME --kafka --server HOST:PORT")
         })?;
+
         // A cluster always matches itself.
         if settings.context.name == *name && !settings.context.is_ad_hoc {
             let message = format!("context {name} is both the source and the target");
@@ -116,6 +118,7 @@ impl Selection {
                 findings.add(TOPIC_SKIPPED, name, message);
                 return None;
             }
+
             // A partition that is being reassigned lists more.
             let replicas = topic.partitions.iter().map(|it| it.replica_nodes.len());
             let replicas = replicas.min().and_then(|count| count.try_into().ok());

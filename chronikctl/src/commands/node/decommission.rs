@@ -41,11 +41,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             }
         },
     );
+
     let stay = view
         .nodes
         .iter()
         .filter(|row| row.node_id != node && row.reachable);
-    let (before, stay) = (view.nodes.len(), stay.count());
+    let before = view.nodes.len();
+    let stay = stay.count();
     plan.check(
         "WOULD_LOSE_QUORUM",
         stay > (before - 1) / 2,
@@ -53,6 +55,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     );
     plan.change(format!("members {before} -> {}", before - 1));
     plan.change("the node can rejoin only as a new member, with an empty data directory");
+
     let request = RemoveNodeRequest {
         node_id: node,
         expect: Some(Expect {
@@ -71,7 +74,8 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 /// address is configured, the remaining nodes' addresses are used.
 fn without(session: &Session, view: &ClusterView, node: u64) -> Session {
     let mut settings = session.settings.clone();
-    let (mut leaves, mut stay) = (Vec::new(), Vec::new());
+    let mut leaves = Vec::new();
+    let mut stay = Vec::new();
     for row in &view.nodes {
         let addresses = if row.node_id == node {
             &mut leaves
@@ -80,6 +84,7 @@ fn without(session: &Session, view: &ClusterView, node: u64) -> Session {
         };
         addresses.extend(row.status.iter().map(|status| &status.admin_address));
     }
+
     let propagation = settings.context.admin.iter();
     let mut others: Vec<String> = propagation
         .filter(|propagation| !leaves.contains(propagation))
@@ -91,6 +96,7 @@ fn without(session: &Session, view: &ClusterView, node: u64) -> Session {
     if !others.is_empty() {
         settings.context.admin = others;
     }
+
     Session::new(settings)
 }
 
@@ -116,6 +122,7 @@ async fn act(
         report.verdict = Verdict::No;
         return Ok(report);
     }
+
     // Until then the cluster may need the node's vote, the last time to commit its removal.
     let votes = |status: &RaftStatus| {
         let views = status.groups.iter().flat_map(|group| &group.views);
@@ -125,6 +132,7 @@ async fn act(
             members.any(|member| *member == node)
         })
     };
+
     let fetch = async || Ok(status::fetch(session, "meta", true).await?.1);
     let status = poll_until(VERIFY_TIMEOUT, |status| !votes(status), fetch).await?;
     if votes(&status) {
@@ -135,6 +143,7 @@ async fn act(
         report.verdict = Verdict::No;
         return Ok(report);
     }
+
     let message = format!("node {node} is decommissioned: stop its process");
     report.headlines.push((Tone::Good, message));
     propagation::await_catalog_version(session, view.catalog_version, report).await

@@ -32,14 +32,17 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             args.node
         )));
     };
+
     let mut report = Report::of("Node", &view.cluster_id, row);
-    let (tone, state) = match status.ready {
-        true => (Tone::Good, "ready".to_owned()),
-        false => (
+    let (tone, state) = if status.ready {
+        (Tone::Good, "ready".to_owned())
+    } else {
+        (
             Tone::Warn,
             format!("NOT READY: {}", status.reasons.join("; ")),
-        ),
+        )
     };
+
     report
         .headlines
         .push((tone, format!("node {}: {state}{}", args.node, drained(row))));
@@ -65,12 +68,15 @@ fn properties(row: &NodeRow, status: &NodeStatus) -> Table {
         "rack",
         status.rack.clone().unwrap_or_else(|| "-".to_owned()),
     );
-    let (leaders, followers) = (status.leaders, status.followers);
+
+    let leaders = status.leaders;
+    let followers = status.followers;
     property(
         "replicas",
-        match row.drained {
-            true => "not assigned: the node is drained".to_owned(),
-            false => "assigned normally".to_owned(),
+        if row.drained {
+            "not assigned: the node is drained".to_owned()
+        } else {
+            "assigned normally".to_owned()
         },
     );
     property(
@@ -81,14 +87,17 @@ fn properties(row: &NodeRow, status: &NodeStatus) -> Table {
         ),
     );
     property("memory", bytes(status.resident_bytes));
+
     if let Some(disk) = &status.disk {
-        let (free, total) = (bytes(disk.available_bytes), bytes(disk.total_bytes));
+        let free = bytes(disk.available_bytes);
+        let total = bytes(disk.total_bytes);
         property(
             "disk",
             format!("{} % used, {free} of {total} free", disk.used_percent),
         );
         property("data", disk.path.clone());
     }
+
     property("metadata", format!("version {}", status.catalog_version));
     property("log level", status.log_level.clone());
     if let Some(ms) = row.response_time_ms {
@@ -105,12 +114,14 @@ fn peers(status: &NodeStatus) -> Table {
     ];
     let mut table = Table::new(&columns);
     for peer in &status.peers {
-        let state = match peer.alive {
-            true => Cell::toned(Tone::Good, "reachable"),
-            false => Cell::toned(Tone::Bad, "UNREACHABLE"),
+        let state = if peer.alive {
+            Cell::toned(Tone::Good, "reachable")
+        } else {
+            Cell::toned(Tone::Bad, "UNREACHABLE")
         };
         let since = Cell::maybe(peer.since_ms.map(duration_ms));
         table.row(vec![peer.node_id.into(), state, since]);
     }
+
     table
 }

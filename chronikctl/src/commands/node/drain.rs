@@ -41,6 +41,7 @@ async fn execute(session: &Session, args: &Args, goal: &str) -> Result<Report, F
         drained,
     };
     let is_done = is_marked && wanted.reassignments.is_empty();
+
     if is_done && !args.consent.dry_run {
         // Plans count replicas that are being moved away as gone, but they are still on the node.
         let leaves = |one: &ReassignmentProgress| drained && one.removing.contains(&args.node);
@@ -57,6 +58,7 @@ async fn execute(session: &Session, args: &Args, goal: &str) -> Result<Report, F
             }
         }
     }
+
     let (action, needs_mark) = match (drained, is_marked) {
         (true, _) => (format!("drain node {}", args.node), !is_done),
         (false, false) => (
@@ -66,6 +68,7 @@ async fn execute(session: &Session, args: &Args, goal: &str) -> Result<Report, F
         // It is not drained, like every new node.
         (false, true) => (format!("rebalance replicas onto node {}", args.node), false),
     };
+
     let request = Request {
         wanted,
         mark: needs_mark.then_some(mark),

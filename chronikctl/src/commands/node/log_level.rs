@@ -44,6 +44,7 @@ pub(crate) async fn change(
         format!("change the log level of node {node}"),
     );
     plan.change(format!("log level {} -> {}", status.log_level, level));
+
     let request = SetLogLevelRequest {
         level: level.to_owned(),
         node_id: Some(node),
@@ -54,10 +55,12 @@ pub(crate) async fn change(
         dry_run: false,
         request_id: plan.request_id.clone(),
     };
+
     let dry_run = SetLogLevelRequest {
         dry_run: true,
         ..request.clone()
     };
+
     // An invalid level is rejected before the confirmation prompt.
     client
         .with_timeout(client.node().set_log_level(dry_run))

@@ -61,6 +61,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             next: "chronikctl cert reload".to_owned(),
         });
     }
+
     Ok(render(&view.cluster_id, &checked))
 }
 
@@ -76,6 +77,7 @@ pub(crate) async fn fetch_refused_files(
         }
         Err(failure) => return Err(failure),
     };
+
     let refused = nodes.into_iter().filter_map(|node| {
         let id = node.node_id;
         let error = node.ports.into_iter().find_map(|port| port.reload_error)?;
@@ -117,6 +119,7 @@ fn check(node: u64, view: &ClusterView, groups: &RaftStatus) -> RestartCheck {
             reasons.push((group.name.clone(), message));
         }
     }
+
     let reasons = found.into_iter().map(|(check, found)| {
         let examples = found.iter().take(MAX_EXAMPLES);
         Reason {
@@ -133,6 +136,7 @@ fn check(node: u64, view: &ClusterView, groups: &RaftStatus) -> RestartCheck {
     let reasons: Vec<Reason> = reasons.collect();
     let mut statuses = view.nodes.iter().filter_map(|row| row.status.as_ref());
     let own = statuses.find(|status| status.node_id == node);
+
     RestartCheck {
         node_id: node,
         safe: reasons.is_empty(),
@@ -159,6 +163,7 @@ fn find_risk(node: u64, group: &RaftGroup) -> Option<(&'static str, String)> {
             format!("{name} has its only replica on this node"),
         ));
     }
+
     let is_in_sync = |voter: &u64| {
         let mut views = group.views.iter();
         let responses = views.any(|view| view.node_id == *voter && view.reachable);
@@ -166,6 +171,7 @@ fn find_risk(node: u64, group: &RaftGroup) -> Option<(&'static str, String)> {
         let in_sync = peers.any(|peer| peer.node_id == *voter && peer.in_sync);
         responses && in_sync
     };
+
     let others = leader.voters.iter().filter(|voter| **voter != node);
     let alive = others.filter(|voter| is_in_sync(voter)).count();
     let needed = leader.voters.len() / 2 + 1;
@@ -178,18 +184,18 @@ fn find_risk(node: u64, group: &RaftGroup) -> Option<(&'static str, String)> {
 
 fn render(cluster_id: &str, checked: &RestartCheck) -> Report {
     let node = checked.node_id;
-    let (tone, line) = match checked.safe {
-        true => {
-            let leader_count = plural(checked.leader_count, "Raft group");
-            (
-                Tone::Good,
-                format!(
-                    "node {node} is safe to stop; leadership of {leader_count} will move to other nodes"
-                ),
-            )
-        }
-        false => (Tone::Bad, format!("node {node} is NOT safe to stop")),
+    let (tone, line) = if checked.safe {
+        let leader_count = plural(checked.leader_count, "Raft group");
+        (
+            Tone::Good,
+            format!(
+                "node {node} is safe to stop; leadership of {leader_count} will move to other nodes"
+            ),
+        )
+    } else {
+        (Tone::Bad, format!("node {node} is NOT safe to stop"))
     };
+
     let columns = [
         Column::text("check"),
         Column::number("raft groups"),
@@ -207,6 +213,7 @@ fn render(cluster_id: &str, checked: &RestartCheck) -> Report {
             reason.next.as_str().into(),
         ]);
     }
+
     let mut report = Report::of("RestartCheck", cluster_id, checked);
     report.headlines.push((tone, line));
     if !checked.safe {
@@ -241,6 +248,7 @@ mod tests {
         views[0].role = "leader".to_owned();
         views[0].progress = progress.collect();
         views[0].voters = voters;
+
         RaftGroup {
             name: name.to_owned(),
             views,
@@ -256,11 +264,13 @@ mod tests {
         let degraded = group("orders/1", &[(1, true), (2, true), (3, false)]);
         assert_eq!(find_risk(3, &degraded), None);
         assert_eq!(find_risk(2, &degraded).unwrap().0, "WOULD_LOSE_QUORUM");
+
         let alone = group("orders/2", &[(2, true)]);
         assert_eq!(find_risk(2, &alone).unwrap().0, "LAST_REPLICA");
         let mut leaderless = group("orders/3", &[(1, true), (2, true)]);
         leaderless.views[0].role = "candidate".to_owned();
         assert_eq!(find_risk(2, &leaderless).unwrap().0, "LEADERLESS");
+
         let status = RaftStatus {
             groups: vec![healthy, degraded, alone],
             ..RaftStatus::default()

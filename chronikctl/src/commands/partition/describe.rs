@@ -36,6 +36,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let name = format!("{topic}/{number}");
     let (_, status) = status::fetch(session, &name, true).await?;
     session.check_cluster(&status.cluster_id)?;
+
     let group = status.groups.into_iter().next().ok_or_else(|| {
         Failure::new(Code::NotFound, format!("there is no partition {name}"))
             .hint("chronikctl partition list")
@@ -54,6 +55,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     };
     let mut report = Report::of("Partition", &status.cluster_id, &described);
     report.headlines.push(headline(&described));
+
     let groups = std::slice::from_ref(&described.group);
     report.tables.push(status::groups(groups));
     Ok(report)

@@ -64,11 +64,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let lagging = lagging(session, most).await?;
         partitions.retain(|row| lagging.contains(&format!("{}/{}", row.topic, row.partition)));
     }
+
     let mut table = Table::new(&COLUMNS);
     partitions.iter().for_each(|row| table.row(cells(row)));
     if partitions.is_empty() {
         note("no matching partitions");
     }
+
     let mut report = Report::of(
         "PartitionList",
         &kafka.cluster_id,
@@ -129,14 +131,17 @@ fn cells(row: &Row) -> Vec<Cell> {
             .collect::<Vec<_>>()
             .join(",")
     };
+
     let leader = match row.leader {
         Some(leader) => Cell::from(leader),
         None => Cell::toned(Tone::Bad, "NONE"),
     };
-    let in_sync = match row.in_sync.len() < row.replicas.len() {
-        true => Cell::toned(Tone::Bad, list(&row.in_sync)),
-        false => list(&row.in_sync).into(),
+    let in_sync = if row.in_sync.len() < row.replicas.len() {
+        Cell::toned(Tone::Bad, list(&row.in_sync))
+    } else {
+        list(&row.in_sync).into()
     };
+
     vec![
         row.topic.as_str().into(),
         row.partition.into(),

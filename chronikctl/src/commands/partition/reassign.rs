@@ -49,6 +49,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let present = replicas(&mut kafka, topic, *number).await?;
     let mut plan = Plan::new(session, &cluster_id, format!("reassign {topic}/{number}"));
     plan.status_command = "chronikctl partition reassignments".to_owned();
+
     let unavailable: Vec<&i32> = args
         .to
         .iter()
@@ -57,13 +58,16 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     plan.check(
         "TARGET_UNAVAILABLE",
         unavailable.is_empty(),
-        match unavailable.is_empty() {
-            true => "all target nodes are available".to_owned(),
-            false => format!("nodes {unavailable:?} are unknown or unreachable"),
+        if unavailable.is_empty() {
+            "all target nodes are available".to_owned()
+        } else {
+            format!("nodes {unavailable:?} are unknown or unreachable")
         },
     );
+
     let majority = |count: usize| (count.saturating_sub(1)) / 2;
-    let (before, after) = (present.len(), args.to.len());
+    let before = present.len();
+    let after = args.to.len();
     plan.change(format!(
         "{topic}/{number}: replicas on {present:?} -> {:?}",
         args.to
@@ -100,9 +104,11 @@ async fn act(
         if args.no_wait || left.is_zero() {
             break Some(format!("in progress: replicas are on {now:?}"));
         }
-        let operation = match has_operations {
-            true => operation_of(session, cluster_id, &name, &args.to).await,
-            false => Ok(None),
+
+        let operation = if has_operations {
+            operation_of(session, cluster_id, &name, &args.to).await
+        } else {
+            Ok(None)
         };
         match operation {
             Ok(Some(operation)) => {
@@ -121,6 +127,7 @@ async fn act(
             }
         }
     };
+
     progress.end();
     let done = if error.is_none() {
         "reassigned"
@@ -155,6 +162,7 @@ async fn operation_of(
         .iter()
         .map(|node| i64::from(*node).unsigned_abs())
         .collect();
+
     // The responding node may only know of an earlier reassignment.
     let is_match = |operation: &Operation| {
         let mut reassignments = operation.reassignments.iter();
@@ -180,6 +188,7 @@ async fn submit(kafka: &mut Kafka, topic: &str, number: i32, to: &[i32]) -> Resu
         .as_ref()
         .map(|message| message.to_string());
     check(response.error_code, "reassignment", message.as_deref())?;
+
     for result in response
         .responses
         .into_iter()
@@ -195,6 +204,7 @@ async fn submit(kafka: &mut Kafka, topic: &str, number: i32, to: &[i32]) -> Resu
             message.as_deref(),
         )?;
     }
+
     Ok(())
 }
 

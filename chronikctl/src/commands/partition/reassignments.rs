@@ -44,6 +44,7 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
             .collect::<Vec<_>>()
             .join(",")
     };
+
     let mut table = Table::new(&COLUMNS);
     for one in &reassignments {
         table.row(vec![
@@ -54,6 +55,7 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
             list(&one.removing).into(),
         ]);
     }
+
     if reassignments.is_empty() {
         note("no reassignments in progress");
     }
@@ -82,6 +84,7 @@ pub(super) async fn read(kafka: &mut Kafka) -> Result<Vec<Reassignment>, Failure
         "listing reassignments",
         message.as_deref(),
     )?;
+
     let nodes = |nodes: &[BrokerId]| nodes.iter().map(|node| node.0).collect();
     let mut reassignments = Vec::new();
     for topic in &response.topics {
@@ -93,5 +96,6 @@ pub(super) async fn read(kafka: &mut Kafka) -> Result<Vec<Reassignment>, Failure
             removing: nodes(&partition.removing_replicas),
         }));
     }
+
     Ok(reassignments)
 }

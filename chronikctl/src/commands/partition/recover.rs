@@ -63,11 +63,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if planned.is_empty() {
         return Ok(render(cluster_id, planned, true));
     }
+
     let action = format!("recover {}", plural(planned.len() as u64, "partition"));
     let mut plan = Plan::new(session, cluster_id, action);
     plan.status_command = "chronikctl raft status".to_owned();
     planned.iter().for_each(|one| plan.change(describe(one)));
     plan.change(STOP_WARNING);
+
     for one in planned.iter().filter(|one| one.damaged) {
         let message = format!(
             "the replica of {} on node {} is damaged, and the others would be deleted; see docs/recovery.md",
@@ -75,12 +77,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         );
         plan.check("DAMAGED", false, message);
     }
+
     if !args.accept_data_loss && !args.consent.dry_run {
         plan.changes.iter().for_each(|line| note(line));
         let message = "DATA_LOSS: nothing was changed, because acknowledged records may be lost";
         let hint = "start the nodes that are down; if their data is gone, add --accept-data-loss";
         return Err(Failure::new(Code::Blocked, message).hint(hint));
     }
+
     request.dry_run = false;
     request.accepted = planned;
     request.request_id.clone_from(&plan.request_id);
@@ -120,7 +124,8 @@ async fn await_leaders(
 }
 
 fn describe(partition: &RecoveredPartition) -> String {
-    let (name, node) = (&partition.partition, partition.node_id);
+    let name = &partition.partition;
+    let node = partition.node_id;
     let loss = match partition.end_offset {
         Some(end) => {
             format!("continues from node {node}; any records from offset {end} on are lost")
@@ -129,6 +134,7 @@ fn describe(partition: &RecoveredPartition) -> String {
             "NO REACHABLE REPLICA; all records are lost, and it begins empty on node {node}"
         ),
     };
+
     match partition.discarded.as_slice() {
         [] => format!("{name}: {loss}"),
         nodes => format!(
@@ -148,12 +154,14 @@ fn render(cluster_id: &str, partitions: Vec<RecoveredPartition>, verified: bool)
             format!("NOT VERIFIED: recovered {count}, but not all have a leader yet"),
         ),
     };
+
     let recovery = PartitionRecovery {
         partitions,
         verified,
     };
     let mut report = Report::of("PartitionRecovery", cluster_id, &recovery);
     report.headlines.push(headline);
+
     let lines = recovery.partitions.iter().map(describe);
     report.footers.extend(lines.map(|line| (Tone::Plain, line)));
     if !recovery.partitions.is_empty() {
@@ -161,6 +169,7 @@ fn render(cluster_id: &str, partitions: Vec<RecoveredPartition>, verified: bool)
         let next = "`chronikctl doctor` reports committed offsets beyond the new ends";
         report.footers.push((Tone::Plain, next.to_owned()));
     }
+
     if !verified {
         report.verdict = Verdict::No;
     }

@@ -55,9 +55,11 @@ impl JsonLine {
         for (name, value) in self.headers {
             headers.push((name.into_bytes()?, bytes(value)?));
         }
-        let number = |partition| i32::try_from(partition).unwrap_or(i32::MAX);
+
         Ok(InputRecord {
-            partition: self.partition.map(number),
+            partition: self
+                .partition
+                .map(|partition| i32::try_from(partition).unwrap_or(i32::MAX)),
             timestamp_ms: self.timestamp_ms,
             key: bytes(self.key)?,
             value: bytes(self.value)?,
@@ -109,7 +111,8 @@ impl<'a, R: Read> Input<'a, R> {
     /// Returns the records available now, up to a limit, or none at the end of the input. Does not wait for another
     /// line while there are records to send. An invalid line fails only after the records before it.
     pub(super) fn read_chunk(&mut self) -> Result<Vec<InputRecord>, Failure> {
-        let (mut chunk, mut bytes) = (Vec::new(), 0);
+        let mut chunk = Vec::new();
+        let mut bytes = 0;
         while chunk.is_empty()
             || (chunk.len() < CHUNK_RECORDS && self.source.buffer().contains(&b'\n'))
         {
@@ -117,8 +120,11 @@ impl<'a, R: Read> Input<'a, R> {
             let Some(next) = next.or_else(|| self.read_record().transpose()) else {
                 break;
             };
-            let fits = |record: &InputRecord| bytes + record.size() <= CHUNK_BYTES;
-            if !chunk.is_empty() && !next.as_ref().is_ok_and(fits) {
+            if !chunk.is_empty()
+                && !next
+                    .as_ref()
+                    .is_ok_and(|record| bytes + record.size() <= CHUNK_BYTES)
+            {
                 self.pending = Some(next);
                 break;
             }
@@ -126,6 +132,7 @@ impl<'a, R: Read> Input<'a, R> {
             bytes += record.size();
             chunk.push(record);
         }
+
         Ok(chunk)
     }
 
@@ -139,15 +146,19 @@ impl<'a, R: Read> Input<'a, R> {
             if len == 0 {
                 return Ok(None);
             }
+
             self.lines_read += 1;
             if line.pop_if(|last| *last == b'\n').is_none() && len as u64 == MAX_LINE_BYTES {
                 return Err(self.reject_line("is longer than 256 MiB"));
             }
-            let record = match self.args.json || self.args.from_dump {
-                true => self.parse_json(&line)?,
-                false => Some(self.parse_text(line)?),
+
+            let record = if self.args.json || self.args.from_dump {
+                self.parse_json(&line)?
+            } else {
+                Some(self.parse_text(line)?)
             };
             let Some(mut record) = record else { continue };
+
             if self.args.tombstones {
                 record.value.take_if(|value| value.is_empty());
             }
@@ -155,6 +166,7 @@ impl<'a, R: Read> Input<'a, R> {
                 let header = (name.clone().into_bytes(), Some(value.clone().into_bytes()));
                 record.headers.push(header);
             }
+
             return Ok(Some(record));
         }
     }
@@ -169,6 +181,7 @@ impl<'a, R: Read> Input<'a, R> {
             key = Some(line[..at].to_vec());
             line.drain(..at + separator.len());
         }
+
         Ok(InputRecord {
             key,
             value: Some(line),
@@ -181,6 +194,7 @@ impl<'a, R: Read> Input<'a, R> {
         if line.trim_ascii().is_empty() {
             return Ok(None);
         }
+
         let line: JsonLine = serde_json::from_slice(line).map_err(|error| {
             let reason = error.to_string();
             let parts = reason.rsplit_once(" at line ");
@@ -192,6 +206,7 @@ impl<'a, R: Read> Input<'a, R> {
                 return Ok(None);
             }
         }
+
         let record = line.into_record();
         record.map(Some).map_err(|reason| self.reject_json(reason))
     }
@@ -287,7 +302,8 @@ mod tests {
 
     #[test]
     fn any_value_is_loaded_and_no_damage_panics() {
-        let (json, keyed) = (parse_args("--json"), parse_args("-K ::"));
+        let json = parse_args("--json");
+        let keyed = parse_args("-K ::");
         proptest!(|(value in any::<Vec<u8>>(), at in any::<prop::sample::Index>(), byte in any::<u8>())| {
             let mut text = json!({"value": Field::of(&value)}).to_string().into_bytes();
             let chunk = Input::new(&json, &text[..]).read_chunk().unwrap();

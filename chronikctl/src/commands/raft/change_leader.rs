@@ -140,6 +140,7 @@ async fn change(
     let mut plan = Plan::new(session, &status.cluster_id, action);
     plan.status_command = format!("chronikctl raft status --group {group}");
     spec.request_id.clone_from(&plan.request_id);
+
     let term = planned.term;
     plan.check(
         "STALE_TERM",
@@ -186,12 +187,14 @@ async fn act(
         sleep(POLL_INTERVAL).await;
         group = fetch_group(session, &spec.group).await?;
     }
+
     let took = begun.elapsed();
     // The followers learn of the new leader a moment later.
     while !replicas_agree(&group) && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
         group = fetch_group(session, &spec.group).await?;
     }
+
     let settled_term = group.term;
     sleep(options.settle).await;
     let after = fetch_group(session, &spec.group).await?;
@@ -213,6 +216,7 @@ async fn act(
             .map_or(0, |(now, then)| now.saturating_sub(then)),
         views: after.views.iter().map(view).collect(),
     };
+
     let mut report = Report::of(
         "LeaderChange",
         spec.expect.cluster_id.as_deref().unwrap_or_default(),
@@ -220,6 +224,7 @@ async fn act(
     );
     report.headlines.push(headline(&outcome, planned.to));
     report.tables.push(table(&outcome));
+
     let is_as_planned = match spec.to {
         Some(to) => outcome.to == Some(to),
         None => outcome.to != Some(outcome.from),
@@ -227,6 +232,7 @@ async fn act(
     if !is_verified || !is_as_planned {
         report.verdict = Verdict::No;
     }
+
     Ok(report)
 }
 
@@ -263,7 +269,8 @@ async fn send(
     spec: &TransferSpec,
     dry_run: bool,
 ) -> Result<v1::Transfer, Failure> {
-    let (group, request_id) = (spec.group.clone(), spec.request_id.clone());
+    let group = spec.group.clone();
+    let request_id = spec.request_id.clone();
     let expect = Some(spec.expect.clone());
     let outcome = match spec.to {
         None => {
@@ -320,6 +327,7 @@ fn headline(outcome: &LeaderChange, planned: u64) -> (Tone, String) {
         old_term,
         ..
     } = outcome;
+
     let new_term = outcome
         .new_term
         .map_or_else(|| "?".to_owned(), |term| term.to_string());
@@ -328,9 +336,10 @@ fn headline(outcome: &LeaderChange, planned: u64) -> (Tone, String) {
     let took = format!("{}{leaderless}", duration_ms(outcome.took_ms));
     match outcome.to {
         Some(to) if outcome.verified => {
-            let other = match to == planned {
-                true => String::new(),
-                false => format!(" (node {planned} was planned)"),
+            let other = if to == planned {
+                String::new()
+            } else {
+                format!(" (node {planned} was planned)")
             };
             let further = match outcome.further_elections {
                 0 => String::new(),
@@ -358,9 +367,10 @@ fn headline(outcome: &LeaderChange, planned: u64) -> (Tone, String) {
 fn table(outcome: &LeaderChange) -> Table {
     let mut table = Table::new(&COLUMNS);
     for view in &outcome.views {
-        let role = match view.reachable {
-            true => Cell::from(&view.role),
-            false => Cell::toned(Tone::Bad, "UNREACHABLE"),
+        let role = if view.reachable {
+            Cell::from(&view.role)
+        } else {
+            Cell::toned(Tone::Bad, "UNREACHABLE")
         };
         table.row(vec![
             view.node_id.into(),
@@ -369,5 +379,6 @@ fn table(outcome: &LeaderChange) -> Table {
             Cell::maybe(view.leader),
         ]);
     }
+
     table
 }

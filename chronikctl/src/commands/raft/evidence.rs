@@ -69,7 +69,8 @@ pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
                 !peer.in_sync || (peer.lag_entries > 0 && is_late)
             });
             let behind = behind.map(|peer| {
-                let (node, entries) = (peer.node_id, peer.lag_entries);
+                let node = peer.node_id;
+                let entries = peer.lag_entries;
                 let active = if peer.active {
                     ""
                 } else {

@@ -50,6 +50,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     };
     let (_, history): (_, RaftHistory) = session.query(history).await?;
     session.check_cluster(&history.cluster_id)?;
+
     let mut report = Report::of("RaftHistory", &history.cluster_id, &history);
     report.rows = Rows::Field("changes");
     let mut table = Table::new(&COLUMNS);
@@ -60,6 +61,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if history.changes.is_empty() {
         note("no leader changes");
     }
+
     report.tables.push(table);
     let unreachable = history.unreachable_nodes.iter();
     report.warnings = unreachable.map(|node| warning(*node)).collect();

@@ -90,6 +90,7 @@ async fn change(session: &Session, verb: &str, args: &Args) -> Result<Report, Fa
     let action = format!("{verb} node {} {relation} {}", args.node, planned.group);
     let mut plan = Plan::new(session, &status.cluster_id, action);
     plan.status_command = format!("chronikctl raft status --group {}", planned.group);
+
     let quorum = format!(
         "{} of {} voters are reachable, a quorum needs {}",
         after.alive,
@@ -132,6 +133,7 @@ async fn act(
         note(&status_command);
         return Ok(render(&cluster_id, change, Outcome::NotAwaited));
     }
+
     let wanted = change.after.clone().unwrap_or_default().voters;
     let deadline = Instant::now() + max_wait.within;
     loop {
@@ -234,6 +236,7 @@ fn render(cluster_id: &str, change: v1::MemberChange, outcome: Outcome) -> Repor
             format!("{group} is changing its voters to nodes {voters}"),
         ),
     };
+
     let changed = MemberChange {
         verified: matches!(outcome, Outcome::Verified),
         change: change.clone(),
@@ -246,6 +249,7 @@ fn render(cluster_id: &str, change: v1::MemberChange, outcome: Outcome) -> Repor
     if matches!(outcome, Outcome::TimedOut) {
         report.verdict = Verdict::No;
     }
+
     report
 }
 
@@ -264,6 +268,7 @@ mod tests {
             voters: voters.to_vec(),
             ..RaftView::default()
         };
+
         let mut group = RaftGroup {
             views: vec![
                 view(1, "leader", &[1, 2, 4]),
@@ -275,6 +280,7 @@ mod tests {
             ..RaftGroup::default()
         };
         assert!(has_voters(&group, &[4, 1, 2]));
+
         group.views[1].voters = vec![1, 2, 3];
         assert!(!has_voters(&group, &[1, 2, 4]));
         group.views[1].reachable = false;

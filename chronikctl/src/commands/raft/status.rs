@@ -60,9 +60,10 @@ pub(crate) fn render(status: &RaftStatus) -> Report {
     report.rows = Rows::Field("groups");
     report.headlines.push(headline(status));
     report.warnings = unreachable_warnings(status);
-    match status.groups.is_empty() {
-        true => report.tables.push(nodes(&status.nodes)),
-        false => report.tables.push(groups(&status.groups)),
+    if status.groups.is_empty() {
+        report.tables.push(nodes(&status.nodes));
+    } else {
+        report.tables.push(groups(&status.groups));
     }
     report
 }
@@ -88,12 +89,14 @@ pub(crate) async fn fetch(
 }
 
 fn headline(status: &RaftStatus) -> (Tone, String) {
-    let (total, healthy) = (status.total_groups, status.healthy_groups);
+    let total = status.total_groups;
+    let healthy = status.healthy_groups;
     let reachable = status.nodes.iter().filter(|node| node.reachable).count();
     let nodes = status.nodes.len();
-    let tone = match total == healthy && reachable == nodes {
-        true => Tone::Good,
-        false => Tone::Bad,
+    let tone = if total == healthy && reachable == nodes {
+        Tone::Good
+    } else {
+        Tone::Bad
     };
     let line = format!(
         "{healthy}/{total} Raft groups healthy   nodes {reachable}/{nodes}   (via node {})",
@@ -120,9 +123,10 @@ fn unreachable_warnings(status: &RaftStatus) -> Vec<Warning> {
 fn nodes(rows: &[RaftNode]) -> Table {
     let mut table = Table::new(&NODES);
     for row in rows {
-        let state = match row.reachable {
-            true => Cell::toned(Tone::Good, "reachable"),
-            false => Cell::toned(Tone::Bad, "UNREACHABLE"),
+        let state = if row.reachable {
+            Cell::toned(Tone::Good, "reachable")
+        } else {
+            Cell::toned(Tone::Bad, "UNREACHABLE")
         };
         table.row(vec![
             row.node_id.into(),
@@ -132,6 +136,7 @@ fn nodes(rows: &[RaftNode]) -> Table {
             Cell::maybe(row.leaderless),
         ]);
     }
+
     table
 }
 
@@ -169,6 +174,7 @@ fn row(group: &RaftGroup, view: &RaftView) -> Vec<Cell> {
         }
         None => (Cell::none(), Cell::none()),
     };
+
     let election = group.last_election.as_ref();
     let role = match view.role.as_str() {
         "leader" => Cell::toned(Tone::Good, "leader"),
@@ -176,6 +182,7 @@ fn row(group: &RaftGroup, view: &RaftView) -> Vec<Cell> {
         "candidate" | "absent" => Cell::toned(Tone::Warn, &view.role),
         role => Cell::from(role),
     };
+
     vec![
         group.name.as_str().into(),
         group.group_id.into(),

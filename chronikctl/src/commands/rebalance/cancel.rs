@@ -24,6 +24,7 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
     for one in &present.reassignments {
         plan.change(format!("{}: back to {}", one.group, listed(&one.from)));
     }
+
     let request = operation_request(args.operation, &plan);
     let act = async {
         let cancel = async |to: &Client| {

@@ -101,6 +101,7 @@ pub(crate) fn render(
     if let Some(fresh) = fresh.filter(|_| applicable) {
         differences.extend(compare_plans(plan, fresh));
     }
+
     let diff = PlanDiff {
         planned_catalog_version: plan.catalog_version,
         catalog_version: found.catalog_version,
@@ -109,6 +110,7 @@ pub(crate) fn render(
     };
     let mut report = Report::of("PlanDiff", &plan.cluster_id, &diff);
     report.rows = Rows::Field("differences");
+
     let count = plural(diff.differences.len() as u64, "difference");
     let (tone, line) = match (applicable, diff.differences.is_empty()) {
         (true, true) => (
@@ -122,6 +124,7 @@ pub(crate) fn render(
         (false, _) => (Tone::Bad, format!("the plan is stale: {count}")),
     };
     report.headlines.push((tone, line));
+
     if !diff.differences.is_empty() {
         let mut table = Table::new(&COLUMNS);
         diff.differences.iter().for_each(|one| table.row(row(one)));
@@ -152,7 +155,8 @@ fn compare_plans(plan: &PlacementPlan, fresh: &PlacementPlan) -> Vec<Difference>
             .map(|one| (one.group.clone(), one.clone()))
             .collect()
     };
-    let (old, new) = (by_name(plan), by_name(fresh));
+    let old = by_name(plan);
+    let new = by_name(fresh);
     let differs = |kind: Kind, one: &Reassignment, message: String| Difference {
         group: one.group.clone(),
         kind,
@@ -161,6 +165,7 @@ fn compare_plans(plan: &PlacementPlan, fresh: &PlacementPlan) -> Vec<Difference>
         current: one.from.clone(),
         message,
     };
+
     let kept = old.values().filter_map(|one| match new.get(&one.group) {
         None => {
             let message = "a fresh plan would not reassign it".to_owned();
@@ -172,6 +177,7 @@ fn compare_plans(plan: &PlacementPlan, fresh: &PlacementPlan) -> Vec<Difference>
         }
         Some(_) => None,
     });
+
     let more = new.values().filter(|one| !old.contains_key(&one.group));
     let more = more.map(|one| Difference {
         from: Vec::new(),

@@ -48,37 +48,35 @@ pub(crate) async fn run(
     if wanted.reassignments.is_empty() && change.mark.is_none() {
         return Ok(render(wanted, session.settings.printer.is_human_readable()));
     }
+
     let (client, view) = node::view(session).await?;
     let mut plan = Plan::new(session, &wanted.cluster_id, action);
     plan.status_command = "chronikctl rebalance status".to_owned();
     describe(&mut plan, wanted, &view);
     plan.changes
         .extend(change.mark.map(|mark| describe_mark(mark, &view)));
+
     let throttle = change.throttle.map(|limit| limit.bytes_per_second);
     plan.changes
         .extend(throttle.map(|limit| format!("reassignment throttle: {}", format_limit(limit))));
+
     // A stale plan is rejected before the confirmation prompt.
     submit(&client, &change, &plan, true).await?;
     let request = plan.clone();
     let act = async {
         let operation = submit(&client, &change, &request, false).await?;
-        let report = match wanted.reassignments.is_empty() {
-            true => {
-                let report = status::only(session, Vec::new()).await?;
-                match max_wait.no_wait {
-                    true => report,
-                    false => {
-                        propagation::await_catalog_version(
-                            session,
-                            operation.catalog_version,
-                            report,
-                        )
-                        .await?
-                    }
-                }
+        let report = if wanted.reassignments.is_empty() {
+            let report = status::only(session, Vec::new()).await?;
+            if max_wait.no_wait {
+                report
+            } else {
+                propagation::await_catalog_version(session, operation.catalog_version, report)
+                    .await?
             }
-            false => wait_for_operation(session, operation, max_wait).await?,
+        } else {
+            wait_for_operation(session, operation, max_wait).await?
         };
+
         match change.mark {
             Some(mark) if report.verdict == Verdict::Yes && !max_wait.no_wait => {
                 verify_mark(session, mark, report).await
@@ -96,12 +94,13 @@ pub(super) fn describe_mark(mark: DrainMark, view: &ClusterView) -> String {
         .nodes
         .iter()
         .filter(|row| row.node_id != node && !row.drained);
-    match mark.drained {
-        true => format!(
+    if mark.drained {
+        format!(
             "node {node} will be assigned no more replicas; new topics can have at most {}",
             plural(others.count() as u64, "replica")
-        ),
-        false => format!("node {node} can be assigned replicas again"),
+        )
+    } else {
+        format!("node {node} can be assigned replicas again")
     }
 }
 
@@ -118,6 +117,7 @@ async fn verify_mark(
         let holds = share.map_or(0, |share| share.replicas_before);
         Ok((share.is_some_and(|share| share.drained), holds))
     };
+
     // The responding node may lag behind the one that accepted the request.
     let is_satisfied = |(is_marked, _): &(bool, u64)| *is_marked == mark.drained;
     let (is_marked, holds) = poll_until(VERIFY_TIMEOUT, is_satisfied, fetch_state).await?;
@@ -140,6 +140,7 @@ async fn verify_mark(
             format!("another operator changed whether node {node} is drained"),
         ),
     };
+
     if tone == Tone::Bad {
         report.verdict = Verdict::No;
     }
@@ -158,11 +159,13 @@ pub(crate) async fn wait_for_operation(
         note(&format!("chronikctl rebalance wait {id}"));
         return status::only(session, vec![operation]).await;
     }
+
     if !operation.reassignments.is_empty() {
         note(&format!(
             "operation {id} is running; it continues if this command is interrupted"
         ));
     }
+
     let watched = watch(session, operation, max_wait.within);
     tokio::select! {
         // First, so that the SIGINT handler is installed before anything is shown. An error means that interruption is
@@ -201,6 +204,7 @@ pub(crate) async fn watch(
             report.verdict = Verdict::No;
             return Ok(report);
         }
+
         sleep(POLL_INTERVAL).await;
         match fetch_operation(session, id).await {
             Ok(operation) => newest = operation,
@@ -257,6 +261,7 @@ fn describe(plan: &mut Plan, wanted: &PlacementPlan, view: &ClusterView) {
         .collect();
     check_targets(plan, &targets, view);
     plan.change(summary(wanted));
+
     let all = wanted.reassignments.iter();
     let shrinking = all.filter(|one| one.to.len() < one.from.len()).count() as u64;
     if shrinking > 0 {
@@ -267,6 +272,7 @@ fn describe(plan: &mut Plan, wanted: &PlacementPlan, view: &ClusterView) {
     } else if !wanted.reassignments.is_empty() {
         plan.change("no partition drops below its current number of voters");
     }
+
     let reassignments = wanted.reassignments.iter();
     list(
         plan,
@@ -306,7 +312,8 @@ pub(super) fn check_targets(plan: &mut Plan, targets: &[u64], view: &ClusterView
         .nodes
         .iter()
         .filter(|row| targets.contains(&row.node_id));
-    let (mut unreachable, mut full) = (Vec::new(), Vec::new());
+    let mut unreachable = Vec::new();
+    let mut full = Vec::new();
     for row in rows {
         let disk = row.status.as_ref().and_then(|status| status.disk.as_ref());
         if !row.reachable {
@@ -315,10 +322,15 @@ pub(super) fn check_targets(plan: &mut Plan, targets: &[u64], view: &ClusterView
             full.push(row.node_id);
         }
     }
-    let render = |good: &str, nodes: &[u64], bad: &str| match nodes.is_empty() {
-        true => good.to_owned(),
-        false => format!("node {} {bad}", listed(nodes)),
+
+    let render = |good: &str, nodes: &[u64], bad: &str| {
+        if nodes.is_empty() {
+            good.to_owned()
+        } else {
+            format!("node {} {bad}", listed(nodes))
+        }
     };
+
     plan.check(
         "TARGET_UNREACHABLE",
         unreachable.is_empty(),
@@ -328,6 +340,7 @@ pub(super) fn check_targets(plan: &mut Plan, targets: &[u64], view: &ClusterView
             "is unreachable",
         ),
     );
+
     plan.check(
         "DISK_TOO_FULL",
         full.is_empty(),

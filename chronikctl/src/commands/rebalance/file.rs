@@ -21,6 +21,7 @@ pub(super) fn read(session: &Session, file: &Path) -> Result<PlacementPlan, Fail
     if envelope["kind"] != "PlacementPlan" || envelope["v"] != 1 {
         return Err(invalid("not a version 1 plan file".to_owned()));
     }
+
     let plan: PlacementPlan = serde_json::from_value(envelope["data"].take())
         .map_err(|error| invalid(error.to_string()))?;
     session.check_cluster(&plan.cluster_id)?;

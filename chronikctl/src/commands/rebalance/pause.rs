@@ -53,6 +53,7 @@ async fn set(
     if present.paused == (wanted == TargetState::Paused) {
         plan.change("the operation is already in this state");
     }
+
     let request = operation_request(args.operation, &plan);
     let act = async {
         let set = submit(&client, request, wanted).await?;

@@ -66,6 +66,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         None => fetch(session, goal, node).await?,
     };
     let report = render(&plan, session.settings.printer.is_human_readable());
+
     if let Some(file) = &args.save {
         let text = report.json();
         fs::write(file, text)
@@ -121,9 +122,10 @@ pub(crate) fn render(plan: &PlacementPlan, is_human_readable: bool) -> Report {
     report.rows = Rows::Field("reassignments");
     report.headlines.push((Tone::Strong, summary(plan)));
     let mut reassignments = Table::new(&REASSIGNMENT_COLUMNS);
-    let shown = match is_human_readable {
-        true => MAX_ROWS,
-        false => usize::MAX,
+    let shown = if is_human_readable {
+        MAX_ROWS
+    } else {
+        usize::MAX
     };
     plan.reassignments
         .iter()
@@ -132,11 +134,13 @@ pub(crate) fn render(plan: &PlacementPlan, is_human_readable: bool) -> Report {
     if !plan.reassignments.is_empty() {
         report.tables.push(reassignments);
     }
+
     let mut shares = Table::new(&NODE_COLUMNS);
     plan.nodes
         .iter()
         .for_each(|share| shares.row(share_row(share)));
     report.tables.push(shares);
+
     if plan.reassignments.len() > shown {
         let more = plan.reassignments.len() - shown;
         let line = format!(
@@ -145,6 +149,7 @@ pub(crate) fn render(plan: &PlacementPlan, is_human_readable: bool) -> Report {
         );
         report.footers.push((Tone::Dim, line));
     }
+
     report
 }
 
@@ -181,10 +186,14 @@ fn row(one: &Reassignment) -> Vec<Cell> {
 }
 
 fn share_row(share: &NodeAssignment) -> Vec<Cell> {
-    let change = |before: u64, after: u64| match before == after {
-        true => before.to_string(),
-        false => format!("{before} -> {after}"),
+    let change = |before: u64, after: u64| {
+        if before == after {
+            before.to_string()
+        } else {
+            format!("{before} -> {after}")
+        }
     };
+
     let difference = share.replicas_after.cast_signed() - share.replicas_before.cast_signed();
     vec![
         share.node_id.into(),

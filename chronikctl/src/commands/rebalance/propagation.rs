@@ -40,6 +40,7 @@ pub(crate) async fn await_catalog_version(
         report.footers.push((Tone::Bad, message));
         report.verdict = Verdict::No;
     }
+
     if !unreachable.is_empty() {
         let unreachable = node_ids(&unreachable);
         let message =

@@ -16,11 +16,13 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
     let action = format!("roll back operation {}", args.operation);
     let mut plan = Plan::new(session, &view.cluster_id, action);
     plan.status_command = "chronikctl rebalance status".to_owned();
+
     let request = operation_request(args.operation, &plan);
     let dry = OperationRequest {
         dry_run: true,
         ..request.clone()
     };
+
     // The cluster knows the previous placement, and rejects the request before the confirmation prompt.
     let wanted = submit(&client, dry).await?;
     let targets = wanted.reassignments.iter();
@@ -29,6 +31,7 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
     targets.sort_unstable();
     targets.dedup();
     execute::check_targets(&mut plan, &targets, &view);
+
     let count = plural(wanted.partitions, "partition");
     plan.change(format!("restore the previous replicas of {count}"));
     let pairs = wanted.reassignments.iter();
@@ -39,6 +42,7 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
     if !targets.is_empty() {
         plan.change(format!("node {} gets replicas back", listed(&targets)));
     }
+
     let act = async {
         let back = submit(&client, request).await?;
         execute::wait_for_operation(session, back, &args.max_wait).await

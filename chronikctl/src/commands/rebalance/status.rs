@@ -84,12 +84,14 @@ pub(crate) fn render(list: &OperationList) -> Report {
         if !operation.reassignments.is_empty() {
             line.push_str(&format!(", {}", copy_progress(operation)));
         }
+
         report.headlines.push((tone, line));
         operation
             .reassignments
             .iter()
             .for_each(|one| table.row(row(id, one)));
     }
+
     report.tables.push(table);
     if list
         .operations
@@ -98,6 +100,7 @@ pub(crate) fn render(list: &OperationList) -> Report {
     {
         report.tables.clear();
     }
+
     report
 }
 
@@ -107,9 +110,11 @@ pub(crate) fn speed(list: &OperationList) -> Option<(Tone, String)> {
     if limit.is_none() && list.senders.is_empty() {
         return None;
     }
+
     let mut line = format!("throttle: {}", format_limit(limit));
     for sender in &list.senders {
-        let (node, rate) = (sender.node_id, bytes(sender.bytes_per_second));
+        let node = sender.node_id;
+        let rate = bytes(sender.bytes_per_second);
         line.push_str(&format!("   node {node} sends {rate}/s"));
     }
     Some((Tone::Plain, line))
@@ -117,7 +122,8 @@ pub(crate) fn speed(list: &OperationList) -> Option<(Tone, String)> {
 
 /// Formats the bytes copied, the rate and the remaining time.
 fn copy_progress(operation: &Operation) -> String {
-    let (done, total) = (bytes(operation.bytes_done), bytes(operation.bytes_total));
+    let done = bytes(operation.bytes_done);
+    let total = bytes(operation.bytes_total);
     let mut line = format!("{done} of {total} copied");
     if let Some(left) = operation.remaining_ms {
         let rate = bytes(operation.bytes_per_second);

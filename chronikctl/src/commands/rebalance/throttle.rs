@@ -21,7 +21,8 @@ pub(crate) struct Args {
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (client, list) = status::fetch(session, None).await?;
-    let (current, requested) = (list.throttle_bytes_per_second, args.rate.0);
+    let current = list.throttle_bytes_per_second;
+    let requested = args.rate.0;
     let action = format!(
         "set the reassignment throttle to {}",
         format_limit(requested)
@@ -34,6 +35,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         format_limit(requested)
     ));
     plan.change("it applies to all reassignments until it is changed again");
+
     let request = |dry_run: bool| ThrottleRequest {
         bytes_per_second: requested,
         expect: Some(Expect {
@@ -46,6 +48,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             bytes_per_second: current,
         }),
     };
+
     // An invalid request is rejected before the confirmation prompt.
     set(&client, request(true)).await?;
     let act = async {

@@ -40,6 +40,7 @@ impl RateTracker {
                 copied.bytes = copied.bytes_total;
             }
         }
+
         // If a partition's leader is unreachable, keep the last known progress.
         for one in &operation.reassignments {
             if let Some((entries, entries_total)) = one.entries_done.zip(one.entries_total) {
@@ -52,16 +53,19 @@ impl RateTracker {
                 self.seen.insert(one.group.clone(), copied);
             }
         }
+
         let entries = self.sum(|copied| copied.entries);
         let is_further = entries > self.entries || operation.done > self.done_partitions;
         // A paused operation does not count as stalled.
         if is_further || operation.paused || self.advanced_at.is_none() {
             self.advanced_at = Some(now);
         }
+
         self.entries = entries;
         self.done_partitions = operation.done;
         self.samples
             .push_back((now, self.sum(|copied| copied.bytes)));
+
         while self.samples.len() > 2
             && self
                 .samples
@@ -79,9 +83,10 @@ impl RateTracker {
             return 0;
         };
         let seconds = end.saturating_sub(*begin).as_secs_f64();
-        match seconds > 0.0 {
-            true => (last.saturating_sub(*first) as f64 / seconds) as u64,
-            false => 0,
+        if seconds > 0.0 {
+            (last.saturating_sub(*first) as f64 / seconds) as u64
+        } else {
+            0
         }
     }
 
@@ -104,11 +109,14 @@ impl RateTracker {
 
     /// Returns one line with progress, rate, remaining time and any blocker.
     pub(crate) fn line(&self, operation: &Operation) -> String {
-        let (id, done, partitions) = (operation.operation_id, operation.done, operation.partitions);
+        let id = operation.operation_id;
+        let done = operation.done;
+        let partitions = operation.partitions;
         let mut line = format!("operation {id}: {done}/{}", plural(partitions, "partition"));
         if operation.reassignments.is_empty() {
             return line;
         }
+
         let copied = bytes(self.sum(|copied| copied.bytes));
         let total = bytes(self.sum(|copied| copied.bytes_total));
         line.push_str(&format!(", {copied} of {total}"));
@@ -116,11 +124,13 @@ impl RateTracker {
             line.push_str(", paused");
             return line;
         }
+
         if let Some(left) = self.eta() {
             let ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
             let rate = bytes(self.rate());
             line.push_str(&format!(", {rate}/s, {} left", duration_ms(ms)));
         }
+
         if let Some(idle) = self.stalled() {
             let causes = operation
                 .reassignments
@@ -131,6 +141,7 @@ impl RateTracker {
                 .next();
             line.push_str(&stalled(idle, cause.as_deref()));
         }
+
         line
     }
 
@@ -185,11 +196,13 @@ mod tests {
         for second in 0..=12 {
             tracker.record(Duration::from_secs(second), &blocked);
         }
+
         let line = tracker.line(&blocked);
         assert!(
             line.ends_with("STALLED for 12.0s: orders/0: node 4 is unreachable"),
             "{line}"
         );
+
         tracker.record(Duration::from_secs(13), &operation(1, 501, ""));
         assert_eq!(tracker.stalled(), None);
         let over = Operation {

@@ -39,9 +39,10 @@ pub(super) async fn fetch(
 ) -> Result<Verification, Failure> {
     let call = |client: Client| async move {
         let mut placement = client.placement();
-        let reassignments = plan.reassignments.clone();
         client
-            .with_timeout(placement.verify(VerifyRequest { reassignments }))
+            .with_timeout(placement.verify(VerifyRequest {
+                reassignments: plan.reassignments.clone(),
+            }))
             .await
     };
     let (_, found) = session.query(call).await?;
@@ -56,12 +57,15 @@ pub(crate) fn render(found: &Verification) -> Report {
         let reassignments = found.reassignments.iter();
         reassignments.filter(|one| one.state == state).count()
     };
-    let (done, pending, differs) = (count("done"), count("pending"), count("differs"));
+    let done = count("done");
+    let pending = count("pending");
+    let differs = count("differs");
     let total = plural(found.reassignments.len() as u64, "reassignment");
     let is_done = done == found.reassignments.len();
     let tone = if is_done { Tone::Good } else { Tone::Warn };
     let line = format!("{done}/{total} done, {pending} pending, {differs} differ");
     report.headlines.push((tone, line));
+
     let mut table = Table::new(&COLUMNS);
     found
         .reassignments
@@ -73,6 +77,7 @@ pub(crate) fn render(found: &Verification) -> Report {
     if !is_done {
         report.verdict = Verdict::No;
     }
+
     report
 }
 

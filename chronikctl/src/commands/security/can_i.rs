@@ -33,6 +33,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if !resource_type.has(args.operation) {
         return Err(resource_type.explain_operations());
     }
+
     let request = &CanIRequest {
         principal: args.principal.clone(),
         host: args.host.map(|host| host.to_string()),
@@ -40,6 +41,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         resource_type: name_of(*resource_type),
         resource_name: name.clone(),
     };
+
     let (cluster_id, _) = whoami::identify(session).await?;
     let ask = |client: Client| async move {
         client
@@ -48,14 +50,16 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     };
     let (_, decision) = session.query(ask).await?;
     let mut report = Report::of("AccessDecision", &cluster_id, &decision);
-    let (operation, principal) = (&request.operation, &decision.principal);
+    let operation = &request.operation;
+    let principal = &decision.principal;
     let resource = match resource_type {
         ResourceType::Cluster => "cluster".to_owned(),
         _ => format!("{} {}", request.resource_type, quoted(name)),
     };
-    let (verdict, tone, answer) = match decision.allowed {
-        true => (Verdict::Yes, Tone::Good, format!("yes: {principal} may")),
-        false => (Verdict::No, Tone::Bad, format!("no: {principal} may not")),
+    let (verdict, tone, answer) = if decision.allowed {
+        (Verdict::Yes, Tone::Good, format!("yes: {principal} may"))
+    } else {
+        (Verdict::No, Tone::Bad, format!("no: {principal} may not"))
     };
     let reason = match &decision.acl {
         Some(acl) => format!("decided by the ACL: {}", describe(acl)),
@@ -74,6 +78,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             format!("no ACL allows it; an administrator can add one: {grant}")
         }
     };
+
     report.verdict = verdict;
     report.headlines = vec![
         (

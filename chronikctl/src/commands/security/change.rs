@@ -91,9 +91,10 @@ impl<'a> Change<'a> {
         is_locked_out: impl Fn(&Identity) -> bool,
     ) -> Result<(), Failure> {
         let caller = self.session.identify().await?;
-        let (passed, outcome) = match is_locked_out(&caller) {
-            true => (false, "loses"),
-            false => (true, "keeps"),
+        let (passed, outcome) = if is_locked_out(&caller) {
+            (false, "loses")
+        } else {
+            (true, "keeps")
         };
         self.plan.check(
             "OWN_ACCESS",
@@ -160,6 +161,7 @@ impl<'a> Change<'a> {
                 });
             }
         }
+
         Ok(report)
     }
 

@@ -46,6 +46,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             plural(change.status.acls, "ACL")
         ),
     });
+
     let ports = change.status.nodes.iter().flat_map(|node| &node.ports);
     let anonymous = ports.filter(|port| port.kind == "kafka" && port.mode == "plaintext");
     let anonymous: u64 = anonymous.map(|port| port.plaintext_connections).sum();
@@ -55,6 +56,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             plural(anonymous, "open connection")
         ));
     }
+
     change
         .execute(&args.consent, &request, |set, report| {
             report.headlines.push((

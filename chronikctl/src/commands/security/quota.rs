@@ -118,6 +118,7 @@ impl Entity {
                 self.default_ip,
             ),
         ];
+
         let given = parts
             .into_iter()
             .filter(|(_, name, is_default)| name.is_some() || *is_default);
@@ -165,6 +166,7 @@ async fn list(session: &Session, entity: &Entity) -> Result<Report, Failure> {
     let wanted = entity.parts();
     list.quotas
         .retain(|quota| wanted.iter().all(|part| quota.entity.contains(part)));
+
     let mut table = Table::new(&COLUMNS);
     for quota in &list.quotas {
         for (key, value) in &quota.values {
@@ -175,6 +177,7 @@ async fn list(session: &Session, entity: &Entity) -> Result<Report, Failure> {
             ]);
         }
     }
+
     Ok(with_table(
         Report::of("QuotaList", &cluster_id, &list),
         "quotas",
@@ -192,6 +195,7 @@ async fn set(session: &Session, args: &SetArgs) -> Result<Report, Failure> {
         args.controller_mutation_rate,
         args.connection_creation_rate,
     ];
+
     for (key, limit) in KEYS.into_iter().zip(limits) {
         match limit {
             Some(Limit(Some(value))) => _ = request.set.insert(key.to_owned(), value),
@@ -199,6 +203,7 @@ async fn set(session: &Session, args: &SetArgs) -> Result<Report, Failure> {
             None => {}
         }
     }
+
     alter(session, &args.consent, "set", &request).await
 }
 
@@ -215,6 +220,7 @@ async fn alter(
     if planned.previous_values.is_empty() && planned.values.is_empty() {
         return Err(Failure::new(Code::NotFound, format!("{entity} has no quota")).hint(LIST));
     }
+
     change.plan.changes = describe_changes(&planned);
     change
         .execute(consent, request, |changed, report| {

@@ -128,6 +128,7 @@ async fn list(session: &Session) -> Result<Report, Failure> {
     for (principal, (role, source)) in effective_roles(&list) {
         table.row(vec![principal.into(), role.into(), source.into()]);
     }
+
     Ok(with_table(
         Report::of("RoleList", &cluster_id, &list),
         "bindings",
@@ -158,6 +159,7 @@ async fn bind(
                 && caller.mechanism != "none"
         })
         .await?;
+
     let describe = |changed: &RoleChanged| {
         let [before, after] = [&changed.previous_role, &changed.role]
             .map(|role| role.as_deref().unwrap_or("no role"));
@@ -169,6 +171,7 @@ async fn bind(
         format!("{}: {before} -> {after}{remark}", changed.principal)
     };
     change.plan.change(describe(&planned));
+
     change
         .execute(consent, request, |changed, report| {
             report.headlines.push((Tone::Strong, describe(changed)))

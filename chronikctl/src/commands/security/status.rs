@@ -41,17 +41,21 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
         plural(status.tokens, "API token"),
         plural(status.quotas, "quota"),
     ];
+
     report.headlines.push((
         tone,
         format!("authorization mode {mode}: {}", counts.join(", ")),
     ));
+
     if !status.feature_enabled {
         report.headlines.push((
             Tone::Warn,
             "these need a higher feature level; see chronikctl upgrade status".to_owned(),
         ));
     }
-    let (mut ports, mut clients) = (Table::new(&PORTS), Table::new(&CLIENTS));
+
+    let mut ports = Table::new(&PORTS);
+    let mut clients = Table::new(&CLIENTS);
     for node in &status.nodes {
         let id = node.node_id;
         if !node.reachable {
@@ -61,11 +65,13 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
                 format!("node {id} is unreachable, so its ports and clients are unknown: {cause}"),
             ));
         }
+
         if node.insecure {
             report
                 .footers
                 .push((Tone::Warn, format!("node {id} has security.insecure set")));
         }
+
         for port in &node.ports {
             ports.row(port_row(id, port));
             for client in &port.plaintext_clients {
@@ -76,6 +82,7 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
                     client.connections.into(),
                 ]);
             }
+
             if let Some(error) = &port.reload_error {
                 report.footers.push((
                     Tone::Bad,
@@ -87,6 +94,7 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
             }
         }
     }
+
     report.rows = Rows::Field("nodes");
     report.tables = vec![ports, clients];
     Ok(report)

@@ -88,14 +88,16 @@ async fn list(session: &Session) -> Result<Report, Failure> {
         table.row(vec![
             token.name.as_str().into(),
             token.principal.as_str().into(),
-            match token.expired {
-                true => Cell::toned(Tone::Warn, "expired"),
-                false => Cell::toned(Tone::Good, "valid"),
+            if token.expired {
+                Cell::toned(Tone::Warn, "expired")
+            } else {
+                Cell::toned(Tone::Good, "valid")
             },
             time(token.created_at_ms).into(),
             Cell::maybe(token.expires_at_ms.map(time)),
         ]);
     }
+
     Ok(with_table(
         Report::of("TokenList", &cluster_id, &list),
         "tokens",
@@ -105,7 +107,8 @@ async fn list(session: &Session) -> Result<Report, Failure> {
 }
 
 async fn create(session: &Session, args: &CreateArgs) -> Result<Report, Failure> {
-    let (name, principal) = (&args.name, &args.principal);
+    let name = &args.name;
+    let principal = &args.principal;
     let request = CreateTokenRequest {
         name: name.clone(),
         principal: principal.clone(),
@@ -114,6 +117,7 @@ async fn create(session: &Session, args: &CreateArgs) -> Result<Report, Failure>
             .map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
         ..Default::default()
     };
+
     let mut change = Change::begin(session, &format!("create API token {name}"), LIST).await?;
     change.preview(&request).await?;
     let (_, roles) = role::fetch(session).await?;
@@ -128,6 +132,7 @@ async fn create(session: &Session, args: &CreateArgs) -> Result<Report, Failure>
         Some(ms) => format!("it expires after {}", duration_ms(ms)),
         None => "it never expires".to_owned(),
     });
+
     let printer = &session.settings.printer;
     let executed = change.execute(&args.consent, &request, |created, report| {
         report.headlines.push((Tone::Plain, created.token.clone()));
@@ -144,6 +149,7 @@ async fn create(session: &Session, args: &CreateArgs) -> Result<Report, Failure>
         }));
     });
     let mut report = executed.await?;
+
     // Standard output has only the token, so that it can be redirected into a file for --token-from.
     if !args.consent.dry_run && printer.is_human_readable() {
         report.footers.drain(..).for_each(|(_, line)| note(&line));
@@ -157,6 +163,7 @@ async fn delete(session: &Session, args: &DeleteArgs) -> Result<Report, Failure>
     if name.starts_with(api_token::PREFIX) && name.len() == api_token::generate().expose().len() {
         return Err(Failure::usage("this is a token; give its name instead").hint(LIST));
     }
+
     let request = DeleteTokenRequest {
         name: name.clone(),
         ..Default::default()
@@ -164,6 +171,7 @@ async fn delete(session: &Session, args: &DeleteArgs) -> Result<Report, Failure>
     let mut change = Change::begin(session, &format!("delete API token {name}"), LIST).await?;
     change.preview(&request).await?;
     change.plan.change("requests with this token are refused");
+
     change
         .execute(&args.consent, &request, |_, report| {
             report

@@ -98,6 +98,7 @@ async fn list(session: &Session) -> Result<Report, Failure> {
             describe_credentials(user).into(),
         ]);
     }
+
     Ok(with_table(
         Report::of("UserList", &cluster_id, &list),
         "users",
@@ -125,8 +126,10 @@ async fn set(session: &Session, args: &SetArgs, is_new: bool) -> Result<Report, 
             );
         }
     };
+
     let present = before.map_or(&[][..], |user| &user.credentials);
     let mut change = Change::begin(session, &format!("{action} {name}"), LIST).await?;
+
     // The plan does not depend on the password, so a dry run asks for none.
     let mut request = build_request(args, present, &"dry run".into())?;
     let after = change.preview(&request).await?.after.unwrap_or_default();
@@ -134,6 +137,7 @@ async fn set(session: &Session, args: &SetArgs, is_new: bool) -> Result<Report, 
         "{name} logs in with {}",
         describe_credentials(&after)
     ));
+
     match (is_new, &after.role) {
         (false, _) => change.plan.change("its previous password stops working"),
         (true, Some(role)) => change
@@ -141,6 +145,7 @@ async fn set(session: &Session, args: &SetArgs, is_new: bool) -> Result<Report, 
             .change(format!("it has the role {role}, from an existing binding")),
         (true, None) => {}
     }
+
     if !args.consent.dry_run {
         request = build_request(
             args,
@@ -148,6 +153,7 @@ async fn set(session: &Session, args: &SetArgs, is_new: bool) -> Result<Report, 
             &read_new_password(name, args.password_file.as_deref())?,
         )?;
     }
+
     change
         .execute(&args.consent, &request, |_, report| {
             report
@@ -183,6 +189,7 @@ fn build_request(
             });
         }
     }
+
     Ok(SetUserRequest {
         name: args.user.clone(),
         salted_passwords,
@@ -213,6 +220,7 @@ async fn delete(session: &Session, args: &DeleteArgs) -> Result<Report, Failure>
             .plan
             .change(format!("its API token {token} is deleted"));
     }
+
     let kept = "its ACLs, role and quotas stay, and would apply to a new user of this name";
     change.plan.change(kept);
     change

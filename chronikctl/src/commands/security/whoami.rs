@@ -33,6 +33,7 @@ pub(crate) async fn run(session: &Session) -> Result<Report, Failure> {
                 .map(|ms| clock::rfc3339(ms.cast_unsigned())),
         ),
     ]);
+
     let mut report = Report::of("Identity", &cluster_id, &caller);
     report.tables.push(table);
     Ok(report)

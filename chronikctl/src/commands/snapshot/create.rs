@@ -59,6 +59,7 @@ pub(crate) async fn create(
         dry_run: true,
         ..SnapshotCreateRequest::default()
     };
+
     let planned = |client: Client| {
         let request = request.clone();
         async move { submit(&client, request).await }
@@ -66,6 +67,7 @@ pub(crate) async fn create(
     let (client, planned_nodes) = session.query(planned).await?;
     let cluster_id = planned_nodes.cluster_id.clone();
     session.check_cluster(&cluster_id)?;
+
     let of = group.map_or_else(
         || "the state of each node".to_owned(),
         |group| format!("Raft group {group}"),
@@ -87,11 +89,12 @@ pub(crate) async fn create(
 
 fn describe_node_action(node: &SnapshotNode) -> String {
     let id = node.node_id;
-    match node.reachable {
-        true => format!(
+    if node.reachable {
+        format!(
             "node {id} writes a snapshot, and deletes its oldest one if over the retention limit"
-        ),
-        false => format!("node {id} is unreachable and is skipped"),
+        )
+    } else {
+        format!("node {id} is unreachable and is skipped")
     }
 }
 
@@ -113,18 +116,22 @@ async fn act(
     max_wait: &WaitOptions,
 ) -> Result<Report, Failure> {
     let begun = submit(client, request).await?;
-    let outcome = match max_wait.no_wait {
-        true => begun,
-        false => watch(session, begun, max_wait.within).await?,
+    let outcome = if max_wait.no_wait {
+        begun
+    } else {
+        watch(session, begun, max_wait.within).await?
     };
     let mut report = list::render(&outcome, clock::wall_ms());
     report.headlines.push(headline(&outcome));
+
     if !max_wait.no_wait && !is_successful(&outcome) {
-        report.verdict = match is_in_progress(&outcome) {
-            true => Verdict::No,
-            false => Verdict::SomeFailed,
+        report.verdict = if is_in_progress(&outcome) {
+            Verdict::No
+        } else {
+            Verdict::SomeFailed
         };
     }
+
     Ok(report)
 }
 
@@ -197,15 +204,16 @@ fn is_in_progress(list: &SnapshotList) -> bool {
 }
 
 fn is_successful(list: &SnapshotList) -> bool {
-    let is_complete = |file: &SnapshotFile| file.state == "complete";
-    list.nodes.iter().all(|node| node.reachable) && files(list).all(is_complete)
+    list.nodes.iter().all(|node| node.reachable) && files(list).all(|file| file.state == "complete")
 }
 
 /// Describes the node that is holding up completion, and why it is not writing.
 fn stall_cause(newest: &SnapshotList, now: &SnapshotList) -> Option<String> {
-    let is_creating =
-        |node: &&SnapshotNode| node.snapshots.iter().any(|item| item.state == "creating");
-    let late = newest.nodes.iter().find(is_creating)?.node_id;
+    let late = newest
+        .nodes
+        .iter()
+        .find(|node| node.snapshots.iter().any(|item| item.state == "creating"))?
+        .node_id;
     let row = now.nodes.iter().find(|row| row.node_id == late);
     let hint = format!("chronikctl explain node {late}");
     Some(match row.filter(|row| row.reachable) {

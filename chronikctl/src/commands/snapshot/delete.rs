@@ -25,6 +25,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let Name::Stored { node, id } = args.snapshot else {
         unreachable!("the argument parser rejects files")
     };
+
     let stored = name::find(session, node, id).await?;
     let name = stored.name();
     let action = format!("delete snapshot {name}");
@@ -36,6 +37,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         bytes(stored.file.bytes)
     ));
     plan.change("a snapshot that was not downloaded cannot be recovered");
+
     let mut request = SnapshotDeleteRequest {
         node_id: stored.node,
         snapshot_id: id,
@@ -46,6 +48,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         dry_run: true,
         request_id: plan.request_id.clone(),
     };
+
     // A snapshot that is still being created is rejected before the confirmation prompt.
     submit(&stored.client, &request).await?;
     request.dry_run = false;
@@ -53,9 +56,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let deleted = submit(&stored.client, &request).await?;
         let mut report = Report::of("SnapshotDeleted", &stored.cluster_id, &deleted);
         let free = bytes(deleted.freed_bytes);
-        let headline = match is_gone(session, &stored).await? {
-            true => (Tone::Good, format!("deleted {name}, freed {free}")),
-            false => (Tone::Bad, format!("NOT VERIFIED: {name} is still listed")),
+        let headline = if is_gone(session, &stored).await? {
+            (Tone::Good, format!("deleted {name}, freed {free}"))
+        } else {
+            (Tone::Bad, format!("NOT VERIFIED: {name} is still listed"))
         };
         if headline.0 == Tone::Bad {
             report.verdict = Verdict::No;

@@ -41,15 +41,19 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let Name::Stored { node, id } = args.snapshot else {
         unreachable!("the argument parser rejects files")
     };
+
     let stored = name::find(session, node, id).await?;
-    let own_name = || PathBuf::from(format!("chronik-{}-{id}.snap", stored.node));
-    let path = args.to.clone().unwrap_or_else(own_name);
+    let path = args
+        .to
+        .clone()
+        .unwrap_or_else(|| PathBuf::from(format!("chronik-{}-{id}.snap", stored.node)));
     if path.exists() {
         let message = format!("{} already exists", path.display());
         return Err(
             Failure::new(Code::AlreadyExists, message).hint("choose another file with --to")
         );
     }
+
     let unfinished = path.with_added_extension("part");
     let copied = copy(session, &stored, &unfinished).await;
     let copied = copied.and_then(|copied| {
@@ -92,8 +96,10 @@ async fn copy(session: &Session, stored: &Stored, to: &Path) -> Result<(u64, Str
     let bound = session.settings.timeouts.call;
     let mut options = File::options();
     options.write(true).create(true).truncate(true).mode(0o600);
+
     let mut file = options.open(to).map_err(|error| failed(to, &error))?;
-    let (mut length, mut hash) = (0, Sha256::new());
+    let mut length = 0;
+    let mut hash = Sha256::new();
     loop {
         let chunk = timeout(bound, chunks.message()).await.map_err(|_| {
             let message = format!("download stalled: no data received for {bound:?}");
@@ -107,6 +113,7 @@ async fn copy(session: &Session, stored: &Stored, to: &Path) -> Result<(u64, Str
         hash.update(&chunk.data);
         length += chunk.data.len() as u64;
     }
+
     file.sync_all().map_err(|error| failed(to, &error))?;
     let sha256 = hex(&hash.finalize());
     if !stored.file.sha256.is_empty() && sha256 != stored.file.sha256 {
@@ -117,6 +124,7 @@ async fn copy(session: &Session, stored: &Stored, to: &Path) -> Result<(u64, Str
         return Err(Failure::new(Code::Internal, message)
             .hint(format!("chronikctl snapshot verify {}", stored.name())));
     }
+
     Ok((length, sha256))
 }
 

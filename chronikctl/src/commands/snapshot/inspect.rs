@@ -56,6 +56,7 @@ fn render(content: &SnapshotContent) -> Report {
             content.catalog_version
         ),
     };
+
     report.headlines.extend([
         (
             Tone::Strong,
@@ -74,6 +75,7 @@ fn render(content: &SnapshotContent) -> Report {
             ),
         ),
     ]);
+
     let mut table = Table::new(&COLUMNS);
     for group in &content.groups {
         table.row(vec![
@@ -88,6 +90,7 @@ fn render(content: &SnapshotContent) -> Report {
             group.group_id.into(),
         ]);
     }
+
     report.tables.push(table);
     report
 }

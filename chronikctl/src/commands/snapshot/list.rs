@@ -66,6 +66,7 @@ pub(crate) fn render(list: &SnapshotList, now_ms: u64) -> Report {
             rows.push(json(node.node_id, file));
         }
     }
+
     report.rows = Rows::Custom(rows);
     report.tables.push(table);
     report
@@ -96,11 +97,16 @@ fn row(node: u64, file: &SnapshotFile, now_ms: u64) -> Vec<Cell> {
             Cell::toned(Tone::Bad, format!("{}: {why}", other.to_uppercase()))
         }
     };
+
     let is_complete = file.state == "complete";
-    let number = |value: u64| match is_complete {
-        true => Cell::from(value),
-        false => Cell::none(),
+    let number = |value: u64| {
+        if is_complete {
+            Cell::from(value)
+        } else {
+            Cell::none()
+        }
     };
+
     let id = file.snapshot_id;
     vec![
         format!("{node}/{id}").into(),
@@ -111,9 +117,10 @@ fn row(node: u64, file: &SnapshotFile, now_ms: u64) -> Vec<Cell> {
         number(file.groups),
         number(file.index),
         number(file.term),
-        match is_complete {
-            true => bytes(file.bytes).into(),
-            false => Cell::none(),
+        if is_complete {
+            bytes(file.bytes).into()
+        } else {
+            Cell::none()
         },
         clock::rfc3339(id).into(),
         Cell::maybe(is_complete.then_some(&file.sha256)),

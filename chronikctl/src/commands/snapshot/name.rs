@@ -56,6 +56,7 @@ pub(super) async fn find(session: &Session, node: Option<u64>, id: u64) -> Resul
         let file = row.snapshots.iter().find(|file| file.snapshot_id == id);
         found.extend(file.map(|file| (row.node_id, file)));
     }
+
     match found.as_slice() {
         [(node, file)] => Ok(Stored {
             client,

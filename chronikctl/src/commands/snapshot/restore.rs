@@ -41,15 +41,17 @@ pub(crate) struct Args {
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let planned = args.restore(session, Some("--dry-run")).await?;
     let directory = args.data_dir.display();
-    let action = match args.new_cluster {
-        false => format!("restore node {} in {directory}", planned.node_id),
-        true => format!(
+    let action = if args.new_cluster {
+        format!(
             "bootstrap a new cluster with node {} in {directory}",
             planned.node_id
-        ),
+        )
+    } else {
+        format!("restore node {} in {directory}", planned.node_id)
     };
     let mut plan = Plan::new(session, &planned.from_cluster_id, action);
     plan.status_command = format!("ls {directory}");
+
     for file in &planned.files {
         let message = format!(
             "{} is valid ({}, created by node {})",
@@ -59,6 +61,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         );
         plan.check("SNAPSHOT_DAMAGED", true, message);
     }
+
     plan.check("DIRECTORY_NOT_EMPTY", true, format!("{directory} is empty"));
     plan.changes.extend(planned.changes.iter().cloned());
     plan.changes
@@ -84,6 +87,7 @@ impl Args {
         flag("--node-data-dir", Some(text(&self.data_dir)));
         flag("--node-id", self.node.map(|node| node.to_string().into()));
         flag("--cluster-peers", self.peers.clone().map(OsString::from));
+
         // The server checks its peer listener against its own entry in the peer list, which is all that is known of it
         // here.
         flag("--peer-advertised", self.own_peer().map(OsString::from));
@@ -92,15 +96,17 @@ impl Args {
         if self.new_cluster {
             line.push("--new-cluster".into());
         }
+
         line.push("--".into());
         line.extend(self.files.iter().map(OsString::from));
         let restored = self.program.restore(session, line).await;
-        restored.map_err(|failure| match failure.error.message.starts_with("ALONE") {
-            // The server's message refers to its own configuration.
-            true => {
+        restored.map_err(|failure| {
+            if failure.error.message.starts_with("ALONE") {
+                // The server's message refers to its own configuration.
                 failure.hint("name the nodes with --peers, or add --new-cluster if all are lost")
+            } else {
+                failure
             }
-            false => failure,
         })
     }
 
@@ -117,17 +123,19 @@ impl Args {
 
 fn render(done: &Restoration) -> Report {
     let mut report = Report::of("Restoration", &done.cluster_id, done);
-    let line = match done.new_cluster {
-        false => format!(
-            "{} is ready: start node {} to rejoin cluster {}",
-            done.data_dir, done.node_id, done.cluster_id
-        ),
-        true => format!(
+    let line = if done.new_cluster {
+        format!(
             "{} is ready: start node {} first; its cluster is {}",
             done.data_dir, done.node_id, done.cluster_id
-        ),
+        )
+    } else {
+        format!(
+            "{} is ready: start node {} to rejoin cluster {}",
+            done.data_dir, done.node_id, done.cluster_id
+        )
     };
     report.headlines.push((Tone::Good, line));
+
     let lines = done.changes.iter().cloned();
     report.footers = lines.map(|line| (Tone::Plain, line)).collect();
     report

@@ -76,9 +76,11 @@ impl Program {
                 let message = format!("cannot run {}: {error}", program.display());
                 Failure::new(Code::Internal, message)
             })?;
+
         if let Ok(error) = serde_json::from_slice::<AdminError>(&output.stdout) {
             return Err(error.into());
         }
+
         serde_json::from_slice(&output.stdout).map_err(|_| {
             let why = String::from_utf8_lossy(&output.stderr);
             let message = format!("{} failed: {}", program.display(), why.trim());

@@ -40,9 +40,10 @@ fn render(cluster_id: &str, name: &str, verification: &SnapshotVerification) -> 
     let mut report = Report::of("SnapshotVerification", cluster_id, verification);
     let mut table = Table::new(&COLUMNS);
     for check in &verification.checks {
-        let result = match check.passed {
-            true => Cell::toned(Tone::Good, "ok"),
-            false => Cell::toned(Tone::Bad, "FAILED"),
+        let result = if check.passed {
+            Cell::toned(Tone::Good, "ok")
+        } else {
+            Cell::toned(Tone::Bad, "FAILED")
         };
         table.row(vec![
             check.name.as_str().into(),
@@ -50,21 +51,24 @@ fn render(cluster_id: &str, name: &str, verification: &SnapshotVerification) -> 
             check.message.as_str().into(),
         ]);
     }
+
     report.tables.push(table);
-    let (tone, line) = match verification.valid {
-        true => (
+    let (tone, line) = if verification.valid {
+        (
             Tone::Good,
             format!(
                 "{name} is valid: {}, sha256 {}",
                 bytes(verification.bytes),
                 verification.sha256
             ),
-        ),
-        false => (Tone::Bad, format!("{name} FAILED verification")),
+        )
+    } else {
+        (Tone::Bad, format!("{name} FAILED verification"))
     };
     report.headlines.push((tone, line));
     if !verification.valid {
         report.verdict = Verdict::No;
     }
+
     report
 }

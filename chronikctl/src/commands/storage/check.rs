@@ -49,13 +49,16 @@ fn render(check: &StorageCheck) -> Report {
         let lines = problems.map(|it| (Tone::Bad, format!("node {}: {it}", node.node_id)));
         report.footers.extend(lines);
     }
-    let (tone, headline) = match check.passed {
-        true => (Tone::Good, "every node can use the bucket"),
-        false => (Tone::Bad, "FAILED: not every node can use the bucket"),
+
+    let (tone, headline) = if check.passed {
+        (Tone::Good, "every node can use the bucket")
+    } else {
+        (Tone::Bad, "FAILED: not every node can use the bucket")
     };
     if !check.passed {
         report.verdict = Verdict::No;
     }
+
     report.headlines.push((tone, headline.to_owned()));
     report.rows = Rows::Field("nodes");
     report.tables.push(table);

@@ -47,12 +47,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         dry_run: true,
         ..ScrubRequest::default()
     };
+
     let dry_run = |client: Client| {
         let request = request.clone();
         async move { submit(&client, request).await }
     };
     let (client, planned) = session.query(dry_run).await?;
     session.check_cluster(&planned.cluster_id)?;
+
     let plan = plan(session, args, &planned);
     request.dry_run = false;
     request.request_id.clone_from(&plan.request_id);
@@ -60,6 +62,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         cluster_id: Some(planned.cluster_id),
         term: None,
     });
+
     let act = async {
         let begun = submit(&client, request).await?;
         match args.wait {
@@ -88,12 +91,15 @@ fn plan(session: &Session, args: &Args, planned: &StorageStatus) -> Plan {
     };
     let mut plan = Plan::new(session, &planned.cluster_id, action);
     plan.status_command = "chronikctl storage status".to_owned();
+
     for node in &planned.nodes {
-        plan.change(match node.reachable {
-            true => format!("node {} {change}", node.node_id),
-            false => format!("node {} is unreachable and is skipped", node.node_id),
+        plan.change(if node.reachable {
+            format!("node {} {change}", node.node_id)
+        } else {
+            format!("node {} is unreachable and is skipped", node.node_id)
         });
     }
+
     plan
 }
 
@@ -108,7 +114,8 @@ async fn watch(
     begun: &StorageStatus,
     within: Duration,
 ) -> Result<StorageStatus, Failure> {
-    let (started, mut progress) = (Instant::now(), Progress::new());
+    let started = Instant::now();
+    let mut progress = Progress::new();
     let mut newest = begun.clone();
     while newest.nodes.iter().any(is_busy) && started.elapsed() < within {
         sleep(POLL_INTERVAL).await;
@@ -118,6 +125,7 @@ async fn watch(
             Err(failure) => return Err(failure),
         };
         responded.retain(|node| node.reachable);
+
         let mut silent = Vec::new();
         for node in newest.nodes.iter_mut().filter(|node| node.reachable) {
             match responded.iter().find(|now| now.node_id == node.node_id) {
@@ -125,13 +133,16 @@ async fn watch(
                 None => silent.push(node.node_id),
             }
         }
+
         if started.elapsed() >= PROGRESS_DELAY {
-            progress.show(&match silent.is_empty() {
-                true => summarize(&newest),
-                false => format!("{}; {} unreachable", summarize(&newest), nodes_are(silent)),
+            progress.show(&if silent.is_empty() {
+                summarize(&newest)
+            } else {
+                format!("{}; {} unreachable", summarize(&newest), nodes_are(silent))
             });
         }
     }
+
     progress.end();
     Ok(newest)
 }
@@ -164,9 +175,10 @@ fn summarize(status: &StorageStatus) -> String {
 fn confirm(status: &StorageStatus, is_cancel: bool) -> Report {
     let reached = status.nodes.iter().filter(|node| node.reachable).count();
     let action = if is_cancel { "cancelled" } else { "started" };
-    let (tone, verdict) = match reached == status.nodes.len() {
-        true => (Tone::Good, Verdict::Yes),
-        false => (Tone::Bad, Verdict::SomeFailed),
+    let (tone, verdict) = if reached == status.nodes.len() {
+        (Tone::Good, Verdict::Yes)
+    } else {
+        (Tone::Bad, Verdict::SomeFailed)
     };
     let all = plural(status.nodes.len() as u64, "node");
     let mut report = status::render(status);
@@ -184,6 +196,7 @@ fn judge(begun: &StorageStatus, ended: &StorageStatus) -> Report {
             ended.started_at_ms == begun.started_at_ms && ended.state == "complete"
         })
     };
+
     let mut report = status::render(ended);
     let (tone, outcome) = if begun.nodes.iter().zip(&ended.nodes).all(is_complete) {
         (Tone::Good, "scrub complete")

@@ -64,12 +64,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         "the damaged replicas (nodes {}) take what the others have, and the rest becomes a gap for good",
         listed(&planned.nodes)
     ));
+
     if !planned.waiting_for.is_empty() {
         plan.change(format!(
             "other replicas (nodes {}) may have these records, and would serve them if they came back",
             listed(&planned.waiting_for)
         ));
     }
+
     request.dry_run = false;
     request.accepted = planned.offsets;
     request.request_id.clone_from(&plan.request_id);
@@ -92,6 +94,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             report.headlines.push((Tone::Bad, headline));
             report.verdict = Verdict::No;
         }
+
         Ok(report)
     };
     mutate::execute(session, &args.consent, plan, act).await
@@ -126,8 +129,9 @@ fn describe(skipped: &Skipped) -> String {
     let ranges: Vec<String> = offsets
         .map(|it| format!("{} to {}", it.first, it.last))
         .collect();
-    match ranges.is_empty() {
-        true => format!("the damage of {}, without losing a record", skipped.group),
-        false => format!("offsets {} of {}", ranges.join(", "), skipped.group),
+    if ranges.is_empty() {
+        format!("the damage of {}, without losing a record", skipped.group)
+    } else {
+        format!("offsets {} of {}", ranges.join(", "), skipped.group)
     }
 }

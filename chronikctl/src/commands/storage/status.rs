@@ -66,7 +66,8 @@ pub(super) async fn fetch(
 
 pub(super) fn render(status: &StorageStatus) -> Report {
     let mut report = Report::of("StorageStatus", &status.cluster_id, status);
-    let (mut nodes, mut damage) = (Table::new(&NODE_COLUMNS), Table::new(&DAMAGE_COLUMNS));
+    let mut nodes = Table::new(&NODE_COLUMNS);
+    let mut damage = Table::new(&DAMAGE_COLUMNS);
     for node in &status.nodes {
         nodes.row(node_row(node));
         for found in &node.damage {
@@ -83,6 +84,7 @@ pub(super) fn render(status: &StorageStatus) -> Report {
         let notes = notes.map(|note| (Tone::Warn, format!("node {}: {note}", node.node_id)));
         report.footers.extend(notes);
     }
+
     let ranges = status.nodes.iter().map(count_damage).sum();
     let headline = match ranges {
         0 => (Tone::Good, "no known damage".to_owned()),
@@ -115,12 +117,15 @@ fn node_row(node: &NodeStorage) -> Vec<Cell> {
         cells.resize_with(NODE_COLUMNS.len(), Cell::none);
         return cells;
     };
+
     let progress = running_pass(scrub).map(|pass| {
         let percent = pass.done_bytes.saturating_mul(100) / pass.total_bytes.max(1);
         let scope = pass.scope.as_ref().map(|scope| format!(" ({scope})"));
-        let (total, scope) = (bytes(pass.total_bytes), scope.unwrap_or_default());
+        let total = bytes(pass.total_bytes);
+        let scope = scope.unwrap_or_default();
         format!("{percent}% of {total}{scope}")
     });
+
     vec![
         node.node_id.into(),
         bytes(node.wal_bytes).into(),
@@ -149,6 +154,7 @@ fn damage_row(node: u64, group: &str, range: DamagedRange) -> Vec<Cell> {
         ("disabled", _) => (Tone::Bad, Some("upgrade status".to_owned())),
         _ => (Tone::Bad, Some("doctor".to_owned())),
     };
+
     vec![
         node.into(),
         group.into(),
@@ -168,18 +174,21 @@ fn describe_obstacles(node: &NodeStorage) -> Vec<String> {
         let note = "nothing is moved, compacted or repaired below feature level 4; see chronikctl upgrade status";
         notes.push(note.to_owned());
     }
+
     if let Some(group) = &node.pinned_by {
         notes.push(format!(
             "uncommitted or damaged entries keep {} in the WAL; see chronikctl raft status --group {group}",
             plural(node.pinned_segments, "segment")
         ));
     }
+
     if let Some(limit) = node.produce_rate_limit {
         notes.push(format!(
             "the WAL holds twice its window, so producers are slowed to {}/s",
             bytes(limit)
         ));
     }
+
     if let Some(tiering) = &node.tiering {
         notes.extend(tiering.error.iter().map(|error| {
             let time = duration_ms(tiering.failing_ms);
@@ -188,5 +197,6 @@ fn describe_obstacles(node: &NodeStorage) -> Vec<String> {
         let lost = tiering.lost_objects.iter();
         notes.extend(lost.map(|object| format!("missing or damaged in the bucket: {object}")));
     }
+
     notes
 }

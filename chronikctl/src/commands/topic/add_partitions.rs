@@ -30,7 +30,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let cluster_id = kafka.cluster_id.clone();
     let topic = describe::find(&mut kafka, &args.topic).await?;
     add(&mut kafka, args, true).await?;
-    let (name, total) = (&args.topic, args.total);
+
+    let name = &args.topic;
+    let total = args.total;
     let action = format!("increase topic {name} to {total} partitions");
     let mut plan = Plan::new(session, &cluster_id, action);
     plan.change(format!(
@@ -38,6 +40,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         topic.partitions.len()
     ));
     plan.change("records with the same key may go to another partition from then on");
+
     let act = async {
         add(&mut kafka, args, false).await?;
         let outcomes = vec![(name.clone(), Ok(()))];

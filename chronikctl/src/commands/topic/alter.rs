@@ -70,6 +70,7 @@ pub(crate) async fn change(
     };
     let mut plan = Plan::new(session, &kafka.cluster_id, action);
     plan.status_command = format!("chronikctl config get --{}", changes.resource());
+
     let present = |name: &str| {
         let known = before.iter().find(|setting| setting.name == name);
         let value = known.map(|setting| readable_value(name, &setting.value));
@@ -79,6 +80,7 @@ pub(crate) async fn change(
         let value = readable_value(name, value);
         plan.change(format!("{name}: {} -> {value}", present(name)));
     }
+
     for name in changes.reset {
         plan.change(format!("{name}: {} -> its default", present(name)));
     }
@@ -86,6 +88,7 @@ pub(crate) async fn change(
     for line in retention::describe_loss(&mut kafka, &before, changes).await? {
         plan.change(line);
     }
+
     let act = async {
         alter(&mut kafka, changes, false).await?;
         verified(&mut kafka, changes).await
@@ -107,10 +110,12 @@ async fn verified(kafka: &mut Kafka, changes: &Changes<'_>) -> Result<Report, Fa
     let pending = verify::poll_brokers(kafka, VERIFY_TIMEOUT, find_pending).await?;
     let mut after = changes.read_settings(kafka, None).await?;
     after.retain(|setting| changes.concerns(&setting.name));
+
     let mut report = render(&kafka.cluster_id, &changes.resource(), after);
     if !pending.is_empty() {
         report.verdict = Verdict::No;
     }
+
     report
         .warnings
         .extend(pending.iter().map(|(name, why)| Warning {
@@ -167,12 +172,14 @@ async fn alter(kafka: &mut Kafka, changes: &Changes<'_>, is_dry_run: bool) -> Re
             .with_config_operation(SET)
             .with_value(Some(text(value)))
     });
+
     let reset = changes.reset.iter().map(|name| {
         AlterableConfig::default()
             .with_name(text(name))
             .with_config_operation(DELETE)
             .with_value(None)
     });
+
     let resource = AlterConfigsResource::default()
         .with_resource_type(changes.topic.map_or(BROKER, |_| TOPIC))
         .with_resource_name(text(changes.topic.unwrap_or_default()))
@@ -184,6 +191,7 @@ async fn alter(kafka: &mut Kafka, changes: &Changes<'_>, is_dry_run: bool) -> Re
         .call_controller(INCREMENTAL_ALTER_CONFIGS, &request)
         .await?;
     let mut results = response.responses.iter();
+
     results.try_for_each(|result| {
         let message = result.error_message.as_ref();
         let name = changes.topic.unwrap_or("defaults");

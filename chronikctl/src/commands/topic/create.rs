@@ -41,12 +41,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if let [(_, Err(rejected))] = planned.as_slice() {
         return Err(rejected.clone());
     }
+
     for (name, outcome) in &planned {
         plan.change(match outcome {
             Ok(()) => format!("topic {name}: {}", layout(args)),
             Err(rejected) => format!("skipped: {}", rejected.error.message),
         });
     }
+
     notices.into_iter().for_each(|notice| plan.change(notice));
     let act = async {
         let (outcomes, notices) = create(&mut kafka, args, false).await?;
@@ -113,6 +115,7 @@ fn request(kafka: &Kafka, args: &Args, is_dry_run: bool) -> CreateTopicsRequest 
             .with_replication_factor(args.replicas.unwrap_or(-1))
             .with_configs(args.config.iter().map(config).collect())
     };
+
     CreateTopicsRequest::default()
         .with_topics(args.topics.iter().map(topic).collect())
         .with_timeout_ms(kafka.timeout_ms())

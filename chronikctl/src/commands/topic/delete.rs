@@ -46,6 +46,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if args.regex.is_some() {
         check_hash(args, &topics, &mut plan)?;
     }
+
     let act = async {
         let outcomes = delete(&mut kafka, &topics).await?;
         let still_exists = |topic: &MetadataResponseTopic| {
@@ -68,12 +69,12 @@ async fn matching(session: &Session, regex: &str) -> Result<Vec<String>, Failure
     let names = own.map(name_of);
     let mut names: Vec<String> = names.filter(|name| matcher.is_match(name)).collect();
     names.sort();
-    match names.is_empty() {
-        false => Ok(names),
-        true => {
-            let message = format!("no topic matches {regex:?}");
-            Err(Failure::new(Code::NotFound, message).hint("chronikctl topic list"))
-        }
+
+    if names.is_empty() {
+        let message = format!("no topic matches {regex:?}");
+        Err(Failure::new(Code::NotFound, message).hint("chronikctl topic list"))
+    } else {
+        Ok(names)
     }
 }
 

@@ -144,6 +144,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             lag_ms: slowest.map(|replica| replica.lag_ms),
         }
     });
+
     let mut described = TopicDescription {
         name: args.topic.clone(),
         internal: topic.is_internal,
@@ -151,6 +152,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         partitions: partitions.collect(),
         configs: set.map(|config| (config.name, config.value)).collect(),
     };
+
     described.partitions.sort_by_key(|partition| {
         let figure = match args.sort {
             Order::Partition => None,
@@ -159,6 +161,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         };
         (Reverse(figure), partition.partition)
     });
+
     let mut report = Report::of("Topic", &kafka.cluster_id, &described);
     report.rows = Rows::Field("partitions");
     report.headlines = headlines(&described, args.sampling.sample);
@@ -180,8 +183,10 @@ async fn sample_ends(
     let Some(sample) = sample else {
         return (before, BTreeMap::new());
     };
+
     let started = Instant::now();
     sleep(sample).await;
+
     // A leader that did not respond would cost a second timeout.
     let mut responsive = leaders.clone();
     responsive.retain(|partition, _| before.contains_key(partition));
@@ -225,6 +230,7 @@ pub(super) async fn offsets(
     for (partition, leader) in leaders {
         by_leader.entry(*leader).or_default().push(*partition);
     }
+
     let mut offsets = Offsets::new();
     for (leader, partitions) in by_leader {
         let requested = partitions.iter().map(|partition| {
@@ -233,6 +239,7 @@ pub(super) async fn offsets(
                 .with_current_leader_epoch(-1)
                 .with_timestamp(timestamp)
         });
+
         let requested = ListOffsetsTopic::default()
             .with_name(topic_name(topic))
             .with_partitions(requested.collect());
@@ -242,6 +249,7 @@ pub(super) async fn offsets(
         let Ok(response) = kafka.call(leader, LIST_OFFSETS, &request).await else {
             continue;
         };
+
         let responses = response
             .topics
             .into_iter()
@@ -249,6 +257,7 @@ pub(super) async fn offsets(
         let known = responses.filter(|partition| partition.error_code == 0);
         offsets.extend(known.map(|partition| (partition.partition_index, partition.offset)));
     }
+
     offsets
 }
 
@@ -296,22 +305,34 @@ fn headlines(topic: &TopicDescription, sample: Duration) -> Vec<(Tone, String)> 
     let mut lines = vec![(Tone::Strong, format!("topic {}", topic.name))];
     let usage = topic.usage;
     let figures = [
-        (usage.size_bytes).map(|size| format!("{} in all replicas", bytes(size))),
-        (usage.remote_bytes.filter(|size| *size > 0))
+        usage
+            .size_bytes
+            .map(|size| format!("{} in all replicas", bytes(size))),
+        usage
+            .remote_bytes
+            .filter(|size| *size > 0)
             .map(|size| format!("{} in the bucket", bytes(size))),
-        (usage.records_in_per_second).map(|rate| format!("{rate} records/s")),
-        (usage.bytes_in_per_second).map(|rate| format!("{}/s in", bytes(rate))),
-        (usage.bytes_out_per_second).map(|rate| format!("{}/s out", bytes(rate))),
+        usage
+            .records_in_per_second
+            .map(|rate| format!("{rate} records/s")),
+        usage
+            .bytes_in_per_second
+            .map(|rate| format!("{}/s in", bytes(rate))),
+        usage
+            .bytes_out_per_second
+            .map(|rate| format!("{}/s out", bytes(rate))),
     ];
     let figures: Vec<String> = figures.into_iter().flatten().collect();
     if !figures.is_empty() {
         lines.push((Tone::Plain, figures.join(", ")));
     }
+
     let sample = duration_ms(u64::try_from(sample.as_millis()).unwrap_or(u64::MAX));
     lines.push((
         Tone::Dim,
         format!("rates were sampled over {sample}; --sample sets this time"),
     ));
+
     if !topic.configs.is_empty() {
         let set = topic
             .configs
@@ -322,6 +343,7 @@ fn headlines(topic: &TopicDescription, sample: Duration) -> Vec<(Tone, String)> 
             format!("config overrides: {}", set.collect::<Vec<_>>().join(" ")),
         ));
     }
+
     lines
 }
 
@@ -342,19 +364,22 @@ fn table(topic: &TopicDescription) -> Table {
             .collect::<Vec<_>>()
             .join(",")
     };
+
     for partition in &topic.partitions {
         let leader = match partition.leader {
             Some(leader) => Cell::from(leader),
             None => Cell::toned(Tone::Bad, "NONE"),
         };
-        let in_sync = match partition.in_sync.len() < partition.replicas.len() {
-            true => Cell::toned(Tone::Bad, list(&partition.in_sync)),
-            false => Cell::from(list(&partition.in_sync)),
+        let in_sync = if partition.in_sync.len() < partition.replicas.len() {
+            Cell::toned(Tone::Bad, list(&partition.in_sync))
+        } else {
+            Cell::from(list(&partition.in_sync))
         };
         let mut replicas = list(&partition.replicas);
         if !partition.observers.is_empty() {
             replicas = format!("{replicas} (observers {})", list(&partition.observers));
         }
+
         let records = partition.start_offset.zip(partition.end_offset);
         table.row(vec![
             partition.partition.into(),
@@ -371,5 +396,6 @@ fn table(topic: &TopicDescription) -> Table {
             Cell::maybe(partition.lag_ms.filter(|ms| *ms > 0).map(duration_ms)),
         ]);
     }
+
     table
 }

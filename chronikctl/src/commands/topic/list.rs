@@ -72,10 +72,12 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let topics = topics.filter(|topic| args.internal || !topic.is_internal);
     let mut topics: Vec<TopicSummary> = topics.map(summary).collect();
     topics.sort_by(|one, other| one.name.cmp(&other.name));
+
     // Both columns count the lagging partitions, but only one is empty without them.
-    let needs_lag = match session.settings.printer.shows(LAGGING) {
-        true => [LAGGING],
-        false => [HEALTH],
+    let needs_lag = if session.settings.printer.shows(LAGGING) {
+        [LAGGING]
+    } else {
+        [HEALTH]
     };
     let (groups, usage_warning) = tokio::join!(
         lag::groups(session, &needs_lag, false),
@@ -95,6 +97,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             .iter_mut()
             .for_each(|topic| topic.lagging = Some(lagging(groups, &topic.name)));
     }
+
     let mut table = Table::new(&table_columns(args.sort));
     for topic in &topics {
         let count = |count: usize| match count {
@@ -115,6 +118,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             topic.lagging.map_or_else(Cell::none, count),
         ]);
     }
+
     if topics.is_empty() {
         note("no topics");
     }
@@ -128,9 +132,12 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
 /// The default columns fit a terminal of 80; health comes first so that a long name does not push it out.
 fn table_columns(sort: Order) -> [Column; 11] {
-    let byte_rate = |name: &'static str, order: Order| match sort == order {
-        true => Column::number(name),
-        false => Column::number(name).wide(),
+    let byte_rate = |name: &'static str, order: Order| {
+        if sort == order {
+            Column::number(name)
+        } else {
+            Column::number(name).wide()
+        }
     };
     [
         Column::text("topic"),
@@ -167,14 +174,17 @@ async fn add_usage(session: &Session, args: &Args, topics: &mut [TopicSummary]) 
     if args.sort == Order::Size || printer.shows(SIZE) {
         columns.push(SIZE);
     }
+
     let needs_rates = !matches!(args.sort, Order::Name | Order::Size)
         || RATES.iter().any(|rate| printer.shows(rate));
     if needs_rates {
         columns.extend(RATES);
     }
+
     if columns.is_empty() {
         return None;
     }
+
     let sample = (needs_rates && !topics.is_empty()).then_some(args.sampling.sample);
     let (mut measured, warning) = usage::measure(session, sample, &columns).await;
     for topic in topics {
@@ -189,8 +199,11 @@ fn lagging(groups: &[RaftGroup], topic: &str) -> usize {
         let name = group.name.rsplit_once('/');
         name.is_some_and(|(name, _)| name == topic)
     };
-    let lags = |group: &&RaftGroup| group.problems.iter().any(|problem| problem == "LAGGING");
-    groups.iter().filter(is_of_it).filter(lags).count()
+    groups
+        .iter()
+        .filter(is_of_it)
+        .filter(|group| group.problems.iter().any(|problem| problem == "LAGGING"))
+        .count()
 }
 
 fn summary(topic: &MetadataResponseTopic) -> TopicSummary {

@@ -157,6 +157,7 @@ pub(crate) fn items(cluster_id: &str, noun: &'static str, done: &str, items: Vec
         let outcome = outcome(item.verdict, done, item.error.as_ref());
         table.row(vec![item.name.as_str().into(), outcome]);
     }
+
     let verdict = worst(items.iter().map(|item| item.verdict));
     let mut report = Report::of("ItemList", cluster_id, &ItemList { items });
     report.rows = Rows::Field("items");
@@ -227,9 +228,10 @@ async fn verified(
     };
     let accepted = outcomes.iter().filter(|(_, outcome)| !is_rejected(outcome));
     let accepted: Vec<String> = accepted.map(|(name, _)| name.clone()).collect();
-    let pending = match accepted.is_empty() {
-        true => Pending::new(),
-        false => verify::poll_topics(kafka, &accepted, unready_reason).await?,
+    let pending = if accepted.is_empty() {
+        Pending::new()
+    } else {
+        verify::poll_topics(kafka, &accepted, unready_reason).await?
     };
     let items = outcomes.into_iter().map(|(name, outcome)| {
         let outcome = if is_rejected(&outcome) {

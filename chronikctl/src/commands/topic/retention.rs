@@ -48,6 +48,7 @@ pub(super) async fn describe_loss(
             None => "every topic that does not set its own retention will permanently delete the records beyond the new one".to_owned(),
         });
     }
+
     if after.is_compacted && !before.is_compacted {
         let line = "compaction will permanently delete all but the newest record of each key";
         lines.push(line.to_owned());
@@ -87,7 +88,11 @@ async fn describe_expired(
         None => starts.clone(),
     };
     let sizes = sizes(kafka, name).await;
-    let (mut counted, mut all, mut records, mut bytes) = (0, 0, 0, Some(0));
+    let mut counted = 0;
+    let mut all = 0;
+    let mut records = 0;
+    let mut bytes = Some(0);
+
     for (partition, at) in first_kept {
         let (Some(&start), Some(&end)) = (starts.get(&partition), ends.get(&partition)) else {
             continue;
@@ -98,8 +103,11 @@ async fn describe_expired(
         counted += 1;
         all += end - start;
         records += found.at - start;
-        bytes = (bytes.zip(estimate_bytes(&found, size))).map(|(sum, more)| sum + more);
+        bytes = bytes
+            .zip(estimate_bytes(&found, size))
+            .map(|(sum, more)| sum + more);
     }
+
     let unknown = unreachable_suffix(topic.partitions.len().saturating_sub(counted));
     Ok(match records {
         0 => format!("the new retention deletes none of the {all} records now{unknown}"),
@@ -121,6 +129,7 @@ fn apply_size_limit(by_time: ResolvedOffset, size: Option<u64>, limit: u64) -> R
         }
         _ => start,
     };
+
     let at = if at < 0 { end } else { at };
     ResolvedOffset {
         at: at.max(by_size).min(end).max(start),
@@ -135,8 +144,16 @@ mod tests {
     #[test]
     fn the_stricter_limit_decides() {
         let first_kept = |at, size, limit| {
-            let (start, end) = (100, 200);
-            apply_size_limit(ResolvedOffset { start, end, at }, size, limit).at
+            apply_size_limit(
+                ResolvedOffset {
+                    start: 100,
+                    end: 200,
+                    at,
+                },
+                size,
+                limit,
+            )
+            .at
         };
         assert_eq!(first_kept(100, Some(1000), u64::MAX), 100);
         assert_eq!(first_kept(120, Some(1000), 250), 175);
@@ -162,6 +179,7 @@ mod tests {
             let (before, after) = before_and_after(&settings, &Changes { topic, set, reset });
             (before.ms, after.ms)
         };
+
         let set = |value: &str| [("retention.ms".to_owned(), value.to_owned())];
         assert_eq!(limits("delete", &set("1"), &[]), (9, 1));
         assert_eq!(limits("delete", &set("-1"), &[]), (9, u64::MAX));

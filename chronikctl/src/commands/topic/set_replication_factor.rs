@@ -43,6 +43,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if replicas < 3 {
         note("warning: under Raft, fewer than 3 replicas tolerate no node failure");
     }
+
     let mut throttle = args.speed.limit();
     if throttle.is_none() && wanted.copies > 0 {
         let current = status::operations(session, None)
@@ -52,11 +53,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             bytes_per_second: Some(DEFAULT_BYTES_PER_SECOND),
         });
     }
+
     if throttle.is_some_and(|limit| limit.bytes_per_second.is_some()) {
         note(
             "the throttle also applies to later operations, until: chronikctl rebalance throttle none",
         );
     }
+
     let action = match &args.topic {
         Some(topic) => format!("set the replication factor of {topic} to {replicas}"),
         None => format!("raise the replication factor of all topics to {replicas}"),

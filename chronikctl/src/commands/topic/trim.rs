@@ -66,12 +66,12 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         .find(&mut kafka, &args.topic, args.partition)
         .await?;
     let sizes = sizes(&mut kafka, &args.topic).await;
-    let (mut all_records, mut all_bytes) = (0, Some(0));
+    let mut all_records = 0;
+    let mut all_bytes = Some(0);
+
     for (partition, found) in &positions {
-        let (records, size) = (
-            found.at - found.start,
-            estimate_bytes(found, sizes.get(partition)),
-        );
+        let records = found.at - found.start;
+        let size = estimate_bytes(found, sizes.get(partition));
         plan.change(format!(
             "{}/{partition}: permanently delete {}; the log start offset becomes {}",
             args.topic,
@@ -81,22 +81,26 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         all_records += records;
         all_bytes = all_bytes.zip(size).map(|(sum, more)| sum + more);
     }
+
     if positions.len() > 1 {
         let total = describe_deleted(all_records, all_bytes);
         plan.change(format!("in total: permanently delete {total}"));
     }
+
     let act = async {
         let mut rejected = BTreeMap::new();
         for (partition, found) in &positions {
             let trimmed = trim(&mut kafka, &args.topic, *partition, found.at).await;
             rejected.extend(trimmed.err().map(|why| (*partition, why.error.message)));
         }
+
         let is_gone = |starts: &Offsets| {
             let mut accepted = positions
                 .iter()
                 .filter(|(it, _)| !rejected.contains_key(it));
             accepted.all(|(it, found)| starts.get(it).is_some_and(|start| *start >= found.at))
         };
+
         let fetch_starts = async || Ok(offset_bounds(&mut kafka, &args.topic).await.0);
         let starts = poll_until(VERIFY_TIMEOUT, is_gone, fetch_starts).await?;
         let partitions = positions.iter().map(|(partition, found)| {
@@ -137,10 +141,12 @@ pub(super) async fn sizes(kafka: &mut Kafka, topic: &str) -> BTreeMap<i32, u64> 
     let Ok(found) = find(kafka, topic).await else {
         return sizes;
     };
+
     let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     for (partition, leader) in leaders(&found) {
         by_leader.entry(leader).or_default().push(partition);
     }
+
     for (leader, partitions) in by_leader {
         let wanted = DescribableLogDirTopic::default()
             .with_topic(topic_name(topic))
@@ -153,6 +159,7 @@ pub(super) async fn sizes(kafka: &mut Kafka, topic: &str) -> BTreeMap<i32, u64> 
         let known = topics.flat_map(|topic| topic.partitions);
         sizes.extend(known.map(|it| (it.partition_index, it.partition_size.unsigned_abs())));
     }
+
     sizes
 }
 
@@ -167,8 +174,10 @@ pub(super) fn describe_deleted(records: i64, size: Option<u64>) -> String {
 
 /// Estimates the deleted bytes, assuming that all records have the same size.
 pub(super) fn estimate_bytes(found: &ResolvedOffset, size: Option<&u64>) -> Option<u64> {
-    let (all, gone) = (found.end - found.start, found.at - found.start);
-    let (all, gone) = (all.unsigned_abs(), gone.unsigned_abs());
+    let all = found.end - found.start;
+    let gone = found.at - found.start;
+    let all = all.unsigned_abs();
+    let gone = gone.unsigned_abs();
     let share = u128::from(*size?) * u128::from(gone);
     u64::try_from(share.checked_div(all.into()).unwrap_or(0)).ok()
 }
@@ -192,6 +201,7 @@ fn partition_result(
         at: start_after,
         ..*found
     };
+
     Partition {
         partition,
         start_before: found.start,
@@ -213,6 +223,7 @@ fn render(cluster_id: &str, topic: &str, partitions: Vec<Partition>) -> Report {
         Column::text("outcome"),
     ];
     let mut table = Table::new(&columns);
+
     for one in &partitions {
         table.row(vec![
             one.partition.into(),
@@ -226,6 +237,7 @@ fn render(cluster_id: &str, topic: &str, partitions: Vec<Partition>) -> Report {
             outcome(one.verdict, "trimmed", one.error.as_ref()),
         ]);
     }
+
     let verdict = worst(partitions.iter().map(|one| one.verdict));
     let trimmed = Trimmed {
         topic: topic.to_owned(),
@@ -252,6 +264,7 @@ mod tests {
         assert_eq!(estimate_bytes(&found(125), Some(&1000)), Some(250));
         assert_eq!(estimate_bytes(&found(200), Some(&1000)), Some(1000));
         assert_eq!(estimate_bytes(&found(100), None), None);
+
         let empty = ResolvedOffset {
             start: 7,
             end: 7,

@@ -53,6 +53,7 @@ pub(super) async fn measure(
         let second = fetch_counters(session).await?;
         Ok::<_, Failure>((Some((first, started.elapsed())), second))
     };
+
     let (earlier, latest) = match samples.await {
         Ok(samples) => samples,
         Err(failure) => {
@@ -91,7 +92,9 @@ fn compare_samples(
     // Sums over different nodes cannot be subtracted.
     let earlier = earlier.filter(|(list, _)| list.unreachable_nodes == latest.unreachable_nodes);
     let (earlier, elapsed) = earlier.unwrap_or_default();
-    let before: BTreeMap<String, TopicUsage> = (earlier.topics.into_iter())
+    let before: BTreeMap<String, TopicUsage> = earlier
+        .topics
+        .into_iter()
         .filter_map(|topic| Some((topic.topic_id, topic.usage?)))
         .collect();
     let topics = latest.topics.into_iter().filter_map(|topic| {

@@ -54,6 +54,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     request.dry_run = false;
     request.started_at_ms = planned.started_at_ms;
     request.request_id.clone_from(&plan.request_id);
+
     let act = async {
         send(&client, request).await?;
         let has_finished = |now: &Transaction| now.started_at_ms != planned.started_at_ms;

@@ -30,6 +30,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let mut report = Report::of("Transaction", &status.cluster_id, &transaction);
     report.rows = Rows::Field("partitions");
     report.headlines = headlines(&transaction);
+
     let mut table = Table::new(&COLUMNS);
     for partition in &transaction.partitions {
         let offsets = partition.last_stable_offset.zip(partition.high_watermark);
@@ -41,6 +42,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             Cell::maybe(offsets.map(|(stable, end)| end.saturating_sub(stable))),
         ]);
     }
+
     report.tables.push(table);
     Ok(report)
 }
@@ -62,6 +64,7 @@ fn headlines(transaction: &Transaction) -> Vec<(Tone, String)> {
         coordinator,
         ..
     } = transaction;
+
     let id = escape(&transaction.transactional_id, &[]);
     let mut lines = vec![
         (Tone::Strong, format!("transactional id {id}: {state}")),
@@ -70,6 +73,7 @@ fn headlines(transaction: &Transaction) -> Vec<(Tone, String)> {
             format!("producer {producer_id}, epoch {producer_epoch}, coordinator {coordinator}"),
         ),
     ];
+
     if let Some(age_ms) = transaction.age_ms {
         let next = match time_left_ms(transaction) {
             Some(left_ms) => format!("it times out in {}", duration_ms(left_ms)),
@@ -82,5 +86,6 @@ fn headlines(transaction: &Transaction) -> Vec<(Tone, String)> {
         };
         lines.push((tone, format!("open for {}; {next}", duration_ms(age_ms))));
     }
+
     lines
 }

@@ -57,12 +57,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             transaction.producer_epoch.into(),
         ]);
     }
+
     if list.transactions.is_empty() {
         note("no open transactions");
     }
     let mut report = Report::of("TransactionList", &list.cluster_id, &list);
     report.rows = Rows::Field("transactions");
     report.tables.push(table);
+
     if !list.unreachable_nodes.is_empty() {
         report.verdict = Verdict::SomeFailed;
         report.warnings.push(Warning {
@@ -73,6 +75,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             ),
         });
     }
+
     Ok(report)
 }
 

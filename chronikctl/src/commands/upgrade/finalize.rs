@@ -26,6 +26,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let action = format!("finalize the upgrade at feature level {level}");
     let mut plan = Plan::new(session, &status.cluster_id, action);
     plan.status_command = "chronikctl upgrade status".to_owned();
+
     let request_id = plan.request_id.clone();
     let request = |dry_run: bool| FinalizeUpgradeRequest {
         level,
@@ -36,6 +37,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         dry_run,
         request_id: request_id.clone(),
     };
+
     // The cluster runs the checks, and no flag overrides them.
     let current = finalize(&client, request(true)).await?.previous_level;
     if level > current {
@@ -53,6 +55,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     } else {
         plan.change(format!("none: the cluster is at level {level} already"));
     }
+
     let act = async {
         let finalized = finalize(&client, request(false)).await?;
         let mut report = Report::of("UpgradeFinalized", &status.cluster_id, &finalized);

@@ -21,16 +21,19 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
     for node in &status.nodes {
         table.row(vec![
             node.node_id.into(),
-            match node.reachable {
-                true => Cell::toned(Tone::Good, "up"),
-                false => Cell::toned(Tone::Bad, "unreachable"),
+            if node.reachable {
+                Cell::toned(Tone::Good, "up")
+            } else {
+                Cell::toned(Tone::Bad, "unreachable")
             },
             Cell::maybe(node.version.as_ref()),
             Cell::maybe(node.levels.map(|levels| levels.min)),
             Cell::maybe(node.levels.map(|levels| levels.max)),
         ]);
     }
-    let (level, target) = (status.level, status.target_level);
+
+    let level = status.level;
+    let target = status.target_level;
     let (tone, state) = match (target > level, status.blockers.is_empty()) {
         (false, _) => (Tone::Good, "nothing to finalize".to_owned()),
         (true, false) => (Tone::Warn, format!("not ready for level {target}")),
@@ -39,12 +42,14 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
             format!("every node supports level {target}; next: chronikctl upgrade finalize"),
         ),
     };
+
     let mut report = Report::of("UpgradeStatus", &status.cluster_id, &status);
     report.rows = Rows::Field("nodes");
     report
         .headlines
         .push((tone, format!("feature level {level}: {state}")));
     report.tables.push(table);
+
     let blockers = status.blockers.iter();
     report
         .footers

@@ -18,7 +18,10 @@ fn filter_keystroke_latency_with_10000_partitions() {
     let mut state = with(whole.clone(), Screen::Partitions);
     // A frame has always been drawn before the user types.
     frame(&state, 200, 60);
-    let (mut between, mut polls, mut after) = (Vec::new(), Vec::new(), Vec::new());
+
+    let mut between = Vec::new();
+    let mut polls = Vec::new();
+    let mut after = Vec::new();
     for _ in 0..ROUNDS {
         press(&mut state, "/");
         for letter in ["o", "r", "d", "e", "r", "s", "/", "7"] {
@@ -27,18 +30,21 @@ fn filter_keystroke_latency_with_10000_partitions() {
             frame(&state, 200, 60);
             between.push(begun.elapsed());
         }
+
         press(&mut state, "\x1b");
         let update = Event::Update(Update::Polled(Box::new(whole.clone())));
         let begun = Instant::now();
         state.update(update);
         polls.push(begun.elapsed());
         press(&mut state, "/");
+
         let begun = Instant::now();
         press(&mut state, "7");
         frame(&state, 200, 60);
         after.push(begun.elapsed());
         press(&mut state, "\x1b");
     }
+
     println!("{PARTITIONS} partitions, 200x60, from a filter keystroke to its frame");
     print("between two polls", between);
     print("the first after a poll", after);
@@ -48,7 +54,8 @@ fn filter_keystroke_latency_with_10000_partitions() {
 
 fn print(what: &str, mut times: Vec<Duration>) {
     times.sort();
-    let (median, most) = (times[times.len() / 2], times[times.len() - 1]);
+    let median = times[times.len() / 2];
+    let most = times[times.len() - 1];
     println!(
         "{what}: median {median:.1?}, longest {most:.1?} of {}",
         times.len()

@@ -68,11 +68,13 @@ fn group(number: u64, leader: Option<u64>, is_healthy: bool) -> RaftGroup {
             active: is_healthy || peer != 3,
             ..Progress::default()
         });
+
         let role = match (reachable, leads) {
             (false, _) => "unknown",
             (true, true) => "leader",
             (true, false) => "follower",
         };
+
         RaftView {
             node_id: id,
             reachable,
@@ -92,12 +94,14 @@ fn group(number: u64, leader: Option<u64>, is_healthy: bool) -> RaftGroup {
             ..RaftView::default()
         }
     };
+
     let mut problems = Vec::new();
     if leader.is_none() {
         problems.push("LEADERLESS".to_owned());
     } else if !is_healthy {
         problems.push("UNDER_REPLICATED".to_owned());
     }
+
     RaftGroup {
         group_id: 1024 + number,
         name: format!("orders/{number}"),
@@ -110,9 +114,10 @@ fn group(number: u64, leader: Option<u64>, is_healthy: bool) -> RaftGroup {
 }
 
 pub(super) fn data(groups: u64, is_healthy: bool) -> Data {
-    let reasons = match is_healthy {
-        true => Vec::new(),
-        false => vec![
+    let reasons = if is_healthy {
+        Vec::new()
+    } else {
+        vec![
             Reason {
                 code: "NODE_UNREACHABLE".to_owned(),
                 message: "node 3 is unreachable".to_owned(),
@@ -127,8 +132,9 @@ pub(super) fn data(groups: u64, is_healthy: bool) -> Data {
                 count: 1,
                 ..Reason::default()
             },
-        ],
+        ]
     };
+
     let leader = |number: u64| match (is_healthy, number) {
         (false, 1) => None,
         _ => Some(number % 2 + 1),
@@ -139,6 +145,7 @@ pub(super) fn data(groups: u64, is_healthy: bool) -> Data {
         leaders: (is_healthy || id != 3).then_some(2),
         ..RaftNode::default()
     };
+
     Data {
         at_ms: NOW_MS,
         cluster: ClusterView {
@@ -232,6 +239,7 @@ pub(super) fn with(data: Data, screen: Screen) -> State {
         group: group.map(str::to_owned),
         ..ClusterEvent::default()
     };
+
     state.update(Event::Update(Update::Events(vec![
         event(
             NOW_MS - 5_000,
@@ -257,6 +265,7 @@ pub(super) fn press(state: &mut State, keys: &str) -> Vec<Effect> {
         '\x08' => KeyCode::Backspace,
         letter => KeyCode::Char(letter),
     };
+
     let events = keys
         .chars()
         .map(|letter| KeyEvent::new(key(letter), KeyModifiers::NONE));
@@ -313,6 +322,7 @@ fn join(data: &mut Data) {
         uptime_ms: 42_000,
         ..node(4, true).status.unwrap_or_default()
     };
+
     data.cluster.nodes.push(NodeRow {
         status: Some(fresh),
         ..node(4, true)
@@ -323,6 +333,7 @@ fn join(data: &mut Data) {
         leaders: Some(0),
         ..RaftNode::default()
     });
+
     for group in data.raft.groups.iter_mut().skip(2).step_by(3) {
         let leader = group.views.iter_mut().find(|view| view.role == "leader");
         leader.expect("a leader").progress.push(Progress {
@@ -332,6 +343,7 @@ fn join(data: &mut Data) {
             active: true,
             ..Progress::default()
         });
+
         group.views.push(RaftView {
             node_id: 4,
             reachable: true,
@@ -345,6 +357,7 @@ fn join(data: &mut Data) {
             ..RaftView::default()
         });
     }
+
     let one = |group: &str, entries_done: u64, waiting_for: &str| ReassignmentProgress {
         group: group.to_owned(),
         from: vec![1, 2, 3],
@@ -354,6 +367,7 @@ fn join(data: &mut Data) {
         waiting_for: waiting_for.to_owned(),
         ..copied(entries_done)
     };
+
     data.operations.operations[0] = Operation {
         operation_id: 77,
         partitions: 5,
@@ -374,6 +388,7 @@ fn join(data: &mut Data) {
 /// A screen with a minute of history behind it, on the page that the screen needs.
 pub(super) fn page(scenario: Scenario, screen: Screen) -> State {
     const POLLS: u64 = 60;
+
     let newest = scenario.data();
     // The reassignment rate is measured from the oldest poll on.
     let still = Data {
@@ -405,6 +420,7 @@ pub(super) fn page(scenario: Scenario, screen: Screen) -> State {
                 status.fetch_latency = vec![bucket(250, records)];
             }
         }
+
         let usage = data.topics.topics[0].usage.get_or_insert_default();
         (usage.bytes_in, usage.bytes_out, usage.records_in) =
             (poll * 240_000, poll * 480_000, poll * 2_400);
@@ -418,10 +434,12 @@ pub(super) fn page(scenario: Scenario, screen: Screen) -> State {
             let done = copied(done.saturating_sub(POLLS));
             (one.entries_done, one.bytes_done) = (done.entries_done, done.bytes_done);
         }
+
         state.update(Event::Tick(data.at_ms));
         state.update(Event::Update(Update::Polled(Box::new(data))));
         state.update(Event::Update(Update::Groups(Ok(consumers(scenario, poll)))));
     }
+
     let keys = match screen {
         Screen::Node => "1G\n",
         Screen::RaftGroup => "3jj\n",
@@ -433,12 +451,18 @@ pub(super) fn page(scenario: Scenario, screen: Screen) -> State {
     };
     press(&mut state, keys);
     assert_eq!(state.page().screen, screen);
+
     if let Some(subject) = state.subject() {
         let detail = detail(&subject);
         state.update(Event::Update(Update::Detail(subject, Ok(detail))));
     }
-    let message = |offset| Message::sample(offset, b"customer-7", br#"{"item":"tea","count":2}"#);
-    deliver(&mut state, (0..3).map(message).collect());
+
+    deliver(
+        &mut state,
+        (0..3)
+            .map(|offset| Message::sample(offset, b"customer-7", br#"{"item":"tea","count":2}"#))
+            .collect(),
+    );
     state
 }
 
@@ -453,6 +477,7 @@ fn consumers(scenario: Scenario, poll: u64) -> GroupLags {
         committed,
         ..GroupLag::default()
     };
+
     let audit = match scenario {
         Scenario::DeadNode => group("audit", 9_000, 1_200),
         _ => group("audit", 9_000 + poll * 30, 0),
@@ -478,12 +503,14 @@ fn detail(subject: &Subject) -> Detail {
         below_start: false,
         member_id: Some("billing-1".to_owned()),
     };
+
     let setting = |name: &str, value: &str, source: &str| Setting {
         name: name.to_owned(),
         value: value.to_owned(),
         source: source.to_owned(),
         ..Setting::default()
     };
+
     let mut detail = Detail {
         partitions: (0..3).map(row).collect(),
         ..Detail::default()
@@ -515,6 +542,7 @@ fn detail(subject: &Subject) -> Detail {
             assigned: detail.partitions.iter().map(OffsetRow::name).collect(),
         }),
     }
+
     detail
 }
 

@@ -81,6 +81,7 @@ fn assert_same(name: &str, actual: &str) {
         fs::create_dir_all(folder()).unwrap();
         fs::write(&path, actual).unwrap();
     }
+
     let golden = fs::read_to_string(&path).unwrap_or_default();
     let mut lines = actual.lines().zip(golden.lines()).zip(1..);
     let differs = lines.find(|((actual, golden), _)| actual != golden);
@@ -107,6 +108,7 @@ fn format_frame(state: &str, (width, height): (u16, u16), buffer: &Buffer) -> St
             text.push_str(&format!(":{}\n", styles.trim_end()));
         }
     }
+
     text
 }
 
@@ -119,6 +121,7 @@ fn letter(cell: &Cell) -> char {
         (Tone::Dim, 'd'),
         (Tone::Accent, 'a'),
     ];
+
     let of = |colour| {
         tones
             .iter()

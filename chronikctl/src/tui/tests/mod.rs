@@ -72,6 +72,7 @@ fn stale_data_never_looks_healthy() {
             let mut colours = buffer.content.iter().flat_map(|cell| [cell.fg, cell.bg]);
             assert!(colours.all(|colour| Some(colour) != green), "{shown}");
         }
+
         let fresh = super::data::Data {
             at_ms: state.now_ms,
             ..data(6, true)
@@ -89,10 +90,12 @@ fn loading_empty_and_unreachable_are_different_displays() {
         "connection refused".to_owned(),
     )));
     assert!(text(&state).contains("Unreachable; retrying") && !text(&state).contains("Loading"));
+
     let mut empty = data(0, true);
     empty.topics.topics.clear();
     state.update(Event::Update(Update::Polled(Box::new(empty))));
     assert!(text(&state).contains("No topics yet"));
+
     press(&mut state, "5");
     assert!(text(&state).contains("Loading…"));
     state.update(Event::Update(Update::Groups(Err(
@@ -115,6 +118,7 @@ fn the_map_shows_a_failover_for_ten_seconds_and_any_number_of_partitions() {
         state.update(Event::Update(Update::Polled(Box::new(later))));
         assert!(text(&state).contains(expected), "{}", text(&state));
     }
+
     press(&mut state, "v");
     assert!(text(&state).contains("orders 2 ✖ 1 2"), "{}", text(&state));
     let large = text(&with(data(10_000, false), Screen::Overview));
@@ -138,6 +142,7 @@ fn every_screen_has_one_selection_and_works_without_colour() {
             assert!(colours.all(|colour| colour == Color::Reset));
         }
     }
+
     let small = snapshot::text(&frame(&with(data(4, true), Screen::Raft), 79, 24));
     assert!(small.starts_with("terminal too small: 80x24 is required"));
 }
@@ -207,6 +212,7 @@ fn names_and_records_cannot_control_the_terminal_or_break_the_image() {
         &mut state,
         vec![Message::sample(0, hostile.as_bytes(), hostile.as_bytes())],
     );
+
     for keys in ["", "\n", "v", "v"] {
         press(&mut state, keys);
         let buffer = frame(&state, 160, 48);
@@ -264,6 +270,7 @@ fn topics_and_groups_are_changed_by_their_equivalent_commands() {
             format!("chronikctl {expected}")
         );
     }
+
     // Input that the command or the cluster rejects stays in the form.
     let mut state = page(Scenario::Healthy, Screen::Topics);
     assert_eq!(press(&mut state, "aj\nx\n"), []);
@@ -272,9 +279,11 @@ fn topics_and_groups_are_changed_by_their_equivalent_commands() {
         "{}",
         text(&state)
     );
+
     let Some(Effect::Plan(action)) = press(&mut state, "\x082\n").pop() else {
         panic!()
     };
+
     state.update(Event::Planned(action, Err("it has 4 already".to_owned())));
     assert!(text(&state).contains("it has 4 already") && text(&state).contains("2_"));
     assert_eq!(
@@ -312,6 +321,7 @@ fn the_raft_matrix_shows_each_role_as_a_letter() {
             .trim_matches('│');
         line.split_whitespace().collect::<Vec<_>>().join(" ")
     };
+
     assert_eq!(
         row("orders/0"),
         "▸orders/0 7 L f x 40 1m01s UNDER_REPLICATED"
@@ -325,15 +335,18 @@ fn rows_are_filtered_drilled_into_and_left_again() {
     press(&mut state, "/orders/1");
     assert!(matches!(state.overlay, Some(Overlay::Filter)));
     assert!(text(&state).contains("11 of 20 rows"));
+
     press(&mut state, "\n");
     assert_eq!(state.overlay, None);
     press(&mut state, "j\n");
     assert_eq!(state.page().title(), "Partition orders/10");
     assert!(text(&state).contains("UNREACHABLE"));
+
     press(&mut state, "j\n");
     assert_eq!(state.page().title(), "Node 2");
     press(&mut state, "\x1b\x1b");
     assert_eq!(state.selected_id().as_deref(), Some("orders/10"));
+
     press(&mut state, "\x1b");
     assert!(text(&state).contains("/20 "));
     press(&mut state, "z/leader=none\n");
@@ -362,16 +375,19 @@ fn a_frozen_view_is_unchanged_while_polling_continues() {
     newer.at_ms += 3_000;
     state.update(Event::Tick(NOW_MS + 3_000));
     state.update(Event::Update(Update::Polled(Box::new(newer))));
+
     let frozen = text(&state);
     assert!(
         frozen.contains("[FROZEN 3.0s]") && !frozen.contains("LEADERLESS"),
         "{frozen}"
     );
+
     // Frozen rows are still filtered.
     press(&mut state, "/orders/3\n");
     assert!(text(&state).contains("1 of 4 rows"));
     press(&mut state, "\x1bf");
     assert!(text(&state).contains("LEADERLESS"));
+
     state.update(Event::Update(Update::Failed(
         "no node is reachable".to_owned(),
     )));
@@ -439,6 +455,7 @@ fn a_viewer_is_named_in_the_header_and_offered_no_actions() {
         ..Default::default()
     }));
     press(&mut state, "A");
+
     let shown = text(&state);
     assert!(
         shown.contains("as alice (viewer)") && shown.contains("your role is viewer"),
@@ -458,17 +475,20 @@ fn reassignments_show_progress_rate_and_stall_cause() {
         };
         state.update(Event::Update(Update::Polled(Box::new(later))));
     }
+
     let shown = text(&state);
     assert!(shown.contains("━─") && shown.contains("46 %"), "{shown}");
     assert!(
         shown.contains("operation 77: 0/1 partition, 460 MiB of 1000 MiB, 10.0 MiB/s, 54.0s left"),
         "{shown}"
     );
+
     let mut stalled = data(4, true);
     stalled.at_ms += 30_000;
     stalled.operations.operations[0].reassignments[0].entries_done = Some(460);
     stalled.operations.operations[0].reassignments[0].bytes_done = Some(460 << 20);
     state.update(Event::Update(Update::Polled(Box::new(stalled))));
+
     let shown = text(&state);
     assert!(
         shown.contains("STALLED for 26.0s: orders/2: node 4 is unreachable"),
@@ -555,20 +575,24 @@ fn problems_are_explained_and_visited() {
     assert!(text(&state).contains("NODE_UNREACHABLE: node 3 is unreachable"));
     press(&mut state, "\x1bn");
     assert_eq!(state.selected_id().as_deref(), Some("node 3"));
+
     press(&mut state, "n");
     assert_eq!(state.selected_id().as_deref(), Some("orders/1"));
     assert!(text(&state).contains("problem 2 of 2: LEADERLESS orders/1"));
     press(&mut state, "N");
     assert_eq!(state.selected_id().as_deref(), Some("node 3"));
+
     press(&mut state, "nn");
     assert_eq!(state.selected_id().as_deref(), Some("node 3"));
     press(&mut state, "n");
     press(&mut state, "X");
+
     let why = text(&state);
     assert!(
         why.contains("node 3 is unreachable") && why.contains("node 1 is follower"),
         "{why}"
     );
+
     press(&mut state, "\x1by");
     assert!(text(&state).contains("\"group_id\": 1025"));
     press(&mut state, "\x1b?");
@@ -596,10 +620,12 @@ fn the_palette_opens_pages_and_offers_actions() {
     assert!(text(&state).contains("▸screen Overview"));
     press(&mut state, "part 17\n");
     assert_eq!(state.page().title(), "Partition orders/17");
+
     press(&mut state, ":problem leaderless\n");
     assert_eq!(state.selected_id().as_deref(), Some("orders/1"));
     press(&mut state, ":topic orders\n");
     assert_eq!(state.page().title(), "Topic orders");
+
     press(&mut state, ":freeze\n");
     assert!(text(&state).contains("FROZEN"));
     press(&mut state, ":no such thing");
@@ -609,6 +635,7 @@ fn the_palette_opens_pages_and_offers_actions() {
         press(&mut state, ":rebal\n"),
         [Effect::Plan(Action::Rebalance)]
     );
+
     press(&mut state, "\x1b");
     state.options.is_read_only = true;
     press(&mut state, ":rebal");
@@ -628,16 +655,19 @@ fn nodes_are_drained_and_undrained_as_actions() {
         requested(&press(&mut state, "\n")),
         "chronikctl node drain 2 --no-wait"
     );
+
     press(&mut state, "\x1b\nAj");
     assert_eq!(
         requested(&press(&mut state, "\n")),
         "chronikctl node undrain 2 --no-wait"
     );
+
     press(&mut state, "\x1b\nAjj");
     assert_eq!(
         requested(&press(&mut state, "\n")),
         "chronikctl snapshot create --node 2 --no-wait"
     );
+
     // A replica's row is about its node too.
     press(&mut state, "\x1b2j\nA");
     let shown = text(&state);
@@ -662,6 +692,7 @@ fn a_replay_changes_speed_pauses_and_seeks() {
             pace(1.0, false)
         ]
     );
+
     let by_a_minute = Effect::ReplayControl(ReplayControl::By(-60_000));
     assert_eq!(
         press(&mut state, "<,."),
@@ -673,11 +704,13 @@ fn a_replay_changes_speed_pauses_and_seeks() {
         ]
     );
     assert!(text(&state).contains("[REPLAY 18:55:40 x1, PAUSED]"));
+
     press(&mut state, "jf");
     state.update(Event::Seeked);
     let mut earlier = data(4, false);
     earlier.at_ms -= 600_000;
     state.update(Event::Update(Update::Polled(Box::new(earlier))));
+
     let shown = text(&state);
     assert!(
         shown.contains("[REPLAY 18:45:40") && shown.contains("LEADERLESS"),

@@ -168,9 +168,10 @@ pub(super) fn skip(area: Rect, columns: u16) -> Rect {
 }
 
 pub(super) fn width(text: &str) -> usize {
-    match text.is_ascii() {
-        true => text.len(),
-        false => Span::raw(text).width(),
+    if text.is_ascii() {
+        text.len()
+    } else {
+        Span::raw(text).width()
     }
 }
 
@@ -213,6 +214,7 @@ pub(super) fn wrap(lines: &[Piece], width: usize) -> Vec<Piece> {
             edge = " ".repeat(depth.min(width / 2));
         }
     }
+
     all
 }
 

@@ -23,7 +23,8 @@ const WIDE: u16 = 30;
 const DOTS: [[u32; 4]; 2] = [[0x40, 0x04, 0x02, 0x01], [0x80, 0x20, 0x10, 0x08]];
 
 pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, chart: &Chart<'_>) {
-    let (unit, rows) = (chart.metric.unit(), area.height.saturating_sub(1));
+    let unit = chart.metric.unit();
+    let rows = area.height.saturating_sub(1);
     let margin = match (area.width >= WIDE, unit) {
         (true, Unit::BytesPerSecond) => "800 KiB/s".len(),
         (true, _) => "0.20 ms".len(),
@@ -33,6 +34,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, chart: &Chart<'_>) {
     if rows == 0 || columns < 8 {
         return;
     }
+
     let mut windows = WINDOW_SECONDS
         .into_iter()
         .filter(|seconds| *seconds <= chart.max_seconds);
@@ -44,14 +46,16 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, chart: &Chart<'_>) {
     for (row, line) in (0..rows).rev().zip(area.rows()) {
         let is_labelled = row + 1 == rows || (rows >= 4 && row == (rows - 1) / 2);
         let value = if row + 1 == rows { top } else { top / 2.0 };
-        let (label, tick) = match is_labelled {
-            true => (format_label(unit, value, margin), '┤'),
-            false => (String::new(), '│'),
+        let (label, tick) = if is_labelled {
+            (format_label(unit, value, margin), '┤')
+        } else {
+            (String::new(), '│')
         };
         let rest = canvas.line(line, &[(Tone::Dim, format!("{label:>margin$}{tick}"))]);
         let cells = values.chunks(2).map(|pair| braille(pair, top, rows, row));
         canvas.put(rest, &cells.collect::<String>(), chart.style);
     }
+
     let axis = Rect {
         y: area.y + rows,
         height: 1,
@@ -61,6 +65,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, chart: &Chart<'_>) {
         axis,
         &[(Tone::Dim, format!("{:>margin$}└{}", 0, "─".repeat(columns)))],
     );
+
     let axis = skip(axis, margin as u16 + 1);
     canvas.line(axis, &[(Tone::Dim, format!("{} ", format_age(seconds)))]);
     if columns >= 20 {
@@ -69,6 +74,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, chart: &Chart<'_>) {
             &[(Tone::Dim, format!(" {} ", format_age(seconds / 2)))],
         );
     }
+
     canvas.line_at_right(axis, &[(Tone::Dim, " now".to_owned())]);
 }
 
@@ -89,6 +95,7 @@ fn resample(chart: &Chart<'_>, window_ms: u64, count: usize) -> Vec<f64> {
             (*sum, *weight, *max) = (*sum + value, *weight + 1.0, value.max(*max));
         }
     }
+
     let is_latency = chart.metric.unit() == Unit::Milliseconds;
     let values = slices.into_iter().rev();
     values
@@ -106,6 +113,7 @@ fn braille(pair: &[f64], top: f64, rows: u16, row: u16) -> char {
             .take(height.saturating_sub(usize::from(row) * 4))
             .sum::<u32>();
     }
+
     char::from_u32(0x2800 + bits)
         .filter(|_| bits > 0)
         .unwrap_or(' ')
@@ -133,13 +141,14 @@ fn format_label(unit: Unit, value: f64, space: usize) -> String {
         .replace(".0 ", " ")
         .replace(".0k", "k")
         .replace(".0M", "M");
-    match width(&label) <= space && space > "800ms".len() {
-        true => label,
-        false => label
+    if width(&label) <= space && space > "800ms".len() {
+        label
+    } else {
+        label
             .replace("0 ms", if value < 1.0 { "ms" } else { "0ms" })
             .replace(' ', "")
             .replace("iB", "")
-            .replace("/s", ""),
+            .replace("/s", "")
     }
 }
 
@@ -155,11 +164,15 @@ fn format_age(seconds: u64) -> String {
 pub(super) fn sparkline(values: &[f64], width: usize) -> String {
     // Without the full block, so that the sparklines of adjacent rows do not touch.
     const BARS: [char; 6] = ['▁', '▂', '▃', '▄', '▅', '▆'];
+
     let shown = &values[values.len().saturating_sub(width)..];
     let most = shown.iter().copied().fold(f64::MIN_POSITIVE, f64::max);
-    let sign = |value: &f64| match value.is_nan() {
-        true => ' ',
-        false => BARS[((value / most * 5.0).round() as usize).min(5)],
+    let sign = |value: &f64| {
+        if value.is_nan() {
+            ' '
+        } else {
+            BARS[((value / most * 5.0).round() as usize).min(5)]
+        }
     };
     " ".repeat(width - shown.len()) + &shown.iter().map(sign).collect::<String>()
 }

@@ -34,10 +34,8 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     let map = &state.observed().map;
     let tiles: Vec<Tile> = map.tiles().copied().collect();
     let inner = area.inner(Margin::new(2, 1));
-    let (columns, rows) = (
-        usize::from(inner.width).max(1),
-        usize::from(inner.height).max(1),
-    );
+    let columns = usize::from(inner.width).max(1);
+    let rows = usize::from(inner.height).max(1);
     let per_cell = tiles.len().div_ceil(columns * rows).max(1);
     let mode = if state.is_map_by_leader {
         "by leader (v)"
@@ -52,9 +50,10 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     if tiles.is_empty() {
         return super::pages::draw_absence(canvas, inner, state, None, "No partitions");
     }
-    match state.is_stale() {
-        true => canvas.caption(area, &[(Tone::Dim, " ? unknown ".to_owned())]),
-        false => canvas.caption(area, &legend(&tiles, area.width)),
+    if state.is_stale() {
+        canvas.caption(area, &[(Tone::Dim, " ? unknown ".to_owned())]);
+    } else {
+        canvas.caption(area, &legend(&tiles, area.width));
     }
 
     // With a label for each topic if that fits.
@@ -65,7 +64,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         .max()
         .unwrap_or(0);
     let label = label.min(MAX_LABEL).min(columns / 3) + 1;
-    let per_line = (columns.saturating_sub(label).div_ceil(2)).max(1);
+    let per_line = columns.saturating_sub(label).div_ceil(2).max(1);
     let lines = map.topics.iter().flat_map(|(name, tiles)| {
         let chunks = tiles.chunks(per_line).enumerate();
         chunks.map(move |(at, tiles)| (if at == 0 { name.as_str() } else { "" }, tiles))

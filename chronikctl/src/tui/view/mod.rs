@@ -43,6 +43,7 @@ pub(crate) fn render(buffer: &mut Buffer, state: &State, palette: Palette) -> Ta
         );
         return canvas.finish();
     }
+
     let is_overview = state.page().screen == Screen::Overview;
     // The overview has a panel for the verdict.
     let has_strip = !is_overview && (state.is_stale() || !state.problems().is_empty());
@@ -56,6 +57,7 @@ pub(crate) fn render(buffer: &mut Buffer, state: &State, palette: Palette) -> Ta
     let [header, tabs, strip, body, footer] = Layout::vertical(lines).areas(area);
     draw_header(&mut canvas, header, state);
     draw_tabs(&mut canvas, tabs, state);
+
     if has_strip {
         let verdict = verdict::assess(state);
         canvas.line(
@@ -67,17 +69,21 @@ pub(crate) fn render(buffer: &mut Buffer, state: &State, palette: Palette) -> Ta
         );
         canvas.on_click(strip, Click::Key(KeyCommand::NextProblem));
     }
-    match is_overview {
-        true => overview::draw(&mut canvas, body, state),
-        false => pages::draw(&mut canvas, body, state),
+
+    if is_overview {
+        overview::draw(&mut canvas, body, state);
+    } else {
+        pages::draw(&mut canvas, body, state);
     }
+
     draw_footer(&mut canvas, footer, state);
     overlays::draw(&mut canvas, body, state);
     canvas.finish()
 }
 
 fn draw_header(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
-    let (options, verdict) = (&state.options, verdict::assess(state));
+    let options = &state.options;
+    let verdict = verdict::assess(state);
     let rest = canvas.put(
         area,
         &format!(" {} ", verdict.word),
@@ -85,15 +91,14 @@ fn draw_header(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     );
     let mut pieces = vec![(Tone::Strong, format!(" {}", options.context))];
     pieces.extend(state.identity.iter().map(|identity| {
-        let (user, role) = (
-            identity.principal.trim_start_matches("User:"),
-            identity.role.as_deref(),
-        );
+        let user = identity.principal.trim_start_matches("User:");
+        let role = identity.role.as_deref();
         (
             Tone::Plain,
             format!(" as {user} ({})", role.unwrap_or("no role")),
         )
     }));
+
     let mut mark = |text: String| pieces.push((Tone::Warn, format!(" [{text}]")));
     let flags = [
         (options.is_protected, "PROTECTED"),
@@ -104,11 +109,14 @@ fn draw_header(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         .into_iter()
         .filter(|(is_set, _)| *is_set)
         .for_each(|(_, name)| mark(name.to_owned()));
+
     if options.is_replay {
         let paused = if state.play.is_paused { ", PAUSED" } else { "" };
-        let (time, speed) = (clock::rfc3339(state.shown_ms()), state.play.speed);
+        let time = clock::rfc3339(state.shown_ms());
+        let speed = state.play.speed;
         mark(format!("REPLAY {} x{speed}{paused}", &time[11..19]));
     }
+
     if let Some(since) = state.frozen_for() {
         mark(format!("FROZEN {}", duration_ms(since.as_millis() as u64)));
     }
@@ -119,11 +127,10 @@ fn draw_header(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
             rest = canvas.line(rest, &pieces);
         }
     }
+
     if !options.is_replay {
-        let (time, interval) = (
-            clock::rfc3339(state.shown_ms()),
-            duration_ms(state.data().poll_interval(state.interval).as_millis() as u64),
-        );
+        let time = clock::rfc3339(state.shown_ms());
+        let interval = duration_ms(state.data().poll_interval(state.interval).as_millis() as u64);
         canvas.line_at_right(
             rest,
             &[(
@@ -145,6 +152,7 @@ fn describe_cluster(state: &State) -> Vec<Piece> {
         let age = format!("last response {} ago", duration_ms(state.age_ms()));
         return vec![(Tone::Bad, format!("nodes ?/{count}")), (Tone::Bad, age)];
     }
+
     let reachable = cluster.nodes.iter().filter(|row| row.reachable).count();
     let tone = if reachable < count {
         Tone::Bad
@@ -152,6 +160,7 @@ fn describe_cluster(state: &State) -> Vec<Piece> {
         Tone::Plain
     };
     let leader = cluster.metadata_leader.and_then(|leader| leader.node_id);
+
     vec![
         (tone, format!("nodes {reachable}/{count}")),
         match leader {
@@ -198,10 +207,12 @@ fn draw_footer(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         );
         return;
     }
+
     if let Some((tone, line)) = &state.status_line {
         canvas.line(area, &[(*tone, format!(" {line}"))]);
         return;
     }
+
     let keys = match page.screen {
         _ if state.options.is_replay => "p pause|, back|. step|< > a minute|E end|+ - speed",
         Screen::Overview => {
@@ -220,6 +231,7 @@ fn draw_footer(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         }
         _ => "enter open|/ filter|S sort|a actions|: go to|f freeze",
     };
+
     let describe = |entry: &str| {
         let (key, what) = entry.split_once(' ').unwrap_or_default();
         [
@@ -229,6 +241,7 @@ fn draw_footer(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     };
     let always = [describe("? help"), describe("q quit")].concat();
     canvas.line_at_right(area, &always);
+
     let mut rest = Rect {
         width: area.width - line_width(&always),
         ..area

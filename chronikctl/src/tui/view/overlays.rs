@@ -43,6 +43,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
             format!("$ {}", action.command(&state.options.program)),
         )
     };
+
     let dialog = match &state.overlay {
         None | Some(Overlay::Filter) => return,
         Some(Overlay::Reading(reading, from)) => read(state, reading, from, space),
@@ -85,12 +86,13 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
             typed,
             from,
         }) => {
-            let question = match state.options.is_protected {
-                false => "y confirms, esc cancels".to_owned(),
-                true => format!(
+            let question = if state.options.is_protected {
+                format!(
                     "{} is protected. Type its name and press enter: {typed}_",
                     state.options.context
-                ),
+                )
+            } else {
+                "y confirms, esc cancels".to_owned()
             };
             Dialog {
                 title: action.title().to_owned(),
@@ -154,6 +156,7 @@ fn menu(
     if lines.is_empty() {
         lines.push((Tone::Dim, "no matches".to_owned()));
     }
+
     Dialog {
         title,
         lines,
@@ -177,6 +180,7 @@ fn fill(form: &Form, command: Option<Piece>) -> Dialog<'static> {
             ),
         )
     });
+
     let mut footer = vec![(Tone::Dim, form.fields()[form.at].1.to_owned())];
     let hint = match command {
         Some(_) => "tab: next field, enter shows the plan, esc closes",
@@ -184,6 +188,7 @@ fn fill(form: &Form, command: Option<Piece>) -> Dialog<'static> {
     };
     footer.extend(command);
     footer.extend(form.error.clone().map(|error| (Tone::Bad, error)));
+
     Dialog {
         title: form.title(),
         lines: lines.collect(),
@@ -212,6 +217,7 @@ fn draw_dialog(canvas: &mut Canvas<'_>, area: Rect, dialog: &Dialog<'_>, space: 
     if !footer.is_empty() {
         footer.insert(0, Piece::default());
     }
+
     let rows = usize::from(area.height) - 2 - footer.len();
     let mut from = dialog.from.max(
         dialog
@@ -222,12 +228,11 @@ fn draw_dialog(canvas: &mut Canvas<'_>, area: Rect, dialog: &Dialog<'_>, space: 
         from = scroll.get().min(dialog.lines.len().saturating_sub(rows));
         scroll.set(from);
     }
+
     let lines = &dialog.lines[from.min(dialog.lines.len())..];
     let (shown, hidden) = lines.split_at(lines.len().min(rows));
-    let (width, height) = (
-        columns as u16 + EDGES,
-        (shown.len() + footer.len() + 2) as u16,
-    );
+    let width = columns as u16 + EDGES;
+    let height = (shown.len() + footer.len() + 2) as u16;
     let place = Rect::new(
         area.x + (area.width - width) / 2,
         area.y + (area.height - height) / 3,
@@ -239,6 +244,7 @@ fn draw_dialog(canvas: &mut Canvas<'_>, area: Rect, dialog: &Dialog<'_>, space: 
         border(place, place.y),
         &[(Tone::Strong, format!(" {} ", dialog.title))],
     );
+
     let more = match hidden.len() {
         0 => String::new(),
         count => format!(" ↓ {count} more lines;"),
@@ -254,6 +260,7 @@ fn draw_dialog(canvas: &mut Canvas<'_>, area: Rect, dialog: &Dialog<'_>, space: 
     let Some(selected) = dialog.selected else {
         return;
     };
+
     for (at, line) in (from..from + shown.len()).zip(place.inner(Margin::new(1, 1)).rows()) {
         canvas.on_click(line, Click::Line(at));
         if at == selected {

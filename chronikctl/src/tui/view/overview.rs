@@ -55,6 +55,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         .max(state.groups().len())
         .min(99) as u16
         + 3;
+
     let lists = listed
         .max(6)
         .min(rest.height * if has_events { 5 } else { 7 } / 21);
@@ -62,15 +63,16 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     let [charts, nodes, lists, events] =
         Layout::vertical([Fill(1), Length(nodes), Length(lists), Length(events)]).areas(rest);
     draw_health(canvas, health, state);
-    let areas: [Rect; 4] = match charts.height >= 16 {
-        true => {
-            let columns = Layout::horizontal([Fill(1); 2]).areas::<2>(charts);
-            let [[bytes_in, bytes_out], [produce, fetch]] =
-                columns.map(|column| Layout::vertical([Fill(1); 2]).areas(column));
-            [bytes_in, bytes_out, produce, fetch]
-        }
-        false => Layout::horizontal([Fill(1); 4]).areas(charts),
+
+    let areas: [Rect; 4] = if charts.height >= 16 {
+        let columns = Layout::horizontal([Fill(1); 2]).areas::<2>(charts);
+        let [[bytes_in, bytes_out], [produce, fetch]] =
+            columns.map(|column| Layout::vertical([Fill(1); 2]).areas(column));
+        [bytes_in, bytes_out, produce, fetch]
+    } else {
+        Layout::horizontal([Fill(1); 4]).areas(charts)
     };
+
     for (number, area) in areas.into_iter().enumerate() {
         draw_chart(canvas, area, state, number);
     }
@@ -78,6 +80,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     let [nodes, partitions] = Layout::horizontal([Percentage(share), Fill(1)]).areas(nodes);
     pages::draw_rows(canvas, nodes, state, "Nodes");
     map::draw(canvas, partitions, state);
+
     let [topics, groups] = Layout::horizontal([Fill(1); 2]).areas(lists);
     draw_busiest(canvas, topics, state);
     draw_lagging(canvas, groups, state);
@@ -101,11 +104,13 @@ fn draw_health(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         border(area, area.y),
         &[(title, format!(" {} ", capitalize(&verdict.cause)))],
     );
+
     let mut lines = vec![(Tone::Plain, capitalize(&verdict.effect))];
     match verdict.next.as_str() {
         "" => lines.push((Tone::Dim, describe_cluster(state))),
         next => lines.push((Tone::Accent, format!("Next: {next}"))),
     }
+
     lines.retain(|(_, line)| !line.is_empty());
     canvas.lines(area.inner(Margin::new(2, 1)), &lines);
     canvas.on_click(area, Click::Key(KeyCommand::Explain));
@@ -127,23 +132,29 @@ fn describe_cluster(state: &State) -> String {
     let mut versions: Vec<&str> = statuses.map(|status| status.version.as_str()).collect();
     versions.sort_unstable();
     versions.dedup();
-    match versions.is_empty() {
-        true => String::new(),
-        false => format!(
+
+    if versions.is_empty() {
+        String::new()
+    } else {
+        format!(
             "Cluster {}, version {}",
             cluster.cluster_id,
             versions.join(" and ")
-        ),
+        )
     }
 }
 
 fn draw_chart(canvas: &mut Canvas<'_>, area: Rect, state: &State, number: usize) {
     let (long, short, metric, quoted) = CHARTS[number];
     let history = &state.observed().history;
-    let newest = |metric: Metric| match state.is_stale() {
-        true => "-".to_owned(),
-        false => metric.unit().format(history.newest(metric, None)),
+    let newest = |metric: Metric| {
+        if state.is_stale() {
+            "-".to_owned()
+        } else {
+            metric.unit().format(history.newest(metric, None))
+        }
     };
+
     let inner = canvas.panel(area, if area.width >= 36 { long } else { short }, &[]);
     let style = canvas.palette.series(number as u64);
     let value = format!(" {} ", newest(metric));
@@ -153,6 +164,7 @@ fn draw_chart(canvas: &mut Canvas<'_>, area: Rect, state: &State, number: usize)
         &value,
         style.bold(),
     );
+
     match quoted {
         Some(Metric::RecordsIn) => canvas.caption(
             area,
@@ -167,6 +179,7 @@ fn draw_chart(canvas: &mut Canvas<'_>, area: Rect, state: &State, number: usize)
         Some(_) => canvas.caption(area, &[(Tone::Dim, " p99 latency ".to_owned())]),
         None => {}
     }
+
     let chart = Chart {
         history,
         metric,
@@ -205,10 +218,12 @@ fn draw_busiest(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     if busiest.is_empty() {
         return pages::draw_absence(canvas, inner, state, None, pages::NO_TOPICS);
     }
+
     canvas.caption(
         area,
         &[(Tone::Dim, format!(" {} of {count} ", busiest.len()))],
     );
+
     let columns: &[&str] = match area.width {
         ..56 => &["topic", "size", "in"],
         56..76 => &["topic", "size", "in", "out", "traffic"],
@@ -230,6 +245,7 @@ fn draw_lagging(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     let mut lagging: Vec<_> = state.groups().iter().collect();
     lagging.sort_by_key(|group| Reverse(group.lag));
     lagging.truncate(inner.height.saturating_sub(1).into());
+
     if lagging.is_empty() {
         return pages::draw_absence(
             canvas,
@@ -239,6 +255,7 @@ fn draw_lagging(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
             pages::NO_GROUPS,
         );
     }
+
     canvas.caption(
         area,
         &[(
@@ -246,6 +263,7 @@ fn draw_lagging(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
             format!(" {} of {} ", lagging.len(), state.groups().len()),
         )],
     );
+
     let columns: &[&str] = match area.width {
         ..56 => &["group", "lag", "trend"],
         56..76 => &["group", "lag", "behind", "trend", "history"],

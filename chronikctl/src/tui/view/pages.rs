@@ -45,6 +45,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         _ => stack(area.height),
     };
     draw_rows(canvas, rows, state, &page.title());
+
     match (page.screen, &page.scope) {
         _ if second.is_empty() => {}
         (Screen::RaftGroup, Some(Scope::RaftGroup(name))) => {
@@ -86,6 +87,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         (Screen::Metrics, _) => draw_metric(canvas, second, state),
         _ => draw_message(canvas, second, state),
     }
+
     // The browser reads from the leaders, and reports their failures itself.
     if state.is_stale() && state.data().at_ms > 0 && page.screen != Screen::Messages {
         canvas.fade(area);
@@ -94,7 +96,8 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
 
 /// Draws the page's rows in a panel.
 pub(super) fn draw_rows(canvas: &mut Canvas<'_>, area: Rect, state: &State, title: &str) {
-    let (page, (grid, indices)) = (state.page(), state.rows());
+    let page = state.page();
+    let (grid, indices) = state.rows();
     let inner = canvas.panel(area, title, &describe_rows(state));
     let status = match page.screen {
         Screen::Groups => Some(state.observed().groups.status()),
@@ -107,6 +110,7 @@ pub(super) fn draw_rows(canvas: &mut Canvas<'_>, area: Rect, state: &State, titl
         ),
         _ => None,
     };
+
     let footnotes = match (page.screen, &state.browser) {
         (Screen::Raft, _) => vec![(Tone::Dim, RAFT_LEGEND.to_owned())],
         (_, Some(browser)) => browser.describe_progress(),
@@ -117,20 +121,22 @@ pub(super) fn draw_rows(canvas: &mut Canvas<'_>, area: Rect, state: &State, titl
         .map(|(tone, note)| (tone, format!(" {note} ")))
         .collect();
     canvas.line(border(area, area.bottom() - 1), &footnotes);
+
     if indices.is_empty() {
-        let empty = match grid.rows.is_empty() {
-            true => describe_empty(state),
-            false => "No row matches; esc clears the filter, z shows all rows",
+        let empty = if grid.rows.is_empty() {
+            describe_empty(state)
+        } else {
+            "No row matches; esc clears the filter, z shows all rows"
         };
         return draw_absence(canvas, inner, state, status, empty);
     }
+
     let selected = state.selected(&grid, &indices);
-    let (at, space) = (
-        selected.unwrap_or(0),
-        usize::from(inner.height.saturating_sub(1)).max(1),
-    );
+    let at = selected.unwrap_or(0);
+    let space = usize::from(inner.height.saturating_sub(1)).max(1);
     let top = page.top.get().min(indices.len().saturating_sub(space));
     page.top.set(top.clamp((at + 1).saturating_sub(space), at));
+
     let table = Table {
         grid: &grid,
         indices: &indices,
@@ -138,20 +144,24 @@ pub(super) fn draw_rows(canvas: &mut Canvas<'_>, area: Rect, state: &State, titl
         top: page.top.get(),
         selected,
     };
+
     table::draw(canvas, inner, &table, |row| {
         Some(Click::Row(row.id.to_string()))
     });
     if matches!(status, Some(Status::Failed(_))) {
         canvas.fade(inner);
     }
-    let count = match indices.len() == grid.rows.len() {
-        true => format!(" {}/{} ", at + 1, indices.len()),
-        false => format!(
+
+    let count = if indices.len() == grid.rows.len() {
+        format!(" {}/{} ", at + 1, indices.len())
+    } else {
+        format!(
             " {} of {} ",
             indices.len(),
             plural(grid.rows.len() as u64, "row")
-        ),
+        )
     };
+
     match page.screen {
         Screen::Overview if indices.len() <= space => {}
         _ => canvas.caption(area, &[(Tone::Dim, count)]),
@@ -230,6 +240,7 @@ fn describe_rows(state: &State) -> Vec<Piece> {
     if page.only_problems {
         notes.push((Tone::Warn, "only problems (z)".to_owned()));
     }
+
     if let Some(Polled {
         value: Some(_),
         failure: Some(why),
@@ -237,6 +248,7 @@ fn describe_rows(state: &State) -> Vec<Piece> {
     {
         notes.push((Tone::Bad, format!("STALE: {why}")));
     }
+
     match (page.screen, &page.scope, &state.browser) {
         (Screen::Topics, ..) => notes.extend(describe_missing_sizes(state)),
         (Screen::Groups, ..) => notes.extend(describe_missing_groups(state)),
@@ -264,6 +276,7 @@ fn describe_rows(state: &State) -> Vec<Piece> {
         }
         _ => {}
     }
+
     notes
 }
 
@@ -314,6 +327,7 @@ fn draw_detail(
     if grid.rows.is_empty() {
         return draw_absence(canvas, inner, state, Some(detail_status(state)), empty);
     }
+
     table::draw_static(canvas, inner, grid, |_| None);
     if let more @ 1.. = (grid.rows.len() + 1).saturating_sub(inner.height.into()) {
         canvas.caption(area, &[(Tone::Dim, format!(" {more} more "))]);
@@ -324,10 +338,8 @@ fn draw_detail(
 }
 
 fn draw_metric(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
-    let (history, id) = (
-        &state.observed().history,
-        state.selected_id().unwrap_or_default(),
-    );
+    let history = &state.observed().history;
+    let id = state.selected_id().unwrap_or_default();
     let inner = canvas.panel(area, if id.is_empty() { "Chart" } else { &id }, &[]);
     if let Some((metric, node)) = history
         .keys()
@@ -352,6 +364,7 @@ fn draw_message(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         canvas.panel(area, "Message", &[]);
         return;
     };
+
     let inner = canvas
         .panel(area, &message.title(), &[])
         .inner(Margin::new(1, 0));
@@ -371,11 +384,15 @@ pub(super) fn draw_events(
     group: Option<&str>,
 ) {
     let inner = canvas.panel(area, title, &[(Tone::Dim, "UTC".to_owned())]);
-    let is_wanted = |event: &&ClusterEvent| group.is_none() || event.group.as_deref() == group;
-    let mut newest = state.events().rev().filter(is_wanted).peekable();
+    let mut newest = state
+        .events()
+        .rev()
+        .filter(|event| group.is_none() || event.group.as_deref() == group)
+        .peekable();
     if newest.peek().is_none() {
         return draw_absence(canvas, inner, state, None, "No events yet");
     }
+
     for line in inner.inner(Margin::new(1, 0)).rows() {
         let Some(event) = newest.next() else { break };
         let is_alike =

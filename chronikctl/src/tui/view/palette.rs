@@ -28,19 +28,21 @@ impl Palette {
             Tone::Warn => (172, Modifier::empty(), Modifier::BOLD),
             Tone::Bad => (196, Modifier::BOLD, Modifier::BOLD),
         };
-        match self.is_coloured {
-            true => Style::new()
+        if self.is_coloured {
+            Style::new()
                 .fg(Color::Indexed(colour))
-                .add_modifier(modifier),
-            false => Style::new().add_modifier(without_colour),
+                .add_modifier(modifier)
+        } else {
+            Style::new().add_modifier(without_colour)
         }
     }
 
     /// The colour of the chart or node with this number.
     pub(crate) fn series(self, number: u64) -> Style {
-        match self.is_coloured {
-            true => Style::new().fg(Color::Indexed(SERIES[number as usize % SERIES.len()])),
-            false => Style::new(),
+        if self.is_coloured {
+            Style::new().fg(Color::Indexed(SERIES[number as usize % SERIES.len()]))
+        } else {
+            Style::new()
         }
     }
 
@@ -56,9 +58,10 @@ impl Palette {
 
     /// The one highlight for the selected row, tab, menu line and field.
     pub(crate) fn selected(self) -> Style {
-        match self.is_coloured {
-            true => Style::reset().fg(WHITE).bg(Color::Indexed(25)),
-            false => Style::reset().add_modifier(Modifier::REVERSED),
+        if self.is_coloured {
+            Style::reset().fg(WHITE).bg(Color::Indexed(25))
+        } else {
+            Style::reset().add_modifier(Modifier::REVERSED)
         }
     }
 

@@ -63,6 +63,7 @@ pub(super) fn draw(
     if let Some(line) = lines.next() {
         draw_header(canvas, line, table, &layout);
     }
+
     for ((at, index), line) in table.indices.iter().enumerate().skip(table.top).zip(lines) {
         let row = &table.grid.rows[*index];
         let mut rest = skip(
@@ -72,6 +73,7 @@ pub(super) fn draw(
             },
             1,
         );
+
         for ((cell, width), column) in row
             .cells
             .iter()
@@ -91,10 +93,12 @@ pub(super) fn draw(
             };
             rest = skip(canvas.put(rest, &text, style), layout.gap as u16);
         }
+
         if table.selected == Some(at) {
             canvas.line(line, &[(Tone::Plain, ARROW.to_owned())]);
             canvas.highlight(line);
         }
+
         if let Some(click) = click(row) {
             canvas.on_click(line, click);
         }
@@ -110,11 +114,13 @@ fn draw_header(canvas: &mut Canvas<'_>, line: Rect, table: &Table<'_>, layout: &
             } else {
                 0
             };
+
         let name = pad(
             &heading(table, at),
             width,
             column.kind == ColumnKind::Number,
         );
+
         if table.selected.is_some() {
             canvas.on_click(
                 Rect {
@@ -124,6 +130,7 @@ fn draw_header(canvas: &mut Canvas<'_>, line: Rect, table: &Table<'_>, layout: &
                 Click::Sort(at),
             );
         }
+
         rest = skip(canvas.line(rest, &[(Tone::Dim, name)]), layout.gap as u16);
     }
 }
@@ -158,6 +165,7 @@ impl Layout {
             .iter()
             .map(|column| column.kind)
             .collect();
+
         let initial = |(at, kind): (usize, &ColumnKind)| match kind {
             ColumnKind::Sparkline => *SPARKLINE.start(),
             // The heading lies above the bar as well.
@@ -165,18 +173,21 @@ impl Layout {
             _ => width(&heading(table, at)),
         };
         let mut widths: Vec<usize> = kinds.iter().enumerate().map(initial).collect();
+
         // Iterate row by row, in memory order: there may be many.
         for index in table.indices {
             for (widest, cell) in widths.iter_mut().zip(&table.grid.rows[*index].cells) {
                 *widest = (*widest).max(width(&cell.text));
             }
         }
+
         let mut layout = Layout {
             widths,
             bar: MIN_BAR,
             gap: 2,
         };
         layout.shrink(&kinds, space);
+
         let mut spare = space.saturating_sub(layout.total(&kinds));
         let shown = &kinds[..layout.widths.len()];
         let gauges = shown
@@ -187,6 +198,7 @@ impl Layout {
             layout.bar = (MIN_BAR + share).min(MAX_BAR);
             spare = 0;
         }
+
         if let Some(at) = shown.iter().position(|kind| *kind == ColumnKind::Sparkline) {
             layout.widths[at] = (layout.widths[at] + spare).min(*SPARKLINE.end());
         }
@@ -238,8 +250,9 @@ impl Layout {
 fn pad(text: &str, space: usize, is_right_aligned: bool) -> String {
     let text = shorten(text, space);
     let blanks = " ".repeat(space.saturating_sub(width(&text)));
-    match is_right_aligned {
-        true => blanks + &text,
-        false => text + &blanks,
+    if is_right_aligned {
+        blanks + &text
+    } else {
+        text + &blanks
     }
 }

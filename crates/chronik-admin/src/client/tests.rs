@@ -42,7 +42,8 @@ impl Node {
         let count = requests.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (behaviour, count) = (behaviour.clone(), count.clone());
+                let behaviour = behaviour.clone();
+                let count = count.clone();
                 let service = service_fn(move |_: hyper::Request<Incoming>| {
                     count.fetch_add(1, Ordering::Relaxed);
                     respond(behaviour.clone())
@@ -125,10 +126,12 @@ async fn a_query_tries_the_next_node_until_one_responds() {
         call: Duration::from_secs(600),
         ..TIMEOUTS
     };
+
     // This test hangs if the client waits for the unresponsive node.
     let result = query(&[&gone, &hanging, &starting, &healthy], long).await;
     assert_eq!(result, Ok(4));
     assert_eq!((hanging.requests(), starting.requests()), (1, 1));
+
     let errors = query(&[&gone, &hanging, &starting], TIMEOUTS)
         .await
         .unwrap_err();
@@ -165,6 +168,7 @@ async fn a_command_that_may_have_been_executed_is_not_resent() {
         assert_eq!(node.send_to_leader().await.unwrap_err().code, code);
         assert_eq!(node.requests(), 1, "{code:?}");
     }
+
     let hanging = Node::start(Behaviour::Hang).await;
     let other = Node::led_by(&hanging).await;
     assert_eq!(
@@ -186,6 +190,7 @@ async fn a_tls_alert_from_the_node_is_explained() {
             .await
             .unwrap();
     });
+
     let client = Client::connect(&address, TIMEOUTS).await.unwrap();
     let error = node_id(&client).await.unwrap_err();
     assert_eq!(error.code, Code::Unreachable);

@@ -49,6 +49,7 @@ impl AsyncRead for Watched {
                 .then(|| EXPECTS_TLS.to_owned()),
         };
         self.has_received = true;
+
         Poll::Ready(match refusal {
             Some(refusal) => Err(io::Error::other(
                 self.refusal.get_or_init(|| refusal).clone(),

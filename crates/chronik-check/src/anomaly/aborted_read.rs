@@ -14,6 +14,7 @@ pub(crate) fn check(
     if !writer.failed.overlaps(&run.seqs()) {
         return true;
     }
+
     for seqs in writer.failed.within(run.seqs()) {
         let offset = run.offset + (seqs.start - run.seq);
         let value = writer.value(seqs.start);
@@ -27,6 +28,7 @@ pub(crate) fn check(
             [invoke, end, run.line],
         );
     }
+
     false
 }
 

@@ -43,6 +43,7 @@ pub(crate) fn record_ack(partition: &mut Partition, offset: u64, claim: AckedBat
             });
         }
     }
+
     partition.acked_offsets.insert(offsets);
     if partition.acked_batches.get(offset).is_none() {
         partition.acked_batches.insert(offset, claim);
@@ -60,10 +61,12 @@ pub(crate) fn check_position(
     let (Some(claim), Some(place)) = (send.acked_offset, send.read_offset) else {
         return;
     };
+
     // With two copies, the acknowledgement may be for the other one; that is reported as a duplicate.
     if claim == place || send.copies_seen > 1 {
         return;
     }
+
     findings.report_once(writer, value.seq, || {
         let detail = format!("{value} was acknowledged at offset {claim} and read at {place}");
         Finding::new(Anomaly::AckOffsetImplausible, detail)
@@ -87,6 +90,7 @@ pub(crate) fn check_overlaps(
             kept.push(overlap);
             continue;
         }
+
         let Overlap {
             offset,
             first,
@@ -97,6 +101,7 @@ pub(crate) fn check_overlaps(
         {
             continue;
         }
+
         let one = writers[first.writer as usize].value(first.seq);
         let other = writers[second.writer as usize].value(second.seq);
         findings.report_once(second.writer, second.seq, || {
@@ -108,5 +113,6 @@ pub(crate) fn check_overlaps(
                 .lines([first.line, second.line])
         });
     }
+
     partition.overlaps = kept;
 }

@@ -17,12 +17,14 @@ pub(crate) fn check(
     let Some(committed) = state.committed.filter(|committed| committed.line < began) else {
         return;
     };
+
     let lowest_legal = state
         .lowest_open()
         .map_or(committed.offset, |open| open.min(committed.offset));
     if reported.is_some_and(|reported| reported >= lowest_legal) {
         return;
     }
+
     let reported_text = reported.map_or("nothing".to_owned(), |reported| reported.to_string());
     let detail = format!(
         "{group} had committed {} in {partition}, but OffsetFetch returned {reported_text}",
@@ -33,6 +35,7 @@ pub(crate) fn check(
         .lines([committed.line, line]);
     finding.offset = reported;
     findings.report(finding);
+
     // Do not report the consequences as further anomalies.
     state.committed = None;
 }

@@ -19,6 +19,7 @@ pub(crate) fn report(
         Content::Misrouted => (Anomaly::Misrouted, "it was sent to another partition"),
         Content::Foreign => (Anomaly::Phantom, "it belongs to another run"),
     };
+
     // Partition and offset are packed into one key: a collision would hide one of two such records.
     let key = u64::from(id) << 44 ^ record.offset;
     findings.report_once(NO_WRITER, key, || {

@@ -15,21 +15,25 @@ pub(crate) fn check(
     if !writer.read.overlaps(&run.seqs()) {
         return;
     }
+
     let copies: Vec<_> = writer.read.within(run.seqs()).collect();
     for seqs in copies {
         let offset = run.offset + (seqs.start - run.seq);
         let value = writer.value(seqs.start);
         let idempotent = writer.idempotent;
-        let (mut lines, mut first_place) = ([0; 3], None);
+        let mut lines = [0; 3];
+        let mut first_place = None;
         if let Some((first, send)) = writer.send_of_mut(seqs.start) {
             send.copies_seen += 1;
             lines = send.lines();
             first_place = send.read_offset.map(|base| base + (seqs.start - first));
         }
+
         if !idempotent {
             findings.count(Anomaly::Duplicate, seqs.end - seqs.start);
             continue;
         }
+
         findings.report_once(run.writer, seqs.start, || {
             let first = first_place.map_or("another offset".to_owned(), |first| {
                 format!("offset {first}")
@@ -56,7 +60,8 @@ pub(crate) fn check_copies(
         return;
     }
     findings.report_once(writer, value.seq, || {
-        let (seen, allowed) = (send.copies_seen, send.copies_allowed);
+        let seen = send.copies_seen;
+        let allowed = send.copies_allowed;
         let detail = format!("{value} is in the log {seen} times after {allowed} attempt(s)");
         Finding::new(Anomaly::Duplicate, detail)
             .place(&partition.name)

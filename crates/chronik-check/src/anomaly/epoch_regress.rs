@@ -8,6 +8,7 @@ pub(crate) fn check(findings: &mut Findings, partition: &Partition, run: &Run) {
     if run.epoch < 0 {
         return;
     }
+
     let before = partition.observed.range(0..run.offset).next_back();
     let after = partition.observed.range(run.offset..u64::MAX).next();
     if let Some((_, before)) = before
@@ -15,6 +16,7 @@ pub(crate) fn check(findings: &mut Findings, partition: &Partition, run: &Run) {
     {
         report(findings, partition, before, run);
     }
+
     if let Some((_, after)) = after
         && (0..run.epoch).contains(&after.epoch)
     {

@@ -30,18 +30,22 @@ fn strongly_connected(edges: &ReadDependencies) -> Vec<Vec<u64>> {
         low: usize,
         on_stack: bool,
     }
+
     let mut nodes: BTreeMap<u64, Node> = BTreeMap::new();
-    let (mut stack, mut components) = (Vec::new(), Vec::new());
+    let mut stack = Vec::new();
+    let mut components = Vec::new();
     let targets = |node: u64| -> Vec<u64> {
         edges
             .get(&node)
             .map(|to| to.keys().copied().collect())
             .unwrap_or_default()
     };
+
     for root in edges.keys().copied() {
         if nodes.contains_key(&root) {
             continue;
         }
+
         let mut path = Vec::new();
         let mut enter = Some(root);
         loop {
@@ -58,9 +62,11 @@ fn strongly_connected(edges: &ReadDependencies) -> Vec<Vec<u64>> {
                 stack.push(node);
                 path.push((node, targets(node)));
             }
+
             let Some((node, open)) = path.last_mut() else {
                 break;
             };
+
             let node = *node;
             if let Some(target) = open.pop() {
                 match nodes.get(&target).copied() {
@@ -73,6 +79,7 @@ fn strongly_connected(edges: &ReadDependencies) -> Vec<Vec<u64>> {
                 }
                 continue;
             }
+
             path.pop();
             let done = nodes[&node];
             if let Some((parent, _)) = path.last() {
@@ -81,6 +88,7 @@ fn strongly_connected(edges: &ReadDependencies) -> Vec<Vec<u64>> {
                     done.low,
                 );
             }
+
             if done.low == done.index {
                 let mut component = Vec::new();
                 while let Some(member) = stack.pop() {
@@ -94,6 +102,7 @@ fn strongly_connected(edges: &ReadDependencies) -> Vec<Vec<u64>> {
             }
         }
     }
+
     components
 }
 

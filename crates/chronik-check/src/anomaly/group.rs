@@ -103,6 +103,7 @@ impl ConsumerGroups {
         if generation > group.generation {
             (group.generation, group.generation_line) = (generation, line);
         }
+
         let state = group.partitions.entry(partition).or_default();
         let resumes_at = position.or_else(|| state.lowest_committed());
         let owner = Owner {
@@ -154,6 +155,7 @@ impl ConsumerGroups {
             if state.checked_below.is_none() {
                 state.checked_below = Some(offsets.start);
             }
+
             let again = state.delivered.within(offsets.clone()).next();
             if let Some(again) = again {
                 group_redelivery::check(
@@ -165,6 +167,7 @@ impl ConsumerGroups {
                     line,
                 );
             }
+
             state.delivered.insert(offsets);
         }
     }
@@ -179,6 +182,7 @@ impl ConsumerGroups {
                 state.open.pop();
             }
         }
+
         let newer = commit.generation < group.generation;
         let pending = PendingCommit {
             group: commit.group.clone(),
@@ -201,6 +205,7 @@ impl ConsumerGroups {
             // The commit may have taken effect, or still may.
             return;
         }
+
         let valid = end.outcome == Outcome::Ok && zombie_commit::check(findings, &commit, line);
         for (partition, offset) in &commit.offsets {
             let state = group.partitions.entry(*partition).or_default();
@@ -237,6 +242,7 @@ impl ConsumerGroups {
         let Some(group) = self.groups.get_mut(group_name) else {
             return;
         };
+
         let state = group.partitions.entry(partition).or_default();
         commit_regress::check(
             findings,
@@ -286,6 +292,7 @@ fn commit_accepted(state: &mut GroupPartition, commit: &PendingCommit, offset: u
         offset: overlapping.map_or(offset, |before| before.offset.min(offset)),
         line,
     });
+
     let from = state.checked_below.unwrap_or(offset);
     for offsets in state.delivered.missing(from..offset.max(from)) {
         state.undelivered.push(Undelivered {
@@ -294,5 +301,6 @@ fn commit_accepted(state: &mut GroupPartition, commit: &PendingCommit, offset: u
             lines: [commit.line, line],
         });
     }
+
     state.checked_below = Some(from.max(offset));
 }

@@ -56,12 +56,14 @@ pub(crate) fn check_missing(
     let (Some(last_wire), Some(next_wire)) = (last.wire, next.wire) else {
         return;
     };
+
     let wire_expected = i64::from(last_wire.base_sequence) + i64::from(last.count);
     let skipped = (i64::from(next_wire.base_sequence) - wire_expected).rem_euclid(SEQUENCES);
     if skipped != (next.seq - expected) as i64 {
         // The records in between were sent elsewhere, or never reached the wire.
         return;
     }
+
     // A missing record that was acknowledged is reported as lost instead, which is more severe.
     let unread = writer.read.missing(expected..next.seq);
     for seqs in unread

@@ -24,6 +24,7 @@ pub(crate) fn report(
             .value(second)
             .lines([known.line, run.line])
     });
+
     // Only one of them can be in the final log.
     for step in 0..run.count {
         findings.suppress(run.writer, run.seq + step);

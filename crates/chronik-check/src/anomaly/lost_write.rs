@@ -25,6 +25,7 @@ pub(crate) fn check(
     {
         return false;
     }
+
     let mut lost = false;
     for missing in writer.read.missing(seqs) {
         let offsets = base + (missing.start - seq)..base + (missing.end - seq);
@@ -36,6 +37,7 @@ pub(crate) fn check(
         else {
             continue;
         };
+
         lost = true;
         let value = writer.value(seq + (passed.start - base));
         findings.report_once(id, value.seq, || {
@@ -48,5 +50,6 @@ pub(crate) fn check(
                 .lines(send.lines())
         });
     }
+
     lost
 }

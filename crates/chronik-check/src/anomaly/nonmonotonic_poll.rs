@@ -15,6 +15,7 @@ pub(crate) fn check(
     if mode == PollMode::Group {
         return findings.count(Anomaly::NonmonotonicPoll, 1);
     }
+
     let detail = format!(
         "after offset {} the consumer received offset {got}",
         next.saturating_sub(1)

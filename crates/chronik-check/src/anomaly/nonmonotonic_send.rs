@@ -21,6 +21,7 @@ pub(crate) fn check(
     if may_overtake && !acked_first {
         return findings.count(Anomaly::NonmonotonicSend, 1);
     }
+
     findings.report_once(writer, value.seq, || {
         let detail = format!(
             "{value} is at offset {}, after sequence {} at {}",

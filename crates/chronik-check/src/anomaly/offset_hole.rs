@@ -9,6 +9,7 @@ pub(crate) fn check(findings: &mut Findings, partition: &mut Partition, gap: &Ga
     if from >= gap.offsets.end {
         return;
     }
+
     for unacked in partition.acked_offsets.missing(from..gap.offsets.end) {
         for hole in partition.reported_holes.missing(unacked) {
             let detail = format!(

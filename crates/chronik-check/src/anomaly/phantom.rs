@@ -13,6 +13,7 @@ pub(crate) fn check(
     if writer.invoked.covers(&run.seqs()) {
         return true;
     }
+
     for seqs in writer.invoked.missing(run.seqs()) {
         let value = writer.value(seqs.start);
         let offset = run.offset + (seqs.start - run.seq);
@@ -31,5 +32,6 @@ pub(crate) fn check(
             findings.suppress(run.writer, seq);
         }
     }
+
     false
 }

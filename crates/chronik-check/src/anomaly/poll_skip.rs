@@ -30,6 +30,7 @@ fn check_gap(findings: &mut Findings, partition: &mut Partition, contract: Contr
     if from >= gap.offsets.end || partition.transactional {
         return;
     }
+
     let seen = match gap.mode {
         // Records that every final read misses are lost, and are reported as such.
         PollMode::Final => &partition.final_offsets,

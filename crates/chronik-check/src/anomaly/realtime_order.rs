@@ -20,6 +20,7 @@ pub(crate) fn check(
     if place > before.offset || before.writer == writer {
         return;
     }
+
     // An acknowledged offset that the log contradicts proves nothing about others.
     let seen = partition.observed.until(before.offset);
     if seen.is_none_or(|(_, run)| {
@@ -27,6 +28,7 @@ pub(crate) fn check(
     }) {
         return;
     }
+
     let earlier = &writers[before.writer as usize];
     findings.report_once(writer, value.seq, || {
         let detail = format!(

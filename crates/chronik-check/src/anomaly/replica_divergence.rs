@@ -39,6 +39,7 @@ pub(crate) fn check(
                 );
             }
         }
+
         if known.len() < MAX_REPLICAS {
             known.push(ReplicaDigest {
                 node: reported.node,

@@ -28,6 +28,7 @@ pub(crate) fn check_ack(
                 .lines([first_line, line]),
         );
     }
+
     if partition.epoch_acks.len() > MAX_TERMS {
         partition.epoch_acks.pop_first();
     }
@@ -44,6 +45,7 @@ pub(crate) fn check_leader(
     if view.leader == 0 {
         return;
     }
+
     let terms = leaders.entry(group.clone()).or_default();
     let (first, first_line) = *terms.entry(view.term).or_insert((view.leader, line));
     if first != view.leader {
@@ -57,6 +59,7 @@ pub(crate) fn check_leader(
                 .lines([first_line, line]),
         );
     }
+
     if terms.len() > MAX_TERMS {
         terms.pop_first();
     }

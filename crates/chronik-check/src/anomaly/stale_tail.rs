@@ -21,9 +21,10 @@ pub(crate) fn check_log_end(
         .filter(|before| offset < before.offset)
     {
         let finding = finding(partition, "log end", before, offset, [began, line]);
-        findings.report(match contract.log_end_is_linearizable() {
-            true => finding,
-            false => finding.warning(),
+        findings.report(if contract.log_end_is_linearizable() {
+            finding
+        } else {
+            finding.warning()
         });
     }
     partition.log_end.record(offset, line);

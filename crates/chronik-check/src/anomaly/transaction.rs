@@ -63,6 +63,7 @@ impl Transactions {
             self.overflowed = true;
             return;
         }
+
         let entry = self
             .transactions
             .entry(transaction)
@@ -100,6 +101,7 @@ impl Transactions {
         let Some(batches) = self.batches.get(&run.writer) else {
             return;
         };
+
         let before = batches
             .range(..=run.seq)
             .next_back()
@@ -108,6 +110,7 @@ impl Transactions {
             if first + u64::from(*count) <= run.seq {
                 continue;
             }
+
             if let Some(reader) = reader.filter(|reader| reader != transaction) {
                 self.edges
                     .entry(reader)
@@ -115,12 +118,14 @@ impl Transactions {
                     .entry(*transaction)
                     .or_insert(run.line);
             }
+
             let Some(entry) = self.transactions.get_mut(transaction) else {
                 continue;
             };
             if isolation == Isolation::Uncommitted {
                 continue;
             }
+
             entry.visible.insert((run.writer, *first));
             let value = writers[run.writer as usize].value(run.seq.max(*first));
             let offset = run.offset + (value.seq - run.seq);
@@ -170,6 +175,7 @@ impl Transactions {
         let State::Ending { commit, .. } = entry.state else {
             return None;
         };
+
         entry.state = match (commit, outcome) {
             (_, Outcome::Info) => return None,
             (true, Outcome::Ok) => State::Committed { line },
@@ -177,6 +183,7 @@ impl Transactions {
             (true, Outcome::Fail) | (false, Outcome::Ok) => State::Aborted,
             (false, Outcome::Fail) => return None,
         };
+
         Some(Ended {
             committed: matches!(entry.state, State::Committed { .. }),
             writes: entry.writes.clone(),
@@ -194,6 +201,7 @@ impl Transactions {
         if self.transactions.len() < MAX_REMEMBERED_ONLINE {
             return;
         }
+
         let ended = self
             .transactions
             .iter()
@@ -204,6 +212,7 @@ impl Transactions {
             .collect();
         g1c::check(findings, &self.edges);
         self.has_evicted = true;
+
         for transaction in old {
             let Some(entry) = self.transactions.remove(&transaction) else {
                 continue;
@@ -228,6 +237,7 @@ impl Transactions {
         let Some(entry) = self.transactions.get(&transaction) else {
             return (!self.overflowed && !self.has_evicted).then_some(false);
         };
+
         let is_read_to_end = |(writer, ..): &(u32, u64, u32)| {
             let partition = writers[*writer as usize].bound_partition;
             let bounds = partition.and_then(|id| partitions[id as usize].final_bounds);
@@ -292,6 +302,7 @@ impl Entry {
             if offset < partition.log_start() || !partition.covered_committed.contains(offset) {
                 continue;
             }
+
             if !self.visible.is_empty() {
                 torn_txn::report(
                     findings,

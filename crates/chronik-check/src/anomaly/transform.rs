@@ -84,9 +84,11 @@ impl Transforms {
 
 impl<'a> Expected<'a> {
     fn apply(&mut self, findings: &mut Findings, transform: &'a Transform, line: u64) {
-        let (transaction, input, start) =
-            (transform.transaction, &transform.input, transform.start);
+        let transaction = transform.transaction;
+        let input = &transform.input;
+        let start = transform.start;
         self.keys.insert(transform.key, (transaction, line));
+
         let (end, earlier) = self
             .offsets
             .insert(input, (transform.end, line))
@@ -116,6 +118,7 @@ impl<'a> Expected<'a> {
         if !self.undecided.is_empty() {
             return;
         }
+
         let read: BTreeMap<u64, u64> = keys.iter().copied().collect();
         let all: BTreeSet<&u64> = read.keys().chain(self.keys.keys()).collect();
         let describe = |writer: Option<u64>| {
@@ -127,7 +130,8 @@ impl<'a> Expected<'a> {
             let (writer, earlier) = self.keys.get(key).copied().unzip();
             let found = read.get(key).copied();
             if found != writer {
-                let (found, writer) = (describe(found), describe(writer));
+                let found = describe(found);
+                let writer = describe(writer);
                 let detail =
                     format!("key {key} of the compacted topic has {found}; expected: {writer}");
                 let finding = Finding::new(Anomaly::CompactedStateWrong, detail);

@@ -8,6 +8,7 @@ pub(crate) fn check(findings: &mut Findings, commit: &PendingCommit, line: u64) 
     let Some((newer, newer_line)) = commit.fenced_by else {
         return true;
     };
+
     let detail = format!(
         "{} accepted a commit of generation {} after generation {newer} had begun",
         commit.group, commit.generation

@@ -48,6 +48,7 @@ impl Checker {
         let Some(OpenOp::FetchCommitted) = self.ops.remove(&end.op) else {
             return Err(HistoryError::UnknownOperation { line, op: end.op });
         };
+
         for (name, offset) in &end.offsets {
             self.transforms
                 .record(line, Step::Offset(name.clone(), *offset));
@@ -56,6 +57,7 @@ impl Checker {
             self.groups
                 .fetched(&mut self.findings, name, id, proc, line, end.op, *offset);
         }
+
         self.groups.fetch_end(end.op);
         Ok(())
     }
@@ -68,6 +70,7 @@ impl Checker {
         let Some(OpenOp::ListOffsets { line: began }) = self.ops.remove(&end.op) else {
             return Err(HistoryError::UnknownOperation { line, op: end.op });
         };
+
         for (name, offset) in &end.latest {
             let id = self.partition_id(name);
             let partition = &mut self.partitions[id as usize];
@@ -80,6 +83,7 @@ impl Checker {
                 *offset,
             );
         }
+
         Ok(())
     }
 
@@ -95,6 +99,7 @@ impl Checker {
         let Some(ended) = self.transactions.end(line, op, outcome) else {
             return Ok(());
         };
+
         self.finish_writes(line, ended);
         if self.is_online {
             self.transactions

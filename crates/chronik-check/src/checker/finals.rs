@@ -64,10 +64,12 @@ fn check_writer(findings: &mut Findings, partitions: &[Partition], id: u32, writ
             }
         }
     }
+
     if writer.transactional {
         // Records seen by read_uncommitted consumers may legitimately have been aborted.
         return;
     }
+
     for read in writer.read.iter() {
         for seqs in writer.final_read.missing(read) {
             for seqs in writer

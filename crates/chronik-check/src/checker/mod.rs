@@ -147,6 +147,7 @@ impl Checker {
         if event.time_ns < self.last_time_ns {
             return Err(HistoryError::TimeBackwards { line });
         }
+
         self.last_time_ns = event.time_ns;
         self.events += 1;
         let proc = event.proc;
@@ -207,6 +208,7 @@ impl Checker {
             }
             Action::Run(_) | Action::Note => {}
         }
+
         Ok(())
     }
 
@@ -235,6 +237,7 @@ impl Checker {
         if self.transactions.overflowed() || self.transforms.is_full() {
             self.incomplete.insert(Incomplete::TooManyTransactions);
         }
+
         let (findings, totals, counted) = self.findings.into_parts();
         Report {
             findings,

@@ -27,11 +27,13 @@ impl Checker {
             if records.is_empty() {
                 continue;
             }
+
             let partition = self.partition_id(name);
             self.follow(line, proc, partition, poll, records);
             for record in records {
                 self.observe(line, proc, partition, poll, record);
             }
+
             if let Some(group) = &poll.group {
                 let known = &mut self.partitions[partition as usize];
                 self.groups.delivered(
@@ -44,6 +46,7 @@ impl Checker {
                     records,
                 );
             }
+
             if self.is_online {
                 self.settle_behind_frontier(partition);
             }
@@ -109,6 +112,7 @@ impl Checker {
             // Offsets that are still tracked per record need no digest.
             reader.blocks = Default::default();
         }
+
         let mut next = reader.next.unwrap_or(records[0].offset);
         let mut covered_from = next.min(records[0].offset);
         for record in records {
@@ -132,10 +136,12 @@ impl Checker {
             }
             next = record.offset + u64::from(record.count);
         }
+
         partition.covered.insert(covered_from..next);
         if poll.isolation == Isolation::Committed {
             partition.covered_committed.insert(covered_from..next);
         }
+
         reader.next = Some(next);
         reader.line = line;
     }
@@ -144,6 +150,7 @@ impl Checker {
         let Content::Value(value) = record.content else {
             return self.observe_invalid(line, id, record);
         };
+
         let writer = self.writer_seen(id, value);
         let run = Run {
             offset: record.offset,
@@ -153,11 +160,13 @@ impl Checker {
             epoch: record.leader_epoch.unwrap_or(-1),
             line,
         };
+
         let partition = &mut self.partitions[id as usize];
         if poll.mode == PollMode::Final {
             self.writers[writer as usize].final_read.insert(run.seqs());
             partition.final_offsets.insert(run.offsets());
         }
+
         if partition.transactional || poll.transaction.is_some() {
             let writers = &self.writers;
             self.transactions.read(
@@ -169,9 +178,11 @@ impl Checker {
                 poll.transaction,
             );
         }
+
         if run.offset >= partition.settled_below {
             return self.observe_tracked(id, run);
         }
+
         let split = partition.settled_below.min(run.offset + run.count);
         self.observe_evicted(proc, id, run.part(run.offset..split));
         if split < run.offset + run.count {
@@ -193,6 +204,7 @@ impl Checker {
             let known = *known;
             return self.compare(id, known, run);
         }
+
         let from = before.map_or(run.offset, |(offset, _)| offset);
         let known: Vec<Run> = partition
             .observed
@@ -212,6 +224,7 @@ impl Checker {
             cursor = shared.end;
             self.compare(id, known, run.part(shared));
         }
+
         if cursor < end {
             self.observe_first(id, run.part(cursor..end));
         }
@@ -228,6 +241,7 @@ impl Checker {
             self.writers[run.writer as usize].read.insert(run.seqs());
             return;
         }
+
         let partition = &self.partitions[id as usize];
         let writer = &mut self.writers[run.writer as usize];
         if phantom::check(&mut self.findings, partition, writer, &run)
@@ -242,6 +256,7 @@ impl Checker {
                 &run,
             );
         }
+
         // In any case the record was delivered, so it must not be reported as lost.
         self.writers[run.writer as usize].read.insert(run.seqs());
     }
@@ -255,6 +270,7 @@ impl Checker {
         duplicate::check(&mut self.findings, partition, writer, &run);
         writer.read.insert(run.seqs());
         epoch_regress::check(&mut self.findings, partition, &run);
+
         let from = writer.send_of(run.seq).map_or(run.seq, |(first, _)| first);
         for (first, send) in writer.sends.range_mut(from..run.seq + run.count) {
             let within = run.seq.max(first);
@@ -272,6 +288,7 @@ impl Checker {
                 send.partition = id;
             }
         }
+
         partition.observed_offsets.insert(run.offsets());
         partition.observed.insert(run.offset, run);
     }
@@ -288,10 +305,13 @@ impl Checker {
                 inconsistent_offset::report_evicted(&mut self.findings, partition, writer, &run);
             }
         }
+
         let identity = self.writers[run.writer as usize].identity();
         let reader = self.readers.entry((proc, id)).or_default();
-        let (findings, line) = (&mut self.findings, run.line);
+        let findings = &mut self.findings;
+        let line = run.line;
         let blocks = &partition.blocks;
+
         blocks.compare(
             &mut reader.blocks,
             run.offset,
@@ -316,6 +336,7 @@ impl Checker {
             epoch: -1,
             line,
         };
+
         for missing in partition.observed_offsets.missing(run.offsets()) {
             partition.observed.insert(missing.start, run.part(missing));
         }

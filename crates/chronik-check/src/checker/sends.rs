@@ -15,9 +15,10 @@ impl Checker {
         line: u64,
         invoke: &SendInvoke,
     ) -> Result<(), HistoryError> {
-        let bound_partition = match invoke.partition.as_str().ends_with("/*") {
-            true => None,
-            false => Some(self.partition_id(&invoke.partition)),
+        let bound_partition = if invoke.partition.as_str().ends_with("/*") {
+            None
+        } else {
+            Some(self.partition_id(&invoke.partition))
         };
         let acked_before =
             bound_partition.and_then(|partition| self.partitions[partition as usize].ack_high);
@@ -30,9 +31,12 @@ impl Checker {
         let seq = invoke.value.seq;
         let seqs = seq..seq + u64::from(invoke.count);
         if writer.invoked.overlaps(&seqs) {
-            let value = invoke.value;
-            return Err(HistoryError::ValueReused { line, value });
+            return Err(HistoryError::ValueReused {
+                line,
+                value: invoke.value,
+            });
         }
+
         writer.invoked.insert(seqs);
         writer.idempotent |= invoke.wire.is_some();
         writer.transactional |= invoke.transaction.is_some();
@@ -59,6 +63,7 @@ impl Checker {
         if self.is_online {
             self.bound_sends(id);
         }
+
         if let Some(transaction) = invoke.transaction {
             self.transactions
                 .wrote(transaction, id, seq, invoke.count, line);
@@ -66,6 +71,7 @@ impl Checker {
                 self.partitions[partition as usize].transactional = true;
             }
         }
+
         self.open(line, invoke.op, OpenOp::Send { writer: id, seq })
     }
 
@@ -73,12 +79,14 @@ impl Checker {
         let Some(OpenOp::Send { writer: id, seq }) = self.ops.remove(&end.op) else {
             return Err(HistoryError::UnknownOperation { line, op: end.op });
         };
+
         let reported_partition = end.partition.as_ref().map(|name| self.partition_id(name));
         let writer = &mut self.writers[id as usize];
         let Some(send) = writer.sends.get_mut(seq) else {
             // The send was dropped at the tracking limit, which the report mentions.
             return Ok(());
         };
+
         send.end_line = line;
         send.copies_allowed = possible_copies(&end.attempts, self.contract);
         send.retried = end.attempts.len() > 1;
@@ -89,6 +97,7 @@ impl Checker {
         if let (UNKNOWN_PARTITION, Some(partition)) = (send.partition, reported_partition) {
             send.partition = partition;
         }
+
         let outcome = match classify(end, self.contract) {
             // With acks=0 the broker guarantees nothing.
             Outcome::Ok if send.acks == 0 => Outcome::Info,
@@ -100,6 +109,7 @@ impl Checker {
             Outcome::Fail => self.send_failed(id, seq),
             Outcome::Info => {}
         }
+
         Ok(())
     }
 
@@ -111,6 +121,7 @@ impl Checker {
         {
             sends.pop_below(u64::MAX);
         }
+
         if sends.len() > MAX_UNDECIDED_SENDS {
             sends.pop_below(u64::MAX);
             self.incomplete.insert(Incomplete::TooManyUndecidedSends);
@@ -122,6 +133,7 @@ impl Checker {
         let Some(send) = writer.sends.remove(seq) else {
             return;
         };
+
         let seqs = seq..seq + u64::from(send.count);
         writer.failed.insert(seqs.clone());
         writer
@@ -130,6 +142,7 @@ impl Checker {
         if self.is_online && writer.rejections.len() > MAX_UNANSWERED_SENDS {
             writer.rejections.pop_first();
         }
+
         if writer.read.overlaps(&seqs) {
             let place = self
                 .partitions
@@ -144,6 +157,7 @@ impl Checker {
                 send.lines(),
             );
         }
+
         if let Some(transaction) = send.transaction {
             self.transactions.write_failed(transaction, id, seq);
         }
@@ -155,13 +169,16 @@ impl Checker {
         let Some(send) = writer.sends.get_mut(seq) else {
             return;
         };
+
         let seqs = seq..seq + u64::from(send.count);
         if send.transaction.is_none() {
             writer.acked.insert(seqs);
         }
+
         let Some(partition) = self.partitions.get_mut(send.partition as usize) else {
             return;
         };
+
         if let (Some(epoch), Some(node)) = (end.leader_epoch, end.node) {
             split_brain_ack::check_ack(&mut self.findings, partition, epoch, node, line);
         }
@@ -172,6 +189,7 @@ impl Checker {
             ack_offset_implausible::report_zero(&mut self.findings, partition, id, value, send);
             return;
         }
+
         send.acked_offset = Some(offset);
         let claim = AckedBatch {
             count: u64::from(send.count),
@@ -185,6 +203,7 @@ impl Checker {
             partition.acked_batches.pop_below(u64::MAX);
             self.incomplete.insert(Incomplete::TooManyUndecidedSends);
         }
+
         if partition.ack_high.is_none_or(|high| high.offset < last) {
             partition.ack_high = Some(AckHigh {
                 offset: last,
@@ -192,6 +211,7 @@ impl Checker {
                 line,
             });
         }
+
         if send.settled {
             // The record was read long ago; its acknowledged offset is known only now.
             ack_offset_implausible::check_position(&mut self.findings, partition, id, value, send);

@@ -17,10 +17,12 @@ impl Checker {
             settled_below = settled_below.max(run.offset + run.count);
             self.settle_run(id, run);
         }
+
         while let Some((offset, claim)) = self.partitions[id as usize].acked_batches.pop_below(upto)
         {
             self.settle_acked_batch(id, offset, claim);
         }
+
         let partition = &mut self.partitions[id as usize];
         ack_offset_implausible::check_overlaps(&mut self.findings, partition, &self.writers, upto);
         poll_skip::check_gaps(&mut self.findings, partition, self.contract, upto);
@@ -32,11 +34,13 @@ impl Checker {
         if run.writer == NO_WRITER {
             return self.suppress_acked_batch(id, run);
         }
+
         if self.is_online {
             let identity = self.writers[run.writer as usize].identity();
             let blocks = &mut self.partitions[id as usize].blocks;
             blocks.record(run.offset, identity, run.seq, run.count);
         }
+
         let mut seq = run.seq;
         while seq < run.seq + run.count {
             let writer = &self.writers[run.writer as usize];
@@ -82,11 +86,13 @@ impl Checker {
         if send.settled {
             return;
         }
+
         send.settled = true;
         let send = send.clone();
         let findings = &mut self.findings;
         ack_offset_implausible::check_position(findings, partition, writer_id, value, &send);
         duplicate::check_copies(findings, partition, writer_id, value, &send);
+
         let settled = Settled {
             seq,
             count: send.count,
@@ -98,6 +104,7 @@ impl Checker {
             end_line: send.end_line,
             read_line: send.read_line,
         };
+
         let last = partition.last_settled.get(&writer_id).copied();
         match last {
             Some(last) if settled.seq < last.seq => {
@@ -120,6 +127,7 @@ impl Checker {
                 partition.last_settled.insert(writer_id, settled);
             }
         }
+
         realtime_order::check(
             findings,
             partition,
@@ -152,6 +160,7 @@ impl Checker {
         if send.read_offset.is_some() || send.settled {
             return;
         }
+
         debug_assert_eq!(send.outcome, Some(Outcome::Ok));
         let is_in_transaction = send.transaction.is_some();
         let lost = lost_write::check(
@@ -163,6 +172,7 @@ impl Checker {
             offset,
         );
         let is_decided = lost || partition.covered.contains(offset);
+
         // The rest of its transaction may still affect the verdict.
         if self.is_online && is_decided && !is_in_transaction {
             writer.sends.remove(claim.seq);

@@ -14,10 +14,12 @@ pub(super) fn parse(bytes: &[u8], name: &mut dyn FnMut(&str) -> Name) -> Option<
     scan.literal(b"{\"t\":")?;
     let time_ns = scan.number()?;
     scan.literal(b",\"proc\":")?;
+
     let proc = scan.small()?;
     scan.literal(b",\"ty\":\"")?;
     let kind = scan.until_quote()?;
     scan.literal(b",\"f\":\"")?;
+
     let operation = scan.until_quote()?;
     scan.literal(b",\"op\":")?;
     let op = scan.number()?;
@@ -30,6 +32,7 @@ pub(super) fn parse(bytes: &[u8], name: &mut dyn FnMut(&str) -> Name) -> Option<
         (b"poll", b"ok") => poll(&mut scan, op, name)?,
         _ => return None,
     };
+
     scan.literal(b"}")?;
     scan.rest.is_empty().then_some(Event {
         time_ns,
@@ -53,6 +56,7 @@ fn send_invoke(
         None
     };
     scan.literal(b",\"n\":")?;
+
     let count = scan.small()?;
     scan.literal(b",\"acks\":")?;
     let acks = i16::try_from(scan.signed()?).ok()?;
@@ -61,6 +65,7 @@ fn send_invoke(
     } else {
         None
     };
+
     is_run(value.seq, count).then_some(Action::SendInvoke(SendInvoke {
         op,
         partition,
@@ -89,6 +94,7 @@ fn send_end(
     } else {
         None
     };
+
     let leader_epoch = if scan.takes(b",\"le\":") {
         Some(i32::try_from(scan.signed()?).ok()?)
     } else {
@@ -100,6 +106,7 @@ fn send_end(
         None
     };
     let mut attempts = Vec::new();
+
     if scan.takes(b",\"att\":[") {
         loop {
             attempts.push(attempt(scan)?);
@@ -109,6 +116,7 @@ fn send_end(
         }
         scan.literal(b"]")?;
     }
+
     Some(Action::SendEnd(SendEnd {
         op,
         outcome,
@@ -129,6 +137,7 @@ fn attempt(scan: &mut Scanner<'_>) -> Option<Attempt> {
     } else {
         None
     };
+
     scan.literal(b"\"r\":\"")?;
     let result = AttemptResult::from_name(scan.text()?);
     let wire = if scan.takes(b",\"w\":") {
@@ -148,6 +157,7 @@ fn poll(scan: &mut Scanner<'_>, op: u64, name: &mut dyn FnMut(&str) -> Name) -> 
         b"final" => PollMode::Final,
         _ => return None,
     };
+
     let group = if scan.takes(b",\"g\":\"") {
         Some(name(scan.text()?))
     } else {
@@ -159,6 +169,7 @@ fn poll(scan: &mut Scanner<'_>, op: u64, name: &mut dyn FnMut(&str) -> Name) -> 
         None
     };
     let mut records = Vec::new();
+
     if scan.takes(b",\"recs\":{") {
         scan.pairs(|scan, text| {
             let name = name(text);
@@ -166,6 +177,7 @@ fn poll(scan: &mut Scanner<'_>, op: u64, name: &mut dyn FnMut(&str) -> Name) -> 
             Some(())
         })?;
     }
+
     let mut high_watermarks = Vec::new();
     if scan.takes(b",\"hw\":{") {
         scan.pairs(|scan, text| {
@@ -173,6 +185,7 @@ fn poll(scan: &mut Scanner<'_>, op: u64, name: &mut dyn FnMut(&str) -> Name) -> 
             Some(())
         })?;
     }
+
     Some(Action::Poll(Poll {
         op,
         mode,
@@ -191,12 +204,14 @@ fn runs(scan: &mut Scanner<'_>) -> Option<Vec<Record>> {
     if scan.takes(b"]") {
         return Some(runs);
     }
+
     loop {
         runs.push(run(scan)?);
         if !scan.takes(b",") {
             break;
         }
     }
+
     scan.literal(b"]")?;
     Some(runs)
 }
@@ -205,6 +220,7 @@ fn run(scan: &mut Scanner<'_>) -> Option<Record> {
     scan.literal(b"[")?;
     let offset = scan.number()?;
     scan.literal(b",")?;
+
     // The string markers for damaged records are rare.
     let value = scan.value()?;
     let leader_epoch = if scan.takes(b",") {
@@ -214,6 +230,7 @@ fn run(scan: &mut Scanner<'_>) -> Option<Record> {
     };
     let count = if scan.takes(b",") { scan.small()? } else { 1 };
     scan.literal(b"]")?;
+
     (offset <= LAST_OFFSET && is_run(value.seq, count)).then_some(Record {
         offset,
         content: Content::Value(value),
@@ -253,6 +270,7 @@ impl<'a> Scanner<'a> {
     fn number(&mut self) -> Option<u64> {
         /// This many digits always fit; longer numbers are rare and left to the general parser.
         const DIGITS_MAX: usize = 19;
+
         let mut number = 0u64;
         let mut len = 0;
         while let Some(digit) = self.rest.get(len).map(|byte| byte.wrapping_sub(b'0'))
@@ -264,6 +282,7 @@ impl<'a> Scanner<'a> {
             number = number * 10 + u64::from(digit);
             len += 1;
         }
+
         let has_leading_zero = len > 1 && self.rest[0] == b'0';
         if len == 0 || has_leading_zero {
             return None;
@@ -306,6 +325,7 @@ impl<'a> Scanner<'a> {
         self.literal(b",")?;
         let incarnation = self.small()?;
         self.literal(b",")?;
+
         let seq = self.number()?;
         self.literal(b"]")?;
         Some(Value {
@@ -321,6 +341,7 @@ impl<'a> Scanner<'a> {
         self.literal(b",")?;
         let epoch = i16::try_from(self.signed()?).ok()?;
         self.literal(b",")?;
+
         let base_sequence = i32::try_from(self.signed()?).ok()?;
         self.literal(b"]")?;
         Some(Wire {

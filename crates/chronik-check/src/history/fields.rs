@@ -93,6 +93,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Text<'a> {
                 Ok(Text(Cow::Owned(text.to_owned())))
             }
         }
+
         deserializer.deserialize_str(TextVisitor)
     }
 }
@@ -121,6 +122,7 @@ impl<'de: 'a, 'a, T: Deserialize<'de>> Deserialize<'de> for Pairs<'a, T> {
                 Ok(Pairs(pairs))
             }
         }
+
         deserializer.deserialize_map(PairsVisitor(PhantomData))
     }
 }
@@ -138,6 +140,7 @@ impl Serialize for RecordLine {
             Content::Misrouted => seq.serialize_element("misrouted")?,
             Content::Foreign => seq.serialize_element("foreign")?,
         }
+
         if record.leader_epoch.is_some() || record.count != 1 {
             seq.serialize_element(&record.leader_epoch.unwrap_or(-1))?;
         }
@@ -176,6 +179,7 @@ impl<'de> Deserialize<'de> for RecordLine {
                 if count == 0 || count > MAX_RUN_RECORDS || !seq_fits || !offset_fits {
                     return Err(de::Error::custom("a run of records is out of range"));
                 }
+
                 Ok(RecordLine(Record {
                     offset,
                     content,
@@ -184,6 +188,7 @@ impl<'de> Deserialize<'de> for RecordLine {
                 }))
             }
         }
+
         deserializer.deserialize_seq(RecordVisitor)
     }
 }
@@ -225,6 +230,7 @@ impl<'de> Deserialize<'de> for ContentLine {
                 }
             }
         }
+
         deserializer.deserialize_any(ContentVisitor)
     }
 }

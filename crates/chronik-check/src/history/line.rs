@@ -38,7 +38,8 @@ pub(super) fn parse_general(
     name: &mut dyn FnMut(&str) -> Name,
 ) -> Result<Event, LineError> {
     let line: JsonLine<'_> = serde_json::from_slice(bytes)?;
-    let (time_ns, proc) = (line.t, line.proc);
+    let time_ns = line.t;
+    let proc = line.proc;
     let action = line.into_action(name)?;
     Ok(Event {
         time_ns,
@@ -303,6 +304,7 @@ impl<'a> JsonLine<'a> {
         if count == 0 || count > MAX_RUN_RECORDS || seq.checked_add(u64::from(count)).is_none() {
             return Err(LineError::OutOfRange { field: "n" });
         }
+
         Ok(Action::SendInvoke(SendInvoke {
             op: self.require_op()?,
             partition: require(self.p.as_ref(), "p").map(|part| name(&part.0))?,
@@ -332,6 +334,7 @@ impl<'a> JsonLine<'a> {
             }
             Some(_) => return Err(LineError::OutOfRange { field: "off" }),
         };
+
         Ok(Action::SendEnd(SendEnd {
             op: self.require_op()?,
             outcome: self.outcome(),

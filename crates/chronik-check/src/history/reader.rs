@@ -82,6 +82,7 @@ impl<R: BufRead> Reader<R> {
                 self.input.consume(taken + 1);
                 return parsed;
             }
+
             self.line.extend_from_slice(&available[..taken]);
             self.input.consume(taken + usize::from(newline.is_some()));
             if ends {

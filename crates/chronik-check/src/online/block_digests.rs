@@ -68,7 +68,8 @@ impl BlockReader {
             self.state = None;
         }
         for step in 0..count {
-            let (offset, seq) = (offset + step, first_seq + step);
+            let offset = offset + step;
+            let seq = first_seq + step;
             let block = offset / BLOCK_OFFSETS;
             self.state = match self.state {
                 Some((current, digest)) if current == block => {

@@ -15,6 +15,7 @@ impl IntervalSet {
         if range.is_empty() {
             return;
         }
+
         // Nearly every insertion extends the last interval or starts one after it.
         match self.intervals.last_mut() {
             None => return self.intervals.push(range),
@@ -25,6 +26,7 @@ impl IntervalSet {
             }
             Some(_) => {}
         }
+
         let from = self
             .intervals
             .partition_point(|have| have.end < range.start);
@@ -35,6 +37,7 @@ impl IntervalSet {
             self.intervals.insert(from, range);
             return;
         }
+
         let start = range.start.min(self.intervals[from].start);
         let end = range.end.max(self.intervals[to - 1].end);
         self.intervals[from] = start..end;
@@ -86,6 +89,7 @@ impl IntervalSet {
             }
             from = part.end;
         }
+
         if from < range.end {
             missing.push(from..range.end);
         }

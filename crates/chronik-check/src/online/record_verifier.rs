@@ -75,6 +75,7 @@ impl RecordVerifier {
                 format!("{value} after {latest} at partition {partition}, offset {offset}");
             self.report.reordered.add(example);
         }
+
         *latest = (*latest).max(value.seq);
     }
 
@@ -108,6 +109,7 @@ impl RecordVerifier {
                 }));
             report.unacknowledged += writer.read.without(&writer.acknowledged, 0).1;
         }
+
         report
     }
 

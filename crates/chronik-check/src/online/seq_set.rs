@@ -24,16 +24,19 @@ struct Chunk {
 impl SeqSet {
     /// Adds a number; `false` if it was a member already.
     pub fn insert(&mut self, seq: u64) -> bool {
-        let (number, bit) = (seq / CHUNK_BITS, seq % CHUNK_BITS);
+        let number = seq / CHUNK_BITS;
+        let bit = seq % CHUNK_BITS;
         if !self.open.contains_key(&number) && self.complete.contains(number) {
             return false;
         }
+
         let chunk = self.open.entry(number).or_default();
         let word = &mut chunk.words[(bit / 64) as usize];
         let mask = 1 << (bit % 64);
         if *word & mask != 0 {
             return false;
         }
+
         *word |= mask;
         chunk.count += 1;
         if chunk.count == CHUNK_BITS {
@@ -44,7 +47,8 @@ impl SeqSet {
     }
 
     pub fn contains(&self, seq: u64) -> bool {
-        let (number, bit) = (seq / CHUNK_BITS, seq % CHUNK_BITS);
+        let number = seq / CHUNK_BITS;
+        let bit = seq % CHUNK_BITS;
         match self.open.get(&number) {
             Some(chunk) => chunk.words[(bit / 64) as usize] & (1 << (bit % 64)) != 0,
             None => self.complete.contains(number),
@@ -74,6 +78,7 @@ impl SeqSet {
             if !other.open.contains_key(&number) && other.complete.contains(number) {
                 continue;
             }
+
             let start = number * CHUNK_BITS;
             for seq in start..start + CHUNK_BITS {
                 if !self.contains(seq) || other.contains(seq) {
@@ -88,6 +93,7 @@ impl SeqSet {
                 }
             }
         }
+
         (runs, count)
     }
 

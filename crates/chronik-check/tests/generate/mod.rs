@@ -103,6 +103,7 @@ impl World {
                 leader: 1,
             })
             .collect();
+
         let producers = (0..2 + rng.below(3) as u32)
             .map(|id| Producer {
                 id,
@@ -112,6 +113,7 @@ impl World {
                 in_flight: Vec::new(),
             })
             .collect();
+
         let mut world = World {
             rng,
             events: Vec::new(),
@@ -126,6 +128,7 @@ impl World {
             transactions: 0,
             logs,
         };
+
         for proc in [50, 51] {
             world.add_consumer(proc);
         }
@@ -133,6 +136,7 @@ impl World {
             let next = vec![0; plain];
             world.group.push(Consumer { proc, next });
         }
+
         world.rebalance();
         world
     }
@@ -178,14 +182,13 @@ impl World {
     }
 
     fn send(&mut self) {
-        let (producer_index, partition) = (
-            self.rng.below(self.producers.len() as u64) as usize,
-            self.rng.below(self.plain as u64) as usize,
-        );
+        let producer_index = self.rng.below(self.producers.len() as u64) as usize;
+        let partition = self.rng.below(self.plain as u64) as usize;
         let count = 1 + self.rng.below(4) as u32;
         if self.producers[producer_index].in_flight.len() >= 3 {
             return;
         }
+
         let op = self.op();
         let producer = &mut self.producers[producer_index];
         let value = value(producer.id, producer.seqs[partition]);
@@ -199,6 +202,7 @@ impl World {
             count,
             offset: None,
         });
+
         let wire = producer.idempotent.then_some(wire);
         let proc = producer.id;
         self.record(
@@ -213,6 +217,7 @@ impl World {
         let Some(mut flight) = self.producers[producer_index].in_flight.first().copied() else {
             return;
         };
+
         let alone = self.producers[producer_index].in_flight.len() == 1;
         let outcome = self.rng.below(100);
         // After an uncertain outcome a producer starts a new epoch; with other sends in flight it would have to fail
@@ -223,10 +228,12 @@ impl World {
         if alone && outcome < 14 {
             return self.leave_open(producer_index);
         }
+
         if flight.offset.is_none() {
             flight.offset = Some(self.append(flight.partition, flight.value, flight.count));
             self.producers[producer_index].in_flight[0] = flight;
         }
+
         if self.rng.percent(70) {
             self.producers[producer_index].in_flight.remove(0);
             let offset = flight.offset.expect("it was appended");
@@ -308,12 +315,11 @@ impl World {
         let producer_index = self.rng.below(self.consumers.len() as u64) as usize;
         let partition = self.rng.below(self.logs.len() as u64) as usize;
         let most = 1 + self.rng.below(12);
-        let (proc, from) = (
-            self.consumers[producer_index].proc,
-            self.consumers[producer_index].next[partition],
-        );
+        let proc = self.consumers[producer_index].proc;
+        let from = self.consumers[producer_index].next[partition];
         let op = self.op();
         self.record(proc, Action::PollInvoke { op });
+
         let (records, next) = self.records(partition, from, most);
         self.consumers[producer_index].next[partition] = next;
         let mut poll = poll(op, PollMode::Assign);
@@ -324,6 +330,7 @@ impl World {
         if partition >= self.plain {
             poll.isolation = Isolation::Committed;
         }
+
         poll.records = vec![(self.logs[partition].name.clone(), records)];
         self.record(proc, Action::Poll(poll));
     }
@@ -355,11 +362,13 @@ impl World {
         let partition = self.rng.below(self.plain as u64) as usize;
         let member = self.owner(partition);
         let most = 1 + self.rng.below(12);
-        let (proc, from) = (self.group[member].proc, self.group[member].next[partition]);
+        let proc = self.group[member].proc;
+        let from = self.group[member].next[partition];
         let (records, next) = self.records(partition, from, most);
         if records.is_empty() {
             return;
         }
+
         self.group[member].next[partition] = next;
         let name = self.logs[partition].name.clone();
         let op = self.op();
@@ -367,8 +376,10 @@ impl World {
             proc,
             Action::Poll(self.group_poll(op, name.clone(), records)),
         );
+
         if self.rng.percent(60) {
-            let (op, outcome) = (self.op(), self.rng.percent(85));
+            let op = self.op();
+            let outcome = self.rng.percent(85);
             let generation = self.generation;
             self.record(proc, commit(op, generation, &name, next));
             let outcome = if outcome { Outcome::Ok } else { Outcome::Info };
@@ -393,7 +404,8 @@ impl World {
         self.generation += 1;
         for partition in 0..self.plain {
             let member = self.owner(partition);
-            let (proc, name) = (self.group[member].proc, self.logs[partition].name.clone());
+            let proc = self.group[member].proc;
+            let name = self.logs[partition].name.clone();
             let op = self.op();
             self.record(
                 proc,
@@ -402,12 +414,14 @@ impl World {
                     group: GROUP.into(),
                 },
             );
+
             let offset = (self.committed[partition] > 0).then_some(self.committed[partition]);
             let offsets = vec![(name.clone(), offset)];
             self.record(
                 proc,
                 Action::FetchCommittedEnd(FetchCommittedEnd { op, offsets }),
             );
+
             let resumed = self.committed[partition];
             self.group[member].next[partition] = resumed;
             let generation = self.generation;
@@ -431,14 +445,20 @@ impl World {
         let log = &mut self.logs[partition];
         log.epoch += 1;
         log.leader = 1 + (log.leader % 3);
+
         let view = LeaderView {
             term: log.epoch as u64,
             leader: log.leader,
         };
         let groups = vec![(log.name.clone(), view)];
         for node in 1..=3 {
-            let groups = groups.clone();
-            self.record(0, Action::RaftStatus(RaftStatus { node, groups }));
+            self.record(
+                0,
+                Action::RaftStatus(RaftStatus {
+                    node,
+                    groups: groups.clone(),
+                }),
+            );
         }
     }
 
@@ -448,6 +468,7 @@ impl World {
         if commit == 0 {
             return;
         }
+
         for node in 1..=3 {
             // A lagging replica has a lower commit offset; its records above that may differ.
             let (last, commit) = match node {
@@ -472,10 +493,13 @@ impl World {
     /// A transaction over both partitions of its plane, committed or aborted.
     fn transact(&mut self) {
         self.transactions += 1;
-        let (transaction, producer) = (self.transactions, 30 + (self.transactions % 2) as u32);
+        let transaction = self.transactions;
+        let producer = 30 + (self.transactions % 2) as u32;
         let commits = self.rng.percent(70);
+
         for partition in self.plain..self.logs.len() {
-            let (op, value) = (self.op(), value(producer, transaction * 10));
+            let op = self.op();
+            let value = value(producer, transaction * 10);
             let name = self.logs[partition].name.clone();
             self.record(
                 producer,
@@ -484,6 +508,7 @@ impl World {
             let offset = self.append(partition, value, 2);
             self.ack(producer, op, partition, offset);
         }
+
         let op = self.op();
         let end = Transaction {
             op,
@@ -491,6 +516,7 @@ impl World {
             commit: commits,
         };
         self.record(producer, Action::TransactionInvoke(end));
+
         for log in &mut self.logs[self.plain..] {
             if !commits {
                 let aborted = log.entries.len() - 2;
@@ -501,8 +527,14 @@ impl World {
             let epoch = log.epoch;
             log.entries.push(Entry { value: None, epoch });
         }
-        let outcome = Outcome::Ok;
-        self.record(producer, Action::TransactionEnd { op, outcome });
+
+        self.record(
+            producer,
+            Action::TransactionEnd {
+                op,
+                outcome: Outcome::Ok,
+            },
+        );
     }
 
     /// Appends and acknowledges every in-flight send.
@@ -541,6 +573,7 @@ impl World {
                 poll.records = vec![(name.clone(), records)];
                 self.record(proc, Action::Poll(poll));
             }
+
             let read = FinalRead {
                 partition: name,
                 start: 0,

@@ -125,13 +125,15 @@ impl BucketState {
     /// Returns the state of a cluster that is restored from this one. What this one has adopted, it may still use.
     pub(super) fn inherit(&self, cluster_id: &Arc<str>) -> BucketState {
         let ids = self.inherited.iter().map(|older| &older.cluster_id);
-        let inherit = |cluster_id: &Arc<str>| Inherited {
-            cluster_id: cluster_id.clone(),
-            is_adopted: false,
-        };
         BucketState {
             is_used: self.is_used,
-            inherited: ids.chain([cluster_id]).map(inherit).collect(),
+            inherited: ids
+                .chain([cluster_id])
+                .map(|cluster_id| Inherited {
+                    cluster_id: cluster_id.clone(),
+                    is_adopted: false,
+                })
+                .collect(),
             ..BucketState::default()
         }
     }
@@ -145,6 +147,7 @@ impl BucketState {
             out.text(&inherited.cluster_id);
             out.u8(inherited.is_adopted.into());
         }
+
         out.u64(self.deletions).count(self.deleted.len());
         for (topic, number) in &self.deleted {
             out.raw(&topic.0).u64(*number);
@@ -163,9 +166,9 @@ impl BucketState {
                 })
             })?,
             deletions: input.u64()?,
-            deleted: (read_all(input, 24, |input| {
+            deleted: read_all(input, 24, |input| {
                 Ok((TopicId(input.array()?), input.u64()?))
-            })?)
+            })?
             .into_iter()
             .collect(),
         })

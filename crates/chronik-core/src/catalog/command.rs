@@ -362,6 +362,7 @@ impl Command {
             Command::ChangeSecurity { id, change } => change.write(out.u8(97).u64(*id)),
             Command::ChangeBucket(change) => change.encode(out.u8(128)),
         }
+
         out.finish()
     }
 
@@ -371,6 +372,7 @@ impl Command {
             VERSION => {}
             other => return Err(input.unknown("command version", other.into())),
         }
+
         let command = match input.u8()? {
             // Legacy format from before late bootstrap voters.
             1 => Command::Bootstrap {
@@ -482,16 +484,21 @@ impl Command {
                     seen: read_all(&mut input, 24, |input| {
                         Ok((NodeId(input.u64()?), input.array()?))
                     })?,
-                    security: match feature_level >= FeatureLevel::V3 {
-                        true => Founding::read(&mut input)?,
-                        false => Founding::default(),
+                    security: if feature_level >= FeatureLevel::V3 {
+                        Founding::read(&mut input)?
+                    } else {
+                        Founding::default()
                     },
                 }
             }
             other => return Err(input.unknown("command", other.into())),
         };
+
         // True only for a test's stand-in for an older program.
-        if (command.feature()).is_some_and(|feature| feature.level() > FeatureLevel::newest()) {
+        if command
+            .feature()
+            .is_some_and(|feature| feature.level() > FeatureLevel::newest())
+        {
             return Err(input.unknown("command", bytes[1].into()));
         }
         input.end()?;
@@ -620,6 +627,7 @@ fn write_reassignment(out: &mut Writer, wanted: &Reassignment) {
         Destination::Nodes(nodes) => write_replicas(out.u8(1), nodes),
         Destination::Rollback => _ = out.u8(2),
     }
+
     match &wanted.expected {
         Precondition::Anything => _ = out.u8(0),
         Precondition::At(nodes) => write_replicas(out.u8(1), nodes),

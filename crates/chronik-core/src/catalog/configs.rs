@@ -18,7 +18,10 @@ impl Catalog {
         let defaults = topic.map_or(&self.topic_defaults, |topic| &topic.defaults);
         let before: Configs = topic.map(|topic| topic.configs.clone()).unwrap_or_default();
         let changes = Vec::from_iter(changes);
-        (changes.iter()).try_for_each(|change| self.check_topic_zones(*change))?;
+        changes
+            .iter()
+            .try_for_each(|change| self.check_topic_zones(*change))?;
+
         let after = with_changes(&before, changes.into_iter());
         if self.require(Feature::ObjectStore).is_ok() {
             check_configs(&inherit(&before, defaults), &inherit(&after, defaults))?;
@@ -34,8 +37,11 @@ impl Catalog {
         self.require(Feature::TopicDefaults)?;
         borrow_changes(changes).try_for_each(|change| self.check_zone_key(change))?;
         let defaults = with_changes(&self.topic_defaults, borrow_changes(changes));
-        let is_tiered = |topic: &&Arc<Topic>| !topic.internal && is_enabled(&topic.configs);
-        for topic in self.topics.values().filter(is_tiered) {
+        for topic in self
+            .topics
+            .values()
+            .filter(|topic| !topic.internal && is_enabled(&topic.configs))
+        {
             let before = inherit(&topic.configs, &topic.defaults);
             // A topic from before the rules existed may break them already, and must not block every change.
             if check_configs(&before, &before).is_ok() {
@@ -43,6 +49,7 @@ impl Catalog {
                     .map_err(|error| CatalogError::DefaultConflicts(topic.name.clone(), error))?;
             }
         }
+
         Ok(defaults)
     }
 
@@ -54,6 +61,7 @@ impl Catalog {
         let Some(topic) = self.topic_by_id(id) else {
             return Outcome::Rejected(CatalogError::UnknownTopic);
         };
+
         let mut topic = (**topic).clone();
         topic.configs = match self.changed_configs(Some(&topic), borrow_changes(changes)) {
             Ok(configs) => configs,
@@ -76,6 +84,7 @@ impl Catalog {
         if defaults == self.topic_defaults {
             return;
         }
+
         for topic in self.topics.clone().values().filter(|topic| !topic.internal) {
             let topic = Topic {
                 defaults: defaults.clone(),
@@ -83,6 +92,7 @@ impl Catalog {
             };
             self.topics.insert(topic.name.clone(), Arc::new(topic));
         }
+
         self.topic_defaults = defaults;
     }
 }
@@ -90,7 +100,9 @@ impl Catalog {
 fn borrow_changes(
     changes: &[(String, Option<String>)],
 ) -> impl Iterator<Item = (&str, Option<&str>)> {
-    (changes.iter()).map(|(key, value)| (key.as_str(), value.as_deref()))
+    changes
+        .iter()
+        .map(|(key, value)| (key.as_str(), value.as_deref()))
 }
 
 fn with_changes<'a>(
@@ -157,6 +169,7 @@ mod tests {
             partitions: vec![vec![NodeId(1)]],
             configs: Vec::from_iter(configs.map(|(key, value)| ((*key).into(), (*value).into()))),
         };
+
         catalog.apply(Command::CreateTopics {
             topics: vec![topic],
             max_partitions: u32::MAX,
@@ -177,6 +190,7 @@ mod tests {
     #[test]
     fn a_default_applies_to_old_and_new_topics_that_are_not_internal_and_do_not_set_it() {
         const WEEK: u64 = 604_800_000;
+
         let mut catalog = catalog_at(FeatureLevel::V6);
         create(&mut catalog, "__internal", &[]);
         create(&mut catalog, "before", &[]);
@@ -185,6 +199,7 @@ mod tests {
         create(&mut catalog, "then", &[]);
         assert_eq!(retentions(&catalog), [WEEK, 5, 9, 5]);
         assert_eq!(Catalog::decode(&catalog.encode()).as_ref(), Ok(&catalog));
+
         let restored = catalog.restore_cluster("new", NodeId(1), &[NodeId(1)]);
         let restored = Catalog::decode(&restored.encode()).unwrap();
         assert_eq!(retentions(&restored), [WEEK, 5, 9, 5]);

@@ -77,6 +77,7 @@ impl GroupConfigs {
                 None => values.remove(&key),
             };
         }
+
         if values.is_empty() {
             return Outcome::Done;
         }
@@ -134,10 +135,12 @@ mod tests {
             changes: vec![(GroupKey::SessionTimeout, value)],
         };
         assert_eq!(Command::decode(&set(Some(7)).encode()), Ok(set(Some(7))));
+
         let mut catalog = Catalog::default();
         assert!(matches!(catalog.apply(set(Some(7))), Outcome::Rejected(_)));
         catalog.feature_level = FeatureLevel::V6;
         catalog.apply(set(Some(7)));
+
         let mut catalog = Catalog::decode(&catalog.encode()).unwrap();
         let configs = &catalog.group_configs;
         assert_eq!(configs.get("g", GroupKey::SessionTimeout), Some(7));

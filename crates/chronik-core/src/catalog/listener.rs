@@ -98,7 +98,9 @@ impl Node {
             port: self.kafka_port,
             protocol,
         });
-        (default.into_iter()).chain(self.listeners.named.iter().cloned())
+        default
+            .into_iter()
+            .chain(self.listeners.named.iter().cloned())
     }
 }
 

@@ -336,13 +336,14 @@ impl Catalog {
         max: u32,
     ) -> Result<(), CatalogError> {
         let present = self.totals.user_partitions;
-        match is_internal || present + added <= max as usize {
-            true => Ok(()),
-            false => Err(CatalogError::TooManyPartitions {
+        if is_internal || present + added <= max as usize {
+            Ok(())
+        } else {
+            Err(CatalogError::TooManyPartitions {
                 present,
                 added,
                 max,
-            }),
+            })
         }
     }
 
@@ -392,13 +393,10 @@ impl Catalog {
 
     /// Returns the learners of the metadata group: admitted nodes that are not voters.
     pub fn meta_learners(&self) -> impl Iterator<Item = NodeId> {
-        let is_learner = |node: &NodeId| !self.meta_voters.contains(node);
-        let is_member =
-            |(node, latest): (&NodeId, &Incarnation)| (!latest.has_ended).then_some(*node);
         self.incarnations
             .iter()
-            .filter_map(is_member)
-            .filter(is_learner)
+            .filter_map(|(node, latest)| (!latest.has_ended).then_some(*node))
+            .filter(|node| !self.meta_voters.contains(node))
     }
 
     /// Returns the partitions that are being reassigned.
@@ -415,6 +413,7 @@ impl Catalog {
         if let Err(disabled) = self.check_feature(&command) {
             return Outcome::Rejected(disabled.into());
         }
+
         match command {
             Command::Bootstrap {
                 cluster_id,
@@ -436,10 +435,12 @@ impl Catalog {
             Command::CreateTopics {
                 topics,
                 max_partitions,
-            } => {
-                let create = |topic| self.create(topic, max_partitions);
-                Outcome::Topics(topics.into_iter().map(create).collect())
-            }
+            } => Outcome::Topics(
+                topics
+                    .into_iter()
+                    .map(|topic| self.create(topic, max_partitions))
+                    .collect(),
+            ),
             Command::DeleteTopics(ids) => {
                 Outcome::Topics(ids.into_iter().map(|id| self.delete(id)).collect())
             }
@@ -510,29 +511,35 @@ impl Catalog {
             FeatureLevel::V1 => out.u8(SNAPSHOT_WITHOUT_LEVEL),
             level => out.u8(SNAPSHOT_VERSION).u16(level.0),
         };
+
         out.u64(self.version).text(&self.cluster_id);
         out.u64(self.next_uid).i64(self.next_producer_id);
         command::write_replicas(&mut out, &self.meta_voters);
         out.count(self.incarnations.len());
+
         for (node, latest) in &self.incarnations {
             out.u64(node.0)
                 .u64(latest.incarnation)
                 .raw(&latest.directory)
                 .u8(latest.has_ended.into());
         }
+
         out.count(self.nodes.len());
         for node in self.nodes.values() {
             command::write_node(&mut out, node);
         }
+
         out.count(self.topics.len());
         for topic in self.topics.values() {
             write_topic(&mut out, topic);
         }
+
         out.count(self.drained.len());
         self.drained.iter().for_each(|node| _ = out.u64(node.0));
         command::write_limit(&mut out, self.throttle);
         out.count(self.paused.len());
         self.paused.iter().for_each(|id| _ = out.u64(*id));
+
         if self.feature_level >= FeatureLevel::V2 {
             out.count(self.versions.len());
             for version in self.versions.values() {
@@ -540,16 +547,19 @@ impl Catalog {
             }
             self.recoveries.encode(&mut out);
         }
+
         if self.feature_level >= FeatureLevel::V3 {
             for node in self.nodes.values() {
                 node.listeners.write(&mut out);
             }
             self.security.write(&mut out);
         }
+
         if self.feature_level >= FeatureLevel::V4 {
             out.count(self.rebuilds.len());
             self.rebuilds.iter().for_each(|id| _ = out.u64(*id));
         }
+
         if self.feature_level >= FeatureLevel::V5 {
             self.bucket.encode(&mut out);
         }
@@ -557,6 +567,7 @@ impl Catalog {
             write_configs(&mut out, &self.topic_defaults);
             self.group_configs.encode(&mut out);
         }
+
         if self.feature_level >= FeatureLevel::V7 {
             self.write_zoning(&mut out);
         }
@@ -569,6 +580,7 @@ impl Catalog {
         if !(SNAPSHOT_WITHOUT_REASSIGNMENTS..=SNAPSHOT_VERSION).contains(&version) {
             return Err(input.unknown("catalog version", version.into()));
         }
+
         let has_reassignments = version > SNAPSHOT_WITHOUT_REASSIGNMENTS;
         let mut catalog = Catalog {
             feature_level: match version {
@@ -582,6 +594,7 @@ impl Catalog {
         catalog.next_uid = input.u64()?;
         catalog.next_producer_id = input.i64()?;
         catalog.meta_voters = command::read_replicas(&mut input)?;
+
         for _ in 0..input.count(32)? {
             let node = NodeId(input.u64()?);
             let latest = Incarnation {
@@ -591,12 +604,14 @@ impl Catalog {
             };
             catalog.incarnations.insert(node, latest);
         }
+
         let mut nodes = command::read_all(&mut input, 16, command::read_node)?;
         for _ in 0..input.count(24)? {
             let topic = Arc::new(read_topic(&mut input, version)?);
             catalog.names.insert(topic.id, topic.name.clone());
             catalog.topics.insert(topic.name.clone(), topic);
         }
+
         if version > SNAPSHOT_WITHOUT_DRAINED {
             catalog.drained = command::read_replicas(&mut input)?.into_iter().collect();
         }
@@ -605,22 +620,26 @@ impl Catalog {
             let paused = command::read_all(&mut input, 8, |input| input.u64())?;
             catalog.paused = paused.into_iter().collect();
         }
+
         if catalog.feature_level >= FeatureLevel::V2 {
             for version in NodeVersion::read_all(&mut input)? {
                 catalog.versions.insert(version.node, version);
             }
             catalog.recoveries = Recoveries::decode(&mut input)?;
         }
+
         if catalog.feature_level >= FeatureLevel::V3 {
             for node in &mut nodes {
                 node.listeners = Listeners::read(&mut input)?;
             }
             catalog.security = Security::read(&mut input)?;
         }
+
         if catalog.feature_level >= FeatureLevel::V4 {
             let rebuilds = command::read_all(&mut input, 8, |input| input.u64())?;
             catalog.rebuilds = rebuilds.into_iter().collect();
         }
+
         if catalog.feature_level >= FeatureLevel::V5 {
             catalog.bucket = BucketState::decode(&mut input)?;
         }
@@ -628,12 +647,14 @@ impl Catalog {
             catalog.replace_topic_defaults(read_configs(&mut input)?);
             catalog.group_configs = GroupConfigs::decode(&mut input)?;
         }
+
         if catalog.feature_level >= FeatureLevel::V7 {
             catalog.read_zoning(&mut input)?;
         }
         for node in nodes {
             catalog.nodes.insert(node.id, Arc::new(node));
         }
+
         input.end()?;
         catalog.totals = Totals::of(&catalog.topics);
         Ok(catalog)
@@ -650,11 +671,13 @@ impl Catalog {
         if !self.cluster_id.is_empty() {
             return Outcome::Rejected(CatalogError::AlreadyBootstrapped(self.cluster_id.clone()));
         }
+
         self.cluster_id = cluster_id.into();
         self.feature_level = feature_level;
         if self.require(Feature::Security).is_ok() {
             self.security.found(security);
         }
+
         for node in &voters {
             let directory = seen.iter().find(|(voter, _)| voter == node);
             let first = Incarnation {
@@ -664,6 +687,7 @@ impl Catalog {
             };
             self.incarnations.insert(*node, first);
         }
+
         self.meta_voters = voters;
         Outcome::Done
     }
@@ -680,6 +704,7 @@ impl Catalog {
                 latest.max(self.recoveries.barred_up_to()) + 1
             }
         };
+
         let latest = Incarnation {
             incarnation,
             directory,
@@ -702,6 +727,7 @@ impl Catalog {
                 newest,
             });
         }
+
         self.nodes.insert(node.id, Arc::new(node));
         Outcome::Done
     }
@@ -722,6 +748,7 @@ impl Catalog {
         {
             return TopicOutcome::Rejected(error);
         }
+
         let configs = new.configs.iter();
         let configs = configs.map(|(key, value)| (key.as_str(), Some(value.as_str())));
         let configs = match self.changed_configs(None, configs) {
@@ -729,6 +756,7 @@ impl Catalog {
             Err(error) => return TopicOutcome::Rejected(error),
         };
         self.note_tiering(&configs);
+
         let partitions = new
             .partitions
             .into_iter()
@@ -740,9 +768,10 @@ impl Catalog {
             internal: new.internal,
             partitions,
             configs,
-            defaults: match new.internal {
-                true => OrdMap::new(),
-                false => self.topic_defaults.clone(),
+            defaults: if new.internal {
+                OrdMap::new()
+            } else {
+                self.topic_defaults.clone()
             },
         });
         self.totals.add_topic(&topic);
@@ -794,11 +823,13 @@ impl Catalog {
         {
             return TopicOutcome::Rejected(error);
         }
+
         let mut topic = (*topic).clone();
         for nodes in replicas {
             let partition = self.place(nodes);
             topic.partitions.push(partition);
         }
+
         let topic = self.put(topic);
         TopicOutcome::Extended { topic, first }
     }
@@ -831,6 +862,7 @@ impl Catalog {
         let (barred, others): (Vec<_>, Vec<_>) =
             voters.partition(|voter| self.recoveries.is_barred(voter.node(), voter.incarnation()));
         let initial_voters = if others.is_empty() { barred } else { others };
+
         Partition {
             group,
             replicas,
@@ -867,6 +899,7 @@ fn write_topic(out: &mut Writer, topic: &Topic) {
         .text(&topic.name)
         .u8(topic.internal.into())
         .count(topic.partitions.len());
+
     for partition in &topic.partitions {
         out.u64(partition.group.0);
         command::write_replicas(out, &partition.replicas);
@@ -883,6 +916,7 @@ fn write_topic(out: &mut Writer, topic: &Topic) {
             out.u64(node.0).u32(*times);
         }
     }
+
     write_configs(out, &topic.configs);
 }
 
@@ -903,6 +937,7 @@ fn read_topic(input: &mut Reader<'_>, version: u8) -> Result<Topic, WireError> {
             observers: Vec::new(),
             is_ranked: false,
         };
+
         if version > SNAPSHOT_WITHOUT_REASSIGNMENTS {
             partition.original_replicas = command::read_replicas(input)?;
             if version > SNAPSHOT_WITHOUT_STABLE_REPLICAS {
@@ -912,8 +947,10 @@ fn read_topic(input: &mut Reader<'_>, version: u8) -> Result<Topic, WireError> {
             partition.removal_counts =
                 command::read_all(input, 12, |input| Ok((NodeId(input.u64()?), input.u32()?)))?;
         }
+
         partitions.push(partition);
     }
+
     Ok(Topic {
         id,
         name,

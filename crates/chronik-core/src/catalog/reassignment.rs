@@ -20,9 +20,10 @@ impl Partition {
 
     /// Returns the nodes that the reassignment adds.
     pub fn adding(&self) -> Vec<NodeId> {
-        match self.is_reassigning() {
-            true => without(&self.replicas, &self.original_replicas),
-            false => Vec::new(),
+        if self.is_reassigning() {
+            without(&self.replicas, &self.original_replicas)
+        } else {
+            Vec::new()
         }
     }
 
@@ -40,17 +41,19 @@ impl Partition {
 
     /// Returns the assignment to revert to if the reassignment in progress is cancelled.
     pub fn rollback_replicas(&self) -> &[NodeId] {
-        match self.stable_replicas.is_empty() {
-            true => &self.original_replicas,
-            false => &self.stable_replicas,
+        if self.stable_replicas.is_empty() {
+            &self.original_replicas
+        } else {
+            &self.stable_replicas
         }
     }
 
     /// The number of replicas that can be relied on: those that a reassignment adds count only once it is finished.
     pub fn replication_factor(&self) -> usize {
-        match self.is_reassigning() {
-            true => self.replicas.len().min(self.rollback_replicas().len()),
-            false => self.replicas.len(),
+        if self.is_reassigning() {
+            self.replicas.len().min(self.rollback_replicas().len())
+        } else {
+            self.replicas.len()
         }
     }
 
@@ -96,16 +99,19 @@ impl Catalog {
             throttle,
             is_legacy,
         } = plan;
+
         let is_plan = mark.is_some() || moves.iter().any(Reassignment::is_planned);
         if let Some(mark) = mark {
             if !self.nodes.contains_key(&mark.node) {
                 return Outcome::Rejected(CatalogError::UnknownNode(mark.node));
             }
-            match mark.is_drained {
-                true => self.drained.insert(mark.node),
-                false => self.drained.remove(&mark.node),
+            if mark.is_drained {
+                self.drained.insert(mark.node);
+            } else {
+                self.drained.remove(&mark.node);
             };
         }
+
         if let Some(limit) = throttle {
             self.throttle = limit;
         }
@@ -113,6 +119,7 @@ impl Catalog {
             .into_iter()
             .map(|wanted| self.start_reassignment(wanted, is_legacy));
         let started: Vec<_> = started.collect();
+
         // Only now, because a topic that an outcome shares would be copied for each further partition.
         let outcomes: Vec<TopicOutcome> =
             started.into_iter().map(|it| self.outcome_of(it)).collect();
@@ -141,17 +148,20 @@ impl Catalog {
         let at = wanted.partition as usize;
         let topic = self.topic_with(wanted.topic, at)?;
         let replicas = self.destination(topic, wanted)?;
-        let (name, mut partition) = (topic.name.clone(), topic.partitions[at].clone());
+        let name = topic.name.clone();
+        let mut partition = topic.partitions[at].clone();
         if is_legacy {
             partition.stable_replicas.clear();
         } else if !partition.is_reassigning() {
             partition.stable_replicas.clone_from(&partition.replicas);
         }
+
         // Any node that may have created a replica for the superseded reassignment has to destroy it.
         let mut before = std::mem::take(&mut partition.original_replicas);
         let added = without(&partition.replicas, &before);
         before.extend(added);
         partition.original_replicas = before;
+
         // An observer on a target node becomes the new replica there, with its log.
         partition.observers.retain(|node| !replicas.contains(node));
         partition.replicas = replicas;
@@ -161,8 +171,9 @@ impl Catalog {
     }
 
     fn outcome_of(&self, changed: Result<Arc<str>, CatalogError>) -> TopicOutcome {
-        let topic = |name: Arc<str>| self.topic(&name).cloned().ok_or(CatalogError::UnknownTopic);
-        (changed.and_then(topic)).map_or_else(TopicOutcome::Rejected, TopicOutcome::Reassigned)
+        changed
+            .and_then(|name| self.topic(&name).cloned().ok_or(CatalogError::UnknownTopic))
+            .map_or_else(TopicOutcome::Rejected, TopicOutcome::Reassigned)
     }
 
     /// Starts the reassignment that removes a replica; finishing it starts the one that adds a new replica there. The old
@@ -178,6 +189,7 @@ impl Catalog {
         let Some(partition) = partition else {
             return TopicOutcome::Rejected(CatalogError::UnknownPartition);
         };
+
         let node = replica.node();
         if partition.observers.contains(&node) && self.replica_in(partition, node) == replica {
             // The planner of observers adds a new one.
@@ -189,6 +201,7 @@ impl Catalog {
             };
             return self.set_zoning(id, vec![removal]);
         }
+
         // A retried proposal may be committed twice.
         if !partition.replicas.contains(&node)
             || self.replica_in(partition, node) != replica
@@ -196,6 +209,7 @@ impl Catalog {
         {
             return TopicOutcome::Rejected(CatalogError::Placement);
         }
+
         let removal = Reassignment {
             topic: id,
             partition: number,
@@ -206,6 +220,7 @@ impl Catalog {
         if started.is_ok() {
             self.rebuilds.insert(self.version);
         }
+
         self.outcome_of(started)
     }
 
@@ -226,9 +241,10 @@ impl Catalog {
         if !self.is_in_progress(operation) {
             return Outcome::Rejected(CatalogError::NoOperation(operation));
         }
-        match is_paused {
-            true => self.paused.insert(operation),
-            false => self.paused.remove(&operation),
+        if is_paused {
+            self.paused.insert(operation);
+        } else {
+            self.paused.remove(&operation);
         };
         Outcome::Done
     }
@@ -264,6 +280,7 @@ impl Catalog {
         if !partition.is_reassigning() || partition.reassigned_at != reassigned_at {
             return TopicOutcome::Rejected(CatalogError::NotReassigning);
         }
+
         for node in partition.removing() {
             partition.count_removal(node);
         }
@@ -273,6 +290,7 @@ impl Catalog {
             partition.original_replicas = std::mem::replace(&mut partition.replicas, all);
             partition.reassigned_at = self.version;
         }
+
         self.put_partition(&name, at, partition);
         self.clear_finished_pauses();
         self.outcome_of(Ok(name))
@@ -283,6 +301,7 @@ impl Catalog {
         if !self.nodes.contains_key(&node) {
             return Outcome::Rejected(CatalogError::UnknownNode(node));
         }
+
         let topics = self.topics.values();
         let holds = |partition: &&Partition| {
             let sets = [
@@ -292,6 +311,7 @@ impl Catalog {
             ];
             sets.iter().any(|nodes| nodes.contains(&node))
         };
+
         let partitions = topics
             .flat_map(|topic| &topic.partitions)
             .filter(holds)
@@ -299,21 +319,28 @@ impl Catalog {
         if partitions > 0 {
             return Outcome::Rejected(CatalogError::NodeHasReplicas { node, partitions });
         }
+
         self.nodes.remove(&node);
         self.versions.remove(&node);
         self.drained.remove(&node);
         if let Some(latest) = self.incarnations.get_mut(&node) {
             latest.has_ended = true;
         }
+
         if let Some(place) = self.meta_voters.iter().position(|voter| *voter == node) {
-            let is_free = |other: &&NodeId| {
-                !self.meta_voters.contains(other) && !self.is_in_observer_zone(**other)
-            };
-            match self.nodes.keys().find(is_free).copied() {
+            match self
+                .nodes
+                .keys()
+                .find(|other| {
+                    !self.meta_voters.contains(other) && !self.is_in_observer_zone(**other)
+                })
+                .copied()
+            {
                 Some(other) => self.meta_voters[place] = other,
                 None => _ = self.meta_voters.remove(place),
             }
         }
+
         Outcome::Done
     }
 
@@ -344,7 +371,8 @@ impl Catalog {
         wanted: Reassignment,
     ) -> Result<Vec<NodeId>, CatalogError> {
         let partition = &topic.partitions[wanted.partition as usize];
-        let (name, number) = (topic.name.clone(), wanted.partition);
+        let name = topic.name.clone();
+        let number = wanted.partition;
         match wanted.expected {
             Precondition::At(_) if partition.is_reassigning() => {
                 return Err(CatalogError::AlreadyReassigning {
@@ -363,6 +391,7 @@ impl Catalog {
             }
             _ => {}
         }
+
         let replicas = match (wanted.to, partition.is_reassigning()) {
             (Destination::Nodes(nodes), _) => nodes,
             // Revert to the previous assignment, regardless of the current state of its nodes.
@@ -378,9 +407,11 @@ impl Catalog {
             }
             (Destination::Rollback, false) => partition.stable_replicas.clone(),
         };
+
         if !self.is_valid_assignment(&replicas) {
             return Err(CatalogError::Placement);
         }
+
         match self.drained_among(without(&replicas, &partition.all_replicas()).iter()) {
             Some(node) => Err(CatalogError::Drained(node)),
             None => Ok(replicas),
@@ -388,9 +419,8 @@ impl Catalog {
     }
 
     fn is_valid_assignment(&self, replicas: &[NodeId]) -> bool {
-        let is_new = |at: usize| !replicas[..at].contains(&replicas[at]);
         !replicas.is_empty()
-            && (0..replicas.len()).all(is_new)
+            && (0..replicas.len()).all(|at| !replicas[..at].contains(&replicas[at]))
             && replicas.iter().all(|node| self.nodes.contains_key(node))
     }
 
@@ -404,6 +434,9 @@ impl Catalog {
 
 /// Those of `nodes` that are not among `others`.
 fn without(nodes: &[NodeId], others: &[NodeId]) -> Vec<NodeId> {
-    let is_left = |node: &&NodeId| !others.contains(node);
-    nodes.iter().filter(is_left).copied().collect()
+    nodes
+        .iter()
+        .filter(|node| !others.contains(node))
+        .copied()
+        .collect()
 }

@@ -98,6 +98,7 @@ impl Recoveries {
             out.u64(event.plan_id).i64(event.at_ms);
             super::command::write_replicas(out.u32(event.partitions), &event.lost_nodes);
         }
+
         out.count(self.survivors.len());
         for (node, incarnation) in &self.survivors {
             out.u64(node.0).u64(*incarnation);
@@ -105,6 +106,7 @@ impl Recoveries {
         if !self.survivors.is_empty() {
             out.u64(self.barred_up_to);
         }
+
         out.count(self.leaders.len());
         for (group, leader) in &self.leaders {
             out.u64(group.0).u64(leader.replica.0).u64(leader.term);
@@ -120,6 +122,7 @@ impl Recoveries {
                 lost_nodes: super::command::read_replicas(input)?,
             })
         })?;
+
         let survivors = read_all(input, 16, |input| Ok((NodeId(input.u64()?), input.u64()?)))?;
         let barred_up_to = if survivors.is_empty() {
             0
@@ -127,10 +130,12 @@ impl Recoveries {
             input.u64()?
         };
         let leaders = read_all(input, 24, |input| {
-            let (group, replica) = (GroupUid(input.u64()?), ReplicaId(input.u64()?));
+            let group = GroupUid(input.u64()?);
+            let replica = ReplicaId(input.u64()?);
             let term = read_term(input)?;
             Ok((group, ForcedLeader { replica, term }))
         })?;
+
         Ok(Recoveries {
             events: events.into_iter().collect(),
             survivors: survivors.into_iter().collect(),
@@ -180,14 +185,18 @@ impl Catalog {
         catalog.feature_level = self.feature_level.max(Feature::Recovery.level());
         catalog.next_uid += SKIPPED_GROUP_UIDS;
         catalog.next_producer_id += super::restore_cluster::SKIPPED_PRODUCER_IDS;
+
         // A bootstrap voter that never started, or a node that never registered, is in only some of these lists.
         let known = self.meta_voters.iter().copied().chain(self.meta_learners());
         let lost: BTreeSet<NodeId> = known.filter(|node| !survivors.contains(node)).collect();
         let incarnations = self.incarnations.values().map(|latest| latest.incarnation);
         let highest = incarnations.fold(self.recoveries.barred_up_to, u64::max);
-        let current = |node: &NodeId| (*node, self.incarnation(*node));
-        catalog.recoveries.survivors = survivors.iter().map(current).collect();
+        catalog.recoveries.survivors = survivors
+            .iter()
+            .map(|node| (*node, self.incarnation(*node)))
+            .collect();
         catalog.recoveries.barred_up_to = highest + SKIPPED_INCARNATIONS;
+
         for node in &lost {
             let barred = Incarnation {
                 incarnation: catalog.recoveries.barred_up_to,
@@ -196,6 +205,7 @@ impl Catalog {
             };
             catalog.incarnations.insert(*node, barred);
         }
+
         let mut learners = survivors
             .iter()
             .filter(|node| !self.meta_voters.contains(node));
@@ -206,6 +216,7 @@ impl Catalog {
                 *voter = *learner;
             }
         }
+
         let event = RecoveryEvent {
             plan_id,
             at_ms,
@@ -228,10 +239,12 @@ impl Catalog {
             lost_nodes: Vec::new(),
             partitions: partitions.len() as u32,
         };
+
         let mut recovered = self.clone();
         if let Err(error) = recovered.force_leaders(event, partitions) {
             return Outcome::Rejected(error);
         }
+
         *self = recovered;
         let ids: BTreeSet<TopicId> = partitions.iter().map(|one| one.topic).collect();
         let topics = ids.into_iter().filter_map(|id| self.topic_by_id(id));
@@ -253,12 +266,14 @@ impl Catalog {
     }
 
     fn force_leader(&mut self, recovery: &PartitionRecovery) -> Result<(), CatalogError> {
-        let (node, number) = (recovery.replica.node(), recovery.partition as usize);
+        let node = recovery.replica.node();
+        let number = recovery.partition as usize;
         let topic = self.topic_by_id(recovery.topic);
         let topic = topic.ok_or(CatalogError::UnknownPartition)?;
         let partition = topic.partitions.get(number);
         let mut partition = partition.ok_or(CatalogError::UnknownPartition)?.clone();
         let name = topic.name.clone();
+
         // A retried proposal may be committed twice.
         let earlier = self.recoveries.forced_leader(partition.group);
         if earlier.is_some_and(|earlier| earlier.term >= recovery.term)
@@ -270,10 +285,12 @@ impl Catalog {
                 partition: recovery.partition,
             });
         }
+
         // The operation gets another id below, so the replica that a rebuild removes would not be added again.
         if partition.is_reassigning() && self.rebuilds.contains(&partition.reassigned_at) {
             partition.replicas.clone_from(&partition.stable_replicas);
         }
+
         discard_other_replicas(&mut partition, node, recovery.keeps_log)?;
         let leader = ForcedLeader {
             replica: self.replica_in(&partition, node),
@@ -282,11 +299,13 @@ impl Catalog {
         if !recovery.keeps_log {
             partition.initial_voters = vec![leader.replica];
         }
+
         // A discarded leader may still report the reassignment as complete, which would destroy the kept replica if that
         // is one to be removed. A new operation is also not paused, so the partition gets its replicas back.
         if partition.is_reassigning() {
             partition.reassigned_at = self.version;
         }
+
         self.recoveries.leaders.insert(partition.group, leader);
         self.put_partition(&name, number, partition);
         Ok(())
@@ -301,20 +320,24 @@ fn discard_other_replicas(
 ) -> Result<(), CatalogError> {
     let mut discarded = partition.all_replicas();
     // A replica that a reassignment removes stays until its successors have copied it, but none is created there.
-    let is_hosted = match keeps_log {
-        true => discarded.contains(&leader),
-        false => partition.replicas.contains(&leader),
+    let is_hosted = if keeps_log {
+        discarded.contains(&leader)
+    } else {
+        partition.replicas.contains(&leader)
     };
+
     // An observer's log may have diverged too. The kept one becomes a replica below, and the others are planned again.
     discarded.append(&mut partition.observers);
     discarded.retain(|node| *node != leader);
     discarded.extend((!keeps_log).then_some(leader));
+
     for node in discarded {
         if partition.removal_count(node) >= ReplicaId::MAX_REMOVAL_COUNT {
             return Err(CatalogError::Placement);
         }
         partition.count_removal(node);
     }
+
     if let Some(first) = partition.replicas.first_mut().filter(|_| !is_hosted) {
         *first = leader;
     }

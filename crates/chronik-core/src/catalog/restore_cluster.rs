@@ -34,6 +34,7 @@ impl Catalog {
             } else {
                 Vec::new()
             };
+
             Partition {
                 group: partition.group,
                 replicas,
@@ -46,6 +47,7 @@ impl Catalog {
                 is_ranked: false,
             }
         };
+
         let topics = self.topics.iter().map(|(name, topic)| {
             let mut topic = Topic {
                 partitions: topic.partitions.iter().map(&mut place).collect(),
@@ -63,6 +65,7 @@ impl Catalog {
             directory: [0; 16],
             has_ended: false,
         };
+
         Catalog {
             version,
             cluster_id: cluster_id.into(),

@@ -23,6 +23,7 @@ fn raft_group_ids_are_never_reused() {
         topics: vec![topic("orders", 2), topic("pay", 1)],
         max_partitions: u32::MAX,
     });
+
     let first: Vec<_> = catalog
         .topics
         .values()
@@ -48,6 +49,7 @@ fn one_bad_topic_does_not_stop_the_others() {
         topics: vec![topic("a.b", 1)],
         max_partitions: u32::MAX,
     });
+
     let outcome = catalog.apply(Command::CreateTopics {
         topics: vec![topic("a_b", 1), topic("c", 1), topic("a.b", 1)],
         max_partitions: u32::MAX,
@@ -55,6 +57,7 @@ fn one_bad_topic_does_not_stop_the_others() {
     let Outcome::Topics(topics) = outcome else {
         panic!("topics were created")
     };
+
     assert_eq!(
         topics[0],
         TopicOutcome::Rejected(CatalogError::NameCollides("a.b".into()))
@@ -76,6 +79,7 @@ fn a_late_bootstrap_voter_keeps_its_incarnation_unless_it_was_wiped() {
         seen: vec![(NodeId(3), [3; 16])],
         security: Default::default(),
     });
+
     let mut admit = |node, directory| {
         let node = NodeId(node);
         catalog.apply(Command::Admit { node, directory })
@@ -96,6 +100,7 @@ fn a_wiped_node_gets_a_new_incarnation_and_the_old_one_is_rejected() {
         seen: Vec::new(),
         security: Default::default(),
     });
+
     let node = |incarnation| node(2, incarnation);
     assert_eq!(catalog.apply(Command::RegisterNode(node(1))), Outcome::Done);
     for _ in 0..2 {
@@ -110,6 +115,7 @@ fn a_wiped_node_gets_a_new_incarnation_and_the_old_one_is_rejected() {
             "asking twice is asking once"
         );
     }
+
     assert_eq!(
         catalog.apply(Command::RegisterNode(node(1))),
         Outcome::Rejected(CatalogError::StaleIncarnation {
@@ -149,6 +155,7 @@ fn configs_are_checked_with_a_reason() {
             reason
         );
     }
+
     for row in topic_config::KEYS {
         assert_eq!(
             topic_config::check(row.name, row.default),
@@ -165,11 +172,13 @@ fn a_recreated_replica_has_a_new_id() {
     let at = |catalog: &Catalog| catalog.topic("moved").unwrap().partitions[0].clone();
     let first = catalog.replica_in(&at(&catalog), NodeId(1));
     reassign_to(&mut catalog, &[2, 3, 4]);
+
     let reassigning = at(&catalog);
     assert_eq!(reassigning.adding(), [NodeId(4)]);
     assert_eq!(reassigning.removing(), [NodeId(1)]);
     assert_eq!(reassigning.all_replicas(), [2, 3, 4, 1].map(NodeId));
     assert_eq!(catalog.replica_in(&reassigning, NodeId(1)), first);
+
     finish(&mut catalog);
     assert!(!at(&catalog).is_reassigning());
     reassign_to(&mut catalog, &[1, 2, 3]);
@@ -190,6 +199,7 @@ fn a_cancelled_reassignment_restores_the_original_replicas() {
     let partition = catalog.topic("moved").unwrap().partitions[0].clone();
     assert_eq!(partition.replicas, [1, 2, 3].map(NodeId));
     assert_eq!(partition.removing(), [NodeId(4)]);
+
     finish(&mut catalog);
     let error = catalog.apply(unmarked(vec![reassignment_to(
         &catalog,
@@ -211,14 +221,17 @@ fn only_one_of_two_conflicting_plans_is_applied() {
         }],
         max_partitions: u32::MAX,
     });
+
     let alone = Reassignment {
         topic: catalog.topic("alone").unwrap().id,
         ..planned(&catalog, &[4], &[1])
     };
+
     // Both plans expect the same assignment; the second also covers a partition that the first does not.
     let first = vec![planned(&catalog, &[4, 2, 3], &[1, 2, 3])];
     let second = vec![alone.clone(), planned(&catalog, &[1, 2, 4], &[1, 2, 3])];
     assert!(matches!(catalog.apply(unmarked(first)), Outcome::Topics(_)));
+
     let between = catalog.clone();
     let elsewhere = |topic: &str| CatalogError::AssignmentChanged {
         topic: topic.into(),
@@ -241,12 +254,14 @@ fn only_one_of_two_conflicting_plans_is_applied() {
     assert_eq!(catalog.topics, between.topics);
     assert_eq!(catalog.drained, between.drained);
     assert_eq!(catalog.throttle, None);
+
     finish(&mut catalog);
     assert_eq!(
         catalog.apply(unmarked(second)),
         Outcome::Rejected(elsewhere("moved"))
     );
     assert_eq!(catalog.topic("alone"), between.topic("alone"));
+
     // A reassignment in progress belongs to the operation that requested it last.
     let mut back = reassignment_to(&catalog, Destination::Cancel);
     reassign_to(&mut catalog, &[1, 2, 3]);
@@ -269,6 +284,7 @@ fn a_drained_node_gets_no_replicas_until_it_is_undrained() {
         catalog.apply(unmarked(vec![to_it()])),
         Outcome::Rejected(drained.clone())
     );
+
     let new = NewTopic {
         partitions: vec![vec![NodeId(4)]],
         ..topic("new", 1)
@@ -281,6 +297,7 @@ fn a_drained_node_gets_no_replicas_until_it_is_undrained() {
         }),
         error
     );
+
     let more = Command::AddPartitions {
         max_partitions: u32::MAX,
         topic: catalog.topic("moved").unwrap().id,
@@ -289,6 +306,7 @@ fn a_drained_node_gets_no_replicas_until_it_is_undrained() {
     };
     assert_eq!(catalog.apply(more), error);
     assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
+
     // A node that registers again after a restart is still drained; one that is refilled is not.
     catalog.apply(Command::RegisterNode(node(4, 1)));
     assert!(catalog.drained.contains(&NodeId(4)));
@@ -302,6 +320,7 @@ fn a_drained_node_gets_no_replicas_until_it_is_undrained() {
     });
     assert!(matches!(catalog.apply(fill), Outcome::Topics(_)));
     assert!(catalog.drained.is_empty());
+
     // A replica that is moving off a drained node may revert to it.
     catalog.apply(mark(1, true));
     begin(&mut catalog, Destination::Cancel);
@@ -376,10 +395,12 @@ fn a_legacy_reassignment_has_no_stable_replicas_but_can_be_cancelled() {
     };
     let command = old(&catalog, &[1, 2, 3]);
     catalog.apply(command);
+
     let mut cancelled = catalog.clone();
     begin(&mut cancelled, Destination::Cancel);
     assert_eq!(replicas(&cancelled), [4, 2, 3]);
     finish(&mut catalog);
+
     let stable_replicas = reassignment_to(&catalog, Destination::Rollback);
     let error = CatalogError::NoPreviousAssignment {
         topic: "moved".into(),
@@ -395,12 +416,14 @@ fn a_legacy_reassignment_has_no_stable_replicas_but_can_be_cancelled() {
 fn a_rollback_restores_the_last_stable_assignment() {
     let mut catalog = four_nodes();
     reassign_to(&mut catalog, &[4, 2, 3]);
+
     // The reassignment is redirected while in progress, so the partition never reached the first target.
     reassign_to(&mut catalog, &[1, 4, 3]);
     let mut given_up = catalog.clone();
     begin(&mut given_up, Destination::Cancel);
     assert_eq!(replicas(&given_up), [1, 2, 3]);
     assert_eq!(partition(&given_up).removing(), [NodeId(4)]);
+
     finish(&mut catalog);
     let since = partition(&catalog).reassigned_at;
     let back = Reassignment {
@@ -413,6 +436,7 @@ fn a_rollback_restores_the_last_stable_assignment() {
         Outcome::Topics(_)
     ));
     assert_eq!(replicas(&catalog), [1, 2, 3]);
+
     finish(&mut catalog);
     // A revert is an ordinary reassignment and can itself be reverted.
     begin(&mut catalog, Destination::Rollback);
@@ -421,6 +445,7 @@ fn a_rollback_restores_the_last_stable_assignment() {
         catalog.apply(unmarked(vec![back.clone()])),
         Outcome::Rejected(CatalogError::NotReassigning)
     );
+
     // It does not revert to a drained or removed node.
     let mut drained = arrived.clone();
     drained.apply(mark(2, true));
@@ -428,6 +453,7 @@ fn a_rollback_restores_the_last_stable_assignment() {
         drained.apply(unmarked(vec![back.clone()])),
         Outcome::Rejected(CatalogError::Drained(NodeId(2)))
     );
+
     let mut left = arrived;
     left.apply(Command::RemoveNode(NodeId(2)));
     assert_eq!(
@@ -475,15 +501,18 @@ fn a_pause_ends_with_its_operation() {
     };
     let nothing = Outcome::Rejected(CatalogError::NoOperation(99));
     assert_eq!(catalog.apply(pause(99, true)), nothing);
+
     reassign_to(&mut catalog, &[4, 2, 3]);
     let id = catalog.version;
     assert_eq!(catalog.apply(pause(id, true)), Outcome::Done);
     assert_eq!(catalog.apply(pause(id, true)), Outcome::Done);
     assert!(catalog.is_paused(&partition(&catalog)));
     assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
+
     let mut resumed = catalog.clone();
     assert_eq!(resumed.apply(pause(id, false)), Outcome::Done);
     assert!(!resumed.is_paused(&partition(&resumed)));
+
     // However the operation ends, its pause ends too.
     let mut finished = catalog.clone();
     finish(&mut finished);
@@ -491,6 +520,7 @@ fn a_pause_ends_with_its_operation() {
     let topic = deleted.topic("moved").unwrap().id;
     deleted.apply(Command::DeleteTopics(vec![topic]));
     begin(&mut catalog, Destination::Cancel);
+
     for ended in [finished, deleted, catalog] {
         assert!(ended.paused.is_empty());
         assert_eq!(
@@ -506,11 +536,13 @@ fn a_throttle_is_set_alone_or_with_a_plan() {
     let set = |limit, expected| Command::SetThrottle { limit, expected };
     catalog.apply(set(Some(1 << 20), None));
     assert_eq!(catalog.throttle, Some(1 << 20));
+
     // A caller that expects no limit has a stale view and is rejected.
     let error = Outcome::Rejected(CatalogError::ThrottleChanged);
     assert_eq!(catalog.apply(set(Some(7), Some(None))), error);
     assert_eq!(catalog.throttle, Some(1 << 20));
     assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
+
     let plan = |throttle| {
         Command::Reassign(ReassignmentPlan {
             throttle,
@@ -534,9 +566,11 @@ fn a_node_without_replicas_can_be_removed_and_rejoins_with_a_new_incarnation() {
         catalog.apply(Command::RemoveNode(NodeId(1))),
         Outcome::Rejected(still_holds)
     );
+
     reassign_to(&mut catalog, &[4, 2, 3]);
     finish(&mut catalog);
     assert_eq!(catalog.apply(Command::RemoveNode(NodeId(1))), Outcome::Done);
+
     // Another node replaces it as a voter.
     assert_eq!(catalog.meta_voters, [4, 2, 3].map(NodeId));
     let back = Command::RegisterNode(node(1, 1));
@@ -544,6 +578,7 @@ fn a_node_without_replicas_can_be_removed_and_rejoins_with_a_new_incarnation() {
         catalog.apply(back),
         Outcome::Rejected(CatalogError::StaleIncarnation { .. })
     ));
+
     catalog.apply(Command::Admit {
         node: NodeId(1),
         directory: [9; 16],
@@ -572,6 +607,7 @@ fn changing_the_metadata_voters_requires_the_current_voters() {
     );
     assert_eq!(catalog.apply(set(&[1, 2, 3, 4], &[2, 3, 4])), Outcome::Done);
     assert_eq!(catalog.meta_learners().collect::<Vec<_>>(), [NodeId(1)]);
+
     for senseless in [&[][..], &[2, 2], &[2, 9]] {
         let error = Outcome::Rejected(CatalogError::Placement);
         assert_eq!(catalog.apply(set(&[2, 3, 4], senseless)), error);
@@ -739,6 +775,7 @@ fn a_restored_cluster_starts_on_one_node_and_regains_its_replicas() {
         seen: Vec::new(),
         security: Default::default(),
     });
+
     let mut orders = topic("orders", 0);
     orders.partitions = vec![
         vec![NodeId(3), NodeId(1), NodeId(2)],
@@ -754,6 +791,7 @@ fn a_restored_cluster_starts_on_one_node_and_regains_its_replicas() {
     else {
         panic!("ids were taken")
     };
+
     let nodes = [NodeId(1), NodeId(2), NodeId(3)];
     let mut restored = catalog.restore_cluster("new", NodeId(1), &nodes);
     assert_eq!(Catalog::decode(&restored.encode()).unwrap(), restored);
@@ -766,6 +804,7 @@ fn a_restored_cluster_starts_on_one_node_and_regains_its_replicas() {
         ("new", catalog.version + 1, 0)
     );
     assert_eq!(restored.meta_voters, nodes);
+
     let partitions = &restored.topic("orders").unwrap().partitions;
     assert!(partitions.iter().all(|partition| {
         partition.initial_voters == [ReplicaId::new(NodeId(1), 1)]
@@ -775,6 +814,7 @@ fn a_restored_cluster_starts_on_one_node_and_regains_its_replicas() {
     assert!(!partitions[0].is_reassigning());
     assert_eq!(partitions[1].replicas.len(), 2);
     assert_eq!(partitions[2].removing(), [NodeId(1)]);
+
     // Every node joins with incarnation 1, and the first node with incarnation 2 if it was wiped.
     let mut admit = |node| {
         let directory = [7; 16];
@@ -783,6 +823,7 @@ fn a_restored_cluster_starts_on_one_node_and_regains_its_replicas() {
     };
     assert_eq!(admit(2), Outcome::Admitted { incarnation: 1 });
     assert_eq!(admit(1), Outcome::Admitted { incarnation: 2 });
+
     let Outcome::ProducerIds { first } = restored.apply(Command::TakeProducerIds { count: 1 })
     else {
         panic!("ids were taken")
@@ -798,12 +839,15 @@ fn the_partition_cap_of_the_command_decides_and_spares_internal_topics() {
         else {
             panic!("topics were changed");
         };
-        let rejection = |outcome| match outcome {
-            TopicOutcome::Rejected(error) => Some(error),
-            _ => None,
-        };
-        outcomes.into_iter().map(rejection).collect::<Vec<_>>()
+        outcomes
+            .into_iter()
+            .map(|outcome| match outcome {
+                TopicOutcome::Rejected(error) => Some(error),
+                _ => None,
+            })
+            .collect::<Vec<_>>()
     };
+
     let too_many = |present, added| {
         Some(CatalogError::TooManyPartitions {
             present,
@@ -811,6 +855,7 @@ fn the_partition_cap_of_the_command_decides_and_spares_internal_topics() {
             max: 5,
         })
     };
+
     let internal = NewTopic {
         internal: true,
         ..topic("internal", 9)
@@ -822,6 +867,7 @@ fn the_partition_cap_of_the_command_decides_and_spares_internal_topics() {
         replicas: vec![vec![NodeId(1)]],
         max_partitions,
     };
+
     assert_eq!(
         rejections(Command::CreateTopics {
             topics,
@@ -831,6 +877,7 @@ fn the_partition_cap_of_the_command_decides_and_spares_internal_topics() {
     );
     assert_eq!(rejections(extend(5)), [too_many(5, 1)]);
     assert_eq!(rejections(extend(6)), [None]);
+
     rejections(Command::DeleteTopics(vec![topic("a", 0).id]));
     assert_eq!(
         catalog.check_partition_cap(false, 4, 5).err(),

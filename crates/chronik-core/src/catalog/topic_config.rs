@@ -506,6 +506,7 @@ impl LogConfig {
             set.unwrap_or_else(|| definition(key).expect("a key of this table").default)
         };
         const CHECKED: &str = "values are checked before they enter the catalog";
+
         let long = |key: &str| -> i64 { value(key).parse().expect(CHECKED) };
         let has_policy = |wanted: &str| {
             let policies = value("cleanup.policy").split(',');
@@ -517,15 +518,17 @@ impl LogConfig {
             max_lag_ms: long("max.compaction.lag.ms").unsigned_abs(),
             delete_retention_ms: long("delete.retention.ms"),
         });
+
         LogConfig {
             deletes: has_policy("delete"),
             compaction,
             retention_ms: u64::try_from(long("retention.ms")).ok(),
             retention_bytes: u64::try_from(long("retention.bytes")).ok(),
             max_message_bytes: long("max.message.bytes").min(MAX_BATCH_BYTES) as u32,
-            min_insync_replicas: match topic.config("min.insync.replicas").is_some() {
-                true => long("min.insync.replicas") as u32,
-                false => min_insync_replicas,
+            min_insync_replicas: if topic.config("min.insync.replicas").is_some() {
+                long("min.insync.replicas") as u32
+            } else {
+                min_insync_replicas
             },
             log_append_time: value("message.timestamp.type") == "LogAppendTime",
             timestamp_before_max_ms: long("message.timestamp.before.max.ms"),
@@ -553,6 +556,7 @@ fn check_kind(key: &'static ConfigKey, value: &str) -> Result<(), InvalidConfig>
         ),
         Kind::Text | Kind::List => (true, "text"),
     };
+
     if fits {
         Ok(())
     } else {

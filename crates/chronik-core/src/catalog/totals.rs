@@ -91,6 +91,7 @@ impl Totals {
                 self.loads.remove(node);
             }
         }
+
         self.zoned_partitions -= usize::from(partition.is_zoned());
         if partition.is_reassigning() {
             self.reassigning.remove(&(topic.clone(), number));

@@ -76,19 +76,22 @@ impl Catalog {
         if level == current {
             return Vec::new();
         }
-        let find_blocker = |node: NodeId| {
-            let is_of_node = |it: &&NodeVersion| it.node == node && self.is_current(it);
-            match reported.iter().find(is_of_node).map(|it| it.levels) {
-                None if self.nodes.contains_key(&node) => Some(UpgradeError::NotReported(node)),
-                None => Some(UpgradeError::NotRegistered(node)),
-                Some(levels) if levels.contains(level) => None,
-                Some(levels) => Some(UpgradeError::Unsupported {
-                    node,
-                    levels,
-                    level,
-                }),
-            }
+
+        let find_blocker = |node: NodeId| match reported
+            .iter()
+            .find(|it| it.node == node && self.is_current(it))
+            .map(|it| it.levels)
+        {
+            None if self.nodes.contains_key(&node) => Some(UpgradeError::NotReported(node)),
+            None => Some(UpgradeError::NotRegistered(node)),
+            Some(levels) if levels.contains(level) => None,
+            Some(levels) => Some(UpgradeError::Unsupported {
+                node,
+                levels,
+                level,
+            }),
         };
+
         // An admitted node is a learner before it registers, and its levels are not checked again.
         let members: BTreeSet<NodeId> = self.members().chain(self.meta_learners()).collect();
         members.into_iter().filter_map(find_blocker).collect()
@@ -187,7 +190,8 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(catalog.apply(finalize(V2, &all)), Outcome::Done);
         }
-        let (current, level) = (V2, V1);
+        let current = V2;
+        let level = V1;
         let lowered = catalog.apply(finalize(V1, &all));
         assert_eq!(
             lowered,
@@ -210,10 +214,12 @@ mod tests {
 
     #[test]
     fn an_admitted_node_blocks_until_it_has_registered_and_is_removed() {
-        let (mut catalog, node) = (two_nodes_at_level_1(), NodeId(4));
+        let mut catalog = two_nodes_at_level_1();
+        let node = NodeId(4);
         let raise = || finalize(V2, &[version(1, V2), version(2, V2)]);
         let directory = [7; 16];
         catalog.apply(Command::Admit { node, directory });
+
         let joining = rejected(UpgradeError::NotRegistered(node));
         assert_eq!(catalog.apply(raise()), joining);
         catalog.apply(Command::RegisterNode(crate::catalog::tests::node(4, 1)));

@@ -33,7 +33,8 @@ pub(super) fn parse_observers(value: &str) -> Option<BTreeMap<&str, u8>> {
     let mut zones = BTreeMap::new();
     for item in items(value) {
         let (zone, count) = item.rsplit_once(':')?;
-        let (zone, count) = (zone.trim(), count.trim().parse().ok()?);
+        let zone = zone.trim();
+        let count = count.trim().parse().ok()?;
         if zone.is_empty() || zones.insert(zone, count).is_some() {
             return None;
         }
@@ -139,6 +140,7 @@ impl Catalog {
         let Some(topic) = self.topic_by_id(id) else {
             return TopicOutcome::Rejected(CatalogError::UnknownTopic);
         };
+
         let mut topic = Topic::clone(topic);
         for change in changes {
             let partition = topic.partitions.get_mut(change.partition as usize);
@@ -155,6 +157,7 @@ impl Catalog {
             partition.is_ranked = change.is_ranked;
             partition.observers = change.observers;
         }
+
         TopicOutcome::Reassigned(self.put(topic))
     }
 
@@ -164,9 +167,11 @@ impl Catalog {
                 && partition.may_observe(*node)
                 && !change.observers[..at].contains(node)
         };
-        let is_kept = |node: &NodeId| change.replicas.contains(node);
         change.replicas.len() == partition.replicas.len()
-            && partition.replicas.iter().all(is_kept)
+            && partition
+                .replicas
+                .iter()
+                .all(|node| change.replicas.contains(node))
             && change.observers.iter().enumerate().all(is_valid_observer)
     }
 
@@ -183,9 +188,10 @@ impl Catalog {
         let others = others.filter(|(other, _)| *other != zone);
         let others = Vec::from_iter(others.map(|(zone, count)| format!("{zone}:{count}")));
         let mut defaults = self.topic_defaults.clone();
-        match others.is_empty() {
-            true => defaults.remove(OBSERVER_ZONES),
-            false => defaults.insert(OBSERVER_ZONES.into(), others.join(",").into()),
+        if others.is_empty() {
+            defaults.remove(OBSERVER_ZONES);
+        } else {
+            defaults.insert(OBSERVER_ZONES.into(), others.join(",").into());
         };
         self.replace_topic_defaults(defaults);
         let lost = self.nodes.keys().filter(|node| !survivors.contains(node));
@@ -198,7 +204,8 @@ impl Catalog {
             let Some(topic) = self.topic_by_id(recovery.topic) else {
                 continue;
             };
-            let (name, number) = (topic.name.clone(), recovery.partition as usize);
+            let name = topic.name.clone();
+            let number = recovery.partition as usize;
             let mut partition = topic.partitions[number].clone();
             let leader = recovery.replica.node();
             let others = nodes.iter().cycle().skip(rotation % nodes.len().max(1));

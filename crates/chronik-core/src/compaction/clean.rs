@@ -62,10 +62,12 @@ impl Pass {
     /// Decides which records of a batch to keep; `bytes` is the uncompressed data after its header.
     pub fn clean(&self, header: &BatchHeader, bytes: &[u8]) -> Outcome {
         let all: Result<Vec<Record<&[u8]>>, _> = records(header, bytes).collect();
-        let all = match self.transactions.is_aborted(header) {
-            true => Ok(Vec::new()),
-            false => all,
+        let all = if self.transactions.is_aborted(header) {
+            Ok(Vec::new())
+        } else {
+            all
         };
+
         // Unparsable batches are kept.
         let Ok(all) = all else {
             return Outcome {
@@ -73,8 +75,12 @@ impl Pass {
                 tombstones_until_ms: None,
             };
         };
-        let is_kept = |record: &&Record<&[u8]>| self.should_retain(header, record);
-        let kept: Vec<Record<&[u8]>> = all.iter().filter(is_kept).copied().collect();
+
+        let kept: Vec<Record<&[u8]>> = all
+            .iter()
+            .filter(|record| self.should_retain(header, record))
+            .copied()
+            .collect();
         let has_tombstones = kept.iter().any(|record| expires(header, record));
         let horizon_ms = has_tombstones.then(|| {
             let fresh = self.now_ms.saturating_add(self.delete_retention_ms);
@@ -113,8 +119,11 @@ impl Pass {
         if !header.is_control() && self.keys.newest(key).is_some_and(|newest| newest > offset) {
             return false;
         }
-        let is_due = |horizon: i64| horizon <= self.now_ms && offset < self.tombstones_below;
-        !(expires(header, record) && header.delete_horizon_ms().is_some_and(is_due))
+
+        !(expires(header, record)
+            && header
+                .delete_horizon_ms()
+                .is_some_and(|horizon| horizon <= self.now_ms && offset < self.tombstones_below))
     }
 }
 
@@ -150,6 +159,7 @@ fn rewrite(header: &BatchHeader, retained: &[Record<&[u8]>], horizon: Option<i64
         max_timestamp,
         ..rebased
     };
+
     let mut bytes = Vec::new();
     for record in retained {
         record.write(header.base_timestamp, &mut bytes);

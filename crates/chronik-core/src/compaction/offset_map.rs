@@ -64,6 +64,7 @@ impl OffsetMap {
             }
             self.used += 1;
         }
+
         self.slots[at] = Slot { hash, offset };
         Ok(())
     }

@@ -128,9 +128,11 @@ impl Schedule {
         if log.high_watermark <= dirty_from {
             self.oldest_ms = now_ms;
         }
+
         if now_ms < self.retry_at_ms {
             return None;
         }
+
         let cold_end = log.files.last().map_or(0, |file| file.next_offset);
         let cold_bytes: u64 = log.files.iter().map(|file| file.bytes).sum();
         let clean_bytes = self.estimate_clean_bytes(log.files, dirty_from);
@@ -149,6 +151,7 @@ impl Schedule {
         if can_move && is_wal_dirty && is_worth_moving && is_due_up_to(log.bytes) {
             return Some(Step::Move);
         }
+
         let has_tombstones = !log.files.is_empty() && self.may_remove_tombstones(log, now_ms);
         let is_cold_dirty = cold_end.min(log.high_watermark) > dirty_from;
         (has_tombstones || (is_cold_dirty && is_due_up_to(cold_bytes))).then_some(Step::Pass)
@@ -173,12 +176,14 @@ impl Schedule {
                 _ => timestamp.clamp(0, now_ms.max(0)),
             };
         }
+
         if report.end == PassEnd::CorruptBatch {
             self.on_failure(now_ms);
         }
         let Some(clean_bytes) = report.clean_bytes else {
             return;
         };
+
         (self.clean_offset, self.clean_bytes) = (report.clean_offset, clean_bytes);
         let was_blocked = report.tombstones_until_ms <= report.started_ms;
         self.tombstones_blocked_at = if was_blocked {
@@ -186,9 +191,12 @@ impl Schedule {
         } else {
             0
         };
+
         // Each earlier pass has left a horizon. A log that is written to removes them in its ordinary passes.
         let pause_ms = config.delete_retention_ms / 10;
-        self.tombstones_due_ms = (report.tombstones_until_ms).max(now_ms.saturating_add(pause_ms));
+        self.tombstones_due_ms = report
+            .tombstones_until_ms
+            .max(now_ms.saturating_add(pause_ms));
     }
 
     pub fn on_failure(&mut self, now_ms: i64) {
@@ -202,7 +210,8 @@ impl Schedule {
 
     /// One file may hold both clean and dirty entries; only the last pass knows how much of it is clean.
     fn estimate_clean_bytes(&self, files: &[ColdFile], dirty_from: i64) -> u64 {
-        let (mut at_least, mut at_most) = (0, 0);
+        let mut at_least = 0;
+        let mut at_most = 0;
         for file in files {
             if file.next_offset <= dirty_from {
                 at_least += file.bytes;
@@ -211,6 +220,7 @@ impl Schedule {
                 at_most += file.bytes;
             }
         }
+
         self.clean_bytes.clamp(at_least, at_most)
     }
 

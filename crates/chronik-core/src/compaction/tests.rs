@@ -137,6 +137,7 @@ impl World {
             now_ms: 5000,
             promised: 1,
         };
+
         for node in &mut world.nodes {
             node.log.push(Slot::Members(ids));
         }
@@ -189,6 +190,7 @@ impl World {
             Step::Elect { not } if self.longest_but(not).1 >= self.promised => self.elect(not),
             Step::Elect { .. } => {}
         }
+
         self.promised = self.promised.max(self.committed());
     }
 
@@ -223,6 +225,7 @@ impl World {
                 &mut bytes,
             );
         }
+
         let base_offset = self.end_offset(self.truth.len());
         let header = header(base_offset, of.len() as i32);
         let slot = Slot::Batch(Some(batch::assemble(&header, &bytes)));
@@ -251,7 +254,8 @@ impl World {
         let reach = self.committed().min(self.nodes[at].log.len()).min(entries);
         let mut keys = OffsetMap::new((1, 2), u64::MAX, max_keys * 24);
         let from = self.nodes[at].clean_offset;
-        let (mut dirty, mut clean_offset) = (0, self.end_offset(reach));
+        let mut dirty = 0;
+        let mut clean_offset = self.end_offset(reach);
         for slot in self.nodes[at].log.iter().take(reach) {
             dirty += 1;
             if let Slot::Batch(Some(stored)) = slot {
@@ -265,15 +269,21 @@ impl World {
                 }
             }
         }
+
         if self.nodes[at].log.is_empty() {
             return;
         }
+
         let (ids, as_of) = self.members(at);
         let own = (self.ids[at], self.reported(at));
-        let reported = |id: u64| match id == own.0 {
-            true => Some(own.1),
-            false => self.nodes[at].reported.get(&id).copied(),
+        let reported = |id: u64| {
+            if id == own.0 {
+                Some(own.1)
+            } else {
+                self.nodes[at].reported.get(&id).copied()
+            }
         };
+
         let pass = Pass {
             keys,
             now_ms: self.now_ms,
@@ -281,6 +291,7 @@ impl World {
             tombstones_below: tombstones_below(ids.into_iter(), as_of, reported),
             transactions: TransactionView::default(),
         };
+
         let node = &mut self.nodes[at];
         for slot in node.log.iter_mut().take(dirty) {
             let Slot::Batch(Some(stored)) = slot else {
@@ -298,6 +309,7 @@ impl World {
                 }
             }
         }
+
         node.clean_offset = from.max(clean_offset);
     }
 
@@ -314,13 +326,17 @@ impl World {
                 }
             }
         }
+
         state
     }
 
     fn check(&self) {
         let expected = World::state(self.truth.iter().map(|(slot, _)| slot));
-        let whole = |node: &&Node| node.log.len() == self.truth.len();
-        for node in self.nodes.iter().filter(whole) {
+        for node in self
+            .nodes
+            .iter()
+            .filter(|node| node.log.len() == self.truth.len())
+        {
             assert_eq!(World::state(node.log.iter()), expected);
         }
     }
@@ -380,9 +396,11 @@ fn a_tombstone_is_removed_after_its_horizon_once_all_replicas_are_clean() {
     };
     let outcome = pass.clean(&first, &bytes);
     assert_eq!(outcome.tombstones_until_ms, Some(5_100));
+
     let Retained::Records(marked, bytes) = outcome.retained else {
         panic!("its horizon is written down")
     };
+
     assert_eq!(marked.delete_horizon_ms(), Some(5_100));
     assert_eq!(values(&batch::assemble(&marked, &bytes))[0].3, 1_007);
     for (now_ms, tombstones_below, retained) in [
@@ -477,6 +495,7 @@ fn the_maximum_lag_counts_from_the_last_check_that_found_the_log_clean() {
         check(schedule, &config, (0, 10), 6_001),
         Some(plan::Step::Move)
     );
+
     // After a restart their age is unknown.
     let restarted = &mut Schedule::new(&config, NOW_MS);
     assert_eq!(
@@ -491,7 +510,8 @@ fn records_within_the_minimum_lag_do_not_count_as_dirty() {
         min_lag_ms: 1_000,
         ..CONFIG
     };
-    let (schedule, dirty) = (&mut schedule_after(PASS, &config), (0, 8 * MIB));
+    let schedule = &mut schedule_after(PASS, &config);
+    let dirty = (0, 8 * MIB);
     assert_eq!(check(schedule, &config, dirty, 800), None);
     assert_eq!(check(schedule, &config, dirty, 1_300), None);
     assert_eq!(
@@ -517,6 +537,7 @@ fn tombstones_cause_a_pass_once_it_can_remove_them() {
         let schedule = &mut schedule_after(report, &CONFIG);
         assert_eq!(check(schedule, &CONFIG, (0, 0), after_ms), expected);
     }
+
     let restarted = &mut Schedule::new(&CONFIG, NOW_MS);
     assert_eq!(check(restarted, &CONFIG, (0, 0), 999), None);
     assert_eq!(
@@ -535,6 +556,7 @@ fn a_pass_after_a_repair_scans_all_keys_again() {
         clean_offset: 0,
         tombstones_below: 0,
     };
+
     let mut schedule = schedule_after(PASS, &CONFIG);
     assert_eq!(schedule.dirty_from(&repaired), PASS.clean_offset);
     schedule.on_damage();
@@ -546,6 +568,7 @@ fn a_rewritten_batch_without_record_timestamps_keeps_its_append_time() {
     let mut bytes = Vec::new();
     record(0, Some(b"k"), Some(b"1"), &mut bytes);
     record(1, Some(b"k"), Some(b"2"), &mut bytes);
+
     // The records' delta of 7 makes their timestamps -1.
     let untimed = BatchHeader {
         base_timestamp: -8,
@@ -563,6 +586,7 @@ fn a_rewritten_batch_without_record_timestamps_keeps_its_append_time() {
     let Retained::Records(rewritten, _) = pass.clean(&untimed, &bytes).retained else {
         panic!("the older record is dropped")
     };
+
     assert_eq!(
         (rewritten.record_count, rewritten.max_timestamp),
         (1, 4_000)

@@ -44,7 +44,8 @@ impl TransactionView {
             erasable_below,
             opens_below: aborted.lowest_first_offset().unwrap_or(i64::MAX),
             settled_below: transactions.settled_below(),
-            aborted: (aborted.iter())
+            aborted: aborted
+                .iter()
                 .map(|it| ((it.producer_id, it.marker_offset), it.first_offset))
                 .collect(),
             planted,
@@ -67,7 +68,8 @@ impl TransactionView {
     }
 
     pub(super) fn is_aborted(&self, batch: &BatchHeader) -> bool {
-        let (id, offset) = (batch.producer_id, batch.base_offset);
+        let id = batch.producer_id;
+        let offset = batch.base_offset;
         let mut later = self.aborted.range((id, offset)..=(id, i64::MAX));
         batch.is_transactional()
             && !batch.is_control()

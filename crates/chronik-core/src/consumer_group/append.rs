@@ -120,6 +120,7 @@ impl Purpose {
             .get_mut(&group_id)
             .expect("a group outlives its appends");
         group.appends_in_flight -= 1;
+
         let error = result.err().map(GroupError::from);
         match self {
             Purpose::Assignment {
@@ -155,6 +156,7 @@ impl Purpose {
             }
             Purpose::Emptied { .. } | Purpose::Tombstones { .. } => {}
         }
+
         groups.advance(context, &group_id);
     }
 

@@ -32,16 +32,19 @@ pub(super) fn commit(
     if let Err(error) = check(groups, &request) {
         return context.reply(ticket, Reply::CommitOffsets(Err(error)));
     }
+
     let group = groups.get_or_new(&request.group, context.now_ms);
     let kind = transaction.map_or(CommitKind::Plain, |_| CommitKind::Transactional);
-    let checked = match context.config.planted.is(Fault::NoGenerationFencing) {
-        true => Ok(()),
-        false => group.check_commit(context, &request, kind),
+    let checked = if context.config.planted.is(Fault::NoGenerationFencing) {
+        Ok(())
+    } else {
+        group.check_commit(context, &request, kind)
     };
     match checked {
         Err(error) => context.reply(ticket, Reply::CommitOffsets(Err(error))),
         Ok(()) => group.commit(context, ticket, &request, transaction),
     }
+
     groups.advance(context, &request.group);
 }
 
@@ -66,12 +69,14 @@ impl ConsumerGroup {
         if matches!(self.phase, Phase::Deleting) {
             return Err(GroupError::CoordinatorNotAvailable);
         }
+
         // Before KIP-447, a producer knew nothing about the group's members.
         let is_anonymous =
             kind == CommitKind::Transactional && request.member == MemberRef::default();
         if request.generation < 0 && (is_anonymous || matches!(self.phase, Phase::Empty)) {
             return Ok(());
         }
+
         if let Phase::Modern(modern) = &self.phase {
             return match (modern.check_commit(context, request), kind) {
                 // Producers do not know the former error.
@@ -81,13 +86,16 @@ impl ConsumerGroup {
                 (checked, _) => checked,
             };
         }
+
         self.check_member(&request.member)?;
         if request.generation != self.generation {
             return Err(GroupError::IllegalGeneration);
         }
+
         let is_completing = matches!(self.phase, Phase::Completing { .. });
         self.member_mut(&request.member.member_id)
             .renew(context.now_ms);
+
         // The member knows the new generation but not yet its assignment.
         if is_completing && kind == CommitKind::Plain {
             Err(GroupError::RebalanceInProgress)
@@ -103,7 +111,9 @@ impl ConsumerGroup {
         request: &CommitRequest,
         transaction: Option<Enlistment>,
     ) {
-        let (mut records, mut offsets, mut outcome) = (Vec::new(), Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut offsets = Vec::new();
+        let mut outcome = Vec::new();
         for topic in &request.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for committed in &topic.partitions {
@@ -119,11 +129,13 @@ impl ConsumerGroup {
                     offsets.push((topic.topic.clone(), committed.partition));
                 }
             }
+
             outcome.push(TopicOutcome {
                 topic: topic.topic.clone(),
                 partitions,
             });
         }
+
         if records.is_empty() {
             return context.reply(ticket, Reply::CommitOffsets(Ok(outcome)));
         }
@@ -132,6 +144,7 @@ impl ConsumerGroup {
             let group = self.id.clone();
             return self.store(context, records, Purpose::Tombstones { group });
         }
+
         offsets
             .iter()
             .for_each(|(topic, partition)| self.start_in_flight(topic, *partition));

@@ -120,12 +120,14 @@ impl StateMachine for Coordinator {
 
     /// Resumes from the log: stored generations continue, and their members have one session timeout to reconnect.
     fn load(config: Config, image: Image, now_ms: u64) -> Coordinator {
-        let image = match config.planted.is(Fault::CoordinatorForgets) {
-            true => Image::default(),
-            false => image,
+        let image = if config.planted.is(Fault::CoordinatorForgets) {
+            Image::default()
+        } else {
+            image
         };
         let groups = Groups::load(&image, now_ms);
         let next_check_ms = now_ms.saturating_add(config.offsets_check_interval_ms);
+
         Coordinator {
             config,
             catalog: Catalog::default(),
@@ -259,6 +261,7 @@ impl Coordinator {
                 .iter()
                 .for_each(|group| groups.advance(&mut context, group));
         }
+
         let pending = self.appends.take(token);
         if result.is_ok() {
             let is_visible = self.config.planted.is(Fault::PendingOffsetsVisible);
@@ -269,6 +272,7 @@ impl Coordinator {
                 }
             }
         }
+
         let (mut context, groups) = self.context(now_ms, out);
         pending.purpose.finish(groups, &mut context, result);
     }
@@ -278,6 +282,7 @@ impl Coordinator {
         if check_is_due {
             self.next_check_ms = now_ms.saturating_add(self.config.offsets_check_interval_ms);
         }
+
         let (mut context, groups) = self.context(now_ms, out);
         for group in groups.due(now_ms) {
             groups.advance(&mut context, &group);
@@ -338,6 +343,7 @@ impl Context<'_> {
             purpose,
             producer_id,
         });
+
         self.out.push(match transaction {
             None => Action::Append {
                 token,

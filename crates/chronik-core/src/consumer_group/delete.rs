@@ -69,15 +69,18 @@ impl ConsumerGroup {
         if let Some(error) = rejection {
             return context.reply(ticket, Reply::DeleteGroup(Err(error)));
         }
+
         let mut records = self.modern_tombstones(context);
         for (topic, partition) in self.known_offsets(context) {
             records.push(self.offset_tombstone(&topic, partition));
         }
+
         records.push(Record::Group {
             group: self.id.clone(),
             value: None,
         });
         self.enter(Phase::Deleting, context.now_ms);
+
         let purpose = Purpose::DeleteGroup {
             group: self.id.clone(),
             ticket,
@@ -95,7 +98,8 @@ impl ConsumerGroup {
             Ok(is_subscribed) => is_subscribed,
             Err(error) => return context.reply(ticket, Reply::DeleteOffsets(Err(error))),
         };
-        let (mut records, mut outcome) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut outcome = Vec::new();
         let known = self.known_offsets(context);
         for (topic, partitions) in topics {
             let error = is_subscribed(&topic).then_some(GroupError::GroupSubscribedToTopic);
@@ -110,9 +114,11 @@ impl ConsumerGroup {
                 .collect();
             outcome.push(TopicOutcome { topic, partitions });
         }
+
         if records.is_empty() {
             return context.reply(ticket, Reply::DeleteOffsets(Ok(outcome)));
         }
+
         let purpose = Purpose::DeleteOffsets {
             group: self.id.clone(),
             ticket,

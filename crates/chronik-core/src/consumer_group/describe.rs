@@ -57,6 +57,7 @@ impl ConsumerGroup {
             assignment: stable_protocol.map_or_else(Bytes::new, |_| member.assignment.clone()),
             details: None,
         };
+
         GroupDescription {
             group: self.id.clone(),
             state: self.state(),

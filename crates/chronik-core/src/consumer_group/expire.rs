@@ -27,6 +27,7 @@ impl ConsumerGroup {
             // The group is in use; leave it to the next check.
             return Vec::new();
         }
+
         let may_expire = self.expirable_topics();
         let mut records = Vec::new();
         let pending = &context.image.pending;
@@ -41,6 +42,7 @@ impl ConsumerGroup {
                 is_left = true;
             }
         }
+
         if matches!(self.phase, Phase::Empty) && !is_left {
             records.extend(self.modern_tombstones(context));
             records.extend(image.metadata.as_ref().map(|_| Record::Group {
@@ -48,6 +50,7 @@ impl ConsumerGroup {
                 value: None,
             }));
         }
+
         records
     }
 
@@ -71,6 +74,7 @@ impl ConsumerGroup {
         {
             return context.now_ms >= expires_at_ms;
         }
+
         let committed_at_ms = u64::try_from(value.committed_at_ms).unwrap_or(0);
         let was_in_use = self.protocol_type.is_some() && matches!(self.phase, Phase::Empty);
         let since_ms = if was_in_use {

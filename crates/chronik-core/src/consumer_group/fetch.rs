@@ -33,6 +33,7 @@ pub(super) fn fetch(context: &mut Context<'_>, ticket: Ticket, request: FetchReq
                 .pending
                 .contains(&request.group, topic, partition)
     };
+
     let topics = match &request.topics {
         None => all_topics(image),
         Some(topics) => topics.clone(),
@@ -68,6 +69,7 @@ fn fetched(
         metadata: String::new(),
         error: None,
     };
+
     if is_unstable {
         return FetchedPartition {
             error: Some(GroupError::UnstableOffsetCommit),
@@ -77,6 +79,7 @@ fn fetched(
     let Some(value) = image.and_then(|image| image.offset(topic, partition)) else {
         return nothing;
     };
+
     FetchedPartition {
         offset: value.offset,
         leader_epoch: value.leader_epoch,

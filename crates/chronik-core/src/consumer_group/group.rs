@@ -104,6 +104,7 @@ impl ConsumerGroup {
         else {
             return;
         };
+
         if let Some(epoch) = modern.epoch.filter(|_| metadata.is_none()) {
             self.generation = epoch.epoch;
             self.protocol_type = Some(subscription::CONSUMER.to_owned());
@@ -112,9 +113,11 @@ impl ConsumerGroup {
                 self.phase = Phase::Modern(Box::new(ModernGroup::load(&self.id, modern, now_ms)));
             }
         }
+
         let Some(logged) = metadata else {
             return;
         };
+
         self.generation = logged.generation;
         self.protocol_type = Some(logged.protocol_type.clone()).filter(|name| !name.is_empty());
         self.phase_since_ms = u64::try_from(logged.state_since_ms).unwrap_or(now_ms);
@@ -125,6 +128,7 @@ impl ConsumerGroup {
         else {
             return;
         };
+
         for member in &logged.members {
             if let Some(instance_id) = &member.instance_id {
                 self.instances
@@ -135,6 +139,7 @@ impl ConsumerGroup {
                 Member::from_log(member, protocol_name, now_ms),
             );
         }
+
         self.protocol_name = Some(protocol_name.clone());
         self.leader.clone_from(&logged.leader);
         self.phase = match self.leader {
@@ -217,6 +222,7 @@ impl ConsumerGroup {
         if matches!(self.phase, Phase::Deleting) {
             return Err(GroupError::CoordinatorNotAvailable);
         }
+
         let holder = member
             .instance_id
             .as_ref()
@@ -251,6 +257,7 @@ impl ConsumerGroup {
         let Some(member) = self.members.remove(member_id) else {
             return;
         };
+
         let holds_instance_id = |instance_id: &String| {
             self.instances
                 .get(instance_id)
@@ -263,6 +270,7 @@ impl ConsumerGroup {
         {
             self.instances.remove(instance_id);
         }
+
         if self.is_leader(member_id) {
             self.leader = self.members.keys().next().cloned();
         }
@@ -286,15 +294,16 @@ impl ConsumerGroup {
 
     /// Selects the protocol that most members prefer among those that all support; the first candidate wins a tie.
     pub(super) fn elect_protocol(&self) -> Option<String> {
-        let candidates: Vec<&str> = (self
+        let candidates: Vec<&str> = self
             .members
             .values()
             .next()?
             .protocols
             .iter()
-            .map(|protocol| protocol.name.as_str()))
-        .filter(|name| self.members.values().all(|member| member.supports(name)))
-        .collect();
+            .map(|protocol| protocol.name.as_str())
+            .filter(|name| self.members.values().all(|member| member.supports(name)))
+            .collect();
+
         let preferred = |member: &Member| {
             let mut names = member
                 .protocols
@@ -302,11 +311,13 @@ impl ConsumerGroup {
                 .map(|protocol| protocol.name.as_str());
             names.find_map(|name| candidates.iter().position(|candidate| *candidate == name))
         };
+
         let mut votes = vec![0_usize; candidates.len()];
         self.members
             .values()
             .filter_map(preferred)
             .for_each(|candidate| votes[candidate] += 1);
+
         let most = votes.iter().max()?;
         let winner = votes.iter().position(|count| count == most)?;
         Some(candidates[winner].to_owned())
@@ -332,6 +343,7 @@ impl ConsumerGroup {
         if self.protocol_type.as_deref() != Some(subscription::CONSUMER) {
             return None;
         }
+
         let mut topics = BTreeSet::new();
         for protocol in self.members.values().flat_map(|member| &member.protocols) {
             topics.append(&mut subscription::topics(&protocol.metadata)?);
@@ -352,6 +364,7 @@ impl ConsumerGroup {
             subscription: member.metadata_for(protocol_name),
             assignment: assignment_of(member_id, member),
         };
+
         let metadata = GroupMetadata {
             protocol_type: self.protocol_type.clone().unwrap_or_default(),
             generation: self.generation,
@@ -360,6 +373,7 @@ impl ConsumerGroup {
             state_since_ms: i64::try_from(self.phase_since_ms).unwrap_or(i64::MAX),
             members: self.members.iter().map(entry).collect(),
         };
+
         Record::Group {
             group: self.id.clone(),
             value: Some(metadata),

@@ -76,12 +76,14 @@ impl Groups {
         let Some(group) = self.by_id.get_mut(id) else {
             return;
         };
+
         migrate::advance(group, context);
         group.advance(context);
         self.update_memory(id);
         let Some(group) = self.by_id.get(id) else {
             return;
         };
+
         if group.is_blank() && context.image.group(id).is_none() {
             if let Some(due_ms) = group.due_ms {
                 self.due.remove(&(due_ms, id.to_owned()));
@@ -89,6 +91,7 @@ impl Groups {
             self.by_id.remove(id);
             return;
         }
+
         self.schedule(id);
     }
 
@@ -136,6 +139,7 @@ impl Groups {
         if due_ms == group.due_ms {
             return;
         }
+
         if let Some(before_ms) = std::mem::replace(&mut group.due_ms, due_ms) {
             self.due.remove(&(before_ms, id.to_owned()));
         }

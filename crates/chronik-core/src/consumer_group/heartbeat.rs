@@ -31,12 +31,14 @@ impl ConsumerGroup {
         if request.generation != self.generation {
             return Err(GroupError::IllegalGeneration);
         }
+
         let is_preparing = matches!(self.phase, Phase::Preparing { .. });
         let member = self.member_mut(&request.member.member_id);
         // A new member's join timeout is longer than a session timeout; only its first JoinGroup response ends it.
         if !member.is_new {
             member.renew(now_ms);
         }
+
         if is_preparing {
             Err(GroupError::RebalanceInProgress)
         } else {

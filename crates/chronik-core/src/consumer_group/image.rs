@@ -131,6 +131,7 @@ impl Image {
             SNAPSHOT_VERSION_WITH_PENDING
         };
         out.u8(version).count(records.len());
+
         for raw in records.iter().map(Record::encode) {
             out.blob(&raw.key);
             match raw.value {
@@ -138,16 +139,19 @@ impl Image {
                 None => out.u8(0),
             };
         }
+
         if pending > 0 {
             out.count(pending);
         }
         for (producer_id, key, value) in self.pending.iter() {
-            let (key, value) = (key.clone(), Some(value.clone()));
+            let key = key.clone();
+            let value = Some(value.clone());
             let raw = Record::Offset { key, value }.encode();
             out.i64(producer_id)
                 .blob(&raw.key)
                 .blob(&raw.value.unwrap_or_default());
         }
+
         out.finish()
     }
 
@@ -168,12 +172,16 @@ impl Image {
             };
             image.replay(key, value)?;
         }
+
         if has_pending {
             for _ in 0..input.count(SNAPSHOT_RECORD_BYTES_MIN)? {
-                let (producer_id, key, value) = (input.i64()?, input.blob()?, input.blob()?);
+                let producer_id = input.i64()?;
+                let key = input.blob()?;
+                let value = input.blob()?;
                 image.apply_transactional(producer_id, Record::decode(key, Some(value))?);
             }
         }
+
         input.end()?;
         Ok(image)
     }

@@ -23,14 +23,19 @@ pub(super) fn join(
     if let Err(error) = check(groups, context, &request) {
         return reject(context, ticket, &request, error);
     }
+
     let group_id = request.group.clone();
-    let free_bytes = (context.config.members_bytes_max).saturating_sub(groups.members_bytes());
+    let free_bytes = context
+        .config
+        .members_bytes_max
+        .saturating_sub(groups.members_bytes());
     let group = groups.get_or_new(&group_id, context.now_ms);
     if !matches!(group.phase, Phase::Modern(_)) {
         group.join(context, ticket, request);
     } else if let Err(rejected) = classic::join(group, context, ticket, &request, free_bytes) {
         context.reply(ticket, Reply::Join(Err(rejected)));
     }
+
     groups.advance(context, &group_id);
 }
 
@@ -45,6 +50,7 @@ fn check(groups: &Groups, context: &Context<'_>, request: &JoinRequest) -> Resul
     if !sessions_ms.contains(&request.session_timeout_ms) {
         return Err(GroupError::InvalidSessionTimeout);
     }
+
     let added_bytes = added_bytes(groups, request);
     if added_bytes > 0 && groups.members_bytes() + added_bytes > context.config.members_bytes_max {
         return Err(GroupError::CoordinatorNotAvailable);
@@ -64,6 +70,7 @@ fn strings_fit(request: &JoinRequest) -> bool {
         protocols,
         ..
     } = request;
+
     let mut strings = [member_id, client_id, client_host, protocol_type]
         .into_iter()
         .chain(&request.instance_id)
@@ -147,6 +154,7 @@ impl ConsumerGroup {
             let member_id = request.member_id.clone();
             return self.admit(context, ticket, member_id, request);
         }
+
         let member = MemberRef {
             member_id: request.member_id.clone(),
             instance_id: request.instance_id.clone(),
@@ -154,6 +162,7 @@ impl ConsumerGroup {
         if let Err(error) = self.check_member(&member) {
             return reject(context, ticket, &request, error);
         }
+
         let is_unchanged = self.members[&request.member_id].protocols == request.protocols;
         let may_keep_generation = match self.phase {
             // The member may have missed the JoinGroup response.
@@ -162,6 +171,7 @@ impl ConsumerGroup {
             Phase::Stable => is_unchanged && !self.is_leader(&request.member_id),
             Phase::Empty | Phase::Preparing { .. } | Phase::Modern(_) | Phase::Deleting => false,
         };
+
         if may_keep_generation {
             self.member_mut(&request.member_id).renew(context.now_ms);
             context.reply(ticket, Reply::Join(Ok(self.joined(&request.member_id))));
@@ -189,12 +199,14 @@ impl ConsumerGroup {
                 self.store(context, tombstones, Purpose::Tombstones { group });
             }
         }
+
         let join_deadline_ms = context
             .now_ms
             .saturating_add(context.config.new_member_join_timeout_ms);
         let mut member = Member::from_join(&request, join_deadline_ms);
         member.parked_join = Some(ticket);
         self.add_member(member_id, member);
+
         if let Phase::Preparing {
             first: Some(first), ..
         } = &mut self.phase

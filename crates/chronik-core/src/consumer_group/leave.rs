@@ -18,6 +18,7 @@ pub(super) fn leave(
         classic::leave(modern, context, ticket, request.members);
         return groups.advance(context, &request.group);
     }
+
     let result = match groups.get_mut(&request.group) {
         None => Ok(request
             .members
@@ -52,6 +53,7 @@ impl ConsumerGroup {
         if self.pending_members.remove(&member.member_id).is_some() {
             return Ok(());
         }
+
         let member_id = match &member.instance_id {
             // An operator knows a static member's instance id, not its current member id.
             Some(instance_id) if member.member_id.is_empty() => self

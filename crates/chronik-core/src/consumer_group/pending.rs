@@ -57,6 +57,7 @@ impl PendingOffsets {
             }
             ended.push((key, (outcome == Outcome::Commit).then_some(value)));
         }
+
         ended
     }
 

@@ -27,6 +27,7 @@ impl ConsumerGroup {
             self.abandon_assignment(context, GroupError::RebalanceInProgress);
         }
         self.sync_ends_ms = None;
+
         let round_ms = self.rebalance_timeout_ms();
         let phase = if matches!(self.phase, Phase::Empty) {
             let delay_ms = context.config.initial_rebalance_delay_ms;
@@ -71,6 +72,7 @@ impl ConsumerGroup {
             self.sync_ends_ms = None;
             self.remove_all(context, |member| !member.has_synced);
         }
+
         if self.round_is_over(context) {
             self.end_round(context);
         }
@@ -131,12 +133,14 @@ impl ConsumerGroup {
         let Some(first) = first else {
             return is_late || all_joined;
         };
+
         // The initial round does not end when all known members have joined: more may come, and it is extended while
         // they do.
         let delay_ms = first.left_ms.min(context.config.initial_rebalance_delay_ms);
         if !is_late || !first.member_joined || delay_ms == 0 {
             return is_late;
         }
+
         first.left_ms -= delay_ms;
         first.member_joined = false;
         *ends_ms = context.now_ms.saturating_add(delay_ms);
@@ -183,6 +187,7 @@ impl ConsumerGroup {
         if self.leader.as_ref().is_some_and(has_joined) {
             return true;
         }
+
         let successor = self.members.keys().find(|id| has_joined(id)).cloned();
         let is_found = successor.is_some();
         self.leader = successor.or(self.leader.take());
@@ -197,6 +202,7 @@ impl ConsumerGroup {
         );
         self.enter(Phase::Completing { storing: false }, context.now_ms);
         self.sync_ends_ms = Some(context.now_ms.saturating_add(self.rebalance_timeout_ms()));
+
         let member_ids: Vec<String> = self.members.keys().cloned().collect();
         for member_id in member_ids {
             let member = self.member_mut(&member_id);

@@ -39,12 +39,14 @@ impl ConsumerGroup {
             .remove(old_member_id)
             .expect("an instance names a member");
         fence(context, &mut member);
+
         let old_member = member.clone();
         member.update_from_join(&request);
         member.parked_join = Some(ticket);
         member.is_new = false;
         member.renew(context.now_ms);
         self.rename_member(old_member_id, &new_member_id, member);
+
         match self.phase {
             Phase::Stable if self.protocol_name == self.elect_protocol() => {
                 let replacement = Replacement {
@@ -57,6 +59,7 @@ impl ConsumerGroup {
                     old_leader,
                     stable_leader: request.stable_leader,
                 };
+
                 let record = self.to_record(|_, member| member.assignment.clone());
                 self.store(
                     context,
@@ -76,17 +79,17 @@ impl ConsumerGroup {
         replacement: Replacement,
         error: Option<GroupError>,
     ) {
-        let waits = |member: &Member| member.parked_join == Some(replacement.ticket);
         let still_waits = self
             .members
             .get(&replacement.new_member_id)
-            .is_some_and(waits);
+            .is_some_and(|member| member.parked_join == Some(replacement.ticket));
         let is_same_round =
             matches!(self.phase, Phase::Stable) && self.generation == replacement.generation;
         if !still_waits || !is_same_round {
             // A rebalance started in the meantime; its completion answers the join.
             return;
         }
+
         match error {
             None => self.confirm_replacement(context, &replacement),
             Some(error) => self.revert_replacement(context, replacement, error),
@@ -98,6 +101,7 @@ impl ConsumerGroup {
         let member = self.member_mut(member_id);
         member.parked_join = None;
         member.renew(context.now_ms);
+
         let joined = match replacement.stable_leader {
             StableLeader::SkipsAssignment => Joined {
                 skip_assignment: self.is_leader(member_id),
@@ -124,6 +128,7 @@ impl ConsumerGroup {
             old_member: mut member,
             ..
         } = replacement;
+
         self.members.remove(&new_member_id);
         member.renew(context.now_ms);
         self.rename_member(&new_member_id, &old_member_id, member);

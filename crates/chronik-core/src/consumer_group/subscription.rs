@@ -60,6 +60,7 @@ pub(super) fn encode_assignment(topics: &[AssignedTopic]) -> Bytes {
             .iter()
             .for_each(|index| out.put_i32(*index));
     }
+
     out.put_i32(0);
     out.into()
 }

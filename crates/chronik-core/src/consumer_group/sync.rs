@@ -40,6 +40,7 @@ impl ConsumerGroup {
         if let Err(error) = self.check_sync(&request) {
             return context.reply(ticket, Reply::Sync(Err(error)));
         }
+
         let member_id = &request.member.member_id;
         match self.phase {
             Phase::Completing { storing } => {
@@ -87,6 +88,7 @@ impl ConsumerGroup {
         let record =
             self.to_record(|member_id, _| assignments.get(member_id).cloned().unwrap_or_default());
         self.phase = Phase::Completing { storing: true };
+
         let purpose = Purpose::Assignment {
             group: self.id.clone(),
             generation: self.generation,
@@ -110,9 +112,10 @@ impl ConsumerGroup {
             self.abandon_assignment(context, error);
             return self.prepare(context);
         }
+
         self.enter(Phase::Stable, context.now_ms);
-        let (protocol_type, protocol_name) =
-            (self.protocol_type.clone(), self.protocol_name.clone());
+        let protocol_type = self.protocol_type.clone();
+        let protocol_name = self.protocol_name.clone();
         for (member_id, member) in &mut self.members {
             member.assignment = assignments.remove(member_id).unwrap_or_default();
             let Some(ticket) = member.parked_sync.take() else {

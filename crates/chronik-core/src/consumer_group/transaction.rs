@@ -71,6 +71,7 @@ impl Waiting {
             .fetches
             .into_iter()
             .map(|(_, ticket, _)| (ticket, Reply::FetchOffsets(Err(error))));
+
         out.extend(
             markers
                 .chain(fetches)

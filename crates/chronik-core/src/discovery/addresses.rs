@@ -92,11 +92,15 @@ impl AddressBook {
     fn retire_if_moved(&mut self) {
         let is_starting = std::mem::take(&mut self.is_starting);
         let is_listed = |node: &NodeId| self.configured.contains_key(node);
-        let lists_another = (self.stored.keys()).any(|node| *node != self.me && is_listed(node));
+        let lists_another = self
+            .stored
+            .keys()
+            .any(|node| *node != self.me && is_listed(node));
         let lists_me = is_listed(&self.me) && self.stored.contains_key(&self.me);
         if !(lists_me && lists_another && self.has_only_new_addresses()) {
             return;
         }
+
         // A later catalog may be an old state that a wiped node replays, and an unlisted node may never have moved.
         let stored = self.stored.clone().into_iter();
         let stored = stored.filter(|(node, _)| is_starting || is_listed(node));
@@ -138,6 +142,7 @@ impl AddressBook {
                 }
             }
         }
+
         // Of two processes with one id, the registered one is remembered last and wins.
         responses.sort_by_key(|one| self.stored.get(&one.node) == Some(&one.address));
         for one in responses {
@@ -166,7 +171,9 @@ impl AddressBook {
     /// Every address at which another member may be.
     pub fn candidates(&self) -> BTreeSet<String> {
         let all = self.members().into_iter().chain(self.usable_stored());
-        let others = (all.chain(self.configured.clone())).filter(|(node, _)| *node != self.me);
+        let others = all
+            .chain(self.configured.clone())
+            .filter(|(node, _)| *node != self.me);
         others.map(|(_, address)| address).collect()
     }
 
@@ -179,7 +186,9 @@ impl AddressBook {
 
     /// Whether the cluster was moved and a listed member has not registered its new address yet.
     pub fn is_moving(&self) -> bool {
-        (self.stored.keys()).any(|node| self.has_retired_entry(*node, ANY_ADDRESS))
+        self.stored
+            .keys()
+            .any(|node| self.has_retired_entry(*node, ANY_ADDRESS))
     }
 
     /// The nodes of the catalog that cannot be dialed, because their address is retired and no other one is known.
@@ -217,10 +226,12 @@ impl AddressBook {
     }
 
     fn is_retired(&self, node: NodeId, address: &str) -> bool {
-        let is_other = |listed: &String| listed != address;
         self.has_retired_entry(node, address)
             || self.has_retired_entry(node, ANY_ADDRESS)
-                && self.configured.get(&node).is_some_and(is_other)
+                && self
+                    .configured
+                    .get(&node)
+                    .is_some_and(|listed| listed != address)
     }
 
     fn has_retired_entry(&self, node: NodeId, address: &str) -> bool {
@@ -256,8 +267,9 @@ mod tests {
 
     /// `a1 b2` stands for node 1 at `a1` and node 2 at `b2`.
     fn addresses(text: &str) -> Addresses {
-        let entry = |word: &str| (NodeId(word[1..].parse().unwrap()), word.to_owned());
-        text.split_whitespace().map(entry).collect()
+        text.split_whitespace()
+            .map(|word| (NodeId(word[1..].parse().unwrap()), word.to_owned()))
+            .collect()
     }
 
     fn catalog(version: u64, nodes: &str) -> Catalog {
@@ -275,6 +287,7 @@ mod tests {
             };
             catalog.nodes.insert(id, Arc::new(node));
         }
+
         catalog
     }
 
@@ -309,6 +322,7 @@ mod tests {
         book.learn(&[response("b2", 8, "b1 b2 a3 a4")]);
         assert_eq!(book.members(), addresses("b1 b2 b3"));
         assert_eq!(Vec::from_iter(book.candidates()), ["b2", "b3"]);
+
         book.follow_catalog(&catalog(8, "b1 b2 b3 a4"));
         book.follow_catalog(&catalog(9, "b1 b2 c3 b4"));
         assert_eq!(book.members(), addresses("b1 b2 c3 b4"));

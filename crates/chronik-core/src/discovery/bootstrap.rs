@@ -69,17 +69,26 @@ pub enum Wait {
 /// `ids` are those of the bootstrap voters. `reports` has one entry per address, `None` without a response. All of them,
 /// this node's own included, were requested after this node last changed its proposal.
 pub fn decide(me: Voter, ids: RangeInclusive<u64>, reports: &[Option<Report>]) -> Decision {
-    let at_stage = |stage| (reports.iter().flatten()).find(move |report| report.stage == stage);
+    let at_stage = |stage| {
+        reports
+            .iter()
+            .flatten()
+            .find(move |report| report.stage == stage)
+    };
+
     if at_stage(Stage::Member).is_some() {
         return Decision::Wait(Wait::ClusterExists);
     }
+
     // That node counts on this one, even if a third voter has lost its data directory since.
     if let Some(Report { voters, .. }) = at_stage(Stage::Bootstrapping) {
-        return match voters.contains(&me) && voters.iter().map(|(node, _)| node.0).eq(ids) {
-            true => Decision::Bootstrap(voters.clone()),
-            false => Decision::Wait(Wait::NotVoter),
+        return if voters.contains(&me) && voters.iter().map(|(node, _)| node.0).eq(ids) {
+            Decision::Bootstrap(voters.clone())
+        } else {
+            Decision::Wait(Wait::NotVoter)
         };
     }
+
     let voters = match choose_voters(me, ids, reports) {
         Ok(voters) => voters,
         Err(reason) => return Decision::Wait(reason),
@@ -88,9 +97,10 @@ pub fn decide(me: Voter, ids: RangeInclusive<u64>, reports: &[Option<Report>]) -
         let mut reports = reports.iter().flatten();
         reports.any(|report| report.sender == *voter && report.voters == voters)
     };
-    match voters.iter().all(agrees) {
-        true => Decision::Bootstrap(voters),
-        false => Decision::Propose(voters),
+    if voters.iter().all(agrees) {
+        Decision::Bootstrap(voters)
+    } else {
+        Decision::Propose(voters)
     }
 }
 
@@ -102,12 +112,14 @@ fn choose_voters(
     if reports.contains(&None) {
         return Err(Wait::Unreachable);
     }
+
     let mut nodes = BTreeMap::new();
     for (node, directory) in reports.iter().flatten().map(|report| report.sender) {
         if *nodes.entry(node).or_insert(directory) != directory {
             return Err(Wait::DuplicateId(node));
         }
     }
+
     let named = nodes.len();
     let voters = Vec::from_iter(nodes.into_iter().filter(|(node, _)| ids.contains(&node.0)));
     let found = voters.len();
@@ -153,7 +165,9 @@ mod tests {
             if let Some(other) = pending.pop() {
                 return reports.push(Some(self.published[other].clone()));
             }
-            let (own, ids) = (&mut self.published[node], 1..=self.expected as u64);
+
+            let own = &mut self.published[node];
+            let ids = 1..=self.expected as u64;
             if own.stage == Stage::Empty {
                 (own.stage, own.voters) = match decide(own.sender, ids, reports) {
                     Decision::Bootstrap(voters) => (Stage::Bootstrapping, voters),
@@ -161,6 +175,7 @@ mod tests {
                     Decision::Wait(_) => (Stage::Empty, Vec::new()),
                 };
             }
+
             reports.clear();
             pending.extend((0..NODES).filter(|other| answer >> other & 1 == 1));
         }
@@ -196,6 +211,7 @@ mod tests {
             stage,
             voters: Vec::new(),
         };
+
         for (third, reason) in [
             (None, Wait::Unreachable),
             (Some(third(5, Stage::Member)), Wait::ClusterExists),

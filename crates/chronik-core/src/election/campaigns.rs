@@ -100,7 +100,9 @@ impl<T: Time> Campaigns<T> {
 
     pub(super) fn next_deadline(&self, now: T) -> Option<T> {
         let next_start = self.next_start(now).map(|(at, _)| at);
-        (self.scheduled.next_deadline().into_iter())
+        self.scheduled
+            .next_deadline()
+            .into_iter()
             .chain(next_start)
             .min()
     }
@@ -174,15 +176,17 @@ impl<T: Time> Campaigns<T> {
     /// Frees the slots that have timed out, and notes whether there is a backlog.
     pub(super) fn update(&mut self, now: T) {
         self.in_flight.expire(now);
-        let limit = match self.has_backlog {
-            true => self.settings.max_elections / BACKLOG_END_DIVISOR,
-            false => self.settings.max_elections,
+        let limit = if self.has_backlog {
+            self.settings.max_elections / BACKLOG_END_DIVISOR
+        } else {
+            self.settings.max_elections
         };
         let has_backlog =
             self.waiting() > limit && !self.settings.planted.is(Fault::ElectionsUnbounded);
         if has_backlog && !self.has_backlog {
             self.others_progress_at = Some(now);
         }
+
         self.has_backlog = has_backlog;
     }
 
@@ -226,10 +230,14 @@ impl<T: Time> Campaigns<T> {
     /// Whether the votes that this node requested may still arrive. Campaigning again would start another term.
     pub(super) fn awaits_votes(&self, now: T, group: GroupUid) -> bool {
         self.groups.get(&group).is_some_and(|election| {
-            let doublings = (election.timeouts).min(self.settings.max_vote_timeout_doublings);
+            let doublings = election
+                .timeouts
+                .min(self.settings.max_vote_timeout_doublings);
             let timeout = self.stretch(self.settings.vote_timeout) * 2_u32.pow(doublings);
             let timeout = self.add_jitter(timeout, group, election.timeouts);
-            (election.campaigned).is_some_and(|(_, last)| now < last + timeout)
+            election
+                .campaigned
+                .is_some_and(|(_, last)| now < last + timeout)
         })
     }
 
@@ -239,6 +247,7 @@ impl<T: Time> Campaigns<T> {
         election.timeouts += u32::from(was_candidate && first.is_some());
         election.attempts = election.attempts.saturating_add(1);
         election.campaigned = Some((first.unwrap_or(now), now));
+
         // Retries do not renew the slot, or groups that cannot be won would keep all others waiting.
         if !self.has_slot(group) {
             let timeout = self
@@ -251,9 +260,10 @@ impl<T: Time> Campaigns<T> {
 
     pub(super) fn retry_delay(&self, group: GroupUid) -> Duration {
         let attempts = self.groups.get(&group).map_or(0, |it| it.attempts);
-        let doublings = match self.has_backlog {
-            true => attempts.min(MAX_RETRY_DOUBLINGS),
-            false => 0,
+        let doublings = if self.has_backlog {
+            attempts.min(MAX_RETRY_DOUBLINGS)
+        } else {
+            0
         };
         let delay = self.settings.retry_delay * 2_u32.pow(doublings);
         self.add_jitter(delay, group, attempts)
@@ -261,11 +271,12 @@ impl<T: Time> Campaigns<T> {
 
     /// Under a backlog, lengthens a timeout: there is other work to do meanwhile, and a retry would add to it.
     fn stretch(&self, timeout: Duration) -> Duration {
-        match self.has_backlog {
-            true => (2 * self.latency)
+        if self.has_backlog {
+            (2 * self.latency)
                 .max(BACKLOG_TIMEOUT_FACTOR * timeout)
-                .min(self.settings.max_vote_timeout),
-            false => timeout,
+                .min(self.settings.max_vote_timeout)
+        } else {
+            timeout
         }
     }
 
@@ -277,12 +288,14 @@ impl<T: Time> Campaigns<T> {
             Priority::Urgent => 2 * self.settings.max_elections,
             _ => self.settings.max_elections,
         };
-        let slot_at = match self.in_flight.count() < slots {
-            true => now,
-            false => self.in_flight.next_deadline()?,
+        let slot_at = if self.in_flight.count() < slots {
+            now
+        } else {
+            self.in_flight.next_deadline()?
         };
-        let others_progress_at =
-            (self.others_progress_at).filter(|_| priority == Priority::Backup && self.has_backlog);
+        let others_progress_at = self
+            .others_progress_at
+            .filter(|_| priority == Priority::Backup && self.has_backlog);
         let timeout = self.stretch(self.settings.other_election_timeout);
         let at = others_progress_at.map_or(slot_at, |at| slot_at.max(at + timeout));
         Some((at, group))

@@ -110,9 +110,10 @@ impl<T: Time> Liveness<T> {
     }
 
     pub(super) fn set_eligible(&mut self, node: NodeId, is_eligible: bool) {
-        match is_eligible {
-            true => self.ineligible.remove(&node),
-            false => self.ineligible.insert(node),
+        if is_eligible {
+            self.ineligible.remove(&node);
+        } else {
+            self.ineligible.insert(node);
         };
     }
 }

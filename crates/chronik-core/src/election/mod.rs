@@ -63,9 +63,10 @@ pub struct LocalReplica<'a> {
 impl LocalReplica<'_> {
     /// The assigned nodes in the order in which they should lead.
     fn priority(&self) -> Vec<NodeId> {
-        match self.is_ranked {
-            true => self.assignment.to_vec(),
-            false => election_priority(self.raft.uid(), self.assignment),
+        if self.is_ranked {
+            self.assignment.to_vec()
+        } else {
+            election_priority(self.raft.uid(), self.assignment)
         }
     }
 }

@@ -65,13 +65,13 @@ impl<T: Time> Scheduler<T> {
 
     /// When the next [`Event::Timer`] is needed: `now`, if queued work can go on.
     pub fn next_deadline(&self, now: T) -> Option<T> {
-        let sweeps = self
-            .sweeps
-            .pending()
-            .filter_map(|sweep| match self.can_advance(sweep) {
-                true => Some(now),
-                false => self.transfers.next_deadline(),
-            });
+        let sweeps = self.sweeps.pending().filter_map(|sweep| {
+            if self.can_advance(sweep) {
+                Some(now)
+            } else {
+                self.transfers.next_deadline()
+            }
+        });
         sweeps.chain(self.campaigns.next_deadline(now)).min()
     }
 
@@ -100,12 +100,14 @@ impl<T: Time> Scheduler<T> {
         if sweeps.any(|sweep| sweep == Sweep::HandOff(Cause::Stopping)) {
             return true;
         }
+
         // The transfers come first, so that the groups that have to stay are looked at only after the last one.
         let transferring = self
             .transfers
             .groups()
             .filter(|group| self.led.contains(group));
-        (transferring.chain(self.led_groups()))
+        transferring
+            .chain(self.led_groups())
             .filter_map(|group| host.replica(group))
             .any(|replica| self.targets(host).best_available(replica).is_some())
     }
@@ -185,6 +187,7 @@ impl<T: Time> Scheduler<T> {
                 }
             }
         }
+
         std::mem::take(&mut self.actions)
     }
 
@@ -291,13 +294,16 @@ impl<T: Time> Scheduler<T> {
             }
             _ => false,
         };
+
         if is_obsolete {
             return self.sweeps.cancel(sweep);
         }
+
         if self.sweeps.needs_groups(sweep) {
             let groups = self.list_groups(now, sweep, host);
             self.sweeps.set_groups(sweep, groups);
         }
+
         for _ in 0..self.settings.max_visits {
             if !self.can_advance(sweep) {
                 return;
@@ -330,17 +336,17 @@ impl<T: Time> Scheduler<T> {
     }
 
     fn visit(&mut self, now: T, sweep: Sweep, replica: LocalReplica<'_>, host: &impl Host) {
-        let (group, raft) = (replica.raft.uid(), replica.raft);
+        let group = replica.raft.uid();
+        let raft = replica.raft;
         match sweep {
             Sweep::Startup | Sweep::Leaderless if leader_node(replica).is_some() => {}
             Sweep::Startup => {
-                let delay = match raft.is_sole_member() {
-                    true => Duration::ZERO,
+                let delay = if raft.is_sole_member() {
+                    Duration::ZERO
+                } else {
                     // All nodes may start at once, and simultaneous campaigns would split the vote.
-                    false => {
-                        let rank = self.rank_among(replica, |_| true);
-                        self.settings.startup_delay + self.settings.rank_delay * rank
-                    }
+                    let rank = self.rank_among(replica, |_| true);
+                    self.settings.startup_delay + self.settings.rank_delay * rank
                 };
                 self.campaigns.schedule(group, now + delay);
             }
@@ -378,10 +384,12 @@ impl<T: Time> Scheduler<T> {
     }
 
     fn on_leader_elected(&mut self, now: T, replica: LocalReplica<'_>, leader: NodeId) {
-        let (group, is_local) = (replica.raft.uid(), leader == self.settings.node);
+        let group = replica.raft.uid();
+        let is_local = leader == self.settings.node;
         // It also cancels the next campaign, which could disrupt a leadership transfer happening at that time.
         self.campaigns.on_leader_elected(now, group, is_local);
         self.transfers.release(group);
+
         if is_local {
             self.led.insert(group);
             self.check_placement(replica);
@@ -400,9 +408,11 @@ impl<T: Time> Scheduler<T> {
         } else if replica.raft.is_candidate() {
             self.campaigns.on_candidacy(now, group);
         }
-        let timeout = match self.transfers.contains(group) {
-            true => self.settings.transfer_timeout,
-            false => self.campaigns.other_election_timeout(group),
+
+        let timeout = if self.transfers.contains(group) {
+            self.settings.transfer_timeout
+        } else {
+            self.campaigns.other_election_timeout(group)
         };
         self.schedule_by_rank(replica, now + timeout);
     }
@@ -500,6 +510,7 @@ impl<T: Time> Scheduler<T> {
                 None => self.campaigns.remove(group),
             }
         }
+
         for _ in 0..self.settings.max_campaigns {
             let Some(group) = self.campaigns.pop_admitted(now) else {
                 break;
@@ -520,7 +531,8 @@ impl<T: Time> Scheduler<T> {
     }
 
     fn campaign(&mut self, now: T, replica: LocalReplica<'_>) {
-        let (group, is_candidate) = (replica.raft.uid(), replica.raft.is_candidate());
+        let group = replica.raft.uid();
+        let is_candidate = replica.raft.is_candidate();
         self.campaigns.cancel(group);
         if !(is_candidate && self.campaigns.awaits_votes(now, group)) {
             self.emit(replica, Command::Campaign, Some(Cause::Leaderless));

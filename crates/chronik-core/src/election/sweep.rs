@@ -80,11 +80,13 @@ impl Sweeps {
         let groups = pass.groups.as_mut()?;
         let group = groups.pop();
         if groups.is_empty() {
-            match std::mem::take(&mut pass.repeats) {
-                true => pass.groups = None,
-                false => self.cancel(sweep),
+            if std::mem::take(&mut pass.repeats) {
+                pass.groups = None;
+            } else {
+                self.cancel(sweep)
             }
         }
+
         group
     }
 }

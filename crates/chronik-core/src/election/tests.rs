@@ -54,6 +54,7 @@ fn a_group_that_keeps_failing_does_not_starve_the_others() {
     for _ in 0..100 {
         campaigns.record_campaign(NOW, GROUP, false);
     }
+
     campaigns.enqueue(GROUP, true);
     campaigns.enqueue(other, false);
     assert_eq!(campaigns.pop_admitted(NOW), Some(other));

@@ -20,11 +20,12 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
         let raft = replica.raft;
         let mut voters = raft.members().voters.into_iter();
         let to = voters.find(|voter| ReplicaId(*voter).node() == node)?;
-        let is_caught_up =
-            |peer: &Peer| peer.replica == to && peer.matched + self.max_lag >= raft.last_index();
         let is_ready = to != raft.replica()
             && raft.is_in_sync(to)
-            && raft.peers().iter().any(is_caught_up)
+            && raft
+                .peers()
+                .iter()
+                .any(|peer| peer.replica == to && peer.matched + self.max_lag >= raft.last_index())
             && self.liveness.is_alive(node)
             && self.liveness.is_eligible(node)
             && !self.host.is_damaged_on(node, raft.uid())
@@ -55,6 +56,7 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
         let voters = raft.members().voters;
         let node = |peer: &Peer| ReplicaId(peer.replica).node();
         let can_write = |peer: &Peer| self.liveness.is_eligible(node(peer));
+
         raft.peers()
             .into_iter()
             .filter(|peer| peer.replica != raft.replica() && voters.contains(&peer.replica))

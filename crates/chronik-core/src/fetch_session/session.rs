@@ -134,6 +134,7 @@ impl<K: Clone + Ord> Session<K> {
         if let Some(group) = entry.idle_group.take() {
             self.idle.remove(&group);
         }
+
         self.ready.insert(entry.turn, key);
     }
 
@@ -178,9 +179,11 @@ impl<K: Clone + Ord> Session<K> {
             entry.reported = None;
             return true;
         };
-        let visible_end = match served.read_committed {
-            true => served.offsets.last_stable,
-            false => served.offsets.high_watermark,
+
+        let visible_end = if served.read_committed {
+            served.offsets.last_stable
+        } else {
+            served.offsets.high_watermark
         };
         if served.has_records {
             // Otherwise the first partitions could use up `max_bytes` in every response.
@@ -196,6 +199,7 @@ impl<K: Clone + Ord> Session<K> {
             self.idle.insert(served.group, key.clone());
             entry.idle_group = Some(served.group);
         }
+
         let reported = entry.reported.replace(served.offsets);
         served.has_records || reported != Some(served.offsets)
     }

@@ -97,12 +97,13 @@ fn offsets(row: &Row) -> Option<Offsets> {
 
 impl World {
     fn new(read_committed: bool, planted: Planted) -> World {
-        let partition = |group| Partition {
-            group,
-            ..Partition::default()
-        };
         let mut world = World {
-            partitions: (0..PARTITIONS as u64).map(partition).collect(),
+            partitions: (0..PARTITIONS as u64)
+                .map(|group| Partition {
+                    group,
+                    ..Partition::default()
+                })
+                .collect(),
             read_committed,
             session: Session::new(ID, false, planted),
             marks: Marks::new(planted),
@@ -136,6 +137,7 @@ impl World {
             if let Some(read) = partition.registered_by.take() {
                 self.is_woken |= self.marks.mark(GroupUid(partition.group), read);
             }
+
             match change {
                 Change::Produce(count) => {
                     partition.end += count;
@@ -161,15 +163,19 @@ impl World {
         if partition.is_elsewhere || !(partition.start..=partition.end).contains(&offset) {
             return None;
         }
-        let (log_start, high_watermark) = (partition.start, partition.high_watermark);
+
+        let log_start = partition.start;
+        let high_watermark = partition.high_watermark;
         let open_from = partition.open_from.unwrap_or(high_watermark);
         let last_stable = open_from.clamp(log_start, high_watermark);
-        let visible_end = match self.read_committed {
-            true => last_stable,
-            false => high_watermark,
+        let visible_end = if self.read_committed {
+            last_stable
+        } else {
+            high_watermark
         };
         let count = (visible_end - offset).clamp(0, *budget);
         *budget -= count;
+
         let served = Served {
             group: GroupUid(partition.group),
             offsets: Offsets {
@@ -216,6 +222,7 @@ impl World {
         }
         self.change(&round.before_request);
         self.take_marks();
+
         let mut reads: Vec<_> = self.session.ready().collect();
         let mut full = self.fetch_all();
         self.change(&round.before_read);
@@ -231,6 +238,7 @@ impl World {
             reads.extend(self.take_marks());
             rows = self.read_and_register(&reads, round.max_records);
         }
+
         self.change(&round.before_response);
         let mut delivered = BTreeMap::new();
         for ((key, _), row) in reads.into_iter().zip(rows) {
@@ -242,10 +250,12 @@ impl World {
                 delivered.insert(key, records(&row));
             }
         }
+
         // Otherwise the read may or may not have seen the change, as that of a full fetch.
         if round.before_read.is_empty() || !round.while_waiting.is_empty() {
             self.compare(&full, &delivered, round)?;
         }
+
         for (key, records) in delivered {
             if let Some(last) = records.last() {
                 self.passed_over[key] = 0;
@@ -254,6 +264,7 @@ impl World {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -267,6 +278,7 @@ impl World {
         let count: usize = delivered.values().map(Vec::len).sum();
         let expected = available.min(round.max_records as usize);
         prop_assert_eq!(count, expected, "records were not delivered");
+
         for (&key, row) in full {
             prop_assert_eq!(self.known.get(&key), Some(&offsets(row)), "stale offsets");
             let got = delivered.get(&key).map_or(&[][..], Vec::as_slice);
@@ -279,6 +291,7 @@ impl World {
             }
             prop_assert!(self.passed_over[key] <= PARTITIONS, "{key} starves");
         }
+
         Ok(())
     }
 }
@@ -328,12 +341,14 @@ fn run((read_committed, rounds): &(bool, Vec<Round>), planted: Planted) -> TestC
     };
     world.fetch(&quiet)?;
     world.fetch(&quiet)?;
+
     let full = world.fetch_all();
     for (key, _) in world.session.ready() {
         let row = full[&key].as_ref();
         let has_cause = row.is_none_or(|(_, served)| served.has_uncommitted);
         prop_assert!(has_cause, "{key} is read although nothing happens");
     }
+
     prop_assert_eq!(world.session.partition_count(), full.len());
     Ok(())
 }
@@ -388,5 +403,6 @@ fn a_refused_request_does_not_advance_the_epoch() {
     ] {
         assert_eq!(session.advance(id, epoch, uses_topic_ids), expected);
     }
+
     assert_eq!(next_epoch(i32::MAX), 1);
 }

@@ -134,6 +134,7 @@ impl Clock {
             self.awake.insert(due.group);
             raft.tick();
         }
+
         if has_turn {
             has_changed |= raft.remove_from_isr(|peer| health(peer) == PeerHealth::Lost);
         }
@@ -170,9 +171,12 @@ impl Clock {
 
 /// The metadata group hibernates only on a single node: every startup and every new member waits for it.
 fn may_hibernate(raft: &RaftGroup, health: impl Fn(u64) -> PeerHealth) -> bool {
-    let health = |peer| match raft.planted().is(Fault::QuiescentThroughSuspicion) {
-        true => PeerHealth::Alive,
-        false => health(peer),
+    let health = |peer| {
+        if raft.planted().is(Fault::QuiescentThroughSuspicion) {
+            PeerHealth::Alive
+        } else {
+            health(peer)
+        }
     };
     (raft.uid() != GroupUid::META && raft.is_quiescent(health)) || raft.is_sole_member()
 }

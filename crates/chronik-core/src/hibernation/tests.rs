@@ -31,24 +31,29 @@ fn awake_groups_share_a_bounded_tick_and_the_metadata_group_is_in_every_one() {
             *ticks.entry(due.group).or_insert(0) += 1;
         }
     }
+
     assert_eq!((ticks.len(), ticks[&GroupUid::META]), (20_001, 3));
     assert!(ticks.values().all(|count| *count <= 3));
 }
 
 #[test]
 fn a_slot_is_announced_when_it_differs_twice_in_a_row() {
-    let (group, leader, other) = (GroupUid(1024), NodeId(1), NodeId(2));
+    let group = GroupUid(1024);
+    let leader = NodeId(1);
+    let other = NodeId(2);
     let claim = Claim {
         group,
         leader,
         epoch: 3,
         lagging: &[],
     };
+
     let mut digests = Digests::default();
     digests.toggle(claim);
     let own = digests.led_by(leader);
     digests.toggle(claim);
     assert_eq!(digests.led_by(leader), Digest::default());
+
     let lagging = &[other];
     digests.toggle(Claim { lagging, ..claim });
     let stale = digests.led_by(leader);

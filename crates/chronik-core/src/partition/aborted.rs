@@ -90,9 +90,15 @@ impl AbortedList {
         if self.newest.first().is_some_and(|first| !is_kept(first)) {
             Arc::make_mut(&mut self.newest).retain(is_kept);
         }
-        if (self.chunks.first()).is_none_or(|first| first.first_marker_offset >= offset) {
+
+        if self
+            .chunks
+            .first()
+            .is_none_or(|first| first.first_marker_offset >= offset)
+        {
             return;
         }
+
         let below = self.count_chunks_below(offset);
         let chunks = Arc::make_mut(&mut self.chunks);
         let mut kept = chunks.get(below).map_or(Vec::new(), Chunk::unpack);
@@ -105,7 +111,9 @@ impl AbortedList {
 
     pub(super) fn encode(&self, out: &mut Writer) {
         out.count(self.chunks.len());
-        (self.chunks.iter()).for_each(|chunk| _ = out.blob(&chunk.bytes));
+        self.chunks
+            .iter()
+            .for_each(|chunk| _ = out.blob(&chunk.bytes));
         out.blob(&pack(&self.newest));
     }
 
@@ -121,7 +129,8 @@ impl AbortedList {
     }
 
     fn count_chunks_below(&self, offset: i64) -> usize {
-        (self.chunks).partition_point(|chunk| chunk.last_marker_offset < offset)
+        self.chunks
+            .partition_point(|chunk| chunk.last_marker_offset < offset)
     }
 }
 
@@ -166,6 +175,7 @@ fn pack(list: &[Aborted]) -> Bytes {
         }
         previous = aborted.marker_offset;
     }
+
     out.finish()
 }
 
@@ -181,6 +191,7 @@ fn unpack(bytes: &[u8]) -> Result<Vec<Aborted>, WireError> {
             producer_id: read_varint(&mut input)?,
         });
     }
+
     input.end().map(|()| list)
 }
 

@@ -112,6 +112,7 @@ impl Control {
             Control::Open(open) => open.encode(out.u8(OPEN)),
             Control::Settled { below } => out.u8(SETTLED).i64(*below),
         };
+
         out.finish()
     }
 
@@ -121,6 +122,7 @@ impl Control {
             MARK => {}
             other => return Err(input.unknown("control entry marker", other as u64)),
         }
+
         let control = match input.u8()? {
             TRIM => Control::Trim {
                 offset: input.i64()?,

@@ -75,6 +75,7 @@ impl<B> Enlistments<B> {
             batches.push(batch);
             return None;
         }
+
         self.questions += 1;
         let question = Question {
             leader_epoch,
@@ -88,7 +89,9 @@ impl<B> Enlistments<B> {
     /// Returns the batches that waited for an answer, oldest first; none if it is late or repeated.
     pub(super) fn release(&mut self, question: Question) -> Vec<B> {
         let id = question.producer_id;
-        let mut found = (self.waiting).extract_if(id..=id, |_, (asked, _)| *asked == question);
+        let mut found = self
+            .waiting
+            .extract_if(id..=id, |_, (asked, _)| *asked == question);
         found.next().map_or(Vec::new(), |(_, (_, batches))| batches)
     }
 
@@ -146,11 +149,15 @@ impl<B> Enlistments<B> {
                 overdue.push(Overdue::Ask(inquiry));
             }
         }
+
         overdue
     }
 
     pub(super) fn oldest_open_since_ms(&self, transactions: &Transactions) -> Option<i64> {
-        let open = (self.watched.iter()).filter(|(id, it)| it.is_open(**id, transactions));
+        let open = self
+            .watched
+            .iter()
+            .filter(|(id, it)| it.is_open(**id, transactions));
         open.map(|(_, watched)| watched.since_ms).min()
     }
 }

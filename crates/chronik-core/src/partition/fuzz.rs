@@ -55,6 +55,7 @@ pub fn step_peer_messages(bytes: &[u8]) {
             _ => _ = replica.step(input.message(&replica)),
         }
     }
+
     persist(&mut replica);
 }
 
@@ -156,11 +157,13 @@ impl Input<'_> {
             request_snapshot: self.near(0),
             ..Message::default()
         };
+
         for position in 1..=u64::from(self.below(3)) {
             let offset = replica.log().end_offset() as u64 + position - 1;
             let entry = self.entry(index.wrapping_add(position), message.term, offset);
             message.entries.push(entry);
         }
+
         if msg_type == MessageType::MsgSnapshot {
             let install = self.install(index, message.term);
             message.set_snapshot(install.to_raft());
@@ -238,6 +241,7 @@ impl Input<'_> {
             auto_leave: false,
         };
         members.auto_leave = self.below(8) == 1;
+
         let log = Log::without_records(self.near(5) as i64, Some(self.near(term) as i32), None);
         let state = match self.below(8) {
             1 => self.bytes(),
@@ -245,6 +249,7 @@ impl Input<'_> {
         };
         let index = index.wrapping_add(self.below(4).into());
         let term = self.near(term);
+
         Install {
             trim: Trim { index, term },
             members,

@@ -142,9 +142,10 @@ impl Log {
     /// The offset below which compaction may erase tombstones and markers. One limit serves both, so that a pass becomes
     /// due when it moves.
     pub fn erasable_below(&self, tombstones_below: i64) -> i64 {
-        match self.transactions.has_unsettled_markers() {
-            true => tombstones_below.min(self.transactions.settled_below()),
-            false => tombstones_below,
+        if self.transactions.has_unsettled_markers() {
+            tombstones_below.min(self.transactions.settled_below())
+        } else {
+            tombstones_below
         }
     }
 
@@ -219,6 +220,7 @@ impl Log {
             batch.base_offset, self.end_offset,
             "a log has no gap and no overlap"
         );
+
         let began_epoch = self.begin_epoch(batch.leader_epoch);
         let undo = self.producers.record(batch, &self.transactions);
         self.end_offset = batch.next_offset();
@@ -239,6 +241,7 @@ impl Log {
             undo: Vec::new(),
             control: None,
         };
+
         while let Some(batch) = self
             .recorded
             .pop_front_if(|batch| batch.end_offset <= next_offset)
@@ -246,6 +249,7 @@ impl Log {
             entry.began_epoch |= batch.began_epoch;
             entry.undo.extend(batch.undo);
         }
+
         self.push(entry);
     }
 
@@ -261,10 +265,12 @@ impl Log {
             }
             self.truncate(index);
         }
+
         let began_epoch = self.begin_epoch(epoch);
         let mut undo = Vec::new();
         let control = Control::is(data)
             .then(|| Control::decode(data).expect("control entries are validated on receipt"));
+
         // Not at commit: replicas learn of commits at different points among the batches that follow.
         match control {
             _ if index <= self.producers_as_of => {}
@@ -274,10 +280,12 @@ impl Log {
             Some(Control::Open(open)) => self.transactions.begin(index, open),
             _ => {}
         }
+
         if let Some(control) = &control {
             // Compaction may have erased the batches that led up to its offset.
             self.end_offset = self.end_offset.max(control.offset());
         }
+
         let batches = if control.is_some() { &[] } else { data };
         for batch in batch::each(batches) {
             let (header, bytes) = batch.expect("the leader checked what it proposed");
@@ -291,6 +299,7 @@ impl Log {
             }
             self.end_offset = header.next_offset();
         }
+
         self.push(Appending {
             index,
             epoch,
@@ -307,6 +316,7 @@ impl Log {
             self.recorded.is_empty(),
             "a leader does not replace its own entries"
         );
+
         while let Some(entry) = self.uncommitted.pop_back_if(|entry| entry.index >= index) {
             entry
                 .undo
@@ -317,6 +327,7 @@ impl Log {
                 self.epochs.pop();
             }
         }
+
         self.transactions.truncate(index);
         let last = self.uncommitted.back();
         self.end_offset = last.map_or(self.high_watermark, |entry| entry.end_offset);
@@ -363,6 +374,7 @@ impl Log {
             self.producers_as_of = last_index;
             self.forget_producers();
         }
+
         self.manifest_as_of = self.manifest_as_of.min(last_index);
         let uploaded = self.manifest.end();
         if uploaded.index > last_index {
@@ -371,6 +383,7 @@ impl Log {
             self.first_entry_offset = self.first_entry_offset.max(uploaded.offset);
             self.end_offset = self.end_offset.max(uploaded.offset);
         }
+
         let kept_offset = self.kept.as_ref().map_or(0, |(offset, _)| *offset);
         self.end_offset = self.end_offset.max(self.start_offset).max(kept_offset);
         self.transactions.abandon(self.end_offset);
@@ -409,6 +422,7 @@ impl Log {
                 self.apply_control(entry.index, control, planted);
             }
         }
+
         assert!(
             self.high_watermark >= before,
             "the high watermark never falls"
@@ -422,10 +436,12 @@ impl Log {
             offset <= self.high_watermark,
             "only committed records are trimmed"
         );
+
         if offset > self.start_offset {
             self.start_offset = offset;
             self.transactions.trim(offset);
         }
+
         let kept_from = self
             .epochs
             .partition_point(|start| start.offset <= self.start_offset);
@@ -458,6 +474,7 @@ impl Log {
         if epoch == newest.epoch {
             return Some((epoch, self.high_watermark));
         }
+
         let after = self.epochs.partition_point(|start| start.epoch <= epoch);
         match (after.checked_sub(1), self.epochs.get(after)) {
             // Beyond the newest epoch nothing is known.
@@ -486,12 +503,14 @@ impl Log {
         let mut transactions = self.transactions.clone();
         transactions.truncate(producers_as_of.saturating_add(1));
         transactions.commit(producers_as_of);
+
         let mut producers = self.producers.clone();
         let uncommitted = self.uncommitted.iter().rev();
         for entry in uncommitted.filter(|entry| entry.index > producers_as_of) {
             let undo = entry.undo.iter().rev().cloned();
             undo.for_each(|undo| producers.undo(undo));
         }
+
         let mut out = Writer::new();
         out.u8(match self.manifest.is_unused() {
             _ if !transactions.is_unused() => SNAPSHOT_WITH_TRANSACTIONS,
@@ -501,8 +520,11 @@ impl Log {
         out.i64(self.start_offset)
             .i64(first_entry_offset)
             .u64(producers_as_of);
+
         // The entries bring the later epochs.
-        let earlier = (self.epochs).partition_point(|start| start.offset < first_entry_offset);
+        let earlier = self
+            .epochs
+            .partition_point(|start| start.offset < first_entry_offset);
         encode_epochs(&self.epochs[..earlier], &mut out);
         encode_kept(self.kept.as_ref(), &mut out);
         producers.encode(&mut out);
@@ -517,7 +539,9 @@ impl Log {
         if !matches!(version, SNAPSHOT_VERSION..=SNAPSHOT_WITH_TRANSACTIONS) {
             return Err(input.unknown("log snapshot version", version.into()));
         }
-        let (start_offset, first_entry_offset) = (input.i64()?, input.i64()?);
+
+        let start_offset = input.i64()?;
+        let first_entry_offset = input.i64()?;
         let mut log = Log {
             start_offset,
             first_entry_offset,
@@ -529,12 +553,14 @@ impl Log {
             producers: Producers::decode(&mut input)?,
             ..Log::default()
         };
+
         if version >= SNAPSHOT_WITH_MANIFEST {
             (log.manifest_as_of, log.manifest) = (input.u64()?, Manifest::decode(&mut input)?);
         }
         if version >= SNAPSHOT_WITH_TRANSACTIONS {
             log.transactions = Transactions::decode(&mut input)?;
         }
+
         input.end()?;
         Ok(log)
     }
@@ -599,6 +625,7 @@ impl Log {
         if !matches!(version, STATE_VERSION..=STATE_WITH_TRANSACTIONS) {
             return Err(input.unknown("log state version", version.into()));
         }
+
         let mut log = Log {
             start_offset: input.i64()?,
             first_entry_offset: input.i64()?,
@@ -613,6 +640,7 @@ impl Log {
             producers: Producers::decode(input)?,
             ..Log::default()
         };
+
         if version >= STATE_WITH_MANIFEST {
             (log.manifest_as_of, log.manifest) = (input.u64()?, Manifest::decode(input)?);
         }
@@ -637,13 +665,18 @@ impl Log {
         let Some(marker) = Marker::read(header, bytes) else {
             return self.producers.record(header, &self.transactions);
         };
+
         let marker = LastMarker {
             serial: self.transactions.end(index, header, marker)?,
             offset: header.base_offset,
             timestamp_ms: header.max_timestamp,
             coordinator_epoch: marker.coordinator_epoch,
         };
-        Some((self.producers).record_marker(header, marker, &self.transactions))
+
+        Some(
+            self.producers
+                .record_marker(header, marker, &self.transactions),
+        )
     }
 
     /// Applies a committed control entry. After a snapshot some are replayed that are older than the snapshot's state.
@@ -657,6 +690,7 @@ impl Log {
                 _ => self.manifest.trim(offset),
             }
         }
+
         if let Control::Settled { below } = control {
             self.transactions.settle(below);
         }
@@ -665,6 +699,7 @@ impl Log {
         {
             self.kept = Some((offset, state));
         }
+
         self.trim(offset);
     }
 

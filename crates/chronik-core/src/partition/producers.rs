@@ -143,6 +143,7 @@ impl Producers {
         if !batch.is_idempotent() || is_written_by_broker(batch) {
             return None;
         }
+
         let base_offset = batch.base_offset;
         let seen = BatchMetadata {
             first_sequence: batch.base_sequence,
@@ -151,8 +152,12 @@ impl Producers {
             last_offset: base_offset + i64::from(batch.last_offset_delta),
             max_timestamp: batch.max_timestamp,
         };
-        let same_epoch = |producer: &&mut Producer| producer.epoch == batch.producer_epoch;
-        let before = match self.by_id.get_mut(&batch.producer_id).filter(same_epoch) {
+
+        let before = match self
+            .by_id
+            .get_mut(&batch.producer_id)
+            .filter(|producer| producer.epoch == batch.producer_epoch)
+        {
             Some(producer) => {
                 let is_full = producer.batches.len() == REMEMBERED_BATCHES;
                 let oldest = producer.batches.pop_front_if(|_| is_full);
@@ -168,6 +173,7 @@ impl Producers {
                 Before::Other(self.by_id.insert(batch.producer_id, producer))
             }
         };
+
         Some(Undo {
             producer: batch.producer_id,
             before,
@@ -189,12 +195,14 @@ impl Producers {
             }
             _ => (batch.producer_epoch, VecDeque::new()),
         };
+
         let producer = Producer {
             epoch,
             batches,
             marker: Some(marker),
         };
         self.by_id.insert(batch.producer_id, producer);
+
         Undo {
             producer: batch.producer_id,
             before: Before::Other(before),
@@ -212,6 +220,7 @@ impl Producers {
         if self.by_id.is_empty() {
             return None;
         }
+
         let cutoff_ms = now_ms.saturating_sub(expiration_ms);
         let has_expired_mark = self
             .marks
@@ -223,6 +232,7 @@ impl Producers {
             // A mark from the future was made by a leader with a wrong clock; the next entry corrects it.
             (has_new_batches || last.at_ms > now_ms) && last.at_ms.abs_diff(now_ms) >= step_ms
         });
+
         (has_expired_mark || needs_mark).then_some(Expiry {
             high_watermark,
             now_ms,
@@ -236,6 +246,7 @@ impl Producers {
         for mark in &mut self.marks {
             mark.at_ms = mark.at_ms.min(expiry.now_ms);
         }
+
         if self
             .marks
             .last()
@@ -246,6 +257,7 @@ impl Producers {
                 at_ms: expiry.now_ms,
             });
         }
+
         let expired_marks = self
             .marks
             .extract_if(.., |mark| mark.at_ms <= expiry.cutoff_ms);
@@ -315,11 +327,14 @@ impl Producers {
         if self.by_id.len() <= MAX_PRODUCERS {
             return Vec::new();
         }
-        let last_offset = |(id, producer): (i64, &Producer)| match transactions.open_of(id) {
-            Some(_) => i64::MAX,
-            None => producer.last_offset(),
-        };
-        let mut last_offsets: Vec<i64> = self.iter().map(last_offset).collect();
+
+        let mut last_offsets: Vec<i64> = self
+            .iter()
+            .map(|(id, producer)| match transactions.open_of(id) {
+                Some(_) => i64::MAX,
+                None => producer.last_offset(),
+            })
+            .collect();
         let (_, oldest_kept, _) = last_offsets.select_nth_unstable(MAX_PRODUCERS / 4);
         self.remove_below(*oldest_kept, transactions)
     }
@@ -351,6 +366,7 @@ impl Undo {
             }
             Before::Marks(marks) => encode_marks(marks, out.u8(4)),
         }
+
         out.count(self.evicted.len());
         for (id, producer) in &self.evicted {
             out.i64(*id);
@@ -370,6 +386,7 @@ impl Undo {
             4 => Before::Marks(decode_marks(input)?),
             other => return Err(input.unknown("producer undo", other.into())),
         };
+
         let evicted = (0..input.count(14)?)
             .map(|_| Ok((input.i64()?, Producer::decode(input)?)))
             .collect::<Result<_, _>>()?;
@@ -413,7 +430,8 @@ impl Producer {
     }
 
     fn decode(input: &mut Reader<'_>) -> Result<Producer, WireError> {
-        let (mut epoch, mut marker) = (input.i16()?, None);
+        let mut epoch = input.i16()?;
+        let mut marker = None;
         if epoch == WITH_MARKER {
             marker = input.option(|input| {
                 Ok(LastMarker {
@@ -425,12 +443,14 @@ impl Producer {
             })?;
             epoch = input.i16()?;
         }
+
         let batches = (0..input.count(32)?)
             .map(|_| BatchMetadata::decode(input))
             .collect::<Result<VecDeque<_>, _>>()?;
         if batches.is_empty() && marker.is_none() {
             return Err(input.unknown("batches of a producer", 0));
         }
+
         Ok(Producer {
             epoch,
             batches,
@@ -439,11 +459,14 @@ impl Producer {
     }
 
     fn check_sequence(&self, first: i32, last: i32) -> Result<Verdict, SequenceError> {
-        let duplicate =
-            |seen: &&BatchMetadata| seen.first_sequence == first && seen.last_sequence == last;
-        if let Some(seen) = self.batches.iter().find(duplicate) {
+        if let Some(seen) = self
+            .batches
+            .iter()
+            .find(|seen| seen.first_sequence == first && seen.last_sequence == last)
+        {
             return Ok(Verdict::Duplicate(*seen));
         }
+
         let newest = self.batches.back().map_or(-1, |seen| seen.last_sequence);
         if first == next_sequence(newest) {
             Ok(Verdict::New)

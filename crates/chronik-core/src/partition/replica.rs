@@ -210,6 +210,7 @@ impl<T> Replica<T> {
             !self.group.has_pending_writes() && term > self.group.term(),
             "a recovery starts from a durable log, in a later term"
         );
+
         let mut stored = self.group.stored();
         self.log.end_history(stored.last_index);
         let entry = Entry {
@@ -291,6 +292,7 @@ impl<T> Replica<T> {
         if self.queued.is_empty() {
             return;
         }
+
         match self.group.check_can_propose() {
             Ok(()) => {}
             // This lasts at most one election timeout: then it has completed, or the transfer or the leadership is
@@ -303,6 +305,7 @@ impl<T> Replica<T> {
                 return;
             }
         }
+
         let in_sync = self.group.in_sync_count();
         let mut cycle = Cycle {
             first_index: self.group.last_index() + 1,
@@ -310,7 +313,9 @@ impl<T> Replica<T> {
         };
         while let Some(queued) = self.queued.pop_front() {
             // Checked here and not on arrival, because the term can change while an entry is parked.
-            if (queued.expected_epoch).is_some_and(|expected| expected != epoch(self.group.term()))
+            if queued
+                .expected_epoch
+                .is_some_and(|expected| expected != epoch(self.group.term()))
                 && !self.planted.is(Fault::StaleCoordinatorAppends)
             {
                 self.reject(queued, Outcome::NotLeader(self.group.leadership()), out);
@@ -322,9 +327,11 @@ impl<T> Replica<T> {
                 self.append(queued, &mut cycle, out);
             }
         }
+
         if cycle.entries.is_empty() {
             return;
         }
+
         let proposed = self.group.propose(cycle.entries);
         assert_eq!(
             proposed,
@@ -356,6 +363,7 @@ impl<T> Replica<T> {
             }
             Payload::End(end, now_ms) => self.mark(end, now_ms, cycle),
         };
+
         // A repeated marker request adds no entry, and waits for the newest one.
         let index = cycle.next_index() - 1;
         let proposed = Proposed {
@@ -382,9 +390,10 @@ impl<T> Replica<T> {
         acks: Acks,
         out: &mut Vec<Action<T>>,
     ) -> Option<Bytes> {
-        let placed = match self.planted.is(Fault::NoDedup) {
-            true => Ok(self.log.place_at_end()),
-            false => self.log.place(&header),
+        let placed = if self.planted.is(Fault::NoDedup) {
+            Ok(self.log.place_at_end())
+        } else {
+            self.log.place(&header)
         };
         match placed {
             Ok(Appended::At { base_offset }) => {
@@ -392,9 +401,11 @@ impl<T> Replica<T> {
                 header.leader_epoch = epoch(self.group.term());
                 batch::assign_offset(&mut bytes, header.base_offset, header.leader_epoch);
                 self.log.record(&header);
-                let acks = match self.planted.is(Fault::AckBeforeQuorum) {
-                    true => Acks::Leader,
-                    false => acks,
+
+                let acks = if self.planted.is(Fault::AckBeforeQuorum) {
+                    Acks::Leader
+                } else {
+                    acks
                 };
                 let (waiting, outcome) = match acks {
                     Acks::Leader => (&mut self.written, Outcome::Written { base_offset }),
@@ -403,6 +414,7 @@ impl<T> Replica<T> {
                         (waiting, Outcome::Appended { base_offset })
                     }
                 };
+
                 waiting.push_back(Proposed {
                     ticket,
                     index,
@@ -466,11 +478,13 @@ impl<T> Replica<T> {
             if self.planted.is(Fault::TruncationSkipped) && self.log.replaces(entry.index, epoch) {
                 self.log.keep_producers(entry.index);
             }
+
             if self.planted.is(Fault::OpenKeptAfterTruncation)
                 && self.log.replaces(entry.index, epoch)
             {
                 self.log.transactions_mut().pin_open();
             }
+
             if self.planted.is(Fault::OpenEvicted)
                 && matches!(
                     Control::decode(&entry.data),
@@ -479,9 +493,11 @@ impl<T> Replica<T> {
             {
                 self.log.transactions_mut().retain_open(|_| false);
             }
-            let batches: &[u8] = match crate::raft::changes_members(entry) {
-                true => &[],
-                false => &entry.data,
+
+            let batches: &[u8] = if crate::raft::changes_members(entry) {
+                &[]
+            } else {
+                &entry.data
             };
             self.log.entry(entry.index, epoch, batches);
             if self.planted.is(Fault::NoopTakesOffset) && entry.data.is_empty() {
@@ -535,11 +551,13 @@ impl<T> Replica<T> {
         let proposed = proposed.chain(self.written.drain(..));
         let tickets = proposed.map(|proposed| proposed.ticket);
         let tickets = tickets.chain(self.duplicates.drain(..).map(|duplicate| duplicate.ticket));
-        let outcome = match self.planted.is(Fault::NotLeaderAfterPropose) {
-            true => Outcome::NotLeader(self.group.leadership()),
-            false => Outcome::Unknown,
+        let outcome = if self.planted.is(Fault::NotLeaderAfterPropose) {
+            Outcome::NotLeader(self.group.leadership())
+        } else {
+            Outcome::Unknown
         };
         out.extend(tickets.map(|ticket| Action::Respond(ticket, outcome)));
+
         let not_leader = Outcome::NotLeader(self.group.leadership());
         let waiting = self.enlistments.clear();
         out.extend(waiting.map(|queued| Action::Respond(queued.ticket, not_leader)));
@@ -555,13 +573,15 @@ impl<T> Replica<T> {
 
     /// Returns the index after which a new replica's log begins, and its state.
     fn snapshot_state(&self) -> (u64, Bytes) {
-        let (trimmed, as_of) = (self.group.trim().index, self.group.committed());
+        let trimmed = self.group.trim().index;
+        let as_of = self.group.committed();
         let end = self.log.manifest().end();
         // After a forced recovery, the local start may have moved to the manifest's end before any entry is trimmed.
         let skips_uploaded = self.is_tiered || end.offset == self.log.first_entry_offset();
-        match skips_uploaded && trimmed < end.index && end.index <= self.group.trimmable() {
-            true => (end.index, self.log.snapshot_from(end.offset, as_of)),
-            false => (trimmed, self.log.snapshot(as_of)),
+        if skips_uploaded && trimmed < end.index && end.index <= self.group.trimmable() {
+            (end.index, self.log.snapshot_from(end.offset, as_of))
+        } else {
+            (trimmed, self.log.snapshot(as_of))
         }
     }
 }
@@ -583,8 +603,12 @@ impl Cycle {
 
 impl<T> Duplicate<T> {
     fn into_action(self) -> Action<T> {
-        let base_offset = self.base_offset;
-        Action::Respond(self.ticket, Outcome::Appended { base_offset })
+        Action::Respond(
+            self.ticket,
+            Outcome::Appended {
+                base_offset: self.base_offset,
+            },
+        )
     }
 }
 

@@ -56,9 +56,10 @@ impl Restore {
     pub fn entry(&mut self, entry: &Entry) {
         self.stored.entry(entry);
         let epoch = i32::try_from(entry.term).expect("a term fits the epochs of Kafka");
-        let batches: &[u8] = match changes_members(entry) {
-            true => &[],
-            false => &entry.data,
+        let batches: &[u8] = if changes_members(entry) {
+            &[]
+        } else {
+            &entry.data
         };
         self.log.entry(entry.index, epoch, batches);
     }
@@ -74,10 +75,15 @@ impl Restore {
         self.stored.install(install);
         self.log = Log::installed(&install.state)?;
         if self.planted.is(Fault::StaleTailKept) && before.last_index > install.trim.index {
-            let above = |start: &&crate::raft::TermStart| start.index > install.trim.index;
-            self.stored.terms.extend(before.terms.iter().filter(above));
+            self.stored.terms.extend(
+                before
+                    .terms
+                    .iter()
+                    .filter(|start| start.index > install.trim.index),
+            );
             self.stored.last_index = before.last_index;
         }
+
         Ok(())
     }
 

@@ -41,6 +41,7 @@ fn a_duplicate_batch_gets_its_original_offset() {
     for sequence in 0..7 {
         append(&mut log, header(5, 0, sequence, 1)).unwrap();
     }
+
     let again = append(&mut log, header(5, 0, 3, 1)).unwrap();
     assert!(matches!(again, Appended::Duplicate(seen) if seen.base_offset == 3));
     let forgotten = append(&mut log, header(5, 0, 1, 1));
@@ -61,6 +62,7 @@ fn sequences_wrap_and_epochs_fence() {
         old,
         Err(SequenceError::OldEpoch { got: 2, current: 3 }.into())
     );
+
     let late = append(&mut log, header(5, 4, 1, 1));
     assert_eq!(late, Err(SequenceError::EpochNotAtZero { got: 1 }.into()));
     append(&mut log, header(5, 4, 0, 1)).unwrap();
@@ -80,6 +82,7 @@ fn epochs_end_where_the_next_begins() {
         )
         .unwrap();
     }
+
     log.entry_appended(3, 30);
     log.committed(3);
     assert_eq!(log.epoch_end(1), Some((1, 20)));
@@ -87,6 +90,7 @@ fn epochs_end_where_the_next_begins() {
     assert_eq!(log.epoch_end(4), Some((4, 30)));
     assert_eq!(log.epoch_end(5), None);
     assert_eq!(log.epoch_end(0), Some((0, 0)));
+
     log.trim(25);
     assert_eq!(log.epoch_at(25), Some(4));
     assert_eq!(log.epoch_end(1), Some((1, 25)));
@@ -110,6 +114,7 @@ fn a_batch_is_checked_before_it_is_stored() {
     bytes[57..61].copy_from_slice(&1i32.to_be_bytes());
     batch::set_log_append_time(&mut bytes, 1234);
     assert_eq!(BatchHeader::check(&bytes).unwrap().max_timestamp, 1234);
+
     batch::assign_offset(&mut bytes, 99, 7);
     assert_eq!(BatchHeader::check(&bytes).unwrap().base_offset, 99);
     bytes[70] ^= 1;
@@ -138,6 +143,7 @@ fn entry(log: &Log, epoch: i32, batches: &[(i64, i32)]) -> Vec<u8> {
         next_offset += i64::from(*count);
         bytes.extend(batch);
     }
+
     bytes
 }
 
@@ -157,6 +163,7 @@ fn a_replaced_entry_leaves_nothing_behind() {
     append_entry(&mut log, 5, 3, &[(-1, 4)]);
     log.truncate(3);
     assert_eq!(log, before);
+
     append_entry(&mut log, 3, 4, &[(8, 2)]);
     assert_eq!(log.epoch_at(3), Some(4));
     assert_eq!(log.end_offset(), 5);
@@ -168,10 +175,12 @@ fn a_snapshot_knows_producers_of_entries_that_follow_it() {
     for index in 2..8 {
         append_entry(&mut leader, index, 2, &[(7, 1), (8, 1)]);
     }
+
     leader.committed(6);
     leader.trim_entries(4);
     let mut joined = Log::installed(&leader.snapshot(6)).unwrap();
     assert_eq!((joined.start_offset(), joined.end_offset()), (4, 4));
+
     for index in 4..8 {
         append_entry(&mut joined, index, 2, &[(7, 1), (8, 1)]);
     }
@@ -245,6 +254,7 @@ fn a_log_without_records_continues_at_their_end_offset() {
     );
     assert_eq!(installed.kept(), log.kept());
     assert_eq!(installed.epoch_end(6), Some((6, 40)));
+
     // A previously acknowledged batch is gone, so resending it appends it as new.
     let mut batch = header(5, 0, 17, 1);
     batch.leader_epoch = 7;
@@ -278,6 +288,7 @@ fn idle_producers_expire_and_may_return_with_any_sequence() {
     append_entry(&mut log, 2, 1, &[(7, 1), (8, 1)]);
     assert_eq!(expire_at(&mut log, 3, 5_000), [7, 8]);
     assert_eq!(expiry_entry(&log, 5_999), None);
+
     append_entry(&mut log, 4, 1, &[(8, 1)]);
     assert!(log.place(&header(7, 0, 40, 1)).is_err());
     assert_eq!(expire_at(&mut log, 5, 6_000), [8]);
@@ -302,10 +313,8 @@ fn expiry_is_the_same_after_late_commits_snapshots_restarts_and_truncation() {
     append_entry(&mut leader, 2, 1, &[(7, 1), (8, 1)]);
     expire_at(&mut leader, 3, 5_000);
     let before = leader.clone();
-    let (expiry, returns) = (
-        expiry_entry(&leader, 6_000).unwrap(),
-        entry(&leader, 1, &[(7, 1)]),
-    );
+    let expiry = expiry_entry(&leader, 6_000).unwrap();
+    let returns = entry(&leader, 1, &[(7, 1)]);
     leader.entry(4, 1, &expiry);
     leader.committed(4);
     leader.entry(5, 1, &returns);

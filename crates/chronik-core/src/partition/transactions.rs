@@ -96,7 +96,10 @@ impl Transactions {
 
     /// The first offset and the opening entry of the oldest transaction whose marker is not committed.
     pub(super) fn oldest_unstable(&self) -> Option<(i64, u64)> {
-        let open = (self.by_first_offset.first()).and_then(|(_, id)| self.open.get(id));
+        let open = self
+            .by_first_offset
+            .first()
+            .and_then(|(_, id)| self.open.get(id));
         let ending = self.ending.iter().map(|ending| &ending.transaction);
         let positions = ending
             .chain(open)
@@ -135,7 +138,8 @@ impl Transactions {
         marker: Marker,
     ) -> Option<Serial> {
         let transaction = self.remove(batch.producer_id)?;
-        let (first_offset, marker_offset) = (transaction.open.first_offset, batch.base_offset);
+        let first_offset = transaction.open.first_offset;
+        let marker_offset = batch.base_offset;
         if !marker.is_commit && first_offset < marker_offset {
             self.aborted.push(Aborted {
                 producer_id: batch.producer_id,
@@ -143,6 +147,7 @@ impl Transactions {
                 marker_offset,
             });
         }
+
         self.ending.push_back(Ending {
             transaction,
             marker_index: index,
@@ -188,6 +193,7 @@ impl Transactions {
                 self.begin_unknown(aborted.producer_id, aborted.first_offset);
             }
         }
+
         for transaction in self.open.values_mut() {
             (transaction.index, transaction.is_abandoned) = (0, true);
         }
@@ -233,6 +239,7 @@ impl Transactions {
                 marker_offset: input.i64()?,
             })
         })?;
+
         let mut transactions = Transactions {
             ending: ending.into(),
             aborted: AbortedList::decode(input)?,
@@ -248,12 +255,14 @@ impl Transactions {
         let id = transaction.open.producer.id;
         self.remove(id);
         self.open.insert(id, transaction);
-        (self.by_first_offset).insert((transaction.open.first_offset, id));
+        self.by_first_offset
+            .insert((transaction.open.first_offset, id));
     }
 
     fn remove(&mut self, producer_id: i64) -> Option<OpenTransaction> {
         let removed = self.open.remove(&producer_id)?;
-        (self.by_first_offset).remove(&(removed.open.first_offset, producer_id));
+        self.by_first_offset
+            .remove(&(removed.open.first_offset, producer_id));
         Some(removed)
     }
 }
@@ -323,7 +332,8 @@ impl TransactionScan {
                 self.transactions.end(index, &header, marker);
                 self.transactions.commit(index);
             } else if self.infers_openings && header.is_transactional() {
-                (self.transactions).begin_unknown(header.producer_id, header.base_offset);
+                self.transactions
+                    .begin_unknown(header.producer_id, header.base_offset);
             }
         }
     }

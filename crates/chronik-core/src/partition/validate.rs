@@ -22,6 +22,7 @@ pub(super) fn validate(
         });
         return is_valid.then_some(()).ok_or(InvalidMessage::Snapshot);
     }
+
     let entries = group.new_entries(message);
     let Some(first) = entries.first() else {
         return Ok(());
@@ -42,6 +43,7 @@ fn end_before(group: &RaftGroup, log: &Log, index: u64) -> (i64, i32) {
     let first_undrained = undrained.first().map_or(index, |entry| entry.index);
     let log = installed.as_ref().unwrap_or(log);
     let (drained_end, epoch) = log.end_before(first_undrained);
+
     // The newest batch settles it; older entries need not be parsed again.
     let newest_batch = undrained.iter().rposition(has_batch).unwrap_or(0);
     let end_offset = undrained[newest_batch..]
@@ -60,6 +62,7 @@ fn end_after(end_offset: i64, entry: &Entry) -> Option<i64> {
             && is_offset(header.base_offset);
         return is_valid.then(|| header.next_offset());
     }
+
     if entry.data.is_empty() || changes_members(entry) {
         return Some(end_offset);
     }

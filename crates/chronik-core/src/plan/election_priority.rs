@@ -11,6 +11,7 @@ pub fn election_priority(group: GroupUid, preference: &[NodeId]) -> Vec<NodeId> 
     let Some((preferred, others)) = preference.split_first() else {
         return Vec::new();
     };
+
     // Their order in the catalog may follow a pattern of its own.
     let mut others = others.to_vec();
     others.sort_unstable();
@@ -22,6 +23,7 @@ pub fn election_priority(group: GroupUid, preference: &[NodeId]) -> Vec<NodeId> 
         order.push(others.remove((scaled >> 64) as usize));
         point = scaled as u64;
     }
+
     order
 }
 

@@ -57,23 +57,25 @@ pub fn plan_voters(
             .get(node)
             .and_then(|node| node.rack.as_deref())
     };
+
     let mut voters = catalog.meta_voters.clone();
     // A bootstrap voter that never registered cannot be named in the command.
     if voters.is_empty() || !voters.iter().all(|voter| catalog.nodes.contains_key(voter)) {
         return None;
     }
+
     let target = target_replicas(catalog, max);
     while voters.len() < target {
         let racks: BTreeSet<&str> = voters.iter().filter_map(rack).collect();
-        let is_free = |node: &&NodeId| {
+        let free = catalog.nodes.keys().filter(|node| {
             !voters.contains(node) && catalog.takes_voters(**node) && is_alive(**node)
-        };
-        let free = catalog.nodes.keys().filter(is_free);
+        });
         match free.min_by_key(|node| rack(node).is_some_and(|rack| racks.contains(rack))) {
             Some(node) => voters.push(*node),
             None => break,
         }
     }
+
     voters.truncate(round_down_to_odd(voters.len()));
     (voters.len() > catalog.meta_voters.len()).then_some(voters)
 }
@@ -96,7 +98,8 @@ pub fn plan_internal_topics(
 
 /// A partition stays as it is if an operator has removed replicas from it, or has cancelled its growth.
 fn should_grow(topic: &Topic, partition: &Partition, target: usize) -> bool {
-    let (replicas, previous) = (&partition.replicas, &partition.stable_replicas);
+    let replicas = &partition.replicas;
+    let previous = &partition.stable_replicas;
     let is_pinned =
         || previous.len() > replicas.len() || previous == replicas || was_shrunk(partition);
     topic.internal && replicas.len() < target && !partition.is_reassigning() && !is_pinned()

@@ -65,11 +65,13 @@ impl Holds {
             };
             self.samples.clear();
         }
+
         self.version = catalog.version;
         let newest = self.samples.back();
         if newest.is_none_or(|(at, _)| now >= *at + self.duration / SAMPLES) {
             self.samples.push_back((now, position));
         }
+
         let duration = self.duration;
         while let Some((_, expired)) = self.samples.pop_front_if(|(at, _)| now >= *at + duration) {
             self.released = expired;

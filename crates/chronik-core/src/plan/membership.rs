@@ -21,22 +21,25 @@ pub fn next_step(
     if members.is_joint() || wanted.is_empty() {
         return None;
     }
-    let is_learner = |replica: &&u64| members.learners.contains(replica);
+
     let ready = wanted
         .iter()
-        .filter(is_learner)
+        .filter(|replica| members.learners.contains(replica))
         .find(|replica| is_caught_up(**replica, peers, committed));
     let leaving = members.voters.iter().find(|voter| !wanted.contains(voter));
+
     // A caught-up learner is promoted without waiting for other learners, which may never catch up.
     if let Some(ready) = ready {
         let leaves = leaving.map(|leaving| Change::Remove(*leaving));
         return Some([Change::Voter(*ready)].into_iter().chain(leaves).collect());
     }
+
     let mut all = wanted.iter().chain(learners);
     let missing = all.find(|replica| !members.contains(**replica));
     if let Some(replica) = missing {
         return Some(vec![Change::Learner(*replica)]);
     }
+
     match leaving {
         // No voter is removed until all target replicas are voters.
         _ if wanted
@@ -68,6 +71,7 @@ pub fn next_growth_step(
     if members.is_joint() || members.voters.len() > 1 || wanted.len() < FAULT_TOLERANT_REPLICAS {
         return next_step(members, wanted, learners, peers, committed);
     }
+
     let mut ready = wanted.iter().filter(|replica| {
         members.learners.contains(replica) && is_caught_up(**replica, peers, committed)
     });
@@ -104,12 +108,17 @@ pub fn without_majority(
     is_in_sync: impl Fn(GroupUid, NodeId) -> bool,
 ) -> Option<String> {
     let survives = |group: GroupUid, voters: &[NodeId]| {
-        let remains = |voter: &&NodeId| **voter != node && is_in_sync(group, **voter);
-        2 * voters.iter().filter(remains).count() > voters.len()
+        2 * voters
+            .iter()
+            .filter(|voter| **voter != node && is_in_sync(group, **voter))
+            .count()
+            > voters.len()
     };
+
     if !survives(GroupUid::META, &catalog.meta_voters) {
         return Some("the metadata log".to_owned());
     }
+
     catalog.topics.values().find_map(|topic| {
         let number = topic.partitions.iter().position(|partition| {
             // During a reassignment any mix of the old and the new replicas may be the voters.

@@ -43,8 +43,9 @@ impl<'catalog> Placer<'catalog> {
     pub fn prefer_zones(&mut self, own: Option<&str>) -> &mut Self {
         let zones = self.catalog.leader_zones(own);
         let nodes = self.loads.keys().filter(|_| !zones.is_empty());
-        let rank = |node: &NodeId| (*node, self.catalog.zone_rank(&zones, *node));
-        self.zone_ranks = nodes.map(rank).collect();
+        self.zone_ranks = nodes
+            .map(|node| (*node, self.catalog.zone_rank(&zones, *node)))
+            .collect();
         self
     }
 
@@ -58,6 +59,7 @@ impl<'catalog> Placer<'catalog> {
         if factor == 0 || self.loads.len() < factor || self.catalog.nodes.is_empty() {
             return None;
         }
+
         let place_one = |_| {
             let replicas = choose(
                 self.catalog,
@@ -106,17 +108,21 @@ fn choose(
             .get(node)
             .and_then(|node| node.rack.as_deref())
     };
+
     while replicas.len() < factor {
         let free = loads.iter().filter(|(node, _)| !replicas.contains(node));
         let next = free.min_by_key(|(node, load)| {
-            let is_beside = |other: &&NodeId| rack(node).is_some() && rack(other) == rack(node);
-            let shared = replicas.iter().filter(is_beside).count();
+            let shared = replicas
+                .iter()
+                .filter(|other| rack(node).is_some() && rack(other) == rack(node))
+                .count();
             // The preferred zones get the first voters, and the spread over zones decides on the others.
             let rank = zone_ranks.get(*node).filter(|_| shared == 0);
             (is_absent(node), shared, rank, load.holds, **node)
         });
         replicas.push(*next.expect("there are as many nodes as replicas").0);
     }
+
     replicas
 }
 

@@ -90,8 +90,10 @@ impl Assignment {
 impl Change {
     /// Replicas that have to be copied.
     pub fn copies(&self) -> usize {
-        let is_new = |node: &&NodeId| !self.from.contains(node);
-        self.to.iter().filter(is_new).count()
+        self.to
+            .iter()
+            .filter(|node| !self.from.contains(node))
+            .count()
     }
 }
 
@@ -108,6 +110,7 @@ impl Layout {
             let ranked = catalog.nodes.keys().filter(|_| !zones.is_empty());
             zone_ranks.extend(ranked.map(|node| ((at, *node), catalog.zone_rank(&zones, *node))));
         }
+
         let topics = catalog.topics.values().enumerate();
         let partitions = topics.flat_map(|(topic, known)| {
             known.partitions.iter().map(move |partition| Assignment {
@@ -119,6 +122,7 @@ impl Layout {
                 bytes: 0,
             })
         });
+
         Layout {
             nodes: nodes.map(|node| (node.id, node.rack.clone())).collect(),
             partitions: partitions.collect(),
@@ -198,6 +202,7 @@ impl Layout {
                 assignment.replicas = change.to.clone();
             }
         }
+
         layout
     }
 }
@@ -226,6 +231,7 @@ pub fn plan(layout: &Layout, goal: Goal) -> Result<Vec<Change>, PlanError> {
             draft.balance_leaders();
         }
     }
+
     Ok(draft.changes(layout))
 }
 
@@ -248,6 +254,7 @@ impl<'a> Draft<'a> {
             replica_counts: layout.nodes.keys().map(|node| (*node, 0)).collect(),
             of_topic: BTreeMap::new(),
         };
+
         for assignment in &layout.partitions {
             for node in &assignment.replicas {
                 *draft.replica_counts.entry(*node).or_default() += 1;
@@ -271,6 +278,7 @@ impl<'a> Draft<'a> {
         if !assignment.is_movable() {
             return None;
         }
+
         let racks = self.racks(&assignment.replicas);
         let holders = assignment.replicas.iter().rev();
         let mut shared = holders.filter(|node| {
@@ -307,10 +315,12 @@ impl<'a> Draft<'a> {
         targets.sort_by_key(|node| self.load(*node));
         let mut sources: Vec<NodeId> = self.nodes.keys().copied().collect();
         sources.sort_by_key(|node| (usize::MAX - self.replica_counts[node], *node));
+
         let pairs = sources.iter().flat_map(|source| {
             let targets = targets.iter();
             targets.map(move |target| (*source, *target))
         });
+
         // A difference of one is acceptable: a move would only reverse it.
         let mut uneven: Vec<(NodeId, NodeId)> = pairs
             .filter(|(source, target)| {
@@ -366,6 +376,7 @@ impl<'a> Draft<'a> {
                     .map(|(empty, less)| (more.saturating_sub(*less), *full, *empty));
                 uneven.extend(gaps.filter(|(gap, ..)| *gap > tolerance));
             }
+
             uneven.sort_unstable();
             let swap = uneven.into_iter().rev().find_map(|(gap, full, empty)| {
                 Some((self.best_swap(full, empty, gap)?, full, empty))
@@ -390,7 +401,8 @@ impl<'a> Draft<'a> {
             sizes.sort_unstable();
             sizes
         };
-        let (outgoing, incoming) = (by_size(full, empty), by_size(empty, full));
+        let outgoing = by_size(full, empty);
+        let incoming = by_size(empty, full);
         let swaps = outgoing.iter().flat_map(|(bytes, large)| {
             let ideal = incoming.partition_point(|(other, _)| other + gap / 2 < *bytes);
             let nearest = incoming.iter().skip(ideal.saturating_sub(1)).take(2);
@@ -421,6 +433,7 @@ impl<'a> Draft<'a> {
         if busy > 0 {
             return Err(PlanError::Resizing(busy));
         }
+
         let nodes = self.nodes.len();
         for at in 0..self.partitions.len() {
             if self.partitions[at].is_fixed {
@@ -437,6 +450,7 @@ impl<'a> Draft<'a> {
                 self.remove_replica(at);
             }
         }
+
         Ok(())
     }
 
@@ -481,6 +495,7 @@ impl<'a> Draft<'a> {
                 partitions: moving,
             });
         }
+
         let mut unplaced = 0;
         for at in held {
             match self.best_target(at, &without(&self.partitions[at].replicas, node)) {
@@ -488,6 +503,7 @@ impl<'a> Draft<'a> {
                 None => unplaced += 1,
             }
         }
+
         match unplaced {
             0 => Ok(()),
             partitions => Err(PlanError::NoEligibleNode { node, partitions }),
@@ -524,6 +540,7 @@ impl<'a> Draft<'a> {
                 *count += 1;
             }
         }
+
         let mut sources: Vec<NodeId> = leads.keys().copied().collect();
         sources.sort_by_key(|node| (usize::MAX - leads[node], *node));
         let edges = self.leader_edges();
@@ -549,6 +566,7 @@ impl<'a> Draft<'a> {
                 from.entry(*other).or_insert(at);
             }
         }
+
         edges
     }
 
@@ -631,6 +649,7 @@ fn shortest_path(
             }
         }
     }
+
     None
 }
 

@@ -143,13 +143,21 @@ pub fn plan_partition(
     let terms = logs.iter().map(|log| log.term);
     let terms = terms.chain(earlier.map(|earlier| earlier.term));
     let term = next_term(terms.fold(seen_term, u64::max));
+
     // The others are about to be destroyed.
     logs.retain(|log| log.replica == catalog.replica_in(partition, log.replica.node()));
     if has_majority(&logs) {
         return None;
     }
+
     let kept = most_up_to_date(&logs);
-    let assigned = || (partition.replicas.iter()).find(|node| available.contains(node));
+    let assigned = || {
+        partition
+            .replicas
+            .iter()
+            .find(|node| available.contains(node))
+    };
+
     let node = match kept {
         Some(log) => log.replica.node(),
         None => *assigned().or_else(|| pick_node(catalog, partition.group, available))?,
@@ -157,6 +165,7 @@ pub fn plan_partition(
     let mut discarded = partition.all_replicas();
     discarded.extend(&partition.observers);
     discarded.retain(|other| *other != node);
+
     Some(PartitionPlan {
         name: format!("{}/{number}", topic.name),
         recovery: PartitionRecovery {
@@ -196,12 +205,13 @@ fn check_promotion(catalog: &Catalog, zone: &str, survivors: &[NodeId]) -> Resul
     if !catalog.observer_zones().contains_key(zone) {
         return Err(PlanError::NoObserverZone(zone.to_owned()));
     }
-    let takes_voters =
-        |node: &NodeId| catalog.zone_of(*node) == Some(zone) && !catalog.drained.contains(node);
-    match survivors.iter().any(takes_voters) {
-        true => Ok(()),
-        false => Err(PlanError::NoSurvivorInZone(zone.to_owned())),
+    if !survivors
+        .iter()
+        .any(|node| catalog.zone_of(*node) == Some(zone) && !catalog.drained.contains(node))
+    {
+        return Err(PlanError::NoSurvivorInZone(zone.to_owned()));
     }
+    Ok(())
 }
 
 fn next_term(highest: u64) -> u64 {
@@ -255,9 +265,11 @@ impl ReplicaLog {
                 .collect::<Result<_, _>>()?,
             is_damaged: input.u8()? != 0,
         };
-        match log.last_index < MAX_POSITION {
-            true => Ok(log),
-            false => Err(input.unknown("log index", log.last_index)),
+
+        if log.last_index < MAX_POSITION {
+            Ok(log)
+        } else {
+            Err(input.unknown("log index", log.last_index))
         }
     }
 }
@@ -303,6 +315,7 @@ impl Survey {
         if has_majority(&logs) {
             return Err(PlanError::HasMajority);
         }
+
         let partitions = self.plan_partitions(&source.catalog, &nodes);
         let recoveries: Vec<_> = partitions.iter().map(|plan| plan.recovery).collect();
         let event = (self.plan_id, self.at_ms);
@@ -311,6 +324,7 @@ impl Survey {
             check_promotion(&catalog, zone, &nodes)?;
             catalog.promote_zone(zone, &nodes, &recoveries);
         }
+
         let last_index = logs.iter().map(|log| log.last_index).fold(0, u64::max);
         let trim = Trim {
             index: last_index + 1 + self.plan_id % MAX_SKIPPED_METADATA_ENTRIES,
@@ -318,8 +332,10 @@ impl Survey {
         };
         let mut replicas: Vec<u64> = logs.iter().map(|log| log.replica.0).collect();
         replicas.sort_unstable();
-        let votes = |replica: &u64| catalog.meta_voters.contains(&ReplicaId(*replica).node());
-        let (voters, learners) = replicas.into_iter().partition(votes);
+
+        let (voters, learners) = replicas
+            .into_iter()
+            .partition(|replica| catalog.meta_voters.contains(&ReplicaId(*replica).node()));
         let snapshot = Install {
             trim,
             members: Members {
@@ -330,6 +346,7 @@ impl Survey {
             members_as_of: trim.index,
             state: catalog.encode(),
         };
+
         Ok(ClusterPlan {
             metadata_source: source.node(),
             catalog,
@@ -346,6 +363,7 @@ impl Survey {
         };
         out.u8(version).u64(self.plan_id).i64(self.at_ms);
         out.count(self.survivors.len());
+
         for survivor in &self.survivors {
             out.raw(&survivor.directory)
                 .blob(&survivor.catalog.encode());
@@ -355,6 +373,7 @@ impl Survey {
                 log.encode(out.u64(group.0));
             }
         }
+
         if let Some(zone) = &self.promoted_zone {
             out.text(zone);
         }
@@ -374,6 +393,7 @@ impl Survey {
             survivors: Vec::new(),
             promoted_zone: None,
         };
+
         for _ in 0..input.count(64)? {
             let mut survivor = Survivor {
                 directory: input.array()?,
@@ -388,6 +408,7 @@ impl Survey {
             }
             survey.survivors.push(survivor);
         }
+
         survey.promoted_zone = has_promotion.then(|| input.text()).transpose()?;
         input.end()?;
         Ok(survey)
@@ -406,8 +427,10 @@ impl Survey {
                 });
             }
         }
+
         for survivor in &self.survivors {
-            let (node, incarnation) = (survivor.node(), survivor.metadata.replica.incarnation());
+            let node = survivor.node();
+            let incarnation = survivor.metadata.replica.incarnation();
             if nodes.contains(&node) {
                 return Err(PlanError::Duplicate(node));
             }
@@ -418,6 +441,7 @@ impl Survey {
             }
             nodes.push(node);
         }
+
         nodes.sort_unstable();
         Ok(nodes)
     }
@@ -441,6 +465,7 @@ impl Survey {
                 ));
             }
         }
+
         plans
     }
 }

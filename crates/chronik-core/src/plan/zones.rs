@@ -28,12 +28,14 @@ pub fn plan(catalog: &Catalog, absences: &Absences) -> Plan {
     if !catalog.uses_zones() {
         return Plan::default();
     }
+
     let mut planner = Planner {
         catalog,
         absences,
         loads: BTreeMap::new(),
         plan: Plan::default(),
     };
+
     let partitions = catalog.topics.values().flat_map(|topic| &topic.partitions);
     for node in partitions.flat_map(|partition| &partition.observers) {
         *planner.loads.entry(*node).or_default() += 1;
@@ -41,6 +43,7 @@ pub fn plan(catalog: &Catalog, absences: &Absences) -> Plan {
     for topic in catalog.topics.values() {
         planner.plan_topic(topic);
     }
+
     planner.plan
 }
 
@@ -79,12 +82,14 @@ impl Planner<'_> {
             if is_in_order && observers == partition.observers {
                 continue;
             }
+
             let mut replicas = partition.replicas.clone();
             if !is_in_order && is_ranked {
                 // Within a zone, the usual spread decides.
                 replicas = election_priority(partition.group, &replicas);
                 replicas.sort_by_key(rank);
             }
+
             changes.push(Zoning {
                 partition: number,
                 replicas,
@@ -92,6 +97,7 @@ impl Planner<'_> {
                 observers,
             });
         }
+
         if !changes.is_empty() {
             self.plan.changes.push((topic.id, changes));
         }
@@ -103,7 +109,8 @@ impl Planner<'_> {
         wanted: &BTreeMap<&str, u8>,
         max_absence_ms: Option<u64>,
     ) -> Vec<NodeId> {
-        let (catalog, absences) = (self.catalog, self.absences);
+        let catalog = self.catalog;
+        let absences = self.absences;
         let mut observers = Vec::new();
         for (zone, count) in wanted {
             let fits = |node: &NodeId| {
@@ -112,12 +119,14 @@ impl Planner<'_> {
                     && !catalog.is_lost(*node)
                     && partition.may_observe(*node)
             };
+
             let end = observers.len() + usize::from(*count);
             for node in partition.observers.iter().filter(|node| fits(node)) {
                 if observers.len() < end && !self.check_expiry(*node, max_absence_ms) {
                     observers.push(*node);
                 }
             }
+
             while observers.len() < end {
                 let free = catalog.nodes.keys().filter(|node| {
                     fits(node) && !observers.contains(*node) && !absences.contains_key(*node)
@@ -129,6 +138,7 @@ impl Planner<'_> {
                 observers.push(node);
             }
         }
+
         observers
     }
 

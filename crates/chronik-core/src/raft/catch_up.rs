@@ -56,11 +56,13 @@ impl RaftGroup {
         let tracker = self.node.raft.prs();
         let is_exempt = tracker.iter().any(|(peer, progress)| {
             progress.next_idx == fetch.low
-                && match self.is_learner(*peer) {
-                    true => self.is_throttled(*peer),
-                    false => self.is_in_sync(*peer),
+                && if self.is_learner(*peer) {
+                    self.is_throttled(*peer)
+                } else {
+                    self.is_in_sync(*peer)
                 }
         });
+
         let members = self.members();
         let is_majority_in_sync = |voters: &[u64]| {
             let in_sync = voters.iter().filter(|voter| self.is_in_sync(**voter));
@@ -113,11 +115,13 @@ impl RaftGroup {
         if !self.is_leader() {
             return;
         }
+
         let peers: Vec<u64> = self.node.raft.prs().iter().map(|(peer, _)| *peer).collect();
         for peer in peers {
-            let limit = match self.is_throttled(peer) {
-                true => THROTTLED_IN_FLIGHT,
-                false => MAX_IN_FLIGHT,
+            let limit = if self.is_throttled(peer) {
+                THROTTLED_IN_FLIGHT
+            } else {
+                MAX_IN_FLIGHT
             };
             self.node.raft.adjust_max_inflight_msgs(peer, limit);
         }
@@ -139,6 +143,7 @@ impl RaftGroup {
         {
             progress.recent_active = true;
         }
+
         is_redundant_response
     }
 

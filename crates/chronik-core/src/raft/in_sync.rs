@@ -57,10 +57,13 @@ impl InSync {
                 ..InSync::new(self.lag)
             };
         }
+
         self.tick += 1;
         self.sample(last_index);
-        let (tick, lag) = (self.tick, self.lag);
+        let tick = self.tick;
+        let lag = self.lag;
         let (since, floor) = *self.samples.front().expect("a sample was just taken");
+
         // Until that much time has passed, no sample is old enough to lag behind.
         let floor = if tick - since < lag.max_ticks {
             0
@@ -78,16 +81,20 @@ impl InSync {
             if peer.is_active {
                 follower.last_response = Some(tick);
             }
-            let is_recent = |response| tick - response < lag.max_ticks;
-            let is_caught_up =
-                follower.last_response.is_some_and(is_recent) && peer.matched >= floor;
+
+            let is_caught_up = follower
+                .last_response
+                .is_some_and(|response| tick - response < lag.max_ticks)
+                && peer.matched >= floor;
             if !is_caught_up {
                 follower.caught_up_since = tick;
                 follower.is_in_sync = false;
             }
+
             follower.is_in_sync |= tick - follower.caught_up_since >= lag.rejoin_ticks;
             peers.insert(peer.replica, follower);
         }
+
         self.peers = peers;
     }
 
@@ -110,6 +117,7 @@ impl InSync {
         if self.samples.is_empty() || self.tick - newest >= interval {
             self.samples.push_back((self.tick, last_index));
         }
+
         // The front is the newest sample that is old enough.
         while self
             .samples

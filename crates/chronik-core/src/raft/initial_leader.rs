@@ -17,11 +17,13 @@ impl RaftGroup {
         if !is_new || self.leadership.leader != 0 || !self.node.raft.promotable() {
             return;
         }
+
         let raft = &mut self.node.raft;
         // In raft-rs the only way to become leader is a candidacy for the next term.
         raft.term = INITIAL - 1;
         raft.become_candidate();
         raft.become_leader();
+
         // No replica campaigns in this term, so its vote is never consulted.
         raft.vote = 0;
         raft.bcast_append();

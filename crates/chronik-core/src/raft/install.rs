@@ -38,6 +38,7 @@ impl Install {
             VERSION => {}
             other => return Err(input.unknown("snapshot version", other.into())),
         }
+
         let trim = Trim {
             index: input.u64()?,
             term: input.u64()?,
@@ -65,6 +66,7 @@ impl Install {
             ..SnapshotMetadata::default()
         };
         metadata.set_conf_state(self.members.to_raft());
+
         let mut snapshot = Snapshot {
             data: self.encode(),
             ..Snapshot::default()

@@ -76,11 +76,13 @@ impl Members {
             all.sort_unstable();
             all.first() != Some(&0) && all.windows(2).all(|pair| pair[0] != pair[1])
         };
-        let is_outgoing = |replica: &u64| self.voters_outgoing.contains(replica);
         !self.voters.is_empty()
             && are_distinct(&[&self.voters, &self.learners, &self.learners_next])
             && are_distinct(&[&self.voters_outgoing, &self.learners])
-            && self.learners_next.iter().all(is_outgoing)
+            && self
+                .learners_next
+                .iter()
+                .all(|replica| self.voters_outgoing.contains(replica))
             && (self.is_joint() || !self.auto_leave)
     }
 
@@ -146,6 +148,7 @@ impl Members {
                 }
             }
         }
+
         voters
     }
 }

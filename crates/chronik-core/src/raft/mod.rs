@@ -179,9 +179,10 @@ const STATE_VERSION: u8 = 1;
 impl RaftGroup {
     /// Builds a replica from its stored state alone.
     pub fn new(settings: &Settings, stored: Stored) -> RaftGroup {
-        let applied = match settings.applies_entries {
-            true => stored.applied.max(stored.trim.index),
-            false => applied_records(&stored),
+        let applied = if settings.applies_entries {
+            stored.applied.max(stored.trim.index)
+        } else {
+            applied_records(&stored)
         };
         let commit = stored.commit(applied);
         let config = Config {
@@ -202,12 +203,14 @@ impl RaftGroup {
             skip_bcast_commit: !settings.applies_entries,
             ..Config::default()
         };
+
         let members_as_of = stored.members_as_of;
         let storage = RaftStorage::new(stored, commit, settings.applies_entries);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&config, storage, &logger)
             .expect("the configuration is valid by construction");
         let term = node.raft.term;
+
         RaftGroup {
             uid: settings.uid,
             node,
@@ -298,9 +301,10 @@ impl RaftGroup {
     /// Returns the voters after each membership change that is in the log, but not in effect yet.
     pub fn pending_voters(&self) -> Vec<Vec<u64>> {
         let as_of = self.members_as_of;
-        let entries: Vec<&Entry> = match self.applies_entries {
-            true => self.unapplied().collect(),
-            false => self.node.store().changes_after(as_of).collect(),
+        let entries: Vec<&Entry> = if self.applies_entries {
+            self.unapplied().collect()
+        } else {
+            self.node.store().changes_after(as_of).collect()
         };
         let is_pending = |entry: &&Entry| entry.index > as_of && changes_members(entry);
         let mut latest = self.members();
@@ -327,6 +331,7 @@ impl RaftGroup {
         if !self.is_leader() {
             return Vec::new();
         }
+
         let progress = self.node.raft.prs().iter();
         let mut peers: Vec<Peer> = progress
             .map(|(replica, progress)| Peer {
@@ -418,9 +423,11 @@ impl RaftGroup {
         if self.node.raft.lead_transferee.is_some() {
             return Err(ProposeRejected::Transferring);
         }
-        match self.node.raft.commit_to_current_term() && !self.awaits_confirmation() {
-            true => Ok(()),
-            false => Err(ProposeRejected::NotReady),
+
+        if self.node.raft.commit_to_current_term() && !self.awaits_confirmation() {
+            Ok(())
+        } else {
+            Err(ProposeRejected::NotReady)
         }
     }
 
@@ -438,6 +445,7 @@ impl RaftGroup {
         message.set_msg_type(MessageType::MsgPropose);
         message.set_from(self.node.raft.id);
         message.set_entries(entries.collect::<Vec<_>>().into());
+
         let first = self.last_index() + 1;
         self.node
             .raft
@@ -472,6 +480,7 @@ impl RaftGroup {
             Err(ProposeRejected::NotReady) => return Err(ChangeRejected::Unfinished),
             Err(ProposeRejected::Transferring) => return Err(ChangeRejected::Transferring),
         }
+
         let members = self.members();
         if members.is_joint() || self.node.raft.has_pending_conf() {
             return Err(ChangeRejected::Unfinished);
@@ -482,6 +491,7 @@ impl RaftGroup {
         if members.voters_after(changes).is_empty() {
             return Err(ChangeRejected::NoVoters);
         }
+
         self.node
             .propose_conf_change(Vec::new(), members::proposal(changes))
             .expect("a ready leader accepts changes of any size");
@@ -494,6 +504,7 @@ impl RaftGroup {
         if message.to != self.replica() || message.from == self.replica() {
             return Ok(());
         }
+
         self.validate(&message)?;
         let cannot_take_over =
             message.get_msg_type() == MessageType::MsgTimeoutNow && !self.may_campaign();
@@ -503,6 +514,7 @@ impl RaftGroup {
         {
             return Ok(());
         }
+
         if self.planted.is(Fault::StaleTermAccepted) && message.term != 0 {
             message.term = message.term.max(self.term());
         }
@@ -511,10 +523,12 @@ impl RaftGroup {
             // A replica that requests votes is no longer the leader, so its own lease must not block it.
             self.forget_leader(from);
         }
+
         if self.is_hibernating && is_vote_request(message.get_msg_type()) {
             // A leader ignores the request, and its next heartbeat is far away.
             self.announce_leadership();
         }
+
         // An error means that the sender is not a member, or that there is no leader to forward to.
         let _ = self.node.step(message);
         self.clamp_progress(from);
@@ -537,6 +551,7 @@ impl RaftGroup {
         } else if self.is_leader() || self.may_campaign() {
             self.node.tick();
         }
+
         self.reads.tick();
         if self.planted.is(Fault::ObserverCampaigns)
             && self.is_learner(self.replica())
@@ -545,6 +560,7 @@ impl RaftGroup {
         {
             let _ = self.node.campaign();
         }
+
         let raft = &mut self.node.raft;
         // A learner never campaigns, so raft-rs would let it report a lost leader forever.
         if !raft.promotable() && raft.pass_election_timeout() {
@@ -640,9 +656,10 @@ impl RaftGroup {
 
     /// Reports the outcome of sending a snapshot; nothing else is sent to that peer until then.
     pub fn snapshot_sent(&mut self, peer: u64, has_arrived: bool) {
-        let status = match has_arrived {
-            true => SnapshotStatus::Finish,
-            false => SnapshotStatus::Failure,
+        let status = if has_arrived {
+            SnapshotStatus::Finish
+        } else {
+            SnapshotStatus::Failure
         };
         self.node.report_snapshot(peer, status);
         self.clamp_progress(peer);
@@ -655,6 +672,7 @@ impl RaftGroup {
         if self.installing.is_some() {
             return None;
         }
+
         let applied = self.node.raft.raft_log.applied;
         assert!(index <= applied, "a snapshot covers only applied entries");
         let term = self.term_of(index).filter(|_| index >= self.trim().index)?;
@@ -673,6 +691,7 @@ impl RaftGroup {
             // The peer will ask again.
             return;
         };
+
         self.node.mut_store().offer(install);
         for peer in self.peers() {
             let trimmed = self.trim().index;
@@ -732,9 +751,10 @@ impl RaftGroup {
     /// Drops cached entries up to `index`; durable ones only, and of a state group applied ones.
     pub fn evict(&mut self, index: u64) {
         let log = &self.node.raft.raft_log;
-        let evictable = match self.applies_entries {
-            true => log.persisted.min(log.applied),
-            false => log.persisted,
+        let evictable = if self.applies_entries {
+            log.persisted.min(log.applied)
+        } else {
+            log.persisted
         };
         self.node.mut_store().evict(index.min(evictable));
     }
@@ -742,10 +762,12 @@ impl RaftGroup {
     /// Returns everything that storage must remember, as of all actions emitted so far.
     pub fn stored(&self) -> Stored {
         let storage = self.node.store();
-        let tail = match self.applies_entries {
-            true => self.unapplied().cloned().collect(),
-            false => Vec::new(),
+        let tail = if self.applies_entries {
+            self.unapplied().cloned().collect()
+        } else {
+            Vec::new()
         };
+
         Stored {
             hard_state: storage.hard_state(),
             members: self.members(),
@@ -780,6 +802,7 @@ impl RaftGroup {
             STATE_VERSION => {}
             other => return Err(input.unknown("group state version", other.into())),
         }
+
         let count = input.count(16)?;
         (0..count)
             .map(|_| {
@@ -792,16 +815,19 @@ impl RaftGroup {
     }
 
     fn update_isr(&mut self) {
-        let (me, last_index, term) = (self.replica(), self.last_index(), self.term());
+        let me = self.replica();
+        let last_index = self.last_index();
+        let term = self.term();
         let progress = self.node.raft.prs();
         let voters = progress.conf().voters().ids();
         let peer = |voter: u64| {
             let progress = progress.get(voter);
             Peer {
                 replica: voter,
-                matched: match voter == me {
-                    true => last_index,
-                    false => progress.map_or(0, |progress| progress.matched),
+                matched: if voter == me {
+                    last_index
+                } else {
+                    progress.map_or(0, |progress| progress.matched)
                 },
                 is_active: voter == me || progress.is_some_and(|progress| progress.recent_active),
             }

@@ -43,6 +43,7 @@ impl RaftGroup {
         if !self.is_leader() {
             return false;
         }
+
         let me = self.replica();
         let mut has_removed = false;
         for (replica, progress) in self.node.raft.mut_prs().iter_mut() {
@@ -51,14 +52,17 @@ impl RaftGroup {
                 has_removed |= self.in_sync.remove(*replica);
             }
         }
+
         has_removed
     }
 
     fn is_quiescent_leader(&self, health: impl Fn(u64) -> PeerHealth) -> bool {
-        let (raft, last_index) = (&self.node.raft, self.last_index());
+        let raft = &self.node.raft;
+        let last_index = self.last_index();
         if raft.raft_log.committed < last_index || raft.lead_transferee.is_some() {
             return false;
         }
+
         let mut is_any_down = false;
         for (replica, progress) in raft.prs().iter().filter(|(id, _)| **id != raft.id) {
             let has_everything = progress.matched.min(progress.committed_index) >= last_index
@@ -73,6 +77,7 @@ impl RaftGroup {
                 PeerHealth::Unknown | PeerHealth::Down | PeerHealth::Lost => is_any_down = true,
             }
         }
+
         !is_any_down || self.has_live_quorum(health)
     }
 

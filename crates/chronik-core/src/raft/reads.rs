@@ -73,6 +73,7 @@ impl Reads {
             ticks: 0,
             is_lost: false,
         });
+
         let mut out = Writer::new();
         out.u64(self.boot).u64(context);
         out.finish().to_vec()
@@ -102,9 +103,10 @@ impl Reads {
         let (Ok(boot), Ok(context)) = (input.u64(), input.u64()) else {
             return;
         };
-        let current =
-            |in_flight: &mut InFlight| boot == self.boot && context >= in_flight.first_context;
-        if let Some(in_flight) = self.in_flight.take_if(current) {
+        if let Some(in_flight) = self
+            .in_flight
+            .take_if(|in_flight| boot == self.boot && context >= in_flight.first_context)
+        {
             self.confirmed = Some((in_flight.round, index));
         }
     }

@@ -17,6 +17,7 @@ impl RaftGroup {
         {
             self.send(ready.messages, out);
         }
+
         self.node.on_persist_ready(number);
         if self.installing.take_if(|ready| *ready <= number).is_some() {
             let trimmed = self.trim().index;
@@ -35,6 +36,7 @@ impl RaftGroup {
             }
             self.accept_ready(out);
         }
+
         self.send_unthrottled(out);
         self.emit_commit(out);
         let storage = self.node.mut_store();
@@ -45,6 +47,7 @@ impl RaftGroup {
         if self.confirmed_commit.is_none() && self.is_serving() {
             self.confirmed_commit = Some(self.committed);
         }
+
         if let Some((round, index)) = self.reads.take_confirmed(self.committed) {
             self.confirmed_commit.get_or_insert(index);
             self.awaited_confirmation
@@ -105,13 +108,15 @@ impl RaftGroup {
                 number,
                 messages: after_persist,
             });
-            let hard_state = match changes_term_or_vote
-                || install.is_some()
-                || entries.iter().any(changes_members)
-            {
-                true => self.hard_state_to_write(),
-                false => None,
-            };
+
+            let hard_state =
+                if changes_term_or_vote || install.is_some() || entries.iter().any(changes_members)
+                {
+                    self.hard_state_to_write()
+                } else {
+                    None
+                };
+
             out.push(RaftAction::Persist(Persist {
                 number,
                 install,
@@ -159,6 +164,7 @@ impl RaftGroup {
         let Some(last) = committed.last().map(|entry| entry.index) else {
             return;
         };
+
         for entry in committed.iter_mut().filter(|entry| changes_members(entry)) {
             self.apply_membership_change(entry, out);
             // The owner of a state group sees it as an empty entry.
@@ -168,6 +174,7 @@ impl RaftGroup {
                 ..Entry::default()
             };
         }
+
         if self.applies_entries {
             out.push(RaftAction::Apply(committed));
         } else {
@@ -180,6 +187,7 @@ impl RaftGroup {
         if entry.index <= self.members_as_of {
             return;
         }
+
         self.members_as_of = entry.index;
         // Every replica rejects it alike, because all of them apply the same changes in the same order.
         let Ok(conf_state) = self
@@ -188,6 +196,7 @@ impl RaftGroup {
         else {
             return;
         };
+
         let members = Members::from_raft(&conf_state);
         self.node.mut_store().set_conf_state(members.to_raft());
         self.update_inflight_limits();
@@ -217,6 +226,7 @@ impl RaftGroup {
             leader: self.node.raft.leader_id,
         };
         assert!(known.term >= self.leadership.term, "a term never decreases");
+
         if known != self.leadership {
             self.leadership = known;
             self.node.mut_store().clear_requests();

@@ -72,6 +72,7 @@ impl RaftStorage {
             stored.tail.first().is_none_or(follows),
             "the tail ends with the last entry"
         );
+
         let changes = stored.changes.into_iter().map(|entry| (entry.index, entry));
         let mut storage = RaftStorage {
             hard_state: HardState {
@@ -141,14 +142,16 @@ impl RaftStorage {
         let fetches = &mut self.requests.get_mut().fetches;
         let at = fetches.iter().position(|pending| pending.fetch.id == id)?;
         let pending = fetches.swap_remove(at);
+
         // Raft would retry at once, and an unreadable disk would cause a busy loop.
         if entries.is_empty() {
             return None;
         }
-        let is_current = |(index, entry): (u64, &Entry)| {
-            entry.index == index && self.term(index).ok() == Some(entry.term)
-        };
-        if (pending.fetch.low..).zip(&entries).all(is_current) {
+
+        if (pending.fetch.low..)
+            .zip(&entries)
+            .all(|(index, entry)| entry.index == index && self.term(index).ok() == Some(entry.term))
+        {
             self.fetched = entries;
         }
         Some(pending.contexts)
@@ -204,15 +207,18 @@ impl RaftStorage {
         let Some(first) = entries.first() else {
             return;
         };
+
         assert!(
             first.index > self.trim.index && first.index <= self.last_index + 1,
             "a log has no gap"
         );
+
         while self
             .tail
             .pop_back_if(|entry| entry.index >= first.index)
             .is_some()
         {}
+
         self.terms.retain(|start| start.index < first.index);
         self.changes.retain(|index, _| *index < first.index);
         for entry in entries {
@@ -231,6 +237,7 @@ impl RaftStorage {
             }
             self.tail.push_back(entry.clone());
         }
+
         self.last_index = self.tail.back().expect("entries were pushed").index;
     }
 
@@ -271,16 +278,21 @@ impl RaftStorage {
 
     fn request_entries(&self, low: u64, high: u64, max_bytes: u64, context: GetEntriesContext) {
         let mut requests = self.requests.borrow_mut();
-        let same = |pending: &&mut PendingFetch| pending.fetch.low == low;
-        if let Some(pending) = requests.fetches.iter_mut().find(same) {
+        if let Some(pending) = requests
+            .fetches
+            .iter_mut()
+            .find(|pending| pending.fetch.low == low)
+        {
             if pending.contexts.len() < MAX_WAITING_FOR_A_FETCH {
                 pending.contexts.push(context);
             }
             return;
         }
+
         if requests.fetches.len() == MAX_FETCHES {
             return;
         }
+
         requests.last_fetch_id += 1;
         let fetch = Fetch {
             id: requests.last_fetch_id,
@@ -288,6 +300,7 @@ impl RaftStorage {
             high,
             max_bytes,
         };
+
         requests.fetches.push(PendingFetch {
             fetch,
             is_emitted: false,
@@ -334,10 +347,12 @@ impl Storage for RaftStorage {
         if low <= self.trim.index {
             return Err(Error::Store(StorageError::Compacted));
         }
+
         assert!(
             high <= self.last_index + 1,
             "entries beyond the last are never requested"
         );
+
         let cached_from = self
             .tail
             .front()
@@ -351,6 +366,7 @@ impl Storage for RaftStorage {
             self.request_entries(low, high, max_size.unwrap_or(u64::MAX), context);
             return Err(Error::Store(StorageError::LogTemporarilyUnavailable));
         }
+
         let entry_without_payload =
             (low..high.min(cached_from)).map(|index| self.entry_without_payload(index));
         let skipped = low.saturating_sub(cached_from) as usize;

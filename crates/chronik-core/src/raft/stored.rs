@@ -70,6 +70,7 @@ impl Stored {
                 term: entry.term,
             });
         }
+
         if changes_members(entry) && entry.index > self.members_as_of {
             self.changes.push(entry.clone());
         }
@@ -110,6 +111,7 @@ impl Stored {
         if trim.index <= self.trim.index {
             return;
         }
+
         let kept_from = self
             .terms
             .partition_point(|start| start.index <= trim.index);
@@ -133,6 +135,7 @@ impl Stored {
         for start in &self.terms {
             out.u64(start.index).u64(start.term);
         }
+
         encode_entries(&self.tail, out);
         encode_entries(&self.changes, out);
     }
@@ -145,7 +148,8 @@ impl Stored {
             index: input.u64()?,
             term: input.u64()?,
         };
-        let (last_index, applied) = (input.u64()?, input.u64()?);
+        let last_index = input.u64()?;
+        let applied = input.u64()?;
         let terms = (0..input.count(16)?)
             .map(|_| {
                 Ok(TermStart {
@@ -154,6 +158,7 @@ impl Stored {
                 })
             })
             .collect::<Result<_, _>>()?;
+
         Ok(Stored {
             hard_state,
             members,

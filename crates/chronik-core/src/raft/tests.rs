@@ -28,6 +28,7 @@ fn execute(group: &mut RaftGroup, stored: &mut Stored) -> Vec<String> {
         if actions.is_empty() {
             return trace;
         }
+
         for action in actions {
             match action {
                 RaftAction::Persist(persist) => {
@@ -77,6 +78,7 @@ fn a_single_voter_leads_after_its_own_sync_and_not_before() {
         group.propose([payload("early")]),
         Err(ProposeRejected::NotReady)
     );
+
     let trace = execute(&mut group, &mut stored);
     assert_eq!(
         trace,
@@ -114,11 +116,13 @@ fn a_read_round_is_retried_after_a_leader_change_or_a_timeout() {
     let lost = reads.start_round();
     assert!(!reads.is_round_due());
     assert_eq!(reads.request(), 2, "it comes too late for the first round");
+
     reads.mark_lost();
     assert!(reads.is_round_due());
     let late = reads.start_round();
     reads.tick();
     assert!(!reads.is_round_due());
+
     reads.tick();
     assert!(reads.is_round_due());
     let newest = reads.start_round();
@@ -130,6 +134,7 @@ fn a_read_round_is_retried_after_a_leader_change_or_a_timeout() {
     );
     assert_eq!(reads.take_confirmed(9), Some((1, 9)));
     assert!(reads.is_round_due());
+
     reads.start_round();
     for context in [&lost, &newest] {
         reads.confirm(context, 3);
@@ -159,10 +164,12 @@ fn a_leader_serves_once_its_commit_index_is_emitted() {
     execute(&mut group, &mut stored);
     group.propose([payload("kept")]).expect("it leads");
     execute(&mut group, &mut stored);
+
     // The commit index is not on disk, so the replica relearns it after a restart.
     stored.hard_state.commit = 2;
     let mut group = RaftGroup::new(&SETTINGS, stored.clone());
     group.campaign();
+
     let mut actions = Vec::new();
     group.drain(&mut actions);
     for action in std::mem::take(&mut actions) {
@@ -170,10 +177,12 @@ fn a_leader_serves_once_its_commit_index_is_emitted() {
             group.persisted(persist.number, &mut actions);
         }
     }
+
     assert!(
         !group.is_serving(),
         "its owner does not know of entry 3 yet"
     );
+
     group.drain(&mut actions);
     assert!(
         actions
@@ -190,16 +199,19 @@ fn nothing_is_committed_before_it_is_persisted() {
     group.campaign();
     execute(&mut group, &mut stored);
     group.propose([payload("a")]).unwrap();
+
     let mut first = Vec::new();
     group.drain(&mut first);
     group.propose([payload("b")]).unwrap();
     let mut second = Vec::new();
     group.drain(&mut second);
+
     let number = |actions: &[RaftAction]| match actions {
         [RaftAction::Persist(persist)] => persist.number,
         other => panic!("only a write was expected, not {other:?}"),
     };
-    let (first, second) = (number(&first), number(&second));
+    let first = number(&first);
+    let second = number(&second);
     let mut out = Vec::new();
     group.persisted(first, &mut out);
     group.drain(&mut out);
@@ -207,6 +219,7 @@ fn nothing_is_committed_before_it_is_persisted() {
         matches!(out[..], [RaftAction::Committed { index: 3 }]),
         "{out:?}"
     );
+
     out.clear();
     group.persisted(second, &mut out);
     group.drain(&mut out);
@@ -224,6 +237,7 @@ fn a_restart_raises_the_term_and_keeps_the_log() {
         group.campaign();
         execute(&mut group, &mut stored);
         assert_eq!(group.term(), 1 + round);
+
         group.propose([payload("x")]).unwrap();
         execute(&mut group, &mut stored);
         let mut out = Writer::new();
@@ -232,6 +246,7 @@ fn a_restart_raises_the_term_and_keeps_the_log() {
             RaftGroup::decode_terms(&mut Reader::new(&out.finish())).unwrap(),
             stored.terms
         );
+
         group.evict(u64::MAX);
         let trim = Trim {
             index: stored.last_index - 1,
@@ -240,6 +255,7 @@ fn a_restart_raises_the_term_and_keeps_the_log() {
         group.trimmed(trim);
         stored.trim(trim);
     }
+
     assert_eq!(stored.last_index, 7);
 }
 
@@ -280,12 +296,14 @@ fn the_lease_does_not_block_a_vote_request_of_the_leader_itself() {
         .step(message(MessageType::MsgHeartbeat, 2, 5))
         .unwrap();
     assert_eq!(group.node.raft.leader_id, 2);
+
     sent(&mut group);
     // The leader's remaining lease blocks other candidates, but not the leader itself.
     group
         .step(message(MessageType::MsgRequestPreVote, 3, 6))
         .unwrap();
     assert_eq!(sent(&mut group), []);
+
     group
         .step(message(MessageType::MsgRequestPreVote, 2, 5))
         .unwrap();
@@ -293,6 +311,7 @@ fn the_lease_does_not_block_a_vote_request_of_the_leader_itself() {
         group.node.raft.leader_id, 2,
         "the request is from before its term"
     );
+
     sent(&mut group);
     group
         .step(message(MessageType::MsgRequestPreVote, 2, 6))
@@ -320,10 +339,12 @@ fn a_follower_is_quiescent_while_its_leader_is_alive() {
         .unwrap();
     assert!(group.is_quiescent(|replica| if replica == 2 { Alive } else { Down }));
     assert!(!group.is_quiescent(|replica| if replica == 2 { Down } else { Alive }));
+
     sent(&mut group);
     group.read_index();
     assert_eq!(sent(&mut group), [], "its leader has committed nothing yet");
     assert!(group.is_quiescent(|_| Alive));
+
     let mut first = message(MessageType::MsgAppend, 2, 5);
     first.commit = 2;
     first.entries.push(raft::prelude::Entry {
@@ -332,6 +353,7 @@ fn a_follower_is_quiescent_while_its_leader_is_alive() {
         ..Default::default()
     });
     group.step(first).unwrap();
+
     let answers = [MessageType::MsgAppendResponse, MessageType::MsgReadIndex];
     assert_eq!(sent(&mut group), answers);
     assert!(!group.is_quiescent(|_| Alive), "a read may need a retry");
@@ -384,6 +406,7 @@ fn a_restarted_peer_gets_missing_entries_immediately() {
         .step(message(MessageType::MsgRequestVoteResponse, 2, 2))
         .unwrap();
     assert_eq!(sent(&mut group), [MessageType::MsgAppend; 2]);
+
     group
         .propose([payload("lost")])
         .expect_err("no peer responded");
@@ -403,22 +426,26 @@ fn the_initial_leader_needs_no_votes() {
     };
     let [mut initial_leader, mut follower] = [1, 2].map(create);
     initial_leader.assume_initial_leadership();
+
     let mut actions = Vec::new();
     initial_leader.drain(&mut actions);
     assert!(
         initial_leader.is_serving(),
         "nothing was committed before its term"
     );
+
     let Some(RaftAction::Send(messages)) = actions
         .iter()
         .find(|action| matches!(action, RaftAction::Send(_)))
     else {
         panic!("it announces itself before anything is durable: {actions:?}")
     };
+
     assert!(messages.iter().all(announces_initial_leader));
     let first = messages.iter().find(|message| message.to == 2);
     follower.step(first.expect("one for each").clone()).unwrap();
     follower.drain(&mut Vec::new());
+
     let led = Leadership { term: 1, leader: 1 };
     assert_eq!(
         [initial_leader.leadership(), follower.leadership()],
@@ -437,6 +464,7 @@ fn a_read_is_throttled_only_if_no_commit_waits_for_it() {
     sent(&mut group);
     group.propose([payload("new")]).unwrap();
     sent(&mut group);
+
     let acknowledge = |group: &mut RaftGroup, from| {
         let mut response = message(MessageType::MsgAppendResponse, from, 1);
         response.index = group.last_index();
@@ -453,6 +481,7 @@ fn a_read_is_throttled_only_if_no_commit_waits_for_it() {
             sent(group);
         }
     };
+
     // All peers that have acknowledged nothing need this entry.
     let low = group.node.raft.prs().get(4).unwrap().next_idx;
     let fetch = Fetch {
@@ -462,11 +491,13 @@ fn a_read_is_throttled_only_if_no_commit_waits_for_it() {
         max_bytes: 1,
     };
     assert!(!group.may_throttle_fetch(&fetch), "the voters are in sync");
+
     run(&mut group);
     assert!(!group.may_throttle_fetch(&fetch), "no majority is in sync");
     acknowledge(&mut group, 2);
     run(&mut group);
     assert!(group.may_throttle_fetch(&fetch));
+
     acknowledge(&mut group, 3);
     run(&mut group);
     assert!(group.may_throttle_fetch(&fetch), "a learner is not in sync");
@@ -497,6 +528,7 @@ fn sent(group: &mut RaftGroup) -> Vec<MessageType> {
     for number in numbers.collect::<Vec<_>>() {
         group.persisted(number, &mut actions);
     }
+
     group.drain(&mut actions);
     let messages = actions.into_iter().filter_map(|action| match action {
         RaftAction::Send(messages) => Some(messages),

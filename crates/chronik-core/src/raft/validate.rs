@@ -49,15 +49,18 @@ pub enum InvalidMessage {
 impl RaftGroup {
     pub(super) fn validate(&self, message: &Message) -> Result<(), InvalidMessage> {
         use MessageType::*;
+
         let kind = message.get_msg_type();
         if message.from == 0 {
             return Err(InvalidMessage::NotMember);
         }
         let max_term = (self.term() + MAX_TERM_STEP).clamp(MAX_PLAUSIBLE_TERM, MAX_TERM);
+
         // raft-rs treats a message without a term as local.
         if (message.term == 0) != (kind == MsgReadIndex) || message.term > max_term {
             return Err(InvalidMessage::Term(message.term));
         }
+
         match kind {
             MsgReadIndex if message.entries.len() != 1 => Err(InvalidMessage::Entries),
             MsgAppend | MsgHeartbeat | MsgSnapshot => self.validate_from_leader(message),
@@ -88,6 +91,7 @@ impl RaftGroup {
         if !is_accepted {
             return &[];
         }
+
         let is_known = |entry: &&Entry| log.match_term(entry.index, entry.term);
         let entries = message.get_entries();
         &entries[entries.iter().take_while(is_known).count()..]
@@ -112,7 +116,9 @@ impl RaftGroup {
         if message.term == self.term() && leader != 0 && leader != message.from {
             return Err(InvalidMessage::SecondLeader);
         }
-        let (commit, last_index) = (message.commit, self.last_index());
+
+        let commit = message.commit;
+        let last_index = self.last_index();
         match message.get_msg_type() {
             // A heartbeat's commit index never exceeds what the follower has acknowledged.
             MessageType::MsgHeartbeat if commit > last_index => {
@@ -147,6 +153,7 @@ fn validate_entries(message: &Message) -> Result<(), InvalidMessage> {
     if message.log_term == 0 || message.index > MAX_POSITION {
         return Err(InvalidMessage::Entries);
     }
+
     let mut previous_term = message.log_term;
     for (entry, index) in message.entries.iter().zip(message.index + 1..) {
         if entry.index != index || !(previous_term..=message.term).contains(&entry.term) {
@@ -162,6 +169,7 @@ fn validate_entries(message: &Message) -> Result<(), InvalidMessage> {
             return Err(InvalidMessage::Payload);
         }
     }
+
     Ok(())
 }
 

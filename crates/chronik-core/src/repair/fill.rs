@@ -125,15 +125,21 @@ impl<'a> Fill<'a> {
         if next_index > last_index || last_index > log.committed {
             return None;
         }
+
         if log.is_compacted {
             losses.needs_consent = true;
             let undamaged = peers.iter().filter(|peer| !peer.is_damaged);
             losses.waiting_for.extend(undamaged.map(|peer| peer.node));
         }
-        let source = |peer: &Peer| match peer.is_reachable {
-            true => (peer.node, Source::Unasked),
-            false => (peer.node, Source::Silent),
+
+        let source = |peer: &Peer| {
+            if peer.is_reachable {
+                (peer.node, Source::Unasked)
+            } else {
+                (peer.node, Source::Silent)
+            }
         };
+
         Some(Fill {
             log,
             losses,
@@ -184,6 +190,7 @@ impl<'a> Fill<'a> {
                 while entries.pop_front_if(|entry| entry.index < index).is_some() {}
             }
         }
+
         let mut unknown = None;
         let mut hole = Hole {
             first_index: index,
@@ -191,6 +198,7 @@ impl<'a> Fill<'a> {
             is_empty: false,
             waiting_for: BTreeSet::new(),
         };
+
         for (node, source) in &self.sources {
             let through = match self.judge(source) {
                 Verdict::Intact(entry, header) => return self.take(entry, header),
@@ -210,10 +218,14 @@ impl<'a> Fill<'a> {
             };
             hole.last_index = hole.last_index.min(through);
         }
+
         if let Some(node) = unknown {
-            let first_index = index;
-            return self.steps.push_back(Step::Ask { node, first_index });
+            return self.steps.push_back(Step::Ask {
+                node,
+                first_index: index,
+            });
         }
+
         self.next_index = hole.last_index + 1;
         match self.pending.last_mut() {
             Some(Pending::Hole(last)) => {
@@ -235,6 +247,7 @@ impl<'a> Fill<'a> {
             Source::Offers(committed, entries) if !entries.is_empty() => (*committed, &entries[0]),
             _ => return Verdict::Unknown,
         };
+
         let planted = self.log.planted;
         if entry.term != self.term_of(entry.index) && !planted.is(Fault::RepairTakesOtherTerm) {
             return Verdict::Lacks { through };
@@ -248,6 +261,7 @@ impl<'a> Fill<'a> {
         if entry.data.is_empty() {
             return Verdict::Empty;
         }
+
         match BatchHeader::read(&entry.data) {
             Ok(header) if self.is_valid_batch(&header, entry) => {
                 Verdict::Intact(entry.clone(), Some(header))
@@ -257,7 +271,8 @@ impl<'a> Fill<'a> {
     }
 
     fn is_valid_batch(&self, header: &BatchHeader, entry: &OfferedEntry) -> bool {
-        let (base, span) = (header.base_offset, i64::from(header.last_offset_delta) + 1);
+        let base = header.base_offset;
+        let span = i64::from(header.last_offset_delta) + 1;
         let is_within = base >= self.offsets.start
             && base
                 .checked_add(span)
@@ -266,6 +281,7 @@ impl<'a> Fill<'a> {
             || base <= self.log.start_offset
             || !self.has_taken_batch
             || !self.pending.is_empty();
+
         is_within
             && (self.is_lenient || (is_adjacent && i64::from(header.record_count) == span))
             && u64::try_from(header.leader_epoch) == Ok(entry.term)
@@ -294,9 +310,11 @@ impl<'a> Fill<'a> {
                 Pending::Entry(_) => None,
             })
         };
+
         let Some(last_index) = holes().map(|hole| hole.last_index).max() else {
             return;
         };
+
         let offsets = self.offsets.start..next_offset.max(self.offsets.start);
         let is_harmless =
             holes().all(|hole| hole.is_empty) && (offsets.is_empty() || self.log.is_compacted);
@@ -309,6 +327,7 @@ impl<'a> Fill<'a> {
             let nodes = holes().flat_map(|hole| &hole.waiting_for);
             self.losses.waiting_for.extend(nodes);
         }
+
         for pending in pending {
             match pending {
                 Pending::Entry(entry) => self.put_without_records(entry),
@@ -328,6 +347,7 @@ impl<'a> Fill<'a> {
             self.offsets.start = next_offset;
             return self.erase(hole.first_index, index);
         }
+
         self.offsets.start = next_offset - 1;
         self.erase(hole.first_index, index - 1);
         let term = self.term_of(index);

@@ -97,6 +97,7 @@ impl RepairState {
         let nodes = losses.waiting_for.iter().map(|node| format!("node {node}"));
         let nodes = nodes.collect::<Vec<_>>().join(", ");
         let command = format!("`chronikctl storage skip {partition}`");
+
         match (losses.offsets.is_empty(), nodes.is_empty()) {
             (true, true) => {
                 format!("no replica is intact, but no records are lost; to go on, run {command}")
@@ -110,10 +111,13 @@ impl RepairState {
 
 /// "offsets 4 to 7, 20 to 20", or "no offsets".
 pub fn describe_offsets(offsets: &[Range<i64>]) -> String {
-    let describe = |range: &Range<i64>| format!("{} to {}", range.start, range.end - 1);
-    let ranges: Vec<String> = offsets.iter().map(describe).collect();
-    match ranges.is_empty() {
-        true => "no offsets".to_owned(),
-        false => format!("offsets {}", ranges.join(", ")),
+    let ranges: Vec<String> = offsets
+        .iter()
+        .map(|range| format!("{} to {}", range.start, range.end - 1))
+        .collect();
+    if ranges.is_empty() {
+        "no offsets".to_owned()
+    } else {
+        format!("offsets {}", ranges.join(", "))
     }
 }

@@ -40,8 +40,11 @@ pub struct CompactedReplica<'a> {
 impl CompactedReplica<'_> {
     pub fn choose_method(&self) -> Method {
         let delay = |reason: &str| Method::Wait(RepairState::Delayed(reason.to_owned()));
-        let is_intact = |peer: &&Peer| peer.is_reachable && peer.is_in_sync && !peer.is_damaged;
-        let mut intact = self.peers.iter().filter(is_intact).peekable();
+        let mut intact = self
+            .peers
+            .iter()
+            .filter(|peer| peer.is_reachable && peer.is_in_sync && !peer.is_damaged)
+            .peekable();
         if intact.peek().is_none() {
             return Method::Copy;
         }
@@ -51,10 +54,12 @@ impl CompactedReplica<'_> {
         if self.is_reassigning {
             return delay("the partition is being reassigned");
         }
+
         let others = || self.peers.iter().filter(|peer| !peer.is_observer);
         if 2 * others().filter(|peer| peer.is_reachable).count() <= others().count() {
             return delay("too few of the other replicas are reachable to go on without this one");
         }
+
         match intact.find(|peer| Some(peer.node) == self.leader) {
             Some(leader) => Method::Rebuild {
                 leader: leader.node,

@@ -53,6 +53,7 @@ fn entry(index: u64, held: Held) -> OfferedEntry {
     };
     let mut builder = BatchBuilder::idempotent(-1, -1, -1);
     (0..2).for_each(|_| builder.push(7, None, Some(&b"value"[..]), &[]));
+
     let mut data = builder.build();
     if held == Held::Partial {
         let header = BatchHeader {
@@ -61,6 +62,7 @@ fn entry(index: u64, held: Held) -> OfferedEntry {
         };
         data = batch::assemble(&header, &data[batch::HEADER_LEN..]);
     }
+
     batch::assign_offset(&mut data, base_offset(index), term as i32);
     data[batch::HEADER_LEN + 3] ^= u8::from(held == Held::Corrupt);
     let data = match index {
@@ -69,6 +71,7 @@ fn entry(index: u64, held: Held) -> OfferedEntry {
         _ if held == Held::Erased => Bytes::new(),
         _ => data.into(),
     };
+
     OfferedEntry {
         index,
         term,
@@ -79,9 +82,12 @@ fn entry(index: u64, held: Held) -> OfferedEntry {
 
 impl Replica {
     fn with(indexes: RangeInclusive<u64>, held: Held) -> Replica {
-        let of_index = |index| match indexes.contains(&index) {
-            true => held,
-            false => Held::Intact,
+        let of_index = |index| {
+            if indexes.contains(&index) {
+                held
+            } else {
+                Held::Intact
+            }
         };
         Replica {
             held: (0..=LAST).map(of_index).collect(),
@@ -94,10 +100,15 @@ impl Replica {
         let held = |index: u64| self.held[index as usize];
         let readable = (first_index..=LAST).take_while(|index| held(*index) != Held::Damaged);
         let entries: Vec<_> = readable.take(3).map(|it| entry(it, held(it))).collect();
-        let (through, committed) = (first_index, self.committed);
-        self.responds.then(|| match entries.is_empty() {
-            true => Offer::Lacks { through },
-            false => Offer::Entries { committed, entries },
+        let through = first_index;
+        let committed = self.committed;
+
+        self.responds.then(|| {
+            if entries.is_empty() {
+                Offer::Lacks { through }
+            } else {
+                Offer::Entries { committed, entries }
+            }
         })
     }
 
@@ -112,9 +123,10 @@ impl Replica {
 }
 
 fn local_log(planted: Planted) -> LocalLog {
-    let start = |(index, term)| TermStart { index, term };
     LocalLog {
-        terms: [(0, 2), (NOOP, 3)].map(start).to_vec(),
+        terms: [(0, 2), (NOOP, 3)]
+            .map(|(index, term)| TermStart { index, term })
+            .to_vec(),
         committed: LAST,
         high_watermark: END_OFFSET,
         end_offset: END_OFFSET,
@@ -140,7 +152,8 @@ fn repair(log: &LocalLog, replicas: &[Replica], is_skip: bool) -> (Vec<Step>, Lo
         indexes: 1..=LAST,
         offsets: 0..END_OFFSET,
     };
-    let (mut writes, mut losses) = (Vec::new(), Losses::default());
+    let mut writes = Vec::new();
+    let mut losses = Losses::default();
     let mut fill = Fill::new(log, &peers, damaged, is_skip, &mut losses).unwrap();
     while let Some(step) = fill.next_step() {
         match step {
@@ -150,6 +163,7 @@ fn repair(log: &LocalLog, replicas: &[Replica], is_skip: bool) -> (Vec<Step>, Lo
             write => writes.push(write),
         }
     }
+
     (writes, losses)
 }
 
@@ -158,7 +172,9 @@ fn repairs_correctly(replicas: &[Replica], planted: Planted) -> bool {
     let log = local_log(planted);
     let (writes, losses) = repair(&log, replicas, false);
     let is_supplied = |index: u64| replicas.iter().any(|replica| replica.supplies(index));
-    let (mut next_index, mut next_offset, mut is_correct) = (1, 0, true);
+    let mut next_index = 1;
+    let mut next_offset = 0;
+    let mut is_correct = true;
     for write in writes {
         let (last_index, end) = match write {
             Step::Put(put) => {
@@ -186,6 +202,7 @@ fn repairs_correctly(replicas: &[Replica], planted: Planted) -> bool {
         is_correct &= end >= next_offset;
         (next_index, next_offset) = (last_index + 1, end);
     }
+
     let missing = || (1..=LAST).filter(|index| !is_supplied(*index));
     let lost = missing().flat_map(|index| base_offset(index)..base_offset(index + 1));
     is_correct
@@ -243,6 +260,7 @@ proptest! {
 #[test]
 fn the_planted_repair_faults_are_detected() {
     use chronik_fault::Fault;
+
     let uncommitted = Replica {
         committed: 3,
         ..Replica::with(0..=0, Held::Intact)
@@ -278,7 +296,8 @@ fn uncommitted_entries_are_not_repaired() {
         indexes: LAST..=LAST + 1,
         offsets: 0..0,
     };
-    let (log, mut losses) = (local_log(Planted::NOTHING), Losses::default());
+    let log = local_log(Planted::NOTHING);
+    let mut losses = Losses::default();
     assert!(Fill::new(&log, &[], damaged, false, &mut losses).is_none());
 }
 
@@ -291,6 +310,7 @@ fn a_skip_needs_consent_to_its_offsets_and_force_while_a_peer_is_silent() {
     };
     let (_, losses) = repair(&local_log(Planted::NOTHING), &[damaged, silent], true);
     assert_eq!(losses.waiting_for, BTreeSet::from([NodeId(1)]));
+
     let is_accepted = |offsets: Range<i64>, is_forced| {
         let offsets = vec![offsets];
         losses.is_acceptable(Some(&SkipConsent { offsets, is_forced }))
@@ -298,6 +318,7 @@ fn a_skip_needs_consent_to_its_offsets_and_force_while_a_peer_is_silent() {
     assert!(is_accepted(4..6, true));
     assert!(!is_accepted(4..6, false));
     assert!(!is_accepted(4..5, true));
+
     let state = RepairState::Incomplete(losses);
     assert_eq!(
         state.describe("orders/0"),
@@ -339,6 +360,7 @@ fn a_compacted_replica_is_rebuilt_only_from_an_intact_leader_with_a_quorum() {
         };
         replica.choose_method()
     };
+
     let damaged = |node| Peer {
         is_damaged: true,
         ..peer(node)
@@ -350,6 +372,7 @@ fn a_compacted_replica_is_rebuilt_only_from_an_intact_leader_with_a_quorum() {
     let rebuild = Method::Rebuild { leader: NodeId(0) };
     assert_eq!(method(&[peer(0)], false), rebuild);
     assert_eq!(method(&[peer(0), damaged(1)], false), rebuild);
+
     for waits in [
         method(&[peer(0), peer(1)], true),
         method(&[peer(0), down], false),
@@ -357,6 +380,7 @@ fn a_compacted_replica_is_rebuilt_only_from_an_intact_leader_with_a_quorum() {
     ] {
         assert!(matches!(waits, Method::Wait(_)), "{waits:?}");
     }
+
     assert_eq!(method(&[damaged(0), down], false), Method::Copy);
     assert_eq!(method(&[], false), Method::Copy);
 }

@@ -193,6 +193,7 @@ impl Acl {
             let message = format!("the name of the cluster resource must be {CLUSTER_NAME}");
             return Err(SecurityError::Invalid(message));
         }
+
         match &self.host {
             // A denial of an address range would silently deny nothing.
             Host::Name(name) if name.contains('/') => Err(SecurityError::invalid(
@@ -282,11 +283,15 @@ impl AclFilter {
         Ok(AclFilter {
             principal: principal.map(str::to_owned),
             host: host.map(Host::from),
-            resource_type: (specific(resource_type).map(ResourceType::from_code)).transpose()?,
+            resource_type: specific(resource_type)
+                .map(ResourceType::from_code)
+                .transpose()?,
             pattern_type: PatternFilter::from_code(pattern_type)?,
             name: name.map(str::to_owned),
             operation: specific(operation).map(Operation::from_code).transpose()?,
-            permission: (specific(permission).map(Permission::from_code)).transpose()?,
+            permission: specific(permission)
+                .map(Permission::from_code)
+                .transpose()?,
         })
     }
 
@@ -296,16 +301,21 @@ impl AclFilter {
             PatternFilter::Literal => acl.pattern_type == PatternType::Literal,
             PatternFilter::Prefixed => acl.pattern_type == PatternType::Prefixed,
         };
-        let has_name = |name: &str| match self.pattern_type {
-            PatternFilter::Match => acl.covers_name(name),
-            _ => name == &*acl.name,
-        };
         has_pattern_type
             && self.resource_type.is_none_or(|it| it == acl.resource_type)
             && self.operation.is_none_or(|it| it == acl.operation)
             && self.permission.is_none_or(|it| it == acl.permission)
-            && self.name.as_deref().is_none_or(has_name)
-            && (self.principal.as_deref()).is_none_or(|it| it == acl.principal.as_str())
+            && self
+                .name
+                .as_deref()
+                .is_none_or(|name| match self.pattern_type {
+                    PatternFilter::Match => acl.covers_name(name),
+                    _ => name == &*acl.name,
+                })
+            && self
+                .principal
+                .as_deref()
+                .is_none_or(|it| it == acl.principal.as_str())
             && self.host.as_ref().is_none_or(|it| *it == acl.host)
     }
 

@@ -116,6 +116,7 @@ impl Acls {
         if requester.is_super_user {
             return Decision::SuperUser;
         }
+
         let mut decision = Decision::NoMatch;
         for acl in self.covering(requester, operation, resource) {
             match acl.permission {
@@ -124,6 +125,7 @@ impl Acls {
                 Permission::Allow => decision = Decision::Allowed(acl),
             }
         }
+
         decision
     }
 
@@ -138,6 +140,7 @@ impl Acls {
         if requester.is_super_user {
             return Decision::SuperUser;
         }
+
         let hosts = hosts_of(requester.address);
         let acls = self.of_principal(requester.principal);
         let allowances = acls.flat_map(PrincipalAcls::iter).filter(|acl| {
@@ -146,6 +149,7 @@ impl Acls {
                 && acl.covers_operation(operation)
                 && hosts.contains(&acl.host)
         });
+
         let mut decision = Decision::NoMatch;
         for allowance in allowances {
             let covers_wholly = |denial: &Acl| match denial.pattern_type {
@@ -161,6 +165,7 @@ impl Acls {
                 None => return Decision::Allowed(allowance),
             }
         }
+
         decision
     }
 
@@ -168,26 +173,29 @@ impl Acls {
     pub fn authorized_operations(&self, requester: Requester<'_>, resource: Resource<'_>) -> i32 {
         let operations = resource.resource_type.operations().iter();
         operations
-            .filter(|operation| (self.authorize(requester, **operation, resource)).is_allowed())
+            .filter(|operation| {
+                self.authorize(requester, **operation, resource)
+                    .is_allowed()
+            })
             .fold(0, |bits, operation| bits | (1 << operation.code()))
     }
 
     /// Whether some user may change the ACLs from some host.
     pub(super) fn has_administrator(&self) -> bool {
-        let is_candidate =
-            |acl: &&Acl| acl.resource_type == ResourceType::Cluster && acl.principal.is_user();
-        self.iter().filter(is_candidate).any(|acl| {
-            let requester = Requester {
-                principal: &acl.principal,
-                address: match acl.host {
-                    Host::Address(address) => address,
-                    _ => Ipv4Addr::UNSPECIFIED.into(),
-                },
-                is_super_user: false,
-            };
-            let decision = self.authorize(requester, Operation::Alter, Resource::CLUSTER);
-            decision.is_allowed()
-        })
+        self.iter()
+            .filter(|acl| acl.resource_type == ResourceType::Cluster && acl.principal.is_user())
+            .any(|acl| {
+                let requester = Requester {
+                    principal: &acl.principal,
+                    address: match acl.host {
+                        Host::Address(address) => address,
+                        _ => Ipv4Addr::UNSPECIFIED.into(),
+                    },
+                    is_super_user: false,
+                };
+                let decision = self.authorize(requester, Operation::Alter, Resource::CLUSTER);
+                decision.is_allowed()
+            })
     }
 
     pub fn contains(&self, acl: &Acl) -> bool {
@@ -213,6 +221,7 @@ impl Acls {
         if !self.contains(acl) {
             return;
         }
+
         let own = Arc::make_mut(self.by_principal.entry(acl.principal.clone()).or_default());
         let list = Arc::make_mut(own.by_name.entry(acl.name.clone()).or_default());
         if let Ok(position) = list.binary_search(acl) {
@@ -221,6 +230,7 @@ impl Acls {
         if list.is_empty() {
             own.by_name.remove(&acl.name);
         }
+
         if acl.pattern_type == PatternType::Prefixed {
             let count = own.prefix_lengths.entry(acl.name.len()).or_default();
             *count -= 1;
@@ -228,6 +238,7 @@ impl Acls {
                 own.prefix_lengths.remove(&acl.name.len());
             }
         }
+
         if own.by_name.is_empty() {
             self.by_principal.remove(&acl.principal);
         }
@@ -246,10 +257,9 @@ impl Acls {
         operation: Operation,
         resource: Resource<'_>,
     ) -> impl Iterator<Item = &Acl> {
-        let with_hosts = move |list| hosts_of(requester.address).map(|host| with_host(list, &host));
         self.of_principal(requester.principal)
             .flat_map(move |acls| acls.lists_for(resource.name))
-            .flat_map(with_hosts)
+            .flat_map(move |list| hosts_of(requester.address).map(|host| with_host(list, &host)))
             .flatten()
             .filter(move |acl| {
                 acl.resource_type == resource.resource_type
@@ -266,7 +276,10 @@ impl PrincipalAcls {
 
     /// Returns every list that may have an ACL for this resource name.
     fn lists_for(&self, name: &str) -> impl Iterator<Item = &[Acl]> {
-        let prefixes = (self.prefix_lengths.keys()).filter_map(move |len| name.get(..*len));
+        let prefixes = self
+            .prefix_lengths
+            .keys()
+            .filter_map(move |len| name.get(..*len));
         let names = [name, WILDCARD].into_iter().chain(prefixes);
         names.filter_map(move |name| self.by_name.get(name).map(|list| list.as_slice()))
     }

@@ -140,6 +140,7 @@ impl UserChange {
             let message = format!("a user name must have 1 to {max} bytes, and must not be *");
             return Err(SecurityError::UnacceptableCredential(message));
         }
+
         let mut mechanisms = BTreeSet::new();
         let set = self.set.iter().map(|credential| &credential.mechanism);
         if !set.chain(&self.delete).all(|one| mechanisms.insert(*one)) {
@@ -180,10 +181,10 @@ impl ApiToken {
         if self.hash.0.len() != 32 {
             return Err(SecurityError::invalid("a token's hash must have 32 bytes"));
         }
-        match self.is_expired(self.created_at_ms) {
-            true => Err(SecurityError::invalid("a token must expire in the future")),
-            false => Ok(()),
+        if self.is_expired(self.created_at_ms) {
+            return Err(SecurityError::invalid("a token must expire in the future"));
         }
+        Ok(())
     }
 
     pub(super) fn write(&self, out: &mut Writer) {

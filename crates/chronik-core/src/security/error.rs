@@ -59,8 +59,9 @@ pub(super) fn check_capacity(
     present: usize,
     max: usize,
 ) -> Result<(), SecurityError> {
-    match present < max {
-        true => Ok(()),
-        false => Err(SecurityError::TooMany { what, max }),
+    if present < max {
+        Ok(())
+    } else {
+        Err(SecurityError::TooMany { what, max })
     }
 }

@@ -42,11 +42,12 @@ impl Principal {
     /// Checks that it names exactly one user, as roles and API tokens require.
     pub fn check_single_user(&self) -> Result<(), SecurityError> {
         check_name("a principal", &self.0)?;
-        match self.is_user() && !matches!(self.name(), "" | "*") {
-            true => Ok(()),
-            false => Err(SecurityError::invalid(
+        if self.is_user() && !matches!(self.name(), "" | "*") {
+            Ok(())
+        } else {
+            Err(SecurityError::invalid(
                 "the principal must name one user, like User:alice",
-            )),
+            ))
         }
     }
 
@@ -60,12 +61,12 @@ impl FromStr for Principal {
 
     fn from_str(text: &str) -> Result<Principal, SecurityError> {
         check_name("a principal", text)?;
-        match text.contains(':') {
-            true => Ok(Principal(text.into())),
-            false => Err(SecurityError::invalid(
+        if !text.contains(':') {
+            return Err(SecurityError::invalid(
                 "a principal has the form TYPE:NAME, like User:alice",
-            )),
+            ));
         }
+        Ok(Principal(text.into()))
     }
 }
 

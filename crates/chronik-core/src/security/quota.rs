@@ -128,13 +128,14 @@ impl QuotaEntity {
             }
             entity.0[entity_type as usize] = Part::new(entity_type, name);
         }
+
         let is_client = entity.has(EntityType::User) || entity.has(EntityType::ClientId);
-        match is_client == entity.has(EntityType::Ip) {
-            true => Err(SecurityError::invalid(
+        if is_client == entity.has(EntityType::Ip) {
+            return Err(SecurityError::invalid(
                 "a quota entity is a user, a client-id, both of them, or an ip",
-            )),
-            false => Ok(entity),
+            ));
         }
+        Ok(entity)
     }
 
     /// Returns pairs of entity type and name; no name means the default.
@@ -178,10 +179,13 @@ impl QuotaEntity {
 /// Reads `user=alice,client-id=<default>`.
 impl fmt::Display for QuotaEntity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let describe = |(entity_type, name): (EntityType, Option<&str>)| {
-            format!("{entity_type}={}", name.unwrap_or("<default>"))
-        };
-        f.pad(&self.parts().map(describe).collect::<Vec<_>>().join(","))
+        f.pad(
+            &self
+                .parts()
+                .map(|(entity_type, name)| format!("{entity_type}={}", name.unwrap_or("<default>")))
+                .collect::<Vec<_>>()
+                .join(","),
+        )
     }
 }
 
@@ -191,7 +195,9 @@ impl QuotaValues {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (QuotaKey, f64)> {
-        (QuotaKey::ALL.iter()).filter_map(move |key| Some((*key, self.get(*key)?)))
+        QuotaKey::ALL
+            .iter()
+            .filter_map(move |key| Some((*key, self.get(*key)?)))
     }
 }
 
@@ -219,6 +225,7 @@ impl QuotaChange {
                 return Err(SecurityError::Invalid(message));
             }
         }
+
         Ok(QuotaChange { entity, values })
     }
 
@@ -284,17 +291,19 @@ impl QuotaFilter {
                     ));
                 }
             };
+
             if wanted.insert(entity_type, part).is_some() {
                 let message = format!("the filter has more than one {entity_type}");
                 return Err(SecurityError::Invalid(message));
             }
         }
-        match wanted.contains_key(&EntityType::Ip) && wanted.len() > 1 {
-            true => Err(SecurityError::invalid(
+
+        if wanted.contains_key(&EntityType::Ip) && wanted.len() > 1 {
+            return Err(SecurityError::invalid(
                 "a filter cannot combine ip with user or client-id",
-            )),
-            false => Ok(QuotaFilter { wanted, is_strict }),
+            ));
         }
+        Ok(QuotaFilter { wanted, is_strict })
     }
 
     pub fn matches(&self, entity: &QuotaEntity) -> bool {
@@ -334,11 +343,13 @@ impl Quotas {
         if self.is_empty() {
             return None;
         }
+
         // Bounds the size of a usage key. What is cut remains too long to be the name of an entity.
         let bounded = |name: &str| -> Arc<str> {
             name[..name.floor_char_boundary(MAX_NAME_BYTES + 4)].into()
         };
-        let (user, client_id) = (bounded(principal.name()), bounded(client_id));
+        let user = bounded(principal.name());
+        let client_id = bounded(client_id);
         let parts = |name: &Arc<str>| [Part::Named(name.clone()), Part::Default, Part::Absent];
         for user_part in parts(&user) {
             for client_part in parts(&client_id) {
@@ -353,6 +364,7 @@ impl Quotas {
                 }
             }
         }
+
         None
     }
 
@@ -375,9 +387,11 @@ impl Quotas {
         for (key, value) in change.values {
             after.0[key as usize] = value;
         }
+
         if after == QuotaValues::default() {
             return Ok(self.0.remove(&change.entity).is_some());
         }
+
         if before.is_none() {
             check_capacity("quota entities", self.len(), MAX_ENTRIES)?;
         }
@@ -389,14 +403,18 @@ impl Quotas {
         out.count(self.len());
         for (entity, values) in &self.0 {
             entity.write(out);
-            (values.0.iter()).for_each(|value| _ = out.option(*value, Writer::u64));
+            values
+                .0
+                .iter()
+                .for_each(|value| _ = out.option(*value, Writer::u64));
         }
     }
 
     pub(super) fn read(input: &mut Reader<'_>) -> Result<Quotas, WireError> {
         let mut quotas = Quotas::default();
         for _ in 0..input.count(8)? {
-            let (entity, mut values) = (QuotaEntity::read(input)?, QuotaValues::default());
+            let entity = QuotaEntity::read(input)?;
+            let mut values = QuotaValues::default();
             for value in &mut values.0 {
                 *value = input.option(Reader::u64)?;
             }

@@ -102,7 +102,9 @@ impl Security {
     }
 
     pub fn roles(&self) -> impl ExactSizeIterator<Item = (&Principal, Role)> {
-        (self.roles.iter()).map(|(principal, role)| (principal, *role))
+        self.roles
+            .iter()
+            .map(|(principal, role)| (principal, *role))
     }
 
     pub fn role(&self, principal: &Principal) -> Option<Role> {
@@ -128,6 +130,7 @@ impl Security {
         if self.alter_user(user).is_err() {
             return;
         }
+
         for (resource_type, name) in [
             (ResourceType::Topic, WILDCARD),
             (ResourceType::Group, WILDCARD),
@@ -144,6 +147,7 @@ impl Security {
                 permission: Permission::Allow,
             });
         }
+
         self.roles.insert(principal, Role::Admin);
     }
 
@@ -155,10 +159,12 @@ impl Security {
         if self.applied.contains(&id) {
             return Err(SecurityError::AlreadyApplied);
         }
+
         let applied = Arc::make_mut(&mut self.applied);
         if applied.len() >= REMEMBERED_CHANGES {
             applied.pop_front();
         }
+
         applied.push_back(id);
         match change {
             SecurityChange::AlterUsers { users, salt_key } => {
@@ -192,21 +198,26 @@ impl Security {
                 self.mode = mode;
             }
         }
+
         Ok(SecurityOutcome::Done)
     }
 
     pub(crate) fn write(&self, out: &mut Writer) {
-        (self.mode.write(out.u64(self.version))).blob(self.salt_key.expose());
+        self.mode
+            .write(out.u64(self.version))
+            .blob(self.salt_key.expose());
         out.count(self.users.len());
         for (name, credentials) in &self.users {
             ScramCredential::write_all(out.text(name), credentials);
         }
+
         out.count(self.tokens.len());
         self.tokens().for_each(|token| token.write(out));
         out.count(self.roles.len());
         for (principal, role) in &self.roles {
             role.write(out.text(principal.as_str()));
         }
+
         out.count(self.acls.len());
         self.acls.iter().for_each(|acl| acl.write(out));
         self.quotas.write(out);
@@ -221,16 +232,22 @@ impl Security {
             salt_key: SecretBytes::read(input)?,
             ..Security::default()
         };
+
         for _ in 0..input.count(8)? {
-            let (name, credentials) = (input.text()?, ScramCredential::read_all(input)?);
+            let name = input.text()?;
+            let credentials = ScramCredential::read_all(input)?;
             security.users.insert(name.into(), credentials.into());
         }
+
         for token in read_all(input, ApiToken::MIN_BYTES, ApiToken::read)? {
             security.tokens.insert(token.hash.clone(), Arc::new(token));
         }
         for _ in 0..input.count(5)? {
-            (security.roles).insert(Principal::read(input)?, Role::read(input)?);
+            security
+                .roles
+                .insert(Principal::read(input)?, Role::read(input)?);
         }
+
         for _ in 0..input.count(Acl::MIN_BYTES)? {
             security.acls.insert(Acl::read(input)?);
         }
@@ -249,15 +266,17 @@ impl Security {
         let mut results = Vec::with_capacity(users.len());
         for (user, is_repeated) in users.into_iter().zip(repeated) {
             let principal = Principal::user(&user.name);
-            let result = match is_repeated {
-                true => Err(SecurityError::DuplicateUser),
-                false => self.alter_user(user),
+            let result = if is_repeated {
+                Err(SecurityError::DuplicateUser)
+            } else {
+                self.alter_user(user)
             };
             if result.is_ok() && !self.users.contains_key(principal.name()) {
                 deleted.insert(principal);
             }
             results.push(result);
         }
+
         // Otherwise a deleted user could go on using the admin API.
         self.remove_tokens(|token| deleted.contains(&token.principal));
         if self.salt_key.expose().is_empty() && !self.users.is_empty() {
@@ -278,26 +297,33 @@ impl Security {
                 return Err(SecurityError::NoCredential { user, mechanism });
             }
         }
+
         if before.is_empty() {
             check_capacity("users", self.users.len(), MAX_ENTRIES)?;
         }
         after.extend(change.set.into_iter().map(by_mechanism));
+
         let after: Arc<[ScramCredential]> = after.into_values().collect();
         let has_changed = *after != *before;
         self.version += u64::from(has_changed);
-        match after.is_empty() {
-            true => self.users.remove(&user),
-            false => self.users.insert(user, after),
+        if after.is_empty() {
+            self.users.remove(&user);
+        } else {
+            self.users.insert(user, after);
         };
+
         Ok(())
     }
 
     fn create_token(&mut self, token: ApiToken) -> Result<(), SecurityError> {
         token.validate()?;
-        let is_same = |other: &&ApiToken| other.name == token.name || other.hash == token.hash;
-        if let Some(other) = self.tokens().find(is_same) {
+        if let Some(other) = self
+            .tokens()
+            .find(|other| other.name == token.name || other.hash == token.hash)
+        {
             return Err(SecurityError::TokenExists(other.name.clone()));
         }
+
         check_capacity("API tokens", self.tokens.len(), MAX_ENTRIES)?;
         self.tokens.insert(token.hash.clone(), Arc::new(token));
         self.version += 1;
@@ -331,10 +357,12 @@ impl Security {
             (None, Some(_)) => check_capacity("role bindings", self.roles.len(), MAX_ENTRIES)?,
             (Some(_), _) => {}
         }
+
         match role {
             Some(role) => self.roles.insert(principal, role),
             None => self.roles.remove(&principal),
         };
+
         self.version += u64::from(before != role);
         Ok(())
     }
@@ -350,13 +378,19 @@ impl Security {
     }
 
     fn delete_acls(&mut self, filters: &[AclFilter]) -> Result<Vec<Vec<Acl>>, SecurityError> {
-        let scans = |one: &&AclFilter| one.principal.is_none() || one.exact_name().is_none();
-        if filters.iter().filter(scans).count() > MAX_SCANNING_FILTERS {
+        if filters
+            .iter()
+            .filter(|one| one.principal.is_none() || one.exact_name().is_none())
+            .count()
+            > MAX_SCANNING_FILTERS
+        {
             return Err(SecurityError::Invalid(format!(
                 "more than {MAX_SCANNING_FILTERS} filters lack a principal or an exact resource name; send them in several requests"
             )));
         }
-        let (mut matches, mut total) = (Vec::with_capacity(filters.len()), 0);
+
+        let mut matches = Vec::with_capacity(filters.len());
+        let mut total = 0;
         for filter in filters {
             let acls: Vec<Acl> = self.acls.matching(filter).cloned().collect();
             total += acls.len();
@@ -367,7 +401,11 @@ impl Security {
             }
             matches.push(acls);
         }
-        (matches.iter().flatten()).for_each(|acl| self.acls.remove(acl));
+
+        matches
+            .iter()
+            .flatten()
+            .for_each(|acl| self.acls.remove(acl));
         self.version += u64::from(total > 0);
         Ok(matches)
     }
@@ -399,6 +437,7 @@ impl Security {
 /// Returns for each key whether it occurs more than once.
 fn find_repeated<K: Ord>(keys: impl Iterator<Item = K> + Clone) -> Vec<bool> {
     let mut counts = BTreeMap::new();
-    (keys.clone()).for_each(|key| *counts.entry(key).or_insert(0_usize) += 1);
+    keys.clone()
+        .for_each(|key| *counts.entry(key).or_insert(0_usize) += 1);
     keys.map(|key| counts[&key] > 1).collect()
 }

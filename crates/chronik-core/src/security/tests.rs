@@ -45,7 +45,8 @@ fn new_catalog() -> Catalog {
 /// Applies a change, and checks its encoding and that the version follows the state.
 fn apply(catalog: &mut Catalog, change: SecurityChange) -> Result<SecurityOutcome, SecurityError> {
     let visible = |it: &Security| {
-        let users: Vec<_> = (it.users())
+        let users: Vec<_> = it
+            .users()
             .map(|(name, all)| (name.to_owned(), all.to_vec()))
             .collect();
         let tokens: Vec<_> = it.tokens().cloned().collect();
@@ -57,15 +58,19 @@ fn apply(catalog: &mut Catalog, change: SecurityChange) -> Result<SecurityOutcom
         );
         (it.mode(), users, tokens, roles, rest)
     };
-    let (id, before) = (catalog.version, catalog.security.clone());
+
+    let id = catalog.version;
+    let before = catalog.security.clone();
     let command = Command::ChangeSecurity { id, change };
     assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
+
     let outcome = catalog.apply(command);
     assert_eq!(
         catalog.security.version() > before.version(),
         visible(&catalog.security) != visible(&before)
     );
     assert_eq!(Catalog::decode(&catalog.encode()).as_ref(), Ok(&*catalog));
+
     match outcome {
         Outcome::Security(outcome) => Ok(outcome),
         Outcome::Rejected(CatalogError::Security(error)) => Err(error),
@@ -176,15 +181,20 @@ fn a_cluster_is_founded_with_its_mode_and_a_first_user_who_may_do_everything() {
     let command = bootstrap(FeatureLevel::V3, founding);
     let mut catalog = Catalog::default();
     catalog.apply(Command::decode(&command.encode()).unwrap());
+
     // The bootstrap command of a later leader changes nothing.
     catalog.apply(bootstrap(FeatureLevel::V3, Founding::default()));
-    let (security, admin) = (&catalog.security, Principal::user("admin"));
+    let security = &catalog.security;
+    let admin = Principal::user("admin");
     assert_eq!(security.mode(), AuthorizationMode::Enforce);
     assert_eq!(security.role(&admin), Some(Role::Admin));
     assert_eq!(security.credentials("admin"), set_user("admin").set);
     assert_eq!(security.salt_key(), &secret(32));
+
     let bits = |principal, resource| {
-        (security.acls()).authorized_operations(requester(principal, "::1"), resource)
+        security
+            .acls()
+            .authorized_operations(requester(principal, "::1"), resource)
     };
     let anonymous = Principal::anonymous();
     for (resource, all) in [
@@ -206,6 +216,7 @@ fn the_state_survives_restore_and_recovery_and_prints_no_secret() {
     for change in one_of_each_change() {
         _ = apply(&mut catalog, change);
     }
+
     printed += &format!("{catalog:?}");
     assert!(printed.contains("alice") && !printed.contains(&SECRET.to_string()));
     let nodes = [NodeId(1)];
@@ -231,7 +242,8 @@ fn changes_are_refused_below_level_3() {
 #[test]
 fn a_late_copy_of_a_proposal_does_not_undo_a_revocation() {
     let mut catalog = new_catalog();
-    let (id, change) = (u64::MAX, set_role("alice", Some(Role::Admin)));
+    let id = u64::MAX;
+    let change = set_role("alice", Some(Role::Admin));
     let grant = Command::ChangeSecurity { id, change };
     catalog.apply(grant.clone());
     apply(&mut catalog, set_role("alice", None)).unwrap();
@@ -296,6 +308,7 @@ fn enforcement_needs_an_administrator() {
         ));
         catalog.security.mode() == AuthorizationMode::Enforce
     };
+
     let plain = || enforce(false, None, 50);
     let admin = || set_role("alice", Some(Role::Admin));
     let operator = set_role("alice", Some(Role::Operator));
@@ -308,6 +321,7 @@ fn enforcement_needs_an_administrator() {
     assert!(can_enforce(&[admin()], enforce(false, Some("alice"), 50)));
     assert!(can_enforce(&[admin(), user()], plain()));
     assert!(!can_enforce(&[operator, user()], plain()));
+
     let with_token = [admin(), create_token("alice")];
     assert!(can_enforce(&with_token, plain()));
     assert!(!can_enforce(&with_token, enforce(false, None, 100)));
@@ -342,8 +356,10 @@ fn invalid_acls_and_quotas_are_refused() {
             "{refused:?}"
         );
     }
+
     assert!(AclFilter::from_wire(0, None, 1, None, None, 1, 1).is_err());
-    let (user, ip) = (("user", Some("a")), ("ip", Some("::1")));
+    let user = ("user", Some("a"));
+    let ip = ("ip", Some("::1"));
     for refused in [
         quota(&[], "producer_byte_rate", Some(1.0)),
         quota(&[user, user], "producer_byte_rate", Some(1.0)),
@@ -374,10 +390,12 @@ fn the_number_of_acls_and_the_work_of_a_deletion_are_bounded() {
     let Ok(SecurityOutcome::Items(results)) = security.apply(1, create) else {
         panic!("each ACL has a result")
     };
+
     assert!(matches!(
         results[MAX_ACLS],
         Err(SecurityError::TooMany { .. })
     ));
+
     for (id, filters) in [(2, 2), (3, 101)] {
         let delete = SecurityChange::DeleteAcls(vec![AclFilter::default(); filters]);
         assert!(security.apply(id, delete).is_err());
@@ -404,7 +422,8 @@ fn quotas_have_kafkas_precedence_and_sharing() {
         let change = SecurityChange::AlterQuotas(vec![quota(parts, key.name(), value).unwrap()]);
         assert_eq!(apply_items(catalog, change), [Ok(())]);
     };
-    let (key, alice) = (QuotaKey::ProducerByteRate, Principal::user("alice"));
+    let key = QuotaKey::ProducerByteRate;
+    let alice = Principal::user("alice");
     for (rank, parts) in (1..).zip(&order) {
         set(&mut catalog, parts, key, Some(f64::from(rank)));
     }
@@ -451,8 +470,12 @@ fn quotas_have_kafkas_precedence_and_sharing() {
         key,
         Some(2.0),
     );
-    let rate =
-        |address: &str| (catalog.security.quotas()).connection_rate(address.parse().unwrap());
+    let rate = |address: &str| {
+        catalog
+            .security
+            .quotas()
+            .connection_rate(address.parse().unwrap())
+    };
     assert_eq!([rate("10.0.0.1"), rate("::1")], [Some(2.0), Some(1.0)]);
 }
 
@@ -477,8 +500,9 @@ fn any_acl() -> impl Strategy<Value = Acl> {
     let entry = (select(PRINCIPALS), select(HOSTS), select(OPERATIONS));
     (resource, entry, prop::bool::weighted(0.75)).prop_map(
         |((kind, name, pattern), (principal, host, operation), allows)| {
-            let (kind, operation, permission) =
-                (kind.code(), operation.code(), 2 + i8::from(allows));
+            let kind = kind.code();
+            let operation = operation.code();
+            let permission = 2 + i8::from(allows);
             Acl::from_wire(kind, name, pattern, principal, host, operation, permission).unwrap()
         },
     )
@@ -501,6 +525,7 @@ fn filter_like(acl: &Acl, bits: u8, pattern_type: PatternFilter) -> AclFilter {
 /// The model: whether an ACL applies to a request of alice.
 fn applies(acl: &Acl, address: IpAddr, operation: Operation, name: &str) -> bool {
     use Operation::*;
+
     let implying: &[Operation] = match (acl.permission, operation) {
         (Permission::Allow, Describe) => &[Read, Write, Delete, Alter],
         (Permission::Allow, DescribeConfigs) => &[AlterConfigs],
@@ -511,6 +536,7 @@ fn applies(acl: &Acl, address: IpAddr, operation: Operation, name: &str) -> bool
         PatternType::Prefixed => name.starts_with(&*acl.name),
     };
     let hosts = ["*".to_owned(), address.to_canonical().to_string()];
+
     has_name
         && acl.resource_type == ResourceType::Topic
         && ["User:alice", "User:*"].contains(&acl.principal.as_str())
@@ -523,14 +549,19 @@ fn assert_decides_like_the_model(acls: &Acls, model: &BTreeSet<Acl>, address: &s
     assert_eq!(&acls.iter().cloned().collect::<BTreeSet<_>>(), model);
     let alice = Principal::user("alice");
     let requester = requester(&alice, address);
+
     // No pattern has a `z`, so these names stand for all names.
-    let names = (NAMES.iter()).flat_map(|name| [name.to_string(), format!("{name}z")]);
+    let names = NAMES
+        .iter()
+        .flat_map(|name| [name.to_string(), format!("{name}z")]);
     let names: Vec<String> = names.chain(["z".to_owned()]).collect();
     for operation in OPERATIONS[1..].iter().copied() {
         let mut allows_any = false;
         for name in &names {
-            let is_relevant = |acl: &&Acl| applies(acl, requester.address, operation, name);
-            let relevant: Vec<&Acl> = model.iter().filter(is_relevant).collect();
+            let relevant: Vec<&Acl> = model
+                .iter()
+                .filter(|acl| applies(acl, requester.address, operation, name))
+                .collect();
             let is_denied = relevant.iter().any(|it| it.permission == Permission::Deny);
             let resource = Resource::new(ResourceType::Topic, name);
             let decision = acls.authorize(requester, operation, resource);
@@ -539,6 +570,7 @@ fn assert_decides_like_the_model(acls: &Acls, model: &BTreeSet<Acl>, address: &s
             assert!(decision.acl().is_none_or(|acl| relevant.contains(&acl)));
             allows_any |= decision.is_allowed();
         }
+
         let any = acls.authorize_any(requester, operation, ResourceType::Topic);
         assert_eq!(any.is_allowed(), allows_any, "{operation} {model:?}");
     }

@@ -30,9 +30,10 @@ impl<U> CatalogFeed<U> {
 
     /// Returns, in order, the updates that the other shards may see now.
     pub fn release(&mut self, has_unsubmitted: bool) -> Vec<U> {
-        match has_unsubmitted && !self.planted.is(Fault::DestroyBeforeCatalog) {
-            true => Vec::new(),
-            false => std::mem::take(&mut self.held),
+        if has_unsubmitted && !self.planted.is(Fault::DestroyBeforeCatalog) {
+            Vec::new()
+        } else {
+            std::mem::take(&mut self.held)
         }
     }
 }

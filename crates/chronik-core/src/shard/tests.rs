@@ -138,7 +138,10 @@ impl Model {
 
     fn flush(&mut self, number: usize) -> Result<(), &'static str> {
         let shard = &mut self.shards[number];
-        if !(shard.held_by).is_some_and(|round| self.barrier.holds(round, self.now)) {
+        if !shard
+            .held_by
+            .is_some_and(|round| self.barrier.holds(round, self.now))
+        {
             for record in shard.unsubmitted.drain(..) {
                 if let Record::Destroy(topic) = record
                     && !self.wal.contains(&Record::CatalogCommit(topic))
@@ -149,20 +152,28 @@ impl Model {
                 shard.submitted += 1;
             }
         }
+
         let has_unsubmitted = !shard.unsubmitted.is_empty();
         if let Some(round) = shard.owes.take_if(|_| !has_unsubmitted) {
             (shard.contributed, shard.held_by) = ((shard.written, shard.deleted), Some(round));
             if self.barrier.arrive() {
                 self.checkpoints += 1;
                 let deleted = self.shards[0].contributed.1;
-                if (self.shards.iter()).any(|it| it.contributed != (it.submitted, deleted)) {
+                if self
+                    .shards
+                    .iter()
+                    .any(|it| it.contributed != (it.submitted, deleted))
+                {
                     return Err("a checkpoint differs from the WAL");
                 }
             }
         }
+
         if number == 0 {
             let updates = self.feed.release(has_unsubmitted);
-            (self.shards[1..].iter_mut()).for_each(|shard| shard.inbox.extend(&updates));
+            self.shards[1..]
+                .iter_mut()
+                .for_each(|shard| shard.inbox.extend(&updates));
         }
         Ok(())
     }
@@ -190,12 +201,14 @@ proptest! {
 #[test]
 fn a_frozen_shard_delays_the_others_once_and_the_next_round_succeeds() {
     use Step::{BeginCheckpoint, Flush, Receive, Wait, Write};
+
     let steps = [
         [BeginCheckpoint, Write(0), Flush(0), Receive(1), Flush(1)],
         [Wait(250), Flush(0), BeginCheckpoint, Write(0), Flush(0)],
         [Receive(2), Flush(2), BeginCheckpoint, Write(0), Flush(0)],
         [Receive(1), Flush(1), Receive(2), Flush(2), Flush(0)],
     ];
+
     let after = |lines: usize| {
         let model = Model::run(Planted::NOTHING, &steps[..lines].concat()).expect("no violation");
         (model.wal.len(), model.checkpoints)

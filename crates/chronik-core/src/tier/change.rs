@@ -82,6 +82,7 @@ impl Change {
         if tag == FORGOTTEN {
             return input.u64().map(|below| Change::Forgotten { below });
         }
+
         let old = read_all(input, ObjectName::ENCODED_BYTES, ObjectName::decode)?;
         let new = decode_objects(input)?;
         let change = match tag {

@@ -72,15 +72,18 @@ impl TierConfig {
         if level.require(Feature::ObjectStore).is_err() {
             return TierConfig::default();
         }
+
         let configs = &inherit(&topic.configs, &topic.defaults);
         let log = LogConfig::of(topic, 1);
-        let retention = match log.deletes && !topic.internal {
-            true => Limits {
+        let retention = if log.deletes && !topic.internal {
+            Limits {
                 ms: log.retention_ms,
                 bytes: log.retention_bytes,
-            },
-            false => Limits::default(),
+            }
+        } else {
+            Limits::default()
         };
+
         let local = |key: &str, whole: Option<u64>| match number(configs, key) {
             SAME_AS_RETENTION => whole,
             limit => u64::try_from(limit).ok(),
@@ -118,14 +121,17 @@ impl Default for Settings {
 /// Kafka's rules, except that a compacted topic may be uploaded. A new topic has no configs `before`.
 pub(crate) fn check_configs(before: &Configs, after: &Configs) -> Result<(), InvalidTiering> {
     if !is_enabled(after) {
-        return match is_enabled(before) && !is_true(after, DELETE_ON_DISABLE) {
-            true => Err(InvalidTiering::SwitchedOff),
-            false => Ok(()),
+        return if is_enabled(before) && !is_true(after, DELETE_ON_DISABLE) {
+            Err(InvalidTiering::SwitchedOff)
+        } else {
+            Ok(())
         };
     }
+
     if is_enabled(before) && !is_compacted(before) && is_compacted(after) {
         return Err(InvalidTiering::BecomesCompacted);
     }
+
     for unit in ["ms", "bytes"] {
         let whole = number(after, &format!("retention.{unit}"));
         let local = number(after, &format!("local.retention.{unit}"));
@@ -139,6 +145,7 @@ pub(crate) fn check_configs(before: &Configs, after: &Configs) -> Result<(), Inv
             return Err(InvalidTiering::LocalRetentionWithoutCopy(unit));
         }
     }
+
     Ok(())
 }
 

@@ -105,6 +105,7 @@ impl PageEdit {
         };
         let mut listed = lines.split_off(self.taken_out.min(lines.len()));
         listed.extend(&self.added);
+
         let put = Object::write_page(job.name(0, random), &listed).map(|(page, bytes)| {
             lines.push(page);
             (page.name, bytes)

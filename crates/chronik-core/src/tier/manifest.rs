@@ -199,9 +199,10 @@ impl Manifest {
         let end = manifest.end;
         let lines_end = manifest.lines.last().map_or(0, |line| line.next_offset);
         let largest = manifest.forgotten.max(end.index);
-        match lines_end <= end.offset && largest.max(end.offset.unsigned_abs()) <= MAX_POSITION {
-            true => Ok(manifest),
-            false => Err(input.unknown("end of a manifest", end.index)),
+        if lines_end <= end.offset && largest.max(end.offset.unsigned_abs()) <= MAX_POSITION {
+            Ok(manifest)
+        } else {
+            Err(input.unknown("end of a manifest", end.index))
         }
     }
 
@@ -211,9 +212,10 @@ impl Manifest {
     }
 
     fn append(&mut self, start_offset: i64, object: Object, accepts_gap: bool) -> bool {
-        let latest = match accepts_gap {
-            true => i64::MAX,
-            false => self.end.offset.max(start_offset),
+        let latest = if accepts_gap {
+            i64::MAX
+        } else {
+            self.end.offset.max(start_offset)
         };
         let continues = (self.end.offset..=latest).contains(&object.first_offset())
             && object.first_index > self.end.index;
@@ -225,6 +227,7 @@ impl Manifest {
                 offset: object.next_offset,
             };
         }
+
         continues
     }
 

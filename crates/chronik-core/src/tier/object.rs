@@ -87,7 +87,9 @@ impl ObjectName {
 
 impl fmt::Display for ObjectName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (offset, term, random) = (self.first_offset, self.term, self.random);
+        let offset = self.first_offset;
+        let term = self.term;
+        let random = self.random;
         let suffix = if self.is_page { PAGE_SUFFIX } else { "" };
         write!(f, "{offset:020}-{term}-{random:016x}{suffix}")
     }
@@ -123,9 +125,11 @@ impl Object {
 
     /// Returns the line and the bytes of a page of these objects; none if there are none.
     pub(super) fn write_page(name: ObjectName, objects: &[Object]) -> Option<(Object, Bytes)> {
-        let (first, last) = (objects.first()?, objects.last()?);
+        let first = objects.first()?;
+        let last = objects.last()?;
         let mut out = Writer::new();
         encode_objects(objects, out.u8(PAGE_VERSION));
+
         let bytes = out.finish();
         let page = Object {
             name: ObjectName {
@@ -198,9 +202,10 @@ pub(super) fn encode_objects(objects: &[Object], out: &mut Writer) {
 pub(super) fn decode_objects(input: &mut Reader<'_>) -> Result<Vec<Object>, WireError> {
     let objects = read_all(input, Object::ENCODED_BYTES, Object::decode)?;
     let is_ordered = objects.is_sorted_by(|one, next| one.next_offset <= next.first_offset());
-    match is_ordered && objects.iter().all(Object::is_valid) {
-        true => Ok(objects),
-        false => Err(input.unknown("list of objects", objects.len() as u64)),
+    if is_ordered && objects.iter().all(Object::is_valid) {
+        Ok(objects)
+    } else {
+        Err(input.unknown("list of objects", objects.len() as u64))
     }
 }
 

@@ -100,17 +100,25 @@ impl RestorePlanner {
             offset: last.next_offset,
         });
         let used_until = found.iter().map(|(object, _)| object.next_offset).max();
-        let epochs_of: BTreeMap<ObjectName, Vec<EpochStart>> = (found.into_iter())
+        let epochs_of: BTreeMap<ObjectName, Vec<EpochStart>> = found
+            .into_iter()
             .map(|(object, epochs)| (object.name, epochs))
             .collect();
         let added = lines.iter().filter_map(|line| epochs_of.get(&line.name));
         let missing = lines.iter().filter(|line| self.is_missing(line));
         RestorePlan {
-            start_offset: (lines.first().map_or(0, Object::first_offset)).max(self.start_offset),
+            start_offset: lines
+                .first()
+                .map_or(0, Object::first_offset)
+                .max(self.start_offset),
             end,
             added: added.clone().count(),
-            missing: (missing.map(|line| line.first_offset()..line.next_offset)).collect(),
-            beyond_gap: (used_until.map(|until| end.offset..until)).filter(|gap| !gap.is_empty()),
+            missing: missing
+                .map(|line| line.first_offset()..line.next_offset)
+                .collect(),
+            beyond_gap: used_until
+                .map(|until| end.offset..until)
+                .filter(|gap| !gap.is_empty()),
             epochs: added.flatten().copied().collect(),
             lines,
         }
@@ -135,15 +143,17 @@ impl RestorePlanner {
         for (object, is_added) in objects {
             let first_offset = object.first_offset();
             let after = joins.get(&first_offset).copied().unwrap_or(first_offset);
-            let before = match self.planted.is(Fault::RestoreSkipsGap) {
-                true => chains.range(..=after).next_back().map(|(_, chain)| chain),
-                false => chains.get(&after),
+            let before = if self.planted.is(Fault::RestoreSkipsGap) {
+                chains.range(..=after).next_back().map(|(_, chain)| chain)
+            } else {
+                chains.get(&after)
             };
             let before =
                 before.filter(|chain| !is_added || chain.last.last_term <= object.last_term);
             if before.is_none() && first_offset > latest_start {
                 continue;
             }
+
             let chain = Chain {
                 last: object,
                 previous: before.map(|chain| chain.last.next_offset),
@@ -152,6 +162,7 @@ impl RestorePlanner {
                     + usize::from(self.is_missing(&object)),
                 is_added,
             };
+
             let cost = |chain: &Chain| {
                 let start_offset = chain.start_offset.max(self.start_offset);
                 let term = Reverse(chain.last.last_term);
@@ -194,9 +205,11 @@ impl RestorePlan {
             end.offset >= self.end.offset,
             "a restored log ends after its objects"
         );
+
         if self.lines.is_empty() {
             return Log::without_records(end.offset, known.last().map(|last| last.epoch), kept);
         }
+
         // The snapshot may know epochs that were never committed; the objects are right.
         let mut epochs = known.to_vec();
         for start in self.epochs {
@@ -208,6 +221,7 @@ impl RestorePlan {
                 epochs.push(start);
             }
         }
+
         epochs.retain(|start| start.offset < end.offset);
         let manifest = Manifest::restored(self.lines, end);
         Log::from_manifest(manifest, self.start_offset, local_start, epochs, kept)

@@ -24,10 +24,12 @@ pub fn local_retention(
     now_ms: i64,
 ) -> Option<LocalRetention> {
     let limits = config.local_retention;
-    let limit_index = match group.planted().is(Fault::TrimBeforeManifest) {
-        true => group.trimmable(),
-        false => group.trimmable().min(log.manifest().end().index),
+    let limit_index = if group.planted().is(Fault::TrimBeforeManifest) {
+        group.trimmable()
+    } else {
+        group.trimmable().min(log.manifest().end().index)
     };
+
     (config.trims_locally() && limit_index > group.trim().index).then(|| LocalRetention {
         bytes: limits.bytes,
         oldest_ts: limits.ms.map(|ms| now_ms.saturating_sub_unsigned(ms)),
@@ -38,21 +40,25 @@ pub fn local_retention(
 /// Returns the offset of a trim entry that the bucket calls for. The retention of local records begins once no record
 /// is only in the bucket.
 pub(super) fn trim_offset(view: &View<'_>) -> Option<i64> {
-    let (log, manifest) = (view.log, view.log.manifest());
-    let (start, local_start) = (log.start_offset(), log.first_entry_offset());
+    let log = view.log;
+    let manifest = view.log.manifest();
+    let start = log.start_offset();
+    let local_start = log.first_entry_offset();
     let expired_below = match view.config.drops_remote {
         _ if local_start <= start => start,
         true => local_start,
         false => expired_below(view),
     };
     let offset = expired_below.min(log.high_watermark()).max(start);
+
     // On a full disk a replica moves its start without an entry, and its manifest does not follow.
     let dooms = manifest.lines_from(offset).len() < manifest.lines().len();
     (offset > start || dooms).then_some(offset)
 }
 
 fn expired_below(view: &View<'_>) -> i64 {
-    let (manifest, limits) = (view.log.manifest(), view.config.retention);
+    let manifest = view.log.manifest();
+    let limits = view.config.retention;
     let local_start = view.log.first_entry_offset();
     let oldest_ts = limits.ms.map(|ms| view.now_ms.saturating_sub_unsigned(ms));
     let mut left = manifest.bytes().saturating_add(view.backlog_bytes);
@@ -69,5 +75,6 @@ fn expired_below(view: &View<'_>) -> i64 {
         }
         offset = line.next_offset;
     }
+
     offset.max(local_start)
 }

@@ -57,6 +57,7 @@ fn log_with(lines: &[Object], end: i64) -> Log {
     }];
     let mut out = Writer::new();
     Log::from_manifest(manifest, 0, 0, epochs, None).encode(&mut out);
+
     // The end offset and the high watermark follow the version and two other offsets.
     let mut state = out.finish().to_vec();
     state[17..33].copy_from_slice(&[end.to_le_bytes(); 2].concat());
@@ -64,8 +65,10 @@ fn log_with(lines: &[Object], end: i64) -> Log {
 }
 
 fn offsets(lines: &[Object]) -> Vec<(i64, i64)> {
-    let range = |line: &Object| (line.first_offset(), line.next_offset);
-    lines.iter().map(range).collect()
+    lines
+        .iter()
+        .map(|line| (line.first_offset(), line.next_offset))
+        .collect()
 }
 
 #[test]
@@ -91,6 +94,7 @@ fn a_local_trim_moves_the_log_start_only_beyond_the_uploads() {
     assert_eq!((log.start_offset(), log.first_entry_offset()), (0, 10));
     assert_eq!(offsets(log.remote_lines(9)), [(0, 10)]);
     assert_eq!(log.remote_lines(10), []);
+
     // As in a replay: the trim is known before the commit of the upload.
     log.entry(40, 1, &entry(0, Change::Uploaded(object(10, 20))).encode());
     log.trim_entries(20);
@@ -126,6 +130,7 @@ fn a_hundred_thousand_objects_take_few_lines() {
         term: 1,
         work: Work::Page(edit.clone()),
     };
+
     // The lines of 24 full pages, to which further objects are added.
     let full = |number: i64| {
         let objects = (number * 4096..(number + 1) * 4096).map(|at| object(at, at + 1));
@@ -136,17 +141,20 @@ fn a_hundred_thousand_objects_take_few_lines() {
     let pages: Vec<Object> = (0..24).map(full).collect();
     let mut manifest = Manifest::restored(pages.clone(), end_of(pages[23]));
     let mut newest_page = Bytes::new();
+
     for at in 24 * 4096..100_000 {
         assert!(manifest.apply(0, &Change::Uploaded(object(at, at + 1)), Planted::NOTHING));
         if let Some(edit) = upkeep::fill_page(manifest.lines(), true) {
             let paged = edit.apply(&job(&edit), &newest_page, at as u64).unwrap();
             newest_page = paged.put.unwrap().1;
             let old = edit.source.iter().chain(&edit.added);
-            let (old, new) = (old.map(|line| line.name).collect(), paged.lines);
+            let old = old.map(|line| line.name).collect();
+            let new = paged.lines;
             assert!(manifest.apply(0, &Change::Paged { old, new }, Planted::NOTHING));
         }
         assert!(manifest.lines().len() <= 25 + 32);
     }
+
     assert_eq!(manifest.objects(), 100_000);
     assert!(manifest.doomed().iter().all(|doomed| !doomed.with_contents));
     manifest.trim(4096);
@@ -179,6 +187,7 @@ impl Compacted {
             },
             planted: Planted::NOTHING,
         });
+
         let mut compacted = Compacted {
             replica,
             uploader: Uploader::default(),
@@ -220,9 +229,11 @@ impl Compacted {
             snapshot_ms: self.snapshot_ms,
             now_ms: self.now_ms,
         };
+
         let Step::Run(job) = self.uploader.next_step(&view)? else {
             panic!("a proposal without a job");
         };
+
         let done = match &job.work {
             Work::Upload(span) | Work::Rewrite(span) => Done::Written(vec![Object {
                 name: job.name(span.first_offset, 1),
@@ -231,8 +242,10 @@ impl Compacted {
             Work::Sweep(sweep) => Done::Swept(sweep.clone()),
             _ => Done::Deleted,
         };
+
         if let Some(proposal) = self.uploader.on_job_done(&view, done) {
-            (self.replica).propose_control((), proposal.control, Some(proposal.epoch));
+            self.replica
+                .propose_control((), proposal.control, Some(proposal.epoch));
             self.settle();
             self.uploader.on_proposal_ended();
         }
@@ -246,11 +259,13 @@ fn the_backup_of_a_compacted_log_gets_the_new_records_before_it_loses_the_old() 
     assert!(matches!(log.work(), Some(Work::Upload(span)) if span.first_offset == 10));
     assert!(matches!(log.work(), Some(Work::Rewrite(span)) if span.first_offset == 0));
     assert!(log.work().is_none());
+
     // Tombstones stay for as long as a restore could find the records that they supersede.
     assert_eq!(log.replica.log().manifest().clean_offset(), 0);
     log.now_ms += Settings::default().delete_after_ms;
     assert!(matches!(log.work(), Some(Work::Sweep(_))));
     assert!(log.work().is_none());
+
     log.snapshot_ms = log.now_ms;
     assert!(matches!(log.work(), Some(Work::Delete(doomed)) if doomed.len() == 1));
     assert_eq!(log.replica.log().manifest().clean_offset(), 20);
@@ -315,6 +330,7 @@ fn configs(text: &str) -> Configs {
 #[test]
 fn the_topic_keys_follow_the_rules_of_kafka() {
     use InvalidTiering::*;
+
     let tiered = configs("remote.storage.enable=true");
     for (changes, expected) in [
         ("local.retention.ms=1 local.retention.bytes=-1", Ok(())),
@@ -338,6 +354,7 @@ fn the_topic_keys_follow_the_rules_of_kafka() {
         let after = configs(&format!("remote.storage.enable=true {changes}"));
         assert_eq!(check_configs(&tiered, &after), expected, "{changes}");
     }
+
     let compacted = configs("remote.storage.enable=true cleanup.policy=compact");
     assert_eq!(check_configs(&Configs::new(), &compacted), Ok(()));
 }
@@ -360,10 +377,9 @@ fn the_catalog_remembers_prefixes_until_they_may_be_emptied() {
             partitions: vec![vec![NodeId(1)]],
             configs: vec![("remote.storage.enable".to_owned(), enabled.to_owned())],
         }];
-        let max_partitions = 10;
         let create = Command::CreateTopics {
             topics,
-            max_partitions,
+            max_partitions: 10,
         };
         apply(&mut catalog, create);
         apply(&mut catalog, Command::DeleteTopics(vec![id]));

@@ -20,6 +20,7 @@ pub(super) fn fill_page(lines: &[Object], may_extend: bool) -> Option<PageEdit> 
     if count_inline(lines) <= MAX_INLINE {
         return None;
     }
+
     let leading = lines.iter().take(HEAD);
     let head = leading.take_while(|line| !line.is_page()).count();
     let runs = lines[head..lines.len() - MERGED].split(Object::is_page);
@@ -30,6 +31,7 @@ pub(super) fn fill_page(lines: &[Object], may_extend: bool) -> Option<PageEdit> 
     let source = before.filter(|page| {
         may_extend && page.is_page() && page.objects as usize + added.len() <= PAGE_OBJECTS
     });
+
     Some(PageEdit {
         source: source.copied(),
         taken_out: 0,
@@ -57,7 +59,9 @@ pub(super) fn find_mergeable<'a>(
         let oldest = timestamps.clone().min().unwrap_or(0);
         let span_ms = timestamps.max().unwrap_or(0).abs_diff(oldest);
         run.is_sorted_by(Object::adjoins)
-            && (run.iter()).all(|line| line.bytes < settings.merge_below_bytes)
+            && run
+                .iter()
+                .all(|line| line.bytes < settings.merge_below_bytes)
             && bytes <= settings.object_bytes
             && retention.bytes.is_none_or(|limit| bytes <= limit / 4)
             && retention.ms.is_none_or(|limit| span_ms <= limit / 4)

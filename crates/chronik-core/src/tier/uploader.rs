@@ -123,6 +123,7 @@ impl Uploader {
             return None;
         }
         let group = view.group;
+
         // Before that, the log may hold entries of earlier leaders that the manifest does not show yet.
         if !group.is_serving() {
             let sweeps = group.is_leader() && group.planted().is(Fault::SweepBeforeOwnCommit);
@@ -131,6 +132,7 @@ impl Uploader {
         if let Some(offset) = trim_offset(view) {
             return Some(Step::Propose(self.propose(Control::Trim { offset }, view)));
         }
+
         self.held.take_if(|held| held.1 != group.term());
         if self.is_backed_up(view.log)
             && let Some(held) = self.held.take()
@@ -138,9 +140,12 @@ impl Uploader {
         {
             return Some(Step::Propose(proposal));
         }
+
         self.schedule_refresh(view);
         let turns = KINDS.into_iter().cycle().skip(self.next_turn);
-        (turns.take(KINDS.len())).find_map(|kind| self.start(kind, view))
+        turns
+            .take(KINDS.len())
+            .find_map(|kind| self.start(kind, view))
     }
 
     /// Takes the result of the job; returns the entry that records it.
@@ -149,6 +154,7 @@ impl Uploader {
         if !view.group.is_leader() || view.group.term() != job.term {
             return None;
         }
+
         let change = match (job.kind, done) {
             (Kind::Delete, Done::Deleted) => Some(Change::Forgotten { below: job.end }),
             (Kind::Sweep, Done::Swept(sweep)) => Some(self.on_swept(sweep, view)?),
@@ -156,10 +162,12 @@ impl Uploader {
             (_, Done::Written(objects)) => self.on_written(&job, objects, view),
             _ => None,
         };
+
         let Some(change) = change else {
             self.on_failure(job.kind, view);
             return None;
         };
+
         if matches!(job.kind, Kind::Upload | Kind::Rewrite) && view.config.is_compacted {
             self.back_up_cold_files(view);
             if job.kind == Kind::Rewrite && !self.is_backed_up(view.log) {
@@ -167,6 +175,7 @@ impl Uploader {
                 return None;
             }
         }
+
         self.propose_change(job.kind, change, view)
     }
 
@@ -194,7 +203,9 @@ impl Uploader {
         let delay_ms = view.settings.delete_after_ms;
         view.group.is_serving()
             && !view.log.manifest().doomed().is_empty()
-            && (self.delay).wants_snapshot(delay_ms, view.snapshot_ms, view.now_ms)
+            && self
+                .delay
+                .wants_snapshot(delay_ms, view.snapshot_ms, view.now_ms)
     }
 
     /// Since when committed records have been missing from the bucket.
@@ -209,35 +220,45 @@ impl Uploader {
 
     fn observe(&mut self, view: &View<'_>) {
         // Offsets decide, not entries: an idle partition would upload the entries of its own uploads for ever.
-        self.waiting_since_ms = match view.log.backlog().is_empty() {
-            true => None,
-            false => self.waiting_since_ms.or(Some(view.now_ms)),
+        self.waiting_since_ms = if view.log.backlog().is_empty() {
+            None
+        } else {
+            self.waiting_since_ms.or(Some(view.now_ms))
         };
         self.count_ripe(view);
+
         // Not after a whole interval, or a node that restarts daily would never sweep.
-        let first_ms = (view.settings.delete_after_ms).min(view.settings.sweep_every_ms);
+        let first_ms = view
+            .settings
+            .delete_after_ms
+            .min(view.settings.sweep_every_ms);
         self.sweep_at_ms
             .get_or_insert(view.now_ms.saturating_add(first_ms));
     }
 
     /// Returns how many of the doomed objects may be deleted.
     fn count_ripe(&mut self, view: &View<'_>) -> u64 {
-        let (manifest, delay_ms) = (view.log.manifest(), view.settings.delete_after_ms);
-        let snapshot_ms = match view.group.planted().is(Fault::DeletedBeforeSnapshot) {
-            true => i64::MAX,
-            false => view.snapshot_ms,
+        let manifest = view.log.manifest();
+        let delay_ms = view.settings.delete_after_ms;
+        let snapshot_ms = if view.group.planted().is(Fault::DeletedBeforeSnapshot) {
+            i64::MAX
+        } else {
+            view.snapshot_ms
         };
         let total = manifest.doomed_ever();
-        let ripe = (self.delay).ripe_below(total, delay_ms, snapshot_ms, view.now_ms);
+        let ripe = self
+            .delay
+            .ripe_below(total, delay_ms, snapshot_ms, view.now_ms);
         ripe.min(total).saturating_sub(manifest.forgotten())
     }
 
     /// Begins and ends the rounds in which the objects of a compacted log are replaced with what its passes have left.
     fn schedule_refresh(&mut self, view: &View<'_>) {
         let is_whole = view.log.first_entry_offset() <= view.log.start_offset();
-        let local = match view.config.is_compacted && is_whole {
-            true => view.clean_offset,
-            false => 0,
+        let local = if view.config.is_compacted && is_whole {
+            view.clean_offset
+        } else {
+            0
         };
         let remote = view.log.manifest().clean_offset_of_lines();
         self.refresh_to = self.refresh_to.min(local);
@@ -245,6 +266,7 @@ impl Uploader {
             self.refresh_to = 0;
             self.refresh_at_ms = view.now_ms.saturating_add(view.settings.upload_after_ms);
         }
+
         if self.refresh_to == 0 && remote < local && view.now_ms >= self.refresh_at_ms {
             self.refresh_to = local;
             self.back_up_cold_files(view);
@@ -261,6 +283,7 @@ impl Uploader {
         if view.now_ms < self.backoffs[kind as usize].until_ms {
             return None;
         }
+
         let mut end = 0;
         let (work, old) = match kind {
             Kind::FillPage => self.plan_fill_page(view)?,
@@ -279,15 +302,19 @@ impl Uploader {
             Kind::Rewrite => self.plan_rewrite(view)?,
             Kind::Merge => self.plan_merge(view)?,
         };
+
         self.next_turn = kind as usize + 1;
-        let (origin, term) = (view.bucket.origin(), view.group.term());
+        let origin = view.bucket.origin();
+        let term = view.group.term();
         let merged = old.iter().map(|object| object.clean_offset).min();
         self.running = Some(Box::new(Running {
             kind,
             term,
             started_ms: view.now_ms,
             old,
-            clean_offset: (merged.filter(|_| kind == Kind::Merge)).unwrap_or(view.clean_offset),
+            clean_offset: merged
+                .filter(|_| kind == Kind::Merge)
+                .unwrap_or(view.clean_offset),
             end,
         }));
         Some(Step::Run(Job { origin, term, work }))
@@ -329,16 +356,18 @@ impl Uploader {
     }
 
     fn plan_upload(&self, view: &View<'_>) -> Option<Span> {
-        let (group, end) = (view.group, view.log.manifest().end());
+        let group = view.group;
+        let end = view.log.manifest().end();
         let waited_ms = view.now_ms.saturating_sub(self.waiting_since_ms?);
         let is_due = view.backlog_bytes >= view.settings.object_bytes
             || waited_ms >= view.settings.upload_after_ms;
         let is_wanted = (view.config.uploads && is_due) || !self.is_backed_up(view.log);
         let span = Span {
             first_index: end.index.max(group.trim().index) + 1,
-            last_index: match group.planted().is(Fault::UploadAboveCommit) {
-                true => group.last_index(),
-                false => group.trimmable().min(view.log.last_stable_index()),
+            last_index: if group.planted().is(Fault::UploadAboveCommit) {
+                group.last_index()
+            } else {
+                group.trimmable().min(view.log.last_stable_index())
             },
             first_offset: end.offset.max(view.log.first_entry_offset()),
         };
@@ -349,7 +378,9 @@ impl Uploader {
         if self.held.is_some() {
             return None;
         }
-        let (lines, local_start) = (view.log.manifest().lines(), view.log.first_entry_offset());
+
+        let lines = view.log.manifest().lines();
+        let local_start = view.log.first_entry_offset();
         let is_damaged = |line: &&Object| {
             let is_local = local_start <= line.first_offset().max(view.log.start_offset());
             Some(line.name) == self.damaged && !line.is_page() && is_local
@@ -358,7 +389,8 @@ impl Uploader {
             Some(line) => std::slice::from_ref(line),
             None => find_stale(lines, self.refresh_to, view.settings.object_bytes)?,
         };
-        let (first, last) = (old.first()?, old.last()?);
+        let first = old.first()?;
+        let last = old.last()?;
         let span = Span {
             first_index: first.first_index.max(view.group.trim().index + 1),
             last_index: last.last_index,
@@ -396,18 +428,22 @@ impl Uploader {
         if matches!(job.kind, Kind::FillPage | Kind::OpenPage) {
             return Some(Change::Paged { old, new });
         }
+
         // An object of control entries alone is left to the sweep.
         new.retain(|object| object.first_offset() < object.next_offset);
         for object in &mut new {
             object.clean_offset = job.clean_offset.max(object.first_offset());
         }
+
         if job.kind != Kind::Upload {
             return Some(Change::Replaced { old, new });
         }
+
         // An empty manifest holds back no tombstone, so one that this object needs may have been removed meanwhile.
         if view.log.manifest().lines().is_empty() && view.clean_offset != job.clean_offset {
             return None;
         }
+
         let object = *new.first()?;
         if object.last_index == job.end {
             self.waiting_since_ms = Some(job.started_ms);
@@ -424,16 +460,19 @@ impl Uploader {
 
     /// A change that does not fit, usually because retention has overtaken it, counts as a failure.
     fn propose_change(&mut self, kind: Kind, change: Change, view: &View<'_>) -> Option<Proposal> {
-        let (log, manifest) = (view.log, view.log.manifest());
+        let log = view.log;
+        let manifest = view.log.manifest();
         // A full disk has applied the topic's retention beyond an upload that was then never committed.
-        let start_offset = match log.first_entry_offset() > manifest.end().offset {
-            true => log.start_offset().max(log.first_entry_offset()),
-            false => log.start_offset(),
+        let start_offset = if log.first_entry_offset() > manifest.end().offset {
+            log.start_offset().max(log.first_entry_offset())
+        } else {
+            log.start_offset()
         };
         if !manifest.accepts(start_offset, &change) {
             self.on_failure(kind, view);
             return None;
         }
+
         self.backoffs[kind as usize] = Backoff::default();
         let control = Control::Manifest {
             start_offset: start_offset.min(log.high_watermark()),
@@ -459,15 +498,19 @@ fn plan_deletion(view: &View<'_>, count: u64) -> Option<Vec<Doomed>> {
     if count == 0 || view.bucket.hold().is_some() {
         return None;
     }
+
     // A page of ours may list inherited objects.
     let owns_all = (0..view.bucket.origin()).all(|origin| owns(view, origin));
     let doomed = view.log.manifest().doomed().iter().take(count as usize);
     let owned = doomed.filter(|doomed| owns(view, doomed.object.name.origin));
-    let restrict = |doomed: &Doomed| Doomed {
-        with_contents: doomed.with_contents && owns_all,
-        ..*doomed
-    };
-    Some(owned.map(restrict).collect())
+    Some(
+        owned
+            .map(|doomed| Doomed {
+                with_contents: doomed.with_contents && owns_all,
+                ..*doomed
+            })
+            .collect(),
+    )
 }
 
 fn owns(view: &View<'_>, origin: u32) -> bool {

@@ -75,9 +75,10 @@ impl Clients {
         max_in_flight: usize,
         acks: Acks,
     ) {
-        let producer = match is_idempotent {
-            true => 1000 + self.all.len() as i64,
-            false => -1,
+        let producer = if is_idempotent {
+            1000 + self.all.len() as i64
+        } else {
+            -1
         };
         self.all.push(Client {
             group,
@@ -93,8 +94,10 @@ impl Clients {
     }
 
     pub(crate) fn is_settled(&self) -> bool {
-        let waits = |client: &Client| client.producer >= 0 && !client.window.is_empty();
-        !self.all.iter().any(waits)
+        !self
+            .all
+            .iter()
+            .any(|client| client.producer >= 0 && !client.window.is_empty())
     }
 
     /// Runs one client step: it may create a new batch, and sends every batch that is not in flight.
@@ -117,10 +120,12 @@ impl Clients {
         {
             state.on_timeout(nodes, rng);
         }
+
         if writes && state.window.len() < state.window_size() {
             self.next_payload += 1;
             state.write(payload, rng);
         }
+
         let mut sent = Vec::new();
         for batch in state.window.iter_mut().filter(|batch| !batch.is_sent) {
             batch.is_sent = true;
@@ -128,6 +133,7 @@ impl Clients {
             coverage.batches_repeated += u64::from(batch.attempts > 1);
             state.request_deadline = now + REQUEST_TIMEOUT_US;
             self.next_ticket += 1;
+
             let name = match state.producer {
                 ..0 => BatchName::Plain {
                     payload: batch.payload,
@@ -138,6 +144,7 @@ impl Clients {
                 },
             };
             self.tickets.insert(self.next_ticket, (client, name));
+
             let (header, bytes) = encode(state.producer, batch);
             sent.push(Sent {
                 ticket: self.next_ticket,
@@ -148,6 +155,7 @@ impl Clients {
                 acks: state.acks,
             });
         }
+
         if state.producer < 0 {
             // It never retries, whatever happened to the batch.
             state.window.clear();
@@ -163,6 +171,7 @@ impl Clients {
         let producer = self.all[0].producer;
         self.next_ticket += 1;
         self.next_payload += 1;
+
         let ticket = self.next_ticket;
         let name = BatchName::Idempotent { producer, sequence };
         self.tickets.insert(ticket, (0, name));
@@ -175,6 +184,7 @@ impl Clients {
             attempts: 1,
         };
         let (header, bytes) = encode(producer, &batch);
+
         Sent {
             ticket,
             group: 0,
@@ -214,6 +224,7 @@ impl Clients {
         let Some((client, name)) = self.tickets.remove(&ticket) else {
             return;
         };
+
         let state = &mut self.all[client];
         match answer {
             Outcome::Appended { .. } => state.acknowledged(name, coverage),
@@ -242,10 +253,7 @@ impl Clients {
 impl Client {
     /// A partition that does not know the producer accepts any first sequence, so no batch may overtake the first one.
     fn window_size(&self) -> usize {
-        match self.is_known {
-            true => self.max_in_flight,
-            false => 1,
-        }
+        if self.is_known { self.max_in_flight } else { 1 }
     }
 
     fn write(&mut self, payload: u64, rng: &mut Rng) {
@@ -285,14 +293,19 @@ impl Client {
             coverage.plain_acknowledged += 1;
             return;
         };
-        let of_name = |batch: &&mut Batch| batch.sequence == sequence && !batch.is_acknowledged;
-        if let Some(batch) = self.window.iter_mut().find(of_name) {
+
+        if let Some(batch) = self
+            .window
+            .iter_mut()
+            .find(|batch| batch.sequence == sequence && !batch.is_acknowledged)
+        {
             coverage.batches_acknowledged += 1;
             self.is_known = true;
             coverage.duplicates_acknowledged += u64::from(batch.attempts > 1);
             batch.is_acknowledged = true;
             batch.is_sent = true;
         }
+
         // At most as many batches as the log remembers may be outstanding, counted from the oldest unacknowledged one:
         // all later ones count too.
         while self
@@ -310,6 +323,7 @@ fn encode(producer: i64, batch: &Batch) -> (BatchHeader, BytesMut) {
     bytes[16] = 2;
     bytes[23..27].copy_from_slice(&(batch.records - 1).to_be_bytes());
     bytes[43..51].copy_from_slice(&producer.to_be_bytes());
+
     let (epoch, sequence) = if producer < 0 {
         (-1i16, -1)
     } else {

@@ -146,6 +146,7 @@ impl Disk {
         {
             return false;
         }
+
         let frame = WalFrame {
             lsn: self.next_lsn,
             records: std::mem::take(&mut self.queued),
@@ -174,12 +175,16 @@ impl Disk {
                 rows.became_durable(record);
             }
         }
+
         self.append(frame);
-        let is_covered = |pending: &mut Checkpoint| pending.lsn <= self.durable_lsn;
-        if let Some(checkpoint) = self.checkpoint_pending.take_if(is_covered) {
+        if let Some(checkpoint) = self
+            .checkpoint_pending
+            .take_if(|pending| pending.lsn <= self.durable_lsn)
+        {
             self.checkpoint = checkpoint;
             coverage.checkpoints += 1;
         }
+
         self.recycle(mutant, coverage);
         completions
     }
@@ -211,6 +216,7 @@ impl Disk {
         self.queued_completions.clear();
         self.checkpoint_pending = None;
         self.stalled_until = 0;
+
         if let Some((frame, _)) = self.in_flight.take() {
             match (how, rng.below(3)) {
                 (_, 0) => coverage.frames_lost += 1,
@@ -225,6 +231,7 @@ impl Disk {
                 }
             }
         }
+
         if how == Crash::PowerCut {
             let keeps = rng.below(2) == 0;
             for segment in &mut self.segments {
@@ -234,6 +241,7 @@ impl Disk {
                 });
             }
         }
+
         self.next_lsn = self.last_lsn() + 1;
         self.rows = self.read_rows();
     }
@@ -244,6 +252,7 @@ impl Disk {
             let frames = self.segments.iter_mut().flatten();
             frames.for_each(|frame| frame.is_durable = true);
         }
+
         self.durable_lsn = self.last_lsn();
         let mut restored = BTreeMap::new();
         for state in &self.checkpoint.states {
@@ -251,16 +260,23 @@ impl Disk {
             plant(&mut restore, mutant);
             restored.insert(state.group, (state.replica, restore));
         }
-        let after = |frame: &&WalFrame| frame.lsn > self.checkpoint.lsn;
-        for frame in self.segments.iter().flatten().filter(after) {
+
+        for frame in self
+            .segments
+            .iter()
+            .flatten()
+            .filter(|frame| frame.lsn > self.checkpoint.lsn)
+        {
             frame
                 .records
                 .iter()
                 .for_each(|record| replay(record, &mut restored, mutant));
         }
+
         self.rows = self.read_rows();
         for (group, (_, restore)) in &restored {
-            let (trim, last) = (self.rows[group].trim, self.rows[group].last_index());
+            let trim = self.rows[group].trim;
+            let last = self.rows[group].last_index();
             let stored = restore.stored();
             assert_eq!(
                 (stored.trim, stored.last_index),
@@ -268,13 +284,17 @@ impl Disk {
                 "a restart finds the log that was written"
             );
         }
+
         restored
     }
 
     /// Returns a state group's applied index as recorded in the checkpoint.
     pub(crate) fn applied_in_checkpoint(&self, group: usize, replica: u64) -> u64 {
-        let of_replica = |state: &&State| state.group == group && state.replica == replica;
-        let state = self.checkpoint.states.iter().find(of_replica);
+        let state = self
+            .checkpoint
+            .states
+            .iter()
+            .find(|state| state.group == group && state.replica == replica);
         state.map_or(0, |state| state.restore().stored().applied)
     }
 
@@ -312,9 +332,10 @@ impl Disk {
     fn note(&mut self, record: &Record, lsn: u64) {
         match &record.payload {
             Payload::Create(voters) => {
-                let trim = match voters.is_empty() {
-                    true => Trim::default(),
-                    false => Trim { index: 1, term: 1 },
+                let trim = if voters.is_empty() {
+                    Trim::default()
+                } else {
+                    Trim { index: 1, term: 1 }
                 };
                 let rows = Rows {
                     replica: record.replica,
@@ -371,12 +392,14 @@ impl Disk {
             };
             rows.insert(state.group, row);
         }
+
         let frames = self.segments.iter().flatten();
         let (covered, after): (Vec<&WalFrame>, Vec<&WalFrame>) =
             frames.partition(|frame| frame.lsn <= self.checkpoint.lsn);
         for (group, rows) in &mut rows {
             rows.entries = covered_entries(&covered, *group, ends[group], rows.trim);
         }
+
         let mut disk = Disk {
             rows,
             ..Disk::default()
@@ -392,6 +415,7 @@ impl Disk {
                 }
             }
         }
+
         disk.rows
     }
 }
@@ -408,11 +432,14 @@ impl Checkpoint {
         let Payload::Entry(entry) = &record.payload else {
             return false;
         };
-        let of_replica =
-            |state: &&State| state.group == record.group && state.replica == record.replica;
-        let Some(state) = self.states.iter().find(of_replica) else {
+        let Some(state) = self
+            .states
+            .iter()
+            .find(|state| state.group == record.group && state.replica == record.replica)
+        else {
             return false;
         };
+
         let (first, frames) = &state.live;
         let at = entry.index.checked_sub(*first);
         at.and_then(|at| frames.get(at as usize)) == Some(&lsn)
@@ -545,8 +572,11 @@ fn covered_entries(
 ) -> VecDeque<(Entry, u64)> {
     let mut rows: BTreeMap<u64, (Entry, u64)> = BTreeMap::new();
     for frame in frames {
-        let own = |record: &&Record| record.group == group && record.replica == replica;
-        for record in frame.records.iter().filter(own) {
+        for record in frame
+            .records
+            .iter()
+            .filter(|record| record.group == group && record.replica == replica)
+        {
             match &record.payload {
                 Payload::Entry(entry) => {
                     rows.split_off(&entry.index);
@@ -557,6 +587,7 @@ fn covered_entries(
             }
         }
     }
+
     rows.retain(|index, _| *index > trim.index && *index <= last_index);
     assert_eq!(
         rows.len() as u64,
@@ -584,9 +615,11 @@ fn replay(
         }
         _ => {}
     }
+
     let Some((_, restore)) = restored.get_mut(&record.group) else {
         return;
     };
+
     match &record.payload {
         Payload::HardState(hard_state) => restore.hard_state(*hard_state),
         Payload::Entry(entry) => restore.entry(entry),

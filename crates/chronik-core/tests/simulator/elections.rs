@@ -111,6 +111,7 @@ impl World {
         if !self.plan.has_scheduler || !state.is_up {
             return;
         }
+
         let host = NodeHost {
             hosted: &state.hosted,
             assignments: &self.assignments,
@@ -122,6 +123,7 @@ impl World {
             self.record_action(node, action);
             self.with_raft(node, group, |raft| action.command.apply(raft));
         }
+
         self.arm_timer(node);
     }
 
@@ -141,7 +143,8 @@ impl World {
         self.detect_failures(node);
         let state = &mut self.nodes[node];
         state.elections.ticks += 1;
-        let (ticks, shutdown_deadline) = (state.elections.ticks, state.elections.shutdown_deadline);
+        let ticks = state.elections.ticks;
+        let shutdown_deadline = state.elections.shutdown_deadline;
         if ticks.is_multiple_of(RETRY_TRANSFERS_TICKS) {
             if state.disk.full_until.max(state.disk.stalled_until) > self.now {
                 self.step_scheduler(node, election::Event::StorageUnwritable);
@@ -150,14 +153,16 @@ impl World {
                 self.step_scheduler(node, election::Event::ShuttingDown);
             }
         }
+
         if ticks.is_multiple_of(BALANCE_TICKS) {
             self.step_scheduler(node, election::Event::BalanceLeaders);
         }
         if shutdown_deadline.is_some_and(|at| at <= self.now || self.has_handed_off(node)) {
             self.trace.output(|| format!("{} exits", node + 1));
-            match self.plan.has_faults {
-                true => self.crash_temporarily(node, Crash::Kill),
-                false => self.crash(node, Crash::Kill),
+            if self.plan.has_faults {
+                self.crash_temporarily(node, Crash::Kill)
+            } else {
+                self.crash(node, Crash::Kill)
             }
         }
     }
@@ -191,6 +196,7 @@ impl World {
                 reported: None,
                 reported_eligible: None,
             });
+
             if peer.observed != status {
                 (peer.observed, peer.observed_since) = (status, now);
             }
@@ -203,6 +209,7 @@ impl World {
             if has_changed {
                 self.step_scheduler(node, liveness_event(other, status));
             }
+
             if sends_eligibility {
                 let event = election::Event::NodeEligibility {
                     node: node_id(other),
@@ -243,6 +250,7 @@ impl World {
         let Some(deadline) = elections.scheduler.next_deadline(now) else {
             return;
         };
+
         let at = (deadline.as_nanos() as u64).div_ceil(1000 * TIME_SCALE);
         let at = at.max(self.now);
         if elections.timer_at.is_none_or(|armed| at < armed) {

@@ -37,6 +37,7 @@ impl World {
         let Some(hosted) = self.nodes[node].hosted.get_mut(&group) else {
             return;
         };
+
         if !hosted.is_announce_scheduled
             && let Some(index) = hosted.replica.group().unannounced_commit()
         {
@@ -71,6 +72,7 @@ impl World {
         let Some(hosted) = hosted.filter(|hosted| hosted.id == id) else {
             return;
         };
+
         let mut actions = Vec::new();
         match completion {
             Completion::Ready { number, .. } => hosted.replica.persisted(number, &mut actions),
@@ -81,6 +83,7 @@ impl World {
                 }
             }
         }
+
         self.execute(node, group, actions);
         self.settle(node, group);
     }
@@ -96,6 +99,7 @@ impl World {
                 Action::Enlist(..) => {}
             }
         }
+
         self.check_commit(node, group);
         for (ticket, answer) in answers {
             self.answer(node, group, ticket, answer);
@@ -124,10 +128,12 @@ impl World {
                 self.coverage.joint_states += u64::from(members.is_joint());
                 self.histories[group].members_changed(as_of, &members);
                 self.update_assignment(group);
+
                 let hosted = self.nodes[node].hosted.get_mut(&group);
                 let hosted = hosted.expect("only hosted replicas emit actions");
                 let before = std::mem::replace(&mut hosted.members, members.clone());
                 hosted.members_before.push(before);
+
                 let replica = hosted.id;
                 let payload = Payload::Members(as_of, members);
                 self.write(
@@ -196,6 +202,7 @@ impl World {
         if !is_local {
             return;
         }
+
         self.coverage.elections += 1;
         self.trace
             .output(|| format!("{} leads in term {term}", node + 1));
@@ -212,11 +219,13 @@ impl World {
             hard_state,
             entries,
         } = persist;
+
         let first = entries.first().map_or(0, |entry| entry.index);
         self.trace.step(
             "persist",
             [node as u64, number, first, entries.len() as u64],
         );
+
         let mut records = Vec::with_capacity(entries.len() + 2);
         let mut record = |payload| {
             records.push(Record {
@@ -225,6 +234,7 @@ impl World {
                 payload,
             })
         };
+
         if let Some(install) = install {
             self.maybe_crash_soon(node);
             self.coverage.snapshots_installed += 1;
@@ -242,18 +252,21 @@ impl World {
                 .output(|| format!("{} installs a snapshot at {}", node + 1, trim.index));
             record(Payload::Install(install));
         }
+
         let last = self.nodes[node].disk.rows[&group].last_index();
         if first != 0 && first <= last {
             self.coverage.truncations += 1;
             self.trace
                 .output(|| format!("{} replaces its entries from {first} on", node + 1));
         }
+
         if let Some(hard_state) = hard_state {
             record(Payload::HardState(hard_state));
         }
         for entry in entries {
             record(Payload::Entry(entry));
         }
+
         self.check_appended(node, group, &records);
         let completion = Completion::Ready {
             group,
@@ -321,7 +334,8 @@ impl World {
 
     pub(crate) fn send(&mut self, node: usize, group: usize, message: Message) {
         let link = (node, node_of(message.to));
-        let (rng, coverage) = (&mut self.rng, &mut self.coverage);
+        let rng = &mut self.rng;
+        let coverage = &mut self.coverage;
         let arrivals = self.network.send(self.now, link, &message, rng, coverage);
         let boot = self.nodes[node].boot;
         let peer = message.to;
@@ -348,9 +362,11 @@ impl World {
                 },
             );
         }
+
         let Some((last, others)) = arrivals.split_last() else {
             return;
         };
+
         for at in others {
             self.at(*at, Event::Deliver(group, message.clone()));
         }
@@ -372,16 +388,19 @@ impl World {
         let Some(hosted) = node_state.hosted.get_mut(&group) else {
             return;
         };
+
         let rows = &node_state.disk.rows[&group];
         assert_eq!(
             rows.last_index(),
             hosted.replica.group().stored_last_index(),
             "what Raft accepted was written"
         );
+
         let committed = hosted.replica.group().committed();
         if committed == hosted.seen_commit {
             return;
         }
+
         let history = &mut self.histories[group];
         let term = hosted.replica.group().term();
         let mut new = Vec::new();
@@ -398,6 +417,7 @@ impl World {
                 new.push((index, entry.term));
             }
         }
+
         hosted.seen_commit = committed;
         if let Machine::State(state) = &mut hosted.replica {
             let newly_applied = std::mem::take(&mut state.newly_applied);
@@ -405,12 +425,14 @@ impl World {
                 .into_iter()
                 .for_each(|(index, state)| history.applied(index, state));
         }
+
         assert_eq!(
             hosted.replica.log().map_or(0, Log::high_watermark),
             history.end_offset(committed),
             "offsets are the same everywhere: replica {} at entry {committed}",
             hosted.id
         );
+
         self.trace
             .output(|| format!("{} commits {committed}", node + 1));
         self.check_durable(node, group, &new);
@@ -433,6 +455,7 @@ impl World {
                 "acknowledged is durable: entry {index} is not on the disks of a majority"
             );
         }
+
         let hosted = self.nodes[node].hosted.get_mut(&group);
         hosted
             .expect("only hosted replicas commit")
@@ -446,6 +469,7 @@ impl World {
         if answer == Outcome::Done || ticket == OPERATOR {
             return;
         }
+
         let leader = match answer {
             Outcome::Appended { base_offset } => {
                 let name = self.clients.name(ticket);
@@ -458,6 +482,7 @@ impl World {
             }
             _ => None,
         };
+
         self.trace.output(|| {
             format!(
                 "{} responds to {ticket}: {}",
@@ -481,6 +506,7 @@ impl World {
             self.coverage.reads_confirmed += 1;
             assert!(index >= floor, "a read sees what was committed before it");
         }
+
         self.trace
             .output(|| format!("{} may read as of {index}", node + 1));
     }
@@ -494,10 +520,12 @@ impl World {
         let Some((index, term)) = history.place_of(base_offset) else {
             return;
         };
+
         // A replica that was a member when the batch was written may have been removed since.
         if history.members.0 > index {
             return;
         }
+
         let holds = |node: &&crate::world::Node| {
             let hosted = node.hosted.get(&group).map_or(0, |hosted| hosted.id);
             node.disk.holds(group, hosted, index, term)
@@ -539,6 +567,7 @@ fn describe_members(node: usize, as_of: u64, members: &chronik_core::raft::Membe
     if !members.learners.is_empty() {
         line += &format!(", learners {:?}", labels(&members.learners));
     }
+
     line + &format!(" as of {as_of}")
 }
 

@@ -81,6 +81,7 @@ impl Cluster {
             visits: 0,
             sent: 0,
         };
+
         let mut cluster = Cluster {
             nodes: (1..=nodes).map(|id| (id, node(id))).collect(),
             groups: (1024..1024 + groups).map(GroupUid).collect(),
@@ -90,6 +91,7 @@ impl Cluster {
             suspected_at: None,
             loses_updates: false,
         };
+
         for uid in cluster.groups.clone() {
             let voters: Vec<u64> = (0..3).map(|rank| (uid.0 + rank) % nodes + 1).collect();
             for (rank, id) in voters.iter().enumerate() {
@@ -106,13 +108,16 @@ impl Cluster {
                     },
                     planted,
                 };
+
                 let node = cluster.node(*id);
                 let raft = RaftGroup::new(&settings, Stored::new(voters.clone()));
                 node.groups.insert(uid, raft);
                 node.clock.add(uid);
             }
+
             cluster.call(voters[0], uid, RaftGroup::assume_initial_leadership);
         }
+
         cluster.run(2 * ELECTION_TICKS);
         cluster
     }
@@ -130,7 +135,8 @@ impl Cluster {
     }
 
     fn health_seen_by(&self, id: u64) -> impl Fn(u64) -> PeerHealth + use<> {
-        let (cut, since) = (self.cut, self.suspected_at.map(|at| self.now - at));
+        let cut = self.cut;
+        let since = self.suspected_at.map(|at| self.now - at);
         move |peer| match since.filter(|_| cut == Some(id) || cut == Some(peer)) {
             None => PeerHealth::Alive,
             Some(ticks) if ticks < LAG_TICKS => PeerHealth::Down,
@@ -167,8 +173,10 @@ impl Cluster {
         let health = self.health_seen_by(id);
         let node = self.nodes.get_mut(&id).expect("a node");
         let raft = node.groups.get_mut(&group).expect("a replica");
-        let (before, mut actions) = (raft.leadership(), Vec::new());
+        let before = raft.leadership();
+        let mut actions = Vec::new();
         raft.drain(&mut actions);
+
         while !actions.is_empty() {
             for action in std::mem::take(&mut actions) {
                 match action {
@@ -183,6 +191,7 @@ impl Cluster {
             }
             raft.drain(&mut actions);
         }
+
         node.clock.observe(raft, health);
         let known = raft.leadership();
         if known != before {
@@ -268,7 +277,10 @@ impl Cluster {
     fn check(&self) -> Outcome {
         for group in self.groups.iter().copied() {
             let leader = self.leader(group)?;
-            if (self.replicas(group)).any(|raft| raft.committed() != leader.last_index()) {
+            if self
+                .replicas(group)
+                .any(|raft| raft.committed() != leader.last_index())
+            {
                 return Err(format!("a replica of {group} stays behind"));
             }
             let current = (leader.replica(), leader.term() as i32);
@@ -297,6 +309,7 @@ impl Cluster {
                 });
             }
         }
+
         self.cut = None;
         self.run(2 * HEARTBEAT_TICKS);
         self.check()
@@ -337,6 +350,7 @@ impl Cluster {
                 raft.transfer_leadership(to).expect("it leads");
             });
         }
+
         let leader = self.leader(leaving)?.replica();
         self.call(leader, leaving, RaftGroup::step_down_without_quorum);
         self.loses_updates = false;
@@ -351,7 +365,8 @@ fn run(seed: u64, planted: Planted) -> Outcome {
     let mut cluster = Cluster::new(4, 24, planted);
     for round in 0..6 {
         cluster.run(rng.below(Cluster::period() as u64) as usize);
-        let (node, group) = (rng.within(1, 4), rng.within(1024, 1046));
+        let node = rng.within(1, 4);
+        let group = rng.within(1024, 1046);
         match (seed + round) % 3 {
             0 => cluster.lose_appends(node)?,
             1 => cluster.isolate(node)?,
@@ -360,6 +375,7 @@ fn run(seed: u64, planted: Planted) -> Outcome {
         cluster.run(2 * ELECTION_TICKS);
         cluster.assert_hibernating();
     }
+
     Ok(())
 }
 
@@ -378,13 +394,16 @@ fn idle_groups_stay_within_the_budget_of_visits_and_messages() {
     for node in cluster.nodes.values_mut() {
         (node.visits, node.sent) = (0, 0);
     }
+
     // Longer than the slow election timeout.
     let ticks = ELECTION_TICKS * Cluster::period();
     cluster.run(ticks);
     cluster.check().unwrap();
+
     let per_second = |count| count * PARTITIONS * TICKS_PER_SECOND / ticks / groups as usize;
     for node in cluster.nodes.values() {
-        let (visits, sent) = (per_second(node.visits), per_second(node.sent));
+        let visits = per_second(node.visits);
+        let sent = per_second(node.sent);
         println!("node {}: {visits} visits and {sent} messages", node.id);
         assert!(visits < 12_000 && sent < 5000);
         assert!(node.groups.values().all(|raft| raft.term() == 1));

@@ -109,6 +109,7 @@ impl History {
     ) {
         let leader = *self.leaders.entry(term).or_insert(replica);
         assert_eq!(leader, replica, "one leader per term: term {term} has two");
+
         // The terms in which entries became known as committed never decrease, so checking the last one from an earlier
         // term is enough.
         let earlier = self
@@ -117,6 +118,7 @@ impl History {
         let Some(last) = earlier.checked_sub(1) else {
             return;
         };
+
         let index = last as u64 + 2;
         assert!(
             last_index >= index && term_of(index).is_none_or(|t| t == self.committed[last].term),
@@ -155,20 +157,21 @@ impl History {
             );
             return false;
         }
+
         assert_eq!(at, self.committed.len(), "entries are committed in order");
         let mut end_offset = self.end_offset(entry.index - 1);
         if self.is_state && !changes_members(entry) && !entry.data.is_empty() {
             let first = self.plain.insert(number(&entry.data), entry.index as i64);
             assert!(first.is_none(), "a command is in the log once");
         } else if !self.is_state && !changes_members(entry) {
-            end_offset = match Control::is(&entry.data) {
-                true => {
-                    self.commit_control(&entry.data);
-                    end_offset
-                }
-                false => self.commit_batches(entry, end_offset),
+            end_offset = if Control::is(&entry.data) {
+                self.commit_control(&entry.data);
+                end_offset
+            } else {
+                self.commit_batches(entry, end_offset)
             };
         }
+
         self.committed.push(Committed {
             term: entry.term,
             content,
@@ -187,6 +190,7 @@ impl History {
         let Some(&offset) = place else {
             panic!("acknowledged is committed: {name:?} at {base_offset} is not in the log");
         };
+
         assert_eq!(
             offset, base_offset,
             "the acknowledged offset is the stored one: {name:?} is at {offset}"
@@ -207,6 +211,7 @@ impl History {
         if as_of <= self.members.0 {
             return;
         }
+
         let all_members = |members: &Members| {
             let sets = [&members.voters, &members.learners, &members.voters_outgoing];
             sets.into_iter().flatten().copied().collect::<Vec<u64>>()
@@ -219,6 +224,7 @@ impl History {
                 self.removed.push(replica);
             }
         }
+
         self.members = (as_of, members.clone());
     }
 
@@ -240,6 +246,7 @@ impl History {
                 header.leader_epoch as u64, entry.term,
                 "the leader's epoch is its term"
             );
+
             next_offset = header.next_offset();
             let place = header.base_offset;
             if header.is_idempotent() {

@@ -194,8 +194,11 @@ impl State {
                 }
                 RaftAction::Apply(entries) => self.apply(&entries, out),
                 RaftAction::Leadership(_) => {
-                    let unknown = |(_, ticket)| Action::Respond(ticket, Outcome::Unknown);
-                    out.extend(self.waiting.drain(..).map(unknown));
+                    out.extend(
+                        self.waiting
+                            .drain(..)
+                            .map(|(_, ticket)| Action::Respond(ticket, Outcome::Unknown)),
+                    );
                     out.push(Action::Raft(action));
                 }
                 RaftAction::Persist(persist) => {
@@ -218,14 +221,20 @@ impl State {
                 self.applied + 1,
                 "entries are applied in order"
             );
+
             self.applied = entry.index;
             for byte in &entry.data {
                 self.hash = (self.hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
             }
+
             self.newly_applied.push((self.applied, self.hash));
             if let Some((index, ticket)) = self.waiting.pop_front_if(|(at, _)| *at == entry.index) {
-                let base_offset = index as i64;
-                out.push(Action::Respond(ticket, Outcome::Appended { base_offset }));
+                out.push(Action::Respond(
+                    ticket,
+                    Outcome::Appended {
+                        base_offset: index as i64,
+                    },
+                ));
             }
         }
         self.group.applied(self.applied);
@@ -236,9 +245,10 @@ impl Recovering {
     pub(crate) fn created(group: usize, voters: Vec<u64>) -> Recovering {
         let joins = voters.is_empty();
         if group == STATE_GROUP {
-            let stored = match joins {
-                true => Stored::empty(),
-                false => Stored::new(voters),
+            let stored = if joins {
+                Stored::empty()
+            } else {
+                Stored::new(voters)
             };
             return Recovering::State {
                 applied: stored.applied,
@@ -246,9 +256,11 @@ impl Recovering {
                 hash: 0,
             };
         }
-        Recovering::Records(Box::new(match joins {
-            true => Restore::joining(),
-            false => Restore::new_group(voters),
+
+        Recovering::Records(Box::new(if joins {
+            Restore::joining()
+        } else {
+            Restore::new_group(voters)
         }))
     }
 

@@ -39,12 +39,14 @@ fn all_seeds_keep_the_invariants() {
     let count = setting("CHRONIK_SIM_SEEDS", SEEDS);
     let outcome = run::run_all(from..from + count, None, false);
     println!("{} seeds\n{}", outcome.seeds, outcome.coverage);
+
     for failure in &outcome.failures {
         println!(
             "seed {} fails at step {}: {}",
             failure.seed, failure.step, failure.reason
         );
     }
+
     assert!(
         outcome.failures.is_empty(),
         "{} seeds fail",
@@ -65,7 +67,8 @@ fn a_seed_is_deterministic() {
                 .expect("this seed passes")
                 .trace
         };
-        let (first, second) = (trace(), trace());
+        let first = trace();
+        let second = trace();
         assert_eq!(first.hash(), second.hash());
         assert!(first.text() == second.text() && !first.text().is_empty());
     }
@@ -142,6 +145,7 @@ fn find_detecting_seed(mutant: Mutant, count: u64) -> String {
         control.is_none(),
         "the seed also fails without {mutant:?}: {control:?}"
     );
+
     let reason = failure.reason.lines().next().unwrap_or_default();
     format!(
         "{mutant:?}: caught by seed {} at step {}, after {} seeds: {reason}",

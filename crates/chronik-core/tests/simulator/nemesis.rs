@@ -60,6 +60,7 @@ impl Plan {
         ];
         let (lost, duplicated, reordered, min_delay_us, max_delay_us) =
             *rng.pick(&profiles).expect("not empty");
+
         Plan {
             seed,
             nodes: 5,
@@ -138,18 +139,21 @@ impl World {
         if !self.plan.has_faults {
             return;
         }
+
         let all = Acks::All {
             min_replicas: self.plan.min_replicas,
         };
         for in_flight in [5, 3, 1] {
             self.clients.add(0, true, in_flight, all);
         }
+
         self.clients.add(0, false, 1, all);
         self.clients.add(0, false, 1, Acks::Leader);
         for group in 1..self.plan.groups {
             // Nearly idle: its newest vote grows old on disk.
             self.clients.add(group, group != STATE_GROUP, 1, all);
         }
+
         for client in 0..self.clients.all.len() {
             let first = self.rng.within(1000, 100_000);
             self.after(first, Event::Client(client));
@@ -173,6 +177,7 @@ impl World {
         if !self.plan.has_faults {
             return;
         }
+
         let (low, high) = self.plan.nemesis_us;
         let pause = self.rng.within(low, high);
         self.after(pause, Event::Nemesis);
@@ -181,6 +186,7 @@ impl World {
         let kind = self.rng.below(16);
         self.trace
             .step("nemesis", [kind, victim as u64, self.now, 0]);
+
         match kind {
             0 | 1 => self.crash_temporarily(victim, Crash::Kill),
             2 | 3 => self.crash_temporarily(victim, Crash::PowerCut),
@@ -248,6 +254,7 @@ impl World {
         if !self.plan.has_faults {
             return;
         }
+
         let pause = self.rng.within(2_000, 40_000);
         self.after(pause, Event::Operator);
         let group = match self.rng.below(4) {
@@ -261,6 +268,7 @@ impl World {
         if !self.nodes[node].is_up {
             return;
         }
+
         match kind {
             0..=2 => self.apply_retention(node, group),
             3..=4 => self.checkpoint(node),
@@ -275,6 +283,7 @@ impl World {
             15 | 16 => self.trim_records(group),
             _ => self.destroy_removed_replicas(group),
         }
+
         if self.plan.has_throttling && self.rng.below(4) == 0 {
             self.throttle_learners(group);
         }
@@ -305,7 +314,9 @@ impl World {
         let Some(log) = self.nodes[leader].hosted[&group].replica.log() else {
             return;
         };
-        let (start, end) = (log.start_offset(), log.high_watermark());
+
+        let start = log.start_offset();
+        let end = log.high_watermark();
         let offset = self.rng.within(start as u64, end as u64) as i64;
         let control = match self.rng.below(2) {
             0 => Control::Trim { offset },
@@ -391,6 +402,7 @@ impl World {
         else {
             return;
         };
+
         let event = match self.rng.below(8) {
             0 => GroupEvent::Leaving,
             1 => GroupEvent::Damaged {
@@ -407,16 +419,21 @@ impl World {
         let Some(leader) = self.leader(group) else {
             return;
         };
+
         let replica = &self.nodes[leader].hosted[&group].replica;
         let members = replica.group().members();
         if members.is_joint() {
             return;
         }
+
         let committed = replica.group().committed();
-        let caught_up = |peer: &&chronik_core::raft::Peer| {
-            members.learners.contains(&peer.replica) && peer.matched + 5 >= committed
-        };
-        let ready = replica.group().peers().iter().find(caught_up).copied();
+        let ready = replica
+            .group()
+            .peers()
+            .iter()
+            .find(|peer| members.learners.contains(&peer.replica) && peer.matched + 5 >= committed)
+            .copied();
+
         let voter = self.rng.pick(&members.voters).copied();
         let learner = self.rng.pick(&members.learners).copied();
         let many = members.voters.len() >= 3;
@@ -475,9 +492,11 @@ impl World {
             let informed = hosted.is_some_and(|hosted| hosted.replica.group().members() == members);
             node.is_up && informed && node.disk.is_idle()
         };
+
         if members.is_joint() || !members.voters.iter().chain(&members.learners).all(knows) {
             return;
         }
+
         for node in 0..self.nodes.len() {
             let hosted = self.nodes[node].hosted.get(&group);
             if hosted.is_some_and(|hosted| self.histories[group].removed.contains(&hosted.id)) {

@@ -61,6 +61,7 @@ impl Network {
             coverage.messages_lost += 1;
             return Vec::new();
         }
+
         let lane = match message.get_msg_type() {
             MessageType::MsgAppend | MessageType::MsgSnapshot => Lane::Bulk,
             _ => Lane::Control,
@@ -75,6 +76,7 @@ impl Network {
             arrives = arrives.max(*busy_until) + cost_us;
             *busy_until = arrives;
         }
+
         let last = self.last_arrival.entry((from, to, lane)).or_default();
         if rng.per_mille(profile.reordered) {
             arrives += rng.within(3, 40) * profile.max_delay_us;
@@ -83,6 +85,7 @@ impl Network {
             arrives = arrives.max(*last);
             *last = arrives;
         }
+
         let mut arrivals = vec![arrives];
         if rng.per_mille(profile.duplicated) {
             arrivals.push(arrives + rng.within(0, 2 * profile.max_delay_us));

@@ -53,6 +53,7 @@ pub(crate) fn run(seed: u64, trace: Trace, mutant: Option<Mutant>) -> Result<Wor
         world.check_leader_balancing();
         world.check_failover();
     });
+
     let step = world.as_ref().map_or(0, |world| world.coverage.steps);
     match (ran, world) {
         (Ok(()), Some(world)) => Ok(world),
@@ -87,6 +88,7 @@ pub(crate) fn run_all(
             }
         }
     };
+
     std::thread::scope(|scope| {
         scope.spawn(work);
         scope.spawn(work);
@@ -102,6 +104,7 @@ impl World {
         self.clients.is_closing = true;
         self.network.heal();
         self.network.profile.lost = 0;
+
         for node in 0..self.nodes.len() {
             self.nodes[node].disk.stalled_until = self.now;
             self.nodes[node].disk.full_until = self.now;
@@ -112,6 +115,7 @@ impl World {
             }
             self.restart(node);
         }
+
         for step in 0..STEPS_TO_HEAL {
             self.step();
             if step % 64 == 0 && self.has_healed() {
@@ -119,6 +123,7 @@ impl World {
                 return;
             }
         }
+
         panic!("a healed cluster converges: {}", self.describe());
     }
 
@@ -151,6 +156,7 @@ impl World {
         let Some(leader) = self.leader(0).filter(|_| self.assignments[0].len() >= 3) else {
             return;
         };
+
         self.coverage.failovers_checked += 1;
         self.crash(leader, Crash::Kill);
         self.run_until(self.now + FAILOVER_BOUND_US);
@@ -169,6 +175,7 @@ impl World {
         if self.leader(group).is_none() {
             return false;
         }
+
         let members = &self.histories[group].members.1;
         let committed = self.histories[group].committed();
         let is_caught_up = |id: u64| {
@@ -196,6 +203,7 @@ impl World {
                 .filter(|hosted| members.contains(hosted.id))
                 .filter_map(|hosted| hosted.replica.log())
                 .collect();
+
             for log in &logs {
                 assert_eq!(
                     log.end_offset(),
@@ -208,6 +216,7 @@ impl World {
                     logs[0].producers(),
                     "all replicas have the same producer state"
                 );
+
                 let history = &self.histories[group];
                 assert_eq!(log.kept(), history.kept.as_ref(), "all keep the same state");
                 assert!(
@@ -242,6 +251,7 @@ impl World {
                 );
             }
         }
+
         text
     }
 }
@@ -254,17 +264,22 @@ thread_local! {
 /// Runs a closure and returns its panic as an error instead of printing it.
 pub(crate) fn catch_panic(act: impl FnOnce()) -> Result<(), String> {
     static HOOK: Once = Once::new();
+
     HOOK.call_once(|| {
         let default_hook = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |info| match IS_QUIET.get() {
-            true => PANIC_LOCATION.set(
-                info.location()
-                    .map_or_else(String::new, ToString::to_string),
-            ),
-            false => default_hook(info),
+        std::panic::set_hook(Box::new(move |info| {
+            if IS_QUIET.get() {
+                PANIC_LOCATION.set(
+                    info.location()
+                        .map_or_else(String::new, ToString::to_string),
+                )
+            } else {
+                default_hook(info)
+            }
         }));
     });
     IS_QUIET.set(true);
+
     let ran = catch_unwind(AssertUnwindSafe(act));
     IS_QUIET.set(false);
     ran.map_err(|panic| {

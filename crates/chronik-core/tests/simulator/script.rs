@@ -25,7 +25,8 @@ pub(crate) fn check(script: &str) {
             Some("nodes") => {
                 let (counts, options): (Vec<&str>, Vec<&str>) =
                     args.partition(|arg| arg.parse::<usize>().is_ok());
-                let (nodes, voters) = (counts.first().copied(), counts.last().copied());
+                let nodes = counts.first().copied();
+                let voters = counts.last().copied();
                 let plan = Plan {
                     has_scheduler: options.contains(&"with-scheduler"),
                     has_initial_leaders: options.contains(&"with-initial-leader"),
@@ -40,6 +41,7 @@ pub(crate) fn check(script: &str) {
             }
         }
     }
+
     assert!(actual == script, "the output differs:\n{actual}");
 }
 
@@ -92,7 +94,8 @@ fn cut(world: &mut World, what: &str) {
     if let Some((from, to)) = what.split_once('>') {
         world.network.cut(node(Some(from)), node(Some(to)));
     } else if let Some((one, other)) = what.split_once('-') {
-        let (one, other) = (node(Some(one)), node(Some(other)));
+        let one = node(Some(one));
+        let other = node(Some(other));
         world.network.cut(one, other);
         world.network.cut(other, one);
     } else {

@@ -87,10 +87,12 @@ fn fail_over(assignment: &[usize], mutant: Option<Mutant>) -> World {
         let leader = world.leader(group).expect("it has a leader");
         world.step_group_election(leader, group, GroupEvent::LeaderRequested(node_id(0)));
     }
+
     run_until(&mut world, 60, "queued transfers complete", |world| {
         led_by(world, 0) == GROUPS
     });
     world.run_until(world.now + 10 * MILLISECOND);
+
     // Slow enough for the elections to outlast both the second candidate's delay and Raft's own timeouts.
     world.plan.sync_us = (30 * MILLISECOND, 30 * MILLISECOND);
     world.crash(0, Crash::Kill);
@@ -151,11 +153,13 @@ fn preferred_leaders_return_in_one_round_of_balancing() {
         world.assignments[group] = [0, 1, 2].map(node_id).to_vec();
         (0..3).for_each(|node| world.step_group_election(node, group, GroupEvent::Assigned));
     }
+
     (0..3).for_each(|node| world.step_scheduler(node, election::Event::BalanceLeaders));
     assert_eq!(
         world.coverage.transfers_to_preferred,
         2 * settings().max_transfers as u64
     );
+
     run_until(&mut world, 30, "all leaders return", |world| {
         led_by(world, 0) == GROUPS
     });
@@ -168,10 +172,12 @@ fn an_overload_ends_by_itself() {
     // A node receives about 45 heartbeats and responses per millisecond. It can handle 5, and later 100.
     let max_wait_us = 300 * MILLISECOND;
     world.network.load = Some((200, max_wait_us));
+
     let before = sum_of_terms(&world);
     (0..700).for_each(|_| advance(&mut world));
     assert!(!has_all_leaders(&world), "the overload costs leaders");
     world.network.load = Some((10, max_wait_us));
+
     let is_calm = |world: &World| {
         world
             .nodes
@@ -180,7 +186,9 @@ fn an_overload_ends_by_itself() {
             && has_all_leaders(world)
     };
     run_until(&mut world, 2000, "the elections end", is_calm);
-    let (terms, campaigns) = (sum_of_terms(&world), world.coverage.campaigns);
+
+    let terms = sum_of_terms(&world);
+    let campaigns = world.coverage.campaigns;
     println!(
         "{} elections and {campaigns} campaigns by {} ms",
         terms - before,

@@ -115,8 +115,8 @@ fn the_planted_tiering_faults_are_detected() {
         (Fault::RestoreSkipsGap, "a restore"),
         (Fault::RestoreDeletesInOldPrefix, "the old cluster"),
     ] {
-        let run = |seed| World::new(seed, Planted::new(fault)).run().err();
-        let mut reasons = (0..SEEDS).filter_map(run);
+        let mut reasons =
+            (0..SEEDS).filter_map(|seed| World::new(seed, Planted::new(fault)).run().err());
         let is_detected = reasons.any(|reason| reason.contains(symptom));
         assert!(is_detected, "{} is not detected", fault.name());
     }
@@ -148,6 +148,7 @@ impl World {
             state: restored.bucket,
             now_ms: 0,
         };
+
         let mut bucket = Bucket::default();
         let inherited = Content::Page(Bytes::new());
         bucket.objects.insert(ObjectName::default(), inherited);
@@ -184,8 +185,12 @@ impl World {
         ensure(log.backlog().is_empty(), "records were not uploaded")?;
         let inline = lines.iter().filter(|line| !line.is_page());
         ensure(inline.count() <= 32, "the manifest is not paged")?;
-        let agrees = |node: &Node| node.replica.log().manifest() == log.manifest();
-        ensure(self.nodes.iter().all(agrees), "the manifests differ")?;
+        ensure(
+            self.nodes
+                .iter()
+                .all(|node| node.replica.log().manifest() == log.manifest()),
+            "the manifests differ",
+        )?;
         Ok(self.seen)
     }
 
@@ -200,6 +205,7 @@ impl World {
                 self.drain(at);
             }
         }
+
         if has_faults && self.rng.per_mille(15) {
             self.isolated = self.isolated.xor(Some(self.rng.within(1, 3)));
         }
@@ -214,6 +220,7 @@ impl World {
             self.nodes[at].trim_locally(&self.shared);
             self.check_replica(at)?;
         }
+
         if round.is_multiple_of(25) {
             self.check_reads()?;
             self.check_restore()?;
@@ -223,16 +230,20 @@ impl World {
 
     /// Restarts a node, or gives it the requests of clients and operators.
     fn disturb(&mut self, at: usize) {
-        let (node, rng) = (&mut self.nodes[at], &mut self.rng);
+        let node = &mut self.nodes[at];
+        let rng = &mut self.rng;
         if rng.per_mille(1) {
             node.restart();
         }
+
         if !node.replica.group().is_serving() {
             return;
         }
+
         node.produce(self.shared.now_ms + at as i64);
         let log = node.replica.log();
-        let (start_offset, high_watermark) = (log.start_offset(), log.high_watermark());
+        let start_offset = log.start_offset();
+        let high_watermark = log.high_watermark();
         let control = if rng.per_mille(1) {
             let offset = rng.below(high_watermark as u64 / 2 + 1) as i64;
             self.deleted_below = self.deleted_below.max(offset);
@@ -255,11 +266,15 @@ impl World {
         } else {
             None
         };
+
         if let Some(control) = control {
             node.replica.propose_control(Ticket::Client, control, None);
         }
         if rng.per_mille(20) {
-            let _ = (node.replica.group_mut()).transfer_leadership(rng.within(1, 3));
+            let _ = node
+                .replica
+                .group_mut()
+                .transfer_leadership(rng.within(1, 3));
         }
     }
 
@@ -269,16 +284,19 @@ impl World {
         if has_faults && self.rng.per_mille(200) {
             return Ok(());
         }
+
         if let Some(job) = node.job.take() {
             let fails = has_faults && self.rng.per_mille(100);
             // A request that fails may have had its effect.
-            let done = match fails && self.rng.per_mille(500) {
-                true => Done::Failed,
-                false => self.execute(at, &job)?,
+            let done = if fails && self.rng.per_mille(500) {
+                Done::Failed
+            } else {
+                self.execute(at, &job)?
             };
             self.nodes[at].done = Some(if fails { Done::Failed } else { done });
             return Ok(());
         }
+
         let view = self.shared.view(&node.replica, node.snapshot_ms);
         let step = match node.done.take() {
             Some(done) => node.uploader.on_job_done(&view, done).map(Step::Propose),
@@ -292,13 +310,16 @@ impl World {
                 self.snapshot = Some((index, view.log.snapshot(index)));
             }
         }
+
         match step {
             Some(Step::Run(job)) => node.job = Some(job),
             Some(Step::Propose(Proposal { control, epoch })) => {
-                (node.replica).propose_control(Ticket::Uploader, control, Some(epoch));
+                node.replica
+                    .propose_control(Ticket::Uploader, control, Some(epoch));
             }
             None => {}
         }
+
         Ok(())
     }
 
@@ -368,12 +389,14 @@ impl World {
     /// Executes a replica's actions. Writes are durable at once.
     fn drain(&mut self, at: usize) {
         let node = &mut self.nodes[at];
-        let (mut pending, mut out) = (VecDeque::new(), Vec::new());
+        let mut pending = VecDeque::new();
+        let mut out = Vec::new();
         loop {
             if pending.is_empty() && out.is_empty() {
                 node.replica.drain(&mut out);
             }
             pending.extend(out.drain(..));
+
             match pending.pop_front() {
                 None => break,
                 Some(Action::Respond(Ticket::Uploader, _)) => node.uploader.on_proposal_ended(),
@@ -400,6 +423,7 @@ impl World {
                 Some(_) => {}
             }
         }
+
         let rows = node.disk.range(..=node.replica.group().committed()).rev();
         let records = rows.filter_map(|(_, row)| row.record);
         let known = self.committed.len() as i64;
@@ -418,14 +442,17 @@ impl World {
     }
 
     fn check_replica(&self, at: usize) -> Verdict {
-        let (log, end) = (self.nodes[at].replica.log(), self.committed.len() as i64);
+        let log = self.nodes[at].replica.log();
+        let end = self.committed.len() as i64;
         let manifest = log.manifest();
         let is_within = manifest.end().offset <= end;
         ensure(is_within, "the manifest ends beyond the log")?;
+
         let retention = self.shared.config.retention.bytes;
         let expired_below = retention.map_or(0, |_| end - RETAINED_RECORDS as i64);
         let is_kept = log.start_offset() <= self.deleted_below.max(expired_below);
         ensure(is_kept, "records were deleted early")?;
+
         let mut doomed = manifest.doomed().iter().map(|doomed| doomed.object.name);
         let is_named = doomed.any(|name| manifest.lines().iter().any(|line| line.name == name));
         ensure(!is_named, "an object of the manifest is doomed")?;
@@ -437,11 +464,14 @@ impl World {
         let Some(node) = self.leader() else {
             return Ok(());
         };
+
         let log = node.replica.log();
-        let (start, local_start) = (log.start_offset(), log.first_entry_offset());
+        let start = log.start_offset();
+        let local_start = log.first_entry_offset();
         let mut records = self.bucket.read(log.remote_lines(start))?;
         records.retain(|(offset, _)| *offset < local_start);
         records.extend(node.disk.values().filter_map(|row| row.record));
+
         let is_complete = self.has_all(&records, start, log.high_watermark());
         ensure(is_complete, "a consumer misses records")?;
         let has_epoch = start == log.high_watermark() || log.epoch_at(start).is_some();
@@ -453,6 +483,7 @@ impl World {
         let Some((_, state)) = &self.snapshot else {
             return Ok(());
         };
+
         let log = Log::installed(state).map_err(|error| error.to_string())?;
         let named = self.bucket.read(log.manifest().lines());
         named.map_err(|reason| format!("the stored snapshot is useless: {reason}"))?;
@@ -467,13 +498,16 @@ impl World {
             let records = self.bucket.read(&plan.lines)?;
             let is_complete = self.has_all(&records, plan.start_offset, plan.end.offset);
             ensure(is_complete, "a restore misses records")?;
+
             let leader = self.leader().map(|node| node.replica.log().manifest());
             let uploaded = leader.map_or(0, |manifest| manifest.end().offset);
+
             // Retention may have overtaken the uploads, which leaves a gap.
             let has_gap = unreadable > 0 || plan.beyond_gap.is_some() || plan.lines.is_empty();
             let is_current = plan.end.offset >= uploaded || has_gap;
             ensure(is_current, "a restore ends before the manifest")?;
         }
+
         Ok(())
     }
 
@@ -519,6 +553,7 @@ impl Node {
         };
         let mut replica = Restore::new_group(vec![1, 2, 3]).into_replica(&settings);
         replica.set_tiered(true);
+
         Node {
             settings,
             replica,
@@ -546,7 +581,8 @@ impl Node {
         bytes[57..61].copy_from_slice(&1i32.to_be_bytes());
         batch::set_log_append_time(&mut bytes, value);
         let header = BatchHeader::check(&bytes).expect("a whole batch");
-        (self.replica).produce(Ticket::Client, header, bytes, Acks::Leader, None);
+        self.replica
+            .produce(Ticket::Client, header, bytes, Acks::Leader, None);
     }
 
     fn write(&mut self, persist: Persist) {
@@ -570,13 +606,16 @@ impl Node {
 
     /// The local retention is zero.
     fn trim_locally(&mut self, shared: &Shared) {
-        let (group, log) = (self.replica.group(), self.replica.log());
+        let group = self.replica.group();
+        let log = self.replica.log();
         let Some(limits) = local_retention(group, log, &shared.config, shared.now_ms) else {
             return;
         };
+
         let index = limits.limit_index;
         self.disk = self.disk.split_off(&index);
-        let (term, offset) = (self.disk[&index].entry.term, self.disk[&index].next_offset);
+        let term = self.disk[&index].entry.term;
+        let offset = self.disk[&index].next_offset;
         self.disk.insert(index, Row::trim_point(offset));
         self.replica.trimmed(Trim { index, term }, offset);
     }

@@ -168,6 +168,7 @@ impl World {
         self.now = at;
         self.coverage.steps += 1;
         self.free.push(place);
+
         match self.events[place].take().expect("an event happens once") {
             Event::Tick(node) => self.tick(node),
             Event::ElectionTimer(node) => self.on_election_timer(node),
@@ -210,7 +211,8 @@ impl World {
             Event::Produce(sent) => self.produce(*sent),
             Event::Reply(ticket, answer, leader) => {
                 let nodes = self.nodes.len();
-                let (rng, coverage) = (&mut self.rng, &mut self.coverage);
+                let rng = &mut self.rng;
+                let coverage = &mut self.coverage;
                 self.clients
                     .on_response(ticket, answer, leader, nodes, rng, coverage);
             }
@@ -288,11 +290,13 @@ impl World {
     }
 
     pub(crate) fn crash(&mut self, node: usize, how: Crash) {
-        let (rng, coverage) = (&mut self.rng, &mut self.coverage);
+        let rng = &mut self.rng;
+        let coverage = &mut self.coverage;
         match how {
             Crash::Kill => coverage.kills += 1,
             Crash::PowerCut => coverage.power_cuts += 1,
         }
+
         self.trace
             .step("crash", [node as u64, how as u64, self.now, 0]);
         let node = &mut self.nodes[node];
@@ -307,12 +311,14 @@ impl World {
         if self.nodes[node].is_up {
             return;
         }
+
         self.coverage.restarts += 1;
         self.trace.step("restart", [node as u64, self.now, 0, 0]);
         let mutant = self.mutant;
         self.nodes[node].is_up = true;
         self.nodes[node].boot += 1;
         self.nodes[node].elections = Elections::new(node, self.planted());
+
         let restored = self.nodes[node].disk.recover(mutant);
         for (group, (id, restore)) in restored {
             let settings = self.settings(node, group, id);
@@ -320,6 +326,7 @@ impl World {
             self.host(node, group, id, replica);
             self.settle(node, group);
         }
+
         self.step_scheduler(node, election::Event::Started);
         self.detect_failures(node);
         self.recreate_lost_replicas(node);
@@ -354,6 +361,7 @@ impl World {
         };
         let restore = Recovering::created(group, voters);
         self.write(node, [record], None);
+
         let replica = restore.into_machine(&self.settings(node, group, id));
         self.host(node, group, id, replica);
         self.step_group_election(node, group, GroupEvent::Created);
@@ -368,13 +376,13 @@ impl World {
         self.coverage.replicas_destroyed += 1;
         self.trace
             .step("destroy", [node as u64, group as u64, replica, 0]);
-        let payload = Payload::Destroy;
+
         self.write(
             node,
             [Record {
                 group,
                 replica,
-                payload,
+                payload: Payload::Destroy,
             }],
             None,
         );
@@ -397,8 +405,7 @@ impl World {
         let begins = self.now.max(disk.full_until);
         if disk.start() {
             let ends = (begins + latency).max(disk.stalled_until);
-            let boot = *boot;
-            self.at(ends, Event::Synced { node, boot });
+            self.at(ends, Event::Synced { node, boot: *boot });
         }
     }
 
@@ -411,24 +418,28 @@ impl World {
         if index <= group_state.trim().index || index > group_state.trimmable() {
             return;
         }
+
         let covered = self.nodes[node]
             .disk
             .applied_in_checkpoint(group, hosted.id);
         if group == STATE_GROUP && index > covered {
             return;
         }
+
         let term = group_state.term_of(index).expect("a kept entry has a term");
         let trim = chronik_core::raft::Trim { index, term };
         let replica = hosted.id;
         let offset = self.histories[group].end_offset(index);
         self.trace
             .step("trim", [node as u64, group as u64, index, 0]);
+
         let completion = Completion::Trimmed {
             group,
             replica,
             trim,
             offset,
         };
+
         let payload = Payload::Trim(trim, offset);
         self.write(
             node,
@@ -497,10 +508,12 @@ impl World {
             let first = self.rng.within(1, self.plan.tick_us);
             self.at(first, Event::Tick(node));
         }
+
         (0..self.plan.nodes).for_each(|node| self.detect_failures(node));
         if self.plan.has_initial_leaders && self.plan.has_faults {
             self.schedule_initial_leader_crash();
         }
+
         let voters = self.plan.initial_voters();
         for group in 0..self.plan.groups {
             self.histories
@@ -516,6 +529,7 @@ impl World {
                 self.step_group_election(node, group, GroupEvent::CreatedAsInitialLeader);
             }
         }
+
         self.start_clients();
         if self.plan.has_faults {
             self.after(50_000, Event::Nemesis);
@@ -570,6 +584,7 @@ impl World {
         if !self.nodes[node].is_up {
             return;
         }
+
         for group in 0..self.plan.groups {
             self.with_raft(node, group, RaftGroup::tick);
             let hosted = self.nodes[node].hosted.get(&group);
@@ -580,6 +595,7 @@ impl World {
             while self.nodes[node].throttle.is_open(now_ms) && self.release_throttled(node, group) {
             }
         }
+
         self.tick_elections(node);
     }
 
@@ -594,6 +610,7 @@ impl World {
         else {
             return false;
         };
+
         throttle.spend(payload_bytes(&message));
         self.coverage.catch_ups_released += 1;
         self.trace
@@ -611,14 +628,17 @@ impl World {
             message.index,
         ];
         self.trace.step("deliver", described);
+
         let addressed = self.nodes[node].hosted.get(&group);
         let Some(hosted) = addressed.filter(|hosted| hosted.id == message.to) else {
             return;
         };
+
         let is_stale_candidate = hosted.replica.group().is_stale_candidate(&message);
         if is_vote_request(message.get_msg_type()) {
             self.step_group_election(node, group, GroupEvent::VoteRequested);
         }
+
         self.with_now(node, group, |replica| replica.step(message));
         if is_stale_candidate {
             self.coverage.stale_candidates += 1;
@@ -635,6 +655,7 @@ impl World {
             self.at(stalled_until, Event::Synced { node, boot });
             return;
         }
+
         self.trace.step("synced", [node as u64, self.now, 0, 0]);
         let completions = self.nodes[node]
             .disk
@@ -642,6 +663,7 @@ impl World {
         for completion in completions {
             self.on_completion(node, completion);
         }
+
         self.start_write(node);
     }
 
@@ -658,7 +680,8 @@ impl World {
 
     fn step_client(&mut self, client: usize) {
         let nodes = self.nodes.len();
-        let (rng, coverage) = (&mut self.rng, &mut self.coverage);
+        let rng = &mut self.rng;
+        let coverage = &mut self.coverage;
         let sent = self.clients.act(client, self.now, nodes, rng, coverage);
         for sent in sent {
             self.trace
@@ -668,6 +691,7 @@ impl World {
                 self.after(delay, Event::Produce(Box::new(sent)));
             }
         }
+
         let (low, high) = self.plan.client_us;
         let pause = self.rng.within(low, high);
         self.after(pause, Event::Client(client));
@@ -682,6 +706,7 @@ impl World {
             bytes,
             acks,
         } = sent;
+
         self.trace
             .step("produce", [ticket, target as u64, self.now, 0]);
         let is_full = self.nodes[target].disk.full_until > self.now;
@@ -690,6 +715,7 @@ impl World {
             self.after(1000, Event::Reply(ticket, nowhere, None));
             return;
         }
+
         let voters = self.nodes[target].hosted[&group].members.voters.len();
         let acks = match acks {
             Acks::Leader => Acks::Leader,
@@ -700,6 +726,7 @@ impl World {
                 Acks::All { min_replicas }
             }
         };
+
         self.with_now(target, group, |replica| {
             replica.produce(ticket, header, bytes, acks)
         });

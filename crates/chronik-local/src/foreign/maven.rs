@@ -49,6 +49,7 @@ fn pom(artifacts: &[Coordinate<'_>]) -> String {
             "    <dependency><groupId>{group}</groupId><artifactId>{artifact}</artifactId><version>{version}</version>{classifier}</dependency>\n"
         ));
     }
+
     format!(
         "<project xmlns=\"http://maven.apache.org/POM/4.0.0\">\n  <modelVersion>4.0.0</modelVersion>\n  \
          <groupId>chronik</groupId><artifactId>foreign</artifactId><version>1</version>\n  \

@@ -64,6 +64,7 @@ pub fn run_within(
     });
     let output = child.wait_with_output();
     drop(finished);
+
     let output = output.map_err(spawn_error)?;
     let what = match watchdog.join() {
         Ok(true) => &format!("{what} did not end within {limit:?} and"),
@@ -73,6 +74,7 @@ pub fn run_within(
     if output.status.success() {
         return Ok(stdout);
     }
+
     Err(LocalError::Command {
         what: what.to_owned(),
         status: output.status,
@@ -93,6 +95,7 @@ pub fn install_once(
         .parent()
         .expect("an installation has a parent directory");
     fs::create_dir_all(parent).map_err(LocalError::file("create", parent))?;
+
     let lock_path = dir.with_extension("lock");
     let lock = File::create(&lock_path).map_err(LocalError::file("create", &lock_path))?;
     lock.lock().map_err(LocalError::file("lock", &lock_path))?;
@@ -100,6 +103,7 @@ pub fn install_once(
     if fs::read_to_string(&recipe_path).is_ok_and(|installed| installed == recipe) {
         return Ok(());
     }
+
     if dir.exists() {
         fs::remove_dir_all(dir).map_err(LocalError::file("remove", dir))?;
     }
@@ -126,6 +130,7 @@ mod tests {
         install_once(&dir, "one", install).unwrap();
         install_once(&dir, "one", install).unwrap();
         assert_eq!(installs.get(), 1);
+
         let failed = install_once(&dir, "two", || require("no-such-tool", "make it"));
         assert!(failed.unwrap_err().to_string().contains("make it"));
         install_once(&dir, "two", install).unwrap();

@@ -20,6 +20,7 @@ pub fn python(name: &str, requirements: &str) -> Result<PathBuf, LocalError> {
             "python3 -m venv (if it is missing: apt-get install -y python3-venv)",
             Command::new("python3").args(["-m", "venv"]).arg(&venv),
         )?;
+
         let mut pip = Command::new(&python);
         pip.args([
             "-m",

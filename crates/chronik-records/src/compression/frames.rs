@@ -92,6 +92,7 @@ impl<'a> Zstd<'a> {
         {
             *window = window_descriptor(self.max_window_bytes).min(*window);
         }
+
         let mut source = header.chain(rest);
         self.decoder
             .reset(&mut source)

@@ -63,6 +63,7 @@ pub fn compress(compression: Compression, data: &[u8]) -> Vec<u8> {
 /// Blocks with their lengths in front, as the Java library writes them.
 fn compress_snappy(records: &[u8]) -> Vec<u8> {
     const BLOCK_BYTES: usize = 32 << 10;
+
     let mut out = XERIAL_MAGIC.to_vec();
     out.extend_from_slice(&[0, 0, 0, 1, 0, 0, 0, 1]);
     let mut encoder = snap::raw::Encoder::new();
@@ -72,6 +73,7 @@ fn compress_snappy(records: &[u8]) -> Vec<u8> {
         out.extend_from_slice(&len.to_be_bytes());
         out.extend_from_slice(&compressed);
     }
+
     out
 }
 
@@ -90,6 +92,7 @@ pub fn decompress(
         Compression::Lz4 => Box::new(Lz4::new(compressed)?),
         Compression::Zstd => Box::new(Zstd::new(compressed, buffer_bytes)?),
     };
+
     Ok(Limited {
         decoder,
         limit_bytes,
@@ -132,6 +135,7 @@ impl<'a> Snappy<'a> {
         } else {
             compressed
         };
+
         Snappy {
             compressed,
             framed,
@@ -158,6 +162,7 @@ impl<'a> Snappy<'a> {
                 self.max_block_bytes,
             )));
         }
+
         let block = snap::raw::Decoder::new()
             .decompress_vec(compressed)
             .map_err(io::Error::other)?;

@@ -53,6 +53,7 @@ impl Connector {
             value.set_sensitive(true);
             authorization = Some(value);
         }
+
         Ok(Self {
             credentials: Arc::new(credentials),
             loaded: loaded.map(|loaded| Arc::new(Mutex::new(loaded))),
@@ -71,9 +72,11 @@ impl Connector {
 
     /// The same TLS settings without the password or token.
     pub fn without_login(&self) -> Self {
-        let tls = self.credentials.tls.clone();
         Self {
-            credentials: Arc::new(Credentials { tls, sasl: None }),
+            credentials: Arc::new(Credentials {
+                tls: self.credentials.tls.clone(),
+                sasl: None,
+            }),
             loaded: self.loaded.clone(),
             authorization: None,
         }
@@ -109,6 +112,7 @@ impl Connector {
                 break;
             }
         }
+
         let tcp = tcp?;
         // A request is one small packet, so Nagle's algorithm must not delay it.
         tcp.set_nodelay(true)?;
@@ -116,6 +120,7 @@ impl Connector {
         if let Some((config, name)) = tls {
             stream.start_tls(config, name).map_err(handshake_error)?;
         }
+
         Ok(stream)
     }
 
@@ -139,6 +144,7 @@ impl Connector {
                 .await;
             stream.map(AsyncStream::tls).map_err(handshake_error)
         });
+
         tokio::time::timeout(timeout, connect)
             .await
             .unwrap_or_else(|_| {
@@ -160,7 +166,8 @@ impl Connector {
     }
 
     fn tls_config(&self, alpn: &[&str]) -> Option<ClientConfig> {
-        let (files, shared) = (self.credentials.tls.as_ref()?, self.loaded.as_ref()?);
+        let files = self.credentials.tls.as_ref()?;
+        let shared = self.loaded.as_ref()?;
         let mut loaded = lock(shared).clone();
         // Between the replacement of a key and of its certificate the files do not load; the old ones still work.
         if files.fingerprint() != loaded.fingerprint
@@ -169,6 +176,7 @@ impl Connector {
             *lock(shared) = newer.clone();
             loaded = newer;
         }
+
         let mut config = Arc::unwrap_or_clone(loaded.config);
         config.alpn_protocols = alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
         Some(config)
@@ -191,6 +199,7 @@ fn handshake_error(error: io::Error) -> ConnectError {
     if let Some(explanation) = explain(&error) {
         return TlsError::new(explanation).into();
     }
+
     // A plaintext Kafka port closes the connection, but so does a node that stops.
     let cause = match error.kind() {
         io::ErrorKind::TimedOut => "the TLS handshake timed out",

@@ -39,6 +39,7 @@ impl Credentials {
                 value,
             );
         }
+
         let protocol = values
             .get("security.protocol")
             .unwrap_or(&"plaintext")
@@ -54,6 +55,7 @@ impl Credentials {
                 ));
             }
         };
+
         Ok(Self {
             tls: has_tls.then(|| parse_tls(&values)).transpose()?,
             sasl: has_sasl.then(|| parse_sasl(&values, token)).transpose()?,
@@ -66,6 +68,7 @@ impl Credentials {
         if *self != Self::default() {
             properties.push(("security.protocol", self.protocol().into()));
         }
+
         let tls = self.tls.clone().unwrap_or_default();
         for (name, path) in [
             ("ssl.ca.location", tls.ca),
@@ -75,6 +78,7 @@ impl Credentials {
         ] {
             properties.extend(path.map(|path| (name, Secret::new(path.to_string_lossy()))));
         }
+
         if let Some(sasl) = &self.sasl {
             properties.push(("sasl.mechanism", sasl.mechanism().name().into()));
         }
@@ -82,6 +86,7 @@ impl Credentials {
             properties.push(("sasl.username", user.as_str().into()));
             properties.push(("sasl.password", password.clone()));
         }
+
         properties
     }
 
@@ -95,6 +100,7 @@ impl Credentials {
             add("ssl.truststore.type", "PEM");
             add("ssl.truststore.location", &ca.to_string_lossy());
         }
+
         if let (Some(cert), Some(key)) = (&tls.cert, &tls.key) {
             add("ssl.keystore.type", "PEM");
             for (name, path) in [
@@ -109,6 +115,7 @@ impl Credentials {
                 );
             }
         }
+
         match &self.sasl {
             None => {}
             Some(Sasl::Token(_)) => {
@@ -136,6 +143,7 @@ impl Credentials {
                 );
             }
         }
+
         Ok(Secret::new(text))
     }
 }
@@ -146,6 +154,7 @@ fn parse_tls(values: &BTreeMap<&str, &str>) -> Result<TlsFiles, PropertyError> {
             "{name} is not supported; name unencrypted PEM files in ssl.ca.location, ssl.certificate.location and ssl.key.location"
         )));
     }
+
     let path = |name: &str| values.get(name).map(PathBuf::from);
     Ok(TlsFiles {
         cert: path("ssl.certificate.location"),
@@ -178,11 +187,13 @@ fn parse_sasl(values: &BTreeMap<&str, &str>, token: Option<Secret>) -> Result<Sa
 
 /// Java reads a properties file as Latin-1.
 fn escape_java(value: &str) -> String {
-    let escape = |unit: u16| match u8::try_from(unit) {
-        Ok(byte @ b' '..=b'~') if byte != b'\\' => char::from(byte).to_string(),
-        _ => format!("\\u{unit:04x}"),
-    };
-    value.encode_utf16().map(escape).collect()
+    value
+        .encode_utf16()
+        .map(|unit| match u8::try_from(unit) {
+            Ok(byte @ b' '..=b'~') if byte != b'\\' => char::from(byte).to_string(),
+            _ => format!("\\u{unit:04x}"),
+        })
+        .collect()
 }
 
 fn refuse(problem: impl Into<String>) -> PropertyError {
@@ -252,6 +263,7 @@ mod tests {
                 .ends_with("username=\"a\" password=\"\\u005c\"\\u00e9\";\n")
         );
         assert_eq!(credentials.authorization(), None);
+
         credentials.tls = Some(TlsFiles::default());
         assert_eq!(
             credentials.authorization().unwrap().expose(),

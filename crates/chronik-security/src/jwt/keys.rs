@@ -66,14 +66,19 @@ impl Keys {
         signed: &[u8],
         signature: &[u8],
     ) -> Result<(), Error> {
-        let is_named = |key: &&Key| id.is_none() || key.id.as_deref() == id;
-        let mut named = self.0.iter().filter(is_named).peekable();
+        let mut named = self
+            .0
+            .iter()
+            .filter(|key| id.is_none() || key.id.as_deref() == id)
+            .peekable();
         named.peek().ok_or(Error::UnknownKey)?;
+
         let mut fitting = named.filter(|key| key.fits(algorithm));
         let key = fitting.next().ok_or(Error::KeyType)?;
         if id.is_none() && fitting.next().is_some() {
             return Err(Error::AmbiguousKey);
         }
+
         let outcome = match &key.material {
             Material::Rsa { n, e } => {
                 let padding = match algorithm {
@@ -120,6 +125,7 @@ impl Key {
         {
             return None;
         }
+
         // Some providers add base 64 padding or a sign byte, against the RFC.
         let number = |name: &str| {
             let bytes = decode(jwk[name].as_str()?.trim_end_matches('=')).ok()?;
@@ -127,6 +133,7 @@ impl Key {
                 bytes.into_iter().skip_while(|&byte| byte == 0),
             ))
         };
+
         let coordinate = |name: &str| {
             let bytes = number(name)?;
             Some([vec![0; 32_usize.checked_sub(bytes.len())?], bytes].concat())
@@ -141,6 +148,7 @@ impl Key {
             }
             _ => return None,
         };
+
         let algorithm = match jwk.get("alg") {
             Some(name) => Some(Algorithm::parse(name)?),
             None => None,

@@ -85,6 +85,7 @@ pub fn verify(
     if token.len() > MAX_TOKEN_BYTES {
         return Err(Error::Malformed);
     }
+
     let (signed, signature) = token.rsplit_once('.').ok_or(Error::Malformed)?;
     let (header, claims) = signed.split_once('.').ok_or(Error::Malformed)?;
     let header = parse_object(&decode(header)?)?;
@@ -95,6 +96,7 @@ pub fn verify(
     if header.contains_key("crit") {
         return Err(Error::CriticalHeader);
     }
+
     let id = header
         .get("kid")
         .map(|id| id.as_str().ok_or(Error::Malformed));
@@ -123,6 +125,7 @@ pub(crate) fn check_claims(claims: &[u8], policy: &Policy, now_ms: i64) -> Resul
     {
         return Err(Error::Issuer);
     }
+
     let audiences = match claims.get("aud") {
         Some(Value::Array(audiences)) => audiences.as_slice(),
         Some(audience) => std::slice::from_ref(audience),
@@ -134,16 +137,19 @@ pub(crate) fn check_claims(claims: &[u8], policy: &Policy, now_ms: i64) -> Resul
     {
         return Err(Error::Audience);
     }
+
     let expires_at_ms = read_time_ms(&claims, "exp")?.ok_or(Error::TimeClaim("exp"))?;
     if expires_at_ms <= now_ms {
         return Err(Error::Expired);
     }
+
     for name in ["nbf", "iat"] {
         if read_time_ms(&claims, name)?.is_some_and(|ms| ms > now_ms.saturating_add(CLOCK_SKEW_MS))
         {
             return Err(Error::NotYetValid);
         }
     }
+
     let user = claims.get(&policy.principal_claim).and_then(Value::as_str);
     let user = user
         .filter(|user| check_user(user).is_ok())

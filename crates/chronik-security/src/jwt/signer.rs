@@ -13,7 +13,8 @@ pub struct TestSigner {
 
 impl TestSigner {
     pub fn new(key_id: &str) -> Self {
-        let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
+        let random = SystemRandom::new();
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(algorithm, &random).expect("random numbers");
         let key =
             EcdsaKeyPair::from_pkcs8(algorithm, pkcs8.as_ref(), &random).expect("a valid key");
@@ -26,7 +27,8 @@ impl TestSigner {
     /// The JWKS document with this key.
     pub fn jwks(&self) -> String {
         let (x, y) = self.key.public_key().as_ref()[1..].split_at(32);
-        let (x, y) = (BASE64.encode(x), BASE64.encode(y));
+        let x = BASE64.encode(x);
+        let y = BASE64.encode(y);
         json!({"keys": [{"kty": "EC", "crv": "P-256", "use": "sig", "alg": "ES256", "kid": self.id, "x": x, "y": y}]})
             .to_string()
     }

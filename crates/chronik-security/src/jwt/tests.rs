@@ -65,7 +65,8 @@ fn each_algorithm_verifies_with_its_own_key_only() {
 
 #[test]
 fn the_header_cannot_weaken_the_check() {
-    let (signer, forger) = (TestSigner::new("k"), TestSigner::new("k"));
+    let signer = TestSigner::new("k");
+    let forger = TestSigner::new("k");
     let jwks = signer.jwks();
     for (header, error) in [
         (json!({"alg": "ES256"}), None),
@@ -88,12 +89,14 @@ fn the_header_cannot_weaken_the_check() {
             error
         );
     }
+
     let jwk = |signer: &TestSigner| {
         serde_json::from_str::<Value>(&signer.jwks()).unwrap()["keys"][0].clone()
     };
     let header = json!({"alg": "ES256", "jwk": jwk(&forger), "jku": "https://forger.example"});
     let forged = forger.sign_with_header(&header, &claims());
     assert_eq!(check(&forged, &jwks), Err(Error::Signature));
+
     let both = json!({"keys": [jwk(&signer), jwk(&forger)]});
     assert_eq!(check(&forged, &both.to_string()), Err(Error::AmbiguousKey));
     let unsigned = format!("{}.", signer.sign(&claims()).rsplit_once('.').unwrap().0);
@@ -145,6 +148,7 @@ fn the_policy_names_the_principal_claim_and_cannot_be_empty() {
         ..policy()
     };
     assert_eq!(check(claims(), by_issuer).unwrap(), "idp");
+
     let empty = Policy {
         issuer: String::new(),
         ..policy()
@@ -161,6 +165,7 @@ fn a_jwks_is_bounded_and_needs_a_signing_key() {
     );
     assert_eq!(parse("<html>"), Some(JwksError::Malformed));
     assert_eq!(parse("[]"), Some(JwksError::Malformed));
+
     let unusable =
         r#"{"keys": [1, {"kty": "oct", "k": "AA"}, {"kty": "RSA", "n": "AQAB", "e": "AQAB"}]}"#;
     assert_eq!(parse(unusable), Some(JwksError::NoUsableKey));

@@ -82,6 +82,7 @@ fn parse_rule(text: &str) -> Result<(Rule, &str), String> {
             _ => Err(syntax.to_owned()),
         };
     };
+
     let (pattern, text) = split_at_slash(text).ok_or(syntax)?;
     let (replacement, text) = split_at_slash(text).ok_or(syntax)?;
     let (flag, rest) = split_at_comma(text);
@@ -91,6 +92,7 @@ fn parse_rule(text: &str) -> Result<(Rule, &str), String> {
         "U" => str::to_uppercase,
         _ => return Err(syntax.to_owned()),
     };
+
     let compile = |pattern: &str| {
         let compiled = RegexBuilder::new(pattern)
             .size_limit(MAX_COMPILED_PATTERN_BYTES)
@@ -161,6 +163,7 @@ fn parse_replacement(text: &str, pattern: &Regex) -> Option<Vec<Piece>> {
             _ => Piece::Literal(character),
         });
     }
+
     Some(pieces)
 }
 
@@ -179,8 +182,10 @@ impl Replace {
         if !self.whole.is_match(subject) {
             return None;
         }
+
         let mut user = String::new();
-        let (mut copied, mut next) = (0, Some(0));
+        let mut copied = 0;
+        let mut next = Some(0);
         while let Some(captures) = next.and_then(|start| self.search.captures_at(subject, start)) {
             let found = captures.get(0)?;
             user.push_str(&subject[copied..found.start()]);
@@ -194,6 +199,7 @@ impl Replace {
                     .map(|skipped| copied + skipped.len_utf8());
             }
         }
+
         user.push_str(&subject[copied..]);
         Some((self.change_case)(&user))
     }

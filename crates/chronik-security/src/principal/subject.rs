@@ -42,12 +42,14 @@ pub(crate) fn format_name(der: &[u8]) -> Option<String> {
     if der.len() > MAX_NAME_BYTES {
         return None;
     }
+
     let (_, name) = X509Name::from_der(der).ok()?;
     let mut parts = Vec::new();
     for part in name.iter() {
         let attributes: Option<Vec<String>> = part.iter().map(format_attribute).collect();
         parts.push(attributes?.join("+"));
     }
+
     parts.reverse();
     Some(parts.join(","))
 }
@@ -61,6 +63,7 @@ fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     if let (Some(keyword), Some(text)) = (keyword, as_text(attribute.attr_value())) {
         return Some(format!("{keyword}={}", escape(text)));
     }
+
     let mut formatted = format!("{}=#", keyword.unwrap_or(&oid));
     for byte in attribute.attr_value().to_der_vec().ok()? {
         write!(formatted, "{byte:02x}").ok()?;
@@ -81,6 +84,7 @@ fn format_oid(encoded: &[u8]) -> Option<String> {
         }
         arcs.push(arc.to_string());
     }
+
     Some(arcs.join("."))
 }
 
@@ -106,6 +110,7 @@ fn escape(text: &str) -> String {
         }
         escaped.push(character);
     }
+
     escaped
 }
 
@@ -145,8 +150,10 @@ mod tests {
             // The one difference: Java prints a replacement character.
             ("300e310c300a060355040314035a6feb", "CN=#14035a6feb"),
         ] {
-            let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-            let der: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+            let der: Vec<u8> = (0..hex.len())
+                .step_by(2)
+                .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
+                .collect();
             assert_eq!(format_name(&der).as_deref(), Some(expected));
         }
     }
@@ -161,6 +168,7 @@ mod tests {
         params
             .distinguished_name
             .push(rcgen::DnType::CommonName, "alice");
+
         let certificate = params
             .self_signed(&rcgen::KeyPair::generate().unwrap())
             .unwrap();

@@ -38,6 +38,7 @@ impl ClientFirst {
         if authorization_id.is_some_and(|id| id != user) {
             return Err(Error::AuthorizationId);
         }
+
         // Kafka's only extension: the name is that of a token, and must not be taken for a user's.
         if bare
             .split(',')
@@ -45,6 +46,7 @@ impl ClientFirst {
         {
             return Err(Error::Unsupported("delegation tokens are"));
         }
+
         Ok(Self {
             user,
             nonce: nonce.to_owned(),
@@ -110,6 +112,7 @@ impl ServerExchange {
             .rsplit_once(",p=")
             .ok_or(Error::Malformed("the SCRAM proof is missing"))?;
         let [binding, nonce] = parse_attributes(without_proof, ["c", "r"])?;
+
         // Kafka does not check this, so clients leave the authorization id out. It equals the user and changes nothing.
         let omits_id = binding == PLAIN_BINDING && first.header.starts_with('n');
         if !omits_id && binding != BASE64.encode(&first.header) {
@@ -117,11 +120,14 @@ impl ServerExchange {
                 "the channel binding differs from the first message",
             ));
         }
+
         // librdkafka before 2.6.1 repeats its own nonce in front of the combined one.
         if nonce != self.nonce && nonce.strip_prefix(&first.nonce) != Some(self.nonce.as_str()) {
             return Err(Error::WrongNonce);
         }
-        let (hash, proof) = (record.hash, decode(proof)?);
+
+        let hash = record.hash;
+        let proof = decode(proof)?;
         let signed = format!("{},{},{without_proof}", first.bare, self.server_first);
         let client_key = xor(&proof, &hash.hmac(&record.stored_key, signed.as_bytes()));
         if proof.len() != hash.output_len() || !record.verify_client_key(&client_key) {
@@ -178,6 +184,7 @@ impl ClientExchange {
         if nonce.strip_prefix(&self.nonce).is_none_or(str::is_empty) {
             return Err(Error::WrongNonce);
         }
+
         let iterations = iterations
             .parse()
             .ok()
@@ -231,6 +238,7 @@ fn parse_attributes<'a, const N: usize>(
             _ => return Err(malformed),
         }
     }
+
     if values.contains(&"") {
         return Err(malformed);
     }

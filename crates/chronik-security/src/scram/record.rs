@@ -130,6 +130,7 @@ impl Record {
         if salted_password.len() != hash.output_len() {
             return Err(RecordError::SaltedPasswordLength);
         }
+
         Ok(Self {
             hash,
             salt: salt.to_vec(),

@@ -26,7 +26,8 @@ fn both_sides_send_the_messages_of_rfc_7677() {
             "ZQnYEgWQMFmmsM8aQMF0nDDCy/AgCzkwk8CmMZYcMg0vSVlKDanekLtifDSeVGT4+5ZxXnJq199RVG2rR7N7Zw==",
         ),
     ] {
-        let (password, salt) = ("pencil".into(), BASE64.decode(SALT).unwrap());
+        let password = "pencil".into();
+        let salt = BASE64.decode(SALT).unwrap();
         let salted = salt_password(hash, &password, &salt, 4096);
         let record = Record::from_salted_password(hash, &salted, &salt, 4096).unwrap();
         let nonce = format!("{CLIENT_NONCE}{SERVER_NONCE}");
@@ -75,7 +76,8 @@ fn an_unknown_user_fails_like_a_wrong_password() {
 
 /// Runs the server, whose nonce is `S`, against a client that knows the password and signs whatever it sends.
 fn serve(header: &str, bare: &str, without_proof: &str) -> Result<(), Error> {
-    let (hash, salted) = (Hash::Sha256, [7; 32]);
+    let hash = Hash::Sha256;
+    let salted = [7; 32];
     let record = Record::from_salted_password(hash, &salted, b"salt", 4096).unwrap();
     let first = ClientFirst::parse(format!("{header}{bare}").as_bytes())?;
     let (server, server_first) = first.challenge_with_nonce(record.clone(), "S");
@@ -87,6 +89,7 @@ fn serve(header: &str, bare: &str, without_proof: &str) -> Result<(), Error> {
     for (byte, key) in proof.iter_mut().zip(client_key(hash, &salted).iter()) {
         *byte ^= key;
     }
+
     let message = format!("{without_proof},p={}", BASE64.encode(proof));
     server.finish(message.as_bytes()).map(drop)
 }
@@ -142,6 +145,7 @@ fn the_client_refuses_a_server_that_cheats() {
             .prove(server_first.as_bytes())
             .map(|(expected, _)| expected)
     };
+
     for (server_first, error) in [
         ("r=C,s=AAAA,i=4096", Error::WrongNonce),
         ("r=XS,s=AAAA,i=4096", Error::WrongNonce),
@@ -150,6 +154,7 @@ fn the_client_refuses_a_server_that_cheats() {
     ] {
         assert_eq!(prove(server_first).err(), Some(error));
     }
+
     let verify = |server_final: &[u8]| prove("r=CS,s=AAAA,i=4096")?.verify(server_final);
     assert_eq!(verify(b"v=AAAA"), Err(Error::WrongServerSignature));
     assert_eq!(verify(b"e=invalid-proof"), Err(Error::WrongCredentials));

@@ -80,6 +80,7 @@ fn explain_certificate(error: &CertificateError) -> String {
 
 fn explain_alert(alert: AlertDescription) -> String {
     use AlertDescription::*;
+
     let text = match alert {
         CertificateRequired => {
             "requires a client certificate; give this side a certificate and its key"

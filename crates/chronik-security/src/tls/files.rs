@@ -71,6 +71,7 @@ impl TlsFiles {
                 return Err(TlsError::in_file(only.path, problem));
             }
         };
+
         let (roots, authorities) = match ca? {
             Some(ca) => parse_authorities(&ca).map(|(roots, all)| (Some(roots), all))?,
             None => (None, Vec::new()),
@@ -79,6 +80,7 @@ impl TlsFiles {
             Some(crl) => parse_crls(&crl, &authorities)?,
             None => Vec::new(),
         };
+
         Ok(TlsSet::new(
             identity,
             roots,
@@ -143,6 +145,7 @@ fn fingerprint(contents: &[Result<Option<Pem<'_>>, TlsError>]) -> Fingerprint {
         hash.update(&bytes.len().to_be_bytes());
         hash.update(bytes);
     }
+
     let mut bytes = [0; 32];
     bytes.copy_from_slice(hash.finish().as_ref());
     Fingerprint(bytes)
@@ -156,6 +159,7 @@ fn parse_identity(cert: &Pem<'_>, key: &Pem<'_>) -> Result<Identity, TlsError> {
         let problem = "the key is encrypted; decrypt it with `openssl pkey -in KEY -out NEW_KEY`, and give the result mode 0600";
         return Err(TlsError::in_file(key.path, problem));
     }
+
     let private: PrivateKeyDer<'static> = parse_pem(key, "PRIVATE KEY")?.swap_remove(0);
     let certified = CertifiedKey::from_der(chain, private, &provider()).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => TlsError::in_file(
@@ -174,6 +178,7 @@ fn parse_identity(cert: &Pem<'_>, key: &Pem<'_>) -> Result<Identity, TlsError> {
             "the key is not supported; use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits",
         ),
     })?;
+
     Ok(Identity {
         path: cert.path.to_owned(),
         key: certified.into(),
@@ -194,6 +199,7 @@ fn parse_authorities(
             )
         })?;
     }
+
     Ok((roots, authorities))
 }
 
@@ -220,6 +226,7 @@ fn parse_crls(
                 "there are two CRLs of {issuer}; keep only the newest"
             ));
         }
+
         let parsed = authorities
             .iter()
             .filter_map(|der| parse_x509_certificate(der).ok());
@@ -233,7 +240,9 @@ fn parse_crls(
                 "the CRL is not signed by {issuer}; create it again with the key of that CA"
             ));
         }
+
         issuers.push(issuer);
     }
+
     Ok(crls)
 }

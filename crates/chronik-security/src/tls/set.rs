@@ -85,6 +85,7 @@ impl TlsSet {
         if !own.chain[0].allows_server {
             return Err(own.refuse("the certificate lacks the key usage serverAuth"));
         }
+
         let parsed =
             ParsedCertificate::try_from(&own.key.cert[0]).map_err(|error| own.refuse(error))?;
         for host in hosts {
@@ -92,6 +93,7 @@ impl TlsSet {
                 return Err(own.refuse_name(host));
             }
         }
+
         Ok(())
     }
 
@@ -100,8 +102,10 @@ impl TlsSet {
         if self.roots.is_none() {
             return Ok(());
         }
+
         let own = self.identity()?;
-        let (chain, name) = (&own.key.cert, server_name("localhost")?);
+        let chain = &own.key.cert;
+        let name = server_name("localhost")?;
         let verifier = self.server_verifier()?;
         match verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now()) {
             Ok(_) => Ok(()),
@@ -162,6 +166,7 @@ impl TlsSet {
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }
+
         Ok(Arc::new(config))
     }
 
@@ -272,13 +277,15 @@ impl Identity {
     }
 
     fn check_dates(&self) -> Result<(), TlsError> {
-        let (validity, now) = (self.chain[0].validity, now());
+        let validity = self.chain[0].validity;
+        let now = now();
         if now > validity.not_after {
             return Err(self.refuse(format!(
                 "the certificate expired at {}",
                 format_time(validity.not_after)
             )));
         }
+
         if now < validity.not_before {
             let start = format_time(validity.not_before);
             let problem = format!(
@@ -286,6 +293,7 @@ impl Identity {
             );
             return Err(TlsError::in_file(&self.path, problem));
         }
+
         Ok(())
     }
 

@@ -105,6 +105,7 @@ fn exchange(server: &TlsFiles, client_auth: ClientAuth, client: &Connector) -> [
         let sent = stream.write_all(b"x").and_then(|()| stream.flush());
         sent.map_err(|error| explain(&error).unwrap_or_default())
     });
+
     let connected = client
         .connect(&address, TIMEOUT)
         .map_err(|error| error.to_string());
@@ -133,6 +134,7 @@ fn a_bad_file_is_named_with_its_problem() {
     assert_refused(with_key("bad").load(), "bad: the file does not exist");
     assert_refused(with_key("ca.key").load(), "ca.key: the key does not match");
     assert_refused(with_key("ca.crt").load(), "no `BEGIN PRIVATE KEY` section");
+
     for (content, expected) in [
         ("\n", "is empty"),
         ("-----BEGIN ENCRYPTED PRIVATE KEY-----\n", "is encrypted"),
@@ -141,6 +143,7 @@ fn a_bad_file_is_named_with_its_problem() {
         fs::write(pki.path("bad"), content).unwrap();
         assert_refused(with_key("bad").load(), expected);
     }
+
     assert_refused(TlsFiles { key: None, ..good }.load(), "set both");
     let mode = fs::metadata(pki.path("node.key"))
         .unwrap()
@@ -151,20 +154,24 @@ fn a_bad_file_is_named_with_its_problem() {
 
 #[test]
 fn the_own_certificate_is_checked() {
-    let (pki, name) = (Pki::new(), node_name(Some(1), "default"));
+    let pki = Pki::new();
+    let name = node_name(Some(1), "default");
     let load = |issued: Issued| pki.write("own", &issued).load().unwrap();
     let good = load(pki.node("*.default.chronik", Validity::days(20)));
     assert_eq!(good.check_node(&name), Ok(()));
     assert_eq!(good.certificate().unwrap().kind, Kind::Node);
+
     let ca = Description::read(&pki.path("ca.crt")).unwrap().remove(0);
     assert_eq!(
         (ca.kind, good.expiry()),
         (Kind::Ca, Some(ca.validity.not_after))
     );
+
     let other = node_name(Some(2), "default");
     assert_eq!(good.check_server(&[&other]), Ok(()));
     assert_refused(good.check_node(&other), "lacks the name node-2");
     assert_refused(good.check_server(&["[::1]"]), "lacks the name [::1]");
+
     let future = Validity {
         not_before: now() + 1000,
         ..Validity::days(1)
@@ -217,11 +224,13 @@ fn both_sides_explain_a_refused_handshake() {
             "{said:?}"
         );
     }
+
     let anonymous = connector(pki.trust());
     assert_eq!(
         exchange(&server, ClientAuth::Optional, &anonymous),
         ["ok", "ok"]
     );
+
     let elsewhere = pki.write("elsewhere", &pki.node("elsewhere", Validity::days(1)));
     assert!(
         exchange(&elsewhere, ClientAuth::None, &anonymous)[0].contains("lacks the name 127.0.0.1")
@@ -230,13 +239,15 @@ fn both_sides_explain_a_refused_handshake() {
 
 #[test]
 fn a_connector_follows_its_files_but_not_into_damage() {
-    let (old, new) = (Pki::new(), Pki::new());
+    let old = Pki::new();
+    let new = Pki::new();
     let client = connector(old.trust());
     fs::copy(new.path("ca.crt"), old.path("ca.crt")).unwrap();
     assert_eq!(
         exchange(&new.server(), ClientAuth::None, &client),
         ["ok", "ok"]
     );
+
     fs::write(old.path("ca.crt"), "").unwrap();
     assert_eq!(
         exchange(&new.server(), ClientAuth::None, &client),
@@ -254,12 +265,14 @@ fn a_stored_chain_is_verified_against_newer_files() {
     assert_eq!(before.fingerprint(), pki.trust().fingerprint());
     assert_eq!(before.verify_client(&chain), Ok(()));
     assert_eq!(before.verify_server(&chain, &name), Ok(()));
+
     assert_refused(before.verify_client(&[]), "no certificate");
     let files = TlsFiles {
         crl: pki.revoke(&issued),
         ..pki.trust()
     };
     assert_ne!(before.fingerprint(), files.fingerprint());
+
     assert_refused(files.load().unwrap().verify_client(&chain), "revoked");
     assert_refused(
         files.load().unwrap().verify_server(&chain, &name),
@@ -269,6 +282,7 @@ fn a_stored_chain_is_verified_against_newer_files() {
         Pki::new().trust().load().unwrap().verify_client(&chain),
         "unknown CA",
     );
+
     let crl = fs::read_to_string(pki.path("ca.crl")).unwrap();
     fs::write(pki.path("ca.crl"), crl.repeat(2)).unwrap();
     assert_refused(files.load(), "two CRLs");
@@ -280,6 +294,7 @@ fn openssl_accepts_the_files_in_strict_mode() {
     pki.server();
     pki.write("alice", &pki.client(Validity::days(1)));
     pki.revoke(&pki.client(Validity::days(1)));
+
     for arguments in [
         "sslserver -verify_ip 127.0.0.1 node.crt",
         "sslclient node.crt alice.crt",

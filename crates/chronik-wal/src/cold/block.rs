@@ -83,6 +83,7 @@ impl Item {
         if last.next_offset() > NUMBER_MAX {
             return Err(ObjectError::Damaged("an offset is beyond 2^62"));
         }
+
         let base_offset = last.base_offset.max(end.offset);
         Ok(Some(match self {
             Self::Entry(mut entry) if !last.is_erased() => {
@@ -130,13 +131,14 @@ impl Item {
 impl Gap {
     /// Returns its entries through `index`, which is not before the first. Only the last entry of a gap spans offsets.
     pub(crate) fn through(self, index: u64) -> Self {
-        match index < self.last_row().index {
-            true => Self {
+        if index < self.last_row().index {
+            Self {
                 entries: index + 1 - self.first_index,
                 record_count: 0,
                 ..self
-            },
-            false => self,
+            }
+        } else {
+            self
         }
     }
 
@@ -241,6 +243,7 @@ impl BlockInfo {
             max_ts: u64_at(bytes, 40).cast_signed(),
             len: u32_at(bytes, 48),
         };
+
         let is_within = (info.first_index..=file.last_index).contains(&info.last_index)
             && info.len as usize > HEADER_BYTES
             && info.position.checked_add(info.len.into())? <= file.len;
@@ -276,9 +279,10 @@ impl BlockInfo {
             return Err("a block header is damaged");
         }
         let is_intact = u32_at(bytes, CHECKED_FROM) == checksum(&bytes[HEADER_BYTES..]);
-        match is_intact || planted.is(Fault::ChecksumNotChecked) {
-            true => Ok(()),
-            false => Err("a block does not match its checksum"),
+        if is_intact || planted.is(Fault::ChecksumNotChecked) {
+            Ok(())
+        } else {
+            Err("a block does not match its checksum")
         }
     }
 
@@ -291,6 +295,7 @@ impl BlockInfo {
         header.extend_from_slice(&group.to_le_bytes());
         header.extend_from_slice(&[VERSION, codec, 0, 0]);
         self.encode(&mut header);
+
         let own = checksum(&header[CHECKED_FROM..]);
         header[8..CHECKED_FROM].copy_from_slice(&own.to_le_bytes());
         header
@@ -404,15 +409,18 @@ impl BlockBuilder {
             self.body[tag_at] |= HAS_TERM;
             self.put_varint(row.term);
         }
+
         if flags != self.previous.flags {
             self.body[tag_at] |= HAS_FLAGS;
             self.body.extend_from_slice(&flags);
         }
+
         let skipped = row.base_offset.wrapping_sub(self.previous.next_offset);
         if skipped != 0 {
             self.body[tag_at] |= HAS_OFFSET;
             self.put_change(skipped.cast_signed());
         }
+
         self.put_varint(row.record_count.into());
         self.previous = Previous {
             term: row.term,
@@ -475,10 +483,10 @@ impl Block {
             _ => bytes.slice(HEADER_BYTES..),
         };
         let block = Self { info, body };
-        match block.decoder().matches_header(&info) {
-            true => Ok(block),
-            false => Err("the entries of a block do not match its header"),
+        if !block.decoder().matches_header(&info) {
+            return Err("the entries of a block do not match its header");
         }
+        Ok(block)
     }
 
     pub(super) fn body_len(&self) -> usize {
@@ -578,10 +586,13 @@ impl Iterator for Decoder<'_> {
         if tag & HAS_FLAGS != 0 {
             self.previous.flags = [self.byte()?, self.byte()?];
         }
-        let (index, mut base_offset) = (self.index, self.previous.next_offset);
+
+        let index = self.index;
+        let mut base_offset = self.previous.next_offset;
         if tag & HAS_OFFSET != 0 {
             base_offset = base_offset.wrapping_add_signed(self.change()?);
         }
+
         let record_count = u32::try_from(self.varint()?).ok()?;
         self.previous.next_offset = base_offset.checked_add(record_count.into())?;
         if tag & IS_GAP != 0 {
@@ -595,11 +606,13 @@ impl Iterator for Decoder<'_> {
                 record_count,
             }));
         }
+
         self.index = index.checked_add(1)?;
         self.previous.max_ts = self.previous.max_ts.wrapping_add(self.change()?);
         let len = u32::try_from(self.varint()?).ok()?;
         let range = self.position..self.position + len as usize;
         self.position = Some(range.end).filter(|end| *end <= self.body.len())?;
+
         let row = Row {
             index,
             base_offset,

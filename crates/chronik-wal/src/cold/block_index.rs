@@ -43,8 +43,9 @@ impl BlockIndex {
 
     /// Returns the blocks that the file had as of this descriptor.
     pub(super) fn blocks(&self, file: &ColdFile) -> &[BlockInfo] {
-        let is_known = |block: &BlockInfo| block.first_index <= file.last_index;
-        &self.blocks[..self.blocks.partition_point(is_known)]
+        &self.blocks[..self
+            .blocks
+            .partition_point(|block| block.first_index <= file.last_index)]
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
@@ -63,11 +64,13 @@ impl BlockIndex {
         let Some(trailer) = source.try_range(trailer_at, TRAILER_BYTES)? else {
             return Ok(None);
         };
+
         let len = u32_at(&trailer, 0) as usize;
         let start = trailer_at.checked_sub(len as u64);
         let Some(start) = start.filter(|_| len <= COLD_FOOTER_MAX_BYTES) else {
             return Ok(None);
         };
+
         let sections = source.try_range(start, len)?;
         let sections = sections.filter(|sections| trailer == trailer_of(sections, file.salt));
         Ok(sections.and_then(|sections| Self::decode(&sections, file)))
@@ -76,16 +79,20 @@ impl BlockIndex {
     pub(super) fn decode(sections: &[u8], file: &ColdFile) -> Option<Self> {
         let rows = find_section(sections, SECTION_BLOCKS)?;
         let mut blocks = Vec::with_capacity(rows.len() / BlockInfo::ENCODED_BYTES);
-        let (mut next_index, mut end) = (file.first_index, 0);
+        let mut next_index = file.first_index;
+        let mut end = 0;
         for row in rows.chunks(BlockInfo::ENCODED_BYTES) {
-            let follows =
-                |block: &BlockInfo| block.first_index == next_index && block.position >= end;
-            let block = BlockInfo::decode(row, file).filter(follows)?;
+            let block = BlockInfo::decode(row, file)
+                .filter(|block| block.first_index == next_index && block.position >= end)?;
             (next_index, end) = (block.last_index + 1, block.end());
             blocks.push(block);
         }
-        let len = file.len;
-        Some(Self { blocks, len }).filter(|index| index.covers(file))
+
+        Some(Self {
+            blocks,
+            len: file.len,
+        })
+        .filter(|index| index.covers(file))
     }
 
     /// Adds the blocks that the file has gained since this index was made, from their headers.
@@ -106,6 +113,7 @@ impl BlockIndex {
                 Some(block) => (block.first_index, block.first_offset),
                 None => (file.last_index + 1, file.next_offset),
             };
+
             if next_index > first_index {
                 self.blocks.push(BlockInfo {
                     position,
@@ -117,9 +125,11 @@ impl BlockIndex {
                     len: 0,
                 });
             }
+
             self.blocks.extend(found);
             position = found.map_or(file.len, |block| block.end());
         }
+
         self.len = file.len;
         Ok(())
     }
@@ -141,6 +151,7 @@ fn find_block(
             return Ok(block);
         }
     }
+
     // Sector by sector, so that an unreadable one hides only the headers that it overlaps.
     for start in (position - position % SECTOR..file.len).step_by(BLOCK_BYTES) {
         let bytes = match source.try_range(start, BLOCK_BYTES + HEADER_BYTES)? {
@@ -154,12 +165,14 @@ fn find_block(
             return Ok(found);
         }
     }
+
     Ok(None)
 }
 
 /// Returns the footer of a file with these blocks and further sections.
 pub(super) fn encode_footer(blocks: &[BlockInfo], more: &[(u32, &[u8])], salt: u32) -> Vec<u8> {
-    let (mut rows, mut footer) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut footer = Vec::new();
     blocks.iter().for_each(|block| block.encode(&mut rows));
     for (kind, section) in [(SECTION_BLOCKS, &rows[..])].iter().chain(more) {
         let len = u32::try_from(section.len()).expect("a file has few blocks");

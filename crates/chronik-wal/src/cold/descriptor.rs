@@ -80,7 +80,8 @@ impl ColdFile {
     /// Returns the first index and the generation in the name of a file.
     pub(crate) fn parse_name(name: &str) -> Option<(u64, u64)> {
         let (first_index, generation) = name.split_once('-')?;
-        let (first_index, generation) = (first_index.parse().ok()?, generation.parse().ok()?);
+        let first_index = first_index.parse().ok()?;
+        let generation = generation.parse().ok()?;
         (name_of(first_index, generation) == name).then_some((first_index, generation))
     }
 
@@ -99,6 +100,7 @@ impl ColdFile {
         ] {
             out.extend_from_slice(&number.to_le_bytes());
         }
+
         out.extend_from_slice(&self.salt.to_le_bytes());
         out.extend_from_slice(&self.blocks.to_le_bytes());
         out.extend_from_slice(&[self.is_closed.into(), 0]);
@@ -122,6 +124,7 @@ impl ColdFile {
             blocks: u16::from_le_bytes([bytes[84], bytes[85]]),
             is_closed: bytes[86] != 0,
         };
+
         let is_possible = (file.first_index..=NUMBER_MAX).contains(&file.last_index)
             && (1..=NUMBER_MAX).contains(&file.len)
             && file.len.is_multiple_of(BLOCK_BYTES as u64)

@@ -19,6 +19,7 @@ pub fn fuzz_cold_file(bytes: &[u8]) -> usize {
     let [entries, offsets, rest @ ..] = bytes else {
         return 0;
     };
+
     let info = BlockInfo {
         position: 0,
         first_index: 1,
@@ -28,6 +29,7 @@ pub fn fuzz_cold_file(bytes: &[u8]) -> usize {
         max_ts: 0,
         len: u32::try_from(HEADER_BYTES + rest.len()).unwrap_or(u32::MAX),
     };
+
     let as_footer = [rest, &trailer_of(rest, 0)].concat();
     let _ = Footer::len_from_tail(rest);
     let _ = Footer::parse(rest, rest.len() as u64);
@@ -36,6 +38,7 @@ pub fn fuzz_cold_file(bytes: &[u8]) -> usize {
     for codec in [CODEC_NONE, CODEC_ZSTD] {
         copy_object(as_body(codec), info, rest);
     }
+
     let files = [
         rest.to_vec(),
         as_footer,
@@ -64,6 +67,7 @@ fn copy_object(mut object: Vec<u8>, info: BlockInfo, body: &[u8]) {
     let Ok(footer) = Footer::parse(&object, object.len() as u64) else {
         return;
     };
+
     let object = Bytes::from(object);
     let mut builder =
         ObjectBuilder::new(GROUP, 1, 0, u64::MAX, |_, _| true).expect("there are random numbers");
@@ -101,7 +105,9 @@ fn count_items(bytes: &Bytes, last_index: u64) -> usize {
     index
         .extend(bytes, GROUP, &file)
         .expect("memory is readable");
-    let (mut next_index, mut count) = (file.first_index, 0);
+
+    let mut next_index = file.first_index;
+    let mut count = 0;
     for info in index.blocks(&file) {
         assert_eq!(info.first_index, next_index, "an index has no gap");
         if let Ok(block) = Block::read(bytes, GROUP, &file, *info, Planted::NOTHING) {
@@ -118,8 +124,10 @@ fn count_items(bytes: &Bytes, last_index: u64) -> usize {
                 "a block has all its entries"
             );
         }
+
         next_index = info.last_index + 1;
     }
+
     assert_eq!(next_index, last_index + 1, "an index covers its file");
     count
 }

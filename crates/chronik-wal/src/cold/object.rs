@@ -80,7 +80,8 @@ impl Footer {
         terms: &[TermStart],
         bytes: u64,
     ) -> Vec<u8> {
-        let (first, last) = (blocks[0], blocks[blocks.len() - 1]);
+        let first = blocks[0];
+        let last = blocks[blocks.len() - 1];
         let object = [group, first.first_index, last.last_index, bytes];
         let object = object.map(u64::to_le_bytes).concat();
         let terms = terms.iter();
@@ -125,6 +126,7 @@ impl Footer {
         if first_index == 0 || last_index > NUMBER_MAX {
             return None;
         }
+
         let file = ColdFile {
             last_index,
             len: place.start,
@@ -143,6 +145,7 @@ impl Footer {
             *body_len as usize <= ZSTD_BODY_MAX_BYTES.max(info.len as usize)
                 && info.next_offset <= NUMBER_MAX
         };
+
         // The block index has checked that blocks neither overlap nor pass the footer.
         let is_valid = blocks.iter().map(|info| u64::from(info.len)).sum::<u64>() == place.start
             && body_lens.len() == blocks.len()
@@ -150,6 +153,7 @@ impl Footer {
             && terms.first()?.index == first_index
             && terms.last()?.index <= last_index
             && terms.is_sorted_by(|one, next| one.index < next.index);
+
         let summary = ObjectSummary {
             group,
             first_index,
@@ -163,6 +167,7 @@ impl Footer {
             footer_position: place.start,
             footer_checksum: u32_at(trailer, TRAILER_BYTES - 4),
         };
+
         is_valid.then_some(Self {
             summary,
             file,
@@ -182,8 +187,9 @@ impl Footer {
 
     /// The blocks that have the entries from `from` on.
     pub fn blocks_from(&self, from: From) -> Range<usize> {
-        let is_skipped = |info: &BlockInfo| from.is_after(info.last_index, info.next_offset);
-        self.blocks.partition_point(is_skipped)..self.blocks.len()
+        self.blocks
+            .partition_point(|info| from.is_after(info.last_index, info.next_offset))
+            ..self.blocks.len()
     }
 
     /// Where these blocks are in the object.
@@ -212,7 +218,8 @@ impl Footer {
         bytes: &[u8],
         bytes_position: u64,
     ) -> Result<Block, ObjectError> {
-        let (info, group) = (self.blocks[block], self.summary.group);
+        let info = self.blocks[block];
+        let group = self.summary.group;
         let stored = Bytes::copy_from_slice(cut_block(&info, bytes, bytes_position).ok_or(CUT)?);
         let decoded = Block::decode(&stored, group, &self.file, info, Planted::NOTHING);
         match decoded.map_err(ObjectError::Damaged)? {

@@ -91,12 +91,14 @@ impl ObjectBuilder {
         if self.wants(through_index) {
             reader.each_item(plan, &mut |item| {
                 added = self.add_item(item, through_index);
-                match added.is_ok() && self.wants(through_index) {
-                    true => ControlFlow::Continue(()),
-                    false => ControlFlow::Break(()),
+                if added.is_ok() && self.wants(through_index) {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
                 }
             })?;
         }
+
         added
     }
 
@@ -120,6 +122,7 @@ impl ObjectBuilder {
         if self.blocks.is_empty() {
             return None;
         }
+
         self.object.extend(Footer::encode(
             self.group,
             self.salt,
@@ -129,6 +132,7 @@ impl ObjectBuilder {
             self.entry_bytes,
         ));
         self.object.shrink_to_fit();
+
         let footer = Footer::parse(&self.object, self.object.len() as u64);
         let summary = *footer.expect("it was just encoded").summary();
         Some((self.object.into(), summary))
@@ -142,6 +146,7 @@ impl ObjectBuilder {
         if self.is_full {
             return Ok(());
         }
+
         let (item, stored_len) = match item.following(self.end)? {
             Some(Item::Gap(gap)) => (Item::Gap(gap.through(through_index)), 0),
             Some(Item::Entry(entry)) => {
@@ -150,11 +155,17 @@ impl ObjectBuilder {
             }
             None => return Ok(()),
         };
-        let overflows = |block: &BlockBuilder| block.len_with(stored_len) > COLD_BLOCK_BYTES;
-        if self.current.as_ref().is_some_and(overflows) {
+
+        if self
+            .current
+            .as_ref()
+            .is_some_and(|block| block.len_with(stored_len) > COLD_BLOCK_BYTES)
+        {
             self.end_block();
         }
-        let (index, offset) = (self.next_index(), self.end.offset);
+
+        let index = self.next_index();
+        let offset = self.end.offset;
         let begin_block = || BlockBuilder::new(self.object.len() as u64, index, offset);
         let block_len = match &self.current {
             Some(block) => block.len_with(stored_len),
@@ -167,10 +178,12 @@ impl ObjectBuilder {
             Some(first) if first.offset == offset => (self.object.len() as u64) < OBJECT_MAX_BYTES,
             Some(_) => self.object.len() + block_len + footer_len <= self.max_bytes,
         };
+
         if !fits || footer_len > COLD_FOOTER_MAX_BYTES {
             self.is_full = true;
             return Ok(());
         }
+
         self.end = item.end();
         let term = self.end.term;
         if self.terms.last().is_none_or(|start| start.term != term) {
@@ -180,6 +193,7 @@ impl ObjectBuilder {
                 offset,
             });
         }
+
         let block = self.current.get_or_insert_with(begin_block);
         match item {
             Item::Gap(gap) => block.push_gap(gap),
@@ -191,6 +205,7 @@ impl ObjectBuilder {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -198,6 +213,7 @@ impl ObjectBuilder {
         let Some(mut block) = self.current.take() else {
             return;
         };
+
         let body = block.end_body();
         let body_len = u32::try_from(body.len()).expect("an entry fits into a segment");
         let mut compressed = None;
@@ -207,6 +223,7 @@ impl ObjectBuilder {
             compressed = zstd::compress(body);
             self.paused_blocks = ZSTD_PAUSE_BLOCKS * u32::from(compressed.is_none());
         }
+
         self.compressible_bytes = 0;
         let info = block.finish(
             self.group,

@@ -54,7 +54,8 @@ impl<'a> ColdReader<'a> {
         left_bytes: &mut u64,
         entries: &mut Vec<StoredEntry>,
     ) -> Result<ControlFlow<()>, ColdError> {
-        let (known, wanted_bytes) = (entries.len(), *left_bytes);
+        let known = entries.len();
+        let wanted_bytes = *left_bytes;
         let mut add = |entry: StoredEntry| {
             let cost = cost_of(&entry.row);
             if cost > *left_bytes && !entries.is_empty() {
@@ -64,6 +65,7 @@ impl<'a> ColdReader<'a> {
             entries.push(entry);
             ControlFlow::Continue(())
         };
+
         let flow = self.visit_items(from, wanted_bytes, &mut |item| match (item, from) {
             (Item::Entry(entry), _) => add(entry),
             (Item::Gap(_), From::Offset(_)) => ControlFlow::Continue(()),
@@ -72,6 +74,7 @@ impl<'a> ColdReader<'a> {
                 add(StoredEntry { row, bytes })
             }),
         });
+
         // A fetch of a few bytes from each of many partitions must not keep a block of each in memory.
         let added = &mut entries[known..];
         if added.iter().map(|entry| entry.bytes.len()).sum::<usize>() < COLD_BLOCK_BYTES / 2 {
@@ -79,6 +82,7 @@ impl<'a> ColdReader<'a> {
                 entry.bytes = Bytes::copy_from_slice(&entry.bytes);
             }
         }
+
         flow
     }
 
@@ -101,6 +105,7 @@ impl<'a> ColdReader<'a> {
         if ends_before(self.file.last_index, self.file.next_offset) {
             return Ok(ControlFlow::Continue(()));
         }
+
         let index = self.index()?;
         let mut blocks = index.blocks(&self.file);
         blocks = &blocks
@@ -108,6 +113,7 @@ impl<'a> ColdReader<'a> {
         if self.store.planted.is(Fault::BlockSkippedAtFileEnd) && matches!(from, From::Offset(_)) {
             blocks.split_off_last();
         }
+
         self.start_reading(blocks, wanted_bytes);
         for info in blocks {
             let key = (self.file.id(self.group), info.position);
@@ -125,11 +131,13 @@ impl<'a> ColdReader<'a> {
                     }
                     (item, _) => visit_item(item),
                 });
+
             if flow.is_break() {
                 self.store.blocks.insert(key, block, info.len as usize);
                 return Ok(flow);
             }
         }
+
         Ok(ControlFlow::Continue(()))
     }
 
@@ -206,6 +214,7 @@ impl<'a> ColdReader<'a> {
                 unread.insert(index)
             }
         };
+
         let found = &mut progress.found;
         for info in &index.blocks(&self.file)[progress.verified_blocks..] {
             progress.verified_blocks += 1;
@@ -223,13 +232,16 @@ impl<'a> ColdReader<'a> {
                 }
                 (Err(ColdError::Damaged(next)), _) => found.push(next),
             }
+
             if pace(info.len.into()).is_break() {
                 return Ok(None);
             }
         }
+
         if progress.is_footer_damaged {
             let position = index.blocks(&self.file).last().map_or(0, BlockInfo::end);
-            let (index, offset) = (self.file.last_index + 1, self.file.next_offset);
+            let index = self.file.last_index + 1;
+            let offset = self.file.next_offset;
             found.push(DamagedRange {
                 indexes: index..index,
                 offsets: offset..offset,
@@ -238,6 +250,7 @@ impl<'a> ColdReader<'a> {
                 reason: "the footer is damaged".to_owned(),
             });
         }
+
         Ok(Some(std::mem::take(found)))
     }
 
@@ -296,6 +309,7 @@ impl<'a> ColdReader<'a> {
         if is_lack_of_resources(&source) {
             return ColdError::Io { path, source };
         }
+
         // A missing block may reach into what the file has gained since this descriptor.
         ColdError::Damaged(DamagedRange {
             indexes: info.first_index..info.last_index.min(self.file.last_index) + 1,

@@ -48,6 +48,7 @@ impl Search {
             })
             .collect();
         candidates.sort_unstable_by_key(|candidate| Reverse(*candidate));
+
         Self {
             offset,
             target,

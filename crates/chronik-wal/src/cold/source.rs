@@ -30,9 +30,10 @@ impl ByteSource for File {
 impl ByteSource for Bytes {
     fn read_range(&self, position: u64, len: usize) -> io::Result<Bytes> {
         let range = usize_of(position)..usize_of(position) + len;
-        match range.end <= self.len() {
-            true => Ok(self.slice(range)),
-            false => Err(io::ErrorKind::UnexpectedEof.into()),
+        if range.end <= self.len() {
+            Ok(self.slice(range))
+        } else {
+            Err(io::ErrorKind::UnexpectedEof.into())
         }
     }
 }

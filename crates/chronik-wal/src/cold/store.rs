@@ -149,6 +149,7 @@ impl<K: Hash + Eq, V: Clone> Cache<K, V> {
         if bytes > self.max_bytes {
             return;
         }
+
         let mut state = self.lock();
         let replaced = state.values.put(key, (value, bytes));
         state.bytes = state.bytes + bytes - replaced.map_or(0, |(_, bytes)| bytes);

@@ -67,19 +67,24 @@ impl Fixture {
             let file = writer.finish(false).unwrap();
             writer = ColdWriter::resume(&self.store, GROUP, file);
         }
+
         writer.finish(false).unwrap()
     }
 
     fn read(&self, file: ColdFile, from: From, mut max_bytes: u64) -> Vec<StoredEntry> {
-        let (reader, mut entries) = (self.store.reader(GROUP, file), Vec::new());
+        let reader = self.store.reader(GROUP, file);
+        let mut entries = Vec::new();
         let _ = reader.read(from, &mut max_bytes, &mut entries).unwrap();
         entries
     }
 
     /// Reads all entries that can be read, and lists the indexes of the others.
     fn salvage(&self, file: ColdFile) -> (Vec<StoredEntry>, Vec<u64>) {
-        let (reader, mut entries, mut lost) = (self.store.reader(GROUP, file), vec![], vec![]);
-        let (mut index, mut left_bytes) = (FIRST_INDEX, u64::MAX);
+        let reader = self.store.reader(GROUP, file);
+        let mut entries = vec![];
+        let mut lost = vec![];
+        let mut index = FIRST_INDEX;
+        let mut left_bytes = u64::MAX;
         while let Err(error) = reader.read(From::Index(index), &mut left_bytes, &mut entries) {
             let ColdError::Damaged(damage) = error else {
                 panic!("{error}");
@@ -87,6 +92,7 @@ impl Fixture {
             index = damage.indexes.end;
             lost.extend(damage.indexes);
         }
+
         (entries, lost)
     }
 
@@ -118,7 +124,8 @@ impl Fixture {
 }
 
 fn store_in(directory: &TempDir) -> Arc<ColdDirectory> {
-    let (path, files) = (directory.path(), Arc::new(OpenFiles::new(4)));
+    let path = directory.path();
+    let files = Arc::new(OpenFiles::new(4));
     Arc::new(ColdDirectory::new(
         path,
         files,
@@ -155,7 +162,9 @@ fn any_log() -> impl Strategy<Value = Vec<StoredEntry>> {
     let ts = prop_oneof![4 => -1..20_i64, 1 => any::<i64>()];
     let columns = (len, count, ts, any::<[u8; 2]>(), 0..5_u64, 0..5_u64);
     prop::collection::vec(columns, 1..40).prop_map(|columns| {
-        let (mut log, mut offset, mut term) = (Vec::new(), 5, 1);
+        let mut log = Vec::new();
+        let mut offset = 5;
+        let mut term = 1;
         for (nth, (len, record_count, max_ts, [flags, version], skip, election)) in
             (0..).zip(columns)
         {
@@ -173,9 +182,11 @@ fn any_log() -> impl Strategy<Value = Vec<StoredEntry>> {
             if flags & flags::ERASED != 0 {
                 (entry.row, entry.bytes) = (entry.row.erased(), Bytes::new());
             }
+
             offset = entry.row.next_offset();
             log.push(entry);
         }
+
         log
     })
 }
@@ -200,10 +211,10 @@ struct BadSector(Bytes, Range<u64>);
 
 impl ByteSource for BadSector {
     fn read_range(&self, position: u64, len: usize) -> io::Result<Bytes> {
-        match position < self.1.end && position + len as u64 > self.1.start {
-            true => Err(rustix::io::Errno::IO.into()),
-            false => self.0.read_range(position, len),
+        if position < self.1.end && position + len as u64 > self.1.start {
+            return Err(rustix::io::Errno::IO.into());
         }
+        self.0.read_range(position, len)
     }
 }
 
@@ -362,13 +373,15 @@ fn an_entry_costs_at_most_eight_bytes_and_a_gap_next_to_nothing() {
 
 #[test]
 fn a_round_that_was_not_recorded_is_discarded() {
-    let (fixture, log) = (Fixture::new(), uniform_log(20, 3000));
+    let fixture = Fixture::new();
+    let log = uniform_log(20, 3000);
     let recorded = fixture.append(None, &log[..5], false);
     fixture.append(Some(recorded), &log[5..], true);
     assert_eq!(
         kept(&fixture.read(recorded, From::Index(0), u64::MAX)),
         kept(&log[..5])
     );
+
     let file = fixture.append(Some(recorded), &log[5..7], true);
     assert_eq!(fixture.bytes(file).len() as u64, file.len);
     assert_eq!(
@@ -379,7 +392,8 @@ fn a_round_that_was_not_recorded_is_discarded() {
 
 #[test]
 fn a_damaged_footer_is_reported_and_loses_nothing() {
-    let (mut fixture, log) = (Fixture::new(), uniform_log(20, 3000));
+    let mut fixture = Fixture::new();
+    let log = uniform_log(20, 3000);
     let file = fixture.append(Some(fixture.write(&log, 2, 6)), &[], true);
     fixture.overwrite(file, file.len - 4096, &[0; 4096]);
     assert_eq!(
@@ -392,12 +406,14 @@ fn a_damaged_footer_is_reported_and_loses_nothing() {
 
 #[test]
 fn a_lost_file_is_damage_and_can_still_grow() {
-    let (fixture, log) = (Fixture::new(), uniform_log(10, 3000));
+    let fixture = Fixture::new();
+    let log = uniform_log(10, 3000);
     let file = fixture.append(None, &log[..4], false);
     fixture.store.remove(GROUP, &file).unwrap();
     assert_eq!(fs::read_dir(fixture.store.root()).unwrap().count(), 0);
     assert_eq!(indexes_of(&fixture.verify(file)), [100, 101, 102, 103]);
     assert_eq!(fixture.salvage(file).1, [100, 101, 102, 103]);
+
     let (entries, lost) = fixture.salvage(fixture.append(Some(file), &log[4..], true));
     assert_eq!(
         (kept(&entries), lost),
@@ -425,10 +441,13 @@ fn a_replay_reads_little_more_than_it_serves() {
             .sync_data()
             .and_then(|()| drop_cache(&opened))
             .unwrap();
-        let (before, mut offset) = (thread_read_bytes(), 0);
+
+        let before = thread_read_bytes();
+        let mut offset = 0;
         while let Some(last) = fixture.read(file, From::Offset(offset), fetch_bytes).pop() {
             offset = last.row.next_offset();
         }
+
         assert_eq!(offset, file.next_offset);
         for (before, after) in before.into_iter().zip(thread_read_bytes()) {
             let ratio = (after - before) as f64 / file.bytes as f64;

@@ -85,6 +85,7 @@ impl ColdWriter {
         if row.is_erased() {
             return self.push_gap(Gap::of(row));
         }
+
         self.advance(row.index, row, bytes.len())?
             .push_entry(row, bytes);
         self.file.bytes += bytes.len() as u64;
@@ -92,6 +93,7 @@ impl ColdWriter {
         if self.file.first_ts < 0 && row.max_ts >= 0 {
             self.file.first_ts = row.max_ts;
         }
+
         Ok(())
     }
 
@@ -112,16 +114,21 @@ impl ColdWriter {
     ) -> io::Result<&mut BlockBuilder> {
         let next_index = self.file.last_index.wrapping_add(1);
         assert_eq!(first_index, next_index, "a file has consecutive entries");
-        let overflows = |block: &BlockBuilder| block.len_with(stored_len) > COLD_BLOCK_BYTES;
-        if self.current.as_ref().is_some_and(overflows) {
+        if self
+            .current
+            .as_ref()
+            .is_some_and(|block| block.len_with(stored_len) > COLD_BLOCK_BYTES)
+        {
             self.flush()?;
         }
+
         if first_index == self.file.first_index {
             self.file.first_offset = last.base_offset;
         }
         self.file.last_index = last.index;
         self.file.last_term = last.term;
         self.file.next_offset = last.next_offset();
+
         let position = self.file.len + self.unwritten.len() as u64;
         Ok(self.current.get_or_insert_with(|| {
             self.file.blocks = self.file.blocks.saturating_add(1);
@@ -161,10 +168,12 @@ impl ColdWriter {
                 Err(ColdError::Io { source, .. }) => return Err(source),
             }
         }
+
         blocks.extend_from_slice(&self.blocks);
-        Ok(match blocks.iter().any(BlockInfo::is_missing) {
-            true => Vec::new(),
-            false => encode_footer(&blocks, &[], self.file.salt),
+        Ok(if blocks.iter().any(BlockInfo::is_missing) {
+            Vec::new()
+        } else {
+            encode_footer(&blocks, &[], self.file.salt)
         })
     }
 
@@ -194,6 +203,7 @@ impl ColdWriter {
         if self.has_opened {
             return open_write(&path, self.store.direct);
         }
+
         // An open file that was lost is created too: its old entries stay damaged, but new ones can still be stored.
         if self.resumed.is_none() || !path.try_exists()? {
             let create = || {
@@ -209,6 +219,7 @@ impl ColdWriter {
                 sync_directory(&self.store.directory(self.group))?;
             }
         }
+
         let file = open_write(&path, self.store.direct)?;
         file.set_len(self.file.len)?;
         self.has_opened = true;

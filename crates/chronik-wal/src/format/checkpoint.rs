@@ -75,6 +75,7 @@ impl Checkpoint {
         if let Some(lists) = &self.cold {
             encode_cold(lists, &mut out);
         }
+
         debug_assert_eq!(out.len(), self.file_bytes());
         let checksum = checksum(&out);
         out[12..16].copy_from_slice(&checksum.to_le_bytes());
@@ -90,11 +91,13 @@ impl Checkpoint {
         if bytes.len() < GROUPS_FROM || bytes[0..8] != MAGIC {
             return Err(corrupt(0, "it is not a checkpoint"));
         }
+
         let version = u32_at(bytes, 8);
         check_format(version, FORMAT_VERSION..=COLD_VERSION, path)?;
         if u32_at(bytes, 12) != checksum(bytes) || u64_at(bytes, 16) > LSN_MAX {
             return Err(corrupt(8, "the checkpoint does not match its checksum"));
         }
+
         let mut cursor = Cursor {
             bytes,
             position: GROUPS_FROM,
@@ -105,6 +108,7 @@ impl Checkpoint {
                 .ok_or_else(|| corrupt(cursor.position, "a group's state is truncated"))?;
             groups.push(group);
         }
+
         let cold = (version == COLD_VERSION).then(|| {
             let lists = decode_cold(&mut cursor);
             lists.ok_or_else(|| corrupt(cursor.position, "a list of cold files is invalid"))
@@ -135,19 +139,26 @@ fn encode_cold(lists: &[ColdList], out: &mut Vec<u8>) {
 fn decode_cold(cursor: &mut Cursor<'_>) -> Option<Vec<ColdList>> {
     let mut lists = Vec::new();
     for _ in 0..cursor.number()? {
-        let (group, clean_offset) = (cursor.number()?, cursor.number()?);
+        let group = cursor.number()?;
+        let clean_offset = cursor.number()?;
         let mut files: Vec<ColdFile> = Vec::new();
         for _ in 0..cursor.number()? {
             let file = ColdFile::decode(&cursor.take(ColdFile::ENCODED_BYTES)?)?;
-            let follows = |last: &ColdFile| last.last_index + 1 == file.first_index;
-            files.push(files.last().is_none_or(follows).then_some(file)?);
+            files.push(
+                files
+                    .last()
+                    .is_none_or(|last| last.last_index + 1 == file.first_index)
+                    .then_some(file)?,
+            );
         }
+
         lists.push(ColdList {
             group,
             clean_offset,
             files,
         });
     }
+
     Some(lists)
 }
 
@@ -176,6 +187,7 @@ fn encode_group(uid: GroupUid, group: &GroupState, out: &mut Vec<u8>) {
     ] {
         out.extend_from_slice(&number.to_le_bytes());
     }
+
     for blob in blobs_of(group) {
         let len = blob.map_or(ABSENT, |blob| {
             u32::try_from(blob.len()).expect("a blob came from a record")
@@ -193,12 +205,15 @@ fn decode_group(cursor: &mut Cursor<'_>) -> Option<(GroupUid, GroupState)> {
         term: cursor.number()?,
         offset: cursor.number()?,
     };
-    let (last_index, last_term, next_offset) =
-        (cursor.number()?, cursor.number()?, cursor.number()?);
+    let last_index = cursor.number()?;
+    let last_term = cursor.number()?;
+    let next_offset = cursor.number()?;
     let applied = cursor.number()?;
     let create = cursor.blob()?.unwrap_or_default();
-    let (hard_state, conf_state) = (cursor.blob()?, cursor.blob()?.map(|blob| (applied, blob)));
-    let (snapshot, state) = (cursor.blob()?, cursor.blob()?);
+    let hard_state = cursor.blob()?;
+    let conf_state = cursor.blob()?.map(|blob| (applied, blob));
+    let snapshot = cursor.blob()?;
+    let state = cursor.blob()?;
     let group = GroupState {
         create,
         hard_state,
@@ -262,6 +277,7 @@ mod tests {
             clean_offset: 9,
             files: (1..=files).map(file).collect(),
         };
+
         Checkpoint {
             lsn: 3,
             groups: vec![(5, GroupState::default())],

@@ -61,6 +61,7 @@ pub(crate) fn load(path: &Path) -> Result<Loaded, OpenError> {
     };
     let (checkpoint, bytes) = chosen;
     let is_same = matches!(&other, Ok(Some((_, found))) if *found == bytes);
+
     Ok(Loaded {
         checkpoint,
         damage: other.err(),

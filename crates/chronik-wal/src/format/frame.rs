@@ -39,6 +39,7 @@ impl FrameHeader {
         if u32_at(header, 28) != crc32c::crc32c(&header[..28]) {
             return None;
         }
+
         Some(Self {
             lsn: u64_at(header, 8),
             records: u32_at(header, 16),
@@ -176,10 +177,12 @@ pub(crate) fn write_record(
     let total = record_bytes(stored_len);
     let out = &mut out[..total];
     header.write(out);
+
     let body_start = RECORD_HEADER_BYTES + head.len();
     out[RECORD_HEADER_BYTES..body_start].copy_from_slice(head);
     out[body_start..body_start + body.len()].copy_from_slice(body);
     out[RECORD_HEADER_BYTES + stored_len..].fill(0);
+
     let checksum = record_checksum(&out[..RECORD_HEADER_BYTES + stored_len], salt);
     out[4..8].copy_from_slice(&checksum.to_le_bytes());
     total
@@ -190,6 +193,7 @@ pub(crate) fn read_record(bytes: &[u8], salt: u32) -> Result<(RecordHeader, &[u8
     let Some(raw) = bytes.first_chunk::<RECORD_HEADER_BYTES>() else {
         return Err("a record header is truncated");
     };
+
     let header = RecordHeader::parse(raw).ok_or("a record has an unknown kind")?;
     let stored_len = header.len as usize;
     let Some(stored) = bytes[RECORD_HEADER_BYTES..].get(..stored_len) else {
@@ -211,6 +215,7 @@ pub(crate) fn read_frame<'a>(
     let body = frame
         .get(..end)
         .ok_or("a frame is longer than its segment")?;
+
     // Do not trust the count for allocation: every record takes at least a header.
     let possible = header.body_bytes as usize / RECORD_HEADER_BYTES;
     let mut records = Vec::with_capacity(possible.min(header.records as usize));
@@ -225,6 +230,7 @@ pub(crate) fn read_frame<'a>(
         records.push(view);
         position += record_bytes(stored.len());
     }
+
     if position != end || records.len() != header.records as usize {
         return Err("a frame's record count does not match its contents");
     }

@@ -90,6 +90,7 @@ impl SealedRows {
                     }
                 }
             }
+
             // Only a segment with a damaged frame has gaps.
             for run in kept.chunk_by(|left, right| left.index + 1 == right.index) {
                 let first_row = sealed.rows.len();
@@ -97,6 +98,7 @@ impl SealedRows {
                 sealed.close_range(of_group[0].0, segment, last_lsn, first_row);
             }
         }
+
         sealed
     }
 
@@ -106,6 +108,7 @@ impl SealedRows {
         let (Some(first), Some(last)) = (rows.first(), rows.last()) else {
             return;
         };
+
         self.ranges.push(RowRange {
             group,
             source,
@@ -142,6 +145,7 @@ impl SealedRows {
         for range in &self.ranges {
             encode_range(range, &mut out);
         }
+
         let checksum = crc32c::crc32c(&out);
         out[44..48].copy_from_slice(&checksum.to_le_bytes());
         for (number, row) in (0..).zip(&self.rows) {
@@ -169,6 +173,7 @@ impl Directory {
         if file_bytes < HEADER_BYTES as u64 {
             return Ok(None);
         }
+
         file.read_exact_at(&mut header, 0)?;
         let ranges = u32_at(&header, 20) as usize;
         let rows = u32_at(&header, 40) as u64;
@@ -176,6 +181,7 @@ impl Directory {
         if header[0..8] != MAGIC || u32_at(&header, 8) != FORMAT_VERSION || expected != file_bytes {
             return Ok(None);
         }
+
         header.resize(HEADER_BYTES + ranges * RANGE_BYTES, 0);
         file.read_exact_at(&mut header[HEADER_BYTES..], HEADER_BYTES as u64)?;
         let checksum = u32_at(&header, 44);
@@ -183,6 +189,7 @@ impl Directory {
         if checksum != crc32c::crc32c(&header) {
             return Ok(None);
         }
+
         Ok(Some(Self {
             number: u32_at(&header, 12),
             salt: u32_at(&header, 16),
@@ -213,6 +220,7 @@ fn encode_range(range: &RowRange, out: &mut Vec<u8>) {
     out.extend_from_slice(&range.source.to_le_bytes());
     out.extend_from_slice(&range.first_row.to_le_bytes());
     out.extend_from_slice(&range.rows.to_le_bytes());
+
     // Zero means that nothing was rewritten.
     let rewritten = range.rewritten.map_or(0, |stored| stored + 1);
     out.extend_from_slice(&rewritten.to_le_bytes());

@@ -129,6 +129,7 @@ impl Segment {
         let Some(lsns) = self.sealed_lsns.get().filter(|_| is_possible) else {
             return Ok(false);
         };
+
         let failed = |source| ReadError::Io {
             path: self.rows_path(),
             source,
@@ -141,6 +142,7 @@ impl Segment {
         if self.is_rebuilding.swap(true, Ordering::AcqRel) {
             return Err(failed(io::Error::other("it is being rebuilt")));
         }
+
         let stored = index_file_of(self, &file, *lsns).map(|rows| {
             replace_file(&self.rows_path(), &rows).or_else(|_| self.keep_rows_in_memory(&rows))
         });
@@ -149,6 +151,7 @@ impl Segment {
         self.files.close_segment(self.number);
         self.rows_start.store(0, Ordering::Release);
         self.is_rebuilding.store(false, Ordering::Release);
+
         let is_healed = stored.transpose().map_err(failed)?.is_some();
         if is_healed {
             // A full queue costs only the report.
@@ -174,6 +177,7 @@ impl Segment {
         {
             return Err(error);
         }
+
         let read =
             |file: Arc<File>| drop_cache(&file).and_then(|()| read_exact(&file, 0, BLOCK_BYTES));
         let page = self.file().and_then(read);
@@ -185,8 +189,9 @@ impl Segment {
     }
 
     fn verify_directory(&self) -> Result<(), ReadError> {
-        let read = |file: Arc<File>| drop_cache(&file).and_then(|()| Directory::read(&file));
-        let directory = self.rows_file().and_then(read);
+        let directory = self
+            .rows_file()
+            .and_then(|file| drop_cache(&file).and_then(|()| Directory::read(&file)));
         match directory.map_err(|error| self.read_error(self.rows_path(), 0, 0, error))? {
             Some(found) if (found.number, found.salt) == (self.number, self.salt) => Ok(()),
             _ => Err(self.damage(self.rows_path(), 0, 0, "the index header is invalid")),
@@ -224,13 +229,15 @@ impl Segment {
             rows_start = read_rows_start(&file).map_err(|error| failed(0, error))?;
             self.rows_start.store(rows_start, Ordering::Release);
         }
+
         let position_of = move |row: u64| rows_start + row * ROW_BYTES as u64;
         let mut bytes = vec![0; count * ROW_BYTES];
         file.read_exact_at(&mut bytes, position_of(first_row))
             .map_err(|error| failed(position_of(first_row), error))?;
         Ok((0..count)
             .map(move |nth| {
-                let (row, index) = (first_row + nth as u64, first_index + nth as u64);
+                let row = first_row + nth as u64;
+                let index = first_index + nth as u64;
                 let bytes = &bytes[nth * ROW_BYTES..][..ROW_BYTES];
                 decode_row(bytes, self.number, self.salt, row, index).ok_or_else(|| {
                     let reason = "an index row does not match its checksum";
@@ -252,6 +259,7 @@ impl Segment {
         if row.position == 0 {
             return Err(damage("the entry was in an invalid frame"));
         }
+
         let (header, _) = read_record(record, self.salt).map_err(damage)?;
         let found = (
             header.kind,
@@ -379,10 +387,14 @@ pub(crate) fn check_format(
     known: RangeInclusive<u32>,
     path: &Path,
 ) -> Result<(), OpenError> {
-    let (path, (oldest, known)) = (path.to_owned(), known.into_inner());
+    let path = path.to_owned();
+    let (oldest, known) = known.into_inner();
     if found < oldest {
-        let known = oldest;
-        Err(OpenError::OlderFormat { path, found, known })
+        Err(OpenError::OlderFormat {
+            path,
+            found,
+            known: oldest,
+        })
     } else if found > known {
         Err(OpenError::NewerFormat { path, found, known })
     } else {
@@ -417,6 +429,7 @@ impl SegmentHeader {
         page[32..40].copy_from_slice(&self.first_lsn.to_le_bytes());
         page[40..48].copy_from_slice(&self.segment_bytes.to_le_bytes());
         page[48..52].copy_from_slice(&self.salt.to_le_bytes());
+
         let checksum = crc32c::crc32c(&page[..HEADER_CHECKED_BYTES]);
         page[HEADER_CHECKED_BYTES..HEADER_CHECKED_BYTES + 4]
             .copy_from_slice(&checksum.to_le_bytes());
@@ -431,14 +444,17 @@ impl SegmentHeader {
         if page.len() < BLOCK_BYTES || page[0..8] != SEGMENT_MAGIC {
             return Err(corrupt("it does not start with a segment header"));
         }
+
         // The checksum comes first, so that a damaged version is not taken for a newer one.
         if u32_at(page, HEADER_CHECKED_BYTES) != crc32c::crc32c(&page[..HEADER_CHECKED_BYTES]) {
             return Err(corrupt("the segment header does not match its checksum"));
         }
+
         check_format(u32_at(page, 8), FORMAT_VERSION..=FORMAT_VERSION, path)?;
         if u64_at(page, 32) > LSN_MAX {
             return Err(corrupt("the segment header has an impossible lsn"));
         }
+
         Ok(Self {
             number: u32_at(page, 12),
             node_uuid: *page[16..32].first_chunk().expect("the slice has 16 bytes"),

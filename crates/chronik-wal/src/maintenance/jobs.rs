@@ -38,8 +38,14 @@ impl Jobs {
             queue,
             freed: Arc::clone(&freed),
         };
-        let queue = taken;
-        (jobs, JobReceiver { queue, freed })
+
+        (
+            jobs,
+            JobReceiver {
+                queue: taken,
+                freed,
+            },
+        )
     }
 
     /// Returns the job if the queue is full. If the maintenance thread has exited, the job is dropped.

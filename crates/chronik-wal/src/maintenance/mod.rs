@@ -164,18 +164,21 @@ impl Maintenance {
             let limit = usize_of(self.counters.spare_limit.load(Ordering::Relaxed));
             let ballast_bytes = self.counters.ballast_bytes.load(Ordering::Relaxed);
             self.pool.set_sizes(limit, ballast_bytes);
+
             let done = match job {
                 Ok(Job::Stop) | Err(RecvTimeoutError::Disconnected) => break,
                 Ok(job) => self.do_job(job),
                 Err(_) if self.due.is_some_and(|due| due <= Instant::now()) => self.step(),
                 Err(RecvTimeoutError::Timeout) => Ok(()),
             };
+
             self.unlink_one();
             if let Err(error) = done {
                 self.report(Report::Failed(error));
                 break;
             }
         }
+
         if let Some(preallocation) = self.preallocation.take() {
             preallocation.abandon();
         }
@@ -244,6 +247,7 @@ impl Maintenance {
             }
             Job::Stop => {}
         }
+
         if self.due.is_none() && self.has_background_work() {
             self.due = Some(Instant::now());
         }
@@ -289,9 +293,10 @@ impl Maintenance {
             self.recycle_one()?;
             Duration::ZERO
         } else if !self.pool.has_ballast() {
-            match !self.counters.is_ballast_lent() && self.pool.create_ballast().is_ok() {
-                true => Duration::ZERO,
-                false => self.handle_disk_full(),
+            if !self.counters.is_ballast_lent() && self.pool.create_ballast().is_ok() {
+                Duration::ZERO
+            } else {
+                self.handle_disk_full()
             }
         } else if self.should_preallocate() {
             self.preallocate_step()?
@@ -337,6 +342,7 @@ impl Maintenance {
                 }
                 Err(source) => return Err(failed("seal", &path, source)),
             }
+
             self.seals.pop_front();
         }
         Ok(())
@@ -347,7 +353,8 @@ impl Maintenance {
         while let Some((checkpoint, number, dead)) = self.checkpoint.take() {
             match checkpoint.save(&path) {
                 Ok(()) => {
-                    let (lsn, bytes) = (checkpoint.lsn, checkpoint.file_bytes() as u64);
+                    let lsn = checkpoint.lsn;
+                    let bytes = checkpoint.file_bytes() as u64;
                     Counters::add(&self.counters.checkpoint_bytes, bytes);
                     self.report(Report::Checkpointed { lsn, number, dead });
                 }
@@ -361,6 +368,7 @@ impl Maintenance {
                 Err(source) => return Err(failed("write", &path, source)),
             }
         }
+
         Ok(())
     }
 
@@ -393,6 +401,7 @@ impl Maintenance {
         if let Some(path) = spare {
             self.report(Report::SpareReady { path });
         }
+
         self.check_reserve();
         Ok(())
     }
@@ -406,6 +415,7 @@ impl Maintenance {
                 Err(source) => return Err(failed("preallocate", self.pool.directory(), source)),
             },
         };
+
         let step_bytes = self.preallocation_rate.step_bytes();
         match self.pool.preallocate(&mut preallocation, step_bytes) {
             Ok(false) => self.preallocation = Some(preallocation),
@@ -422,6 +432,7 @@ impl Maintenance {
             }
             Err(source) => return Err(failed("preallocate", self.pool.directory(), source)),
         }
+
         Ok(throttle_delay(
             step_bytes as u64,
             self.preallocation_rate.target_bytes_per_s(),

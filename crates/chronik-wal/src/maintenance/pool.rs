@@ -51,11 +51,13 @@ impl Pool {
             if path.ends_with(BALLAST_NAME) && is_ballast_size {
                 continue;
             }
+
             let name = path
                 .file_stem()
                 .and_then(|stem| stem.to_str())
                 .and_then(|stem| stem.parse::<u64>().ok());
             next_name = next_name.max(name.map_or(0, |name| name + 1));
+
             let whole = path
                 .extension()
                 .is_some_and(|extension| extension == "spare")
@@ -66,8 +68,8 @@ impl Pool {
                 remove_if_exists(&path)?;
             }
         }
+
         spares.sort();
-        let ready = spares.len();
         Ok((
             Self {
                 directory: directory.to_owned(),
@@ -75,7 +77,7 @@ impl Pool {
                 wanted,
                 limit: wanted + SURPLUS,
                 ballast_bytes: segment_bytes,
-                ready,
+                ready: spares.len(),
                 next_name,
                 zeros: None,
             },
@@ -152,6 +154,7 @@ impl Pool {
             remove_if_exists(path)?;
             return Ok(None);
         }
+
         let spare = self.new_name("spare");
         std::fs::rename(path, &spare)?;
         sync_directory(&self.directory)?;

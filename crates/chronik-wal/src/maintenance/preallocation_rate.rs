@@ -55,6 +55,7 @@ impl PreallocationRate {
             self.bytes_per_s = (written.bytes - before.bytes).saturating_mul(1000) / took_ms;
             self.rate_since = (now, written);
         }
+
         let frames = written.frames - self.size_since.frames;
         if frames >= SIZE_WINDOW_FRAMES {
             self.frame_bytes = (written.bytes - self.size_since.bytes) / frames;
@@ -103,7 +104,8 @@ mod tests {
 
     #[test]
     fn preallocation_pauses_while_frames_are_large() {
-        let (mut now, mut written) = (Instant::now(), Written::default());
+        let mut now = Instant::now();
+        let mut written = Written::default();
         let mut preallocation_rate = PreallocationRate::new(now);
         let mut pays_after = |frames: u64, frame_bytes: u64| {
             now += Duration::from_secs(1);

@@ -44,6 +44,7 @@ impl LiveEntries {
             damage: None,
         });
         let cursors = Vec::from_iter(cursors);
+
         Self {
             next: (0..cursors.len()).map(|nth| Reverse((0, nth))).collect(),
             cursors,
@@ -72,6 +73,7 @@ impl LiveEntries {
         let Some(Reverse((_, nth))) = self.next.pop() else {
             return Ok(false);
         };
+
         let cursor = &mut self.cursors[nth];
         match cursor.rows.pop_front() {
             None => cursor.read_rows(&self.records.segment)?,
@@ -89,6 +91,7 @@ impl LiveEntries {
                 }
             },
         }
+
         match cursor.rows.front() {
             Some(Ok(row)) => self.next.push(Reverse((row.position, nth))),
             None if cursor.unread_index > cursor.span.last_index => {}
@@ -137,6 +140,7 @@ impl SpanCursor {
                 ..error.into_damage()?
             }))),
         }
+
         Ok(())
     }
 
@@ -170,6 +174,7 @@ impl Records {
         if row.is_erased() {
             return Ok(&[]);
         }
+
         let start = u64::from(row.position);
         let len = RECORD_HEADER_BYTES + row.len as usize;
         if start < self.start || usize_of(start - self.start) + len > self.filled {
@@ -181,6 +186,7 @@ impl Records {
                     self.segment.read_error(path, row.index, start, error)
                 })?;
         }
+
         let record = &self.buffer.bytes()[usize_of(start - self.start)..][..len];
         self.segment.verify_entry(group, row, record)?;
         Ok(&record[RECORD_HEADER_BYTES..])
@@ -191,6 +197,7 @@ impl Records {
         let needed = usize_of(start - self.start) + len;
         let wanted = blocks_up(needed) + read_ahead;
         self.buffer.grow(wanted);
+
         let file = self.segment.window_file(self.direct)?;
         while self.filled < needed {
             let out = &mut self.buffer.bytes_mut()[self.filled..wanted];
@@ -201,6 +208,7 @@ impl Records {
                 Err(error) => return Err(error),
             }
         }
+
         self.read_bytes += self.filled as u64;
         Ok(())
     }

@@ -104,6 +104,7 @@ fn move_round(context: &Arc<ColdContext>, round: Round) -> Moved {
         // The maintenance thread ends that state.
         context.jobs.try_send(Job::Recycle);
     }
+
     let outputs = round.targets.iter().map(|(group, target)| {
         let output = Output::new(context, *group, target.policy, target.resumed.clone());
         (*group, output)
@@ -120,6 +121,7 @@ fn move_round(context: &Arc<ColdContext>, round: Round) -> Moved {
     let mut written = copy.run(round.sources).unwrap_or_default();
     let is_abandoned = copy.is_abandoned();
     let mut groups = Vec::new();
+
     for (group, target) in round.targets {
         let written = written.remove(&group);
         if let (None, Some(resumed)) = (&written, &target.resumed) {
@@ -132,6 +134,7 @@ fn move_round(context: &Arc<ColdContext>, round: Round) -> Moved {
             damage: copy.damage.remove(&group),
         }));
     }
+
     context.counters.lend_ballast(false);
     Moved {
         groups,
@@ -166,6 +169,7 @@ impl RoundCopy<'_> {
             }
             self.account(0)?;
         }
+
         self.context.on_stage.reach(Stage::Written);
         // With all files written first, one commit of the file system's journal serves all the fsyncs.
         if written.iter().any(|(_, files)| !files.files.is_empty())
@@ -174,6 +178,7 @@ impl RoundCopy<'_> {
             self.error = Some(error);
             return None;
         }
+
         let mut synced = FxHashMap::default();
         for (group, files) in written {
             match files.sync(self.context) {
@@ -182,6 +187,7 @@ impl RoundCopy<'_> {
             }
             self.account(MOVE_SYNC_COST_BYTES)?;
         }
+
         self.context.on_stage.reach(Stage::Synced);
         Some(synced)
     }
@@ -207,6 +213,7 @@ impl RoundCopy<'_> {
                 }
             }
         }
+
         self.damage.extend(entries.take_damage());
         Some(())
     }
@@ -215,11 +222,13 @@ impl RoundCopy<'_> {
         let Some(output) = self.outputs.get_mut(&group) else {
             return;
         };
+
         self.buffered_bytes = self.buffered_bytes.saturating_sub(output.buffered_bytes());
         match output.push(row, stored) {
             Ok(()) => self.buffered_bytes += output.buffered_bytes(),
             Err(error) => self.fail(group, error),
         }
+
         if self.buffered_bytes > self.flush_at_bytes {
             self.flush_fullest();
         }
@@ -232,6 +241,7 @@ impl RoundCopy<'_> {
         let mut sizes = Vec::from_iter(sizes);
         sizes.sort_unstable();
         self.buffered_bytes = sizes.iter().map(|(Reverse(bytes), _)| bytes).sum();
+
         for (Reverse(bytes), group) in sizes {
             if self.buffered_bytes <= MOVE_BUFFER_BYTES / 4 * 3 {
                 break;
@@ -243,6 +253,7 @@ impl RoundCopy<'_> {
                 Err(error) => self.fail(group, error),
             }
         }
+
         // Each group keeps a partial sector, which very many groups cannot fit into the budget.
         self.flush_at_bytes = MOVE_BUFFER_BYTES.max(self.buffered_bytes + MOVE_BUFFER_BYTES / 4);
     }

@@ -104,6 +104,7 @@ impl Output {
                 self.end_file(true)?;
             }
         }
+
         if self.open.is_none() {
             let generation = self.context.next_generation.fetch_add(1, Ordering::Relaxed);
             let writer =
@@ -111,6 +112,7 @@ impl Output {
             let held = HeldFile::new(&self.context, self.group, writer.file());
             self.open = Some((writer, held));
         }
+
         Ok(&mut self.open.as_mut().expect("it was just opened").0)
     }
 
@@ -130,13 +132,15 @@ impl Output {
 
 /// Whether the policy puts an entry with this timestamp into the next file.
 fn is_old(file: &ColdFile, max_ts: i64, policy: MovePolicy) -> bool {
-    let exceeds = |span| file.first_ts >= 0 && max_ts > file.first_ts.saturating_add_unsigned(span);
-    policy.file_span_ms.is_some_and(exceeds)
+    policy.file_span_ms.is_some_and(|span| {
+        file.first_ts >= 0 && max_ts > file.first_ts.saturating_add_unsigned(span)
+    })
 }
 
 fn is_large(file: &ColdFile, policy: MovePolicy) -> bool {
-    let reaches = |bytes: u64| file.bytes >= bytes.max(COLD_FILE_MIN_BYTES);
-    policy.file_bytes.is_some_and(reaches)
+    policy
+        .file_bytes
+        .is_some_and(|bytes| file.bytes >= bytes.max(COLD_FILE_MIN_BYTES))
 }
 
 impl Written {
@@ -151,10 +155,12 @@ impl Written {
         if context.planted.is(Fault::ColdRecordedBeforeSync) {
             return Ok(());
         }
+
         for path in self.files.iter().map(HeldFile::path) {
             let synced = open_write(&path, false).and_then(|file| file.sync_data());
             synced.map_err(|source| failed("sync", &path, source))?;
         }
+
         if self.files.len() > usize::from(self.resumed.is_some()) {
             let mut directory = self.files[0].path();
             directory.pop();

@@ -92,17 +92,21 @@ impl Replacement {
             if let Some(damage) = &self.lease.damage {
                 return Err(self.remaining(damage.clone()));
             }
-            let (files, first_index) = (&self.lease.files, self.next_index);
+
+            let files = &self.lease.files;
+            let first_index = self.next_index;
             let held =
                 files[files.partition_point(|held| held.file.last_index < first_index)].clone();
             let mut copied = Ok(());
             let visited = held.reader().visit(From::Index(first_index), &mut |item| {
                 copied = self.copy_item(item, index, filter);
-                match copied.is_ok() && self.next_index <= index {
-                    true => ControlFlow::Continue(()),
-                    false => ControlFlow::Break(()),
+                if copied.is_ok() && self.next_index <= index {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
                 }
             });
+
             copied?;
             match visited.map_err(|error| held.read_error(error)) {
                 Ok(_) if self.next_index > first_index => {}
@@ -113,6 +117,7 @@ impl Replacement {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -160,6 +165,7 @@ impl Replacement {
         if !(self.next_index..=self.last_index()).contains(&index) {
             return Err(ReplaceError::Invalid("the entries are out of order"));
         }
+
         let offsets = next_offset.saturating_sub(self.next_offset);
         let record_count = u32::try_from(offsets).unwrap_or(u32::MAX);
         self.put_gap(Gap {
@@ -215,6 +221,7 @@ impl Replacement {
         written.sync(context)?;
         context.on_stage.reach(Stage::ReplacementSynced);
         Counters::add(&context.counters.replaced_bytes, written.bytes());
+
         self.store.call(|reply| Request::Replace {
             lease: Box::new(self.lease),
             files: written.files,

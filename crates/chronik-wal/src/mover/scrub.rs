@@ -64,8 +64,10 @@ impl Scrub {
             ),
             Scrubbed::Cold(file) => State::Blocks(file, Verification::default()),
         };
-        let reporter = store.reporter.clone();
-        Self { reporter, state }
+        Self {
+            reporter: store.reporter.clone(),
+            state,
+        }
     }
 
     /// Verifies about 1 MiB; returns `None` at the end. It fails, and ends, only if the process lacks resources.
@@ -108,14 +110,17 @@ fn verify_blocks(
     let held = &file.held;
     let verified = held.reader().verify(&mut progress, &mut |bytes| {
         step.bytes += bytes;
-        match step.bytes < LIVE_READ_BYTES as u64 {
-            true => ControlFlow::Continue(()),
-            false => ControlFlow::Break(()),
+        if step.bytes < LIVE_READ_BYTES as u64 {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
         }
     });
+
     let Some(ranges) = verified.map_err(|error| held.read_error(error))? else {
         return Ok(State::Blocks(file, progress));
     };
+
     for range in ranges {
         if range.indexes.is_empty() {
             step.file_damage = Some(held.damage(range));
@@ -123,5 +128,6 @@ fn verify_blocks(
             step.damage.push((file.group, held.damage(range)));
         }
     }
+
     Ok(State::Done)
 }

@@ -156,6 +156,7 @@ impl BlockCache {
         if pinned.len() < wanted_windows.len() {
             self.start_exact_reads(pieces.into_iter());
         }
+
         let dense = wanted_windows.iter().filter(|wanted| wanted.is_dense());
         CacheCursor {
             windows: self,
@@ -183,7 +184,8 @@ impl BlockCache {
         &self,
         wanted_windows: impl Iterator<Item = WantedWindow<'a>>,
     ) -> Vec<Arc<PooledBuffer>> {
-        let (mut pinned, mut missing) = (Vec::new(), Vec::new());
+        let mut pinned = Vec::new();
+        let mut missing = Vec::new();
         for wanted in wanted_windows {
             match self.find(wanted.key, wanted.end) {
                 Some(memory) => pinned.push(memory),
@@ -191,6 +193,7 @@ impl BlockCache {
                 None => {}
             }
         }
+
         let reads = missing
             .chunk_by(|left, right| left.key.next() == right.key)
             .flat_map(|adjacent| adjacent.chunks(WINDOWS_PER_READ));
@@ -201,6 +204,7 @@ impl BlockCache {
                 _ => break,
             }
         }
+
         pinned
     }
 
@@ -215,6 +219,7 @@ impl BlockCache {
         if wanted.is_dense() {
             return true;
         }
+
         demand.push_back((wanted.key, wanted.bytes));
         if demand.len() > self.max_windows {
             demand.pop_front();
@@ -311,15 +316,18 @@ impl CacheCursor<'_> {
             return Ok(None);
         }
         if end - start >= LONG_PIECE_BYTES {
-            let (from, to) = (start - start % BLOCK, end.next_multiple_of(BLOCK));
+            let from = start - start % BLOCK;
+            let to = end.next_multiple_of(BLOCK);
             let memory = self.windows.load(segment, from, to)?.pop();
             return Ok(memory.and_then(|memory| part(&memory.share(), start - from, end - from)));
         }
+
         // A piece that ends in the next window is put together from both.
         let border = end - end % WINDOW;
         if start >= border {
             return Ok(self.read_within_window(segment, start, end));
         }
+
         let parts = (
             self.read_within_window(segment, start, border),
             self.read_within_window(segment, border, end),
@@ -335,15 +343,18 @@ impl CacheCursor<'_> {
         if start == end {
             return Some(Bytes::new());
         }
+
         let key = WindowKey::of(segment, start);
         let from = key.start;
-        let is_current = |current: &CurrentWindow| {
-            current.key == key && end - from <= current.bytes.len() as u64
-        };
-        if !self.last.as_ref().is_some_and(is_current) {
+        if !self
+            .last
+            .as_ref()
+            .is_some_and(|current| current.key == key && end - from <= current.bytes.len() as u64)
+        {
             let bytes = self.windows.find(key, end)?.share();
             self.last = Some(CurrentWindow { key, bytes });
         }
+
         part(&self.last.as_ref()?.bytes, start - from, end - from)
     }
 }
@@ -419,9 +430,10 @@ impl Drop for PooledBuffer {
 
 /// Returns how far a piece can be served without copying: a short one that continues into the next window is copied.
 pub(crate) fn uncopied_end(Range { start, end }: Range<u64>) -> u64 {
-    match end - start >= LONG_PIECE_BYTES {
-        true => end,
-        false => end.min(start - start % WINDOW + WINDOW),
+    if end - start >= LONG_PIECE_BYTES {
+        end
+    } else {
+        end.min(start - start % WINDOW + WINDOW)
     }
 }
 
@@ -435,7 +447,8 @@ fn wanted_windows<'a>(
             continue;
         }
         for from in (start - start % WINDOW..end).step_by(WINDOW_BYTES) {
-            let (key, end) = (WindowKey::of(segment, from), end.min(from + WINDOW));
+            let key = WindowKey::of(segment, from);
+            let end = end.min(from + WINDOW);
             let bytes = end - start.max(from);
             let mut wanted = WantedWindow {
                 segment,
@@ -443,11 +456,15 @@ fn wanted_windows<'a>(
                 end,
                 bytes,
             };
-            if !(wanted_windows.last_mut()).is_some_and(|last| merge(&mut wanted, last)) {
+            if !wanted_windows
+                .last_mut()
+                .is_some_and(|last| merge(&mut wanted, last))
+            {
                 wanted_windows.push(wanted);
             }
         }
     }
+
     wanted_windows.sort_unstable_by_key(|wanted| wanted.key);
     wanted_windows.dedup_by(merge);
     wanted_windows
@@ -477,6 +494,7 @@ fn fill(buffers: &mut [PooledBuffer], file: &File, from: u64) -> io::Result<()> 
         filled_bytes += count;
         IoSliceMut::advance_slices(&mut unfilled, count);
     }
+
     for memory in buffers {
         memory.len = memory.len.min(filled_bytes);
         filled_bytes -= memory.len;
@@ -486,7 +504,8 @@ fn fill(buffers: &mut [PooledBuffer], file: &File, from: u64) -> io::Result<()> 
 
 /// Returns `None` if the file ended before `to`.
 fn part(bytes: &Bytes, from: u64, to: u64) -> Option<Bytes> {
-    let (from, to) = (usize_of(from), usize_of(to));
+    let from = usize_of(from);
+    let to = usize_of(to);
     (to <= bytes.len()).then(|| bytes.slice(from..to))
 }
 

@@ -45,6 +45,7 @@ impl<'a> RowCursor<'a> {
         let Part::Sealed { first_index, .. } = *self.part else {
             return Ok(());
         };
+
         let offset = match from {
             From::Offset(offset) => offset,
             From::Index(index) => {
@@ -52,6 +53,7 @@ impl<'a> RowCursor<'a> {
                 return Ok(());
             }
         };
+
         if let Some(index) = likely_index {
             self.fill_buffer(index.saturating_sub(first_index), offset)?;
             if self
@@ -62,15 +64,19 @@ impl<'a> RowCursor<'a> {
                 return Ok(());
             }
         }
+
         // Binary search, one row at a time, until the remainder fits in one read.
-        let (mut before, mut after) = (0, self.len());
+        let mut before = 0;
+        let mut after = self.len();
         while after - before > self.chunk_rows {
             let middle = before + (after - before) / 2;
-            match self.rows(middle, 1)?[0].next_offset() <= offset {
-                true => before = middle + 1,
-                false => after = middle,
+            if self.rows(middle, 1)?[0].next_offset() <= offset {
+                before = middle + 1;
+            } else {
+                after = middle;
             }
         }
+
         self.fill_buffer(before, offset)?;
         // The chunk may have ended early, at a damaged row.
         while self.buffered.is_empty() && self.done < self.len() {
@@ -91,6 +97,7 @@ impl<'a> RowCursor<'a> {
         else {
             return Ok(());
         };
+
         self.buffered.clear();
         self.done = 0;
         for skipped in (0..self.len()).step_by(usize_of(CHUNK_ROWS_MAX)) {
@@ -107,6 +114,7 @@ impl<'a> RowCursor<'a> {
                 self.done += 1;
             }
         }
+
         Ok(())
     }
 

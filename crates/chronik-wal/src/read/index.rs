@@ -191,17 +191,22 @@ impl Index {
         let Some(entries) = self.groups.get(&group) else {
             return Plan::default();
         };
+
         let mut plan = entries.empty_plan(group, Pick::Bytes { from, max_bytes });
         let is_before = |last_index, next_offset| from.is_after(last_index, next_offset);
-        let passed = (entries.cold)
+        let passed = entries
+            .cold
             .partition_point(|held| is_before(held.file.last_index, held.file.next_offset));
         let cold = &entries.cold[passed..];
-        let skipped =
-            (entries.spans).partition_point(|span| is_before(span.last_index, span.next_offset));
+        let skipped = entries
+            .spans
+            .partition_point(|span| is_before(span.last_index, span.next_offset));
+
         // Spans may turn out to hold almost nothing; the reader stops once it has enough.
-        let mut budget = match !cold.is_empty() || skipped < entries.spans.len() {
-            true => (max_bytes as u64).max(min_if_sealed),
-            false => max_bytes as u64,
+        let mut budget = if !cold.is_empty() || skipped < entries.spans.len() {
+            (max_bytes as u64).max(min_if_sealed)
+        } else {
+            max_bytes as u64
         };
         for (number, held) in cold.iter().enumerate() {
             if budget == 0 && number > 0 {
@@ -212,6 +217,7 @@ impl Index {
                 budget = budget.saturating_sub(held.file.bytes);
             }
         }
+
         for (number, span) in entries.spans.iter().enumerate().skip(skipped) {
             if budget == 0 && !plan.is_empty() {
                 return plan;
@@ -222,6 +228,7 @@ impl Index {
                 budget = budget.saturating_sub(span.bytes);
             }
         }
+
         self.add_unsealed_rows(entries, from, budget, &mut plan);
         plan
     }
@@ -242,6 +249,7 @@ impl Index {
             }
         };
         let mut indexes = entries.rows_first + start as u64..;
+
         for row in entries.rows.iter().skip(start) {
             let len = u64::from(row.len);
             if len > budget && (!plan.parts.is_empty() || (budget == 0 && !plan.cold.is_empty())) {
@@ -295,17 +303,25 @@ impl Index {
                 }
             }
         }
-        let is_newer = |span: &&Span| span.next_offset > offset && span.max_ts >= ts;
-        let newer = entries.spans.iter().filter(is_newer);
+
+        let newer = entries
+            .spans
+            .iter()
+            .filter(|span| span.next_offset > offset && span.max_ts >= ts);
         plan.parts
             .extend(newer.filter_map(|span| self.sealed_part(span)));
-        let is_newer = |row: &UnsealedRow| row.next_offset() > offset && row.max_ts >= ts;
-        if let Some(number) = entries.rows.iter().position(is_newer) {
+
+        if let Some(number) = entries
+            .rows
+            .iter()
+            .position(|row| row.next_offset() > offset && row.max_ts >= ts)
+        {
             self.push_unsealed_row(
                 entries.rows[number].at(entries.rows_first + number as u64),
                 &mut plan,
             );
         }
+
         (!plan.is_empty()).then_some(plan)
     }
 
@@ -321,15 +337,16 @@ impl Index {
             .rev()
             .filter(|(_, row)| row.next_offset() > offset)
             .max_by_key(|(_, row)| row.max_ts);
+
         let spans = || {
             let spans = entries.spans.iter();
             spans.filter(|span| span.next_offset > offset)
         };
+
         // In a span that begins before the offset, the newest record may also lie before the offset.
-        let is_whole = |(number, span): &(usize, &Span)| *number > 0 && !span.was_cut;
         let newest_whole = spans()
             .enumerate()
-            .filter(is_whole)
+            .filter(|(number, span)| *number > 0 && !span.was_cut)
             .map(|(_, span)| span.max_ts)
             .max();
         let files = || {
@@ -344,6 +361,7 @@ impl Index {
             .max(newest_row.map(|(_, row)| row.max_ts));
         let candidates = files().filter(|held| Some(held.file.max_ts) >= floor);
         plan.cold.extend(candidates.cloned());
+
         let candidates = spans().filter(|span| Some(span.max_ts) >= floor);
         plan.parts
             .extend(candidates.filter_map(|span| self.sealed_part(span)));
@@ -352,6 +370,7 @@ impl Index {
         {
             self.push_unsealed_row(row.at(entries.rows_first + number as u64), &mut plan);
         }
+
         (!plan.is_empty()).then_some(plan)
     }
 
@@ -366,6 +385,7 @@ impl Index {
         let Some(entries) = self.groups.get(&group) else {
             return 0;
         };
+
         let rows = usize::try_from((index + 1).saturating_sub(entries.rows_first));
         let rows = entries.rows.iter().skip(rows.unwrap_or(usize::MAX));
         let spans = entries.spans.iter().rev();
@@ -391,6 +411,7 @@ impl Index {
             end: held.end(),
             term_known: true,
         });
+
         let spans = entries.spans.iter().map(Span::as_unit);
         let rows = (entries.rows_first..)
             .zip(&entries.rows)
@@ -408,11 +429,13 @@ impl Index {
             if unit.end.index > retention.limit_index || !(too_many || too_old || passed) {
                 break;
             }
+
             left = left.saturating_sub(unit.bytes);
             if unit.term_known {
                 keep = Some(unit.end);
             }
         }
+
         keep
     }
 
@@ -459,6 +482,7 @@ impl Index {
                 )
             }
         };
+
         let last_index = damage.last_index.min(entries.last_index());
         (index <= last_index).then(|| Damage {
             index,
@@ -480,6 +504,7 @@ impl Index {
             return (row.segment == u64::from(segment))
                 .then(|| (row.base_offset, row.next_offset()));
         }
+
         let entries = self.groups.get(&group)?;
         let number = entries
             .spans
@@ -633,7 +658,8 @@ impl Span {
 
     /// Shortens the span and returns the number of bytes removed.
     fn cut_to(&mut self, first_index: u64, last_index: u64) -> u64 {
-        let (bytes, entries) = (self.bytes, self.entries());
+        let bytes = self.bytes;
+        let entries = self.entries();
         self.first_index = first_index;
         self.last_index = last_index;
         self.bytes = share(bytes, self.entries(), entries);
@@ -766,7 +792,9 @@ impl GroupIndex {
     }
 
     fn trim_cold(&mut self) {
-        let gone = (self.cold).partition_point(|held| held.file.last_index <= self.trim.index);
+        let gone = self
+            .cold
+            .partition_point(|held| held.file.last_index <= self.trim.index);
         if gone > 0 {
             self.cold = self.cold[gone..].into();
         }
@@ -789,6 +817,7 @@ impl GroupIndex {
         if !self.rows.is_empty() {
             return;
         }
+
         while let Some(span) = self.spans.last_mut() {
             if span.last_index < index {
                 break;
@@ -802,6 +831,7 @@ impl GroupIndex {
             self.bytes -= span.bytes;
             self.spans.pop();
         }
+
         self.rows_first = self.rows_first.min(index);
     }
 
@@ -823,10 +853,12 @@ impl GroupIndex {
         {
             self.bytes -= span.cut_to(index + 1, span.last_index);
         }
+
         while !self.rows.is_empty() && self.rows_first <= index {
             self.bytes -= self.rows.pop_front().map_or(0, |row| u64::from(row.len));
             self.rows_first += 1;
         }
+
         if self.rows.is_empty() && self.spans.is_empty() {
             self.rows_first = self.rows_first.max(index + 1);
         }
@@ -848,6 +880,7 @@ impl GroupIndex {
         if count == 0 || self.rows_first < range.first_index {
             return;
         }
+
         let first_index = self.rows_first;
         let mut span = Span {
             first_index,
@@ -856,12 +889,14 @@ impl GroupIndex {
             bytes: 0,
             ..Span::of(segment, range)
         };
+
         for row in self.rows.drain(..count) {
             span.bytes += u64::from(row.len);
             span.max_ts = span.max_ts.max(row.max_ts);
             span.last_term = row.term;
             span.next_offset = row.next_offset();
         }
+
         self.rows_first += count as u64;
         self.spans.push(span);
         self.rows.shrink_to(self.rows.len().max(4));

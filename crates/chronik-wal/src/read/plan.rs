@@ -218,6 +218,7 @@ impl Plan {
                     break;
                 }
             }
+
             let mut rows = Vec::new();
             let mut is_full = false;
             while !is_full && let Some(chunk) = cursor.next() {
@@ -225,10 +226,12 @@ impl Plan {
                     is_full = true;
                     break;
                 };
+
                 // A read by offset skips erased entries; a read by index copies the log and must see them.
                 if matches!(from, From::Offset(_)) {
                     chunk.retain(|row| !row.is_erased());
                 }
+
                 // Progress takes precedence over the limit: the first entry always fits.
                 let least = min_rows * usize::from(chosen.is_empty() && rows.is_empty());
                 let fits = count_within(&chunk, left_bytes)
@@ -237,19 +240,23 @@ impl Plan {
                 is_full = fits < chunk.len();
                 chunk.truncate(fits);
                 left_bytes = left_bytes.saturating_sub(chunk.iter().map(cost_of).sum());
-                match rows.is_empty() {
-                    true => rows = chunk,
-                    false => rows.append(&mut chunk),
+                if rows.is_empty() {
+                    rows = chunk;
+                } else {
+                    rows.append(&mut chunk)
                 }
             }
+
             if !rows.is_empty() {
                 let segment = part.segment();
                 chosen.push(Chosen { segment, rows });
             }
+
             if is_full {
                 break;
             }
         }
+
         chosen
     }
 
@@ -268,6 +275,7 @@ impl Plan {
                 return Ok(None);
             }
         }
+
         let has_it = |row: &Row| has_records_after(row, offset) && row.max_ts >= ts;
         for part in &self.parts {
             for chunk in RowCursor::for_all(part) {
@@ -276,6 +284,7 @@ impl Plan {
                 }
             }
         }
+
         Ok(None)
     }
 
@@ -297,6 +306,7 @@ impl Plan {
                 newest_cold = both.max_by_key(|entry| entry.row.max_ts);
             }
         }
+
         let mut newest: Option<(&Arc<Segment>, Row)> = None;
         for part in &self.parts {
             for chunk in RowCursor::for_all(part) {
@@ -308,9 +318,11 @@ impl Plan {
                 }
             }
         }
-        let is_newest =
-            |entry: &StoredEntry| newest.is_none_or(|(_, row)| entry.row.max_ts >= row.max_ts);
-        cold.extend(newest_cold.filter(is_newest));
+
+        cold.extend(
+            newest_cold
+                .filter(|entry| newest.is_none_or(|(_, row)| entry.row.max_ts >= row.max_ts)),
+        );
         Ok(newest.filter(|_| cold.is_empty()))
     }
 }
@@ -335,9 +347,10 @@ pub(crate) fn count_within(rows: &[Row], max_bytes: u64) -> usize {
 
 /// How much an entry counts toward a byte limit; erased entries take memory too.
 pub(crate) fn cost_of(row: &Row) -> u64 {
-    match row.is_erased() {
-        true => ERASED_COST_BYTES,
-        false => u64::from(row.len),
+    if row.is_erased() {
+        ERASED_COST_BYTES
+    } else {
+        u64::from(row.len)
     }
 }
 

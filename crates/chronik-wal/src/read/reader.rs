@@ -92,6 +92,7 @@ impl Reader {
             self.add_to_session(plans, read_session);
         }
         read_session.start_request();
+
         let mut left_bytes = max_bytes.max(1) as u64;
         let mut choices = Vec::with_capacity(plans.len());
         for plan in plans {
@@ -102,6 +103,7 @@ impl Reader {
             left_bytes = left_bytes.saturating_sub(choice.cost_bytes());
             choices.push(choice);
         }
+
         let pieces = choices.iter().flat_map(Choice::pieces);
         let mut cache_cursor = self.cache.cursor_for(pieces);
         let stops = choices.iter().filter_map(|choice| {
@@ -111,6 +113,7 @@ impl Reader {
         read_session.prefetch = read_session
             .prefetch_state
             .step(&self.cache, &cache_cursor, stops);
+
         let both = plans.iter().zip(choices);
         both.map(|(plan, choice)| self.read_chosen(&mut cache_cursor, plan, choice))
             .collect()
@@ -150,6 +153,7 @@ impl Reader {
         if plan.visit_cold(from, visit_item)?.is_break() {
             return Ok(());
         }
+
         for part in &plan.parts {
             let mut cursor = RowCursor::for_all(part);
             cursor.seek(from, None)?;
@@ -163,6 +167,7 @@ impl Reader {
                         rows,
                         &mut entries,
                     )?;
+
                     if entries
                         .into_iter()
                         .map(Item::Entry)
@@ -174,6 +179,7 @@ impl Reader {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -192,7 +198,8 @@ impl Reader {
 
     fn choose<'a>(&self, plan: &'a Plan, read_session: &mut ReadSession) -> Choice<'a> {
         let near = |rows: &[Row]| read_session.count_near(plan.group, rows, self.reach);
-        let (mut cold, mut errors) = (Vec::new(), Vec::new());
+        let mut cold = Vec::new();
+        let mut errors = Vec::new();
         let likely_index = read_session.index_of(plan.group);
         let mut chosen = plan.choose(likely_index, &near, &mut cold, &mut errors);
         if self.planted.is(Fault::BatchSkippedAtRoll) {
@@ -200,6 +207,7 @@ impl Reader {
                 later.rows.remove(0);
             }
         }
+
         if let Some(newest) = chosen.last().and_then(|chosen| chosen.rows.last()) {
             read_session.record_position(plan.group, newest, self.reach);
         }
@@ -228,6 +236,7 @@ impl Reader {
         for error in &errors {
             self.report_damage(plan.group, error);
         }
+
         match errors.pop() {
             Some(error) if !plan.is_progress(entries.iter().map(|entry| &entry.row)) => Err(error),
             _ => Ok(entries),
@@ -297,6 +306,7 @@ fn read_entries(
         };
         entries.push(StoredEntry { row, bytes });
     }
+
     read
 }
 
@@ -335,6 +345,7 @@ fn read_run(
     let Some((last, others)) = rows.split_last() else {
         return Ok(());
     };
+
     let Range { start, end } = byte_range(rows);
     // A window or a run may fail because of a bad sector that belongs to another entry: retry with less.
     let piece = cache_cursor.piece(segment, start, end).ok().flatten();
@@ -348,6 +359,7 @@ fn read_run(
             return single_rows.try_for_each(|row| read_run(cache_cursor, segment, row, records));
         }
     };
+
     let range_of = |row: &Row| usize_of(start_of(row) - start)..usize_of(end_of(row) - start);
     records.extend(others.iter().map(|row| run.slice(range_of(row))));
     run.advance(range_of(last).start);

@@ -75,6 +75,7 @@ impl ReadSession {
         let Some(start) = rows.first().and_then(|row| reach.position(row)) else {
             return rows.len();
         };
+
         let near = start.saturating_sub(2 * reach.window_bytes);
         let from = self
             .positions
@@ -83,6 +84,7 @@ impl ReadSession {
         let Some((last, _)) = others.find(|(_, other)| *other != group) else {
             return rows.len();
         };
+
         let horizon = last + reach.window_bytes / 4 * 3;
         rows.partition_point(|row| {
             reach
@@ -94,7 +96,8 @@ impl ReadSession {
     /// Records how far a group has been read, for later requests.
     pub(crate) fn record_position(&mut self, group: GroupUid, newest: &Row, reach: CacheReach) {
         if let Some(position) = reach.position(newest) {
-            let (index, round) = (newest.index, self.round);
+            let index = newest.index;
+            let round = self.round;
             self.groups.insert(
                 group,
                 GroupPosition {

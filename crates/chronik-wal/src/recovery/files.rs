@@ -71,6 +71,7 @@ fn list_directory(
         }
         entries => entries.map_err(failed)?,
     };
+
     for entry in entries {
         let path = entry.map_err(failed)?.path();
         let segment = path.with_extension("seg");
@@ -84,6 +85,7 @@ fn list_directory(
             }
             _ => false,
         };
+
         if is_segment {
             match read_segment_file(segment, namespace, options, salvage) {
                 Ok(file) => found.extend(file),
@@ -91,6 +93,7 @@ fn list_directory(
             }
         }
     }
+
     found.sort_by_key(|found| found.header.number);
     Ok(found)
 }
@@ -108,6 +111,7 @@ fn read_segment_file(
     let Some(number) = name.filter(|name| (1..SORTED_BIT).contains(name)) else {
         return Err(corrupt(&path, 0, "the file name is not a segment number"));
     };
+
     let number = number | namespace;
     let directory = read_directory(&rows_path(&path))?.filter(|found| found.number == number);
     let file_bytes = match std::fs::metadata(&path) {
@@ -125,6 +129,7 @@ fn read_segment_file(
         first_lsn: directory.as_ref().map_or(0, |found| found.first_lsn),
         segment_bytes: whole_blocks.min(SEGMENT_MAX_BYTES),
     };
+
     let (header, flaw) = match file_bytes.map(|_| read_header(&path, number)) {
         None if directory.is_none() => return Ok(None),
         None => (derived, Some(Flaw::Missing)),
@@ -150,6 +155,7 @@ fn read_segment_file(
         let reason = "the index header is invalid";
         salvage.healed.push(corrupt(&rows_path(&path), 0, reason));
     }
+
     Ok(Some(SegmentFile {
         path,
         header,
@@ -170,15 +176,17 @@ fn read_header(path: &Path, number: u32) -> Result<SegmentHeader, OpenError> {
         }
         read => read.map_err(|source| io_error("read", path, source))?,
     }
+
     let header = SegmentHeader::read(&page, path)?;
-    match header.number == number {
-        true => Ok(header),
-        false => Err(corrupt(
+    if header.number != number {
+        return Err(corrupt(
             path,
             0,
             "the segment number does not match the file name",
-        )),
+        ));
     }
+
+    Ok(header)
 }
 
 /// `None` if the index file is missing or damaged.

@@ -30,9 +30,11 @@ pub fn fuzz_segment(bytes: &[u8]) -> usize {
             Ok(())
         }
     }
+
     let Ok(header) = SegmentHeader::read(bytes, Path::new("fuzz.seg")) else {
         return 0;
     };
+
     let whole = bytes.len() / BLOCK_BYTES * BLOCK_BYTES;
     let mut visitor = Everything(0);
     let options = Options::new("fuzz", [0; 16]);
@@ -58,6 +60,7 @@ pub fn fuzz_segment(bytes: &[u8]) -> usize {
         let _ = scan.valid_header_after(end.position, end.next_lsn);
         let _ = scan.frames_after_covered(&end, end.next_lsn, &mut |_, _| Ok(()));
     }
+
     visitor.0
 }
 
@@ -68,7 +71,11 @@ pub fn fuzz_script(script: &[u8]) -> usize {
     let Some((&[high, low, flipped], script)) = script.split_first_chunk() else {
         return 0;
     };
-    let frames: Vec<Vec<Record>> = (script.as_chunks().0.chunks(RECORDS_PER_FRAME))
+
+    let frames: Vec<Vec<Record>> = script
+        .as_chunks()
+        .0
+        .chunks(RECORDS_PER_FRAME)
         .map(|frame| frame.iter().filter_map(record_of).collect())
         .collect();
     let mut bytes = segment_of(1, &frames);
@@ -100,6 +107,7 @@ pub(super) fn segment_of(first_lsn: u64, frames: &[Vec<Record>]) -> Vec<u8> {
         first_lsn,
         segment_bytes: 0,
     };
+
     let mut bytes = vec![0; BLOCK_BYTES * (frames.len() + 1)];
     header.write(&mut bytes);
     let pages = bytes[BLOCK_BYTES..].chunks_mut(BLOCK_BYTES);
@@ -110,14 +118,14 @@ pub(super) fn segment_of(first_lsn: u64, frames: &[Vec<Record>]) -> Vec<u8> {
             filled += write_record(&header, 7, &[], &record.body, &mut page[filled..]);
         }
         let body = filled - FRAME_HEADER_BYTES;
-        let (records, body_bytes) = (records.len() as u32, body as u32);
         FrameHeader {
             lsn,
-            records,
-            body_bytes,
+            records: records.len() as u32,
+            body_bytes: body as u32,
         }
         .write(7, page);
     }
+
     bytes
 }
 
@@ -139,6 +147,7 @@ mod tests {
             number(),
             any::<u32>(),
         );
+
         columns.prop_map(
             |(kind, group, term, index, base_offset, record_count)| Record {
                 term,

@@ -18,6 +18,7 @@ pub(super) fn derive_from_frames(found: &mut SegmentFile, min_lsn: u64, next_lsn
     let Ok(file) = open_read(&found.path, false) else {
         return false;
     };
+
     let frame_at = |position: u64| {
         let mut bytes = [0; 32];
         file.read_exact_at(&mut bytes, position).ok()?;
@@ -26,6 +27,7 @@ pub(super) fn derive_from_frames(found: &mut SegmentFile, min_lsn: u64, next_lsn
     let Some(first) = frame_at(BLOCK_BYTES as u64) else {
         return false;
     };
+
     let positions = (BLOCK_BYTES as u64..found.header.segment_bytes).step_by(BLOCK_BYTES);
     let mut has_new_frames = false;
     // Only the first block is sure not to be the inside of a record, so a later one never supplies the salt.
@@ -39,6 +41,7 @@ pub(super) fn derive_from_frames(found: &mut SegmentFile, min_lsn: u64, next_lsn
         }
         has_new_frames |= frame.lsn >= min_lsn;
     }
+
     found.header.first_lsn = next_lsn;
     let salt = random_salt().map(|salt| found.header.salt = salt);
     salt.is_ok() && !has_new_frames

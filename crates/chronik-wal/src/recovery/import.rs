@@ -74,15 +74,18 @@ impl Import {
         hard_state: Bytes,
         state: Bytes,
     ) -> Result<(), ImportError> {
-        let (group, parts) = (log.group, &mut self.recovered.parts);
+        let group = log.group;
+        let parts = &mut self.recovered.parts;
         if parts.manifest.contains(group) {
             return Err(ImportError::Invalid("a Raft group is imported twice"));
         }
+
         let written = log.output.ok_or(WRITE_FAILED)?.finish(false)?;
         if !written.files.is_empty() {
             sync_root(&parts.context)?;
             written.sync(&parts.context)?;
         }
+
         let state = GroupState {
             create,
             hard_state: Some(hard_state),
@@ -93,6 +96,7 @@ impl Import {
             state: Some(state),
             ..GroupState::default()
         };
+
         let files = written.files.iter().map(|held| (group, held.file));
         parts.known_cold.extend(files);
         parts.manifest.add_group(group, state);
@@ -156,7 +160,8 @@ impl GroupImport {
 
     /// Adds the next entry from the caller. An erased row becomes part of a gap.
     pub fn put(&mut self, row: &Row, stored: &[u8]) -> Result<(), ImportError> {
-        let (row, bytes) = (*row, Bytes::copy_from_slice(stored));
+        let row = *row;
+        let bytes = Bytes::copy_from_slice(stored);
         let item = Item::Entry(StoredEntry { row, bytes }).following(self.end)?;
         self.write(item.ok_or(ImportError::Invalid("the entries are out of order"))?)
     }

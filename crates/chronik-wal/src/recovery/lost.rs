@@ -56,6 +56,7 @@ impl Gap {
         if last == before_next && !has_lost_frames {
             return None;
         }
+
         let mut first_offset = wal_start.offset;
         while last > dead_index {
             let plan = index.plan_first(group, From::Index(last));
@@ -64,6 +65,7 @@ impl Gap {
                 first_offset = extent.next_offset;
                 break;
             };
+
             let is_live = match visitor.term(group, last) {
                 Some(term) => term == row.term,
                 // A gap alone proves no loss: a segment with only replaced entries may have been recycled.
@@ -75,6 +77,7 @@ impl Gap {
             }
             last -= 1;
         }
+
         let gap = Gap {
             first_index: last.max(dead_index) + 1,
             next,
@@ -169,6 +172,7 @@ impl Losses {
             let (group, FileId::Segment(segment)) = (lost.group, lost.damage.file) else {
                 continue;
             };
+
             let is_lost = |at: &u64| match index.row(group, *at) {
                 Some(row) => row.position == 0,
                 None => index.offsets_in(group, *at, segment).is_some(),
@@ -176,6 +180,7 @@ impl Losses {
             let Some(log) = index.extent(group) else {
                 continue;
             };
+
             let mut indexes =
                 lost.damage.index.max(log.first_index)..=lost.damage.last_index.min(log.last_index);
             let Some(first) = indexes.find(is_lost) else {
@@ -188,6 +193,7 @@ impl Losses {
             (lost.damage.index, lost.damage.last_index) = (first, last);
             live.push(lost);
         }
+
         Ok(live)
     }
 }

@@ -137,6 +137,7 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
         std::fs::create_dir_all(directory)
             .map_err(|source| io_error("create", directory, source))?;
     }
+
     for directory in [&options.dir, &layout.log] {
         sync_directory(directory).map_err(|source| io_error("sync", directory, source))?;
     }
@@ -150,6 +151,7 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
             });
         }
     };
+
     let loaded = checkpoint_copies::load(&layout.checkpoint())?;
     let (pool, spares) = Pool::open(
         &layout.pool,
@@ -157,9 +159,11 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
         options.preallocated_segments,
     )
     .map_err(|source| io_error("read", &layout.pool, source))?;
+
     let mut replay = Replay::begin(direct, &options, loaded.checkpoint, visitor);
     replay.salvage.healed.extend(loaded.damage);
     let files = list_segments(&layout, &options, &mut replay.salvage)?;
+
     // An empty log would discard them as unknown files.
     let cold = std::fs::read_dir(replay.context.directory.root());
     if files.log.is_empty() && cold.is_ok_and(|mut groups| groups.next().is_some()) {
@@ -169,6 +173,7 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
             "it has no segment, although there are cold files",
         ));
     }
+
     replay.replay(files)?;
     loaded.outdated.map_or(Ok(()), checkpoint_copies::heal)?;
     let parts = Parts {
@@ -185,6 +190,7 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
         jobs: replay.jobs,
         job_receiver: replay.job_receiver,
     };
+
     Ok(Recovered {
         groups: groups_of(&parts.manifest),
         checkpoint_lsn: replay.checkpoint_lsn,
@@ -214,6 +220,7 @@ fn check_options(options: &Options) -> Result<(), OpenError> {
             reason: reason.to_owned(),
         })
     };
+
     let block = BLOCK_BYTES as u64;
     if !options.segment_bytes.is_multiple_of(block)
         || !(SEGMENT_MIN_BYTES..=SEGMENT_MAX_BYTES).contains(&options.segment_bytes)
@@ -223,6 +230,7 @@ fn check_options(options: &Options) -> Result<(), OpenError> {
             "it must be a multiple of 4096 between 64 KiB and 2 GiB",
         );
     }
+
     if !options.frame_max.is_multiple_of(BLOCK_BYTES)
         || options.frame_max < BLOCK_BYTES
         || options.frame_max as u64 > options.segment_bytes - block
@@ -232,6 +240,7 @@ fn check_options(options: &Options) -> Result<(), OpenError> {
             "it must be a multiple of 4096, and 4096 bytes below segment_bytes at most",
         );
     }
+
     Ok(())
 }
 

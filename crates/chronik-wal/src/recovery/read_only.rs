@@ -60,6 +60,7 @@ pub fn open_read_only(
         Err(error) => salvage.tolerate(error).map(|()| Checkpoint::default())?,
     };
     salvage.start_after(checkpoint.lsn);
+
     let files = list_segments(&layout, options, &mut salvage)?;
     let sealed = files.log.iter().filter_map(|file| {
         let last_lsn = file.directory.as_ref()?.last_lsn;
@@ -70,6 +71,7 @@ pub fn open_read_only(
     replay.salvage = salvage;
     replay.replay(files)?;
     replay.salvage.problems.append(&mut replay.salvage.healed);
+
     for problem in &mut replay.salvage.problems {
         if let OpenError::Corrupt { path, .. } = problem
             && path.as_os_str().is_empty()
@@ -77,11 +79,13 @@ pub fn open_read_only(
             path.clone_from(&layout.log);
         }
     }
+
     let is_live = |(group, file): &(GroupUid, ColdFile)| {
         let mut live = replay.index.cold_files(*group);
         live.any(|piece| piece.last_index == file.last_index)
     };
     replay.known_cold.retain(is_live);
+
     Ok(ReadOnlyLog {
         cold_directory: Arc::clone(&replay.context.directory),
         cold_files: replay.known_cold,
@@ -109,7 +113,8 @@ impl ReadOnlyLog {
         &self,
         group: GroupUid,
     ) -> impl Iterator<Item = Result<StoredEntry, ReadError>> + '_ {
-        let (mut next_index, mut max_bytes) = (Some(0), READ_BYTES);
+        let mut next_index = Some(0);
+        let mut max_bytes = READ_BYTES;
         let chunks = std::iter::from_fn(move || {
             let index = next_index?;
             let read = self
@@ -124,6 +129,7 @@ impl ReadOnlyLog {
             max_bytes = if read.is_ok() { READ_BYTES } else { 0 };
             Some(read)
         });
+
         chunks.flat_map(|read| match read {
             Ok(entries) => entries.into_iter().map(Ok).collect(),
             Err(error) => vec![Err(error)],

@@ -15,7 +15,8 @@ pub(crate) fn index_file_of(
     file: &File,
     (first_lsn, last_lsn): (u64, u64),
 ) -> Option<Vec<u8>> {
-    let (number, salt) = (segment.short_number(), segment.salt());
+    let number = segment.short_number();
+    let salt = segment.salt();
     let file_bytes = file.metadata().ok()?.len();
     let mut read = |position: u64, out: &mut [u8]| file.read_exact_at(out, position);
     let mut scan = Scan::new(

@@ -80,6 +80,7 @@ impl<'a> Replay<'a> {
             index.reset(uid, Trim::default());
             manifest.add_group(uid, state);
         }
+
         let files = Arc::new(OpenFiles::new(options.open_files));
         let context = Arc::new(ColdContext::new(
             options,
@@ -87,6 +88,7 @@ impl<'a> Replay<'a> {
             Arc::clone(&files),
             jobs.clone(),
         ));
+
         if checkpoint.cold.is_some() {
             context.counters.enable_cold_files();
         }
@@ -95,6 +97,7 @@ impl<'a> Replay<'a> {
             manifest.load_cold(&context, &list);
             known_cold.extend(list.files.into_iter().map(|file| (list.group, file)));
         }
+
         Self {
             visitor,
             direct,
@@ -127,6 +130,7 @@ impl<'a> Replay<'a> {
         if let Some(first) = log.first() {
             self.add_no_segment(first.path.with_file_name("0000000000.seg"));
         }
+
         let mut moved = self.add_sorted(sorted);
         let mut previous_first_lsn = 0;
         let mut previous: Option<(u32, u64)> = None;
@@ -141,10 +145,12 @@ impl<'a> Replay<'a> {
                     continue;
                 }
             }
+
             previous_first_lsn = found.header.first_lsn;
             self.check_chain(&found, previous)
                 .or_else(|error| self.salvage.tolerate(error))?;
             let number = found.header.number;
+
             // Sources that have already been recycled were older than this segment.
             self.add_moved_before(number, &mut moved);
             let moved = moved.remove(&number);
@@ -171,11 +177,13 @@ impl<'a> Replay<'a> {
             self.next_number = number + 1;
             previous = Some((number, self.next_lsn));
         }
+
         self.add_moved_before(u32::MAX, &mut moved);
         self.apply_checkpoint_bounds();
         if self.next_lsn <= self.checkpoint_lsn {
             self.salvage.tolerate(self.lost_frames())?;
         }
+
         self.lost = self.losses.take_live(&self.index)?;
         if self
             .lost
@@ -184,6 +192,7 @@ impl<'a> Replay<'a> {
         {
             self.manifest.remove_segment(NO_SEGMENT);
         }
+
         // Damage that is noted already explains missing entries better.
         if self.salvage.problems.is_empty()
             && let Some((group, first, last)) = self.manifest.missing_entries()
@@ -191,9 +200,11 @@ impl<'a> Replay<'a> {
             let missing = OpenError::MissingEntries { group, first, last };
             self.salvage.tolerate(missing)?;
         }
-        match self.salvage.is_read_only() {
-            true => Ok(()),
-            false => self.write_rebuilt_index_files(),
+
+        if self.salvage.is_read_only() {
+            Ok(())
+        } else {
+            self.write_rebuilt_index_files()
         }
     }
 
@@ -232,11 +243,12 @@ impl<'a> Replay<'a> {
             }
             flaw => found.flaw = flaw,
         }
+
         // A segment is sealed only after the next one exists.
-        match is_newest && last_lsn.is_some() {
-            true => Err(corrupt(&found.path, 0, "the segment after it is missing")),
-            false => Ok(()),
+        if is_newest && last_lsn.is_some() {
+            return Err(corrupt(&found.path, 0, "the segment after it is missing"));
         }
+        Ok(())
     }
 
     fn lost_frames(&self) -> OpenError {
@@ -255,7 +267,8 @@ impl<'a> Replay<'a> {
         found: &SegmentFile,
         previous: Option<(u32, u64)>,
     ) -> Result<(), OpenError> {
-        let (number, first_lsn) = (found.header.number, found.header.first_lsn);
+        let number = found.header.number;
+        let first_lsn = found.header.first_lsn;
         let adjacent = previous.is_some_and(|(before, _)| before + 1 == number);
         let follows = match previous {
             Some((_, next_lsn)) if adjacent => first_lsn == next_lsn,
@@ -265,6 +278,7 @@ impl<'a> Replay<'a> {
         if follows {
             return Ok(());
         }
+
         let lsn = self.next_lsn;
         match &self.end {
             // The damage is where the segment before it ends too early.
@@ -320,7 +334,8 @@ impl<'a> Replay<'a> {
     }
 
     fn add_no_segment(&mut self, path: PathBuf) {
-        let (files, jobs) = (Arc::clone(&self.files), self.jobs.clone());
+        let files = Arc::clone(&self.files);
+        let jobs = self.jobs.clone();
         let segment = Arc::new(Segment::new(NO_SEGMENT, 0, path, files, jobs));
         self.manifest.add_segment(Arc::clone(&segment), 0, true, 0);
         self.index.add_segment(segment);
@@ -335,6 +350,7 @@ impl<'a> Replay<'a> {
         else {
             return;
         };
+
         let has_lost_frames = self.losses.frame.is_some();
         let state = self.manifest.state(group);
         let Some(gap) = Gap::before(
@@ -346,6 +362,7 @@ impl<'a> Replay<'a> {
         ) else {
             return;
         };
+
         let segment = if has_lost_frames {
             self.scanned
         } else {
@@ -357,10 +374,12 @@ impl<'a> Replay<'a> {
             self.events
                 .extend((segment != NO_SEGMENT).then_some((group, SealEvent::Install)));
         }
+
         let last_term = self.visitor.term(group, next.index.saturating_sub(1));
         let Some(range) = gap.range(group, last_term.unwrap_or(0)) else {
             return;
         };
+
         let is_filled = segment == NO_SEGMENT || gap.entries() <= MAX_GAP_ENTRIES;
         if segment == NO_SEGMENT || !is_filled {
             self.insert_range(NO_SEGMENT, &range);
@@ -373,6 +392,7 @@ impl<'a> Replay<'a> {
                 self.events.push((group, SealEvent::Entry(row)));
             }
         }
+
         let segment = if is_filled { segment } else { NO_SEGMENT };
         self.note_lost(segment, &range, last_term.is_some() && is_filled);
     }
@@ -408,6 +428,7 @@ impl<'a> Replay<'a> {
                 ranges.push((number, *range));
             }
         }
+
         moved
     }
 
@@ -433,6 +454,7 @@ impl<'a> Replay<'a> {
                 self.add_range(number, range);
             }
         }
+
         moved
             .iter()
             .for_each(|(target, range)| self.add_range(*target, range));
@@ -441,6 +463,7 @@ impl<'a> Replay<'a> {
                 self.note_lost(number, range, true);
             }
         }
+
         self.next_lsn = directory.last_lsn + 1;
     }
 
@@ -460,6 +483,7 @@ impl<'a> Replay<'a> {
             let kept = segment.keep_rows_in_memory(&rows);
             kept.map_err(|source| io_error("rebuild the index of", &found.path, source))?;
         }
+
         self.add_sealed(found, &directory, moved);
         Ok(())
     }
@@ -469,6 +493,7 @@ impl<'a> Replay<'a> {
             .manifest
             .state(range.group)
             .is_some_and(|state| range.last_lsn >= state.install_lsn);
+
         // Entries after the checkpoint count only if they are replayed; their segment is lost.
         let is_unreplayed = self.salvage.is_read_only() && range.last_lsn > self.checkpoint_lsn;
         if alive && !is_unreplayed {
@@ -502,6 +527,7 @@ impl<'a> Replay<'a> {
             segment_bytes,
             ..
         } = found.header;
+
         let failed = |error| scan_error(&found.path, error);
         let file = self.open_for_scan(&found.path)?;
         let mut read = |position: u64, out: &mut [u8]| file.read_exact_at(out, position);
@@ -514,12 +540,14 @@ impl<'a> Replay<'a> {
         let first_end = scan.frames(first_lsn, &mut each).map_err(failed)?;
         let covered_lsn = next_first_lsn.map_or(self.checkpoint_lsn, |lsn| lsn - 1);
         let mut end = first_end;
+
         while let Some(next) = scan
             .frames_after_covered(&end, covered_lsn, &mut each)
             .map_err(failed)?
         {
             end = next;
         }
+
         let last_lsn = next_first_lsn.unwrap_or(0).max(end.next_lsn) - 1;
         let is_intact = first_end.next_lsn > last_lsn && first_end.torn_bytes == 0;
         if !is_intact && self.salvage.is_read_only() {
@@ -533,6 +561,7 @@ impl<'a> Replay<'a> {
                 SealEvent::Install => true,
             });
         }
+
         self.end = Some((found.path.clone(), end.position));
         let sealed = SealedRows::from_events(number, last_lsn, &mut events);
         let rows = sealed.encode(number, salt, first_lsn, last_lsn);
@@ -556,38 +585,44 @@ impl<'a> Replay<'a> {
             segment_bytes,
             ..
         } = found.header;
+
         let segment = self.new_segment(found, u64::MAX, false);
         let file = self.open_for_scan(&found.path)?;
         let mut read = |position: u64, out: &mut [u8]| file.read_exact_at(out, position);
         let mut scan = Scan::new(&mut read, salt, segment_bytes);
         self.next_lsn = first_lsn;
         self.scanned = number;
+
         let scanned = self.replay_frames(&mut scan, number, first_lsn);
-        let failed = |error| scan_error(&found.path, error);
-        let mut end: ScanEnd = scanned.map_err(failed)?;
+        let mut end: ScanEnd = scanned.map_err(|error| scan_error(&found.path, error))?;
         if self.salvage.is_read_only() {
             end = self.skip_invalid_frames(&mut scan, found, end)?;
         } else {
             end = self.skip_covered_frames(&mut scan, found, end)?;
         }
+
         if end.next_lsn > self.checkpoint_lsn {
             self.apply_checkpoint_bounds();
         }
         self.next_lsn = end.next_lsn;
         self.end = Some((found.path.clone(), end.position));
+
         if newest {
             if !self.context.planted.is(Fault::DamagedTailTruncated) {
                 check_nothing_follows(&mut scan, &end, &found.path)?;
             }
             self.torn_bytes = end.torn_bytes;
         }
+
         if self.salvage.is_read_only() {
             return Ok(());
         }
+
         let last_lsn = end.next_lsn - 1;
         if !newest && let Some(used) = self.manifest.segment_mut(number) {
             used.last_lsn = last_lsn;
         }
+
         self.unsealed.push(Unsealed {
             segment,
             first_lsn,
@@ -606,7 +641,8 @@ impl<'a> Replay<'a> {
         found: &SegmentFile,
         mut end: ScanEnd,
     ) -> Result<ScanEnd, OpenError> {
-        let (number, covered_lsn) = (found.header.number, self.checkpoint_lsn);
+        let number = found.header.number;
+        let covered_lsn = self.checkpoint_lsn;
         while end.next_lsn <= covered_lsn {
             self.losses.frame = Some((found.path.clone(), end.position));
             let resumed = scan.frames_after_covered(&end, covered_lsn, &mut |position, view| {
@@ -617,6 +653,7 @@ impl<'a> Replay<'a> {
                 None => break,
             }
         }
+
         Ok(end)
     }
 
@@ -641,9 +678,10 @@ impl<'a> Replay<'a> {
     }
 
     fn open_for_scan(&self, path: &Path) -> Result<File, OpenError> {
-        let opened = match self.salvage.is_read_only() {
-            true => open_read(path, false),
-            false => open_synced(path, self.direct),
+        let opened = if self.salvage.is_read_only() {
+            open_read(path, false)
+        } else {
+            open_synced(path, self.direct)
         };
         opened.map_err(|source| io_error("read", path, source))
     }
@@ -681,10 +719,12 @@ impl<'a> Replay<'a> {
             self.add_covered(segment, row, view);
             return Ok(());
         }
+
         self.apply_checkpoint_bounds();
         if self.salvage.skips_record(&view.header) {
             return Ok(());
         }
+
         let group = view.header.group;
         let stored = || Bytes::copy_from_slice(view.stored);
         let known = self.manifest.contains(group);
@@ -693,6 +733,7 @@ impl<'a> Replay<'a> {
             .map_err(|error| {
                 format!("the record is out of sequence in its Raft group: {error:?}")
             })?;
+
         let trim = Trim {
             index: view.header.index,
             term: view.header.term,
@@ -715,6 +756,7 @@ impl<'a> Replay<'a> {
             }
             Kind::GroupCreate | Kind::HardState | Kind::ConfState => {}
         }
+
         Ok(())
     }
 
@@ -731,6 +773,7 @@ impl<'a> Replay<'a> {
         if !self.manifest.contains(group) {
             return;
         }
+
         match view.header.kind {
             Kind::Entry => {
                 let next = Next {
@@ -757,6 +800,7 @@ impl<'a> Replay<'a> {
         if std::mem::replace(&mut self.bounds_applied, true) {
             return;
         }
+
         let ends: Vec<_> = self
             .manifest
             .states()
@@ -770,6 +814,7 @@ impl<'a> Replay<'a> {
                 )
             })
             .collect();
+
         for (uid, trim, last_index, term, next_offset) in ends {
             // Nothing tells the age of lost entries at the end, so retention by time must keep them.
             let end = Next {
@@ -781,6 +826,7 @@ impl<'a> Replay<'a> {
             self.fill_lost(uid, end);
             self.manifest
                 .truncate_from(uid, last_index + 1, next_offset);
+
             // Segments that other groups keep alive still hold entries that were moved.
             let wal_start = self.manifest.wal_start(uid).unwrap_or(trim);
             self.manifest.trim_through(uid, wal_start.index);
@@ -802,6 +848,7 @@ fn check_nothing_follows(scan: &mut Scan<'_>, end: &ScanEnd, path: &Path) -> Res
     let Some(valid) = valid.map_err(|error| scan_error(path, error))? else {
         return Ok(());
     };
+
     let reason = format!(
         "the frame of lsn {} is invalid, and a newer one follows at byte {valid}",
         end.next_lsn

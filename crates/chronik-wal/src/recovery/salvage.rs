@@ -54,6 +54,7 @@ impl Salvage {
             ),
             _ => false,
         };
+
         if !(self.is_read_only && is_damage) {
             return Err(error);
         }
@@ -68,6 +69,7 @@ impl Salvage {
             self.replayed_lsn = record.lsn;
             return false;
         }
+
         if record.kind == Kind::Entry {
             let next_offset = record
                 .base_offset
@@ -87,6 +89,7 @@ pub(super) fn fill_gap(index: &mut Index, group: GroupUid, next: &Row) {
     if next.index.saturating_sub(last) > MAX_GAP_ENTRIES {
         return index.reset(group, Trim::default());
     }
+
     for lost in last + 1..next.index {
         let row = Row {
             index: lost,

@@ -100,6 +100,7 @@ impl<'a> Scan<'a> {
         if end.next_lsn > covered_lsn || after > self.segment_bytes {
             return Ok(None);
         }
+
         let found = self.valid_header_after(after - BLOCK_BYTES as u64, end.next_lsn + 1)?;
         let next_lsn = match found {
             Some(position) => self
@@ -107,10 +108,12 @@ impl<'a> Scan<'a> {
                 .map_or(u64::MAX, |header| header.lsn),
             None => end.next_lsn + 1,
         };
+
         // More than one frame lost at the end of a file says nothing about how many followed.
         if next_lsn > covered_lsn + 1 || (found.is_none() && end.next_lsn < covered_lsn) {
             return Ok(None);
         }
+
         let bytes = end.position..found.unwrap_or(self.segment_bytes);
         let records_end = self.intact_records(bytes, end.next_lsn..=next_lsn - 1, each)?;
         let position = found.unwrap_or(after.max(records_end.next_multiple_of(BLOCK_BYTES as u64)));
@@ -128,7 +131,8 @@ impl<'a> Scan<'a> {
         lsns: RangeInclusive<u64>,
         each: &mut dyn FnMut(u64, &RecordView<'_>) -> Result<(), String>,
     ) -> Result<u64, ScanError> {
-        let (salt, mut records_end) = (self.salt, position);
+        let salt = self.salt;
+        let mut records_end = position;
         while position + RECORD_HEADER_BYTES as u64 <= end {
             let raw = self.bytes(position, RECORD_HEADER_BYTES)?.first_chunk();
             let header = raw.and_then(RecordHeader::parse);
@@ -150,6 +154,7 @@ impl<'a> Scan<'a> {
                 position += 8;
             }
         }
+
         Ok(records_end)
     }
 
@@ -178,6 +183,7 @@ impl<'a> Scan<'a> {
             if header.lsn != next_lsn || position + frame_bytes > self.segment_bytes {
                 return Ok(end(0));
             }
+
             let salt = self.salt;
             let frame = self.blocks(position, header.frame_bytes())?;
             let Ok(records) = read_frame(frame, &header, salt) else {
@@ -186,6 +192,7 @@ impl<'a> Scan<'a> {
             if records.iter().any(|record| record.header.lsn != header.lsn) {
                 return Ok(end(frame_bytes));
             }
+
             for record in &records {
                 let at = position + u64::from(record.position);
                 each(at, record).map_err(|reason| ScanError::Corrupt {
@@ -193,6 +200,7 @@ impl<'a> Scan<'a> {
                     reason,
                 })?;
             }
+
             position += frame_bytes;
             next_lsn += 1;
         }
@@ -215,6 +223,7 @@ impl<'a> Scan<'a> {
             }
             candidate += BLOCK_BYTES as u64;
         }
+
         Ok(None)
     }
 
@@ -240,6 +249,7 @@ impl<'a> Scan<'a> {
             Err(error) if is_unreadable(&error) => {}
             read => return read,
         }
+
         let positions = (position..).step_by(BLOCK_BYTES);
         for (position, block) in positions.zip(window.chunks_mut(BLOCK_BYTES)) {
             match (self.read)(position, block) {
@@ -250,6 +260,7 @@ impl<'a> Scan<'a> {
                 read => read?,
             }
         }
+
         Ok(())
     }
 
@@ -267,6 +278,7 @@ impl<'a> Scan<'a> {
             self.window_start = position;
             self.window_filled = wanted;
         }
+
         let start = usize::try_from(position - self.window_start).expect("the window is in memory");
         Ok(&self.window.bytes()[start..start + bytes])
     }
@@ -293,6 +305,7 @@ mod tests {
         let mut scan = Scan::new(&mut read, 7, bytes.len() as u64);
         let end = scan.frames(1, &mut |_, _| Ok(())).unwrap();
         assert!(end.next_lsn == 2 && scan.is_unreadable(&end));
+
         for (covered_lsn, next_lsn) in [(1, None), (2, Some(4))] {
             let resumed = scan.frames_after_covered(&end, covered_lsn, &mut |_, _| Ok(()));
             assert_eq!(resumed.unwrap().map(|end| end.next_lsn), next_lsn);

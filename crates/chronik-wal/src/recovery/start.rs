@@ -50,6 +50,7 @@ impl Recovered {
             direct_io,
             ..
         } = self;
+
         let next_lsn = durable_lsn + 1;
         let number = parts.next_number - 1;
         let newest = parts
@@ -62,6 +63,7 @@ impl Recovered {
         let (commands, command_receiver) = inbox(QUEUE_COMMANDS);
         let (reports, report_receiver) = sync_channel::<Report>(QUEUE_REPORTS);
         let counters = Arc::clone(&parts.context.counters);
+
         // The previous process may have stopped before it had freed everything.
         counters.set_wants_checkpoint(true);
         let keep_bytes = parts
@@ -72,6 +74,7 @@ impl Recovered {
         Counters::set(&counters.keep_bytes, keep_bytes);
         Counters::set(&counters.durable_lsn, durable_lsn);
         Counters::set(&counters.checkpoint_lsn, self.checkpoint_lsn);
+
         let to_wake: Sender<Command<T>> = commands.clone();
         let reader = Reader::new(direct_io, &parts.options);
         let reporter = Reporter {
@@ -87,6 +90,7 @@ impl Recovered {
             reporter.clone(),
         )
         .with_cache(reader.cache());
+
         let maintenance = spawn("wal-maintenance", &parts.layout.log, move || {
             maintenance.run()
         })?;
@@ -95,7 +99,8 @@ impl Recovered {
             reporter,
         };
         let (rounds, round_receiver) = sync_channel(1);
-        let (store, known) = (cold_store.clone(), parts.known_cold);
+        let store = cold_store.clone();
+        let known = parts.known_cold;
         let mover = spawn("wal-mover", &parts.layout.log, move || {
             mover::run(&store.context, known, &round_receiver, &store.reporter)
         })?;
@@ -124,6 +129,7 @@ impl Recovered {
             sink,
         };
         appender.count_segments();
+
         let thread = spawn("chronik-wal", &log, move || appender.run())?;
         let writer = Writer {
             commands,
@@ -165,6 +171,7 @@ impl Parts {
         if spare.is_some() {
             self.pool.taken();
         }
+
         let number = self.next_number;
         let path = self.layout.segment(number);
         let (salt, file) = activate_segment(
@@ -177,6 +184,7 @@ impl Parts {
             spare.as_deref(),
         )
         .map_err(|source| io_error("create", &path, source))?;
+
         let segment = Arc::new(Segment::new(
             number,
             salt,
@@ -191,6 +199,7 @@ impl Parts {
             false,
             self.options.segment_bytes,
         );
+
         Ok(Active {
             segment,
             file,
@@ -240,8 +249,10 @@ fn reopen(newest: Unsealed, direct: bool) -> Result<Active, OpenError> {
         events,
         ..
     } = newest;
+
     let file = open_write(segment.path(), direct)
         .map_err(|source| io_error("open", segment.path(), source))?;
+
     // The segment is active again, so the bytes after this position are no longer final.
     segment.set_written(position);
     Ok(Active {

@@ -8,6 +8,7 @@ fn quantiles_are_close() {
     for us in 1..=1000 {
         counters.synced(Duration::from_micros(us));
     }
+
     let stats = counters.view(false);
     assert!(
         (500..=625).contains(&stats.sync_p50_us),

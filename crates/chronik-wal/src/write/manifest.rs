@@ -236,6 +236,7 @@ impl Manifest {
         if header.index > NUMBER_MAX || header.base_offset > NUMBER_MAX {
             return Err(SequenceError::OutOfRange);
         }
+
         let trim = Trim {
             index: header.index,
             term: header.term,
@@ -254,6 +255,7 @@ impl Manifest {
             }
             return Ok(());
         }
+
         let group = self
             .groups
             .get_mut(&header.group)
@@ -291,19 +293,22 @@ impl Manifest {
                 self.groups.remove(&header.group);
             }
         }
+
         Ok(())
     }
 
     fn append(&mut self, header: &RecordHeader, segment: u32) -> Result<(), SequenceError> {
         let group = self.groups.get_mut(&header.group);
         let group = group.ok_or(SequenceError::UnknownGroup)?;
-        let (moved_index, state) = (group.moved_index(), &mut group.state);
+        let moved_index = group.moved_index();
+        let state = &mut group.state;
         if header.index > state.last_index + 1 || header.index <= moved_index {
             return Err(SequenceError::Gap {
                 last_index: state.last_index,
                 trim_index: moved_index,
             });
         }
+
         state.last_index = header.index;
         state.last_term = header.term;
         state.next_offset = header.base_offset + u64::from(header.record_count);
@@ -314,11 +319,13 @@ impl Manifest {
     /// Puts one live entry at the end of a group; it supersedes the same index and all
     /// above. Entries of unknown groups are dead already.
     pub(crate) fn add_entry(&mut self, uid: GroupUid, segment: u32, row: &Row) {
-        let (index, bytes) = (row.index, record_bytes(row.len as usize) as u64);
+        let index = row.index;
+        let bytes = record_bytes(row.len as usize) as u64;
         self.truncate_from(uid, index, row.base_offset);
         let Some(group) = self.groups.get_mut(&uid) else {
             return;
         };
+
         match group.spans.back_mut() {
             Some(last) if last.segment == segment && last.last_index + 1 == index => {
                 last.last_index = index;
@@ -425,6 +432,7 @@ impl Manifest {
             {
                 return Some((*uid, next, first.file.first_index - 1));
             }
+
             next = group.moved_index() + 1;
             for span in &group.spans {
                 if span.first_index != next {
@@ -432,6 +440,7 @@ impl Manifest {
                 }
                 next = span.last_index + 1;
             }
+
             if next != group.state.last_index + 1 {
                 return Some((*uid, next, group.state.last_index));
             }
@@ -441,10 +450,9 @@ impl Manifest {
 
     /// Sealed segments without live entries whose last frame is covered by a checkpoint of `lsn`.
     pub(crate) fn dead_segments(&self, lsn: u64) -> Vec<u32> {
-        let dead = |used: &&SegmentUse| used.sealed && used.live_spans == 0 && used.last_lsn <= lsn;
         self.segments
             .values()
-            .filter(dead)
+            .filter(|used| used.sealed && used.live_spans == 0 && used.last_lsn <= lsn)
             .map(|used| used.segment.short_number())
             .collect()
     }

@@ -42,10 +42,12 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
                 returned: tasks,
             });
         }
+
         let records = tasks.iter().flat_map(|task| &task.records);
         let bytes = records
             .map(|record| record_bytes(record.stored_len()))
             .sum();
+
         // Increment before sending, so that the WAL thread never decrements first.
         self.counters.queue_bytes(bytes);
         self.send(Command::Submit(tasks))
@@ -120,9 +122,10 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
 
     /// How many bytes of retriable writes may be submitted now without touching the reserve; 0 on a full disk.
     pub fn writable_bytes(&self) -> u64 {
-        match self.is_disk_full() {
-            true => 0,
-            false => self.counters.unclaimed_space(),
+        if self.is_disk_full() {
+            0
+        } else {
+            self.counters.unclaimed_space()
         }
     }
 

@@ -60,17 +60,22 @@ fn write_log(dir: &Path) -> Files {
     };
     let mut log = Log::open(&options).expect("an empty directory");
     log.append(GROUPS.map(create).into());
+
     for index in 1..=ENTRIES {
         let stale = REPLACED.contains(&index).then(|| term_of(index) - 1);
         for term in stale.into_iter().chain([term_of(index)]) {
-            let of = |group| entry(group, index, term, index - 1, body(group, index, term));
-            log.append(GROUPS.map(of).into());
+            log.append(
+                GROUPS
+                    .map(|group| entry(group, index, term, index - 1, body(group, index, term)))
+                    .into(),
+            );
         }
         if index == COVERED {
             log.wait(|log| log.writer.stats().segments_sealed == 4);
             log.checkpoint(vec![]);
         }
     }
+
     log.append(vec![Record::new(Kind::HardState, 1, Bytes::from("vote"))]);
     log.close();
     files_of(dir)
@@ -101,6 +106,7 @@ fn start(dir: &Path) -> Result<[Vec<(GroupUid, u64)>; 2], OpenError> {
     });
     let mut reported: Vec<_> = reported.collect();
     reported.sort_unstable();
+
     let (writer, reader, index) = recovered.start::<(), _>(|_| ())?;
     let mut unreadable = Vec::new();
     for group in GROUPS {
@@ -117,6 +123,7 @@ fn start(dir: &Path) -> Result<[Vec<(GroupUid, u64)>; 2], OpenError> {
             }
         }
     }
+
     writer.close();
     Ok([unreadable, reported])
 }
@@ -149,7 +156,8 @@ fn a_bad_sector_in_any_file_costs_at_most_its_entries() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let dir = dir.path();
     let files = write_log(dir);
-    let (sealed, active) = (segment(dir, 2), segment(dir, 5));
+    let sealed = segment(dir, 2);
+    let active = segment(dir, 5);
     let other = &files[&segment(dir, 1)];
     let healed = [
         dir.join("wal/checkpoint"),
@@ -158,6 +166,7 @@ fn a_bad_sector_in_any_file_costs_at_most_its_entries() {
         sealed.clone(),
         active.clone(),
     ];
+
     for bad in [Bad::Flipped, Bad::Zeroed, Bad::Misplaced] {
         for path in &healed {
             restore(dir, &files);
@@ -165,6 +174,7 @@ fn a_bad_sector_in_any_file_costs_at_most_its_entries() {
             assert_eq!(start(dir).expect("it starts"), [[], []], "{bad:?} {path:?}");
             assert!(files_of(dir) == files, "{bad:?} {path:?} is not healed");
         }
+
         // The active segment has entries 34 to 40, the vote, and unused blocks.
         let covered = (1..=6).map(|block| (&active, block));
         for (path, block) in
@@ -185,6 +195,7 @@ fn a_bad_sector_in_any_file_costs_at_most_its_entries() {
                 assert_eq!(start(dir).expect(&what)[0], unreadable, "{what}");
             }
         }
+
         for block in 7..=14 {
             restore(dir, &files);
             damage(&active, block, bad, other);
@@ -200,10 +211,12 @@ fn placeholders_survive_the_sealing_of_their_segment() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let dir = dir.path();
     write_log(dir);
+
     // The frame that replaced entry 34.
     damage(&segment(dir, 5), 1, Bad::Zeroed, &[]);
     let [unreadable, _] = start(dir).expect("it starts");
     assert_eq!(unreadable, [(1, 34), (2, 34)]);
+
     let mut log = Log::open_with(&options(dir), &mut Terms).expect("it starts");
     log.append(vec![entry(1, ENTRIES + 1, 3, ENTRIES, vec![0; 15_000])]);
     log.wait(|log| log.index.row(1, ENTRIES).is_none());
@@ -234,6 +247,7 @@ fn a_missing_or_unreadable_file_costs_at_most_its_entries() {
             assert!(files_of(dir) == files, "{path:?} is not healed");
         }
     }
+
     let lost = GROUPS
         .iter()
         .flat_map(|group| (9..=16).map(|index| (*group, index)));
@@ -242,6 +256,7 @@ fn a_missing_or_unreadable_file_costs_at_most_its_entries() {
         fs::remove_file(path).expect("it is there");
         assert_eq!(start(dir).expect("it starts"), [lost.clone(), lost.clone()]);
     }
+
     restore(dir, &files);
     fs::remove_file(segment(dir, 5)).expect("it is there");
     assert!(start(dir).expect_err("it had a vote").is_damage());
@@ -258,6 +273,7 @@ fn a_read_rebuilds_a_damaged_index_file() {
         assert_eq!(log.read_all(1).len() as u64, ENTRIES);
         assert!(fs::read(&index).expect("the index file") == files[&index]);
     }
+
     log.wait(|log| log.healed == 2);
     log.close();
 }
@@ -269,6 +285,7 @@ fn the_newer_copy_of_the_checkpoint_replaces_the_older() {
     let mut log = Log::open(&options(dir.path())).expect("an intact log");
     log.checkpoint(vec![]);
     log.close();
+
     let new = files_of(dir.path());
     for name in ["wal/checkpoint", "wal/checkpoint-copy.part"] {
         let path = dir.path().join(name);
@@ -304,6 +321,7 @@ fn a_bad_sector_in_a_cold_file_costs_its_block_and_a_check_finds_it() {
     log.move_to_cold(1, COVERED);
     log.checkpoint(vec![]);
     log.close();
+
     let only_child = |path: PathBuf| {
         let entry = fs::read_dir(path).expect("a directory").next();
         entry.expect("one entry").expect("an entry").path()
@@ -316,10 +334,12 @@ fn a_bad_sector_in_a_cold_file_costs_its_block_and_a_check_finds_it() {
         assert!(log.problems.is_empty() && log.check_cold().all(|file| file.is_ok()));
         log.entries(1).flatten().count() as u64
     };
+
     assert_eq!(
         (start(dir).expect("it starts"), check()),
         ([vec![], vec![]], ENTRIES)
     );
+
     let moved = Vec::from_iter((1..=COVERED).map(|index| (1, index)));
     for bad in [Bad::Flipped, Bad::Zeroed, Bad::Misplaced] {
         for block in [0, 5] {
@@ -329,6 +349,7 @@ fn a_bad_sector_in_a_cold_file_costs_its_block_and_a_check_finds_it() {
             fs::write(&file, &whole).expect("a cold file");
         }
     }
+
     fs::remove_dir_all(dir.join("wal")).expect("the log's directory");
     assert!(
         start(dir)

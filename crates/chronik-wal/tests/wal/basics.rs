@@ -63,6 +63,7 @@ fn appends_after_a_cached_window_are_readable() {
         let mut log = Log::open(&options).expect("an empty directory");
         log.append(vec![create(7), entry(7, 1, 1, 0, "before")]);
         log.close();
+
         // The segment stays active after a restart, so the bytes after its end are not final.
         let mut log = Log::open(&options).expect("what was written");
         for index in 2..6 {
@@ -70,6 +71,7 @@ fn appends_after_a_cached_window_are_readable() {
             assert_eq!(count, index - 1);
             log.append(vec![entry(7, index, 1, index - 1, "after")]);
         }
+
         let read = log.read_all(7);
         assert_eq!(
             bodies(&read),
@@ -92,6 +94,7 @@ fn a_later_record_supersedes_the_same_index_and_all_above() {
     ]);
     log.append(vec![entry(1, 2, 2, 1, "B")]);
     assert_eq!(bodies(&log.read_all(1)), ["a", "B"]);
+
     log.close();
     let log = Log::open(&options).expect("what was written");
     assert_eq!(bodies(&log.read_all(1)), ["a", "B"]);
@@ -113,6 +116,7 @@ fn blobs_of_a_group_are_the_newest_ones() {
     log.checkpoint(vec![(1, Bytes::from("state"))]);
     log.append(vec![hard("vote 3")]);
     log.close();
+
     let log = Log::open(&options).expect("what was written");
     let group = &log.groups[&1];
     assert_eq!(group.hard_state.as_deref(), Some(&b"vote 3"[..]));
@@ -131,6 +135,7 @@ fn sealed_segments_are_read_through_their_index_files() {
     let options = tiny_options(dir.path());
     let mut log = Log::open(&options).expect("an empty directory");
     log.append(vec![create(1), create(2)]);
+
     for index in 1..=100 {
         let ts = i64::try_from(index).expect("small");
         let with_ts = |group| Record {
@@ -139,6 +144,7 @@ fn sealed_segments_are_read_through_their_index_files() {
         };
         log.append(vec![with_ts(1), with_ts(2)]);
     }
+
     log.wait(|log| log.writer.stats().segments_sealed >= 5);
     log.checkpoint(vec![]);
     assert_eq!(log.read_all(2).len(), 100);
@@ -146,20 +152,24 @@ fn sealed_segments_are_read_through_their_index_files() {
     assert_eq!(log.read(2, From::Offset(3), 1500).len(), 2);
     assert_eq!(log.read(1, From::Index(17), 1)[0].row.index, 17);
     assert_eq!(log.index.bytes(1), 70_000);
+
     let found = log
         .index
         .first_at_or_after_timestamp(1, 0, 95)
         .expect("there are newer ones");
     assert_eq!(log.reader.read(&found).expect("readable")[0].row.index, 10);
+
     let newest = log.index.max_timestamp(1, 0).expect("there are entries");
     assert_eq!(
         log.reader.read(&newest).expect("readable")[0].row.index,
         100
     );
+
     log.close();
     let log = Log::open(&options).expect("what was written");
     assert_eq!(log.read_all(1).len(), 100);
     assert_eq!(log.read_all(2).len(), 100);
+
     // Only entries newer than the checkpoint are replayed.
     assert_eq!(log.seen.entries.len(), 0);
     log.close();
@@ -178,6 +188,7 @@ fn a_session_keeps_its_groups_close_from_the_first_request() {
         let next = |group| entry(group, index, 1, index - 1, vec![0; 700]);
         log.append(vec![next(1), next(2)]);
     }
+
     let mut read_session = ReadSession::default();
     let mut got = [0; 2];
     while got != [100; 2] {
@@ -194,12 +205,14 @@ fn a_session_keeps_its_groups_close_from_the_first_request() {
         // Each pair takes a block of 4 KiB.
         assert!(got[0].abs_diff(got[1]) <= 8, "{got:?}");
     }
+
     log.close();
 }
 
 #[test]
 fn sequential_and_random_reads_return_the_requested_entries() {
     const ENTRIES: u64 = 600;
+
     let dir = tempfile::tempdir().expect("a temporary directory");
     let options = Options {
         segment_bytes: 8 << 20,
@@ -208,16 +221,24 @@ fn sequential_and_random_reads_return_the_requested_entries() {
     };
     let mut log = Log::open(&options).expect("an empty directory");
     log.append(vec![create(1), create(2)]);
+
     // Runs of small and of large entries: the mean size says little, and some entries span two windows.
     let len_of = |offset: u64| [30, 9_000, 40_000][offset as usize / 50 % 3];
     let body = |offset: u64| vec![offset as u8; len_of(offset)];
     for first in (0..ENTRIES).step_by(10) {
-        let both = |offset| [1, 2].map(|group| entry(group, offset + 1, 1, offset, body(offset)));
-        log.append((first..first + 10).flat_map(both).collect());
+        log.append(
+            (first..first + 10)
+                .flat_map(|offset| {
+                    [1, 2].map(|group| entry(group, offset + 1, 1, offset, body(offset)))
+                })
+                .collect(),
+        );
     }
+
     log.wait(|log| log.writer.stats().segments_sealed >= 2);
     log.checkpoint(vec![]);
-    let (mut read_session, mut offset) = (ReadSession::default(), 0);
+    let mut read_session = ReadSession::default();
+    let mut offset = 0;
     let mut prefetches = 0;
     let jumps = [0, 0, 1, 0, ENTRIES - 3, 0, 137].into_iter().cycle();
     let mixed = jumps.zip([1, 2_000, 100_000, 1 << 20].repeat(100));
@@ -234,6 +255,7 @@ fn sequential_and_random_reads_return_the_requested_entries() {
             assert!(entry.bytes == body(offset));
             offset += 1;
         }
+
         let bytes: usize = entries.iter().map(|entry| entry.bytes.len()).sum();
         assert!(bytes <= max_bytes || entries.len() == 1);
         assert!(bytes + len_of(offset) > max_bytes || offset == ENTRIES);
@@ -242,6 +264,7 @@ fn sequential_and_random_reads_return_the_requested_entries() {
             prefetches += 1;
         }
     }
+
     assert!(prefetches > 0);
     log.close();
 }
@@ -257,10 +280,12 @@ fn the_pool_is_filled_again_when_frames_are_small_again() {
     };
     let mut log = Log::open(&options).expect("an empty directory");
     log.append(vec![create(1)]);
+
     let next = |index, len| vec![entry(1, index, 1, index - 1, vec![1; len])];
     for index in 1..=130 {
         log.append(next(index, 300 << 10));
     }
+
     // There is no event for a new spare, so poll.
     let deadline = Instant::now() + MAX_WAIT;
     let mut until_deadline = (131..).take_while(|_| Instant::now() < deadline);
@@ -280,6 +305,7 @@ fn trimmed_segments_are_recycled() {
     for index in 1..=60 {
         log.append(vec![entry(1, index, 1, index - 1, vec![1; 4000])]);
     }
+
     let retention = Retention {
         bytes: Some(20_000),
         limit_index: 60,
@@ -290,15 +316,18 @@ fn trimmed_segments_are_recycled() {
         .offset_to_keep(1, retention)
         .expect("too much is kept");
     assert!(point.index >= 40 && point.index <= 55, "{point:?}");
+
     log.wait(|log| log.writer.stats().segments_unsealed == 1);
     log.append(vec![trim(1, point)]);
     log.checkpoint(vec![]);
     log.wait(|log| log.recycled >= 3);
     assert_eq!(log.read_all(1).len() as u64, 60 - point.index);
+
     for index in 61..=120 {
         log.append(vec![entry(1, index, 1, index - 1, vec![2; 4000])]);
     }
     assert_eq!(log.read_all(1).len() as u64, 120 - point.index);
+
     log.close();
     let log = Log::open(&options).expect("what was written");
     assert_eq!(log.groups[&1].trim, point);
@@ -317,6 +346,7 @@ fn a_segment_stays_while_a_plan_holds_it() {
     for index in 1..=20 {
         log.append(vec![entry(1, index, 1, index - 1, vec![index as u8; 8000])]);
     }
+
     let plan = log.index.plan(1, From::Index(1), 1);
     log.append(vec![trim(
         1,
@@ -332,6 +362,7 @@ fn a_segment_stays_while_a_plan_holds_it() {
     for index in 21..=80 {
         log.append(vec![entry(1, index, 1, index - 1, vec![0; 8000])]);
     }
+
     assert_eq!(
         log.reader.read(&plan).expect("the plan holds it")[0].bytes,
         vec![1; 8000]
@@ -349,6 +380,7 @@ fn long_tasks_are_split_and_long_records_are_not() {
     records.push(entry(1, 11, 1, 10, vec![2; 40_000]));
     log.append(records);
     assert_eq!(log.read_all(1).len(), 11);
+
     let rejected = log.writer.submit(vec![Task {
         records: vec![entry(1, 12, 1, 11, vec![0; 2 << 30])],
         token: 0,
@@ -357,6 +389,7 @@ fn long_tasks_are_split_and_long_records_are_not() {
         rejected.expect_err("it fits into no segment").reason,
         RejectReason::TooLarge
     );
+
     log.close();
     let log = Log::open(&options).expect("what was written");
     assert_eq!(log.read_all(1).len(), 11);
@@ -404,6 +437,7 @@ fn an_installed_snapshot_discards_earlier_entries() {
     let mut log = Log::open(&options).expect("an empty directory");
     let old = (1..=9).map(|index| entry(1, index, 1, index - 1, vec![1; 6000]));
     log.append(std::iter::once(create(1)).chain(old).collect());
+
     let install = Record {
         index: 5,
         term: 3,
@@ -413,6 +447,7 @@ fn an_installed_snapshot_discards_earlier_entries() {
     log.append(vec![install]);
     log.append(vec![entry(1, 6, 3, 5, "after")]);
     assert_eq!(bodies(&log.read_all(1)), ["after"]);
+
     for with_checkpoint in [false, true] {
         if with_checkpoint {
             log.checkpoint(vec![]);
@@ -430,6 +465,7 @@ fn an_installed_snapshot_discards_earlier_entries() {
             }
         );
     }
+
     log.close();
 }
 
@@ -439,11 +475,13 @@ fn many_submits_share_a_sync() {
     let options = tiny_options(dir.path());
     let mut log = Log::open(&options).expect("an empty directory");
     log.append(vec![create(1)]);
+
     let tokens: Vec<_> = (1..=500)
         .map(|index| log.submit(vec![entry(1, index, 1, index - 1, "x")]))
         .collect();
     let last = *tokens.last().expect("there are 500");
     log.wait(|log| log.is_done(last));
+
     let stats = log.writer.stats();
     assert_eq!(stats.records, 501);
     assert!(stats.frames < 501, "{} frames", stats.frames);
@@ -460,6 +498,7 @@ fn an_installed_snapshot_discards_sealed_entries_above_it() {
     for index in 1..=20 {
         log.append(vec![entry(1, index, 1, index - 1, vec![1; 9000])]);
     }
+
     // A reader keeps the dead segments from being recycled at the checkpoint.
     let reader = log.index.plan(1, From::Index(1), usize::MAX);
     let install = Record {
@@ -472,10 +511,12 @@ fn an_installed_snapshot_discards_sealed_entries_above_it() {
     for index in 1..=10 {
         log.append(vec![entry(2, index, 1, index - 1, vec![2; 9000])]);
     }
+
     log.wait(|log| log.writer.stats().segments_unsealed == 1);
     log.checkpoint(vec![]);
     log.close();
     drop(reader);
+
     let log = Log::open(&options).expect("what was written");
     assert_eq!(log.groups[&1].last_index, 5);
     assert_eq!(bodies(&log.read_all(1)).len(), 0);
@@ -493,6 +534,7 @@ fn a_destroyed_group_leaves_nothing_to_its_successor() {
     log.append(vec![Record::new(Kind::GroupDestroy, 1, Bytes::new())]);
     log.append(vec![create(1)]);
     log.close();
+
     let log = Log::open(&options).expect("what was written");
     // The owner was given the old state, so it must be notified that this state is void.
     assert_eq!(log.seen.checkpointed.len(), 1);
@@ -510,15 +552,18 @@ fn superseding_entries_may_be_recycled_before_the_superseded_ones() {
     let options = tiny_options(dir.path());
     let mut log = Log::open(&options).expect("an empty directory");
     log.append((1..=3).map(create).collect());
+
     // Group 2 keeps the first segment, group 3 only fills them.
     for index in 1..=3 {
         log.append(vec![entry(2, index, 1, index - 1, vec![2; 12_000])]);
     }
+
     log.append(
         (1..=20)
             .map(|index| entry(1, index, 1, index - 1, "old"))
             .collect(),
     );
+
     let mut filled = 0;
     let mut fill_until = |log: &mut Log, segment: u64| {
         while log
@@ -537,6 +582,7 @@ fn superseding_entries_may_be_recycled_before_the_superseded_ones() {
             .map(|index| entry(1, index, 2, index - 1, "new"))
             .collect(),
     );
+
     let filled = fill_until(&mut log, 3);
     let whole = |group, index, term| {
         let offset = index;
@@ -554,6 +600,7 @@ fn superseding_entries_may_be_recycled_before_the_superseded_ones() {
     log.checkpoint(vec![]);
     log.wait(|log| log.recycled == 1);
     log.close();
+
     // The first segment still says that there are entries up to 20.
     let log = Log::open(&options).expect("nothing is missing");
     assert_eq!(log.groups[&1].last_index, 16);

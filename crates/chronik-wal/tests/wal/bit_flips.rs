@@ -42,6 +42,7 @@ fn filled_log(dir: &Path) -> Log {
         });
         log.append(entries.collect());
     }
+
     log.wait(|log| log.writer.stats().segments_unsealed == 1);
     log.writer.enable_cold_files();
     log.move_to_cold(2, ENTRIES / 3);
@@ -73,7 +74,8 @@ fn files_of(dir: &Path) -> Vec<PathBuf> {
 
 fn flip(path: &Path, bit: u64) {
     let file = fs::File::options().read(true).write(true).open(path);
-    let (file, mut byte) = (file.expect("a file of the log"), [0]);
+    let file = file.expect("a file of the log");
+    let mut byte = [0];
     file.read_exact_at(&mut byte, bit / 8).expect("a byte");
     byte[0] ^= 1 << (bit % 8);
     file.write_all_at(&byte, bit / 8).expect("a byte");
@@ -101,6 +103,7 @@ fn unreadable_entries(log: &Log, group: GroupUid) -> Vec<u64> {
             assert!(read.is_ok() || reports.lock().expect("no panic").contains(&group));
             read
         });
+
         for entries in results.iter().flatten() {
             assert!(!entries.is_empty(), "entry {first} was skipped");
             for (index, entry) in (first..).zip(entries) {
@@ -116,8 +119,10 @@ fn unreadable_entries(log: &Log, group: GroupUid) -> Vec<u64> {
                 assert!(entry.bytes == body(group, index), "entry {index} is wrong");
             }
         }
+
         unreadable.extend(results[0].is_err().then_some(first));
     }
+
     unreadable
 }
 
@@ -128,6 +133,7 @@ fn a_flipped_bit_in_an_index_row_that_cannot_be_rebuilt_costs_that_entry_only() 
     let path = dir.path().join("wal/0000000001.idx");
     // The header of the first frame, which no read of an entry needs.
     flip(&path.with_extension("seg"), 4096 * 8);
+
     // The rows of group 1 follow the header and two row ranges.
     let rows_start = 64 + 2 * 80;
     let rows = last_in_first_segment(&log);
@@ -139,6 +145,7 @@ fn a_flipped_bit_in_an_index_row_that_cannot_be_rebuilt_costs_that_entry_only() 
             flip(&path, bit);
         }
     }
+
     log.close();
 }
 
@@ -167,6 +174,7 @@ fn read_only(dir: &Path) -> ([Vec<u64>; 2], bool) {
         // The checkpoint's checksum does not cover its version.
         return (Default::default(), true);
     };
+
     let mut is_damaged = !log.problems.is_empty() || log.check_sealed().any(|one| one.is_err());
     let indexes = GROUPS.map(|group| {
         let entries = log

@@ -46,7 +46,8 @@ struct Gate {
 
 impl Gate {
     fn in_round(number: usize, options: &mut Options) -> Self {
-        let ((arrive, reached), (_open_on_drop, opened)) = (sync_channel(1), sync_channel(0));
+        let (arrive, reached) = sync_channel(1);
+        let (_open_on_drop, opened) = sync_channel(0);
         let state = Mutex::new((0, opened));
         options.on_stage = StageHook::new(move |stage| {
             if stage == Stage::Synced {
@@ -77,12 +78,14 @@ fn nothing_moves_and_older_programs_can_start_until_cold_files_are_enabled() {
     fill(&mut log, &[1, 2], 120);
     log.writer.move_to_cold(vec![(1, 120)]).expect("not full");
     log.checkpoint(vec![]);
+
     let begun = log.writer.cold_store().replace(1, 0..=9);
     assert!(matches!(begun, Err(ReplaceError::Disabled)));
     assert_eq!((version(), cold_files(dir.path())), (2, 0));
     log.writer.enable_cold_files();
     log.tick_until(|log| log.writer.stats().wal_bytes <= KEEP_BYTES);
     assert_eq!((version(), cold_files(dir.path())), (3, 2));
+
     log.close();
     let log = Log::open(&options(dir.path())).expect("nothing is damaged");
     assert!(log.writer.has_cold_files_enabled());
@@ -133,11 +136,13 @@ fn retention_unlinks_whole_files_and_lookups_respect_a_trim_inside_one() {
                 index
             );
         }
+
         assert_eq!(index_of(log.index.max_timestamp(1, 0)), Some(42));
         assert_eq!(
             log.index.plan_first(1, From::Offset(0)).first_timestamp(),
             Some(26)
         );
+
         let mut visited = 0;
         let plan = log.index.plan(1, From::Index(0), usize::MAX);
         let read = log.reader.each(&plan, &mut |_| {
@@ -184,6 +189,7 @@ fn an_uncommitted_entry_pins_its_segment_until_it_is_committed() {
     log.commit(2, 1);
     fill(&mut log, &[1], 200);
     log.tick_until(|log| log.writer.stats().wal_bytes <= KEEP_BYTES + (64 << 10));
+
     let stats = log.writer.stats();
     assert_eq!((stats.pinned_segments, stats.pinned_by), (1, Some(2)));
     assert_eq!(log.index.cold_index(2), 1);
@@ -208,8 +214,10 @@ fn a_deletion_frees_its_space_on_an_idle_log_within_its_window() {
     fill(&mut log, &[1, 2, 3], 100);
     log.checkpoint(vec![]);
     assert_eq!(log.writer.stats().rounds, 0);
+
     let destroy = |group| Record::new(Kind::GroupDestroy, group, Bytes::new());
     log.append(vec![destroy(1), destroy(2)]);
+
     // The active segment, spares and the ballast remain.
     log.tick_until(|_| bytes_below(dir.path()) < 100 * 3840 * 13 / 10 + 6 * (64 << 10));
     assert_filled(&log, 3, 1..=100);
@@ -231,6 +239,7 @@ fn a_round_leaves_nothing_to_a_log_that_begins_meanwhile() {
         log.writer.move_to_cold(all.into()).expect("not full");
         log.wait(|log| log.index.cold_index(1) >= 5);
     }
+
     gate.wait(&mut log);
     let install = Record {
         kind: Kind::SnapshotInstall,
@@ -240,6 +249,7 @@ fn a_round_leaves_nothing_to_a_log_that_begins_meanwhile() {
         install,
         Record::new(Kind::GroupDestroy, 2, Bytes::new()),
     ]);
+
     // One trim removes the file that grows, the other ends inside it.
     log.append(vec![create(2), trim(3, through(7)), trim(4, through(3))]);
     for (group, first) in [(1, 3), (2, 1)] {
@@ -249,16 +259,19 @@ fn a_round_leaves_nothing_to_a_log_that_begins_meanwhile() {
                 .collect(),
         );
     }
+
     // A replacement neither waits for the round nor fails because of it.
     let mut replacement = log.writer.cold_store().replace(5, 0..=5).expect("a file");
     drop(gate);
     log.wait(|log| (3..=5).all(|group| log.index.cold_index(group) == 10));
+
     let copied = replacement.copy_through(5, &mut |_, _| Rewritten::Unchanged);
     copied
         .and_then(|()| replacement.commit(Some(5)))
         .expect("its file has not grown");
     log.wait(|log| log.replaced == 1);
     log.tick_until(|_| cold_files(dir.path()) == 4);
+
     for _ in 0..2 {
         for (group, entries) in [(1, 10), (2, 12)] {
             let found = log.read_all(group);
@@ -271,6 +284,7 @@ fn a_round_leaves_nothing_to_a_log_that_begins_meanwhile() {
         log.close();
         log = open_cold(&options, &[]);
     }
+
     let merged = log.writer.cold_store().replace(5, 0..=10);
     merged
         .and_then(|files| files.commit(None))
@@ -292,6 +306,7 @@ fn producers_are_slowed_while_the_log_holds_twice_its_bound() {
     fill(&mut log, &[1], 160);
     gate.wait(&mut log);
     assert_eq!(log.writer.rate_limit(), None);
+
     fill(&mut log, &[1], 120);
     assert!(log.writer.rate_limit().is_some());
     drop(gate);
@@ -307,11 +322,13 @@ fn a_start_discards_unknown_files_and_unrecorded_bytes() {
     log.move_to_cold(1, 5);
     log.checkpoint(vec![]);
     log.close();
+
     let cold = dir.path().join("cold");
     let file = files_below(&cold).remove(0);
     let bytes = fs::read(&file).expect("the file");
     fs::write(&file, bytes.repeat(2)).expect("a longer file");
     fs::write(file.with_file_name(format!("{:020}-2", 6)), "unknown").expect("a file");
+
     let mut log = open_cold(&options(dir.path()), &[]);
     log.tick_until(|_| bytes_below(&cold) == bytes.len() as u64);
     assert_filled(&log, 1, 1..=5);
@@ -330,6 +347,7 @@ fn make_sorted(dir: &Path, source: u32, target: u32) {
             _ => (64 + 80 * usize::from(bytes[20]), 44),
         };
         bytes[at..at + 4].fill(0);
+
         let checksum = crc32c::crc32c(&bytes[..checked]);
         bytes[at..at + 4].copy_from_slice(&checksum.to_le_bytes());
         fs::write(
@@ -353,11 +371,13 @@ fn sorted_segments_of_older_versions_are_read_and_drained() {
     for (source, target) in [(1, 2), (3, 1), (4, 3)] {
         make_sorted(dir.path(), source, target);
     }
+
     let mut log = open_cold(&options, &[]);
     assert_filled(&log, 1, 1..=40);
     fill(&mut log, &[1, 2], 1);
     log.tick_until(|_| files_below(&dir.path().join("wal/sorted")).is_empty());
     log.close();
+
     let log = open_cold(&options, &[]);
     assert_filled(&log, 1, 1..=41);
     assert_filled(&log, 2, 1..=41);

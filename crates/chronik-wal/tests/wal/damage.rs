@@ -46,10 +46,12 @@ fn a_flipped_bit_is_truncated_or_rejected_at_every_position() {
     let path = segment(dir.path(), 1);
     let whole = fs::read(&path).expect("the segment");
     let expected = entries_of(dir.path()).expect("an intact log");
+
     // Header page, the group, and frames of one, two and one blocks.
     let last_frame = 5 * BLOCK;
-    let dense = |position: &usize| position % BLOCK < 260 || position.is_multiple_of(61);
-    for position in (0..6 * BLOCK).filter(dense) {
+    for position in
+        (0..6 * BLOCK).filter(|position| position % BLOCK < 260 || position.is_multiple_of(61))
+    {
         let mut damaged = whole.clone();
         damaged[position] ^= 1 << (position % 8);
         fs::write(&path, &damaged).expect("the segment can be written");
@@ -88,6 +90,7 @@ fn damage_before_a_roll_is_rejected() {
     fs::remove_file(segment(dir.path(), 1).with_extension("idx")).expect("it was sealed");
     let path = segment(dir.path(), 1);
     let mut bytes = fs::read(&path).expect("the segment");
+
     // The last frame of a segment that has a successor cannot be a torn tail.
     bytes[12 * BLOCK + 500] ^= 1;
     fs::write(&path, bytes).expect("the segment can be written");
@@ -123,10 +126,12 @@ fn a_log_shorter_than_its_checkpoint_is_rejected() {
     log.append(vec![entry(1, 1, 1, 0, "a")]);
     log.checkpoint(vec![]);
     log.close();
+
     let path = segment(dir.path(), 1);
     let mut bytes = fs::read(&path).expect("the segment");
     bytes[2 * BLOCK..3 * BLOCK].fill(0);
     fs::write(&path, bytes).expect("the segment can be written");
+
     // This owner does not know its terms, so the entry cannot get a placeholder.
     assert!(matches!(
         entries_of(dir.path()),
@@ -142,11 +147,13 @@ fn a_lost_sealed_segment_is_noticed_by_its_group() {
     for index in 1..=30 {
         log.append(vec![entry(1, index, 1, index - 1, vec![1; 6000])]);
     }
+
     log.wait(|log| log.writer.stats().segments_unsealed == 1);
     log.checkpoint(vec![]);
     log.close();
     fs::remove_file(segment(dir.path(), 2)).expect("it is there");
     fs::remove_file(segment(dir.path(), 2).with_extension("idx")).expect("it is there");
+
     let rejected = entries_of(dir.path()).expect_err("entries are missing");
     assert!(
         matches!(rejected, OpenError::MissingEntries { group: 1, .. }),
@@ -167,12 +174,14 @@ fn a_recycled_segment_within_a_replaced_tail_is_not_a_loss() {
             log.append(vec![entry(2, 1, 1, 0, "kept")]);
         }
     }
+
     log.append(vec![entry(1, 5, 9, 4, "replaces the tail")]);
     log.wait(|log| log.writer.stats().segments_unsealed == 1);
     log.checkpoint(vec![]);
     log.tick_until(|_| !segment(dir.path(), 2).exists());
     log.close();
     assert!(segment(dir.path(), 3).exists());
+
     let log = Log::open(&options(dir.path())).expect("nothing is lost");
     let terms = Vec::from_iter(log.read_all(1).iter().map(|entry| entry.row.term));
     assert_eq!(terms, [1, 1, 1, 1, 9]);
@@ -187,6 +196,7 @@ fn newer_formats_and_foreign_files_have_their_own_errors() {
     let whole = fs::read(&path).expect("the segment");
     let mut newer = whole.clone();
     newer[8] = 3;
+
     let checksum = crc32c::crc32c(&newer[..64]);
     newer[64..68].copy_from_slice(&checksum.to_le_bytes());
     fs::write(&path, newer).expect("the segment can be written");
@@ -198,6 +208,7 @@ fn newer_formats_and_foreign_files_have_their_own_errors() {
             ..
         })
     ));
+
     fs::write(&path, whole).expect("the segment can be written");
     let other = Options {
         node_uuid: *b"some other node!",
@@ -217,6 +228,7 @@ fn a_damaged_checkpoint_without_a_copy_is_rejected() {
     log.append(vec![create(1)]);
     log.checkpoint(vec![(1, Bytes::from("state"))]);
     log.close();
+
     let path = dir.path().join("wal/checkpoint");
     let whole = fs::read(&path).expect("the checkpoint");
     fs::remove_file(dir.path().join("wal/checkpoint-copy.part")).expect("it is there");
@@ -245,6 +257,7 @@ fn appends_continue_after_a_torn_tail() {
     let mut bytes = fs::read(&path).expect("the segment");
     bytes[4 * BLOCK..5 * BLOCK].fill(0);
     fs::write(&path, bytes).expect("the segment can be written");
+
     let mut log = Log::open(&options(dir.path())).expect("only the end is torn");
     assert_eq!(log.seen.entries.len(), 1);
     log.append(vec![entry(1, 2, 1, 1, "again")]);
@@ -258,6 +271,7 @@ fn appends_continue_after_a_torn_tail() {
     )]);
     log.append(vec![Record::new(Kind::HardState, 1, Bytes::from("vote"))]);
     log.close();
+
     let log = Log::open(&options(dir.path())).expect("the cut was clean");
     assert_eq!(log.read_all(1)[0].bytes, "again");
     assert_eq!(log.groups[&1].hard_state.as_deref(), Some(&b"vote"[..]));

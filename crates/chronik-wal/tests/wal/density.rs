@@ -20,17 +20,19 @@ fn read_counts() -> [u64; 3] {
 /// Replays groups as one client that asks for `per_request` of them at a time. Returns the bytes read per byte served,
 /// and the read calls per entry.
 fn replay(log: &Log, groups: &[u64], per_request: usize) -> (f64, f64) {
-    let (before, mut session) = (read_counts(), ReadSession::default());
+    let before = read_counts();
+    let mut session = ReadSession::default();
     let mut offsets = vec![0; groups.len()];
     while offsets.iter().any(|offset| *offset < ENTRIES) {
         for (groups, offsets) in groups
             .chunks(per_request)
             .zip(offsets.chunks_mut(per_request))
         {
-            let plan = |(group, offset): (&u64, &u64)| {
-                log.index.plan(*group, From::Offset(*offset), 40 << 10)
-            };
-            let plans: Vec<_> = groups.iter().zip(&*offsets).map(plan).collect();
+            let plans: Vec<_> = groups
+                .iter()
+                .zip(&*offsets)
+                .map(|(group, offset)| log.index.plan(*group, From::Offset(*offset), 40 << 10))
+                .collect();
             for (offset, entries) in
                 offsets
                     .iter_mut()
@@ -43,6 +45,7 @@ fn replay(log: &Log, groups: &[u64], per_request: usize) -> (f64, f64) {
             }
         }
     }
+
     let after = read_counts();
     let [by_calls, from_disk, calls] = [0, 1, 2].map(|nth| (after[nth] - before[nth]) as f64);
     let entries = (ENTRIES * groups.len() as u64) as f64;
@@ -65,7 +68,8 @@ fn one_partition_is_read_exactly_and_all_partitions_in_windows() {
     let mut log = Log::open(&options).expect("an empty directory");
     log.append((1..=GROUPS).map(create).collect());
     let batch = |nth: u64| {
-        let (group, offset) = (1 + nth % GROUPS, nth / GROUPS);
+        let group = 1 + nth % GROUPS;
+        let offset = nth / GROUPS;
         entry(group, offset + 1, 1, offset, vec![7; ENTRY_BYTES as usize])
     };
     log.append((0..GROUPS * ENTRIES).map(batch).collect());

@@ -27,6 +27,7 @@ fn a_deletion_empties_a_full_disk() {
         }
         return start_among_spares(Path::new(&dir));
     }
+
     let dir = tempfile::tempdir().expect("a temporary directory");
     let script =
         format!(r#"mount -t tmpfs -o size={DISK_BYTES} tmpfs "${DIRECTORY}" && exec "$@""#);
@@ -54,6 +55,7 @@ fn fill_and_delete(dir: &Path, enables_late: bool) {
     if !enables_late {
         log.writer.enable_cold_files();
     }
+
     let mut entries = 0;
     while !log.writer.is_disk_full() {
         log.tick_until(|log| log.writer.is_disk_full() || log.writer.writable_bytes() > 0);
@@ -62,6 +64,7 @@ fn fill_and_delete(dir: &Path, enables_late: bool) {
             entries += 1;
         }
     }
+
     assert!(entries * 3 * 3840 > DISK_BYTES / 2, "{entries} entries");
     log.writer.enable_cold_files();
     log.append(vec![Record::new(Kind::GroupDestroy, 1, Bytes::new())]);
@@ -83,6 +86,7 @@ fn start_among_spares(dir: &Path) {
             break;
         }
     }
+
     let mut log = Log::open(&options).expect("nothing is damaged");
     log.tick_until(|log| !log.writer.is_disk_full() && bytes_below(dir) < DISK_BYTES / 2);
     log.close();

@@ -25,6 +25,7 @@ fn child_appends_until_it_is_killed() {
     let Ok(dir) = std::env::var(DIRECTORY) else {
         return;
     };
+
     let stage = std::env::var(STAGE).unwrap_or_default();
     let options = Options {
         keep_bytes: 256 << 10,
@@ -37,6 +38,7 @@ fn child_appends_until_it_is_killed() {
     };
     let mut log = open_cold(&options, &[1, 2, 3]);
     let mut out = std::io::stdout().lock();
+
     for round in 0_u64.. {
         let records = (1..=GROUPS).map(|group| {
             let next = next_index(&log.index, group);
@@ -44,6 +46,7 @@ fn child_appends_until_it_is_killed() {
         });
         log.append(records.collect());
         log.expect_alive();
+
         let next = next_index(&log.index, 1) - 1;
         writeln!(out, "durable {next}").expect("the parent listens");
         (1..=GROUPS).for_each(|group| log.commit(group, next));
@@ -55,6 +58,7 @@ fn child_appends_until_it_is_killed() {
                 .and_then(|()| replacement.commit(None))
                 .expect("the group is unchanged");
         }
+
         // The first group keeps little, so that segments become sparse and are moved.
         if round % 7 == 6 {
             let keep = Retention {
@@ -65,6 +69,7 @@ fn child_appends_until_it_is_killed() {
             if let Some(point) = log.index.offset_to_keep(1, keep) {
                 log.append(vec![trim(1, point)]);
             }
+
             let slow = Retention {
                 bytes: Some(100_000),
                 limit_index: next,
@@ -73,6 +78,7 @@ fn child_appends_until_it_is_killed() {
             if let Some(point) = log.index.offset_to_keep(2, slow) {
                 log.append(vec![trim(2, point)]);
             }
+
             log.request_checkpoint(vec![(1, Bytes::from(format!("state {next}")))]);
         }
     }
@@ -131,6 +137,7 @@ fn run_child(dir: &Path, lines: usize, stage: &str) -> u64 {
     let mut last = 0;
     let mut seen = 0;
     let mut killed = false;
+
     // After the kill the pipe still holds what was acknowledged before.
     while let Some(Ok(line)) = output.next() {
         let Some(index) = line.split("durable ").nth(1) else {
@@ -143,6 +150,7 @@ fn run_child(dir: &Path, lines: usize, stage: &str) -> u64 {
             killed = true;
         }
     }
+
     let status = child.wait().expect("it ended");
     assert_eq!(killed, stage.is_empty(), "{stage:?} after {seen} appends");
     assert!(killed || status.success());
@@ -157,6 +165,7 @@ fn verify(dir: &Path, acknowledged: u64) {
             extent.last_index >= acknowledged,
             "group {group} lost entries"
         );
+
         let entries = log.read_all(group);
         let trimmed = log.groups[&group].trim;
         assert_eq!(
@@ -164,11 +173,13 @@ fn verify(dir: &Path, acknowledged: u64) {
             extent.last_index - trimmed.index,
             "group {group} has a gap"
         );
+
         for (index, stored) in (trimmed.index + 1..).zip(&entries) {
             assert_eq!(stored.row.index, index);
             assert_eq!(stored.bytes, body_of(group, index));
         }
         assert!(group != 3 || trimmed == Trim::default());
     }
+
     log.close();
 }

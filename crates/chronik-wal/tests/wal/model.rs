@@ -126,6 +126,7 @@ impl Harness {
             ..tiny_options(dir.path())
         };
         let log = Some(Log::open(&options).expect("an empty directory"));
+
         Self {
             dir,
             options,
@@ -220,13 +221,16 @@ impl Harness {
         let index =
             model.trim.index + (model.entries.len() as u64 * u64::from(share)).div_ceil(255);
         model.committed = model.committed.max(index);
-        let (index, log) = (model.committed, self.log());
+
+        let index = model.committed;
+        let log = self.log();
         log.writer.enable_cold_files();
         log.commit(uid, index);
         log.policies
             .get_mut(&uid)
             .expect("it was just set")
             .file_bytes = Some(0);
+
         match awaits_move {
             Some(true) => log.move_to_cold(uid, index),
             Some(false) => log
@@ -247,6 +251,7 @@ impl Harness {
         let model = self.groups.get_mut(&uid).expect("picked");
         let first = replacement.next_index();
         assert_eq!(first, model.trim.index + 1);
+
         let last = first + (replacement.last_index() - first) * u64::from(share) / 255;
         let copied = replacement.copy_through(last, &mut |row, stored| {
             let body = &mut model.entries[usize::try_from(row.index - first).expect("small")].1;
@@ -271,6 +276,7 @@ impl Harness {
         replacement
             .commit(Some(model.clean_offset))
             .expect("the group is unchanged");
+
         let before = log.replaced;
         log.wait(|log| log.replaced > before);
         self.compare();
@@ -285,6 +291,7 @@ impl Harness {
         self.close();
         self.options.dir = copy.path().to_owned();
         self.dir = copy;
+
         let log = Log::open(&self.options).expect("a crash damages nothing");
         self.log = Some(log);
         self.compare_recovered();
@@ -311,6 +318,7 @@ impl Harness {
         model
             .entries
             .truncate(usize::try_from(first - model.trim.index - 1).expect("small"));
+
         let mut records = Vec::new();
         for index in first..first + entries as u64 {
             self.written += 1;
@@ -326,6 +334,7 @@ impl Harness {
             ));
             model.entries.push((model.term, body));
         }
+
         self.log().append(records);
     }
 
@@ -336,6 +345,7 @@ impl Harness {
         if gone == 0 {
             return;
         }
+
         let index = model.trim.index + gone as u64;
         let point = Trim {
             index,
@@ -359,6 +369,7 @@ impl Harness {
             base_offset: model.offset_of(index + 1),
             ..Record::new(Kind::SnapshotInstall, uid, body.clone())
         };
+
         *model = ModelGroup {
             trim: trim_of(&record),
             snapshot: Some(body),
@@ -381,6 +392,7 @@ impl Harness {
                 states.push((*uid, state));
             }
         }
+
         self.log().checkpoint(states);
     }
 
@@ -404,12 +416,14 @@ impl Harness {
                     next.map(|entry| entry.row)
                 );
             }
+
             assert!(log.index.cold_index(*uid) <= model.committed.max(model.trim.index));
             // It may be forgotten with the files that it is about.
             assert!(
                 model.clean_offset <= model.trim.offset
                     || log.index.clean_offset(*uid) == model.clean_offset
             );
+
             let extent = log.index.extent(*uid).expect("a known group");
             assert_eq!(
                 (extent.first_index, extent.last_index),
@@ -450,6 +464,7 @@ fn copy_files(source: &Path, target: &Path) {
         .map(|entry| entry.expect("it can be read").path())
         .collect();
     paths.sort();
+
     for path in paths {
         let copy = target.join(path.file_name().expect("entries have names"));
         if path.is_dir() {

@@ -25,9 +25,10 @@ fn filled_log(entries: u64) -> (TempDir, Log) {
 
 fn builder(first_index: u64, max_bytes: u64, compresses: bool) -> ObjectBuilder {
     let first_offset = first_index - 1;
-    match compresses {
-        true => ObjectBuilder::new(GROUP, first_index, first_offset, max_bytes, |_, _| true),
-        false => ObjectBuilder::new(GROUP, first_index, first_offset, max_bytes, |_, _| false),
+    if compresses {
+        ObjectBuilder::new(GROUP, first_index, first_offset, max_bytes, |_, _| true)
+    } else {
+        ObjectBuilder::new(GROUP, first_index, first_offset, max_bytes, |_, _| false)
     }
     .expect("there are random numbers")
 }
@@ -48,7 +49,8 @@ fn footer_of((bytes, summary): &Object) -> Footer {
 
 /// Reads each block from its own range, as a ranged download does.
 fn read(object: &Object, from: From) -> Vec<StoredEntry> {
-    let (footer, mut entries) = (footer_of(object), Vec::new());
+    let footer = footer_of(object);
+    let mut entries = Vec::new();
     for number in footer.blocks_from(from) {
         let range = footer.byte_range(number..number + 1);
         let bytes = &object.0[range.start as usize..range.end as usize];
@@ -77,14 +79,18 @@ fn an_object_is_read_by_index_offset_and_timestamp_with_and_without_compression(
         assert_eq!((summary.first_index, summary.last_index), (11, 190));
         assert_eq!((summary.first_offset, summary.next_offset), (10, 190));
         assert_eq!((summary.max_ts, summary.bytes), (190, 180 * 3840));
-        match compresses {
-            true => assert!(summary.len < summary.bytes / 4, "{summary:?}"),
-            false => assert!(summary.len < summary.bytes / 100 * 101, "{summary:?}"),
+
+        if compresses {
+            assert!(summary.len < summary.bytes / 4, "{summary:?}");
+        } else {
+            assert!(summary.len < summary.bytes / 100 * 101, "{summary:?}");
         }
+
         let from = |from| indexes_of(&read(&object, from));
         assert_eq!(from(From::Index(0)), Vec::from_iter(11..=190));
         assert_eq!(from(From::Index(150)), Vec::from_iter(150..=190));
         assert_eq!(from(From::Offset(150)), Vec::from_iter(151..=190));
+
         let footer = footer_of(&object);
         let find = |offset, target| {
             let mut search = footer.search(offset, target);
@@ -110,9 +116,11 @@ fn objects_end_at_their_limit_and_merge_into_one() {
         let added = merged.add_object(&footer_of(&object), &object.0);
         added.expect("they are consecutive");
     }
+
     let merged = merged.finish().expect("it has entries");
     let entries = read(&merged, From::Index(0));
     assert_eq!(indexes_of(&entries), Vec::from_iter(1..=100));
+
     // The first entry always fits.
     assert_eq!(build(&log, builder(7, 1, false), 100).1.last_index, 7);
 }
@@ -140,6 +148,7 @@ fn entries_that_were_trimmed_meanwhile_are_not_left_out() {
         offset: 3,
     };
     log.append(vec![trim(GROUP, through)]);
+
     let plan = log.index.plan(GROUP, From::Index(2), usize::MAX);
     let added = builder(2, u64::MAX, false).add_plan(&log.reader, &plan, 10);
     let is_rejected = matches!(added, Err(ObjectError::NotConsecutive { found: 4, .. }));
@@ -169,7 +178,11 @@ fn every_flipped_bit_and_every_cut_is_noticed() {
 #[test]
 fn a_compacted_log_is_imported_with_its_gaps_and_terms_and_goes_on() {
     let (_source, mut log) = filled_log(40);
-    let mut replacement = (log.writer.cold_store().replace(GROUP, 0..=20)).expect("it has files");
+    let mut replacement = log
+        .writer
+        .cold_store()
+        .replace(GROUP, 0..=20)
+        .expect("it has files");
     let erased = replacement.copy_through(20, &mut |row, _| match row.index {
         5..=15 => Rewritten::Erased,
         _ => Rewritten::Unchanged,

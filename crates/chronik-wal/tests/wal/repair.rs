@@ -27,7 +27,9 @@ fn overwrite(path: &Path, position: u64) {
 
 /// Returns the damaged entries in all files, and the files with other damage.
 fn scrub(log: &Log) -> (Vec<(GroupUid, Damage)>, Vec<FileId>) {
-    let (store, mut damage, mut files) = (log.writer.cold_store(), Vec::new(), Vec::new());
+    let store = log.writer.cold_store();
+    let mut damage = Vec::new();
+    let mut files = Vec::new();
     for (file, _) in store.list_files().expect("it runs") {
         let mut held = store.scrub(file).expect("it runs");
         while let Some(step) = held
@@ -38,6 +40,7 @@ fn scrub(log: &Log) -> (Vec<(GroupUid, Damage)>, Vec<FileId>) {
             files.extend(step.file_damage.map(|damage| damage.file));
         }
     }
+
     (damage, files)
 }
 
@@ -48,6 +51,7 @@ fn complete(mut replacement: Replacement, group: GroupUid, has_peer: bool) -> Ve
         let ReplaceError::Damaged(damage) = error else {
             panic!("{error}");
         };
+
         offsets.push((damage.first_offset, damage.next_offset));
         let row = |index| Row {
             index,
@@ -61,19 +65,22 @@ fn complete(mut replacement: Replacement, group: GroupUid, has_peer: bool) -> Ve
             flags: 0,
             version: 0,
         };
+
         assert!(
             replacement
                 .put(&row(damage.index + 1), b"out of order")
                 .is_err()
         );
+
         let mut indexes = damage.index..=damage.last_index;
-        let written = match has_peer {
-            true => indexes
-                .try_for_each(|index| replacement.put(&row(index), &filled_body(group, index))),
-            false => replacement.erase_through(damage.last_index, 1, damage.next_offset),
+        let written = if has_peer {
+            indexes.try_for_each(|index| replacement.put(&row(index), &filled_body(group, index)))
+        } else {
+            replacement.erase_through(damage.last_index, 1, damage.next_offset)
         };
         written.expect("they are in order");
     }
+
     replacement.commit(None).expect("the group is unchanged");
     offsets
 }
@@ -169,10 +176,12 @@ fn a_segment_with_a_damaged_header_is_drained_and_uncommitted_entries_are_not_re
     fill(&mut log, &[1], 20);
     let begun = log.writer.cold_store().repair(1, 20);
     assert!(matches!(begun, Err(ReplaceError::Uncommitted)));
+
     log.wait(|log| log.writer.stats().segments_sealed == 1);
     let path = dir.path().join("wal/0000000001.seg");
     overwrite(&path, 20);
     assert_eq!(scrub(&log), (vec![], vec![FileId::Segment(1)]));
+
     log.tick_until(|_| !path.exists());
     assert_filled(&log, 1, 1..=20);
     log.close();
@@ -186,9 +195,11 @@ fn a_scrub_ignores_damage_in_the_trimmed_part_of_a_cold_file() {
     log.move_to_cold(1, 200);
     log.checkpoint(vec![]);
     overwrite(&files_below(&dir.path().join("cold"))[0], 10_000);
+
     let (_, damage) = scrub(&log).0.remove(0);
     let index = damage.last_index;
-    let (term, offset) = (1, index);
+    let term = 1;
+    let offset = index;
     log.append(vec![trim(
         1,
         Trim {

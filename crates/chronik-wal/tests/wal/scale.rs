@@ -71,11 +71,13 @@ fn a_group_that_fills_its_segments_is_read_once() {
     log.append((ENTRIES + 1..=ENTRIES + 500).map(batch).collect());
     log.wait(|log| log.index.row(1, 1).is_none());
 
-    let (before, mut offset) = (read_bytes(), 0);
+    let before = read_bytes();
+    let mut offset = 0;
     while offset < ENTRIES {
         offset += log.read(1, From::Offset(offset), 1 << 20).len() as u64;
     }
-    let (read, wanted) = (read_bytes() - before, offset * ENTRY_BYTES as u64);
+    let read = read_bytes() - before;
+    let wanted = offset * ENTRY_BYTES as u64;
     assert!(read < wanted + wanted / 10, "{read} bytes for {wanted}");
     log.close();
 }
@@ -123,7 +125,8 @@ fn fill_window(groups: u64, keep_bytes: u64, windows: u64) {
         }
     }
     log.tick_until(|log| log.writer.stats().wal_bytes <= keep_bytes);
-    let (stats, stored) = (log.writer.stats(), entries * groups * BATCH_BYTES);
+    let stats = log.writer.stats();
+    let stored = entries * groups * BATCH_BYTES;
     // A segment that is not a recycled one may be written with zeros first.
     let zeros = 3 * keep_bytes;
     let written = stats.frame_bytes + zeros + stats.moved_bytes + 2 * stats.checkpoint_bytes;
@@ -136,11 +139,13 @@ fn fill_window(groups: u64, keep_bytes: u64, windows: u64) {
     log.close();
 
     let log = Log::open(&options).expect("nothing is damaged");
-    let (before, mut offset) = (read_bytes(), 0);
+    let before = read_bytes();
+    let mut offset = 0;
     while offset < log.index.cold_index(1) {
         offset += log.read(1, From::Offset(offset), 64 << 10).len() as u64;
     }
-    let (read, served) = (read_bytes() - before, offset * BATCH_BYTES);
+    let read = read_bytes() - before;
+    let served = offset * BATCH_BYTES;
     assert!(
         served > 0 && read * 10 <= served * 15,
         "{read} for {served}"

@@ -18,6 +18,7 @@ fn append(log: &mut Log, count: u64, bytes: usize) -> u64 {
             vec![index.to_le_bytes()[0]; bytes],
         )]);
     }
+
     log.expect_alive();
     last + count
 }
@@ -33,7 +34,8 @@ fn assert_holds(log: &Log, first: u64, last: u64) {
 #[test]
 fn segments_and_spares_of_another_size_are_read_and_never_reused() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (mut first, mut last) = (1, 0);
+    let mut first = 1;
+    let mut last = 0;
     for kib in [128, 64, 512, 64, 256] {
         let options = Options {
             segment_bytes: kib << 10,
@@ -44,6 +46,7 @@ fn segments_and_spares_of_another_size_are_read_and_never_reused() {
         if last == 0 {
             log.append(vec![create(1)]);
         }
+
         assert_holds(&log, first, last);
         // All segments of the previous size are recycled, and the pool is used after that.
         let index = append(&mut log, 50, 12_000);
@@ -60,6 +63,7 @@ fn segments_and_spares_of_another_size_are_read_and_never_reused() {
         assert_holds(&log, first, last);
         log.close();
     }
+
     Log::open(&tiny_options(dir.path()))
         .expect("every file has the length that its header says")
         .close();
@@ -72,6 +76,7 @@ fn a_record_longer_than_a_segment_gets_one_of_its_own() {
     let mut log = Log::open(&options).expect("an empty directory");
     log.append(vec![create(1)]);
     append(&mut log, 2, 200_000);
+
     let last = append(&mut log, 20, 9_000);
     assert_holds(&log, 1, last);
     log.close();
@@ -90,9 +95,11 @@ fn reading_many_segments_keeps_few_files_open() {
     };
     let mut log = Log::open(&options).expect("an empty directory");
     log.append(vec![create(1)]);
+
     let last = append(&mut log, 40, 40_000);
     log.wait(|log| log.index.row(1, 39).is_none());
     assert_holds(&log, 1, last);
+
     // The writer has the active segment open.
     assert_eq!(open_log_files(dir.path()), options.open_files + 1);
     log.close();

@@ -139,6 +139,7 @@ impl Log {
             // The receiver is gone once the test ends.
             let _ = sink.send(event);
         })?;
+
         Ok(Self {
             writer,
             reader,
@@ -272,6 +273,7 @@ impl Log {
                 self.index.reset(record.group, trim_of(record));
             }
         }
+
         let token = self.submit(records);
         self.wait(|log| log.done.contains(&token) || log.failed.is_some());
         for record in others {

@@ -30,25 +30,29 @@ pub(crate) fn run(options: &Options) -> Outcome {
     let dir = step::temp_dir("schemathesis")?;
     let mut cluster = ChronikOptions::new(server, dir.path()).cluster(NODES)?;
     cluster.start()?;
+
     let created = probe::create_topic(cluster.node(1).kafka_address(), "orders", 3, 3);
     if !matches!(created, Ok(0)) {
         let message = format!("the topic was not created: {created:?}");
         return Err(message.into());
     }
+
     let address = cluster
         .node(1)
         .admin_address()
         .expect("Chronik has an admin listener");
     output::heading(&format!("{} requests to each operation", options.requests));
+
     let url = format!("http://{address}/openapi.json");
     let report = schemathesis::try_api(&url, options.requests, options.seed, EXCLUDED_PATHS)?;
     output::line(&report);
     cluster.stop()?;
+
     let errors = cluster.unexpected_errors(&[])?;
-    match errors.is_empty() {
-        true => Ok(()),
-        false => Err(errors.join("\n").into()),
+    if !errors.is_empty() {
+        return Err(errors.join("\n").into());
     }
+    Ok(())
 }
 
 /// The event stream never ends, and removing a node would end the test.

@@ -24,6 +24,7 @@ pub(super) fn run(options: &Options) -> Outcome {
     for version in VERSIONS {
         seen.extend(drive(version, &nodes)?);
     }
+
     // A driver that dies early must not make the denominator smaller.
     let wanted = lists.denominator.iter().map(|(name, _)| unescape(name));
     let results = wanted
@@ -64,6 +65,7 @@ fn drive(version: &str, nodes: &Nodes) -> Result<Vec<(String, Verdict)>, Failure
         log: log.clone(),
     }
     .spawn()?;
+
     let begin = Instant::now();
     // A driver that hangs is killed when it is dropped; the steps it never reached count as failed.
     let _ = wait::until("the end of the driver", BOUND, || driver.exit_status());

@@ -51,6 +51,7 @@ pub(super) fn run(options: &Options) -> Outcome {
     let nodes = Nodes::new(options)?;
     let mut cases = lists.denominator.clone();
     cases.retain(|(name, _)| options.only.as_ref().is_none_or(|part| name.contains(part)));
+
     let next = AtomicUsize::new(0);
     let results = Mutex::new(Vec::new());
     let work = || -> Outcome {
@@ -61,6 +62,7 @@ pub(super) fn run(options: &Options) -> Outcome {
         }
         Ok(())
     };
+
     output::heading(&format!("{SUITE}: {} cases", cases.len()));
     thread::scope(|scope| {
         let workers: Vec<_> = (0..options.jobs).map(|_| scope.spawn(work)).collect();
@@ -92,6 +94,7 @@ fn install() -> Result<Suite, Failure> {
             ])
             .arg(format!("kafka-python=={VERSION}"));
         foreign::run("pip download", &mut pip)?;
+
         let mut tar = Command::new("tar");
         tar.current_dir(&dir).args([
             "-xzf",
@@ -99,6 +102,7 @@ fn install() -> Result<Suite, Failure> {
             "--strip-components=1",
         ]);
         foreign::run("tar", &mut tar)?;
+
         for (file, text) in [
             // Without this file Python takes its own package of the same name.
             ("test/__init__.py", ""),
@@ -108,6 +112,7 @@ fn install() -> Result<Suite, Failure> {
             let path = dir.join(file);
             std::fs::write(&path, text).map_err(LocalError::file("write", path))?;
         }
+
         Ok(())
     })?;
     Ok(Suite { python, dir })
@@ -125,6 +130,7 @@ impl Suite {
             .map_err(XtaskError::file("create a directory in", &logs))?;
         let started = nodes.start(dir.path(), scenario)?;
         let log = logs.join(format!("{}.log", file_name(name)));
+
         // The log is appended to, and only this run counts.
         let _ = std::fs::remove_file(&log);
         let mut variables = vec![
@@ -133,6 +139,7 @@ impl Suite {
             ("KAFKA_ROOT", self.dir.display().to_string()),
             ("PYTHONDONTWRITEBYTECODE", "1".to_owned()),
         ];
+
         // The suite wants one address.
         let address = &started.addresses[0];
         match &started.security {
@@ -143,6 +150,7 @@ impl Suite {
                 ("SECURED_CERTS", security.dir().display().to_string()),
             ]),
         }
+
         let begin = Instant::now();
         let launch = Launch {
             name: name.to_owned(),
@@ -162,6 +170,7 @@ impl Suite {
         let mut pytest = launch.spawn()?;
         let ended = wait::until("the end of the test", BOUND, || pytest.exit_status());
         drop(pytest);
+
         let took = begin.elapsed();
         drop(started);
         let verdict = match ended {
@@ -171,6 +180,7 @@ impl Suite {
         if verdict != Verdict::Passed {
             output::line(&format!("{}:\n{}", log.display(), launch.log_tail()));
         }
+
         Ok(CaseResult {
             name: name.to_owned(),
             verdict,
@@ -186,6 +196,7 @@ fn verdict(code: Option<i32>, log: &Path) -> Result<Verdict, Failure> {
         .rev()
         .find(|line| line.contains(" in "))
         .unwrap_or_default();
+
     Ok(match code {
         Some(0) if last.contains("passed") => Verdict::Passed,
         Some(0 | NOTHING_RAN) => Verdict::Skipped,

@@ -64,6 +64,7 @@ pub(super) fn run(options: &Options) -> Outcome {
     lists
         .denominator
         .retain(|(_, word)| word.as_deref() != Some(other_protocol));
+
     let runner_dir = build()?;
     let nodes = Nodes::new(options)?;
     let groups = groups(&lists.denominator, options.only.as_deref());
@@ -79,6 +80,7 @@ pub(super) fn run(options: &Options) -> Outcome {
         }
         Ok(())
     };
+
     output::heading(&format!("{SUITE}: {} processes", groups.len()));
     thread::scope(|scope| {
         let workers: Vec<_> = (0..options.jobs).map(|_| scope.spawn(work)).collect();
@@ -136,15 +138,18 @@ fn fetch_sources(dir: &Path) -> Result<PathBuf, LocalError> {
     let write =
         |path: PathBuf, text: &str| fs::write(&path, text).map_err(LocalError::file("write", path));
     write(source_dir.join("lib.rs"), "")?;
+
     let manifest = format!(
         "[package]\nname = \"sources\"\nversion = \"0.1.0\"\nedition = \"2024\"\n\n[workspace]\n\n\
          [dependencies]\nrdkafka-sys = {{ version = \"={CRATE_VERSION}\", default-features = false }}\n"
     );
     write(package.join("Cargo.toml"), &manifest)?;
+
     let mut metadata = Command::new("cargo");
     metadata
         .current_dir(&package)
         .args(["metadata", "--format-version", "1"]);
+
     let text = foreign::run("cargo metadata", &mut metadata)?;
     let parsed: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
     let manifest = parsed["packages"]
@@ -156,6 +161,7 @@ fn fetch_sources(dir: &Path) -> Result<PathBuf, LocalError> {
         })
         .and_then(|package| package["manifest_path"].as_str())
         .expect("cargo metadata names the package that the manifest asks for");
+
     let folder = Path::new(manifest)
         .parent()
         .expect("a manifest lies in a folder");
@@ -174,6 +180,7 @@ fn groups(denominator: &[(String, Option<String>)], only: Option<&str>) -> Vec<C
             .or_default()
             .push(name.clone());
     }
+
     groups
         .into_iter()
         .map(|((number, subtests, scenario), names)| CaseGroup {
@@ -203,6 +210,7 @@ fn run_group(
     let started = nodes.start(dir.path(), scenario)?;
     let test_dir = dir.path().join("client");
     fs::create_dir(&test_dir).map_err(XtaskError::file("create", &test_dir))?;
+
     let settings = test_dir.join("test.conf");
     let (secured, mut variables) = match &started.security {
         Some(security) => prepare_secured(scenario, security, &test_dir)?,
@@ -213,15 +221,18 @@ fn run_group(
         started.addresses.join(",")
     );
     fs::write(&settings, text).map_err(XtaskError::file("write", &settings))?;
+
     let log = logs.join(format!("{}{}.log", group.number, group.subtests));
     // The log is appended to, and only this run counts.
     let _ = fs::remove_file(&log);
     let libraries = runner_dir.parent().expect("the tests lie in the sources");
+
     // One test reads a schema from the folder next to its own.
     let schema_dir = dir.path().join("src");
     symlink(libraries.join("src"), &schema_dir).map_err(XtaskError::file("link", schema_dir))?;
     let fixtures = test_dir.join("fixtures");
     symlink(runner_dir.join("fixtures"), &fixtures).map_err(XtaskError::file("link", fixtures))?;
+
     let mut args = vec!["-p1".into()];
     match group.scenario.as_deref() {
         Some(NOT_QUICK) => {}
@@ -231,6 +242,7 @@ fn run_group(
         }
         _ => args.push("-Q".into()),
     }
+
     variables.extend([
         (
             "LD_LIBRARY_PATH",
@@ -244,6 +256,7 @@ fn run_group(
     if options.consumer_protocol {
         variables.push(("TEST_CONSUMER_GROUP_PROTOCOL", "consumer".into()));
     }
+
     let begin = Instant::now();
     let launch = Launch {
         name: format!("librdkafka {}", group.number),
@@ -259,6 +272,7 @@ fn run_group(
     let mut runner = launch.spawn()?;
     let ended = wait::until("the end of the test", BOUND, || runner.exit_status());
     drop(runner);
+
     let took = begin.elapsed();
     drop(started);
     let bytes = fs::read(&log).map_err(XtaskError::file("read", &log))?;
@@ -267,6 +281,7 @@ fn run_group(
         let reason = failure_reason(&text).unwrap_or_else(|| launch.log_tail());
         output::line(&format!("{}:\n{reason}", log.display()));
     }
+
     let result = |name: &String| CaseResult {
         name: name.clone(),
         verdict: match &ended {
@@ -298,6 +313,7 @@ fn prepare_secured(
                 .current_dir(security.dir())
                 .env("SSL_password", KEY_PASSWORD);
             foreign::run("ssl-files.sh", &mut convert)?;
+
             let path = |file: &str| security.dir().join(file).display().to_string();
             let [ca, cert, key] = ["ca.crt", "client-admin.crt", "client-admin.key"].map(path);
             let settings = format!(
@@ -351,9 +367,10 @@ fn prepare_java(runner_dir: &Path, test_dir: &Path) -> Result<Variables, Failure
 
 /// Writes a script that runs this Java command with the script's own arguments added.
 fn write_java_script(script: &Path, java: &Command) -> Outcome {
-    let quote =
-        |argument: &OsStr| format!("'{}'", argument.to_string_lossy().replace('\'', "'\\''"));
-    let arguments: Vec<String> = java.get_args().map(quote).collect();
+    let arguments: Vec<String> = java
+        .get_args()
+        .map(|argument| format!("'{}'", argument.to_string_lossy().replace('\'', "'\\''")))
+        .collect();
     let text = format!("#!/bin/sh\nexec java {} \"$@\"\n", arguments.join(" "));
     fs::write(script, text)
         .and_then(|()| fs::set_permissions(script, fs::Permissions::from_mode(0o755)))

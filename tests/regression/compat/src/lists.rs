@@ -43,6 +43,7 @@ pub(super) fn read(suite: &str, nodes: usize) -> Result<Lists, Failure> {
         .iter()
         .map(|line| words(line))
         .collect();
+
     Ok(Lists {
         denominator,
         excluded: lines("excluded.txt")?.len(),

@@ -64,6 +64,7 @@ pub(super) fn conclude(
     for result in &results {
         output::line(&result.line());
     }
+
     let passed: Vec<&str> = names(&results, |verdict| verdict == Verdict::Passed);
     let regressed: Vec<&str> = names(&results, |verdict| verdict != Verdict::Passed)
         .into_iter()
@@ -72,12 +73,14 @@ pub(super) fn conclude(
     if options.only.is_none() {
         save(suite, options, &results)?;
     }
+
     for name in passed.iter().filter(|name| !lists.allowed.contains(**name)) {
         output::line(&format!(
             "new: {name} passes; add it to {suite}/allow{mark}.txt once it does so every time",
             mark = lists::mark(options.nodes)
         ));
     }
+
     let denominator = results.len();
     output::line(&format!(
         "{suite}: {} of {denominator} passed ({:.1} %), {} excluded with a reason",
@@ -88,6 +91,7 @@ pub(super) fn conclude(
     if !regressed.is_empty() {
         return Err(format!("allowed cases did not pass: {}", regressed.join(", ")).into());
     }
+
     let is_enough = passed.len() * 100 >= denominator * PASSED_PERCENT_MIN;
     if options.only.is_none() && !is_enough {
         return Err(format!("fewer than {PASSED_PERCENT_MIN} % passed").into());
@@ -114,10 +118,12 @@ fn save(suite: &str, options: &Options, results: &[CaseResult]) -> Outcome {
             result.verdict.word()
         ));
     }
+
     let mut mark = lists::mark(options.nodes);
     if options.consumer_protocol {
         mark.push_str("-consumer");
     }
+
     let path = match (options.target, &options.server) {
         (Target::Chronik, None) => lists::dir(suite).join(format!("results{mark}.csv")),
         (Target::Chronik, Some(_)) => step::work_dir("compat")?.join(format!("{suite}{mark}.csv")),

@@ -96,6 +96,7 @@ impl Nodes {
             // The suites check that a topic has the replicas that they asked for.
             .with("topic.raise_replication_factor", "false")
             .with("group.initial_rebalance_delay", "0ms");
+
         let kafka = KafkaOptions::new(dir)
             .with("auto.create.topics.enable", &auto_create)
             .with("num.partitions", "4")
@@ -112,6 +113,7 @@ impl Nodes {
                 security: None,
             });
         };
+
         // The case has a listener of its own, so that the administrator can prepare the cluster on the default one.
         let security = Security::open(&dir.join("certs"), SecurityLevel::Full)?;
         let client_auth = if scenario == Scenario::Ssl {
@@ -125,6 +127,7 @@ impl Nodes {
             .with("listener.suite.client_auth", client_auth)
             .with("listener.suite.mechanisms", MECHANISMS)
             .with("sasl.allow_plain_without_tls", "true");
+
         let plain = format!(
             "org.apache.kafka.common.security.plain.PlainLoginModule required user_{}=\"{}\";",
             Security::ADMIN,
@@ -149,6 +152,7 @@ impl Nodes {
                 &[]
             },
         )?;
+
         let addresses = nodes
             .iter()
             .map(|node| node.listener("suite").to_string())

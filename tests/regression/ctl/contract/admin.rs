@@ -73,6 +73,7 @@ async fn handle_http(
     let Some(method) = Method::at(&path) else {
         return Ok(page(&path));
     };
+
     let request = match method.verb {
         Verb::Get => fields(&query),
         Verb::Post => serde_json::from_slice(&body).unwrap_or_default(),
@@ -135,6 +136,7 @@ pub(super) fn mutate(
             "this is another cluster",
         ));
     }
+
     let outcome = act()?;
     if !dry_run {
         cluster.change(name);
@@ -152,6 +154,7 @@ fn upgrade_status(cluster: &FakeCluster) -> UpgradeStatus {
             levels: reachable.then_some(FeatureLevels { min: 1, max: 2 }),
         }
     };
+
     let absent = NODES
         .into_iter()
         .filter(|node| !cluster.is_reachable(*node));
@@ -218,24 +221,27 @@ fn system(request: SystemRequest, node: u64) -> System {
 }
 
 fn clocks(cluster: &FakeCluster) -> Clocks {
-    let clock = |node: u64| match cluster.is_reachable(node) {
-        true => NodeClock {
-            node_id: node,
-            reachable: true,
-            now_ms: Some(FIXED_TIME_MS),
-            ahead_ms: Some(if node == 2 && cluster.is_degraded() {
-                900
-            } else {
-                0
-            }),
-            uncertainty_ms: Some(2),
-            ..NodeClock::default()
-        },
-        false => NodeClock {
-            node_id: node,
-            error: Some("it is not connected".to_owned()),
-            ..NodeClock::default()
-        },
+    let clock = |node: u64| {
+        if cluster.is_reachable(node) {
+            NodeClock {
+                node_id: node,
+                reachable: true,
+                now_ms: Some(FIXED_TIME_MS),
+                ahead_ms: Some(if node == 2 && cluster.is_degraded() {
+                    900
+                } else {
+                    0
+                }),
+                uncertainty_ms: Some(2),
+                ..NodeClock::default()
+            }
+        } else {
+            NodeClock {
+                node_id: node,
+                error: Some("it is not connected".to_owned()),
+                ..NodeClock::default()
+            }
+        }
     };
     Clocks {
         cluster_id: CLUSTER.to_owned(),
@@ -269,6 +275,7 @@ fn set_log_level(cluster: &FakeCluster, request: SetLogLevelRequest) -> Outcome 
         let message = "\"loudest\" is not a log level";
         return Err(AdminError::new(Code::InvalidArgument, message).hint("try: info, debug"));
     }
+
     let precondition = (request.expect, request.dry_run);
     mutate(cluster, "Node.SetLogLevel", precondition, || {
         respond(LogLevel {
@@ -324,6 +331,7 @@ fn history(cluster: &FakeCluster) -> RaftHistory {
         cause: "suspected".to_owned(),
         cause_node: Some(3),
     };
+
     let asked_for = LeaderChanged {
         at_ms: FIXED_TIME_MS + 60_000,
         term: 8,
@@ -333,6 +341,7 @@ fn history(cluster: &FakeCluster) -> RaftHistory {
         cause_node: None,
         ..change.clone()
     };
+
     let is_moved = cluster.has_changed("Raft.StepDown") || cluster.has_changed("Raft.Transfer");
     let mut changes = vec![change];
     changes.extend(is_moved.then_some(asked_for));
@@ -348,20 +357,16 @@ fn history(cluster: &FakeCluster) -> RaftHistory {
 }
 
 fn step_down(cluster: &FakeCluster, request: StepDownRequest) -> Outcome {
-    let (precondition, term) = (
-        (request.expect.clone(), request.dry_run),
-        term(request.expect),
-    );
+    let precondition = (request.expect.clone(), request.dry_run);
+    let term = term(request.expect);
     mutate(cluster, "Raft.StepDown", precondition, || {
         transfer_leadership(cluster, &request.group, 2, term, request.dry_run)
     })
 }
 
 fn transfer(cluster: &FakeCluster, request: TransferRequest) -> Outcome {
-    let (precondition, term) = (
-        (request.expect.clone(), request.dry_run),
-        term(request.expect),
-    );
+    let precondition = (request.expect.clone(), request.dry_run);
+    let term = term(request.expect);
     mutate(cluster, "Raft.Transfer", precondition, || {
         transfer_leadership(cluster, &request.group, request.to, term, request.dry_run)
     })
@@ -420,6 +425,7 @@ fn recover(cluster: &FakeCluster, request: RecoverRequest) -> Outcome {
     let mut partitions = vec![lost("orders/0", Some(100)), lost("orders/1", None)];
     let names = &request.partitions;
     partitions.retain(|one| names.is_empty() || names.contains(&one.partition));
+
     let dry_run = request.dry_run;
     mutate(cluster, "Raft.Recover", (request.expect, dry_run), || {
         respond(Recovery {
@@ -437,6 +443,7 @@ fn change_member(cluster: &FakeCluster, request: ChangeMemberRequest) -> Outcome
                 .hint(format!("chronikctl raft status --group {}", request.group)),
         )
     };
+
     let quorum = |voters: &[u64]| {
         let needed = voters.len() as u64 / 2 + 1;
         Quorum {
@@ -449,6 +456,7 @@ fn change_member(cluster: &FakeCluster, request: ChangeMemberRequest) -> Outcome
             tolerates: voters.len() as u64 - needed,
         }
     };
+
     let after: &[u64] = match (request.change.as_str(), request.node_id) {
         ("remove", 3) => &[1, 2],
         ("remove", _) => {
@@ -468,12 +476,14 @@ fn change_member(cluster: &FakeCluster, request: ChangeMemberRequest) -> Outcome
         // The node is already a voter, which makes these requests easy to verify.
         _ => &[1, 2, 3],
     };
+
     let before: &[u64] = match request.change.as_str() {
         "remove" => &[1, 2, 3],
         _ => &[1, 2],
     };
     let precondition = (request.expect.clone(), request.dry_run);
     let name = format!("{} {}", request.change, request.node_id);
+
     mutate(cluster, &name, precondition, || {
         respond(MemberChange {
             group_id: 1024,
@@ -502,6 +512,7 @@ fn config_diff(cluster: &FakeCluster, request: ConfigDiffRequest) -> ConfigDiff 
             .map(|(node, value)| (*node, (*value).to_owned()))
             .collect(),
     };
+
     let differs = cluster.is_degraded();
     let ticks = if differs {
         ["250ms", "1s", ""]
@@ -513,6 +524,7 @@ fn config_diff(cluster: &FakeCluster, request: ConfigDiffRequest) -> ConfigDiff 
         setting("raft.tick", &ticks, differs),
     ];
     settings.retain(|setting| request.all || setting.differs);
+
     ConfigDiff {
         cluster_id: CLUSTER.to_owned(),
         unreachable_nodes: NODES
@@ -528,6 +540,7 @@ fn topic_list(cluster: &FakeCluster, request: TopicListRequest) -> TopicList {
     if !request.usage {
         return TopicList::default();
     }
+
     let topic = |(name, size_bytes): (&str, u64)| TopicSummary {
         name: name.to_owned(),
         usage: Some(TopicUsage {
@@ -536,6 +549,7 @@ fn topic_list(cluster: &FakeCluster, request: TopicListRequest) -> TopicList {
         }),
         ..TopicSummary::default()
     };
+
     let sizes = [("audit", 4096), ("orders", 3 << 30), ("scratch", 0)];
     let unreachable = NODES
         .into_iter()
@@ -636,6 +650,7 @@ fn as_grpc(outcome: Outcome) -> Response<Full<Bytes>> {
         body.put_u32(response.grpc.len() as u32);
         body.put_slice(&response.grpc);
     }
+
     let mut response = Response::new(Full::new(body.freeze()));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));

@@ -40,15 +40,18 @@ fn status(cluster: &FakeCluster) -> BackupStatus {
         missing_bytes: if is_uploaded { 0 } else { 40 << 10 },
         error: None,
     };
+
     let leaderless = cluster.is_degraded().then(|| PartitionBackup {
         group: "audit/0".to_owned(),
         group_id: 1027,
         error: Some("no leader responded".to_owned()),
         ..PartitionBackup::default()
     });
-    let newest = match cluster.has_changed("Snapshots.Create") {
-        true => u64::MAX >> 16,
-        false => FIXED_TIME_MS,
+
+    let newest = if cluster.has_changed("Snapshots.Create") {
+        u64::MAX >> 16
+    } else {
+        FIXED_TIME_MS
     };
     let node = |node_id| NodeBackup {
         node_id,
@@ -56,6 +59,7 @@ fn status(cluster: &FakeCluster) -> BackupStatus {
         failed_snapshot_id: None,
         error: (!cluster.is_reachable(node_id)).then(|| "not connected".to_owned()),
     };
+
     BackupStatus {
         cluster_id: CLUSTER.to_owned(),
         address: format!("s3://backups/chronik/{CLUSTER}"),

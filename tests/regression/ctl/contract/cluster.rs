@@ -148,9 +148,10 @@ impl FakeCluster {
     }
 
     fn term(&self, partition: &Partition) -> u64 {
-        match self.leader(partition) == Some(partition.leader) {
-            true => 7,
-            false => 8,
+        if self.leader(partition) == Some(partition.leader) {
+            7
+        } else {
+            8
         }
     }
 
@@ -164,6 +165,7 @@ impl FakeCluster {
             alive: self.is_reachable(other),
             since_ms: Some(12_300),
         });
+
         NodeStatus {
             node_id: node,
             incarnation: 1,
@@ -203,18 +205,19 @@ impl FakeCluster {
             drained: node == 2 && self.has_changed("drained 2"),
             ..NodeRow::default()
         };
-        match self.is_reachable(node) {
-            true => NodeRow {
+        if self.is_reachable(node) {
+            NodeRow {
                 reachable: true,
                 response_time_ms: Some(0),
                 status: Some(self.status(node)),
                 ..row
-            },
-            false => NodeRow {
+            }
+        } else {
+            NodeRow {
                 error: Some("it is not connected".to_owned()),
                 unreachable_ms: Some(12_300),
                 ..row
-            },
+            }
         }
     }
 
@@ -232,6 +235,7 @@ impl FakeCluster {
             entries: 10,
             ms: 7_000,
         });
+
         ClusterView {
             cluster_id: CLUSTER.to_owned(),
             queried_node: 1,
@@ -261,6 +265,7 @@ impl FakeCluster {
             hint: hint.to_owned(),
             items: items.iter().map(ToString::to_string).collect(),
         };
+
         let reasons = match self.health {
             Health::Healthy => Vec::new(),
             Health::Degraded => vec![
@@ -280,6 +285,7 @@ impl FakeCluster {
                 ),
             ],
         };
+
         Verdict {
             warnings: Vec::new(),
             bucket_snapshot_age_ms: None,
@@ -344,6 +350,7 @@ impl FakeCluster {
                 in_sync: self.is_reachable(node) && !lags(node),
             }
         };
+
         let view = |node: u64| {
             if !self.is_reachable(node) {
                 return RaftView {
@@ -352,12 +359,14 @@ impl FakeCluster {
                     ..RaftView::default()
                 };
             }
+
             let role = match (leader, voters.contains(&node)) {
                 (_, false) => "absent",
                 (Some(leader), _) if leader == node => "leader",
                 (None, _) if node == 1 => "candidate",
                 _ => "follower",
             };
+
             let progress = match role {
                 "leader" => voters.iter().map(|voter| progress(*voter)).collect(),
                 _ => Vec::new(),
@@ -379,6 +388,7 @@ impl FakeCluster {
                 ..RaftView::default()
             }
         };
+
         let name = match partition.group {
             META => "meta".to_owned(),
             _ => format!("{}/{}", partition.topic, partition.number),
@@ -431,6 +441,7 @@ impl FakeCluster {
                 leaderless: status.as_ref().map(|status| status.leaderless),
             }
         };
+
         RaftStatus {
             cluster_id: CLUSTER.to_owned(),
             queried_node: 1,

@@ -70,6 +70,7 @@ impl TestEnv {
         let healthy = start_cluster(&runtime, Health::Healthy, &mut names);
         let degraded = start_cluster(&runtime, Health::Degraded, &mut names);
         names.insert(dir.path().display().to_string(), "/HOME".to_owned());
+
         let env = TestEnv {
             dir,
             healthy,
@@ -97,12 +98,15 @@ impl TestEnv {
         let words = text::words(typed);
         let (program, arguments) = words.split_first().expect("a program");
         assert_eq!(program, "chronikctl", "{line}");
+
         let output_dir = TempDir::new_in(self.dir.path()).expect("a directory for the output");
-        let (out, err) = (output_dir.path().join("out"), output_dir.path().join("err"));
+        let out = output_dir.path().join("out");
+        let err = output_dir.path().join("err");
         let mut command = self.command();
         command
             .args(arguments)
             .stdout(File::create(&out).expect("a file"));
+
         let terminal = attach_terminal(&mut command, operator, &err);
         let mut child = command.spawn().expect("chronikctl starts");
         drop(command);
@@ -114,6 +118,7 @@ impl TestEnv {
         };
         let stdout = fs::read_to_string(&out).expect("text");
         let kept: String = stdout.split_inclusive('\n').take(kept).collect();
+
         Invocation {
             line: line.to_owned(),
             code,
@@ -167,6 +172,7 @@ impl TestEnv {
             ("protected", &admin, &kafka, CLUSTER, "protect = true"),
             ("read-only", &admin, &kafka, CLUSTER, "read_only = true"),
         ];
+
         let mut text = "current = \"test\"\n".to_owned();
         for (name, admin, kafka, cluster, more) in contexts {
             text += &format!(
@@ -174,14 +180,17 @@ impl TestEnv {
                  cluster_id = \"{cluster}\"\n{more}\n"
             );
         }
+
         text += &format!("[contexts.plain]\ntype = \"kafka\"\nbootstrap = {kafka:?}\n");
         for (name, address) in [("nowhere", &nowhere), ("slow", &slow)] {
             text +=
                 &format!("[contexts.{name}]\nadmin = [{address:?}]\nbootstrap = [{address:?}]\n");
         }
+
         fs::write(path(".config/chronik/config.toml"), text).expect("contexts");
         fs::write(path("input.txt"), INPUT).expect("input");
         fs::write(path("password.txt"), "a password\n").expect("a password");
+
         // One plan is for another layout; the other is already fully applied.
         let plan = |from: [u64; 2], to: [u64; 2]| {
             serde_json::json!({
@@ -192,16 +201,19 @@ impl TestEnv {
                 },
             })
         };
-        let (old, done) = (plan([2, 3], [1, 3]), plan([2, 3], [1, 2]));
+        let old = plan([2, 3], [1, 3]);
+        let done = plan([2, 3], [1, 2]);
         fs::write(path("old-plan.json"), old.to_string()).expect("a plan");
         fs::write(path("done-plan.json"), done.to_string()).expect("a plan");
         fs::create_dir_all(path(".local/state/chronik")).expect("a folder");
+
         let entry = serde_json::json!({
             "ts": "2025-11-28T12:00:00.000Z", "who": "alice", "context": "test",
             "cluster_id": CLUSTER, "request_id": "fake-request",
             "command": ["chronikctl", "raft", "step-down", "--group", "meta", "--yes"],
             "outcome": "exit 0",
         });
+
         let journal = path(".local/state/chronik/journal.jsonl");
         let mut journal = OpenOptions::new()
             .create(true)
@@ -235,11 +247,14 @@ fn start_cluster(
                 address,
             )
         };
-        let (admin, kafka, slow) = (listen(), listen(), listen());
+        let admin = listen();
+        let kafka = listen();
+        let slow = listen();
         for (letter, address) in [("ADM", &admin.1), ("KAF", &kafka.1), ("SLO", &slow.1)] {
             let name = format!("127.0.0.1:{letter}{word}{node}");
             names.insert(address.clone(), name);
         }
+
         listeners.push(Listeners {
             admin: admin.1,
             kafka: kafka.1,
@@ -247,6 +262,7 @@ fn start_cluster(
         });
         sockets.push((node, admin.0, kafka.0, slow.0));
     }
+
     let cluster = Arc::new(FakeCluster::new(health, listeners));
     for (node, admin, kafka, slow) in sockets {
         runtime.spawn(admin::serve(cluster.clone(), node, admin));
@@ -259,6 +275,7 @@ fn start_cluster(
             }
         });
     }
+
     cluster
 }
 
@@ -273,6 +290,7 @@ fn attach_terminal(
         command.stderr(File::create(err).expect("a file"));
         return None;
     }
+
     let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
     grantpt(&master).expect("a terminal of ours");
     unlockpt(&master).expect("a terminal that opens");

@@ -95,16 +95,15 @@ async fn serve_connection(
 }
 
 fn handle_request(cluster: &FakeCluster, node: u64, frame: Bytes) -> BytesMut {
-    let (key, version) = (
-        i16::from_be_bytes([frame[0], frame[1]]),
-        (&frame[2..]).get_i16(),
-    );
+    let key = i16::from_be_bytes([frame[0], frame[1]]);
+    let version = (&frame[2..]).get_i16();
     let request = KafkaRequest {
         cluster,
         node,
         frame,
         version,
     };
+
     match ApiKey::try_from(key).expect("a known request") {
         ApiKey::Metadata => request.reply(metadata),
         ApiKey::Produce => request.reply(produce),
@@ -211,6 +210,7 @@ fn metadata(cluster: &FakeCluster, _: u64, request: MetadataRequest) -> Metadata
             .with_host(text(host))
             .with_port(port.parse().expect("a port"))
     });
+
     let wanted: Vec<String> = match request.topics {
         None => cluster.topics().iter().map(ToString::to_string).collect(),
         Some(topics) => {
@@ -219,6 +219,7 @@ fn metadata(cluster: &FakeCluster, _: u64, request: MetadataRequest) -> Metadata
         }
     };
     let topics = wanted.iter().map(|name| described(cluster, name));
+
     MetadataResponse::default()
         .with_brokers(brokers.collect())
         .with_cluster_id(Some(text(CLUSTER)))
@@ -238,13 +239,15 @@ fn described(cluster: &FakeCluster, name: &str) -> MetadataResponseTopic {
     if !cluster.topics().contains(name) {
         return topic.with_error_code(UNKNOWN_TOPIC);
     }
+
     let mut described: Vec<MetadataResponsePartition> = partitions(name)
         .map(|partition| {
             let leader = cluster.leader(partition);
             let moved = name == "orders" && cluster.has_changed("AlterPartitionReassignments");
-            let replicas = match moved {
-                true => vec![1, 2],
-                false => partition.replicas.to_vec(),
+            let replicas = if moved {
+                vec![1, 2]
+            } else {
+                partition.replicas.to_vec()
             };
             let in_sync = replicas.iter().filter(|node| cluster.is_reachable(**node));
             MetadataResponsePartition::default()
@@ -255,6 +258,7 @@ fn described(cluster: &FakeCluster, name: &str) -> MetadataResponseTopic {
                 .with_replica_nodes(replicas.iter().map(|node| broker(*node)).collect())
         })
         .collect();
+
     if name == "orders" && cluster.has_changed("CreatePartitions") {
         let more = described[0].clone().with_partition_index(2);
         described.push(more);
@@ -326,6 +330,7 @@ fn batch(from: i64, end: i64) -> Bytes {
     if !records.is_empty() {
         RecordBatchEncoder::encode(&mut batch, &records, &options).expect("a batch");
     }
+
     batch.freeze()
 }
 
@@ -367,18 +372,21 @@ fn describe_configs(
         if is_topic && !cluster.topics().contains(name.as_str()) {
             return result.with_error_code(UNKNOWN_TOPIC);
         }
+
         let is_set = cluster.has_changed("IncrementalAlterConfigs");
         let (retention, source) = if is_set {
             ("2000000", 1)
         } else {
             ("604800000", 5)
         };
-        result.with_configs(match is_topic {
-            true => vec![
+
+        result.with_configs(if is_topic {
+            vec![
                 config("cleanup.policy", "compact", "delete", 1),
                 config("retention.ms", retention, "604800000", source),
-            ],
-            false => vec![config("num.partitions", "4", "4", 4).with_read_only(true)],
+            ]
+        } else {
+            vec![config("num.partitions", "4", "4", 4).with_read_only(true)]
         })
     });
     DescribeConfigsResponse::default().with_results(results.collect())
@@ -411,6 +419,7 @@ fn alter_configs(
                 .as_ref()
                 .is_some_and(|it| it.as_str() == "soon")
         });
+
         let (error, message) = match (known, wrong) {
             (false, _) => (UNKNOWN_TOPIC, None),
             (true, Some(config)) => {
@@ -419,6 +428,7 @@ fn alter_configs(
             }
             (true, None) => (0, None),
         };
+
         AlterConfigsResourceResponse::default()
             .with_error_code(error)
             .with_error_message(message)
@@ -429,6 +439,7 @@ fn alter_configs(
     if !dry_run && responses.iter().all(|response| response.error_code == 0) {
         cluster.change("IncrementalAlterConfigs");
     }
+
     IncrementalAlterConfigsResponse::default().with_responses(responses)
 }
 
@@ -448,6 +459,7 @@ fn create_topics(
             let added = added_to(&topic.name);
             (0..topic.num_partitions.max(1)).for_each(|_| cluster.change(&added));
         }
+
         let message = format!("topic {} exists already", topic.name.as_str());
         let is_late = topic.name.as_str() == SLOW && !request.validate_only;
         let error = match (exists, is_late) {
@@ -464,6 +476,7 @@ fn create_topics(
     if !request.validate_only && results.iter().any(|result| result.error_code == 0) {
         cluster.change("CreateTopics");
     }
+
     CreateTopicsResponse::default().with_topics(results)
 }
 
@@ -504,6 +517,7 @@ fn create_partitions(
     if !request.validate_only && results.iter().all(|result| result.error_code == 0) {
         cluster.change("CreatePartitions");
     }
+
     CreatePartitionsResponse::default().with_results(results)
 }
 
@@ -569,6 +583,7 @@ fn reassignments(
     if !cluster.is_degraded() {
         return ListPartitionReassignmentsResponse::default();
     }
+
     let moving = OngoingPartitionReassignment::default()
         .with_partition_index(0)
         .with_replicas(vec![broker(1), broker(3), broker(2)])
@@ -651,6 +666,7 @@ fn offset_fetch(cluster: &FakeCluster, _: u64, request: OffsetFetchRequest) -> O
     if request.group_id.as_str() != GROUP {
         return OffsetFetchResponse::default();
     }
+
     let rows = COMMITTED.iter().zip(0..).map(|(committed, number)| {
         let is_moved = cluster.has_changed("OffsetCommit");
         let start = find(cluster, "orders", number).map_or(0, |partition| partition.start);
@@ -658,6 +674,7 @@ fn offset_fetch(cluster: &FakeCluster, _: u64, request: OffsetFetchRequest) -> O
             .with_partition_index(number)
             .with_committed_offset(if is_moved { start } else { *committed })
     });
+
     let topic = OffsetFetchResponseTopic::default()
         .with_name(topic_name("orders"))
         .with_partitions(rows.collect());

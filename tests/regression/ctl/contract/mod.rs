@@ -48,6 +48,7 @@ fn every_command_matches_its_golden_file_and_its_contract() {
             found.lock().expect("no worker panics").extend(failures);
         }
     };
+
     thread::scope(|scope| {
         let workers: Vec<_> = (0..WORKERS).map(|_| scope.spawn(work)).collect();
         for worker in workers {
@@ -69,6 +70,7 @@ fn examine(command: &Value) -> Vec<String> {
     if let Some(elsewhere) = expected.strip_prefix(ELSEWHERE) {
         return shown_elsewhere(path, elsewhere);
     }
+
     let env = TestEnv::open();
     let mut failures = Vec::new();
     let mut present = String::new();
@@ -80,6 +82,7 @@ fn examine(command: &Value) -> Vec<String> {
         }
         present.push_str(&format!("{}{line}\n", text::FIRST));
     }
+
     let lines = text::typed(&expected);
     let invocations: Vec<_> = lines.iter().map(|line| env.run(line)).collect();
     present.extend(
@@ -92,6 +95,7 @@ fn examine(command: &Value) -> Vec<String> {
     } else if let Some(difference) = text::difference(&expected, &present) {
         failures.push(format!("{path}: {difference}"));
     }
+
     failures.extend(rules::violations(&env, command, &invocations));
     failures
 }
@@ -108,9 +112,10 @@ fn shown_elsewhere(path: &str, elsewhere: &str) -> Vec<String> {
         .join(place);
     let text = fs::read_to_string(&file).unwrap_or_default();
     let words: Vec<String> = path.split(' ').map(|word| format!("\"{word}\"")).collect();
-    match text.contains(&words.join(", ")) {
-        true => Vec::new(),
-        false => vec![format!("{path}: {} does not run it", file.display())],
+    if text.contains(&words.join(", ")) {
+        Vec::new()
+    } else {
+        vec![format!("{path}: {} does not run it", file.display())]
     }
 }
 

@@ -41,6 +41,7 @@ fn plan(cluster: &FakeCluster, request: PlanRequest) -> Outcome {
         let message = format!("there is no topic {topic}");
         return Err(AdminError::new(Code::NotFound, message).hint("chronikctl topic list"));
     }
+
     let is_done = cluster.has_changed("Placement.Apply");
     let share = |node: u64| NodeAssignment {
         node_id: node,
@@ -56,6 +57,7 @@ fn plan(cluster: &FakeCluster, request: PlanRequest) -> Outcome {
         drained: node == 2 && cluster.has_changed("drained 2"),
         ..NodeAssignment::default()
     };
+
     let reassignments = match (is_done, request.goal.as_str()) {
         (true, _) => Vec::new(),
         (_, goal) => vec![Reassignment {
@@ -67,6 +69,7 @@ fn plan(cluster: &FakeCluster, request: PlanRequest) -> Outcome {
             },
         }],
     };
+
     respond(PlacementPlan {
         cluster_id: CLUSTER.to_owned(),
         catalog_version: 30,
@@ -84,6 +87,7 @@ fn apply(cluster: &FakeCluster, request: ApplyRequest) -> Outcome {
         let message = "the layout has changed: orders/0 is on [1, 2], not on [2, 3]";
         return Err(AdminError::new(Code::Stale, message).hint("chronikctl rebalance plan"));
     }
+
     let precondition = (request.expect, request.dry_run);
     let is_drained = request.mark.is_some_and(|mark| mark.drained);
     let outcome = mutate(cluster, "Placement.Apply", precondition, || {
@@ -92,13 +96,15 @@ fn apply(cluster: &FakeCluster, request: ApplyRequest) -> Outcome {
     if is_drained && !request.dry_run {
         cluster.change("drained 2");
     }
+
     outcome
 }
 
 fn operation(id: u64, is_over: bool) -> Operation {
-    let reassignments = match is_over {
-        true => Vec::new(),
-        false => vec![ReassignmentProgress {
+    let reassignments = if is_over {
+        Vec::new()
+    } else {
+        vec![ReassignmentProgress {
             group: "orders/0".to_owned(),
             from: vec![1, 2],
             to: vec![1, 3],
@@ -109,7 +115,7 @@ fn operation(id: u64, is_over: bool) -> Operation {
             waiting_for: "node 3 is unreachable".to_owned(),
             bytes_total: Some(4_000),
             bytes_done: Some(1_600),
-        }],
+        }]
     };
     Operation {
         operation_id: id,
@@ -168,14 +174,16 @@ fn roll_back(cluster: &FakeCluster, request: OperationRequest) -> Outcome {
         to: vec![1, 2],
         ..ReassignmentProgress::default()
     };
+
     let planned = Operation {
         partitions: 1,
         reassignments: vec![way_back],
         ..Operation::default()
     };
-    let back = match request.dry_run {
-        true => planned,
-        false => operation(33, true),
+    let back = if request.dry_run {
+        planned
+    } else {
+        operation(33, true)
     };
     mutate_operation(cluster, "Placement.Rollback", request, || back)
 }

@@ -38,18 +38,21 @@ pub(super) fn violations(
         path: command["path"].as_str().expect("a path"),
         invocations,
     };
+
     let Some(first) = invocations.first() else {
         return vec![format!(
             "{}: the golden file has no command line",
             contract.path
         )];
     };
+
     let mut failures = Vec::new();
     failures.extend(contract.has_human_output(first));
     failures.extend(contract.has_json_output());
     failures.extend(contract.usage_errors_are_json());
     failures.extend(contract.names_are_checked());
     failures.extend(contract.rejects_stale_state());
+
     if command["needs"] != "nothing" {
         failures.extend(contract.fails_without_a_cluster(first));
         failures.extend(contract.rejects_another_cluster(first));
@@ -57,6 +60,7 @@ pub(super) fn violations(
             failures.extend(contract.requires_confirmation(first));
         }
     }
+
     let path = contract.path;
     let named = failures.into_iter().map(|fault| format!("{path}: {fault}"));
     named.collect()
@@ -75,6 +79,7 @@ impl CommandContract<'_> {
         if !first.line.starts_with(&format!("chronikctl {}", self.path)) {
             failures.push(format!("the first line is `{}`", first.line));
         }
+
         // An empty result is reported on standard error.
         let says_something = !first.stdout.is_empty() || !first.stderr.is_empty();
         if first.code != 0 || !says_something || first.line.contains(" -o ") {
@@ -83,6 +88,7 @@ impl CommandContract<'_> {
                 first.line
             ));
         }
+
         failures
     }
 
@@ -90,6 +96,7 @@ impl CommandContract<'_> {
         let Some(kind) = self.command["kind"].as_str() else {
             return Vec::new();
         };
+
         let is_json = |invocation: &&Invocation| {
             invocation.line.contains("-o json") || invocation.line.contains("-f json")
         };
@@ -103,6 +110,7 @@ impl CommandContract<'_> {
         {
             return vec![format!("no line shows {kind} in JSON")];
         }
+
         let json = self.invocations.iter().filter(is_json);
         json.filter_map(|invocation| self.schema_violation(invocation))
             .collect()
@@ -114,6 +122,7 @@ impl CommandContract<'_> {
         let Some(json) = parse(&invocation.stdout) else {
             return Some(format!("`{line}` does not print JSON: {invocation:?}"));
         };
+
         let kind = json["kind"].as_str()?;
         let schema = self.env.run(&format!("chronikctl schema {kind}"));
         let schema = parse(&schema.stdout).expect("a schema");
@@ -137,6 +146,7 @@ impl CommandContract<'_> {
         if !self.wants_names() {
             return None;
         }
+
         let is_checked = |invocation: &&Invocation| {
             let says_why = !invocation.stderr.is_empty() || invocation.stdout.contains("\"error\"");
             matches!(invocation.code, 1 | 2 | 11) && says_why
@@ -183,6 +193,7 @@ impl CommandContract<'_> {
             failures.extend(self.failed(&frozen, "a read-only context", 11, "BLOCKED"));
             return failures;
         }
+
         if first.changes.is_empty() {
             failures.push(format!("`{}` changes nothing", first.line));
         }
@@ -191,6 +202,7 @@ impl CommandContract<'_> {
         if dry_run.code != 0 || kind != Some("Plan".into()) || !dry_run.changes.is_empty() {
             failures.push(format!("--dry-run does not print a plan: {dry_run:?}"));
         }
+
         let unconfirmed = self.env.run(&format!("{bare} -o json"));
         failures.extend(self.failed(&unconfirmed, "there is no terminal", 4, "BLOCKED"));
         for no in ["n\n", "\n", "no way\n"] {
@@ -199,14 +211,17 @@ impl CommandContract<'_> {
                 failures.push(format!("{no:?} does not decline: {declined:?}"));
             }
         }
+
         let agreed = self.env.run_with(&bare, Operator::Types("y\n"));
         if agreed.code != first.code || agreed.changes != first.changes {
             failures.push(format!("y does not confirm: {agreed:?}"));
         }
+
         let entry = self.newest_in_the_journal();
         if entry != Some((bare.clone(), format!("exit {}", first.code))) {
             failures.push(format!("the journal says {entry:?} of `{bare}`"));
         }
+
         // A protected context requires its own name as confirmation.
         for (typed, is_enough) in [("y\n", false), ("test\n", false), ("protected\n", true)] {
             let line = format!("{bare} -c protected");
@@ -217,6 +232,7 @@ impl CommandContract<'_> {
                 failures.push(format!("{typed:?} in a protected context: {asked:?}"));
             }
         }
+
         let guarded = self.in_context("protected", &with_consent);
         failures.extend(self.failed(&guarded, "a protected context", 11, "BLOCKED"));
         let frozen = self.in_context("read-only", &with_consent);
@@ -275,9 +291,12 @@ impl CommandContract<'_> {
             "schema",
             "tui",
         ];
+
         let flags = self.command["flags"].as_array().expect("flags");
-        let is_name = |flag: &Value| flag["required"] == true || flag["long"].is_null();
-        flags.iter().any(is_name) && !FREE.contains(&self.path)
+        flags
+            .iter()
+            .any(|flag| flag["required"] == true || flag["long"].is_null())
+            && !FREE.contains(&self.path)
     }
 }
 

@@ -29,7 +29,8 @@ pub(super) fn handle(cluster: &FakeCluster, name: &str, request: &AdminRequest) 
         "Security.Status" => respond(status(cluster)),
         "Security.ReloadCertificates" => {
             let request: ReloadCertificatesRequest = request.read();
-            let (dry_run, mut nodes) = (request.dry_run, status(cluster).nodes);
+            let dry_run = request.dry_run;
+            let mut nodes = status(cluster).nodes;
             nodes.retain(|node| request.node_id.is_none_or(|id| id == node.node_id));
             mutate(cluster, name, (request.expect, dry_run), || {
                 respond(CertificatesReloaded { nodes, dry_run })
@@ -122,6 +123,7 @@ fn set_user(request: SetUserRequest) -> Result<UserChanged, AdminError> {
         request.password.is_empty(),
         "only salted passwords are sent"
     );
+
     let credentials = request
         .salted_passwords
         .into_iter()
@@ -129,12 +131,14 @@ fn set_user(request: SetUserRequest) -> Result<UserChanged, AdminError> {
             mechanism: salted.mechanism,
             iterations: salted.iterations,
         });
+
     let before = user(&request.name);
     let after = User {
         name: request.name,
         credentials: credentials.collect(),
         ..before.clone().unwrap_or_default()
     };
+
     Ok(UserChanged {
         before,
         after: Some(after),
@@ -238,6 +242,7 @@ fn decide(request: CanIRequest) -> AccessDecision {
         Some(_) => (false, "denied-by-acl"),
         None => (false, "no-acl"),
     };
+
     AccessDecision {
         principal,
         host: request.host.unwrap_or_else(|| "127.0.0.1".to_owned()),
@@ -264,6 +269,7 @@ fn alter_quota(request: AlterQuotaRequest) -> Result<QuotaChanged, AdminError> {
     let mut values = previous_values.clone();
     values.retain(|key, _| !request.remove.contains(key));
     values.extend(request.set);
+
     Ok(QuotaChanged {
         entity: request.entity,
         previous_values,
@@ -310,11 +316,13 @@ fn node(cluster: &FakeCluster, node_id: u64) -> NodeSecurity {
             .then(|| "node-2.key: the key does not belong to the certificate".to_owned()),
         ..PortSecurity::default()
     };
+
     let ports = [
         ("kafka", "default", "sasl_ssl", 9092),
         ("peer", "peer", "require", 9192),
         ("admin", "admin", "require", 9292),
     ];
+
     NodeSecurity {
         node_id,
         reachable,

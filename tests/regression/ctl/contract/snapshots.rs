@@ -45,18 +45,19 @@ fn file() -> SnapshotFile {
 }
 
 fn node(cluster: &FakeCluster, node_id: u64, snapshots: Vec<SnapshotFile>) -> SnapshotNode {
-    match cluster.is_reachable(node_id) {
-        true => SnapshotNode {
+    if cluster.is_reachable(node_id) {
+        SnapshotNode {
             node_id,
             reachable: true,
             error: None,
             snapshots,
-        },
-        false => SnapshotNode {
+        }
+    } else {
+        SnapshotNode {
             node_id,
             error: Some("it is not connected".to_owned()),
             ..SnapshotNode::default()
-        },
+        }
     }
 }
 
@@ -69,8 +70,9 @@ fn listed(nodes: Vec<SnapshotNode>) -> SnapshotList {
 }
 
 fn list(cluster: &FakeCluster, request: SnapshotListRequest) -> SnapshotList {
-    let is_wanted = |node: &u64| request.node_id.is_none_or(|wanted| wanted == *node);
-    let nodes = NODES.into_iter().filter(is_wanted);
+    let nodes = NODES
+        .into_iter()
+        .filter(|node| request.node_id.is_none_or(|wanted| wanted == *node));
     let is_there = !cluster.has_changed("Snapshots.Delete");
     let files = || is_there.then(file).into_iter().collect();
     listed(nodes.map(|id| node(cluster, id, files())).collect())
@@ -96,6 +98,7 @@ fn inspect(request: SnapshotInspectRequest) -> Outcome {
         consumer_groups: 0,
         bytes: 120,
     };
+
     respond(SnapshotContent {
         file: Some(file),
         cluster_id: CLUSTER.to_owned(),
@@ -117,6 +120,7 @@ fn verify(request: SnapshotVerifyRequest) -> Outcome {
         passed: true,
         message: message.to_owned(),
     };
+
     respond(SnapshotVerification {
         node_id: request.node_id,
         snapshot_id: request.snapshot_id,
@@ -153,6 +157,7 @@ fn create(cluster: &FakeCluster, request: SnapshotCreateRequest) -> Outcome {
         let message = format!("there is no node {node}");
         return Err(AdminError::new(Code::NotFound, message).hint("chronikctl node list"));
     }
+
     let made = SnapshotFile {
         group: group.map(|group| group.name),
         cause: "operator".to_owned(),
@@ -160,6 +165,7 @@ fn create(cluster: &FakeCluster, request: SnapshotCreateRequest) -> Outcome {
     };
     let made = if request.dry_run { vec![] } else { vec![made] };
     let precondition = (request.expect, request.dry_run);
+
     mutate(cluster, "Snapshots.Create", precondition, || {
         let nodes = nodes_to_snapshot.iter();
         let nodes = nodes.map(|id| node(cluster, *id, made.clone()));

@@ -31,6 +31,7 @@ fn check(cluster: &FakeCluster) -> StorageCheck {
         error: error.map(str::to_owned),
         elapsed_ms: 20,
     };
+
     let node = |node_id: u64| {
         let is_down = cluster.is_degraded() && node_id == DEAD;
         let steps = ["put", "get", "list", "shared", "delete"].map(|name| step(name, None));
@@ -45,6 +46,7 @@ fn check(cluster: &FakeCluster) -> StorageCheck {
             },
         }
     };
+
     StorageCheck {
         cluster_id: CLUSTER.to_owned(),
         passed: !cluster.is_degraded(),
@@ -106,8 +108,10 @@ fn status(cluster: &FakeCluster, only: Option<u64>) -> Result<StorageStatus, Adm
         let error = AdminError::new(Code::NotFound, format!("there is no node {id}"));
         return Err(error.hint("chronikctl node list"));
     }
-    let is_wanted = |id: &u64| only.is_none_or(|only| only == *id);
-    let nodes = NODES.into_iter().filter(is_wanted);
+
+    let nodes = NODES
+        .into_iter()
+        .filter(|id| only.is_none_or(|only| only == *id));
     Ok(StorageStatus {
         cluster_id: CLUSTER.to_owned(),
         nodes: nodes.map(|id| node(cluster, id)).collect(),
@@ -122,6 +126,7 @@ fn node(cluster: &FakeCluster, node_id: u64) -> NodeStorage {
             ..NodeStorage::default()
         };
     }
+
     let healthy = NodeStorage {
         node_id,
         reachable: true,
@@ -134,9 +139,11 @@ fn node(cluster: &FakeCluster, node_id: u64) -> NodeStorage {
         scrub: Some(scrub(cluster, node_id)),
         ..NodeStorage::default()
     };
+
     if !cluster.is_degraded() {
         return healthy;
     }
+
     let is_lost = node_id == 2;
     let damage = ReplicaDamage {
         group: if is_lost { "orders/0" } else { "audit/0" }.to_owned(),
@@ -151,6 +158,7 @@ fn node(cluster: &FakeCluster, node_id: u64) -> NodeStorage {
             ..DamagedRange::default()
         }),
     };
+
     NodeStorage {
         wal_bytes: 66 * GIB,
         move_backlog_bytes: 2 * GIB,
@@ -172,8 +180,11 @@ fn scrub(cluster: &FakeCluster, node_id: u64) -> ScrubStatus {
         total_bytes: 400 * GIB,
         ..ScrubPass::default()
     };
+
     ScrubStatus {
-        completed_at_ms: (requested.as_ref()).map_or(Some(FIXED_TIME_MS), |pass| pass.ended_at_ms),
+        completed_at_ms: requested
+            .as_ref()
+            .map_or(Some(FIXED_TIME_MS), |pass| pass.ended_at_ms),
         next_at_ms: FIXED_TIME_MS + 11 * DAY_MS,
         scheduled: (node_id == 1 && requested.is_none()).then_some(scheduled),
         requested,

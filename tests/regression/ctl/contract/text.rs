@@ -34,6 +34,7 @@ pub(super) fn words(line: &str) -> Vec<String> {
             other => word.get_or_insert_default().push(other),
         }
     }
+
     words.extend(word);
     words
 }
@@ -43,10 +44,13 @@ pub(super) fn difference(expected: &str, present: &str) -> Option<String> {
     if expected == present {
         return None;
     }
+
     let mut typed = "";
-    let (mut old, mut new) = (expected.lines(), present.lines());
+    let mut old = expected.lines();
+    let mut new = present.lines();
     loop {
-        let (was, is) = (old.next(), new.next());
+        let was = old.next();
+        let is = new.next();
         if let Some(line) = is.filter(|line| line.starts_with(PROMPT)) {
             typed = line;
         }
@@ -69,6 +73,7 @@ pub(super) fn normalized(text: &str, names: &BTreeMap<String, String>) -> String
     for (present, name) in names {
         normalized = normalized.replace(present.as_str(), name);
     }
+
     let normalized = replace_shape(&normalized, "####-##-##T##:##:##.###Z", "NOW", is_now);
     let normalized = replace_shape(&normalized, "##:##:## UTC", "HH:MM:SS UTC", |_| true);
     let uuid = "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx";
@@ -96,6 +101,7 @@ fn replace_shape(text: &str, shape: &str, name: &str, is_meant: impl Fn(&str) ->
                     other => byte == other,
                 })
     };
+
     let mut replaced = String::new();
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
@@ -110,6 +116,7 @@ fn replace_shape(text: &str, shape: &str, name: &str, is_meant: impl Fn(&str) ->
             }
         }
     }
+
     replaced
 }
 
@@ -118,10 +125,12 @@ fn spans(line: &str) -> String {
     if line.starts_with("    \"bytes\": ") {
         return "    \"bytes\": SIZE,".to_owned();
     }
+
     let mut line = line.to_owned();
     if let Some((before, _)) = line.split_once(".tar.gz (") {
         line = format!("{before}.tar.gz (SIZE)");
     }
+
     for key in ["took_ms", "produced_per_second", "consumed_per_second"] {
         let key = format!("\"{key}\": ");
         if let Some((before, after)) = line.clone().split_once(&key) {
@@ -129,6 +138,7 @@ fn spans(line: &str) -> String {
             line = format!("{before}{key}0{figures}");
         }
     }
+
     match line.split_once(", in ") {
         Some((before, after)) if after.starts_with(|c: char| c.is_ascii_digit()) => {
             let unit = after.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');

@@ -26,15 +26,16 @@ pub(super) fn handle(cluster: &FakeCluster, name: &str, request: &AdminRequest) 
         "Transactions.Describe" => {
             let request: TransactionDescribeRequest = request.read();
             let open = find_open(&request.transactional_id)?;
-            respond(match cluster.has_changed(ABORT) {
-                false => open,
-                true => Transaction {
+            respond(if cluster.has_changed(ABORT) {
+                Transaction {
                     state: "CompleteAbort".to_owned(),
                     started_at_ms: None,
                     age_ms: None,
                     partitions: Vec::new(),
                     ..open
-                },
+                }
+            } else {
+                open
             })
         }
         ABORT => {

@@ -229,11 +229,13 @@ pub(super) fn commit(target: &Target, offset: i64) -> OffsetCommitRequest {
 
 fn fetch_offsets(target: &Target) -> OffsetFetchRequest {
     use offset_fetch_request::*;
+
     if target.version < 8 {
         let topic =
             message!(OffsetFetchRequestTopic, name: target.topic(), partition_indexes: vec![0]);
         return message!(OffsetFetchRequest, group_id: target.group(), topics: Some(vec![topic]));
     }
+
     let topic =
         message!(OffsetFetchRequestTopics, name: target.topic(), partition_indexes: vec![0]);
     let group =

@@ -123,6 +123,7 @@ fn a_skipped_check_is_caught() {
         &[("CHRONIK_CHAOS_MUTANT", "authorization-skipped")],
     );
     Node::start(&mut broker).unwrap();
+
     let cases = cases::all();
     let (_, violations) = run(&broker, &security, &cases, &plan(&broker, &cases));
     let has = |text: &str| violations.iter().any(|violation| violation.contains(text));
@@ -149,20 +150,24 @@ fn plan<'a>(broker: &Broker, cases: &'a [Case]) -> Vec<Cell<'a>> {
                 .enumerate()
                 .filter(|(_, case)| case.api as i16 == api.api_key)
         };
+
         assert!(
             of_api().count() > 0,
             "add a case for API {} to cases.rs",
             api.api_key
         );
+
         for (number, case) in of_api() {
             let mut callers = vec![Caller::NoLogin, Caller::WrongLogin, Caller::Exact];
             if !case.rights.is_empty() {
                 callers.extend([Caller::NoRights, Caller::Guesses]);
             }
+
             for right in case.rights {
                 callers.push(Caller::Denied(*right));
                 callers.extend((case.rights.len() > 1).then_some(Caller::Lacks(*right)));
             }
+
             for version in BTreeSet::from([api.min_version.max(case.since), api.max_version]) {
                 let target = Target {
                     name: format!("case-{number}-v{version}-of-matrix"),
@@ -177,6 +182,7 @@ fn plan<'a>(broker: &Broker, cases: &'a [Case]) -> Vec<Cell<'a>> {
             }
         }
     }
+
     cells
 }
 
@@ -193,15 +199,16 @@ fn run(
         thread::scope(|scope| {
             let chunks = cells.chunks(cells.len().div_ceil(THREADS));
             let send = |cell: &&Cell<'_>| (cell.key(), cell.send(node, security, &topic_ids));
-            let spawn =
-                |chunk| scope.spawn(move || <[_]>::iter(chunk).map(send).collect::<Vec<_>>());
-            let threads: Vec<_> = chunks.map(spawn).collect();
+            let threads: Vec<_> = chunks
+                .map(|chunk| scope.spawn(move || <[_]>::iter(chunk).map(send).collect::<Vec<_>>()))
+                .collect();
             threads
                 .into_iter()
                 .flat_map(|thread| thread.join().unwrap())
                 .collect()
         })
     };
+
     let (allowed, refused) = cells.iter().partition(|cell| cell.caller == Caller::Exact);
     let before = read_state(&mut connect(), cases, cells);
     let mut outcomes = send_all(refused);
@@ -209,6 +216,7 @@ fn run(
     if read_state(&mut connect(), cases, cells) != before {
         violations.push("the refused requests changed the cluster".to_owned());
     }
+
     outcomes.extend(send_all(allowed));
     let wrong = cells.iter().filter(|cell| !cell.is_right(&outcomes));
     violations.extend(wrong.map(|cell| format!("{:?}: {:?}", cell.key(), outcomes[&cell.key()])));
@@ -229,6 +237,7 @@ fn prepare(admin: &mut Wire, cells: &[Cell<'_>]) -> BTreeMap<String, uuid::Uuid>
         assert_eq!(topic.error_code, 0, "{topic:?}");
         topic_ids.insert(topic.name.to_string(), topic.topic_id);
     }
+
     // Apache Kafka applies changes, and starts leaders and coordinators, after it has responded.
     let until = |condition, is_true: &mut dyn FnMut() -> bool| {
         wait::until(condition, TIMEOUT, || is_true().then_some(())).unwrap();
@@ -249,6 +258,7 @@ fn prepare(admin: &mut Wire, cells: &[Cell<'_>]) -> BTreeMap<String, uuid::Uuid>
         let request = message!(FindCoordinatorRequest, key: text("t"), key_type: 1);
         admin.call(1, &request).error_code == 0
     });
+
     for target in targets() {
         until("a transactional id", &mut || {
             admin.call(0, &cases::init_transactional(target)).error_code == 0
@@ -261,6 +271,7 @@ fn prepare(admin: &mut Wire, cells: &[Cell<'_>]) -> BTreeMap<String, uuid::Uuid>
             admin.call(8, &cases::commit(target, 0)).topics[0].partitions[0].error_code == 0
         });
     }
+
     let salted = SaltedPassword::new(Hash::Sha256, &PASSWORD.into(), 4096).unwrap();
     let users: BTreeSet<String> = cells.iter().map(Cell::user).collect();
     let users = users
@@ -274,6 +285,7 @@ fn prepare(admin: &mut Wire, cells: &[Cell<'_>]) -> BTreeMap<String, uuid::Uuid>
         created.results.iter().all(|user| user.error_code == 0),
         "{created:?}"
     );
+
     let acls: Vec<_> = cells.iter().flat_map(Cell::acls).collect();
     let count = acls.len();
     admin.call(3, &message!(CreateAclsRequest, creations: acls));
@@ -312,11 +324,13 @@ fn read_state(admin: &mut Connection, cases: &[Case], cells: &[Cell<'_>]) -> Vec
         .unwrap();
         lines.extend(response.lines().map(str::to_owned));
     };
+
     for target in existing_targets(cells) {
         read(ApiKey::Fetch, "", 12, target);
         read(ApiKey::DescribeConfigs, "", 1, target);
         read(ApiKey::OffsetFetch, "", 7, target);
     }
+
     let any = &cells[0].target;
     read(ApiKey::Metadata, LISTING, 12, any);
     read(ApiKey::ListGroups, LISTING, 4, any);
@@ -385,10 +399,12 @@ impl Cell<'_> {
         if self.caller == Caller::WrongLogin {
             fail_login(&mut connection);
         }
+
         let mut target = self.target.clone();
         if self.caller == Caller::Guesses {
             target.name += "-missing";
         }
+
         target.topic_id = topic_ids
             .get(&target.name)
             .copied()
@@ -396,6 +412,7 @@ impl Cell<'_> {
         let Some(response) = (self.case.call)(&mut connection, &target) else {
             return Outcome::Closed;
         };
+
         let codes = response
             .lines()
             .map(|line| line.trim().trim_start_matches("partition_"))
@@ -418,6 +435,7 @@ impl Cell<'_> {
                         .any(|code| errors.contains(code)),
             ),
         };
+
         match (self.caller, self.case.api) {
             (Caller::NoLogin, ApiKey::ApiVersions | ApiKey::SaslHandshake) => {
                 is_refusal == Some(false)
@@ -450,6 +468,7 @@ fn fail_login(connection: &mut Connection) {
         connection.call(1, &handshake, TIMEOUT).unwrap().error_code,
         0
     );
+
     let mut exchange = |message: String| {
         let request = message!(SaslAuthenticateRequest, auth_bytes: message.into());
         connection.call(1, &request, TIMEOUT).unwrap()

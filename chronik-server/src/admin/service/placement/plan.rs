@@ -51,6 +51,7 @@ pub(super) fn compute(
             None => !topic.internal && partition.replicas.len() < factor,
         });
     }
+
     let changes = match goal {
         // Such a node takes no voters; it gets observers once its drain mark is cleared.
         Goal::Fill(node) if catalog.is_in_observer_zone(node) => Vec::new(),
@@ -70,6 +71,7 @@ pub(super) fn compute(
         .partitions
         .iter()
         .filter(|placed| placed.is_reassigning);
+
     Ok(PlacementPlan {
         cluster_id: catalog.cluster_id.to_string(),
         catalog_version: catalog.version,
@@ -106,11 +108,12 @@ pub(super) fn check_current(catalog: &Catalog, plan: &[Reassignment]) -> Result<
             }
         }
     }
+
     differences.dedup();
-    match differences.is_empty() {
-        true => Ok(()),
-        false => Err(stale_plan(differences.join("; "))),
+    if !differences.is_empty() {
+        return Err(stale_plan(differences.join("; ")));
     }
+    Ok(())
 }
 
 /// Converts a plan to the form that the catalog applies.
@@ -146,6 +149,7 @@ pub(super) fn verify(
         None => ("differs", "there is no such partition".to_owned()),
     };
     let reassigning = partition.filter(|partition| partition.is_reassigning());
+
     Ok(ReassignmentCheck {
         group: planned.group.clone(),
         from: planned.from.clone(),
@@ -159,7 +163,8 @@ pub(super) fn verify(
 
 fn compare(partition: &Partition, planned: &Reassignment) -> (&'static str, String) {
     let current = raw_ids(&partition.replicas);
-    let (operation, replicas) = (partition.reassigned_at, replica_list(&partition.replicas));
+    let operation = partition.reassigned_at;
+    let replicas = replica_list(&partition.replicas);
     match (partition.is_reassigning(), current == planned.to) {
         (false, true) => ("done", "matches the plan".to_owned()),
         (true, true) => ("pending", format!("in progress in operation {operation}")),
@@ -178,7 +183,8 @@ fn node_assignments(
     before: &Layout,
     after: &Layout,
 ) -> Vec<NodeAssignment> {
-    let (old, new) = (before.shares(), after.shares());
+    let old = before.shares();
+    let new = after.shares();
     let assignment = |node: &NodeId| {
         let (replicas_before, preferred_before) = old.get(node).copied().unwrap_or_default();
         let (replicas_after, preferred_after) = new.get(node).copied().unwrap_or_default();
@@ -196,6 +202,7 @@ fn node_assignments(
             preferred_after: preferred_after as u64,
         }
     };
+
     let unregistered = old.keys().filter(|node| !catalog.nodes.contains_key(*node));
     catalog
         .nodes

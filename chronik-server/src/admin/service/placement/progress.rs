@@ -22,6 +22,7 @@ pub(super) fn operations(
             if id == 0 || only.is_some_and(|only| only != id) {
                 continue;
             }
+
             let operation = operations.entry(id).or_default();
             operation.operation_id = id;
             operation.partitions += 1;
@@ -41,8 +42,10 @@ pub(super) fn operations(
             }
         }
     }
-    let is_shown = |operation: &Operation| only.is_some() || !operation.reassignments.is_empty();
-    let operations = operations.into_values().filter(is_shown);
+
+    let operations = operations
+        .into_values()
+        .filter(|operation| only.is_some() || !operation.reassignments.is_empty());
     let completed = operations.map(|operation| Operation {
         remaining_ms: estimate_remaining_ms(&operation),
         catalog_version: catalog.version,
@@ -90,7 +93,8 @@ fn progress_of(
     leader: Option<&NodeReplica>,
     reports: &Reports<'_>,
 ) -> ReassignmentProgress {
-    let (adding, removing) = (partition.adding(), partition.removing());
+    let adding = partition.adding();
+    let removing = partition.removing();
     let state = ReassignmentProgress {
         group,
         from: raw_ids(partition.rollback_replicas()),
@@ -100,12 +104,14 @@ fn progress_of(
         waiting_for: waiting_for(&adding, leader, reports),
         ..ReassignmentProgress::default()
     };
+
     let view = leader.and_then(|leader| leader.view.as_ref());
     let Some((view, (first, last))) =
         view.and_then(|view| Some((view, view.first.zip(view.last)?)))
     else {
         return state;
     };
+
     // Anything older than the first entry is sent as a snapshot, which is small.
     let skipped = first.saturating_sub(1);
     let total = last.saturating_sub(skipped) * adding.len() as u64;
@@ -116,6 +122,7 @@ fn progress_of(
     let catch_up = leader.and_then(|leader| leader.catch_up.as_ref());
     let bytes_total = catch_up.map(|catch_up| catch_up.log_bytes * adding.len() as u64);
     let share = done as f64 / total.max(1) as f64;
+
     ReassignmentProgress {
         entries_total: Some(total),
         entries_done: Some(done),
@@ -151,18 +158,22 @@ fn find_leader<'a>(partition: &Partition, reports: &Reports<'a>) -> Option<&'a N
         let view = replica.view.as_ref();
         replica.group_id == partition.group.0 && view.is_some_and(|view| view.role == "leader")
     };
-    let term = |replica: &&NodeReplica| replica.view.as_ref().and_then(|view| view.term);
-    replicas.filter(is_leader).max_by_key(term)
+    replicas
+        .filter(is_leader)
+        .max_by_key(|replica| replica.view.as_ref().and_then(|view| view.term))
 }
 
 fn waiting_for(adding: &[NodeId], leader: Option<&NodeReplica>, reports: &Reports<'_>) -> String {
     let Some(leader) = leader else {
         return "the partition has no leader".to_owned();
     };
-    let is_unreachable = |node: &&NodeId| reports.get(node).is_none_or(Result::is_err);
-    if let Some(node) = adding.iter().find(is_unreachable) {
+    if let Some(node) = adding
+        .iter()
+        .find(|node| reports.get(node).is_none_or(Result::is_err))
+    {
         return format!("node {node} is unreachable");
     }
+
     let sender = leader.view.as_ref().map_or(0, |view| view.node_id);
     match &leader.catch_up {
         Some(catch_up) if catch_up.queued => {
@@ -208,6 +219,7 @@ mod tests {
             };
             catalog.nodes.insert(id, Arc::new(node));
         }
+
         catalog.apply(Command::CreateTopics {
             topics: vec![NewTopic {
                 name: "orders".to_owned(),
@@ -218,12 +230,14 @@ mod tests {
             }],
             max_partitions: u32::MAX,
         });
+
         let moves = (0..2).map(|partition| Reassignment {
             topic: TOPIC,
             partition,
             to: Destination::Nodes(nodes(&[4, 2, 3])),
             expected: Precondition::Anything,
         });
+
         catalog.apply(Command::Reassign(ReassignmentPlan {
             moves: moves.collect(),
             ..ReassignmentPlan::default()
@@ -244,12 +258,14 @@ mod tests {
             }],
             ..RaftView::default()
         };
+
         let catch_up = CatchUp {
             log_bytes: 2000,
             bytes_per_second: 40,
             throttled_nodes: vec![4],
             queued: false,
         };
+
         NodeReport {
             replicas: vec![NodeReplica {
                 group_id: 1024,
@@ -270,12 +286,14 @@ mod tests {
         let reports = Reports::from([(NodeId(2), Ok(&one)), (NodeId(4), Ok(&other))]);
         let found = operations(&catalog, None, &reports);
         assert_eq!(found.len(), 1);
+
         let operation = &found[0];
         assert_eq!((operation.operation_id, operation.partitions), (id, 2));
         assert_eq!((operation.entries_total, operation.entries_done), (100, 50));
         assert_eq!((operation.bytes_total, operation.bytes_done), (2000, 1000));
         assert_eq!(operation.bytes_per_second, 40);
         assert_eq!(operation.remaining_ms, Some(25_000));
+
         let sends = Sender {
             node_id: 2,
             bytes_per_second: 40,
@@ -290,12 +308,14 @@ mod tests {
             "the partition has no leader"
         );
         assert_eq!(operation.reassignments[1].entries_total, None);
+
         let unreachable = Reports::from([(NodeId(2), Ok(&one)), (NodeId(4), Err("not connected"))]);
         let found = operations(&catalog, Some(id), &unreachable);
         assert_eq!(
             found[0].reassignments[0].waiting_for,
             "node 4 is unreachable"
         );
+
         for partition in 0..2 {
             catalog.apply(Command::FinishReassignment {
                 topic: TOPIC,
@@ -303,6 +323,7 @@ mod tests {
                 reassigned_at: id,
             });
         }
+
         assert_eq!(operations(&catalog, None, &reports), vec![]);
         let finished = operations(&catalog, Some(id), &reports);
         assert_eq!((finished[0].partitions, finished[0].done), (2, 2));

@@ -41,6 +41,7 @@ pub(super) fn plan_rollback(
     if partitions.peek().is_none() {
         return Err(unknown_operation(id));
     }
+
     let mut reassignments = Vec::new();
     for (group, partition) in partitions {
         let previous = partition.rollback_replicas();
@@ -49,6 +50,7 @@ pub(super) fn plan_rollback(
             return Err(blocked("PREVIOUS_REPLICAS_UNKNOWN", message)
                 .hint(format!("chronikctl partition reassign {group} --to NODES")));
         }
+
         let removed = previous
             .iter()
             .find(|node| !catalog.nodes.contains_key(*node));
@@ -56,6 +58,7 @@ pub(super) fn plan_rollback(
             let message = format!("{group} was on node {node}, which has left the cluster");
             return Err(blocked("NODE_REMOVED", message).hint("chronikctl rebalance plan"));
         }
+
         if previous != partition.replicas {
             reassignments.push(ReassignmentProgress {
                 group,
@@ -65,6 +68,7 @@ pub(super) fn plan_rollback(
             });
         }
     }
+
     if reassignments.is_empty() {
         let message = format!("operation {id} has already been reverted");
         return Err(blocked("NOTHING_TO_ROLL_BACK", message)

@@ -48,12 +48,14 @@ pub(super) fn current_members(
             learners: catalog.meta_learners().collect(),
         });
     }
+
     let (topic, number, partition) = find_partition(catalog, name)?;
     let name = format!("{}/{number}", topic.name);
     if partition.is_reassigning() {
         let message = format!("{name} is already being reassigned");
         return Err(blocked("OPERATION_RUNNING", message).hint("chronikctl rebalance status"));
     }
+
     Ok(Members {
         name,
         voters: partition.replicas.clone(),
@@ -79,6 +81,7 @@ pub(super) fn voters_after(
         |check: &str, message: String, hint: String| Err(blocked(check, message).hint(hint));
     let status = format!("chronikctl raft status --group {name}");
     let mut after = voters.clone();
+
     match change {
         Change::Add | Change::Promote if is_voter => {
             let message = format!("node {node} is already a voter of {name}");
@@ -106,6 +109,7 @@ pub(super) fn voters_after(
         }
         Change::Remove => after.retain(|voter| *voter != node),
     }
+
     Ok(after)
 }
 
@@ -140,7 +144,9 @@ pub(super) fn check_quorum(name: &str, after: &Quorum) -> Result<(), AdminError>
     if after.alive >= after.needed {
         return Ok(());
     }
-    let (alive, needed, all) = (after.alive, after.needed, after.voters.len());
+    let alive = after.alive;
+    let needed = after.needed;
+    let all = after.voters.len();
     let message =
         format!("{name} would need {needed} of {all} voters, with only {alive} reachable");
     Err(blocked("WOULD_LOSE_QUORUM", message).hint("chronikctl node list"))
@@ -175,6 +181,7 @@ mod tests {
         assert_eq!(check(1, Change::Promote), "ALREADY_VOTER");
         assert_eq!(check(5, Change::Promote), "NOT_A_LEARNER");
         assert_eq!(check(4, Change::Remove), "NOT_A_VOTER");
+
         let last = Members {
             voters: vec![NodeId(1)],
             ..three_voters()

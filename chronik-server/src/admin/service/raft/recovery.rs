@@ -28,6 +28,7 @@ pub(super) fn plan(
     for name in names {
         named.insert(find_partition(catalog, name)?.2.group);
     }
+
     let logs = LeaderlessLogs::of(reports);
     if logs.get(GroupUid::META).is_some() {
         let message = "the metadata log has no leader, so no partition can be recovered online";
@@ -35,6 +36,7 @@ pub(super) fn plan(
             "start the nodes that are down; if a majority is lost, use `chronik-server recover plan` (docs/runbooks/lost-majority.md)",
         ));
     }
+
     check_missing_nodes_are_down(view, reports, Instant::now())?;
     let available = available_nodes(catalog, reports);
     let mut plans = Vec::new();
@@ -44,6 +46,7 @@ pub(super) fn plan(
             if !named.is_empty() && !named.contains(&group) {
                 continue;
             }
+
             let epoch = view.groups.get(&group).map(|status| status.leader().epoch);
             let seen_term = epoch.and_then(|epoch| u64::try_from(epoch).ok());
             let seen_term = seen_term.unwrap_or(0);
@@ -56,6 +59,7 @@ pub(super) fn plan(
                     seen_term,
                 )
             });
+
             match plan {
                 Some(plan) => plans.push(plan),
                 None if named.is_empty() => {}
@@ -69,6 +73,7 @@ pub(super) fn plan(
             }
         }
     }
+
     Ok(plans)
 }
 
@@ -128,7 +133,8 @@ mod tests {
 
     #[test]
     fn a_node_is_down_only_after_a_while_and_if_no_other_node_reaches_it() {
-        let (mut view, since) = (View::default(), Instant::now());
+        let mut view = View::default();
+        let since = Instant::now();
         view.unreachable.insert(NodeId(3), since);
         let is_down = |alive, downtime| {
             let peer = PeerLiveness {

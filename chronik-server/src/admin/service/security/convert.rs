@@ -39,12 +39,14 @@ pub(super) fn derive_credentials(
             ));
         }
         let derive = |salted: &v1::SaltedPassword| {
-            let (hash, bytes) = (to_hash(parse(&salted.mechanism)?), &salted.salted_password);
+            let hash = to_hash(parse(&salted.mechanism)?);
+            let bytes = &salted.salted_password;
             let record = Record::from_salted_password(hash, bytes, &salted.salt, salted.iterations);
             Ok(to_credential(&record.map_err(invalid)?))
         };
         return request.salted_passwords.iter().map(derive).collect();
     }
+
     let wanted = request.mechanisms.iter().map(|name| parse(name));
     let wanted = wanted.collect::<Result<Vec<ScramMechanism>, _>>()?;
     let iterations = request.iterations.unwrap_or(DEFAULT_ITERATIONS);

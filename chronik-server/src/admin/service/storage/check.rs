@@ -74,19 +74,19 @@ impl BucketChecker {
                 node.error = node.error.take().or(part.error);
                 node.steps.extend(part.steps);
             }
-            let has_put = |node: &&NodeBucketCheck| node.steps.first().is_some_and(|it| it.passed);
+
             writers = nodes
                 .values()
-                .filter(has_put)
+                .filter(|node| node.steps.first().is_some_and(|it| it.passed))
                 .map(|it| it.node_id)
                 .collect();
         }
-        let has_passed = |node: &NodeBucketCheck| {
-            node.error.is_none() && node.steps.iter().all(|step| step.passed)
-        };
+
         Ok(StorageCheck {
             cluster_id: view.catalog.cluster_id.to_string(),
-            passed: nodes.values().all(has_passed),
+            passed: nodes
+                .values()
+                .all(|node| node.error.is_none() && node.steps.iter().all(|step| step.passed)),
             nodes: nodes.into_values().collect(),
         })
     }
@@ -98,13 +98,17 @@ impl BucketChecker {
     ) -> Result<Vec<NodeBucketCheck>, AdminError> {
         let is_local = takes_part(self.fanout.local_id());
         let local = async {
-            match is_local {
-                true => self.probe_local(&request).await.map(Some),
-                false => Ok(None),
+            if is_local {
+                self.probe_local(&request).await.map(Some)
+            } else {
+                Ok(None)
             }
         };
+
         let timeout = PHASE_TIMEOUT + FORWARD_TIMEOUT;
-        let remote = (self.fanout).broadcast_to(request.clone(), timeout, takes_part);
+        let remote = self
+            .fanout
+            .broadcast_to(request.clone(), timeout, takes_part);
         let (local, remote) = tokio::join!(local, remote);
         let remote = remote?.into_iter().map(|(node, response)| {
             response.result.unwrap_or_else(|error| NodeBucketCheck {
@@ -126,12 +130,14 @@ impl BucketChecker {
             check_id: request.check_id,
             node: self.fanout.local_id().0,
         };
+
         let deadline = Instant::now() + PHASE_TIMEOUT;
         let mut steps = Vec::new();
         match request.phase.as_str() {
             WRITE => {
                 let view = self.broker.view();
-                let (cluster_id, marker) = (&view.catalog.cluster_id, view.catalog.bucket.marker());
+                let cluster_id = &view.catalog.cluster_id;
+                let marker = view.catalog.bucket.marker();
                 let put = async {
                     self.bucket.check_marker(cluster_id, marker).await?;
                     probe.put().await
@@ -152,6 +158,7 @@ impl BucketChecker {
                 return Err(AdminError::new(Code::InvalidArgument, message));
             }
         }
+
         Ok(NodeBucketCheck {
             node_id: probe.node,
             url: Some(self.bucket.url().to_string()),
@@ -171,6 +178,7 @@ async fn step(
         Ok(result) => result.err().map(|error| error.to_string()),
         Err(_) => Some(format!("no response within {PHASE_TIMEOUT:?}")),
     };
+
     BucketStep {
         name: name.to_owned(),
         passed: error.is_none(),
@@ -217,10 +225,10 @@ impl Probe<'_> {
     async fn list(&self) -> Result<(), StepError> {
         let objects = self.bucket.list(&self.prefix).await?;
         let key = self.key(self.node);
-        match objects.iter().any(|object| object.key == key) {
-            true => Ok(()),
-            false => Err("a listing lacks an object that was stored before it".into()),
+        if !objects.iter().any(|object| object.key == key) {
+            return Err("a listing lacks an object that was stored before it".into());
         }
+        Ok(())
     }
 
     async fn delete(&self) -> Result<(), StepError> {
@@ -235,6 +243,7 @@ impl Probe<'_> {
                 self.bucket.delete(&object.key).await?;
             }
         }
+
         Ok(())
     }
 }

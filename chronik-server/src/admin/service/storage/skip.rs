@@ -18,11 +18,13 @@ impl StorageService {
         check_cluster(&view.catalog, request.expect.as_ref())?;
         let enabled = view.catalog.require(Feature::Repair);
         enabled.map_err(feature_disabled)?;
+
         let uid = names::find_partition(&view.catalog, &request.group)?
             .2
             .group;
         let mut assignments = names::assignments(&view.catalog);
         assignments.retain(|group, _| *group == uid);
+
         let responses = self.fanout.collect_reports().await?;
         let groups = health::assess_groups(&assignments, &reports_of(&responses), None);
         let skipped = plan(&groups[0], &request)?;
@@ -34,12 +36,15 @@ impl StorageService {
             let hint = format!("chronikctl storage skip --dry-run {}", skipped.group);
             return Err(AdminError::new(Code::Stale, message).hint(hint));
         }
+
         for node in skipped.nodes.iter().copied().map(NodeId) {
-            match node == self.fanout.local_id() {
-                true => self.skip_local(&request).await?,
-                false => self.fanout.forward(node, request.clone()).await?,
+            if node == self.fanout.local_id() {
+                self.skip_local(&request).await?;
+            } else {
+                self.fanout.forward(node, request.clone()).await?;
             };
         }
+
         Ok(skipped)
     }
 
@@ -66,18 +71,21 @@ impl StorageService {
 }
 
 fn plan(group: &RaftGroup, request: &SkipRequest) -> Result<Skipped, AdminError> {
-    let (name, views) = (&group.name, &group.views);
+    let name = &group.name;
+    let views = &group.views;
     let ranges = views.iter().flat_map(|view| &view.damaged_ranges);
     let ranges = ranges.filter(|range| ["lost", "waiting"].contains(&range.state.as_str()));
     if ranges.clone().next().is_none() {
         let message = format!("no repair of {name} has failed for lack of a copy");
         return Err(blocked("NOTHING_LOST", message).hint("chronikctl storage status"));
     }
+
     let unreachable = views.iter().filter(|view| !view.reachable);
     let awaited = ranges.clone().flat_map(|range| &range.waiting_for).copied();
     let mut waiting_for: Vec<u64> = awaited.chain(unreachable.map(|it| it.node_id)).collect();
     waiting_for.sort_unstable();
     waiting_for.dedup();
+
     if !waiting_for.is_empty() && !request.force {
         let nodes = names::node_list(waiting_for.iter().copied());
         let message = format!("{nodes} may have an intact copy of {name}");
@@ -85,10 +93,12 @@ fn plan(group: &RaftGroup, request: &SkipRequest) -> Result<Skipped, AdminError>
             "bring the node back, and the repair continues; if its data is gone, add --force";
         return Err(blocked("COPY_MAY_EXIST", message).hint(hint));
     }
+
     let mut lost: Vec<_> = ranges
         .filter_map(|range| range.first_offset.zip(range.last_offset))
         .collect();
     lost.sort_unstable();
+
     let mut offsets: Vec<OffsetRange> = Vec::new();
     for (first, last) in lost {
         match offsets.last_mut() {
@@ -98,6 +108,7 @@ fn plan(group: &RaftGroup, request: &SkipRequest) -> Result<Skipped, AdminError>
             _ => offsets.push(OffsetRange { first, last }),
         }
     }
+
     let damaged = views.iter().filter(|view| view.damage.is_some());
     Ok(Skipped {
         group: name.clone(),

@@ -16,6 +16,7 @@ pub(super) fn replica(
     if view.leader(partition.group).node != Some(own) || is_in(view, own, rack) {
         return None;
     }
+
     let serves = |node: &&NodeId| {
         **node != own && is_in(view, **node, rack) && view.is_in_sync(partition.group, **node)
     };
@@ -23,6 +24,7 @@ pub(super) fn replica(
         view.serving_observers(partition)
             .find(|node| is_in(view, *node, rack))
     };
+
     partition
         .replicas
         .iter()

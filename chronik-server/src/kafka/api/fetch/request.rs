@@ -54,7 +54,9 @@ impl FetchRequest {
     ) -> Result<Self, WireError> {
         let mut input = WireReader::new(frame, flexible);
         let mut replica_id = if version < 15 { input.i32()? } else { -1 };
-        let (max_wait_ms, min_bytes, max_bytes) = (input.i32()?, input.i32()?, input.i32()?);
+        let max_wait_ms = input.i32()?;
+        let min_bytes = input.i32()?;
+        let max_bytes = input.i32()?;
         let read_committed = input.i8()? == 1;
         let (session_id, session_epoch) = if version >= 7 {
             (input.i32()?, input.i32()?)
@@ -65,6 +67,7 @@ impl FetchRequest {
         for _ in 0..input.count(1)? {
             topics.push(topic(&mut input, version)?);
         }
+
         let forgotten = match version {
             7.. => forgotten_topics(&mut input, version)?,
             _ => Vec::new(),
@@ -78,6 +81,7 @@ impl FetchRequest {
                 replica_id = i32::from_be_bytes(*id);
             }
         })?;
+
         Ok(FetchRequest {
             claims_replica: replica_id >= 0,
             max_wait_ms,
@@ -120,6 +124,7 @@ fn partition(input: &mut WireReader<'_>, version: i16) -> Result<FetchPartition,
     if version >= 5 {
         let _follower_log_start_offset = input.i64()?;
     }
+
     let max_bytes = input.i32()?;
     input.skip_tags()?;
     let position = Position {

@@ -88,7 +88,8 @@ pub(super) fn encode(
     topics: Vec<TopicResponse>,
     endpoints: &[Endpoint],
 ) -> Response {
-    let (version, flexible) = (header.version, header.version >= 12);
+    let version = header.version;
+    let flexible = header.version >= 12;
     let field_bytes = topics
         .iter()
         .map(|topic| ROW_BYTES * (4 + topic.partitions.len()))
@@ -101,6 +102,7 @@ pub(super) fn encode(
     if version >= 7 {
         out.fields.i16(error.number()).i32(session_id);
     }
+
     out.fields.count(topics.len());
     for topic in topics {
         match topic.topic {
@@ -114,6 +116,7 @@ pub(super) fn encode(
             .for_each(|row| write_partition(&mut out, version, read_committed, row));
         out.fields.no_tags();
     }
+
     if version >= 16 && !endpoints.is_empty() {
         out.fields.tags(&[(0, &redirect::endpoints(endpoints))]);
     } else {
@@ -137,6 +140,7 @@ fn write_partition(
     if version >= 5 {
         fields.i64(row.log_start_offset);
     }
+
     if read_committed {
         fields.count(row.aborted.len());
         for aborted in &row.aborted {
@@ -148,9 +152,11 @@ fn write_partition(
     } else {
         fields.null_array();
     }
+
     if version >= 11 {
         fields.i32(row.preferred.unwrap_or(NO_PREFERRED_REPLICA));
     }
+
     // Write length zero if there are no records: null would be a protocol error for librdkafka.
     fields.count(row.record_bytes());
     out.chain(row.records);

@@ -68,7 +68,8 @@ impl SessionBudget {
 impl FetchSession {
     /// Opens a session with the partitions of a full fetch, if it has any and they fit the budget.
     pub(super) fn open(context: &RequestContext, request: &FetchRequest) -> Option<Box<Self>> {
-        let (budget, metrics) = (context.kafka().session_budget(), context.kafka().metrics());
+        let budget = context.kafka().session_budget();
+        let metrics = context.kafka().metrics();
         let planted = context.broker().settings().planted;
         let uses_topic_ids = context.version() >= TOPIC_IDS_FROM;
         let mut session = Box::new(FetchSession {
@@ -92,11 +93,12 @@ impl FetchSession {
     ) -> Result<(), SessionError> {
         let session = slot.as_mut().ok_or(SessionError::NotFound)?;
         let uses_topic_ids = context.version() >= TOPIC_IDS_FROM;
-        (session.state).advance(request.session_id, request.session_epoch, uses_topic_ids)?;
-        let (budget, topics) = (
-            context.kafka().session_budget(),
-            std::mem::take(&mut request.topics),
-        );
+        session
+            .state
+            .advance(request.session_id, request.session_epoch, uses_topic_ids)?;
+
+        let budget = context.kafka().session_budget();
+        let topics = std::mem::take(&mut request.topics);
         let fits = session.try_update(budget, &topics, &request.forgotten);
         if !fits || session.state.partition_count() == 0 {
             *slot = None;
@@ -123,6 +125,7 @@ impl FetchSession {
             self.conditions = conditions;
             self.state.mark_all();
         }
+
         for group in self.marks.take() {
             self.state.mark(group);
         }
@@ -156,17 +159,25 @@ impl FetchSession {
         forgotten: &[(TopicKey, Vec<i32>)],
     ) -> bool {
         let requested = topics.iter().flat_map(|FetchTopic { topic, partitions }| {
-            (partitions.iter()).map(move |it| ((topic.clone(), it.index), it.position))
+            partitions
+                .iter()
+                .map(move |it| ((topic.clone(), it.index), it.position))
         });
-        let is_too_long = |it: &FetchTopic| matches!(&it.topic, TopicKey::Name(name) if name.len() > MAX_NAME_BYTES);
-        if topics.iter().any(is_too_long) {
+        if topics
+            .iter()
+            .any(|it| matches!(&it.topic, TopicKey::Name(name) if name.len() > MAX_NAME_BYTES))
+        {
             return false;
         }
-        let added = (requested.clone()).filter(|(key, _)| !self.state.contains(key));
+
+        let added = requested
+            .clone()
+            .filter(|(key, _)| !self.state.contains(key));
         let Some(reserved) = budget.try_reserve(added.count()) else {
             self.metrics.fetch.sessions_refused.increment();
             return false;
         };
+
         let before = self.state.partition_count();
         requested.for_each(|(key, position)| self.state.set_position(key, position));
         for (topic, indexes) in forgotten {
@@ -174,17 +185,22 @@ impl FetchSession {
                 self.state.forget(&(topic.clone(), *index));
             }
         }
+
         let count = self.state.partition_count();
         self.reserved.merge(reserved);
         drop(self.reserved.split(self.reserved.num_permits() - count));
-        (self.metrics.fetch.session_partitions).add(count as i64 - before as i64);
+        self.metrics
+            .fetch
+            .session_partitions
+            .add(count as i64 - before as i64);
         true
     }
 }
 
 impl Drop for FetchSession {
     fn drop(&mut self) {
-        let (metrics, count) = (&self.metrics.fetch, self.state.partition_count());
+        let metrics = &self.metrics.fetch;
+        let count = self.state.partition_count();
         metrics.sessions.add(-1);
         metrics.session_partitions.add(-(count as i64));
     }
@@ -223,5 +239,6 @@ fn group_by_topic(partitions: impl Iterator<Item = (Key, Position)>) -> Vec<Fetc
             }),
         }
     }
+
     topics
 }

@@ -31,10 +31,12 @@ fn requests_are_read_in_every_version() {
             (500, 1, 1 << 20)
         );
         assert!(request.read_committed);
+
         let session = if version >= 7 { (11, 12) } else { (0, -1) };
         assert_eq!((request.session_id, request.session_epoch), session);
         let topic = &request.topics[0];
         assert_eq!(topic.topic, key(version));
+
         let partition = &topic.partitions[0];
         let position = Position {
             offset: 1234,
@@ -74,6 +76,7 @@ fn the_generated_codec_reads_the_responses() {
             correlation_id: 9,
             client_id: None,
         };
+
         let response = encode(
             &header,
             0,
@@ -88,6 +91,7 @@ fn the_generated_codec_reads_the_responses() {
             prefix[..4],
             (bytes.len() as i32 + prefix.len() as i32 - 4).to_be_bytes()
         );
+
         let read = FetchResponse::decode(&mut bytes, version).unwrap();
         assert!(
             bytes.is_empty(),
@@ -95,6 +99,7 @@ fn the_generated_codec_reads_the_responses() {
             bytes.len()
         );
         assert_eq!(read.session_id, if version >= 7 { 11 } else { 0 });
+
         let rows = &read.responses[0].partitions;
         assert_eq!(
             (
@@ -105,6 +110,7 @@ fn the_generated_codec_reads_the_responses() {
             (3, 50, 40)
         );
         assert_eq!(rows[0].records.as_deref(), Some(&b"one, two"[..]));
+
         let aborted = rows[0].aborted_transactions.as_ref();
         assert_eq!(
             aborted.map(|all| (all[0].producer_id.0, all[0].first_offset)),
@@ -116,6 +122,7 @@ fn the_generated_codec_reads_the_responses() {
             "empty, never null"
         );
         assert_eq!(rows[1].error_code, 6);
+
         if version >= 12 {
             assert_eq!(
                 (
@@ -125,9 +132,11 @@ fn the_generated_codec_reads_the_responses() {
                 (2, 7)
             );
         }
-        match version >= IDS_FROM {
-            true => assert_eq!(read.responses[0].topic_id, Uuid::from_bytes(ID)),
-            false => assert_eq!(read.responses[0].topic.as_str(), "topic"),
+
+        if version >= IDS_FROM {
+            assert_eq!(read.responses[0].topic_id, Uuid::from_bytes(ID));
+        } else {
+            assert_eq!(read.responses[0].topic.as_str(), "topic");
         }
         assert_eq!(read.node_endpoints.len(), usize::from(version >= 16));
     }
@@ -141,6 +150,7 @@ fn records_are_chained_and_not_copied() {
         correlation_id: 9,
         client_id: None,
     };
+
     let responses = responses(11);
     let stored = responses[0].partitions[0].records.clone();
     let response = encode(&header, 0, (ErrorCode::None, 0), false, responses, &[]);
@@ -163,15 +173,15 @@ fn generated(version: i16) -> messages::FetchRequest {
     let name = || TopicName(StrBytes::from_static_str("topic"));
     let mut topic = fetch_request::FetchTopic::default().with_partitions(vec![partition]);
     let mut forgotten = ForgottenTopic::default().with_partitions(vec![1, 2]);
-    match version >= IDS_FROM {
-        true => {
-            (topic, forgotten) = (
-                topic.with_topic_id(Uuid::from_bytes(ID)),
-                forgotten.with_topic_id(Uuid::from_bytes(ID)),
-            )
-        }
-        false => (topic, forgotten) = (topic.with_topic(name()), forgotten.with_topic(name())),
+    if version >= IDS_FROM {
+        (topic, forgotten) = (
+            topic.with_topic_id(Uuid::from_bytes(ID)),
+            forgotten.with_topic_id(Uuid::from_bytes(ID)),
+        )
+    } else {
+        (topic, forgotten) = (topic.with_topic(name()), forgotten.with_topic(name()));
     }
+
     let request = messages::FetchRequest::default()
         .with_replica_id(BrokerId(-1))
         .with_max_wait_ms(500)
@@ -179,12 +189,14 @@ fn generated(version: i16) -> messages::FetchRequest {
         .with_max_bytes(1 << 20)
         .with_isolation_level(1)
         .with_topics(vec![topic]);
-    match version >= 7 {
-        true => request
+
+    if version >= 7 {
+        request
             .with_session_id(11)
             .with_session_epoch(12)
-            .with_forgotten_topics_data(vec![forgotten]),
-        false => request,
+            .with_forgotten_topics_data(vec![forgotten])
+    } else {
+        request
     }
 }
 
@@ -201,6 +213,7 @@ fn responses(version: i16) -> Vec<TopicResponse> {
         records: vec![Bytes::from_static(b"one, "), Bytes::from_static(b"two")],
         ..PartitionResponse::failed(3, ErrorCode::None)
     };
+
     let moved = PartitionResponse {
         leader: Some(LeaderHint { node: 2, epoch: 7 }),
         ..PartitionResponse::failed(1, ErrorCode::NotLeaderOrFollower)
@@ -212,9 +225,10 @@ fn responses(version: i16) -> Vec<TopicResponse> {
 }
 
 fn key(version: i16) -> TopicKey {
-    match version >= IDS_FROM {
-        true => TopicKey::Id(TopicId(ID)),
-        false => TopicKey::Name("topic".into()),
+    if version >= IDS_FROM {
+        TopicKey::Id(TopicId(ID))
+    } else {
+        TopicKey::Name("topic".into())
     }
 }
 

@@ -45,7 +45,8 @@ impl ProduceRequest {
     ) -> Result<Self, WireError> {
         let mut input = WireReader::new(frame, flexible);
         let transactional_id = input.nullable_text()?.map(Box::from);
-        let (acks, timeout_ms) = (input.i16()?, input.i32()?);
+        let acks = input.i16()?;
+        let timeout_ms = input.i32()?;
         let mut ranges = Vec::new();
         for _ in 0..input.count(1)? {
             let (name, id) = match version {
@@ -55,6 +56,7 @@ impl ProduceRequest {
             ranges.push((name, id, partitions(&mut input)?));
             input.skip_tags()?;
         }
+
         input.skip_tags()?;
         let topics = cut(frame, ranges);
         Ok(ProduceRequest {

@@ -55,12 +55,14 @@ pub(super) fn encode(
     topics: &[TopicResponse],
     endpoints: &[Endpoint],
 ) -> Response {
-    let (version, flexible) = (header.version, header.version >= 9);
+    let version = header.version;
+    let flexible = header.version >= 9;
     let rows = topics
         .iter()
         .map(|topic| topic.name.len() + ROW_BYTES * (1 + topic.partitions.len()));
     let mut out = WireWriter::new(begin(header, flexible, rows.sum()), flexible);
     out.count(topics.len());
+
     for topic in topics {
         match version {
             TOPIC_IDS_FROM.. => out.uuid(topic.id.0),
@@ -73,6 +75,7 @@ pub(super) fn encode(
             .for_each(|partition| write_partition(&mut out, version, partition));
         out.no_tags();
     }
+
     out.i32(throttle_ms);
     if version >= 10 && !endpoints.is_empty() {
         out.tags(&[(0, &redirect::endpoints(endpoints))]);
@@ -90,6 +93,7 @@ fn write_partition(out: &mut WireWriter, version: i16, row: &PartitionResponse) 
     if version >= 5 {
         out.i64(row.log_start_offset);
     }
+
     if version >= 8 {
         out.count(row.bad_records.len());
         for position in &row.bad_records {
@@ -98,6 +102,7 @@ fn write_partition(out: &mut WireWriter, version: i16, row: &PartitionResponse) 
         }
         out.nullable_text(row.message.as_deref());
     }
+
     match row.leader {
         Some(hint) if version >= 10 => _ = out.tags(&[(0, &redirect::leader(hint))]),
         _ => _ = out.no_tags(),

@@ -25,6 +25,7 @@ fn requests_are_cut_into_buffers_of_their_own() {
             ProduceRequest::decode(version, version >= FLEXIBLE_FROM, &mut frame).unwrap();
         assert_eq!(request.transactional_id.as_deref(), Some("t"));
         assert_eq!((request.acks, request.timeout_ms), (-1, 1500));
+
         let mut topics = request.topics.into_iter();
         let first = topics.next().unwrap();
         assert_eq!((&*first.name, first.id.0), identity(version, "first"));
@@ -38,6 +39,7 @@ fn requests_are_cut_into_buffers_of_their_own() {
             (0, None),
             (2, Some(&[7; 5000][..])),
         ];
+
         for ((index, records), (expected_index, expected)) in records.iter().zip(expected) {
             assert_eq!(
                 (*index, records.as_deref()),
@@ -45,6 +47,7 @@ fn requests_are_cut_into_buffers_of_their_own() {
                 "version {version}"
             );
         }
+
         let second = topics.next().unwrap();
         assert_eq!((&*second.name, second.id.0), identity(version, "second"));
         assert!(second.partitions.is_empty());
@@ -68,12 +71,14 @@ fn the_generated_codec_reads_the_responses() {
             prefix[..4],
             (bytes.len() as i32 + prefix.len() as i32 - 4).to_be_bytes()
         );
+
         let read = ProduceResponse::decode(&mut bytes, version).unwrap();
         assert!(
             bytes.is_empty(),
             "version {version} leaves {} bytes",
             bytes.len()
         );
+
         let rows = &read.responses[0].partition_responses;
         let topic = &read.responses[0];
         assert_eq!(
@@ -90,10 +95,12 @@ fn the_generated_codec_reads_the_responses() {
             (rows[1].index, rows[1].error_code, rows[1].base_offset),
             (2, 6, -1)
         );
+
         if version >= 8 {
             assert_eq!(rows[1].error_message.as_deref(), Some("elsewhere"));
             assert_eq!(rows[2].record_errors[0].batch_index, 3);
         }
+
         if version >= 10 {
             assert_eq!(
                 (
@@ -128,6 +135,7 @@ fn generated() -> messages::ProduceRequest {
             .with_topic_id(uuid::Uuid::from_bytes(ID))
             .with_partition_data(data)
     };
+
     messages::ProduceRequest::default()
         .with_transactional_id(Some(TransactionalId(StrBytes::from_static_str("t"))))
         .with_acks(-1)
@@ -152,6 +160,7 @@ fn responses() -> Vec<TopicResponse> {
         log_start_offset: 10,
         ..PartitionResponse::failed(4, ErrorCode::None, None)
     };
+
     let moved = PartitionResponse {
         leader: Some(LeaderHint { node: 3, epoch: 8 }),
         ..PartitionResponse::failed(
@@ -160,6 +169,7 @@ fn responses() -> Vec<TopicResponse> {
             Some("elsewhere".to_owned()),
         )
     };
+
     let invalid = PartitionResponse {
         bad_records: vec![3],
         ..PartitionResponse::failed(1, ErrorCode::InvalidRecord, Some("no key".to_owned()))

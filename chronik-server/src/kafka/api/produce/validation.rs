@@ -57,7 +57,8 @@ pub(super) async fn validate_off_thread(
     now_ms: i64,
 ) -> Vec<Row> {
     let decompression = context.kafka().produce_decompression();
-    let (mut next, mut lane) = (0, Lane::Small);
+    let mut next = 0;
+    let mut lane = Lane::Small;
     while next < rows.len() {
         let job = move || {
             let (done, lane) = validate_for_time_slice(&mut rows[next..], lane, now_ms);
@@ -66,6 +67,7 @@ pub(super) async fn validate_off_thread(
         let job = context.throttle().measure_job(job);
         (rows, next, lane) = decompression.run(lane, job).await;
     }
+
     rows
 }
 
@@ -91,6 +93,7 @@ fn validate_row(row: &mut Row, lane: Lane, now_ms: i64) -> bool {
     if lane == Lane::Small && Lane::for_size(batch.bytes.len()) == Lane::Large {
         return false;
     }
+
     let rules = record_rules(&batch.config, now_ms);
     let limit_bytes = lane.limit_bytes();
     match chronik_records::validate(&mut batch.header, &mut batch.bytes, &rules, limit_bytes) {
@@ -100,6 +103,7 @@ fn validate_row(row: &mut Row, lane: Lane, now_ms: i64) -> bool {
         }
         Err(invalid) => *row = Err(rejection(batch.index, invalid)),
     }
+
     true
 }
 

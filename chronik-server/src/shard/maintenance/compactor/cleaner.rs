@@ -78,6 +78,7 @@ impl Cleaner {
             // A corrupt batch must not get a new checksum: readers must be able to detect the corruption.
             Content::Control | Content::Members | Content::CorruptBatch => Rewritten::Unchanged,
         };
+
         self.kept_bytes += match &rewritten {
             Rewritten::Unchanged => stored.len() as u64,
             Rewritten::Erased => 0,
@@ -94,6 +95,7 @@ impl Cleaner {
         let Ok(records) = decompress_records(stored, LARGE_BATCH_BYTES) else {
             return Rewritten::Unchanged;
         };
+
         let Outcome {
             retained,
             tombstones_until_ms,
@@ -101,6 +103,7 @@ impl Cleaner {
         if let Some(until_ms) = tombstones_until_ms {
             self.tombstones_until_ms = self.tombstones_until_ms.min(until_ms);
         }
+
         match retained {
             Retained::Unchanged => Rewritten::Unchanged,
             Retained::Nothing if !self.needs_placeholder(&header) => Rewritten::Erased,

@@ -114,9 +114,15 @@ impl Worker {
                 let result = self.run_pass(job);
                 // The reader reports the damage that it finds itself.
                 if let Err(PassError::Replace(ReplaceError::Damaged(damage))) = &result {
-                    let (group, damage) = (group.0, damage.clone());
-                    _ = inbox.send(LogEvent::Wal(WalEvent::Damaged { group, damage }).into());
+                    _ = inbox.send(
+                        LogEvent::Wal(WalEvent::Damaged {
+                            group: group.0,
+                            damage: damage.clone(),
+                        })
+                        .into(),
+                    );
                 }
+
                 let finished = LogEvent::PassFinished(Box::new(FinishedPass { group, result }));
                 // The shard has stopped, so the result is no longer needed.
                 if inbox.send(finished.into()).is_err() {
@@ -141,9 +147,11 @@ impl Worker {
             tombstones_below: job.tombstones_below,
             started_ms: job.now_ms,
         };
+
         if scan.end_offset <= job.dirty_from && !job.may_remove_tombstones {
             return Ok(report);
         }
+
         let pass = Pass {
             keys: scan.keys,
             now_ms: job.now_ms,
@@ -152,6 +160,7 @@ impl Worker {
             transactions: std::mem::take(&mut job.transactions),
         };
         let mut cleaner = Cleaner::new(pass, scan.end_offset, std::mem::take(&mut job.producers));
+
         // Oldest first: a crash in between leaves a log in which every erased record is still superseded.
         let mut next_index = job.files[0].first_index;
         while next_index <= scan.last_index {
@@ -169,6 +178,7 @@ impl Worker {
             let is_last = next_index > scan.last_index;
             replacement.commit(is_last.then_some(scan.end_offset as u64))?;
         }
+
         report.clean_bytes = Some(cleaner.kept_bytes());
         report.tombstones_until_ms = cleaner.tombstones_until_ms();
         Ok(report)
@@ -185,6 +195,7 @@ impl Worker {
             end_offset: last.next_offset as i64,
             last_index: last.last_index,
         };
+
         if let Some(plan) = job.dirty.take().filter(|_| records > 0) {
             self.reader.each(&plan, &mut |entry| {
                 pacer.pace(entry.bytes.len());
@@ -201,6 +212,7 @@ impl Scan {
         if row.index > self.last_index {
             return ControlFlow::Break(());
         }
+
         let first_dirty = (row.base_offset as i64).max(job.dirty_from);
         let header = match Content::of(row, bytes) {
             Content::Batch(header) => header,
@@ -210,6 +222,7 @@ impl Scan {
                 return ControlFlow::Continue(());
             }
         };
+
         if header.record_count > 0 {
             self.end_timestamp = Some(header.max_timestamp);
         }
@@ -223,6 +236,7 @@ impl Scan {
         if job.transactions.hides_keys(&header) {
             return ControlFlow::Continue(());
         }
+
         let records = decompress_records(bytes, LARGE_BATCH_BYTES).unwrap_or_default();
         match index_keys(&header, &records, job.dirty_from, &mut self.keys) {
             Ok(()) => ControlFlow::Continue(()),

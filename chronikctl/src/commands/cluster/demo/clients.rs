@@ -98,6 +98,7 @@ async fn produce(
     let mut ticks = interval(TICK);
     // No burst follows an outage.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+
     let mut due = 0.0_f64;
     loop {
         ticks.tick().await;
@@ -112,11 +113,13 @@ async fn produce(
                 (b"source", Some(stream.source.as_bytes())),
                 (b"trace-id", Some(trace_id.as_bytes())),
             ];
-            let (key, value) = (key.as_bytes(), value.to_string());
+            let key = key.as_bytes();
+            let value = value.to_string();
             let (records, batch) = batches.entry(for_key(key, stream.partitions)).or_default();
             batch.push(now, Some(key), Some(value.as_bytes()), &headers);
             *records += 1;
         }
+
         let batches = batches.into_iter();
         let batches = batches
             .map(|(partition, (records, batch))| (partition, (records, batch.build().into())));
@@ -163,6 +166,7 @@ async fn fetch_round(
                 .insert(partition, *position);
         }
     }
+
     let mut count = 0;
     for (leader, wanted) in by_leader {
         let request = fetch_request(topic, &wanted, Duration::ZERO, FETCH_BYTES);
@@ -181,5 +185,6 @@ async fn fetch_round(
             }
         }
     }
+
     Ok(count)
 }

@@ -73,6 +73,7 @@ pub(super) async fn prepare(
         }
         sleep(RETRY_INTERVAL).await;
     }
+
     let program = std::env::current_exe().map_err(|error| {
         Failure::new(Code::Internal, format!("cannot find this program: {error}"))
     })?;
@@ -110,6 +111,7 @@ async fn create_topics(target: &Target, replicas: i16) -> Result<(), Failure> {
             .with_replication_factor(replicas)
             .with_configs(RETENTION.map(config).into())
     };
+
     let mut kafka = target.connect().await?;
     let request = CreateTopicsRequest::default()
         .with_topics(STREAMS.map(topic).into())
@@ -121,6 +123,7 @@ async fn create_topics(target: &Target, replicas: i16) -> Result<(), Failure> {
             outcome(topic.error_code, "topic", &topic.name, message)?;
         }
     }
+
     Ok(())
 }
 
@@ -135,12 +138,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
     })?;
     let target = &Target::new(session, &cluster);
     let mut members = Vec::new();
+
     for subscriber in &SUBSCRIBERS {
         for _ in 0..subscriber.members {
             let member = Member::new(subscriber.group, subscriber.stream.topic);
             members.push((subscriber, member));
         }
     }
+
     let producers = join_all(STREAMS.map(|stream| clients::run_producer(target, stream)));
     let consumers = members.iter_mut();
     let consumers = join_all(
@@ -155,6 +160,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
             return Ok(Verdict::Yes);
         }
     }
+
     // Otherwise the next run would wait for the sessions of these members to expire.
     let leaves = members.iter_mut().map(|(_, member)| async move {
         let mut kafka = target.connect().await?;

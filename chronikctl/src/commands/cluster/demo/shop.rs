@@ -97,7 +97,8 @@ impl Subscriber {
     /// produced, so the lag returns to zero in every cycle.
     pub(super) fn capacity_at(&self, seconds: f64) -> Option<f64> {
         let share = 1.2 - 0.8 * (TAU * seconds / LAG_CYCLE).sin();
-        (self.is_slow).then(|| share * self.stream.rate_at(seconds) / self.members as f64)
+        self.is_slow
+            .then(|| share * self.stream.rate_at(seconds) / self.members as f64)
     }
 }
 
@@ -175,7 +176,8 @@ mod tests {
         assert_eq!(fast.capacity_at(30.0), None);
         let mut lag = 0.0_f64;
         for cycle in 0..100 {
-            let (mut highest, mut lowest) = (0.0, f64::MAX);
+            let mut highest = 0.0;
+            let mut lowest = f64::MAX;
             for second in 0..LAG_CYCLE as u32 {
                 let now = f64::from(cycle) * LAG_CYCLE + f64::from(second);
                 let consumed = slow.capacity_at(now).unwrap() * slow.members as f64;

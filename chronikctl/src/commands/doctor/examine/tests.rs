@@ -81,12 +81,14 @@ fn degraded() -> Evidence {
         node_id: 3,
         ..NodeRow::default()
     });
+
     let mut group = led(0, 0);
     group.problems = vec!["UNDER_REPLICATED".to_owned(), "LAGGING".to_owned()];
     group.views.push(RaftView {
         node_id: 3,
         ..RaftView::default()
     });
+
     let progress = |node_id| Progress {
         node_id,
         incarnation: 2,
@@ -95,6 +97,7 @@ fn degraded() -> Evidence {
     };
     group.views[0].progress = [1, 2, 3].map(progress).to_vec();
     evidence.raft.groups = vec![group];
+
     let mut own = logged("node 3 is suspected of failure: connection attempts fail");
     own.metrics = "chronik_io_timeouts_total{operation=\"peer_call\"} 4\n".to_owned();
     evidence.nodes.insert(1, own);
@@ -125,6 +128,7 @@ fn healthy() -> Evidence {
         }),
         ..NodeRow::default()
     };
+
     let mut evidence = Evidence::default();
     evidence.view.cluster_id = "c-1".to_owned();
     evidence.view.nodes = vec![row(1), row(2)];
@@ -141,6 +145,7 @@ fn led(commit_of_follower: u64, last_of_leader: u64) -> RaftGroup {
         voters: vec![1, 2],
         ..RaftView::default()
     };
+
     let leads = RaftView {
         last: Some(last_of_leader),
         ..view(1, "leader")
@@ -149,6 +154,7 @@ fn led(commit_of_follower: u64, last_of_leader: u64) -> RaftGroup {
         commit: Some(commit_of_follower),
         ..view(2, "follower")
     };
+
     RaftGroup {
         group_id: 1024,
         name: "orders/0".to_owned(),
@@ -205,12 +211,14 @@ fn elections_clocks_settings_and_logs_are_checked() {
         ..LeaderChanged::default()
     };
     evidence.history.changes = (1..=5).map(|at| change(at, "suspected")).collect();
+
     let clock = |node_id, ahead_ms| NodeClock {
         node_id,
         ahead_ms: Some(ahead_ms),
         uncertainty_ms: Some(1),
         ..NodeClock::default()
     };
+
     evidence.clocks = Clocks {
         nodes: vec![clock(1, 0), clock(2, 900)],
         ..Clocks::default()
@@ -221,6 +229,7 @@ fn elections_clocks_settings_and_logs_are_checked() {
         values: [(1, "250ms".to_owned()), (2, "1s".to_owned())].into(),
     }];
     evidence.view.nodes[1].status.as_mut().unwrap().version = "1.1.0".to_owned();
+
     let own = NodeEvidence {
         system: System {
             open_files: 900,
@@ -245,6 +254,7 @@ fn elections_clocks_settings_and_logs_are_checked() {
             .to_owned(),
     };
     evidence.nodes.insert(2, own);
+
     let expected = [
         "ELECTION_STORM",
         "CLOCK_SKEW",
@@ -257,6 +267,7 @@ fn elections_clocks_settings_and_logs_are_checked() {
         "PAST_EVENTS",
     ];
     assert_eq!(codes(&evidence), expected);
+
     let problems = examine(&evidence).into_iter();
     let causes: Vec<Cause> = problems.map(|problem| problem.cause).collect();
     assert!(causes[5].message.contains("latency of 1.2s"), "{causes:?}");
@@ -264,6 +275,7 @@ fn elections_clocks_settings_and_logs_are_checked() {
         causes[6].message.contains("had 2 disk timeouts"),
         "{causes:?}"
     );
+
     assert_commands_parse(&evidence);
     evidence.history.changes = (1..=5).map(|at| change(at, "operator")).collect();
     assert!(!codes(&evidence).contains(&"ELECTION_STORM".to_owned()));
@@ -384,6 +396,7 @@ fn every_suggested_command_parses_as_printed() {
         node_id: 3,
         ..evidence.view.nodes[0].clone()
     });
+
     for (row, used_percent) in evidence.view.nodes.iter_mut().zip([85, 95]) {
         row.drained = true;
         let status = row.status.as_mut().unwrap();
@@ -391,6 +404,7 @@ fn every_suggested_command_parses_as_printed() {
         status.disk.get_or_insert_with(Disk::default).used_percent = used_percent;
         status.peers = vec![PeerLiveness::default()];
     }
+
     for problem in [
         "DAMAGED",
         "LAGGING",
@@ -404,16 +418,19 @@ fn every_suggested_command_parses_as_printed() {
             ..led(0, 0)
         });
     }
+
     evidence.operations.operations = vec![operation(""), operation("throttled")];
     for name in ["it's $(exit) a; group", "--help"] {
         evidence.lags.groups.push(Default::default());
         let group = evidence.lags.groups.last_mut().unwrap();
         (group.group, group.lag, group.below_start) = (name.to_owned(), 1, 1);
     }
+
     let mut own = logged("cannot create a snapshot");
     own.system.memory_total_bytes = 1 << 30;
     own.metrics = "chronik_wal_disk_full 1\n".to_owned();
     evidence.nodes.insert(3, own);
+
     let found = BTreeSet::from_iter(codes(&evidence));
     let expected = "DAMAGED DISK_FULL DISK_USAGE_HIGH DRAINED LAGGING LEADERLESS LOG_WARNINGS MAJORITY_LOST \
                     MEMORY_LOW NODE_NOT_READY NO_ACTIVE_MEMBERS NO_CLUSTER OFFSET_OUT_OF_RANGE PEER_UNREACHABLE \

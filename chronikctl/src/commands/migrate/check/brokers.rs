@@ -87,6 +87,7 @@ pub(super) async fn check_configs(
         findings.count("broker", 1);
         found.extend(compare(&old, &new));
     }
+
     for (rule, subject, message) in found {
         findings.add(rule, subject, message);
     }
@@ -102,8 +103,10 @@ fn compare(old: &Configs, new: &Configs) -> Vec<(Rule, String, String)> {
             found.push((SASL_MECHANISM, format!("listener {listener}"), message));
         }
     }
+
     for config in old.values().filter(|config| config.source != "default") {
-        let (key, set) = (config.name.as_str(), config.value.as_str());
+        let key = config.name.as_str();
+        let set = config.value.as_str();
         let is_kafkas = set.starts_with("kafka.") || set.starts_with("org.apache.kafka.");
         let is_plugin = PLUGIN_KEYS.iter().any(|end| key.ends_with(end));
         let (rule, message) = match (key, new.get(key)) {
@@ -127,6 +130,7 @@ fn compare(old: &Configs, new: &Configs) -> Vec<(Rule, String, String)> {
         };
         found.push((rule, key.to_owned(), message));
     }
+
     found
 }
 
@@ -142,13 +146,15 @@ fn sasl_mechanisms(configs: &Configs) -> Vec<(&str, &str)> {
         }
         let general = "sasl.enabled.mechanisms";
         let own = format!("listener.name.{}.{general}", name.to_lowercase());
-        let key = match configs.contains_key(&own) {
-            true => &own,
-            false => general,
+        let key = if configs.contains_key(&own) {
+            &own
+        } else {
+            general
         };
         let enabled = value(configs, key).split(',').map(str::trim);
         mechanisms.extend(enabled.filter(|it| !it.is_empty()).map(|it| (name, it)));
     }
+
     mechanisms
 }
 
@@ -169,6 +175,7 @@ mod tests {
             ("sasl.enabled.mechanisms", "GSSAPI"),
             ("listener.name.c.sasl.enabled.mechanisms", "PLAIN"),
         ];
+
         let configs = configs.map(|(name, value)| Setting {
             name: name.to_owned(),
             value: value.to_owned(),

@@ -23,7 +23,8 @@ const STREAMS_GROUP: Rule = Rule(
 
 pub(super) async fn run(session: &Session, selection: &Selection) -> Result<Report, Failure> {
     let (mut source, mut target) = selection.connect(session).await?;
-    let (source, target) = (&mut source, &mut target);
+    let source = &mut source;
+    let target = &mut target;
     let mut findings = Findings::default();
     let selected = selection.topics(source, &mut findings)?;
     let mut progress = Progress::new();
@@ -33,18 +34,22 @@ pub(super) async fn run(session: &Session, selection: &Selection) -> Result<Repo
         let outcome = topics::check(source, target, topic, &mut effects, &mut findings).await;
         findings.record_failure(&topic.name, outcome);
     }
+
     progress.end();
     brokers::check_racks(source, target, &mut findings);
     let outcome = brokers::check_configs(source, target, &mut findings).await;
     findings.record_failure("broker configs", outcome);
+
     let outcome = check_groups(source, &mut findings).await;
     findings.record_failure("groups", outcome);
     let outcome = security::check_acls(session, source, target, selection, &mut findings).await;
     findings.record_failure("ACLs", outcome);
+
     let outcome = security::check_users(source, target, &mut findings).await;
     findings.record_failure("users", outcome);
     let outcome = security::check_quotas(source, target, &mut findings).await;
     findings.record_failure("quotas", outcome);
+
     let headlines = [
         "nothing was found that prevents the migration",
         "NOT READY: resolve the errors before the migration",

@@ -52,16 +52,19 @@ pub(super) async fn check_acls(
     let Some(wanted) = acls::read(source).await? else {
         return Ok(());
     };
+
     let wanted = acls::translate(wanted, selection);
     findings.count("ACL", wanted.len() as u64);
     let present = acls::read(target).await?.unwrap_or_default();
     // CreateAcls cannot only validate.
     for acl in wanted.difference(&present) {
-        match acl.host.contains('/') {
-            true => findings.add(ACL_REFUSED, acl, "Chronik has no address ranges"),
-            false => findings.add(ACL_MISSING, acl, "the target lacks this ACL"),
+        if acl.host.contains('/') {
+            findings.add(ACL_REFUSED, acl, "Chronik has no address ranges")
+        } else {
+            findings.add(ACL_MISSING, acl, "the target lacks this ACL")
         }
     }
+
     if !wanted.is_empty() && session.settings.context.kind == Kind::Chronik {
         let mode = Box::pin(status::fetch(session)).await?.1.authorization_mode;
         if mode != "enforce" {
@@ -69,6 +72,7 @@ pub(super) async fn check_acls(
             findings.add(NOT_ENFORCED, "cluster", message);
         }
     }
+
     Ok(())
 }
 
@@ -105,6 +109,7 @@ pub(super) async fn check_quotas(
     if wanted.is_empty() {
         return Ok(());
     }
+
     findings.count("quota", wanted.len() as u64);
     let present = read_quotas(target).await?;
     wanted.retain(|quota, _| !present.contains_key(quota));
@@ -125,6 +130,7 @@ pub(super) async fn check_quotas(
             findings.add(QUOTA_REFUSED, &quota, failure.error.message);
         }
     }
+
     Ok(())
 }
 
@@ -134,9 +140,11 @@ async fn read_quotas(cluster: &mut Cluster) -> Result<BTreeMap<String, EntryData
     let response = cluster.kafka.call_any(VERSION, &request).await?;
     let what = format!("context {}", cluster.context);
     check(response.error_code, &what, None)?;
+
     let mut quotas = BTreeMap::new();
     for described in response.entries.into_iter().flatten() {
-        let (mut entity, mut names) = (Vec::new(), Vec::new());
+        let mut entity = Vec::new();
+        let mut names = Vec::new();
         for part in described.entity {
             let name = part.entity_name.as_deref().unwrap_or("(default)");
             names.push(format!("{}={name}", part.entity_type));
@@ -146,6 +154,7 @@ async fn read_quotas(cluster: &mut Cluster) -> Result<BTreeMap<String, EntryData
                     .with_entity_name(part.entity_name),
             );
         }
+
         names.sort();
         for limit in described.values {
             let quota = format!("{} {}={}", names.join(" "), limit.key, limit.value);
@@ -156,5 +165,6 @@ async fn read_quotas(cluster: &mut Cluster) -> Result<BTreeMap<String, EntryData
             quotas.insert(quota, entry.with_ops(vec![set]));
         }
     }
+
     Ok(quotas)
 }

@@ -74,43 +74,52 @@ pub(super) async fn check(
         let message = "max.message.bytes is above 64 MiB, the largest batch that Chronik accepts";
         findings.add(RECORD_SIZE, &topic.name, message);
     }
+
     let mut name = topic.copy.as_str();
     if target.partition_count(name).is_some() {
         let message = "the target already has this topic";
         findings.add(TOPIC_EXISTS, name, message);
         name = PROBE;
     }
+
     let Some(planned) = plan(target, name, topic, &configs, findings).await? else {
         return Ok(());
     };
+
     check_replicas(topic, planned.replication_factor, findings);
     let notices = planned.error_message.as_deref().unwrap_or_default();
     for (key, why) in notices.split("; ").flat_map(|it| it.split_once(NO_EFFECT)) {
-        let severity = match NOTICEABLE_KEYS.contains(&key) {
-            true => Warning,
-            false => Info,
+        let severity = if NOTICEABLE_KEYS.contains(&key) {
+            Warning
+        } else {
+            Info
         };
         let next = "the config is accepted; make sure that nothing relies on it";
         let rule = Rule(severity, "CONFIG_NO_EFFECT", next);
         findings.add(rule, &topic.name, format!("{key} has no effect: {why}"));
     }
+
     for config in planned.configs.iter().flatten() {
-        let (key, new) = (&*config.name, config.value.as_deref().unwrap_or_default());
+        let key = &*config.name;
+        let new = config.value.as_deref().unwrap_or_default();
         let Some(old) = configs.get(key).filter(|old| old.source != "topic") else {
             continue;
         };
         if is_same_value(&old.value, new) || !has_effect(target, key, new, effects).await? {
             continue;
         }
-        let severity = match loses_records(key, &old.value, new) {
-            true => Error,
-            false => Warning,
+
+        let severity = if loses_records(key, &old.value, new) {
+            Error
+        } else {
+            Warning
         };
         let [old, new] = [&old.value, new].map(|it| readable_value(key, it));
         let message = format!("{key} defaults to {old} in the source and to {new} in the target");
         let rule = Rule(severity, "DEFAULT_DIFFERS", SET_DEFAULT);
         findings.add(rule, &topic.name, message);
     }
+
     Ok(())
 }
 
@@ -134,11 +143,13 @@ async fn plan(
         let Some(error) = ResponseError::try_from_code(result.error_code) else {
             return Ok(Some(result));
         };
+
         let message = result.error_message.as_deref().unwrap_or_default();
         let failure = rejection(result.error_code, "the target", Some(message));
         if error.is_retriable() || failure.error.code == Code::PermissionDenied {
             return Err(failure);
         }
+
         if error == ResponseError::InvalidConfig {
             findings.add(CONFIG_REFUSED, &topic.name, message);
             let count = wanted.configs.len();

@@ -76,7 +76,8 @@ pub(super) async fn in_order(
     [source_retention, target_retention]: [Retention; 2],
 ) -> Result<Comparison, Failure> {
     let mut comparison = Comparison::default();
-    let (mut original, mut copy) = (source.next().await?, target.next().await?);
+    let mut original = source.next().await?;
+    let mut copy = target.next().await?;
     let is_first_copy = |record: &Record| copy.is_some_and(|copy| copy.digest == record.digest);
     let is_expired = |record: &Record| !is_first_copy(record) && target_retention.may_lack(record);
     if let Some(first) = original.filter(is_expired) {
@@ -91,6 +92,7 @@ pub(super) async fn in_order(
             original = source.next().await?;
         }
     }
+
     loop {
         // Before its first record, the source may have deleted any number.
         let skipped = copy.filter(|_| comparison.equal > 0 || !source_retention.has_deleted);
@@ -98,14 +100,17 @@ pub(super) async fn in_order(
             skipped.inspect(|copy| comparison.add(Difference::Appended, copy));
             return Ok(comparison);
         };
+
         let difference = copy.map_or(Difference::Behind, |_| Difference::Missing);
         while copy.is_some_and(|copy| copy.digest != record.digest) {
             copy = target.next().await?;
         }
+
         if copy.is_none() {
             comparison.add(difference, &record);
             return Ok(comparison);
         }
+
         if let Some(extra) = skipped.filter(|first| first.digest != record.digest) {
             comparison.add(Difference::Extra, &extra);
         }
@@ -124,7 +129,8 @@ pub(super) async fn by_key<R: Records>(
 ) -> Result<Comparison, Failure> {
     let mut comparison = Comparison::default();
     let mut remaining = Some([0; 16]);
-    let (mut last_equal, mut last_expired) = (-1, None::<Record>);
+    let mut last_equal = -1;
+    let mut last_expired = None::<Record>;
     while let Some(from) = remaining.take() {
         let mut newest = BTreeMap::<_, [Option<Record>; 2]>::new();
         for (side, log) in [&mut *source, &mut *target].into_iter().enumerate() {
@@ -139,6 +145,7 @@ pub(super) async fn by_key<R: Records>(
                 }
             }
         }
+
         for pair in newest.values() {
             match pair {
                 [Some(one), Some(other)] if one.digest == other.digest => {
@@ -159,6 +166,7 @@ pub(super) async fn by_key<R: Records>(
             }
         }
     }
+
     // A limit of the size deletes the oldest records, so the copy is behind if it lacks the newest.
     if let Some(record) = last_expired
         && target_retention.keeps_from_ms == i64::MAX
@@ -166,6 +174,7 @@ pub(super) async fn by_key<R: Records>(
     {
         comparison.add(Difference::KeyDiffers, &record);
     }
+
     Ok(comparison)
 }
 
@@ -248,7 +257,8 @@ mod tests {
             ("b2 c3", vec![(Expired, 0)]),
             ("b2", vec![(Expired, 0), (KeyDiffers, 2)]),
         ] {
-            let (mut one, mut other) = (Text("a1 b2 c3", 0), Text(target, 0));
+            let mut one = Text("a1 b2 c3", 0);
+            let mut other = Text(target, 0);
             let found = differences(by_key(&mut one, &mut other, [limited; 2], 2));
             assert_eq!(found, expected, "{target:?}");
         }
@@ -267,7 +277,8 @@ mod tests {
         ] {
             for max_keys in 1..5 {
                 let retentions = [source, target].map(retention);
-                let (mut one, mut other) = (Text(source, 0), Text(target, 0));
+                let mut one = Text(source, 0);
+                let mut other = Text(target, 0);
                 let found = differences(by_key(&mut one, &mut other, retentions, max_keys));
                 assert_eq!(found, Vec::from_iter(expected), "{source:?} {target:?}");
             }

@@ -93,10 +93,12 @@ impl<'a> Log<'a> {
 
     /// Fetches until the position moves or the timeout has passed.
     async fn advance(&mut self) -> Result<(), Failure> {
-        let (from, deadline) = (self.next, Instant::now() + self.kafka.timeout());
+        let from = self.next;
+        let deadline = Instant::now() + self.kafka.timeout();
         let name = format!("{}/{}", self.topic, self.partition);
         let position = format!("{name} at offset {from} of {}", self.offsets.end);
         self.meter.show(&position);
+
         loop {
             // A single attempt can use up the whole timeout, so always allow another one.
             let is_last = Instant::now() >= deadline;
@@ -110,6 +112,7 @@ impl<'a> Log<'a> {
                 Err(failure) if is_last || !failure.error.retryable => return Err(failure),
                 _ => self.leader = None,
             }
+
             if self.next > from || self.next >= self.offsets.end {
                 return Ok(());
             }
@@ -126,12 +129,15 @@ impl<'a> Log<'a> {
             let topic = find(self.kafka, self.topic).await?;
             self.leader = leaders(&topic).remove(&self.partition);
         }
+
         let Some(leader) = self.leader else {
             return Ok(None);
         };
-        let bytes = match self.next == self.offsets.start {
-            true => FIRST_FETCH_BYTES,
-            false => FETCH_BYTES,
+
+        let bytes = if self.next == self.offsets.start {
+            FIRST_FETCH_BYTES
+        } else {
+            FETCH_BYTES
         };
         let wanted = Offsets::from([(self.partition, self.next)]);
         let request = fetch_request(self.topic, &wanted, WAIT, bytes)
@@ -162,6 +168,7 @@ impl<'a> Log<'a> {
                 break;
             }
         }
+
         Ok(())
     }
 }
@@ -186,14 +193,17 @@ fn digest(record: &RecordRef<'_>, has_timestamp: bool) -> Record {
         hasher.update(field.map_or(u64::MAX, |it| it.len() as u64).to_be_bytes());
         hasher.update(field.unwrap_or_default());
     };
-    let (fields, mut hasher) = (&record.fields, Sha256::new());
+    let fields = &record.fields;
+    let mut hasher = Sha256::new();
     add(&mut hasher, fields.key);
+
     let key = hasher.clone().finalize();
     add(&mut hasher, fields.value);
     for (name, value) in fields.headers() {
         add(&mut hasher, Some(name));
         add(&mut hasher, value);
     }
+
     if has_timestamp {
         hasher.update(record.timestamp_ms.to_be_bytes());
     }

@@ -78,6 +78,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     };
     let outcome = verifier.compare_acls(&args.selection).await;
     verifier.findings.record_failure("ACLs", outcome);
+
     let outcome = verifier.read_group_offsets().await;
     verifier.findings.record_failure("group offsets", outcome);
     for (number, topic) in (1..).zip(&topics) {
@@ -86,12 +87,15 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let outcome = Box::pin(verifier.compare_topic(topic)).await;
         verifier.findings.record_failure(&topic.name, outcome);
     }
-    let matches = match args.skip_records {
-        true => "the target matches the source; the records were not compared",
-        false => "the target matches the source",
+
+    let matches = if args.skip_records {
+        "the target matches the source; the records were not compared"
+    } else {
+        "the target matches the source"
     };
     let headlines = [matches, "NOT VERIFIED: the target differs from the source"];
-    let (source, target) = (&verifier.source, &verifier.target);
+    let source = &verifier.source;
+    let target = &verifier.target;
     Ok(verifier.findings.report(source, target, headlines))
 }
 
@@ -105,6 +109,7 @@ impl Verifier {
         for acl in wanted.difference(&present) {
             findings.add(ACL_MISSING, acl, "the target lacks this ACL");
         }
+
         // Those of unselected topics would all be extra.
         if selection.regex.is_none() {
             for acl in present.difference(&wanted) {
@@ -141,7 +146,8 @@ impl Verifier {
         let partitions = Vec::from_iter(0..count.min(topic.partitions));
         let source = &mut Side::read(&mut self.source, &topic.name, &old, &partitions).await?;
         let target = &mut Side::read(&mut self.target, &topic.copy, &new, &partitions).await?;
-        let (rules, findings) = (Rules::new(source, target, &self.meter), &mut self.findings);
+        let rules = Rules::new(source, target, &self.meter);
+        let findings = &mut self.findings;
         let ([old, new], none) = (&self.group_offsets, GroupOffsets::new());
         let groups = [old.get(&topic.name), new.get(&topic.copy)].map(|it| it.unwrap_or(&none));
         for partition in partitions {
@@ -165,6 +171,7 @@ impl Verifier {
             keys.extend(keys_without_effect(&mut self.target, &topic.copy).await?);
             self.ignored_keys = Some(keys);
         }
+
         let ignored = self.ignored_keys.get_or_insert_default();
         for (key, old) in old.iter().filter(|(key, _)| !ignored.contains(*key)) {
             let (severity, new) = match new.get(key) {
@@ -186,6 +193,7 @@ impl Verifier {
             let rule = Rule(severity, "CONFIG_DIFFERS", "chronikctl topic alter --set");
             self.findings.add(rule, &topic.copy, message);
         }
+
         Ok(())
     }
 }
@@ -203,6 +211,7 @@ async fn group_offsets(cluster: &mut Cluster) -> Result<BTreeMap<String, GroupOf
             groups.insert(group.group.clone(), offsets);
         }
     }
+
     Ok(topics)
 }
 

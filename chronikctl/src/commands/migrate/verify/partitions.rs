@@ -82,7 +82,8 @@ impl<'a> Side<'a> {
 
     fn log<'b>(&'b mut self, partition: i32, from: i64, rules: Rules<'b>) -> Log<'b> {
         let Range { start, end } = self.offsets(partition);
-        let (kafka, name) = (&mut self.cluster.kafka, (self.topic, partition));
+        let kafka = &mut self.cluster.kafka;
+        let name = (self.topic, partition);
         let offsets = from.max(start)..end;
         Log::new(kafka, rules.meter, name, offsets, rules.has_timestamps)
     }
@@ -135,20 +136,25 @@ pub(super) async fn compare_records(
     findings: &mut Findings,
 ) -> Result<(), Failure> {
     let retentions = [source.retention(partition), target.retention(partition)];
-    let (topic, copy, end) = (source.topic, target.topic, source.offsets(partition).end);
+    let topic = source.topic;
+    let copy = target.topic;
+    let end = source.offsets(partition).end;
     let mut originals = source.log(partition, 0, rules);
     let mut copies = target.log(partition, 0, rules);
-    let comparison = match rules.is_compacted {
-        true => compare::by_key(&mut originals, &mut copies, retentions, MAX_KEYS).await?,
-        false => compare::in_order(&mut originals, &mut copies, retentions).await?,
+    let comparison = if rules.is_compacted {
+        compare::by_key(&mut originals, &mut copies, retentions, MAX_KEYS).await?
+    } else {
+        compare::in_order(&mut originals, &mut copies, retentions).await?
     };
     findings.count("partition", 1);
     findings.count("equal record", comparison.equal);
+
     let place = |topic: &str, offset: i64| format!("{topic}/{partition} offset {offset}");
     if originals.end() < end {
         let message = "an open transaction hides the source's records from here on";
         findings.add(TRANSACTION_OPEN, place(topic, originals.end()), message);
     }
+
     for (difference, offset) in comparison.differences {
         #[rustfmt::skip]
         let (rule, topic, message) = match difference {
@@ -162,6 +168,7 @@ pub(super) async fn compare_records(
         };
         findings.add(rule, place(topic, offset), message);
     }
+
     Ok(())
 }
 
@@ -177,6 +184,7 @@ pub(super) async fn compare_offsets(
         let Some(&old) = offsets.get(&partition) else {
             continue;
         };
+
         findings.count("group offset", 1);
         let subject = format!("{group} on {}/{partition}", target.topic);
         let Some(&new) = new.get(group).and_then(|offsets| offsets.get(&partition)) else {
@@ -184,6 +192,7 @@ pub(super) async fn compare_offsets(
             findings.add(Rule(Error, "OFFSET_MISSING", SEEK), subject, message);
             continue;
         };
+
         let original = source.log(partition, old, rules).next().await?;
         let copy = target.log(partition, new, rules).next().await?;
         let (severity, message) = match (original, copy) {

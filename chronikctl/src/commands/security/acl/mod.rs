@@ -76,7 +76,8 @@ pub(crate) async fn run(session: &Session, acl: &Acl) -> Result<Report, Failure>
 async fn list(session: &Session, filter: &Filter) -> Result<Report, Failure> {
     let filters = filter.expand()?;
     let (cluster_id, list) = query(session, async |to: &Client| {
-        let (mut found, mut authorization_mode) = (BTreeMap::new(), String::new());
+        let mut found = BTreeMap::new();
+        let mut authorization_mode = String::new();
         for filter in &filters {
             let list = to
                 .with_timeout(to.security().list_acls(filter.clone()))
@@ -95,6 +96,7 @@ async fn list(session: &Session, filter: &Filter) -> Result<Report, Failure> {
     report
         .warnings
         .extend(warn_unless_enforced(&list.authorization_mode));
+
     Ok(with_table(
         report,
         "acls",
@@ -114,6 +116,7 @@ async fn create(session: &Session, args: &CreateArgs) -> Result<Report, Failure>
     if new.is_empty() {
         change.plan.change("none: all of them exist already");
     }
+
     change
         .execute(&args.consent, &request, |created, report| {
             render("created", created, report);
@@ -135,16 +138,19 @@ async fn delete(session: &Session, args: &DeleteArgs) -> Result<Report, Failure>
                 .hint("chronikctl acl delete --help"),
         );
     }
+
     let mut change = Change::begin(session, "delete ACLs", LIST).await?;
     let matches = change.preview(&request).await?.acls;
     if matches.is_empty() {
         return Err(Failure::new(Code::NotFound, "no ACL matches").hint(LIST));
     }
+
     change.plan.action = format!("delete {}", plural(matches.len() as u64, "ACL"));
     change.plan.changes = matches
         .iter()
         .map(|acl| format!("delete: {}", describe(acl)))
         .collect();
+
     let act = Box::pin(async {
         // The operator may have spent a long time reading the plan.
         if change.preview(&request).await?.acls != matches {

@@ -119,11 +119,10 @@ impl ResourceType {
 impl Selection {
     /// Returns the ACLs to create. An operation goes to those of the resources that have it.
     pub(super) fn acls(&self) -> Result<Vec<Acl>, Failure> {
-        let (subjects, resources) = (self.subjects(), self.resources());
+        let subjects = self.subjects();
+        let resources = self.resources();
         let usage =
             |message: &str| Err(Failure::usage(message).hint("chronikctl acl create --help"));
-        let is_unused =
-            |operation: &&Operation| !resources.iter().any(|(kind, _)| kind.has(**operation));
         if subjects.is_empty() {
             return usage("an ACL needs a principal: add --allow NAME or --deny NAME");
         } else if resources.is_empty() {
@@ -132,12 +131,17 @@ impl Selection {
             );
         } else if self.operations.is_empty() && !self.producer && !self.consumer {
             return usage("an ACL needs an operation: add --operation, --producer or --consumer");
-        } else if let Some(unused) = self.operations.iter().find(is_unused) {
+        } else if let Some(unused) = self
+            .operations
+            .iter()
+            .find(|operation| !resources.iter().any(|(kind, _)| kind.has(**operation)))
+        {
             return usage(&format!(
                 "none of these resources has the operation {}",
                 name_of(*unused)
             ));
         }
+
         // The cluster would store the next two, and a denial would silently deny nothing.
         if let Some(host) = self
             .hosts
@@ -148,12 +152,14 @@ impl Selection {
                 "{host:?} is not an IP address; host names and ranges match no client"
             ));
         }
+
         let is_pattern = |name: &str| name.ends_with('*') && (self.prefixed || name != "*");
         if let Some((_, name)) = resources.iter().find(|(_, name)| is_pattern(name)) {
             return usage(&format!(
                 "{name:?} would match no other name: use a prefix with --prefixed, or * alone without it"
             ));
         }
+
         let mut acls = Vec::new();
         for (kind, name) in resources {
             let mut operations = self.operations_on(kind);
@@ -161,12 +167,14 @@ impl Selection {
             if operations.is_empty() {
                 return Err(kind.explain_operations());
             }
+
             let filters = self.combine(
                 &subjects,
                 Some((kind, name)),
                 &operations,
                 self.pattern(kind),
             );
+
             acls.extend(filters.into_iter().map(|filter| Acl {
                 principal: filter.principal.unwrap_or_default(),
                 host: filter.host.unwrap_or_else(|| "*".to_owned()),
@@ -177,6 +185,7 @@ impl Selection {
                 permission: filter.permission.unwrap_or_default(),
             }));
         }
+
         Ok(acls)
     }
 
@@ -197,6 +206,7 @@ impl Selection {
         let named = named
             .into_iter()
             .flat_map(|(kind, names)| names.iter().map(move |name| (kind, name.as_str())));
+
         named
             .chain(
                 self.cluster
@@ -208,17 +218,20 @@ impl Selection {
     /// The shortcuts stand for what they do in kafka-acls.sh.
     fn operations_on(&self, kind: ResourceType) -> Vec<Operation> {
         use Operation::*;
+
         let (producer, consumer): (&[Operation], &[Operation]) = match kind {
             ResourceType::Topic => (&[Write, Describe, Create], &[Read, Describe]),
             ResourceType::Group => (&[], &[Read]),
             ResourceType::TransactionalId => (&[Write, Describe], &[]),
             ResourceType::Cluster => (&[], &[]),
         };
+
         let is_wanted = |one: &Operation| {
             self.operations.contains(one)
                 || (self.producer && producer.contains(one))
                 || (self.consumer && consumer.contains(one))
         };
+
         Operation::value_variants()
             .iter()
             .copied()
@@ -256,6 +269,7 @@ impl Selection {
                 }));
             }
         }
+
         filters
     }
 }
@@ -264,8 +278,10 @@ impl Filter {
     /// Returns at least one filter. The flags of a creation match the ACLs that it made.
     pub(super) fn expand(&self) -> Result<Vec<AclFilter>, Failure> {
         let all = &self.selection;
-        let (mut subjects, resources) = (all.subjects(), all.resources());
+        let mut subjects = all.subjects();
+        let resources = all.resources();
         subjects.extend(self.principals.iter().map(|name| (name.as_str(), None)));
+
         if resources.is_empty() {
             return Ok(all.combine(
                 &subjects,
@@ -274,6 +290,7 @@ impl Filter {
                 all.prefixed.then_some("prefixed"),
             ));
         }
+
         let mut filters = Vec::new();
         for (kind, name) in resources {
             let operations = all.operations_on(kind);
@@ -288,6 +305,7 @@ impl Filter {
             };
             filters.extend(all.combine(&subjects, Some((kind, name)), &operations, pattern));
         }
+
         Ok(filters)
     }
 }
@@ -388,6 +406,7 @@ mod tests {
                 [("User:b", "deny", pattern), ("User:a", "", pattern)]
             );
         }
+
         assert!(expand("--producer --topic t --cluster").is_err());
     }
 }

@@ -48,6 +48,7 @@ fn assign_ranges(classes: &[Subscription], class_of: &[usize]) -> Vec<Partitions
     for (member, class) in class_of.iter().enumerate() {
         members[*class].push(member);
     }
+
     let mut subscribers: BTreeMap<(TopicId, i32), Vec<usize>> = BTreeMap::new();
     for (members, subscription) in members.iter().zip(classes) {
         for (topic, count) in subscription {
@@ -56,6 +57,7 @@ fn assign_ranges(classes: &[Subscription], class_of: &[usize]) -> Vec<Partitions
             of_topic.extend(members.iter().take(*count as usize));
         }
     }
+
     let mut targets = vec![Partitions::new(); class_of.len()];
     for ((topic, count), mut subscribers) in subscribers {
         subscribers.sort_unstable();
@@ -65,6 +67,7 @@ fn assign_ranges(classes: &[Subscription], class_of: &[usize]) -> Vec<Partitions
             targets[*member].extend(left.by_ref().take(share).map(|index| (topic, index)));
         }
     }
+
     targets
 }
 
@@ -86,6 +89,7 @@ fn assign_uniformly(
             }
         }
     }
+
     let topics: BTreeMap<&TopicId, &i32> = classes.iter().flatten().collect();
     for (topic, count) in topics {
         for index in (0..*count).filter(|index| !taken.contains(&(*topic, *index))) {
@@ -93,13 +97,13 @@ fn assign_uniformly(
             loads.give(member, *topic, index);
         }
     }
+
     // Each move lowers the sum of the squared loads, so this ends.
     while loads.move_from_most_loaded() {}
     let flatten = |held: BTreeMap<TopicId, Vec<i32>>| {
-        let of_topic = |(topic, indexes): (TopicId, Vec<i32>)| {
-            indexes.into_iter().map(move |index| (topic, index))
-        };
-        held.into_iter().flat_map(of_topic).collect()
+        held.into_iter()
+            .flat_map(|(topic, indexes)| indexes.into_iter().map(move |index| (topic, index)))
+            .collect()
     };
     loads.held.into_iter().map(flatten).collect()
 }
@@ -123,12 +127,14 @@ impl Loads {
             queues: vec![BTreeSet::new(); classes.len()],
             classes_of_topic: BTreeMap::new(),
         };
+
         for (class, subscription) in classes.iter().enumerate() {
             for topic in subscription.keys() {
                 let of_topic = loads.classes_of_topic.entry(*topic).or_default();
                 of_topic.push(class);
             }
         }
+
         for (member, class) in class_of.iter().enumerate() {
             loads.queues[*class].insert((0, member));
         }
@@ -172,6 +178,7 @@ impl Loads {
             donors.extend([(load - 1, donor), (least + 1, receiver)]);
             has_moved = true;
         }
+
         has_moved
     }
 }

@@ -27,17 +27,21 @@ pub(in crate::consumer_group) fn join(
     let Phase::Modern(modern) = &mut group.phase else {
         unreachable!("the caller has checked the phase");
     };
+
     let reject = |error| JoinError {
         error,
         member_id: request.member_id.clone(),
     };
     let (info, owned) = parse_join(modern, context, request).map_err(reject)?;
-    let (state, pending) = (modern.state(), &mut group.pending_members);
+    let state = modern.state();
+    let pending = &mut group.pending_members;
     let is_pending = pending.remove(&request.member_id).is_some();
-    let member_id = match request.member_id.is_empty() {
-        true => new_member_id(request),
-        false => request.member_id.clone(),
+    let member_id = if request.member_id.is_empty() {
+        new_member_id(request)
+    } else {
+        request.member_id.clone()
     };
+
     if !request.member_id.is_empty() && !is_pending {
         let member = MemberRef {
             member_id: member_id.clone(),
@@ -45,25 +49,31 @@ pub(in crate::consumer_group) fn join(
         };
         find_classic(modern, &member).map_err(reject)?;
     }
+
     let holder = state.holder_of(request.instance_id.as_deref());
     let before = state.members.get(holder.unwrap_or(&member_id));
     if before.is_none() && state.members.len() + pending.len() >= context.config.group_size_max {
         return Err(reject(GroupError::GroupMaxSizeReached));
     }
+
     check_info(&member_id, before, &info, free_bytes).map_err(reject)?;
     let is_first = request.member_id.is_empty() && request.instance_id.is_none();
     if is_first && request.first_join == FirstJoin::RequireMemberId {
         let timeout_ms = u64::try_from(request.session_timeout_ms).unwrap_or(0);
         pending.insert(member_id.clone(), context.now_ms.saturating_add(timeout_ms));
-        let error = GroupError::MemberIdRequired;
-        return Err(JoinError { error, member_id });
+        return Err(JoinError {
+            error: GroupError::MemberIdRequired,
+            member_id,
+        });
     }
+
     // A new member id owns nothing, whatever its client remembers.
     let is_known = state.members.contains_key(&member_id);
     let owned = if is_known { owned } else { Partitions::new() };
     modern.put_member(context.now_ms, &member_id, info);
     modern.renew_session(context, &member_id);
     modern.update_targets(context);
+
     let known_epoch = modern.state().currents[&member_id].epoch;
     modern.reconcile(context, &member_id, known_epoch, Some(&owned));
     let joined = Joined {
@@ -90,11 +100,16 @@ pub(in crate::consumer_group) fn sync(
     if request.generation != current.epoch {
         return Err(GroupError::IllegalGeneration);
     }
+
     let supports = |name: &String| classic.protocols.iter().any(|it| it.name == *name);
-    let is_consumer = (request.protocol_type.as_ref()).is_none_or(|name| name == CONSUMER);
+    let is_consumer = request
+        .protocol_type
+        .as_ref()
+        .is_none_or(|name| name == CONSUMER);
     if !is_consumer || !request.protocol_name.as_ref().is_none_or(supports) {
         return Err(GroupError::InconsistentGroupProtocol);
     }
+
     let assigned = with_names(current.assigned.keys(), context.catalog);
     let synced = Synced {
         protocol_type: request.protocol_type,
@@ -115,6 +130,7 @@ pub(in crate::consumer_group) fn heartbeat(
     let Phase::Modern(modern) = &mut group.phase else {
         unreachable!("the caller has checked the phase");
     };
+
     let member_id = &request.member.member_id;
     let (
         _,
@@ -122,9 +138,11 @@ pub(in crate::consumer_group) fn heartbeat(
             epoch, progress, ..
         },
     ) = find_classic(modern, &request.member)?;
+
     if request.generation != epoch {
         return Err(GroupError::IllegalGeneration);
     }
+
     modern.renew_session(context, member_id);
     modern.update_targets(context);
     let must_rejoin = match progress {
@@ -133,6 +151,7 @@ pub(in crate::consumer_group) fn heartbeat(
         Progress::Unreleased => modern.is_target_free(member_id),
         Progress::Stable => false,
     };
+
     if must_rejoin {
         modern.start_rebalance_timer(member_id, context.now_ms);
         return Err(GroupError::RebalanceInProgress);
@@ -151,7 +170,9 @@ pub(in crate::consumer_group) fn leave(
     let leave_one = |member: MemberRef| {
         let member_id = match modern.state().holder_of(member.instance_id.as_deref()) {
             Some(holder) if member.member_id.is_empty() => Ok(holder.clone()),
-            _ => (modern.find_member(&member)).map(|_| member.member_id.clone()),
+            _ => modern
+                .find_member(&member)
+                .map(|_| member.member_id.clone()),
         };
         let result = member_id.map(|member_id| modern.remove_member(context.now_ms, &member_id));
         let error = result.err();
@@ -177,15 +198,20 @@ fn parse_join(
     context: &Context<'_>,
     request: &JoinRequest,
 ) -> Result<(MemberInfo, Partitions), GroupError> {
-    let is_shared = |protocol: &Protocol| migrate::is_shared(modern.state(), &protocol.name);
-    let is_compatible =
-        request.protocol_type == CONSUMER && request.protocols.iter().any(is_shared);
+    let is_compatible = request.protocol_type == CONSUMER
+        && request
+            .protocols
+            .iter()
+            .any(|protocol| migrate::is_shared(modern.state(), &protocol.name));
     let first = request.protocols.first().filter(|_| is_compatible);
     let parsed = first.and_then(|first| subscription::parse(&first.metadata, context.catalog));
     let (topics, owned) = parsed.ok_or(GroupError::InconsistentGroupProtocol)?;
     let known = modern.state().members.get(&request.member_id);
     let info = MemberInfo {
-        instance_id: (request.instance_id.clone()).or_else(|| known?.instance_id.clone()),
+        instance_id: request
+            .instance_id
+            .clone()
+            .or_else(|| known?.instance_id.clone()),
         client_id: request.client_id.clone(),
         client_host: request.client_host.clone(),
         topics,

@@ -76,6 +76,7 @@ impl ModernGroup {
             due_ms: now_ms,
             ..ModernGroup::default()
         };
+
         for member_id in members {
             let current = currents.remove(&member_id).unwrap_or_default();
             let is_revoking = !current.revoking.is_empty();
@@ -85,6 +86,7 @@ impl ModernGroup {
                 group.start_rebalance_timer(&member_id, now_ms);
             }
         }
+
         group.memory_bytes = group.state.memory_bytes();
         group
     }
@@ -144,17 +146,22 @@ impl ModernGroup {
         if request.generation < 0 && self.state.members.is_empty() {
             return Ok(());
         }
+
         let (info, current) = self.find_member(&request.member)?;
         let has_held = |topic: &CommittedTopic| {
             let id = context.catalog.topic(&topic.topic).map(|topic| topic.id);
             topic.partitions.iter().all(|committed| {
                 let since = id.map(|id| (id, committed.partition)).and_then(|key| {
-                    (current.assigned.get(&key)).or_else(|| current.revoking.get(&key))
+                    current
+                        .assigned
+                        .get(&key)
+                        .or_else(|| current.revoking.get(&key))
                 });
                 since.is_some_and(|since| *since <= request.generation)
                     || context.config.planted.is(Fault::OldEpochCommits)
             })
         };
+
         let is_older = request.generation < current.epoch;
         if request.generation == current.epoch || is_older && request.topics.iter().all(has_held) {
             Ok(())
@@ -183,11 +190,13 @@ impl ModernGroup {
         if self.state.members.get(member_id) == Some(&info) {
             return;
         }
+
         let holder = self.state.holder_of(info.instance_id.as_deref());
         if let Some(predecessor) = holder.filter(|holder| *holder != member_id).cloned() {
             self.remove_member(now_ms, member_id);
             self.rename_member(&predecessor, member_id);
         }
+
         self.is_dirty = true;
         self.memory_bytes += member_bytes(member_id, &info);
         let is_same = self.state.members.get(member_id).is_some_and(|old| {
@@ -195,8 +204,11 @@ impl ModernGroup {
                 == (&info.topics, &info.pattern, &info.assignor)
         });
         if let Some(old) = self.state.members.insert(member_id.to_owned(), info) {
-            self.memory_bytes = (self.memory_bytes).saturating_sub(member_bytes(member_id, &old));
+            self.memory_bytes = self
+                .memory_bytes
+                .saturating_sub(member_bytes(member_id, &old));
         }
+
         self.state.currents.entry(member_id.to_owned()).or_default();
         self.start_timers(member_id, now_ms);
         if !is_same {
@@ -249,7 +261,9 @@ impl ModernGroup {
         if self.due_ms > context.now_ms {
             return;
         }
-        let (mut expired, mut due_ms) = (Vec::new(), u64::MAX);
+
+        let mut expired = Vec::new();
+        let mut due_ms = u64::MAX;
         for (member_id, timers) in &self.timers {
             let timeout_ms = self.session_timeout_ms(context, &self.state.members[member_id]);
             let ends_ms = timers.heard_at_ms.saturating_add(timeout_ms);
@@ -260,6 +274,7 @@ impl ModernGroup {
                 ends_ms => due_ms = due_ms.min(ends_ms.max(context.now_ms.saturating_add(1))),
             }
         }
+
         self.due_ms = due_ms;
         for member_id in expired {
             self.remove_member(context.now_ms, &member_id);
@@ -280,6 +295,7 @@ impl ModernGroup {
         let Some(matched) = matcher.refresh(pattern, context.catalog) else {
             return;
         };
+
         let allowed = matched.iter().filter(|topic| may_describe.allows(topic));
         let topics: BTreeSet<String> = allowed.map(|topic| topic.to_string()).collect();
         if self.state.patterns.get(pattern).map(|old| &old.topics) != Some(&topics) {
@@ -305,6 +321,7 @@ impl ModernGroup {
                 self.state.epoch.get_or_insert_default().topics_hash = hash;
             }
         }
+
         if self.state.target_epoch != Some(self.state.group_epoch()) {
             self.compute_targets(catalog);
         }
@@ -320,7 +337,8 @@ impl ModernGroup {
         known_epoch: i32,
         owned: Option<&Partitions>,
     ) -> bool {
-        let (before, epoch) = (&self.state.currents[member_id], self.state.group_epoch());
+        let before = &self.state.currents[member_id];
+        let epoch = self.state.group_epoch();
         let may_own = |held: &Held| {
             held.keys()
                 .any(|key| owned.is_none_or(|it| it.contains(key)))
@@ -329,38 +347,45 @@ impl ModernGroup {
         if is_done || may_own(&before.revoking) {
             return false;
         }
+
         let nothing = Partitions::new();
         let target = self.state.targets.get(member_id).unwrap_or(&nothing);
-        let (kept, lost): (Held, Held) =
-            (before.assigned.iter()).partition(|(key, _)| target.contains(key));
+        let (kept, lost): (Held, Held) = before
+            .assigned
+            .iter()
+            .partition(|(key, _)| target.contains(key));
         let mut next = Current {
             assigned: kept,
             revoking: Held::new(),
             ..*before
         };
+
         if may_own(&lost) {
             (next.progress, next.revoking) = (Progress::Unrevoked, lost);
         } else {
             if next.epoch != epoch {
                 (next.previous_epoch, next.epoch) = (known_epoch, epoch);
             }
-            let is_free = |key: &&TopicPartition| {
+            for key in target.iter().filter(|key| {
                 self.is_free_for(before, key)
                     || context.config.planted.is(Fault::AssignedBeforeRevoked)
-            };
-            for key in target.iter().filter(is_free) {
+            }) {
                 next.assigned.entry(*key).or_insert(epoch);
             }
-            next.progress = match next.assigned.len() == target.len() {
-                true => Progress::Stable,
-                false => Progress::Unreleased,
+            next.progress = if next.assigned.len() == target.len() {
+                Progress::Stable
+            } else {
+                Progress::Unreleased
             };
         }
+
         let has_changed = !next.assigned.keys().eq(before.assigned.keys());
-        let (is_revoking, is_new) = (!next.revoking.is_empty(), next != *before);
+        let is_revoking = !next.revoking.is_empty();
+        let is_new = next != *before;
         if is_new {
             self.set_current(member_id, Some(next));
         }
+
         self.stop_rebalance_timer(member_id);
         if is_revoking {
             self.start_rebalance_timer(member_id, context.now_ms);
@@ -398,10 +423,12 @@ impl ModernGroup {
                     && logged.members.get(member_id) == self.state.members.get(member_id)
             })
         };
+
         if self.is_settled() || is_logged() || context.config.planted.is(Fault::EpochAnsweredEarly)
         {
             return context.reply(ticket, reply);
         }
+
         match &mut self.in_flight {
             Some(in_flight) if !self.is_dirty => in_flight.push((ticket, reply)),
             _ => self.waiting.push((ticket, reply)),
@@ -423,15 +450,20 @@ impl ModernGroup {
         if !self.is_dirty || self.in_flight.is_some() {
             return None;
         }
+
         let mut records = Vec::new();
         if std::mem::replace(&mut self.log_kind, LogKind::Modern) == LogKind::Classic {
-            let group = self.id.clone();
-            records.push(Record::Group { group, value: None });
+            records.push(Record::Group {
+                group: self.id.clone(),
+                value: None,
+            });
         }
+
         let blank = ModernState::default();
         let image = context.image.group(&self.id);
         let logged = image.map_or(&blank, |image| &image.modern);
         records.extend(logged.records_to(&self.state, &self.id));
+
         let matchers = self.matchers.values().map(Matcher::memory_bytes);
         self.memory_bytes = self.state.memory_bytes() + matchers.sum::<usize>();
         self.is_dirty = false;
@@ -483,15 +515,19 @@ impl ModernGroup {
         let mut members = Vec::from_iter(&self.state.members);
         // The order decides the ranges, and an instance id survives a restart.
         members.sort_by_key(|(id, member)| member.instance_id.as_ref().unwrap_or(id));
+
         let subscription = |member: &MemberInfo| -> Subscription {
             let topics = self.state.topics_of(member);
             let topics = topics.filter_map(|name| catalog.topic(name));
             let counted = topics.map(|topic| (topic.id, topic.partitions.len() as i32));
             counted.collect()
         };
+
         // Once for all members that subscribe alike: a short pattern can match every topic.
-        let (mut classes, mut subscriptions) = (BTreeMap::new(), Vec::new());
-        let (class_of, before): (Vec<_>, Vec<_>) = (members.iter())
+        let mut classes = BTreeMap::new();
+        let mut subscriptions = Vec::new();
+        let (class_of, before): (Vec<_>, Vec<_>) = members
+            .iter()
             .map(|(id, member)| {
                 let class = classes
                     .entry((&member.topics, &member.pattern))
@@ -502,6 +538,7 @@ impl ModernGroup {
                 (*class, targets.remove(*id).unwrap_or_default())
             })
             .unzip();
+
         let after = self
             .state
             .assignor()
@@ -551,6 +588,7 @@ impl ModernGroup {
                 _ => _ = self.holders.remove(&key),
             }
         }
+
         if let Some(current) = current {
             for key in held(&current) {
                 *self.holders.entry(key).or_default() += 1;

@@ -42,7 +42,10 @@ fn serve(
 ) -> Result<(), GroupError> {
     check_request(request)?;
     let member_id = &request.member.member_id;
-    let free_bytes = (context.config.members_bytes_max).saturating_sub(groups.members_bytes());
+    let free_bytes = context
+        .config
+        .members_bytes_max
+        .saturating_sub(groups.members_bytes());
     let (modern, assignment_changed) = if request.epoch == JOIN_EPOCH {
         let group = groups.get_or_new(&request.group, context.now_ms);
         (join(group, context, request, free_bytes)?, true)
@@ -54,6 +57,7 @@ fn serve(
         let has_changed = update(modern, context, request, free_bytes)?;
         (&mut **modern, has_changed)
     };
+
     let mut response = ConsumerHeartbeatResponse {
         epoch: request.epoch,
         interval_ms: 0,
@@ -69,6 +73,7 @@ fn serve(
         response.interval_ms = interval_ms(modern, context, &request.group, current);
         response.epoch = current.epoch;
     }
+
     let reply = Reply::ConsumerHeartbeat(Ok(response));
     modern.reply_when_durable(context, member_id, ticket, reply);
     Ok(())
@@ -80,7 +85,8 @@ fn check_request(request: &ConsumerHeartbeatRequest) -> Result<(), GroupError> {
         instance_id,
     } = &request.member;
     let ids = || [&request.group, member_id].into_iter().chain(instance_id);
-    let mut texts = (ids().chain([&request.client_id, &request.client_host]))
+    let mut texts = ids()
+        .chain([&request.client_id, &request.client_host])
         .chain(request.rack_id.iter().chain(&request.pattern))
         .chain(request.topics.iter().flatten());
     let is_complete = match request.epoch {
@@ -92,9 +98,11 @@ fn check_request(request: &ConsumerHeartbeatRequest) -> Result<(), GroupError> {
         PAUSED_EPOCH => instance_id.is_some(),
         epoch => epoch >= LEAVE_EPOCH,
     };
+
     if !is_complete || ids().any(String::is_empty) || texts.any(|it| it.len() > TEXT_BYTES_MAX) {
         return Err(GroupError::InvalidRequest);
     }
+
     match request.assignor.as_deref().map(Assignor::from_name) {
         Some(None) => Err(GroupError::UnsupportedAssignor),
         _ => Ok(()),
@@ -110,26 +118,31 @@ fn join<'a>(
 ) -> Result<&'a mut ModernGroup, GroupError> {
     let member_id = &request.member.member_id;
     let instance_id = request.member.instance_id.as_deref();
-    let (mut size, mut before) = (group.members.len(), None);
+    let mut size = group.members.len();
+    let mut before = None;
     if let Phase::Modern(modern) = &group.phase {
         let state = modern.state();
         let holder = state.holder_of(instance_id).unwrap_or(member_id);
         (size, before) = (state.members.len(), state.members.get(holder));
         // A classic static member never says that it has stopped.
-        let is_running = |member: &MemberInfo| {
-            member.classic.is_none() && state.currents[holder].epoch != PAUSED_EPOCH
-        };
-        if holder != member_id && before.is_some_and(is_running) {
+        if holder != member_id
+            && before.is_some_and(|member| {
+                member.classic.is_none() && state.currents[holder].epoch != PAUSED_EPOCH
+            })
+        {
             return Err(GroupError::UnreleasedInstanceId);
         }
     }
+
     let is_new =
         before.is_none() && !instance_id.is_some_and(|id| group.instances.contains_key(id));
     if is_new && size >= context.config.group_size_max {
         return Err(GroupError::GroupMaxSizeReached);
     }
+
     let info = updated_info(&MemberInfo::default(), request);
     check_info(member_id, before, &info, free_bytes)?;
+
     // Kafka assigns named topics one heartbeat before the matches of a new pattern, and librdkafka's tests expect that.
     let resolves_later = is_new && !info.topics.is_empty();
     let modern = migrate::upgrade(group, context)?;
@@ -137,6 +150,7 @@ fn join<'a>(
     if !resolves_later {
         modern.resolve_pattern(context, member_id, &request.may_describe);
     }
+
     modern.update_targets(context);
     modern.reconcile(context, member_id, JOIN_EPOCH, Some(&Partitions::new()));
     modern.renew_session(context, member_id);
@@ -164,16 +178,23 @@ fn update(
         modern.renew_session(context, member_id);
         return Ok(false);
     }
+
     check_epoch(context, current, request)?;
     let has_fields = request.topics.is_some()
         || request.rebalance_timeout_ms.is_some()
-        || (request.pattern.as_ref().or(request.assignor.as_ref())).is_some()
+        || request
+            .pattern
+            .as_ref()
+            .or(request.assignor.as_ref())
+            .is_some()
         || request.rack_id.is_some();
+
     if has_fields {
         let info = updated_info(before, request);
         check_info(member_id, Some(before), &info, free_bytes)?;
         modern.put_member(context.now_ms, member_id, info);
     }
+
     modern.renew_session(context, member_id);
     modern.resolve_pattern(context, member_id, &request.may_describe);
     modern.update_targets(context);
@@ -189,12 +210,17 @@ fn check_epoch(
     let holds = |key| current.assigned.contains_key(key) || current.revoking.contains_key(key);
     let has_lost_response = || {
         request.epoch == current.previous_epoch
-            && (request.owned.as_ref()).is_some_and(|owned| owned.iter().all(holds))
+            && request
+                .owned
+                .as_ref()
+                .is_some_and(|owned| owned.iter().all(holds))
             && !context.config.planted.is(Fault::LostResponseFences)
     };
-    match request.epoch == current.epoch || has_lost_response() {
-        true => Ok(()),
-        false => Err(GroupError::FencedMemberEpoch),
+
+    if request.epoch == current.epoch || has_lost_response() {
+        Ok(())
+    } else {
+        Err(GroupError::FencedMemberEpoch)
     }
 }
 
@@ -208,7 +234,9 @@ fn updated_info(before: &MemberInfo, request: &ConsumerHeartbeatRequest) -> Memb
         client_host: request.client_host.clone(),
         topics: request.topics.as_ref().unwrap_or(&before.topics).clone(),
         pattern: newest(&request.pattern, &before.pattern).filter(|text| !text.is_empty()),
-        rebalance_timeout_ms: (request.rebalance_timeout_ms).unwrap_or(before.rebalance_timeout_ms),
+        rebalance_timeout_ms: request
+            .rebalance_timeout_ms
+            .unwrap_or(before.rebalance_timeout_ms),
         assignor: newest(&request.assignor, &before.assignor),
         classic: None,
     }
@@ -220,20 +248,27 @@ pub(super) fn check_info(
     info: &MemberInfo,
     free_bytes: usize,
 ) -> Result<(), GroupError> {
-    let is_new = |pattern: &&String| before.is_none_or(|it| it.pattern.as_ref() != Some(pattern));
-    let new_pattern = info.pattern.as_ref().filter(is_new);
+    let new_pattern = info
+        .pattern
+        .as_ref()
+        .filter(|pattern| before.is_none_or(|it| it.pattern.as_ref() != Some(pattern)));
     if new_pattern.is_some_and(|pattern| compile(pattern).is_none()) {
         return Err(GroupError::InvalidRegularExpression);
     }
+
     let used_bytes = before.map_or(0, |before| member_bytes(member_id, before));
-    match member_bytes(member_id, info) <= used_bytes + free_bytes {
-        true => Ok(()),
-        false => Err(GroupError::CoordinatorNotAvailable),
+    if member_bytes(member_id, info) <= used_bytes + free_bytes {
+        Ok(())
+    } else {
+        Err(GroupError::CoordinatorNotAvailable)
     }
 }
 
 fn interval_ms(modern: &ModernGroup, context: &Context<'_>, group: &str, current: &Current) -> i32 {
-    let set = (context.catalog.group_configs).get(group, GroupKey::HeartbeatInterval);
+    let set = context
+        .catalog
+        .group_configs
+        .get(group, GroupKey::HeartbeatInterval);
     let usual_ms = set.map_or(context.config.consumer_heartbeat_interval_ms, u64::from);
     let limit_ms = match current.progress {
         Progress::Unreleased => WAITING_INTERVAL_MS,

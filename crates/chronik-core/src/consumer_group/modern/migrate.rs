@@ -30,9 +30,10 @@ pub(super) fn upgrade<'a>(
         _ => {
             let state = convert(group, context).ok_or(GroupError::NotConvertible)?;
             for member in std::mem::take(&mut group.members).into_values() {
-                let error = match member.is_new {
-                    true => GroupError::UnknownMemberId,
-                    false => GroupError::RebalanceInProgress,
+                let error = if member.is_new {
+                    GroupError::UnknownMemberId
+                } else {
+                    GroupError::RebalanceInProgress
                 };
                 if let Some(ticket) = member.parked_join {
                     context.reply(ticket, Reply::Join(Err(error.into())));
@@ -41,6 +42,7 @@ pub(super) fn upgrade<'a>(
                     context.reply(ticket, Reply::Sync(Err(error)));
                 }
             }
+
             group.clear_members();
             group.protocol_type = Some(CONSUMER.to_owned());
             let modern = ModernGroup::new(&group.id, state, context.now_ms);
@@ -58,6 +60,7 @@ fn convert(group: &ConsumerGroup, context: &Context<'_>) -> Option<ModernState> 
     if !group.members.is_empty() && group.protocol_type.as_deref() != Some(CONSUMER) {
         return None;
     }
+
     // Tombstones of an earlier group of this kind may be in flight. A higher epoch makes every record differ from it.
     let image = context.image.group(&group.id);
     let logged_epoch = image.map_or(0, |image| image.modern.group_epoch());
@@ -68,6 +71,7 @@ fn convert(group: &ConsumerGroup, context: &Context<'_>) -> Option<ModernState> 
         }),
         ..ModernState::default()
     };
+
     // A new member may not know its id yet; it joins again.
     for (member_id, member) in group.members.iter().filter(|(_, member)| !member.is_new) {
         let (info, current) = convert_member(group, member, context.catalog)?;
@@ -76,6 +80,7 @@ fn convert(group: &ConsumerGroup, context: &Context<'_>) -> Option<ModernState> 
         state.members.insert(member_id.clone(), info);
         state.currents.insert(member_id.clone(), current);
     }
+
     Some(state)
 }
 
@@ -90,19 +95,22 @@ fn convert_member(
     if has_user_data && !STANDARD_ASSIGNORS.contains(&assignor) {
         return None;
     }
+
     let held = |partitions: &Partitions| Held::from_iter(partitions.iter().map(|key| (*key, 0)));
     // A cooperative member may not have revoked yet what it owned when it last joined.
     let revoking = held(&(&owned - &assigned));
     let current = Current {
         epoch: group.generation,
         previous_epoch: group.generation,
-        progress: match revoking.is_empty() {
-            true => Progress::Stable,
-            false => Progress::Unrevoked,
+        progress: if revoking.is_empty() {
+            Progress::Stable
+        } else {
+            Progress::Unrevoked
         },
         assigned: held(&assigned),
         revoking,
     };
+
     let info = MemberInfo {
         instance_id: member.instance_id.clone(),
         client_id: member.client_id.clone(),
@@ -137,10 +145,15 @@ pub(super) fn downgrade_if_due(group: &mut ConsumerGroup, context: &mut Context<
 
 /// The generation has no group leader, so loading it begins a rebalance.
 fn to_classic(state: &ModernState, context: &Context<'_>) -> Option<GroupMetadata> {
-    let is_classic = |member: &MemberInfo| member.classic.is_some();
-    if !state.members.values().all(is_classic) || state.group_state() != GroupState::Stable {
+    if !state
+        .members
+        .values()
+        .all(|member| member.classic.is_some())
+        || state.group_state() != GroupState::Stable
+    {
         return None;
     }
+
     let protocols = &state.members.values().next()?.classic.as_ref()?.protocols;
     let name = &protocols.iter().find(|it| is_shared(state, &it.name))?.name;
     let convert = |(member_id, member): (&String, &MemberInfo)| {
@@ -158,6 +171,7 @@ fn to_classic(state: &ModernState, context: &Context<'_>) -> Option<GroupMetadat
             assignment: subscription::encode_assignment(&assigned),
         })
     };
+
     Some(GroupMetadata {
         protocol_type: CONSUMER.to_owned(),
         generation: state.group_epoch(),
@@ -192,6 +206,7 @@ pub(in crate::consumer_group) fn finish_append(
     let Phase::Modern(modern) = &mut group.phase else {
         unreachable!("the phase outlasts its appends");
     };
+
     let error = match error {
         None => return modern.finish_append(context),
         Some(GroupError::NotCoordinator) => GroupError::NotCoordinator,
@@ -200,6 +215,7 @@ pub(in crate::consumer_group) fn finish_append(
     for (ticket, reply) in modern.reject_all(error) {
         context.reply(ticket, reply);
     }
+
     let failed = std::mem::take(modern);
     group.load_members(context.image.group(&group.id), context.now_ms);
     if let Phase::Modern(modern) = &mut group.phase {

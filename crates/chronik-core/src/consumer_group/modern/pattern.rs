@@ -47,7 +47,9 @@ impl Matcher {
         if self.catalog_version == Some(catalog.version) {
             return None;
         }
-        let (compiled, mut work) = (LazyCell::new(|| compile(pattern)), 0);
+
+        let compiled = LazyCell::new(|| compile(pattern));
+        let mut work = 0;
         let before = self.seen.clone();
         for change in before.diff(&catalog.topics) {
             match change {
@@ -67,6 +69,7 @@ impl Matcher {
                 DiffItem::Update { .. } => {}
             }
         }
+
         (self.catalog_version, self.seen) = (Some(catalog.version), catalog.topics.clone());
         Some(&self.matched)
     }
@@ -92,6 +95,7 @@ mod tests {
             partitions: vec![vec![NodeId(1)]],
             configs: Vec::new(),
         };
+
         let mut catalog = Catalog::default();
         catalog.apply(Command::CreateTopics {
             topics: (1..=60).map(topic).collect(),

@@ -40,6 +40,7 @@ impl ModernState {
     /// Returns the records that turn this state into `new`.
     pub(in crate::consumer_group) fn records_to(&self, new: &Self, group: &str) -> Vec<Record> {
         use ModernRecord as Kind;
+
         let epoch = (self.epoch != new.epoch).then_some(Kind::Epoch(new.epoch));
         let target_epoch =
             (self.target_epoch != new.target_epoch).then_some(Kind::TargetEpoch(new.target_epoch));
@@ -49,11 +50,13 @@ impl ModernState {
             .chain(diff(&self.targets, &new.targets, Kind::Target))
             .chain(target_epoch)
             .chain(diff(&self.currents, &new.currents, Kind::Current));
-        let in_group = |record| Record::Modern {
-            group: group.to_owned(),
-            record,
-        };
-        records.map(in_group).collect()
+
+        records
+            .map(|record| Record::Modern {
+                group: group.to_owned(),
+                record,
+            })
+            .collect()
     }
 
     pub(in crate::consumer_group) fn tombstones(&self, group: &str) -> Vec<Record> {
@@ -65,14 +68,13 @@ impl ModernState {
     }
 
     pub(in crate::consumer_group) fn group_state(&self) -> GroupState {
-        let is_reconciled = |current: &Current| {
-            current.progress == Progress::Stable && Some(current.epoch) == self.target_epoch
-        };
         if self.members.is_empty() {
             GroupState::Empty
         } else if self.target_epoch != Some(self.group_epoch()) {
             GroupState::Assigning
-        } else if self.currents.values().all(is_reconciled) {
+        } else if self.currents.values().all(|current| {
+            current.progress == Progress::Stable && Some(current.epoch) == self.target_epoch
+        }) {
             GroupState::Stable
         } else {
             GroupState::Reconciling
@@ -81,7 +83,10 @@ impl ModernState {
 
     /// Returns the topics that a member subscribes to, by name or by pattern, whether or not they exist.
     pub(super) fn topics_of<'a>(&'a self, member: &'a MemberInfo) -> impl Iterator<Item = &'a str> {
-        let matches = (member.pattern.as_ref()).and_then(|pattern| self.patterns.get(pattern));
+        let matches = member
+            .pattern
+            .as_ref()
+            .and_then(|pattern| self.patterns.get(pattern));
         let matched = matches.into_iter().flat_map(|matches| &matches.topics);
         member.topics.iter().chain(matched).map(String::as_str)
     }
@@ -95,12 +100,15 @@ impl ModernState {
     /// The assignor that most members ask for.
     pub(super) fn assignor(&self) -> Assignor {
         let votes = |assignor: Assignor| {
-            let wants = |member: &&MemberInfo| member.assignor.as_deref() == Some(assignor.name());
-            self.members.values().filter(wants).count()
+            self.members
+                .values()
+                .filter(|member| member.assignor.as_deref() == Some(assignor.name()))
+                .count()
         };
-        match votes(Assignor::Range) > votes(Assignor::Uniform) {
-            true => Assignor::Range,
-            false => Assignor::Uniform,
+        if votes(Assignor::Range) > votes(Assignor::Uniform) {
+            Assignor::Range
+        } else {
+            Assignor::Uniform
         }
     }
 
@@ -142,6 +150,7 @@ impl ModernState {
                 assigned: with_names(assigned, catalog),
                 target: with_names(self.targets.get(member_id).into_iter().flatten(), catalog),
             };
+
             MemberDescription {
                 member: MemberRef {
                     member_id: member_id.clone(),
@@ -185,11 +194,13 @@ pub(super) fn with_names<'a>(
 pub(super) fn member_bytes(member_id: &str, member: &MemberInfo) -> usize {
     /// What a byte of a pattern usually takes once it is compiled.
     const COMPILED_BYTES: usize = 64;
+
     let optional = [&member.instance_id, &member.rack_id, &member.assignor];
     let texts = optional.into_iter().flatten();
     let texts = texts.chain([&member.client_id, &member.client_host]);
     let protocols = member.classic.iter().flat_map(|classic| &classic.protocols);
     let protocols = protocols.map(|it| size_of::<Protocol>() + it.name.len() + it.metadata.len());
+
     size_of::<(MemberInfo, Current)>()
         + 4 * member_id.len()
         + texts.map(String::len).chain(protocols).sum::<usize>()
@@ -198,8 +209,10 @@ pub(super) fn member_bytes(member_id: &str, member: &MemberInfo) -> usize {
 }
 
 fn names_bytes(names: &BTreeSet<String>) -> usize {
-    let bytes = |name: &String| size_of::<String>() + name.len();
-    names.iter().map(bytes).sum()
+    names
+        .iter()
+        .map(|name| size_of::<String>() + name.len())
+        .sum()
 }
 
 fn set<T>(map: &mut BTreeMap<String, T>, key: String, value: Option<T>) {

@@ -51,6 +51,7 @@ pub(super) fn offset_value(value: &OffsetValue) -> Bytes {
             out.text(&value.metadata).i64(value.committed_at_ms);
         }
     }
+
     out.finish()
 }
 
@@ -63,6 +64,7 @@ pub(super) fn group_value(value: &GroupMetadata) -> Bytes {
         .optional_text(value.leader.as_deref());
     out.i64(value.state_since_ms);
     out.i32(i32::try_from(value.members.len()).expect("a group has fewer than 2^31 members"));
+
     for member in &value.members {
         out.text(&member.member_id)
             .optional_text(member.instance_id.as_deref());
@@ -71,6 +73,7 @@ pub(super) fn group_value(value: &GroupMetadata) -> Bytes {
             .i32(member.session_timeout_ms);
         out.blob(&member.subscription).blob(&member.assignment);
     }
+
     out.finish()
 }
 
@@ -103,6 +106,7 @@ pub(super) fn read_offset_value(bytes: &[u8]) -> Result<OffsetValue, RecordError
             version,
         });
     }
+
     let value = OffsetValue {
         offset: input.i64()?,
         leader_epoch: if version >= 3 { input.i32()? } else { -1 },
@@ -127,6 +131,7 @@ pub(super) fn read_group_value(bytes: &[u8]) -> Result<GroupMetadata, RecordErro
             version,
         });
     }
+
     let value = GroupMetadata {
         protocol_type: input.text()?,
         generation: input.i32()?,
@@ -153,13 +158,15 @@ fn read_member(input: &mut Reader<'_>, version: i16) -> Result<MemberMetadata, R
     } else {
         None
     };
-    let (client_id, client_host) = (input.text()?, input.text()?);
+    let client_id = input.text()?;
+    let client_host = input.text()?;
     let rebalance_timeout_ms = if version >= 1 {
         Some(input.i32()?)
     } else {
         None
     };
     let session_timeout_ms = input.i32()?;
+
     Ok(MemberMetadata {
         member_id,
         instance_id,

@@ -102,6 +102,7 @@ pub struct Matches {
 
 pub(super) fn encode(group: &str, record: &ModernRecord) -> RawRecord {
     use ModernRecord::*;
+
     let (kind, name, value) = match record {
         Epoch(value) => (EPOCH_KEY, None, encode_value(value, write_epoch)),
         Member(id, value) => (MEMBER_KEY, Some(id), encode_value(value, write_member)),
@@ -113,11 +114,13 @@ pub(super) fn encode(group: &str, record: &ModernRecord) -> RawRecord {
         Current(id, value) => (CURRENT_KEY, Some(id), encode_value(value, write_current)),
         Pattern(text, value) => (PATTERN_KEY, Some(text), encode_value(value, write_matches)),
     };
+
     let mut key = Writer::default();
     key.i16(kind).text(group);
     if let Some(name) = name {
         key.text(name);
     }
+
     RawRecord {
         key: key.finish(),
         value,
@@ -129,8 +132,10 @@ pub(super) fn decode(
     value: Option<&[u8]>,
 ) -> Result<(String, ModernRecord), RecordError> {
     use ModernRecord::*;
+
     let mut key = Reader::new(key);
-    let (kind, group) = (key.i16()?, key.text()?);
+    let kind = key.i16()?;
+    let group = key.text()?;
     let record = match kind {
         EPOCH_KEY => Epoch(decode_value(value, read_epoch)?),
         MEMBER_KEY => Member(key.text()?, decode_value(value, read_member)?),
@@ -158,12 +163,14 @@ fn decode_value<T>(
     let Some(value) = value else {
         return Ok(None);
     };
+
     let mut input = Reader::new(value);
     let version = input.i16()?;
     if version != 0 {
         let what = "consumer group";
         return Err(RecordError::Version { what, version });
     }
+
     let value = read(&mut input)?;
     input.end()?;
     Ok(Some(value))
@@ -177,7 +184,8 @@ fn write_epoch(out: &mut Writer, value: &GroupEpoch) {
 }
 
 fn read_epoch(input: &mut Reader<'_>) -> Result<GroupEpoch, RecordError> {
-    let (epoch, mut tags) = (input.i32()?, read_tags(input)?);
+    let epoch = input.i32()?;
+    let mut tags = read_tags(input)?;
     let mut number = |tag| tags.get_mut(&tag).map_or(Ok(0), Reader::i64);
     Ok(GroupEpoch {
         epoch,
@@ -195,6 +203,7 @@ fn write_member(out: &mut Writer, member: &MemberInfo) {
     write_optional(out, member.pattern.as_deref());
     out.i32(member.rebalance_timeout_ms);
     write_optional(out, member.assignor.as_deref());
+
     let classic = member.classic.as_ref();
     let classic = classic.map(|classic| (0, encoded(|out| write_classic(out, classic))));
     write_tags(out, classic);
@@ -210,7 +219,9 @@ fn read_member(input: &mut Reader<'_>) -> Result<MemberInfo, RecordError> {
         pattern: read_optional(input)?,
         rebalance_timeout_ms: input.i32()?,
         assignor: read_optional(input)?,
-        classic: (read_tags(input)?.get_mut(&0)).map_or(Ok(None), read_classic)?,
+        classic: read_tags(input)?
+            .get_mut(&0)
+            .map_or(Ok(None), read_classic)?,
     })
 }
 
@@ -374,11 +385,14 @@ fn write_optional(out: &mut Writer, text: Option<&str>) {
 }
 
 fn read_optional(input: &mut Reader<'_>) -> Result<Option<String>, RecordError> {
-    let text = |bytes: &[u8]| match bytes.len() {
-        0..=TEXT_BYTES_MAX => String::from_utf8(bytes.to_vec()).map_err(|_| RecordError::NotText),
-        len => Err(RecordError::Length(i32::try_from(len).unwrap_or(i32::MAX))),
-    };
-    read_bytes(input)?.map(text).transpose()
+    read_bytes(input)?
+        .map(|bytes| match bytes.len() {
+            0..=TEXT_BYTES_MAX => {
+                String::from_utf8(bytes.to_vec()).map_err(|_| RecordError::NotText)
+            }
+            len => Err(RecordError::Length(i32::try_from(len).unwrap_or(i32::MAX))),
+        })
+        .transpose()
 }
 
 fn read_text(input: &mut Reader<'_>) -> Result<String, RecordError> {
@@ -413,7 +427,8 @@ fn write_tags(out: &mut Writer, fields: impl IntoIterator<Item = (usize, Bytes)>
 fn read_tags<'a>(input: &mut Reader<'a>) -> Result<BTreeMap<usize, Reader<'a>>, RecordError> {
     let count = read_varint(input)?;
     let field = |_| {
-        let (tag, len) = (read_varint(input)?, read_varint(input)?);
+        let tag = read_varint(input)?;
+        let len = read_varint(input)?;
         Ok((tag, Reader::new(input.take(len)?)))
     };
     (0..count).map(field).collect()

@@ -21,6 +21,7 @@ fn offset() -> impl Strategy<Value = Record> {
         any::<i64>(),
         prop::option::of(0..i64::MAX),
     );
+
     (key, prop::option::of(value)).prop_map(|((group, topic, partition), value)| Record::Offset {
         key: OffsetKey {
             group,
@@ -74,6 +75,7 @@ fn group() -> impl Strategy<Value = Record> {
         any::<i64>(),
         members,
     );
+
     (text(), prop::option::of(value)).prop_map(|(group, value)| Record::Group {
         group,
         value: value.map(
@@ -94,6 +96,7 @@ fn group() -> impl Strategy<Value = Record> {
 /// One record of each kind of a group with the consumer protocol.
 fn modern() -> impl Strategy<Value = Record> {
     use modern::*;
+
     let held = || {
         let key = (0..3_u8, 0..200).prop_map(|(id, index)| (crate::ids::TopicId([id; 16]), index));
         prop::collection::btree_map(key, any::<i32>(), 0..150)
@@ -109,6 +112,7 @@ fn modern() -> impl Strategy<Value = Record> {
         held(),
         0..7_usize,
     );
+
     parts.prop_map(
         |(id, optional, topics, number, metadata, assigned, revoking, kind)| {
             let protocols = vec![crate::consumer_group::message::Protocol {
@@ -127,6 +131,7 @@ fn modern() -> impl Strategy<Value = Record> {
                 pattern: optional,
                 ..MemberInfo::default()
             };
+
             let record = match kind {
                 0 => ModernRecord::Epoch(Some(GroupEpoch {
                     epoch: number,
@@ -156,6 +161,7 @@ fn modern() -> impl Strategy<Value = Record> {
                 ),
                 _ => ModernRecord::Member(id, None),
             };
+
             Record::Modern {
                 group: "g".to_owned(),
                 record,
@@ -209,6 +215,7 @@ fn an_offset_has_the_bytes_of_kafka() {
         committed_at_ms: 9,
         expires_at_ms: None,
     };
+
     let raw = Record::Offset {
         key,
         value: Some(value),

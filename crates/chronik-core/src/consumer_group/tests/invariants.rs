@@ -86,6 +86,7 @@ fn step() -> impl Strategy<Value = Step> {
                 skips,
             },
         );
+
     let at = (0..2_u8, 0..6_u8, prop::bool::weighted(0.1));
     prop_oneof![
         6 => join,
@@ -186,11 +187,15 @@ impl World {
     fn execute(&mut self, action: Action) {
         match action {
             Action::Append { token, records } => {
-                let decode = |raw: &RawRecord| {
-                    Record::decode(&raw.key, raw.value.as_deref()).expect("our own records")
-                };
-                self.appends
-                    .push_back((token, records.iter().map(decode).collect()));
+                self.appends.push_back((
+                    token,
+                    records
+                        .iter()
+                        .map(|raw| {
+                            Record::decode(&raw.key, raw.value.as_deref()).expect("our own records")
+                        })
+                        .collect(),
+                ));
             }
             Action::Reply { ticket, reply } => {
                 assert!(self.open.remove(&ticket), "{ticket:?} was answered twice");
@@ -221,11 +226,13 @@ impl World {
         let Some((token, records)) = self.appends.pop_front() else {
             return;
         };
+
         if !fails {
             records
                 .into_iter()
                 .for_each(|record| self.logged.apply(record));
         }
+
         let result = if fails {
             Err(AppendError::Unavailable)
         } else {
@@ -250,6 +257,7 @@ impl World {
                 "a deadline that does not pass"
             );
         }
+
         self.now_ms = until_ms;
     }
 
@@ -288,6 +296,7 @@ impl World {
             );
             *seen = group.generation;
         }
+
         let memory: usize = self
             .coordinator
             .groups
@@ -326,6 +335,7 @@ impl World {
                 let assignments = assignments
                     .map(|id| (id.clone(), Bytes::from_static(b"work")))
                     .collect();
+
                 Request::Sync(SyncRequest {
                     group: name(group),
                     generation: self.generation(group, stale),
@@ -417,10 +427,6 @@ impl World {
     ) -> JoinRequest {
         self.ids_generated += 1;
         let chosen = (0..3).filter(|bit| protocols & (1 << bit) != 0);
-        let protocol = |bit| Protocol {
-            name: format!("p{bit}"),
-            metadata: Bytes::from_static(b"me"),
-        };
         JoinRequest {
             group: name(group),
             member_id: self.id(group, member),
@@ -430,7 +436,12 @@ impl World {
             session_timeout_ms: 10_000,
             rebalance_timeout_ms: 20_000,
             protocol_type: "consumer".to_owned(),
-            protocols: chosen.map(protocol).collect(),
+            protocols: chosen
+                .map(|bit| Protocol {
+                    name: format!("p{bit}"),
+                    metadata: Bytes::from_static(b"me"),
+                })
+                .collect(),
             first_join: if require_member_id {
                 FirstJoin::RequireMemberId
             } else {
@@ -485,6 +496,7 @@ fn check_group(group: &ConsumerGroup) {
             .values()
             .all(|member_id| group.members.contains_key(member_id))
     );
+
     match group.phase {
         Phase::Empty | Phase::Modern(_) | Phase::Deleting => assert!(group.members.is_empty()),
         Phase::Preparing { .. } => {}
@@ -506,6 +518,7 @@ fn check_group(group: &ConsumerGroup) {
             );
         }
     }
+
     assert_eq!(
         group.due_ms,
         group.next_deadline_ms(),

@@ -29,11 +29,13 @@ impl Harness {
             partitions: vec![vec![NodeId(1)]; 2],
             configs: Vec::new(),
         };
+
         let mut catalog = Catalog::default();
         catalog.apply(Command::CreateTopics {
             topics: vec![topic(1), topic(2)],
             max_partitions: 9,
         });
+
         let config = Config {
             initial_rebalance_delay_ms: 0,
             group_size_max: 2,
@@ -48,7 +50,8 @@ impl Harness {
     }
 
     fn step(&mut self, event: Event) -> Option<Reply> {
-        let (mut events, mut last) = (VecDeque::from([event]), None);
+        let mut events = VecDeque::from([event]);
+        let mut last = None;
         while let Some(event) = events.pop_front() {
             let mut actions = Vec::new();
             self.coordinator.step(self.now_ms, event, &mut actions);
@@ -63,6 +66,7 @@ impl Harness {
                 }
             }
         }
+
         last
     }
 
@@ -140,6 +144,7 @@ fn a_member_that_does_not_revoke_is_removed() {
     assert_eq!(harness.send(join("b")), Ok((2, Some(0))));
     assert_eq!(harness.send(join("c")), Err(GroupMaxSizeReached));
     assert_eq!(harness.send(heartbeat("a", 1)), Ok((1, Some(1))));
+
     harness.pass(REBALANCE_TIMEOUT_MS - 1);
     assert_eq!(harness.send(heartbeat("a", 1)), Ok((1, None)));
     assert_eq!(harness.send(heartbeat("b", 2)), Ok((2, None)));
@@ -154,6 +159,7 @@ fn a_failed_removal_is_not_repeated_at_once() {
     harness.send(join("a")).unwrap();
     harness.send(join("b")).unwrap();
     assert_eq!(harness.send(heartbeat("a", 1)), Ok((1, Some(1))));
+
     // A failed append restarts the member's timer, with this timeout.
     let request = ConsumerHeartbeatRequest {
         rebalance_timeout_ms: Some(0),
@@ -161,13 +167,17 @@ fn a_failed_removal_is_not_repeated_at_once() {
     };
     harness.send(request).unwrap();
     harness.now_ms = REBALANCE_TIMEOUT_MS;
+
     let mut actions = Vec::new();
-    (harness.coordinator).step(harness.now_ms, Event::Tick, &mut actions);
+    harness
+        .coordinator
+        .step(harness.now_ms, Event::Tick, &mut actions);
     let Some(Action::Append { token, .. }) = actions.pop() else {
         panic!("the member has expired");
     };
+
     let result = Err(AppendError::Unavailable);
-    (harness.coordinator).step(
+    harness.coordinator.step(
         harness.now_ms,
         Event::Appended { token, result },
         &mut actions,
@@ -200,6 +210,7 @@ fn subscribed_offsets_stay_and_a_fetch_needs_the_member_epoch() {
     let Reply::DeleteOffsets(Ok(outcome)) = harness.call(Request::DeleteOffsets(request)) else {
         panic!("the group exists");
     };
+
     let errors = Vec::from_iter(outcome.iter().map(|topic| topic.partitions[0].1));
     assert_eq!(errors, [Some(GroupSubscribedToTopic), None]);
     for (id, epoch, expected) in [

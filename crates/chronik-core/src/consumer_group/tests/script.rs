@@ -32,6 +32,7 @@ pub(super) fn check(script: &str) {
         }
         played.push_str(&player.take_output());
     }
+
     assert!(
         played == script,
         "the responses differ from the script:\n{played}"
@@ -61,6 +62,7 @@ impl Player {
             ..Config::default()
         };
         let coordinator = Coordinator::load(config.clone(), Image::default(), 0);
+
         Player {
             now_ms: 0,
             config,
@@ -275,6 +277,7 @@ impl Player {
                 &subscription(command.setting("topics", "t")),
             )]
         };
+
         JoinRequest {
             group,
             member_id: member.member_id,
@@ -375,6 +378,7 @@ fn committed(place: &str, offset: &str, command: &Command<'_>) -> CommittedTopic
         leader_epoch: 7,
         metadata,
     };
+
     CommittedTopic {
         topic,
         partitions: vec![committed],
@@ -465,12 +469,14 @@ fn render_joined(joined: &Joined) -> String {
         "{} in generation {} with {protocol}",
         joined.member_id, joined.generation
     );
+
     if joined.leader == joined.member_id {
         write!(line, ", leads {}", members.join(" ")).unwrap();
     } else {
         write!(line, ", led by {}", joined.leader).unwrap();
         assert!(members.is_empty());
     }
+
     if joined.skip_assignment {
         line.push_str(", skips the assignment");
     }
@@ -488,10 +494,10 @@ fn render_outcome(topics: &[TopicOutcome]) -> String {
             .iter()
             .map(move |place| (&topic.topic, place))
     });
-    let entry = |(topic, (partition, error)): (&String, &(i32, Option<GroupError>))| {
-        format!("{topic}/{partition} {}", outcome(*error))
-    };
-    partitions.map(entry).collect::<Vec<_>>().join(", ")
+    partitions
+        .map(|(topic, (partition, error))| format!("{topic}/{partition} {}", outcome(*error)))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 fn render_fetched(topic: &FetchedTopic) -> String {
@@ -520,6 +526,7 @@ fn render_description(group: &GroupDescription) -> String {
     };
     let members: Vec<String> = group.members.iter().map(entry).collect();
     let members = members.join(" ");
+
     format!(
         "{} '{}' '{}' [{members}]",
         group.state.name(),
@@ -545,10 +552,11 @@ fn render_record(record: &Record) -> String {
             group,
             value: Some(value),
         } => {
-            let entry = |member: &crate::consumer_group::records::MemberMetadata| {
-                format!("{}:'{}'", member.member_id, text(&member.assignment))
-            };
-            let members: Vec<String> = value.members.iter().map(entry).collect();
+            let members: Vec<String> = value
+                .members
+                .iter()
+                .map(|member| format!("{}:'{}'", member.member_id, text(&member.assignment)))
+                .collect();
             format!(
                 "group {group} generation {} [{}]",
                 value.generation,

@@ -178,6 +178,7 @@ impl World {
             Step::Snapshot => return self.take_snapshot(),
             Step::Restart => return self.restart(),
         };
+
         self.requests += 1;
         let ticket = Ticket(self.requests);
         self.open.insert(ticket);
@@ -203,6 +204,7 @@ impl World {
         let Some(write) = self.in_flight.pop_front() else {
             return;
         };
+
         if let Write::Machine(
             action @ (Action::Append { token, .. }
             | Action::AppendTransactional { token, .. }
@@ -217,6 +219,7 @@ impl World {
                 result,
             });
         }
+
         self.log.extend(result.is_ok().then_some(write));
     }
 
@@ -230,6 +233,7 @@ impl World {
             )),
             _ => None,
         };
+
         match action {
             Action::Append { records, .. } => {
                 self.committed.extend(records.iter().filter_map(positioned))
@@ -264,6 +268,7 @@ impl World {
             .flat_map(records_of)
             .map(|record| &record.key)
             .collect();
+
         let live = self.coordinator.live_records().map(|(_, record)| record);
         let live = live
             .filter(|record| !changing.contains(&record.key))
@@ -294,6 +299,7 @@ impl World {
                 }
             }
         }
+
         image
     }
 
@@ -310,17 +316,20 @@ impl World {
         if !self.in_flight.is_empty() {
             return Ok(());
         }
+
         prop_assert!(self.open.is_empty());
         prop_assert_eq!(
             self.coordinator.groups.iter().count(),
             self.coordinator.key_count()
         );
+
         for (group, stability) in GROUPS
             .into_iter()
             .flat_map(|group| [(group, Stability::Any), (group, Stability::Required)])
         {
-            let (ticket, request, mut actions) =
-                (Ticket(0), fetch_request(group, stability), Vec::new());
+            let ticket = Ticket(0);
+            let request = fetch_request(group, stability);
+            let mut actions = Vec::new();
             self.coordinator
                 .step(0, Event::Request { ticket, request }, &mut actions);
             let Some(Action::Reply {
@@ -330,6 +339,7 @@ impl World {
             else {
                 return Err(TestCaseError::fail("the fetch has no reply"));
             };
+
             for fetched in &topics[0].partitions {
                 let key = (group.to_owned(), fetched.partition);
                 let committed = self.committed.get(&key).copied().unwrap_or_default();
@@ -337,13 +347,15 @@ impl World {
                     .pending
                     .values()
                     .any(|pending| pending.get(&key) > Some(&committed));
-                let expected = match may_change && stability == Stability::Required {
-                    true => (-1, Some(GroupError::UnstableOffsetCommit)),
-                    false => (committed.1.unwrap_or(-1), None),
+                let expected = if may_change && stability == Stability::Required {
+                    (-1, Some(GroupError::UnstableOffsetCommit))
+                } else {
+                    (committed.1.unwrap_or(-1), None)
                 };
                 prop_assert_eq!((fetched.offset, fetched.error), expected);
             }
         }
+
         Ok(())
     }
 }

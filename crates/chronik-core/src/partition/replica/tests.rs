@@ -35,6 +35,7 @@ impl Three {
                 planted: Planted::NOTHING,
             })
         };
+
         let mut three = Three {
             replicas: VOTERS.map(replica).into(),
             answers: Vec::new(),
@@ -85,11 +86,13 @@ impl Three {
                     }
                 }
             }
+
             for message in messages {
                 if let Some(replica) = self.replicas[..up].get_mut(message.to as usize - 1) {
                     replica.step(message).unwrap();
                 }
             }
+
             if is_quiet {
                 return;
             }
@@ -104,10 +107,12 @@ fn a_request_for_more_replicas_does_not_block_others() {
     three.produce(1, 3);
     three.exchange_messages(2);
     assert_eq!(three.answers, []);
+
     // The operator lowers the required number of replicas to two.
     three.produce(2, 2);
     three.exchange_messages(2);
     assert_eq!(three.answers, [(2, Outcome::Appended { base_offset: 1 })]);
+
     three.replicas[0].group_mut().tick();
     three.exchange_messages(3);
     assert_eq!(three.answers[1], (1, Outcome::Appended { base_offset: 0 }));
@@ -120,6 +125,7 @@ fn a_failed_catch_up_read_is_not_retried_immediately() {
     three.exchange_messages(2);
     let last = three.replicas[0].group().last_index();
     three.replicas[0].group_mut().evict(last);
+
     for heartbeats in 1..4 {
         three.replicas[0].group_mut().tick();
         three.exchange_messages(3);
@@ -137,6 +143,7 @@ fn a_leader_that_lost_and_regained_leadership_rejects_writes_of_its_old_epoch() 
     let old = Some(epoch(three.replicas[0].group().term()));
     three.produce_in_epoch(1, 2, old);
     three.exchange_messages(3);
+
     for (from, to) in [(0, 2), (1, 1)] {
         three.replicas[from]
             .group_mut()
@@ -144,6 +151,7 @@ fn a_leader_that_lost_and_regained_leadership_rejects_writes_of_its_old_epoch() 
             .unwrap();
         three.exchange_messages(3);
     }
+
     assert!(three.replicas[0].group().is_leader());
     let new = Some(epoch(three.replicas[0].group().term()));
     let keep = |offset| Control::Keep {
@@ -154,10 +162,12 @@ fn a_leader_that_lost_and_regained_leadership_rejects_writes_of_its_old_epoch() 
     three.replicas[0].propose_control(3, keep(1), old);
     three.exchange_messages(3);
     assert_eq!(three.replicas[0].log().kept(), None);
+
     three.produce_in_epoch(4, 2, new);
     three.replicas[0].propose_control(5, keep(1), new);
     three.exchange_messages(3);
     three.answers.sort_by_key(|(ticket, _)| *ticket);
+
     let rejected = Outcome::NotLeader(three.replicas[0].group().leadership());
     let appended = |base_offset| Outcome::Appended { base_offset };
     assert_eq!(
@@ -197,6 +207,7 @@ fn force_first(three: &mut Three) {
     restore.end_history();
     restore.entry(&entry);
     assert!(restore.stored().members_as_of < entry.index);
+
     restore.hard_state(hard_state);
     restore.members(entry.index, replica.group().members());
     let replayed: Replica<u32> = restore.into_replica(&settings_of(1));
@@ -241,6 +252,7 @@ fn a_replica_that_was_catching_up_after_a_snapshot_can_be_forced_to_lead() {
     let mut install = three.replicas[0].snapshot().unwrap();
     install.members_as_of = 500;
     install.state = three.replicas[0].log().snapshot(500);
+
     let mut restore = Restore::joining();
     restore.install(&install).unwrap();
     three.replicas[0] = restore.into_replica(&settings_of(1));

@@ -78,18 +78,22 @@ impl<T> Replica<T> {
         else {
             return;
         };
+
         match answer {
             Ok(grant) => *admission = Some(Box::new(Admission::Granted { grant, now_ms })),
             Err(error) => {
                 let asked = first.producer_epoch;
                 let is_asked = |queued: &mut Queued<T>| {
-                    (queued.header()).is_some_and(|header| header.producer_epoch == asked)
+                    queued
+                        .header()
+                        .is_some_and(|header| header.producer_epoch == asked)
                 };
                 for queued in batches.extract_if(.., is_asked) {
                     self.reject(queued, Outcome::Rejected(enlist_error(error)), out);
                 }
             }
         }
+
         // In front, because later batches of the producer may be queued.
         for mut queued in batches.into_iter().rev() {
             queued.expected_epoch.get_or_insert(question.leader_epoch);
@@ -118,9 +122,10 @@ impl<T> Replica<T> {
     /// Consumers with `read_committed` see the records below this offset.
     pub fn last_stable_offset(&self) -> i64 {
         let stable = self.log.last_stable_offset();
-        match self.planted.is(Fault::LsoOffByOne) {
-            true => self.log.high_watermark().min(stable + 1),
-            false => stable,
+        if self.planted.is(Fault::LsoOffByOne) {
+            self.log.high_watermark().min(stable + 1)
+        } else {
+            stable
         }
     }
 
@@ -130,21 +135,25 @@ impl<T> Replica<T> {
         if !self.group.is_leader() {
             return Vec::new();
         }
-        (self.enlistments).check_open(self.log.transactions(), now_ms, after_ms)
+        self.enlistments
+            .check_open(self.log.transactions(), now_ms, after_ms)
     }
 
     /// When [`Replica::check_open`] first saw the oldest transaction that is still open.
     pub fn oldest_open_since_ms(&self) -> Option<i64> {
-        (self.enlistments).oldest_open_since_ms(self.log.transactions())
+        self.enlistments
+            .oldest_open_since_ms(self.log.transactions())
     }
 
     /// Returns what a compaction pass that starts now must know.
     pub fn transaction_view(&self, tombstones_below: i64) -> TransactionView {
         let stable = self.last_stable_offset();
-        let erasable_below = match self.planted.is(Fault::MarkerErasedEarly) {
-            true => stable,
-            false => self.log.erasable_below(tombstones_below),
+        let erasable_below = if self.planted.is(Fault::MarkerErasedEarly) {
+            stable
+        } else {
+            self.log.erasable_below(tombstones_below)
         };
+
         TransactionView::new(
             stable,
             erasable_below,
@@ -163,6 +172,7 @@ impl<T> Replica<T> {
         let Payload::Batch(header, _, _, admission) = &queued.payload else {
             return Some(queued);
         };
+
         let producer = producer_of(header);
         match self.choose_step(header, admission.as_deref()) {
             Ok(Step::Place) => Some(queued),
@@ -199,6 +209,7 @@ impl<T> Replica<T> {
         {
             self.enlistments.turn_away(header);
         }
+
         out.push(Action::Respond(queued.ticket, outcome));
     }
 
@@ -227,10 +238,12 @@ impl<T> Replica<T> {
                 self.append_open(producer, grant, now_ms, cycle);
             }
         }
+
         let base_offset = self.append_marker(end, now_ms, cycle);
-        match end.outcome == requested {
-            true => Outcome::Appended { base_offset },
-            false => Outcome::Done,
+        if end.outcome == requested {
+            Outcome::Appended { base_offset }
+        } else {
+            Outcome::Done
         }
     }
 
@@ -249,6 +262,7 @@ impl<T> Replica<T> {
         if self.enlistments.is_waiting(id) {
             return Ok(Step::Wait(None));
         }
+
         let open = self.log.transactions().open_of(id);
         if !batch.is_transactional() && open.is_none() {
             return Ok(Step::Place);
@@ -262,14 +276,15 @@ impl<T> Replica<T> {
         if !batch.is_transactional() {
             return Err(TransactionError::PlainBatch.into());
         }
-        let (got, current) = (
-            batch.producer_epoch,
-            open.map_or(Open::NO_EPOCH, |it| it.open.producer.epoch),
-        );
+
+        let got = batch.producer_epoch;
+        let current = open.map_or(Open::NO_EPOCH, |it| it.open.producer.epoch);
         if got < current {
             return Err(SequenceError::OldEpoch { got, current }.into());
         }
-        let open_serial = (open.filter(|it| got == current && !it.is_abandoned))
+
+        let open_serial = open
+            .filter(|it| got == current && !it.is_abandoned)
             .map(|transaction| transaction.open.serial);
         match admission {
             Some(Admission::Granted { grant, .. }) if open_serial == Some(grant.serial) => {
@@ -295,10 +310,10 @@ impl<T> Replica<T> {
         if is_late && !self.planted.is(Fault::LateGrantAccepted) {
             return Err(enlist_error(EnlistError::NotEnlisted));
         }
-        match self.log.transactions().is_full() {
-            true => Err(TransactionError::Busy.into()),
-            false => Ok(()),
+        if self.log.transactions().is_full() {
+            return Err(TransactionError::Busy.into());
         }
+        Ok(())
     }
 
     /// Checks the sequence of a producer without state. With KIP-890 every transaction has an epoch of its own.
@@ -310,6 +325,7 @@ impl<T> Replica<T> {
         if self.log.producers().get(batch.producer_id).is_some() {
             return Ok(());
         }
+
         let got = batch.base_sequence;
         match self.enlistments.awaited_retry(batch) {
             _ if starts_at_zero && got != 0 => Err(SequenceError::EpochNotAtZero { got }),
@@ -323,8 +339,13 @@ impl<T> Replica<T> {
 
     fn highest_serial(&self, producer_id: i64) -> Option<Serial> {
         let open = self.log.transactions().open_of(producer_id);
-        let marker = (self.log.producers().get(producer_id)).and_then(|producer| producer.marker);
-        (open.map(|it| it.open.serial)).max(marker.map(|marker| marker.serial))
+        let marker = self
+            .log
+            .producers()
+            .get(producer_id)
+            .and_then(|producer| producer.marker);
+        open.map(|it| it.open.serial)
+            .max(marker.map(|marker| marker.serial))
     }
 
     /// The coordinator begins a transaction only after the previous one has all its markers, so an older one that is

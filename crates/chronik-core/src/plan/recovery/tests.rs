@@ -105,7 +105,8 @@ fn the_latest_term_wins_a_majority_is_left_alone_and_the_rest_begins_empty() {
     let removals =
         |number| FIVE.map(|id| partition(catalog, "t", number).removal_count(NodeId(id)));
     assert_eq!((removals(0), removals(1)), ([0; 5], [1, 0, 1, 1, 1]));
-    let (moved, node) = (partition(catalog, "t", 2), empty.recovery.replica.node());
+    let moved = partition(catalog, "t", 2);
+    let node = empty.recovery.replica.node();
     assert_eq!(moved.replicas, [node]);
     assert_eq!(moved.initial_voters, [catalog.replica_in(moved, node)]);
 }
@@ -116,6 +117,7 @@ fn lost_incarnations_stay_barred_and_their_successors_are_not() {
     let lost = NodeId(3);
     create_topic(&mut catalog, "later");
     assert_eq!(partition(&catalog, "later", 1).initial_voters.len(), 2);
+
     let admit = Command::Admit {
         node: lost,
         directory: [9; 16],
@@ -123,12 +125,15 @@ fn lost_incarnations_stay_barred_and_their_successors_are_not() {
     let Outcome::Admitted { incarnation } = catalog.apply(admit) else {
         panic!("not admitted");
     };
+
     assert_eq!(catalog.ending(lost, incarnation), None);
     assert_eq!(catalog.ending(NodeId(1), 1), None);
+
     // The lost majority may have admitted incarnation 2.
     for old in [1, 2] {
         assert_eq!(catalog.ending(lost, old), Some(Ending::Barred));
     }
+
     let ids = catalog.apply(Command::TakeProducerIds { count: 1 });
     assert!(matches!(ids, Outcome::ProducerIds { first } if first > 1000));
 }
@@ -136,13 +141,16 @@ fn lost_incarnations_stay_barred_and_their_successors_are_not() {
 #[test]
 fn a_node_that_the_survivors_never_knew_is_barred_and_a_new_one_is_not() {
     let mut catalog = two_of_five().plan().unwrap().catalog;
-    let (node, lagging) = (NodeId(6), catalog.clone());
+    let node = NodeId(6);
+    let lagging = catalog.clone();
     assert_eq!(catalog.ending(node, 1), Some(Ending::Barred));
+
     let directory = [9; 16];
     let Outcome::Admitted { incarnation } = catalog.apply(Command::Admit { node, directory })
     else {
         panic!("not admitted");
     };
+
     for catalog in [catalog, lagging] {
         assert_eq!(catalog.ending(node, 1), Some(Ending::Barred));
         assert_eq!(catalog.ending(node, incarnation), None);
@@ -172,6 +180,7 @@ fn a_membership_change_that_is_only_in_the_log_needs_its_majority_too() {
         node_id: four,
         ..Default::default()
     });
+
     let entry = eraftpb::Entry {
         entry_type: eraftpb::EntryType::EntryConfChangeV2,
         term: 1,
@@ -179,13 +188,16 @@ fn a_membership_change_that_is_only_in_the_log_needs_its_majority_too() {
         data: protobuf::Message::write_to_bytes(&change).unwrap().into(),
         ..Default::default()
     };
+
     for applies_entries in [false, true] {
         let log_of = |replica| {
             let mut stored = Stored::new(log(1, &[1, 2, 3], (1, 1)).members.voters);
-            match applies_entries {
-                true => stored.unapplied_entry(&entry),
-                false => stored.entry(&entry),
+            if applies_entries {
+                stored.unapplied_entry(&entry);
+            } else {
+                stored.entry(&entry);
             }
+
             let settings = Settings {
                 uid: GroupUid(1024),
                 replica,
@@ -214,10 +226,12 @@ fn unsuitable_survivors_are_refused() {
     assert_eq!(error(vec![]), PlanError::NoSurvivor);
     assert_eq!(error(vec![one(1), one(2), one(3)]), PlanError::HasMajority);
     assert_eq!(error(vec![one(1), one(1)]), PlanError::Duplicate(NodeId(1)));
+
     let mut foreign = one(2);
     foreign.catalog.cluster_id = "blue".into();
     let refused = error(vec![one(1), foreign]);
     assert!(matches!(refused, PlanError::OtherCluster { .. }));
+
     let mut newer = survivor(2, (2, 10));
     newer.catalog.apply(Command::Admit {
         node: NodeId(1),
@@ -271,10 +285,12 @@ fn different_plans_have_different_snapshot_positions() {
 fn a_discarded_leader_cannot_finish_a_reassignment_that_removes_the_kept_replica() {
     let mut catalog = catalog(FeatureLevel::V2);
     let mut topic = (**catalog.topic("t").unwrap()).clone();
-    let (id, reassigned_at) = (topic.id, catalog.version);
+    let id = topic.id;
+    let reassigned_at = catalog.version;
     let moving = &mut topic.partitions[0];
     moving.original_replicas = std::mem::replace(&mut moving.replicas, nodes(&[2, 3, 4]));
     moving.reassigned_at = reassigned_at;
+
     let logs = vec![log(1, &[1, 2, 3], (2, 9))];
     let plan = plan_partition(&catalog, (&topic, 0), logs, &[NodeId(1)], 0).unwrap();
     catalog.put(topic);
@@ -283,6 +299,7 @@ fn a_discarded_leader_cannot_finish_a_reassignment_that_removes_the_kept_replica
         at_ms: 1,
         partitions: vec![plan.recovery],
     });
+
     let finished = catalog.apply(Command::FinishReassignment {
         topic: id,
         partition: 0,

@@ -90,6 +90,7 @@ fn growth_that_an_operator_undid_is_not_repeated() {
         start(&mut catalog, on(&[1, 2, 3]));
         let partition = &catalog.topics["__offsets"].partitions[0];
         assert_eq!(partition.replication_factor(), 1);
+
         if !is_cancelled {
             finish(&mut catalog);
         }
@@ -118,6 +119,7 @@ fn a_placement_is_held_until_it_expires_or_the_nodes_change() {
     create_internal_topic(&mut catalog);
     assert!(is_held_at(0, &catalog) && is_held_at(23, &catalog));
     assert!(!is_held_at(24, &catalog));
+
     start(&mut catalog, on(&[2]));
     finish(&mut catalog);
     assert!(is_held_at(30, &catalog) && is_held_at(53, &catalog));
@@ -152,6 +154,7 @@ fn a_cancellation_counts_until_its_hold_expires() {
     let mut holds = Holds::new(hold, &catalog);
     start(&mut catalog, on(&[2]));
     assert!(!holds.has_cancellation(&catalog));
+
     start(&mut catalog, Destination::Cancel);
     finish(&mut catalog);
     for now in [Duration::ZERO, hold] {
@@ -206,9 +209,11 @@ fn one_voter_becomes_three_in_one_step() {
         Some(vec![Change::Learner(3)])
     );
     assert_eq!(next(&[2, 3], &[1, 2, 3], &[peer(2)]), None);
+
     let both = Some(vec![Change::Voter(2), Change::Voter(3)]);
     assert_eq!(next(&[2, 3], &[1, 2, 3], &[peer(2), peer(3)]), both);
     assert_eq!(next(&[2, 3], &[2, 3, 4], &[peer(2), peer(3)]), both);
+
     // The metadata log after a recovery, with the first replacement node.
     assert_eq!(
         next(&[2], &[1, 2], &[peer(2)]),
@@ -222,6 +227,7 @@ fn copies_that_do_not_fit_are_dropped() {
     create_internal_topic(&mut catalog);
     let mut layout = Layout::from_catalog(&catalog, |_| true);
     layout.partitions[0].bytes = 10;
+
     let mut second = layout.partitions[0].clone();
     second.group = catalog.next_group();
     layout.partitions.push(second);

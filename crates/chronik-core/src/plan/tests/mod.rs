@@ -28,6 +28,7 @@ fn cluster(nodes: u64, racks: u64) -> Catalog {
         };
         catalog.nodes.insert(node.id, Arc::new(node));
     }
+
     catalog
 }
 
@@ -58,6 +59,7 @@ fn survivors_share_the_leaderships_of_dead_nodes() {
             "{leads:?}"
         );
     }
+
     let five = placement::place(&cluster(5, 0), all_reachable, 1500, 5).unwrap();
     let leads = leaders_without(&[NodeId(1), NodeId(4)], &five);
     assert!(
@@ -150,11 +152,13 @@ fn a_paused_reassignment_keeps_its_members_and_replaces_a_wiped_one() {
         membership::current_targets(&members, |replica| replica),
         (vec![1, 2, 3], vec![4])
     );
+
     // Node 2 was wiped, and its new replica is already a learner.
     members.learners.push(102);
     let present = |replica| if replica == 2 { 102 } else { replica };
     let wanted = (vec![1, 102, 3], vec![4]);
     assert_eq!(membership::current_targets(&members, present), wanted);
+
     let peers = [4, 102].map(|replica| Peer {
         replica,
         matched: 9,
@@ -177,10 +181,12 @@ fn an_absent_node_gets_replicas_only_if_there_are_too_few_others() {
         assert_eq!(placed, without, "never seen and dead are the same");
         placed
     };
+
     for replicas in place(4, 3).expect("three voters are configured") {
         assert_ne!(replicas[0], NodeId(3));
         assert_eq!(replicas[2], NodeId(3));
     }
+
     for replicas in place(4, 2).expect("two nodes are registered") {
         assert!(!replicas.contains(&NodeId(3)));
     }
@@ -200,6 +206,7 @@ fn a_lagging_learner_is_not_promoted() {
         membership::next_step(&members, &[1, 2, 4], &[], &[lagging], 1000),
         None
     );
+
     let caught_up = Peer {
         matched: 1000,
         ..lagging
@@ -222,6 +229,7 @@ fn a_learner_that_never_responded_is_not_promoted_however_short_the_log_is() {
     let wanted = [1, 2, 4];
     let next = |peer: Peer| membership::next_step(&members, &wanted, &[], &[peer], 5);
     assert_eq!(next(silent), None);
+
     let answers = Peer {
         matched: 1,
         ..silent
@@ -281,15 +289,19 @@ mod rebalance {
                     .all(|node| layout.nodes.contains_key(node))
             );
         }
+
         assert!(changes.iter().all(|change| change.from != change.to));
     }
 
     fn domains(layout: &Layout, replicas: &[NodeId]) -> usize {
-        let domain = |node: &NodeId| match &layout.nodes[node] {
-            Some(rack) => rack.clone(),
-            None => node.to_string(),
-        };
-        replicas.iter().map(domain).collect::<BTreeSet<_>>().len()
+        replicas
+            .iter()
+            .map(|node| match &layout.nodes[node] {
+                Some(rack) => rack.clone(),
+                None => node.to_string(),
+            })
+            .collect::<BTreeSet<_>>()
+            .len()
     }
 
     fn copies(changes: &[Change]) -> usize {
@@ -446,6 +458,7 @@ mod rebalance {
             }
         };
         assert_eq!(plan(&layout(2 << 20), Goal::Balance).unwrap(), vec![]);
+
         let skewed = layout(1 << 30);
         let changes = plan(&skewed, Goal::Balance).unwrap();
         assert_eq!(copies(&changes), 4);
@@ -462,11 +475,13 @@ mod rebalance {
         let node = NodeId(2);
         let partitions = 6;
         assert_eq!(error, PlanError::NoEligibleNode { node, partitions });
+
         let mut layout = three_of_each(6, 4);
         layout.partitions[0].is_reassigning = true;
         let error = plan(&layout, Goal::Drain(node)).unwrap_err();
         let partitions = 1;
         assert_eq!(error, PlanError::Reassigning { node, partitions });
+
         let changes = plan(&layout, Goal::Balance).unwrap();
         assert!(changes.iter().all(|change| change.group != GroupUid(1024)));
         let unknown = plan(&layout, Goal::Fill(NodeId(9))).unwrap_err();

@@ -69,6 +69,7 @@ impl World {
             }],
             max_partitions: u32::MAX,
         });
+
         let group = RaftGroup {
             members: Members::of_voters(vec![1, 2, 3]),
             has: [1, 2, 3].map(|node| (node, ENTRIES)).into(),
@@ -105,6 +106,7 @@ impl World {
             to: to.clone(),
             expected: Precondition::Reassigning { since: operation },
         });
+
         let order = ReassignmentPlan {
             moves: moves.collect(),
             ..ReassignmentPlan::default()
@@ -149,18 +151,20 @@ impl World {
         if operation == 0 {
             return;
         }
-        let part = |at: &usize| self.operation(*at) == operation;
+
         let wanted: Vec<(usize, Vec<NodeId>)> = (0..PARTITIONS)
-            .filter(part)
+            .filter(|at| self.operation(*at) == operation)
             .map(|at| {
                 let stood = &self.stood[at];
-                let back = match self.partition(at).is_reassigning() {
-                    true => stood.len() - 1,
-                    false => stood.len() - 2,
+                let back = if self.partition(at).is_reassigning() {
+                    stood.len() - 1
+                } else {
+                    stood.len() - 2
                 };
                 (at, stood[back].clone())
             })
             .collect();
+
         let outcome = self.send(operation, &Destination::Rollback);
         assert!(matches!(outcome, Outcome::Topics(_)), "{outcome:?}");
         for (at, place) in wanted {
@@ -172,13 +176,15 @@ impl World {
     fn reconcile(&mut self, at: usize) {
         let partition = self.partition(at).clone();
         let RaftGroup { members, has } = &mut self.groups[at];
-        let (voters, learners) = match self.catalog.is_paused(&partition) {
-            true => membership::current_targets(members, |node| node),
-            false => (
+        let (voters, learners) = if self.catalog.is_paused(&partition) {
+            membership::current_targets(members, |node| node)
+        } else {
+            (
                 partition.replicas.iter().map(|node| node.0).collect(),
                 Vec::new(),
-            ),
+            )
         };
+
         let peers: Vec<Peer> = has
             .iter()
             .map(|(node, has)| Peer {
@@ -194,6 +200,7 @@ impl World {
             .iter()
             .for_each(|node| _ = has.entry(*node).or_insert(0));
         has.retain(|node, _| members.contains(*node));
+
         for voter in &members.voters {
             assert!(
                 has[voter] + MAX_PROMOTION_LAG >= ENTRIES,
@@ -239,13 +246,12 @@ impl World {
     /// Checks that a paused group has not changed since it was paused.
     fn check_paused(&mut self) {
         for at in 0..PARTITIONS {
-            match self.catalog.is_paused(self.partition(at)) {
-                true => {
-                    let group = &self.groups[at];
-                    let before = self.frozen.entry(at).or_insert_with(|| group.clone());
-                    assert_eq!(before, group, "a paused reassignment made progress");
-                }
-                false => _ = self.frozen.remove(&at),
+            if self.catalog.is_paused(self.partition(at)) {
+                let group = &self.groups[at];
+                let before = self.frozen.entry(at).or_insert_with(|| group.clone());
+                assert_eq!(before, group, "a paused reassignment made progress");
+            } else {
+                _ = self.frozen.remove(&at);
             }
         }
     }
@@ -260,6 +266,7 @@ impl World {
             }
             self.take(Step::Finish);
         }
+
         assert_eq!(
             self.catalog.reassigning().count(),
             0,
@@ -305,22 +312,26 @@ fn half_an_operation_is_rolled_back_as_a_whole() {
         to: Destination::Nodes([4, 5, 3].map(NodeId).to_vec()),
         expected: Precondition::At(before[at as usize].clone()),
     });
+
     let order = ReassignmentPlan {
         moves: moves.collect(),
         ..ReassignmentPlan::default()
     };
     world.catalog.apply(Command::Reassign(order));
+
     let operation = world.operation(0);
     // The first partition completes, the second is half-way: one of its two replicas has been replaced.
     for _ in 0..6 {
         world.take(Step::Copy(0, ENTRIES));
         world.take(Step::Reconcile(0));
     }
+
     world.take(Step::Finish);
     for _ in 0..3 {
         world.take(Step::Copy(1, ENTRIES));
         world.take(Step::Reconcile(1));
     }
+
     assert!(!world.partition(0).is_reassigning());
     assert_eq!(world.groups[1].members.voters.len(), 3);
     assert!(world.groups[1].members.voters.contains(&4));
@@ -330,6 +341,7 @@ fn half_an_operation_is_rolled_back_as_a_whole() {
     for (at, place) in before.iter().enumerate() {
         assert_eq!(world.partition(at).replicas, *place);
     }
+
     // Nothing of that operation is left to roll back.
     let again = world.send(operation, &Destination::Rollback);
     assert_eq!(again, Outcome::Topics(Vec::new()));

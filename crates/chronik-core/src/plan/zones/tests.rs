@@ -32,6 +32,7 @@ fn cluster(zones: &str) -> Catalog {
         feature_level: FeatureLevel::V7,
         security: Default::default(),
     });
+
     for (id, zone) in (1..).map(NodeId).zip(zones.chars()) {
         let directory = [0; 16];
         catalog.apply(Command::Admit {
@@ -48,6 +49,7 @@ fn cluster(zones: &str) -> Catalog {
             rack: Some(zone.to_string()),
         }));
     }
+
     catalog
 }
 
@@ -78,6 +80,7 @@ fn create(catalog: &mut Catalog, name: &str, count: usize, factor: usize) {
         partitions: placed.unwrap(),
         configs: Vec::new(),
     };
+
     catalog.apply(Command::CreateTopics {
         topics: vec![topic],
         max_partitions: u32::MAX,
@@ -172,6 +175,7 @@ fn the_keys_need_level_7_and_a_topic_cannot_make_an_observer_zone() {
     let refused = Outcome::Rejected(CatalogError::NoObserverZone("e".into()));
     assert_eq!(set(&mut catalog, OBSERVER_ZONES, "e:1"), refused);
     catalog.feature_level = FeatureLevel::V6;
+
     for outcome in [
         set(&mut catalog, LEADER_ZONES, "e"),
         set_default(&mut catalog, LEADER_ZONES, "e"),
@@ -181,6 +185,7 @@ fn the_keys_need_level_7_and_a_topic_cannot_make_an_observer_zone() {
             Outcome::Rejected(CatalogError::FeatureDisabled(_))
         ));
     }
+
     for malformed in ["w", ":1", "w:-1", "w:256", "w:1,w:2"] {
         assert!(topic_config::check(OBSERVER_ZONES, malformed).is_err());
     }
@@ -194,6 +199,7 @@ fn only_a_compacted_topic_gives_up_an_absent_observer_and_only_after_its_bound()
     set(&mut catalog, "cleanup.policy", "compact");
     set(&mut catalog, "delete.retention.ms", "0");
     set(&mut catalog, OBSERVER_MAX_LAG, "5000");
+
     let early = plan(&catalog, &Absences::from([(NodeId(4), 4000)]));
     assert_eq!((early.changes.len(), early.expires_in_ms), (0, Some(1000)));
     settle(&mut catalog, &[(4, 5000)]);
@@ -218,6 +224,7 @@ fn an_observer_that_becomes_a_replica_keeps_its_log_whatever_an_old_plan_says() 
         ..ReassignmentPlan::default()
     }));
     assert!(matches!(moved, Outcome::Topics(it) if matches!(it[0], TopicOutcome::Reassigned(_))));
+
     for (replicas, observers) in [
         (before.replicas, Vec::new()),
         (nodes(&[4, 5, 6]), nodes(&[4])),
@@ -233,6 +240,7 @@ fn an_observer_that_becomes_a_replica_keeps_its_log_whatever_an_old_plan_says() 
             changes,
         });
     }
+
     settle(&mut catalog, &[]);
     let after = partitions(&catalog, "t").remove(0);
     assert_eq!(after.removal_count(NodeId(4)), 0);
@@ -258,6 +266,7 @@ fn the_election_order_follows_the_zones_and_rebalancing_keeps_it() {
         let changes = rebalance::plan(&Layout::from_catalog(&catalog, |_| true), Goal::Leaders);
         assert_eq!(changes, Ok(Vec::new()));
     }
+
     set(&mut catalog, LEADER_ZONES, "");
     settle(&mut catalog, &[]);
     assert!(partitions(&catalog, "t").iter().all(|it| !it.is_ranked));
@@ -276,6 +285,7 @@ fn voters_in_two_zones_never_tolerate_the_loss_of_either() {
     ] {
         assert_eq!(find_critical_zone(&catalog, &nodes(voters)), critical);
     }
+
     create(&mut catalog, "t", 20, 5);
     let is_safe = |it: &Partition| find_critical_zone(&catalog, &it.replicas).is_none();
     assert!(partitions(&catalog, "t").iter().all(is_safe));
@@ -297,6 +307,7 @@ fn a_promoted_zone_continues_from_its_observers_without_the_lost_nodes() {
             pending_voters: Vec::new(),
             is_damaged: false,
         };
+
         let observed = before.iter().filter(|it| it.observers.contains(&node));
         Survivor {
             directory: [0; 16],
@@ -305,23 +316,27 @@ fn a_promoted_zone_continues_from_its_observers_without_the_lost_nodes() {
             metadata: log,
         }
     };
+
     let survey = |zone: &str| Survey {
         plan_id: 1,
         at_ms: 1,
         survivors: nodes(&[4, 5, 6]).into_iter().map(survivor).collect(),
         promoted_zone: Some(zone.to_owned()),
     };
+
     assert_eq!(
         survey("e").plan().err(),
         Some(PlanError::NoObserverZone("e".to_owned()))
     );
     assert_eq!(Survey::decode(&survey("w").encode()), Ok(survey("w")));
+
     let plan = survey("w").plan().unwrap();
     assert!(
         plan.partitions
             .iter()
             .all(|it| it.recovery.keeps_log && it.end_offset == 7)
     );
+
     let mut promoted = plan.catalog;
     assert_eq!(promoted.meta_voters, nodes(&[4, 5, 6]));
     assert_eq!(plan.snapshot.members.voters.len(), 3);
@@ -329,6 +344,7 @@ fn a_promoted_zone_continues_from_its_observers_without_the_lost_nodes() {
         assert_eq!(promoted.ending(lost, 1), Some(Ending::Barred));
         assert!(!promoted.takes_voters(lost));
     }
+
     settle(&mut promoted, &[]);
     for (before, after) in before.iter().zip(partitions(&promoted, "t")) {
         assert_eq!(zones_of(&promoted, &after.replicas), "www");

@@ -59,10 +59,12 @@ impl Image {
             self.by_update.remove(&(old.updated_ms, id.clone()));
             self.memory_bytes -= old.memory_bytes(&id);
         }
+
         let Some(entry) = entry else { return };
         if entry.phase.is_unfinished() {
             self.unfinished.insert(entry.producer.id, id.clone());
         }
+
         self.by_update.insert((entry.updated_ms, id.clone()));
         self.memory_bytes += entry.memory_bytes(&id);
         self.entries.insert(id, entry);

@@ -150,6 +150,7 @@ impl StateMachine for Coordinator {
             next_expiry_ms: now_ms,
             effects: Vec::new(),
         };
+
         for id in unfinished {
             coordinator.follow_committed(now_ms, &id);
             if coordinator.config.planted.is(Fault::MarkersNotResent) {
@@ -159,6 +160,7 @@ impl StateMachine for Coordinator {
             }
             coordinator.schedule(&id);
         }
+
         coordinator
     }
 
@@ -274,12 +276,14 @@ impl Coordinator {
             Ok(Step::Wait) => None,
             Err(error) => Some(Err(error)),
         };
+
         if let Request::Add { connection, .. } = &pending.request
             && matches!(response, Some(Ok(_)))
             && let Some(active) = self.active.get_mut(&id)
         {
             active.connection = active.connection.max(connection.map(|from| from.order));
         }
+
         match response {
             Some(response) if confirms => self.respond_as_leader(ticket, response, out),
             Some(response) => self.respond_when_committed(&id, ticket, response, out),
@@ -290,8 +294,10 @@ impl Coordinator {
     /// Applies the rules to the newest entry of an id.
     fn plan(&self, now_ms: u64, id: &str, request: &Request) -> Result<Step, TransactionError> {
         check_id(id)?;
-        let config = &self.config;
-        let rules = Rules { config, now_ms };
+        let rules = Rules {
+            config: &self.config,
+            now_ms,
+        };
         let abort = |entry: &Entry, reply| {
             Step::Decide(rules.abort(entry, Cause::Operator), Cause::Operator, reply)
         };
@@ -388,9 +394,10 @@ impl Coordinator {
     /// A transaction is complete with its last marker, before a record says so.
     fn committed(&self, id: &str) -> Option<Entry> {
         let entry = self.image.get(id)?;
-        Some(match self.unmarked(id).is_some_and(BTreeSet::is_empty) {
-            true => entry.complete(),
-            false => entry.clone(),
+        Some(if self.unmarked(id).is_some_and(BTreeSet::is_empty) {
+            entry.complete()
+        } else {
+            entry.clone()
         })
     }
 
@@ -402,7 +409,9 @@ impl Coordinator {
         check_id(id)?;
         let entry = self.committed(id).ok_or(TransactionError::NotFound)?;
         let unmarked = self.unmarked(id);
-        let participants = (entry.participants.values())
+        let participants = entry
+            .participants
+            .values()
             .filter(|one| unmarked.is_none_or(|unmarked| unmarked.contains(&one.group)));
         let participants = participants.cloned().collect();
         Ok(Reply::Described(Description::new(id, &entry, participants)))
@@ -413,7 +422,9 @@ impl Coordinator {
             let is_decided = matches!(stored.phase, Phase::Prepare(_));
             let committed = is_decided.then(|| self.committed(id)).flatten();
             let entry = committed.as_ref().unwrap_or(stored);
-            (filter.matches(entry, now_ms)).then(|| Description::new(id, entry, Vec::new()))
+            filter
+                .matches(entry, now_ms)
+                .then(|| Description::new(id, entry, Vec::new()))
         });
         Reply::Listed(listed.collect())
     }
@@ -427,6 +438,7 @@ impl Coordinator {
         out: &mut Vec<Action>,
     ) {
         use TransactionError::{Fenced, InvalidState, NotEnlisted, UnknownProducer};
+
         let newest = self.newest_write(id);
         match (
             newest.and_then(|token| self.writes.get_mut(&token)),
@@ -454,9 +466,10 @@ impl Coordinator {
 
     fn hold(&mut self, now_ms: u64, id: &Arc<str>, pending: Pending, out: &mut Vec<Action>) {
         let waiting = &mut self.active.entry(id.clone()).or_default().waiting;
-        match now_ms < pending.wait_until_ms && waiting.len() < WAITING_MAX {
-            true => waiting.push(pending),
-            false => respond(pending.ticket, Err(TransactionError::Concurrent), out),
+        if now_ms < pending.wait_until_ms && waiting.len() < WAITING_MAX {
+            waiting.push(pending);
+        } else {
+            respond(pending.ticket, Err(TransactionError::Concurrent), out);
         }
         self.schedule(id);
     }
@@ -478,6 +491,7 @@ impl Coordinator {
                 self.effects.extend(markers(id, entry, groups));
             }
         }
+
         let write = Write {
             id: id.clone(),
             entry,
@@ -509,11 +523,13 @@ impl Coordinator {
             .writes
             .remove(&token)
             .expect("an append completes once");
-        let (id, entry) = (write.id, write.entry);
+        let id = write.id;
+        let entry = write.entry;
         self.writing_bytes -= entry.as_ref().map_or(0, |entry| entry.memory_bytes(&id));
         if let Some(active) = self.active.get_mut(&id) {
             active.newest_write.take_if(|newest| *newest == token);
         }
+
         let failure = result.err().map(|error| match error {
             AppendError::NotLeader => TransactionError::NotCoordinator,
             _ => TransactionError::Unavailable,
@@ -521,6 +537,7 @@ impl Coordinator {
         for (ticket, response) in write.responses {
             respond(ticket, failure.map_or(response, Err), out);
         }
+
         if let Some(error) = failure {
             // Served again at once, an InitProducerId would repeat the rejected write without a pause.
             for pending in self.take_waiting(&id) {
@@ -528,6 +545,7 @@ impl Coordinator {
             }
             return self.schedule(&id);
         }
+
         if let (Some(cause), Some(entry)) = (write.cause, &entry)
             && let Some(outcome) = entry.phase.outcome()
         {
@@ -538,6 +556,7 @@ impl Coordinator {
                 took_ms: now_ms.saturating_sub(entry.updated_ms),
             });
         }
+
         self.image.apply(id.clone(), entry);
         self.follow_committed(now_ms, &id);
         self.resume(now_ms, &id, out);
@@ -586,6 +605,7 @@ impl Coordinator {
         else {
             return;
         };
+
         for group in groups {
             unmarked.remove(group);
         }
@@ -595,6 +615,7 @@ impl Coordinator {
             let took_ms = now_ms.saturating_sub(entry.updated_ms);
             self.effects.push(Effect::Completed { took_ms });
         }
+
         self.resume(now_ms, id, out);
     }
 
@@ -615,14 +636,19 @@ impl Coordinator {
         let Some(active) = active.filter(|active| active.due_ms <= now_ms) else {
             return;
         };
+
         // Applies if the write below is rejected, or another one is in flight.
         active.due_ms = now_ms + RETRY_MS;
         let is_writing = active.newest_write.is_some();
         let is_marked = active.unmarked.as_ref().map(BTreeSet::is_empty);
         let Some(entry) = self.newest(id) else { return };
+
         if entry.phase == Phase::Ongoing && entry.deadline_ms() <= now_ms {
-            let config = &self.config;
-            let aborted = Rules { config, now_ms }.abort(&entry, Cause::Timeout);
+            let aborted = Rules {
+                config: &self.config,
+                now_ms,
+            }
+            .abort(&entry, Cause::Timeout);
             self.write(now_ms, id, Some(aborted), Some(Cause::Timeout), out);
         } else if is_marked == Some(false) {
             self.send_markers(now_ms, id);
@@ -649,6 +675,7 @@ impl Coordinator {
         let Some(active) = self.active.get_mut(id) else {
             return;
         };
+
         if let Some(at_ms) = active.timer_ms {
             self.timers.remove(&(at_ms, id.clone()));
         }
@@ -672,7 +699,9 @@ impl Coordinator {
 
     fn expire_ids(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         self.next_expiry_ms = now_ms + EXPIRY_INTERVAL_MS;
-        let expired: Vec<Arc<str>> = (self.image.by_update())
+        let expired: Vec<Arc<str>> = self
+            .image
+            .by_update()
             .take_while(|(at_ms, _)| at_ms.saturating_add(self.config.id_expiration_ms) <= now_ms)
             .filter(|(_, id)| !self.active.contains_key(id))
             .take(EXPIRY_BATCH)
@@ -711,10 +740,10 @@ fn may_mean_next(request: &Request) -> bool {
 }
 
 fn check_id(id: &str) -> Result<(), TransactionError> {
-    match (1..=record::ID_BYTES_MAX).contains(&id.len()) {
-        true => Ok(()),
-        false => Err(TransactionError::InvalidId),
+    if !(1..=record::ID_BYTES_MAX).contains(&id.len()) {
+        return Err(TransactionError::InvalidId);
     }
+    Ok(())
 }
 
 fn respond(ticket: Ticket, reply: Response, out: &mut Vec<Action>) {

@@ -175,10 +175,15 @@ pub enum Effect {
 
 impl Filter {
     pub(super) fn matches(&self, entry: &Entry, now_ms: u64) -> bool {
-        let is_old = |bound| (entry.started_ms).is_none_or(|at| now_ms.saturating_sub(at) > bound);
-        (self.phases.as_ref()).is_none_or(|phases| phases.contains(&entry.phase))
+        self.phases
+            .as_ref()
+            .is_none_or(|phases| phases.contains(&entry.phase))
             && (self.producer_ids.is_empty() || self.producer_ids.contains(&entry.producer.id))
-            && self.open_longer_than_ms.is_none_or(is_old)
+            && self.open_longer_than_ms.is_none_or(|bound| {
+                entry
+                    .started_ms
+                    .is_none_or(|at| now_ms.saturating_sub(at) > bound)
+            })
     }
 }
 

@@ -107,7 +107,8 @@ pub(super) fn decode_value(value: &[u8]) -> Result<Entry, WireError> {
     }
     let updated_ms = u64::from_be_bytes(input.array()?);
     let started_ms = u64::try_from(i64::from_be_bytes(input.array()?)).ok();
-    let (mut next_producer_id, mut own) = (None, &[][..]);
+    let mut next_producer_id = None;
+    let mut own = &[][..];
     read_tagged(&mut input, |tag, bytes| match tag {
         NEXT_PRODUCER_ID_TAG => next_producer_id = bytes.try_into().ok().map(i64::from_be_bytes),
         CHRONIK_TAG => own = bytes,
@@ -177,7 +178,8 @@ fn read_tagged<'a>(
     mut on_field: impl FnMut(usize, &'a [u8]),
 ) -> Result<(), WireError> {
     for _ in 0..read_varint(input)? {
-        let (tag, len) = (read_varint(input)?, read_varint(input)?);
+        let tag = read_varint(input)?;
+        let len = read_varint(input)?;
         on_field(tag, input.take(len)?);
     }
     Ok(())

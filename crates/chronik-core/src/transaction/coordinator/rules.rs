@@ -37,6 +37,7 @@ impl Rules<'_> {
         if !(1..=self.config.max_timeout_ms).contains(&timeout_ms) {
             return Err(TransactionError::InvalidTimeout);
         }
+
         let producer = match &entry {
             None => first_epoch(new_producer_id)?,
             Some(entry) => {
@@ -51,6 +52,7 @@ impl Rules<'_> {
                 if !is_retry && expected.is_some_and(|expected| expected != current) {
                     return Err(TransactionError::Fenced);
                 }
+
                 match entry.phase {
                     Phase::Ongoing => {
                         let aborted = Entry {
@@ -64,6 +66,7 @@ impl Rules<'_> {
                 }
             }
         };
+
         let entry = Entry {
             producer,
             next_producer_id: None,
@@ -91,8 +94,10 @@ impl Rules<'_> {
         match entry.phase {
             Phase::Prepare(_) => return Ok(Step::Wait),
             Phase::Ongoing => {
-                let is_known = |new: &Participant| entry.participants.contains_key(&new.group);
-                if participants.iter().all(is_known) {
+                if participants
+                    .iter()
+                    .all(|new| entry.participants.contains_key(&new.group))
+                {
                     return Ok(Step::Reply(Reply::Enlisted(entry.serial)));
                 }
             }
@@ -105,6 +110,7 @@ impl Rules<'_> {
                 entry.decision.take_if(|last| last.producer == producer);
             }
         }
+
         let added = participants.iter().map(|new| (new.group, new.clone()));
         Arc::make_mut(&mut entry.participants).extend(added);
         let reply = Reply::Enlisted(entry.serial);
@@ -117,9 +123,10 @@ impl Rules<'_> {
         group: GroupUid,
     ) -> Result<Step, TransactionError> {
         check_producer(entry, producer)?;
-        match entry.phase == Phase::Ongoing && entry.participants.contains_key(&group) {
-            true => Ok(Step::Reply(Reply::Enlisted(entry.serial))),
-            false => Err(TransactionError::NotEnlisted),
+        if entry.phase == Phase::Ongoing && entry.participants.contains_key(&group) {
+            Ok(Step::Reply(Reply::Enlisted(entry.serial)))
+        } else {
+            Err(TransactionError::NotEnlisted)
         }
     }
 
@@ -145,6 +152,7 @@ impl Rules<'_> {
                 return Err(TransactionError::InvalidState);
             }
         }
+
         // The coordinator has aborted it already, and no other producer has taken over.
         if may_be_empty
             && entry.previous == Some(producer)
@@ -153,6 +161,7 @@ impl Rules<'_> {
         {
             return Ok(Step::Reply(Reply::Producer(current)));
         }
+
         check_producer(&entry, producer)?;
         let is_empty = match entry.phase {
             Phase::Ongoing => false,
@@ -160,6 +169,7 @@ impl Rules<'_> {
             Phase::Prepare(_) => return Ok(Step::Wait),
             Phase::Empty | Phase::Complete(_) => true,
         };
+
         let mut next = current;
         if raises_epoch {
             next = self.raise(current, new_producer_id)?;
@@ -167,16 +177,19 @@ impl Rules<'_> {
             entry.next_producer_id = (next.id != current.id).then_some(next.id);
             entry.previous = Some(current);
         }
+
         entry.phase = Phase::Prepare(outcome);
         entry.decision = Some(Decision {
             producer,
             outcome,
             next,
         });
+
         let reply = Reply::Producer(next);
-        Ok(match is_empty {
-            true => Step::Write(entry.complete(), reply),
-            false => Step::Decide(entry, Cause::Client, Some(reply)),
+        Ok(if is_empty {
+            Step::Write(entry.complete(), reply)
+        } else {
+            Step::Decide(entry, Cause::Client, Some(reply))
         })
     }
 
@@ -197,12 +210,13 @@ impl Rules<'_> {
         current: ProducerEpoch,
         new_producer_id: Option<i64>,
     ) -> Result<ProducerEpoch, TransactionError> {
-        match current.epoch < self.config.last_epoch {
-            true => Ok(ProducerEpoch {
+        if current.epoch < self.config.last_epoch {
+            Ok(ProducerEpoch {
                 epoch: current.epoch + 1,
                 ..current
-            }),
-            false => first_epoch(new_producer_id),
+            })
+        } else {
+            first_epoch(new_producer_id)
         }
     }
 }
@@ -218,8 +232,9 @@ fn check_producer(entry: &Entry, producer: ProducerEpoch) -> Result<(), Transact
     if producer.id != current.id {
         return Err(TransactionError::UnknownProducer);
     }
-    match producer.epoch == current.epoch && producer.epoch < i16::MAX {
-        true => Ok(()),
-        false => Err(TransactionError::Fenced),
+    if producer.epoch == current.epoch && producer.epoch < i16::MAX {
+        Ok(())
+    } else {
+        Err(TransactionError::Fenced)
     }
 }

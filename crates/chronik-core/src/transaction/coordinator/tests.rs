@@ -124,9 +124,13 @@ impl World {
         }) = self.markers.pop_front()
         {
             groups.truncate(count);
-            (self.marked).extend(groups.iter().map(|group| (serial, *group)));
-            let id = id.to_string();
-            self.send(Request::Marked { id, serial, groups });
+            self.marked
+                .extend(groups.iter().map(|group| (serial, *group)));
+            self.send(Request::Marked {
+                id: id.to_string(),
+                serial,
+                groups,
+            });
         }
     }
 
@@ -167,6 +171,7 @@ impl World {
         {
             self.persist(records);
         }
+
         self.markers.clear();
         let next = Coordinator::load(self.config.clone(), self.replayed(), self.now_ms);
         let mut out = Vec::new();
@@ -320,6 +325,7 @@ fn the_old_dialect_keeps_its_epoch() {
     };
     assert_eq!(world.call(verify(1)), Ok(Reply::Enlisted(first)));
     assert_eq!(world.call(verify(2)), Err(NotEnlisted));
+
     for _ in 0..2 {
         assert_eq!(world.end(producer, Commit, 4), Ok(producer));
     }
@@ -327,6 +333,7 @@ fn the_old_dialect_keeps_its_epoch() {
     assert_eq!(world.end(producer, Abort, 4), Err(InvalidState));
     assert_eq!(world.call(verify(1)), Err(NotEnlisted));
     assert!(world.add(producer).unwrap() > first);
+
     // The earlier commit must not pass for that of the transaction that timed out.
     world.pass(TIMEOUT_MS as u64);
     assert_eq!(world.end(producer, Commit, 4), Err(Fenced));
@@ -339,10 +346,12 @@ fn the_new_dialect_raises_the_epoch_with_every_end() {
     for _ in 0..2 {
         assert_eq!(world.end(first, Commit, 5), Ok(second));
     }
+
     assert_eq!(world.sent, [(serial, Commit, second)]);
     assert_eq!(world.end(first, Abort, 5), Err(InvalidState));
     assert_eq!(world.add(first), Err(Fenced));
     assert_eq!(world.end(second, Commit, 5), Err(InvalidState));
+
     for _ in 0..2 {
         assert_eq!(world.end(second, Abort, 5), Ok(raised(first, 2)));
     }
@@ -387,6 +396,7 @@ fn a_transaction_times_out_at_its_deadline_and_its_producer_can_recover() {
     world.pass(TIMEOUT_MS as u64 - 1);
     world.fail_over(0);
     assert_eq!(world.machine.next_deadline_ms(), world.now_ms + 1);
+
     world.pass(1);
     world.finish_append(Err(AppendError::Unavailable));
     world.pass(100);
@@ -404,11 +414,13 @@ fn the_next_transaction_waits_for_the_markers_and_not_for_a_completion_record() 
     let request = world.end_request(producer, Commit, 4);
     let end = world.send(request);
     assert!(!world.responses.contains_key(&end));
+
     world.commit_appends();
     assert!(world.responses[&end].is_ok());
     let late = world.send(add(producer, 1));
     world.pass(1_000);
     assert_eq!(world.responses[&late], Err(Concurrent));
+
     world.finish_markers(0);
     world.pass(100);
     let records = world.log.len();
@@ -428,8 +440,10 @@ fn an_end_on_an_abandoned_connection_does_not_end_the_next_transaction() {
         new_producer_id: None,
     };
     assert_eq!(world.call(end(4, 0)), Err(StaleConnection));
+
     world.fail_over(0);
     assert_eq!(world.call(end(5, 1)), Err(StaleConnection));
+
     // A connection that is older than the coordinator, but in use.
     world.add(producer).unwrap();
     assert!(world.call(end(5, 1)).is_ok());
@@ -446,6 +460,7 @@ fn only_a_coordinator_that_can_write_calls_a_transaction_finished() {
     assert_eq!(world.call(query(false)), Ok(Reply::Running));
     assert_eq!(world.call(query(true)), Ok(Reply::Running));
     assert_eq!(world.sent, [(serial, Abort, raised(producer, 1))]);
+
     world.pass(1_000);
     world.settle();
     let deposed = world.send(query(false));
@@ -462,7 +477,8 @@ fn a_deposed_coordinator_does_not_take_the_next_transaction_for_a_repeat() {
     assert_eq!(world.responses[&add], Err(NotCoordinator));
 
     let end = world.end_request(producer, Commit, 4);
-    let (first, second) = (world.send(end.clone()), world.send(end));
+    let first = world.send(end.clone());
+    let second = world.send(end);
     world.finish_append(Ok(()));
     world.finish_append(Err(AppendError::NotLeader));
     assert_eq!(world.responses[&first], Ok(Reply::Producer(producer)));
@@ -489,6 +505,7 @@ fn ids_are_bounded_and_idle_ones_expire() {
     let (mut world, producer, _) = ongoing(config);
     let other = world.init_request("other", None);
     assert_eq!(world.call(other.clone()), Err(Unavailable));
+
     world.pass(3_000);
     world.settle();
     assert_eq!(world.end(producer, Commit, 4), Ok(producer));
@@ -497,6 +514,7 @@ fn ids_are_bounded_and_idle_ones_expire() {
         world.pass(ms);
         world.settle();
     }
+
     assert_eq!(world.phase(), Err(NotFound));
     assert_eq!(world.replayed(), Image::default());
     assert!(world.call(other).is_ok());
@@ -524,13 +542,16 @@ fn a_record_has_its_golden_bytes() {
 fn check_history(config: Config, operations: &[(u8, u8)]) {
     let mut world = World::new(config);
     let mut clients = [ProducerEpoch { id: 1, epoch: 0 }; 2];
+
     // By ticket: the client, its pair, and the outcome that it asks for.
     let mut open = BTreeMap::new();
-    let (mut grants, mut last_granted) = (BTreeSet::new(), BTreeMap::new());
+    let mut grants = BTreeSet::new();
+    let mut last_granted = BTreeMap::new();
     let mut groups = BTreeMap::new();
     for &(operation, choice) in operations {
         let client = usize::from(choice % 8 == 0);
-        let (producer, number) = (clients[client], usize::from(choice / 8));
+        let producer = clients[client];
+        let number = usize::from(choice / 8);
         let outcome = [Commit, Abort][number % 2];
         let request = match operation % 24 {
             0 => Some(world.init_request(ID, (number % 2 == 0).then_some(producer))),
@@ -547,12 +568,14 @@ fn check_history(config: Config, operations: &[(u8, u8)]) {
                 None
             }
         };
+
         if let Some(request) = request {
             let is_end = matches!(request, Request::End { .. });
             let ticket = world.send(request);
             open.insert(ticket, (client, producer, is_end.then_some(outcome)));
             groups.insert(ticket, GroupUid(number as u64 % 3));
         }
+
         let responded = open.extract_if(.., |ticket, _| world.responses.contains_key(ticket));
         for (ticket, (client, producer, outcome)) in responded {
             match world.responses[&ticket] {
@@ -569,16 +592,20 @@ fn check_history(config: Config, operations: &[(u8, u8)]) {
                 _ => {}
             }
         }
+
         assert_eq!(*world.machine.image(), world.replayed());
     }
+
     for _ in 0..3 {
         world.settle();
         world.pass(20_000);
     }
+
     world.settle();
     assert_eq!(world.responses.len() as u64, world.tickets);
     assert_eq!(world.machine.image().unfinished().count(), 0);
     assert!(grants.is_subset(&world.marked), "a transaction hangs");
+
     for (serial, (_, groups)) in &world.decided {
         assert!((groups.iter()).all(|group| world.marked.contains(&(*serial, *group))));
     }
@@ -586,6 +613,7 @@ fn check_history(config: Config, operations: &[(u8, u8)]) {
     for (_, record) in world.machine.live_records() {
         kept.replay(&record.key, record.value.as_deref()).unwrap();
     }
+
     assert_eq!(kept, world.replayed());
 }
 

@@ -94,8 +94,10 @@ impl Client {
         if self.is_waiting || now_ms < self.next_request_ms {
             return None;
         }
+
         (self.is_waiting, self.sent_at_ms) = (true, now_ms);
-        let (group, member) = (GROUP.to_owned(), self.member.clone());
+        let group = GROUP.to_owned();
+        let member = self.member.clone();
         Some(if self.kind.is_modern() {
             Request::ConsumerHeartbeat(Box::new(self.heartbeat(unique)))
         } else if let Some(assignments) = self.to_sync.take() {
@@ -110,22 +112,23 @@ impl Client {
         } else if std::mem::take(&mut self.is_outdated) {
             Request::Join(self.join(unique, catalog))
         } else {
-            let generation = self.epoch;
             Request::Heartbeat(HeartbeatRequest {
                 group,
                 member,
-                generation,
+                generation: self.epoch,
             })
         })
     }
 
     /// What it sends when it closes. A static member keeps its place.
     pub(super) fn last_request(self) -> Option<Request> {
-        let (group, is_static) = (GROUP.to_owned(), self.member.instance_id.is_some());
+        let group = GROUP.to_owned();
+        let is_static = self.member.instance_id.is_some();
         if !self.kind.is_modern() {
             let members = vec![self.member];
             return (!is_static).then_some(Request::Leave(LeaveRequest { group, members }));
         }
+
         Some(Request::ConsumerHeartbeat(Box::new(
             ConsumerHeartbeatRequest {
                 group,
@@ -182,11 +185,13 @@ impl Client {
             ) => self.handle_error(error),
             Some(other) => panic!("unexpected {other:?}"),
         }
+
         self.pass_time(now_ms);
     }
 
     fn handle_error(&mut self, error: GroupError) {
         use GroupError::*;
+
         self.is_outdated = true;
         match error {
             NotCoordinator
@@ -234,6 +239,7 @@ impl Client {
             owned: (is_full || has_changed).then_some(owned),
             ..ConsumerHeartbeatRequest::default()
         };
+
         if is_full {
             request.rebalance_timeout_ms = Some(REBALANCE_TIMEOUT_MS);
             request.assignor = unique.is_multiple_of(16).then(|| "range".to_owned());
@@ -244,6 +250,7 @@ impl Client {
                 _ => request.topics = Some(self.topics.clone()),
             }
         }
+
         request
     }
 
@@ -252,11 +259,13 @@ impl Client {
             self.assigned.clear();
         }
         self.owned.retain(|key, _| self.assigned.contains(key));
+
         let mut metadata = vec![0, 1];
         metadata.put_i32(self.topics.len() as i32);
         self.topics
             .iter()
             .for_each(|topic| put_text(&mut metadata, topic));
+
         // The user data differs each time, so that every join causes a rebalance.
         metadata.put_i32(8);
         metadata.put_u64(unique);
@@ -292,8 +301,9 @@ fn assign(members: &[JoinedMember], catalog: &Catalog) -> Vec<(String, Bytes)> {
     let parsed = Vec::from_iter(members.iter().map(parse));
     let mut assigned = vec![Partitions::new(); members.len()];
     for topic in catalog.topics.values() {
-        let subscribes = |member: &usize| parsed[*member].0.contains(&topic.name.to_string());
-        let subscribers = Vec::from_iter((0..members.len()).filter(subscribes));
+        let subscribers = Vec::from_iter(
+            (0..members.len()).filter(|member| parsed[*member].0.contains(&topic.name.to_string())),
+        );
         for (index, member) in (0..topic.partitions.len() as i32).zip(subscribers.iter().cycle()) {
             let mut others = (0..members.len()).filter(|other| other != member);
             if !others.any(|other| parsed[other].1.contains(&(topic.id, index))) {
@@ -301,6 +311,7 @@ fn assign(members: &[JoinedMember], catalog: &Catalog) -> Vec<(String, Bytes)> {
             }
         }
     }
+
     let encode = |(member, partitions): (&JoinedMember, Partitions)| {
         let mut bytes = vec![0, 0];
         put_partitions(&mut bytes, &partitions, catalog);

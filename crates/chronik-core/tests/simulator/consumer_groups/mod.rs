@@ -112,6 +112,7 @@ impl World {
             planted,
             ..Config::default()
         };
+
         let mut world = World {
             rng: Rng::new(seed),
             now_ms: 0,
@@ -163,6 +164,7 @@ impl World {
             .iter_mut()
             .flatten()
             .for_each(|client| client.pass_time(now_ms));
+
         if self.coordinator.next_deadline_ms() <= now_ms {
             self.handle(Event::Tick);
             assert!(
@@ -170,6 +172,7 @@ impl World {
                 "a deadline does not pass"
             );
         }
+
         for slot in 0..CLIENTS {
             self.counter += 1;
             let client = self.clients[slot].as_mut();
@@ -178,11 +181,13 @@ impl World {
             else {
                 continue;
             };
-            match self.is_unlucky(30) {
-                true => self.deliver(slot, None),
-                false => self.send(Some(Caller::Client(slot)), request),
+            if self.is_unlucky(30) {
+                self.deliver(slot, None)
+            } else {
+                self.send(Some(Caller::Client(slot)), request)
             }
         }
+
         while !self.is_unlucky(600)
             && let Some((token, records)) = self.appends.pop_front()
         {
@@ -201,6 +206,7 @@ impl World {
                 "replay differs from the image"
             );
         }
+
         self.owners();
     }
 
@@ -215,6 +221,7 @@ impl World {
             "no convergence: {:#?} {:#?}",
             self.described, self.clients
         );
+
         (0..CLIENTS).for_each(|slot| self.stop_client(slot, false));
         (0..HEALING_STEPS).for_each(|_| self.step());
         let group = GROUP.to_owned();
@@ -239,6 +246,7 @@ impl World {
         {
             wanted.extend((0..topic.partitions.len() as i32).map(|index| (topic.id, index)));
         }
+
         let is_settled = |group: &GroupDescription| {
             group.state == GroupState::Stable
                 && group.members.len() == clients().count()
@@ -262,6 +270,7 @@ impl World {
                 }
             }
         }
+
         owners
     }
 
@@ -301,8 +310,10 @@ impl World {
 
     /// Creates, extends or deletes a topic. A deleted one stays deleted, since classic clients would take a new one for it.
     fn change_topic(&mut self, number: u64) {
-        let (name, id) = (format!("t{number}"), TopicId([number as u8 + 1; 16]));
-        let (replicas, max_partitions) = (vec![vec![NodeId(1)]; 2], u32::MAX);
+        let name = format!("t{number}");
+        let id = TopicId([number as u8 + 1; 16]);
+        let replicas = vec![vec![NodeId(1)]; 2];
+        let max_partitions = u32::MAX;
         let command = match self.catalog.topic(&name) {
             Some(_) if number == 0 => Command::DeleteTopics(vec![id]),
             None if number == 0 && self.catalog.version > 0 => return,
@@ -328,6 +339,7 @@ impl World {
             }
         };
         self.catalog.apply(command);
+
         let classic = self
             .clients
             .iter_mut()
@@ -342,6 +354,7 @@ impl World {
         for (_, records) in std::mem::take(&mut self.appends).iter().take(committed) {
             self.commit_records(records);
         }
+
         let image = Image::restore(&self.logged.snapshot()).expect("our own snapshot");
         assert!(image == self.logged, "a snapshot differs from its image");
         let next = Coordinator::load(self.config.clone(), image, self.now_ms);
@@ -360,23 +373,27 @@ impl World {
         let Some((client, (key, owner))) = client.zip(self.rng.pick(&owners)) else {
             return;
         };
+
         let generation = client.owned.get(key).copied().unwrap_or(client.epoch - 1);
         let is_valid = *owner == slot;
         if is_valid && generation < client.epoch {
             self.seen.insert("old epoch commits");
         }
+
         let partition = CommittedPartition {
             partition: key.1,
             offset: 1,
             leader_epoch: -1,
             metadata: String::new(),
         };
+
         let topic = self
             .catalog
             .topic_by_id(key.0)
             .expect("an owned partition exists")
             .name
             .to_string();
+
         let request = CommitRequest {
             group: GROUP.to_owned(),
             member: client.member.clone(),
@@ -387,6 +404,7 @@ impl World {
                 partitions: vec![partition],
             }],
         };
+
         self.send(
             Some(Caller::Commit { is_valid }),
             Request::CommitOffsets(request),
@@ -407,6 +425,7 @@ impl World {
                 .replay(&record.key, record.value.as_deref())
                 .expect("our own records");
         }
+
         self.seen.extend(match (before, sizes(&self.logged)) {
             (_, (1.., 1.., _) | (1.., _, 1..)) => {
                 panic!("the log has members of both kinds of group")
@@ -466,6 +485,7 @@ impl World {
         let Reply::ConsumerHeartbeat(Ok(response)) = reply else {
             return;
         };
+
         let member_id = &self.clients[slot]
             .as_ref()
             .expect("the caller runs")

@@ -74,6 +74,7 @@ impl Client {
         if now_ms < self.due_ms {
             return None;
         }
+
         if std::mem::take(&mut self.is_waiting) {
             self.connection = None;
             if rng.per_mille(150) {
@@ -83,6 +84,7 @@ impl Client {
             // The process is restarted.
             (self.producer, self.steps) = (None, VecDeque::from([Step::Init]));
         }
+
         if self.steps.is_empty() {
             self.begin(rng, history);
         }
@@ -156,9 +158,11 @@ impl Client {
         history: &mut History,
     ) {
         use TransactionError::{Fenced, InvalidState, NotEnlisted, UnknownProducer};
+
         if request != self.requests || !std::mem::take(&mut self.is_waiting) {
             return;
         }
+
         self.due_ms = now_ms + 2 * ROUND_MS;
         let reply = match answer {
             Ok(reply) => reply,
@@ -178,11 +182,13 @@ impl Client {
             }
             Err(_) => return self.connection = None,
         };
+
         match self.steps.pop_front() {
             Some(Step::Write { group, .. }) => self.sequences[group] += 1,
             Some(Step::End(outcome, _)) => history.check_answer(self.values.clone(), outcome),
             _ => {}
         }
+
         if let Reply::Producer(producer) = reply
             && self.producer.replace(producer) != Some(producer)
         {
@@ -203,6 +209,7 @@ impl Client {
             let key = rng.below(KEYS.into()) as u8;
             self.steps.push_back(Step::Write { group, key, value });
         }
+
         self.steps.extend(match rng.below(10) {
             // As Flink does after a restart.
             0 => vec![Step::End(Outcome::Commit, Dialect::Old), Step::Init],

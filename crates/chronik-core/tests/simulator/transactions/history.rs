@@ -95,6 +95,7 @@ impl History {
                 Some(Control::Keep { .. }) => _ = seen.insert("keep"),
                 _ => {}
             }
+
             let Some(header) = &row.header else { continue };
             self.logs[group].end_offset = header.next_offset();
             if group == TRANSACTIONS {
@@ -102,6 +103,7 @@ impl History {
                 self.follow_coordinator();
                 continue;
             }
+
             if group == OFFSETS {
                 replay::<consumer_group::Coordinator>(&mut self.groups, row);
             }
@@ -149,11 +151,14 @@ impl History {
         if !self.is_current(group, host) {
             return;
         }
-        let (expected, held) = (&self.logs[group].open, host.replica.log().transactions());
+
+        let expected = &self.logs[group].open;
+        let held = host.replica.log().transactions();
         for open in held.open().map(|it| it.open) {
             let is_known = expected.get(&open.producer.id).map(|it| it.0) == Some(open.serial);
             assert!(is_known, "{open:?} is open only on one replica");
         }
+
         let has_all = held.open().count() == expected.len();
         assert!(has_all, "a replica has forgotten an open transaction");
     }
@@ -168,7 +173,9 @@ impl History {
             .aborted()
             .overlapping(from, to);
         let mut markers: BTreeSet<i64> = aborted.iter().map(|it| it.marker_offset).collect();
-        let (mut dropping, mut shown) = (BTreeSet::new(), BTreeSet::new());
+        let mut dropping = BTreeSet::new();
+        let mut shown = BTreeSet::new();
+
         for (header, row) in host.batches(from, to).filter(|it| it.0.record_count > 0) {
             let begun = aborted.extract_if(.., |it| it.first_offset <= header.base_offset);
             dropping.extend(begun.map(|it| it.producer_id));
@@ -182,6 +189,7 @@ impl History {
                 None => _ = shown.insert(header.base_offset),
             }
         }
+
         let has_markers = markers.first().is_none_or(|offset| *offset >= to);
         assert!(has_markers, "the aborted list names an erased marker");
         let log = &self.logs[group];
@@ -212,6 +220,7 @@ impl History {
         if next_offset < log.end_offset {
             return;
         }
+
         for key in 0..KEYS {
             let shown = image.group("g").and_then(|it| it.offset("t", key.into()));
             let shown = shown.map(|it| it.offset);
@@ -228,6 +237,7 @@ impl History {
                 panic!("a committed offset is lost");
             }
         }
+
         assert!(*image == self.groups, "the offsets differ from a replay");
     }
 
@@ -237,12 +247,16 @@ impl History {
             let id = (entry.producer.id, entry.serial);
             self.unfinished.insert(id);
             let transaction = self.transactions.entry(id).or_default();
-            let is_kept = (transaction.outcome).is_none_or(|it| entry.phase == Phase::Prepare(it));
+            let is_kept = transaction
+                .outcome
+                .is_none_or(|it| entry.phase == Phase::Prepare(it));
             assert!(is_kept, "{id:?} has two outcomes");
             transaction.outcome = entry.phase.outcome();
-            let takes_part = |group: &usize| entry.participants.contains_key(&uid(*group));
-            (transaction.participants).extend((OFFSETS..=COMPACTED).filter(takes_part));
+            transaction.participants.extend(
+                (OFFSETS..=COMPACTED).filter(|group| entry.participants.contains_key(&uid(*group))),
+            );
         }
+
         for id in before.difference(&self.unfinished) {
             let transaction = &self.transactions[id];
             let is_marked = transaction.marked == transaction.participants;
@@ -273,16 +287,19 @@ impl History {
                 offsets.push(offset);
                 id = Some((header.producer_id, *serial));
             }
+
             // Offsets have no sequence, and a snapshot appends them again.
             let is_repeated = self.written.contains_key(&value);
             assert!(
                 !is_repeated || group == OFFSETS,
                 "a record is written twice"
             );
+
             self.written.entry(value).or_insert(id);
             if id.is_none() && !is_repeated {
                 log.newest.insert(key, offset);
             }
+
             if id.is_some() || !is_repeated {
                 let outcome = id.is_none().then_some(Outcome::Commit);
                 log.records.insert(
@@ -313,6 +330,7 @@ impl History {
             transaction.outcome == Some(outcome),
             "a marker reverses {id:?}"
         );
+
         transaction.marked.insert(group);
         for offset in offsets {
             let record = log.records.get_mut(&offset).expect("it was appended");

@@ -53,6 +53,7 @@ impl Host {
             planted,
         };
         let replica = restore.into_replica(&settings);
+
         Host {
             rows: BTreeMap::from([(replica.group().trim().index, Row::default())]),
             checkpoint: replica.encode(),
@@ -88,7 +89,8 @@ impl Host {
     ) {
         let bytes = BytesMut::from(&builder.build()[..]);
         let header = BatchHeader::read(&bytes).expect("a whole batch");
-        let (replica, acks) = (&mut self.replica, Acks::All { min_replicas: 1 });
+        let replica = &mut self.replica;
+        let acks = Acks::All { min_replicas: 1 };
         match admission {
             Some(it) => replica.produce_transactional(caller, (header, bytes), acks, epoch, it),
             None => replica.produce(caller, header, bytes, acks, epoch),
@@ -97,7 +99,9 @@ impl Host {
 
     /// Executes the replica's actions that concern the disk, and returns the others.
     pub(super) fn drain(&mut self, seen: &mut BTreeSet<&'static str>) -> Vec<Action<Caller>> {
-        let (mut pending, mut out, mut others) = (VecDeque::new(), Vec::new(), Vec::new());
+        let mut pending = VecDeque::new();
+        let mut out = Vec::new();
+        let mut others = Vec::new();
         let mut has_new_members = false;
         loop {
             if pending.is_empty() && out.is_empty() {
@@ -107,6 +111,7 @@ impl Host {
             let Some(action) = pending.pop_front() else {
                 break;
             };
+
             match action {
                 Action::Raft(RaftAction::Persist(persist)) => {
                     self.write(&persist, seen);
@@ -130,8 +135,10 @@ impl Host {
                 Action::Raft(RaftAction::Members { .. }) => has_new_members = true,
                 _ => {}
             }
+
             others.push(action);
         }
+
         if has_new_members {
             self.take_checkpoint();
         }
@@ -149,19 +156,23 @@ impl Host {
             }
             persist.entries.iter().for_each(|it| restore.entry(it));
         }
+
         self.settings.boot += 1;
         self.replica = restore.into_replica(&self.settings);
     }
 
     /// Drops the entries below the log start offset.
     pub(super) fn trim_locally(&mut self) {
-        let (group, log) = (self.replica.group(), self.replica.log());
+        let group = self.replica.group();
+        let log = self.replica.log();
         let committed = self.rows.range(..=group.trimmable().min(group.committed()));
         let deleted = committed.take_while(|(_, row)| row.next_offset <= log.start_offset());
         let Some((&index, row)) = deleted.skip(1).last() else {
             return;
         };
-        let (term, offset) = (row.entry.term, row.next_offset);
+
+        let term = row.entry.term;
+        let offset = row.next_offset;
         self.rows = self.rows.split_off(&index);
         self.rows.insert(index, Row::new(Entry::default(), offset));
         self.replica.trimmed(Trim { index, term }, offset);
@@ -185,7 +196,9 @@ impl Host {
             tombstones_below: transactions.erasable_below(),
             transactions,
         };
-        let (log, committed) = (self.replica.log(), self.replica.group().committed());
+
+        let log = self.replica.log();
+        let committed = self.replica.group().committed();
         let mut last_index = 0;
         for (index, row) in self.rows.range(..=committed) {
             match &row.header {
@@ -198,6 +211,7 @@ impl Host {
             }
             (last_index, self.clean_offset) = (*index, row.next_offset);
         }
+
         let newest = log.producers().iter().flat_map(|(_, it)| &it.batches);
         let newest: BTreeSet<i64> = newest.map(|batch| batch.base_offset).collect();
         let needs_placeholder = |header: &BatchHeader| {
@@ -223,6 +237,7 @@ impl Host {
             row.entry.data = data.into();
             *row = Row::new(std::mem::take(&mut row.entry), row.next_offset);
         }
+
         self.replica.group_mut().evict(committed);
         self.take_checkpoint();
         has_erased_marker
@@ -245,7 +260,8 @@ impl Host {
                 self.rows.split_off(&entry.index);
             }
             let offset = self.rows[&(entry.index - 1)].next_offset;
-            (self.rows).insert(entry.index, Row::new(entry.clone(), offset));
+            self.rows
+                .insert(entry.index, Row::new(entry.clone(), offset));
         }
     }
 }
@@ -258,6 +274,7 @@ impl Row {
         let control = control.map(|data| Control::decode(data).expect("a control entry"));
         let header = data.filter(|_| control.is_none());
         let header = header.map(|data| BatchHeader::read(data).expect("a batch"));
+
         Row {
             marker: header.and_then(|header| Marker::read(&header, &entry.data)),
             next_offset: header.map_or(offset, |header| header.next_offset()),

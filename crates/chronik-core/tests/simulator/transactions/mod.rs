@@ -85,13 +85,15 @@ fn run(seed: u64, planted: Planted) -> Result<BTreeSet<&'static str>, String> {
 #[test]
 fn all_seeds_keep_the_invariants() {
     let from = crate::setting("CHRONIK_SIM_FROM", 1);
-    let (mut seen, mut failures) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut failures = Vec::new();
     for seed in from..from + crate::setting("CHRONIK_SIM_SEEDS", SEEDS) {
         match run(seed, Planted::NOTHING) {
             Ok(situations) => seen.extend(situations),
             Err(reason) => failures.push(format!("seed {seed}: {reason}")),
         }
     }
+
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     let expected = [
         "abort",

@@ -71,6 +71,7 @@ impl<M: StateMachine> Runtime<M> {
         if now_ms < self.stalled_until_ms && leads.is_none_or(|epoch| epoch == serving.epoch) {
             return Vec::new();
         }
+
         self.stalled_until_ms = 0;
         let is_current = serving.complete_batches(now_ms, host, &mut self.outcomes);
         for (caller, request) in self.requests.drain(..) {
@@ -80,12 +81,14 @@ impl<M: StateMachine> Runtime<M> {
                 serving.step(now_ms, host, Event::Request { ticket, request });
             }
         }
+
         if is_current && serving.machine.next_deadline_ms() <= now_ms {
             serving.step(now_ms, host, Event::Tick);
         }
         if is_current {
             serving.advance_snapshot(host, takes_snapshot);
         }
+
         let mut replies = std::mem::take(&mut serving.replies);
         if !is_current || leads != Some(serving.epoch) {
             let callers = std::mem::take(&mut serving.callers).into_values();
@@ -106,6 +109,7 @@ impl<M: StateMachine> Serving<M> {
         for (_, row) in host.batches(offset, log.high_watermark()) {
             replay::<M>(&mut image, row);
         }
+
         Serving {
             machine: M::load(config, image, now_ms),
             epoch: host.epoch(),
@@ -130,8 +134,10 @@ impl<M: StateMachine> Serving<M> {
         host: &mut Host,
         outcomes: &mut BTreeMap<u64, Outcome>,
     ) -> bool {
-        while let Some(outcome) =
-            (self.submitted.front()).and_then(|it| outcomes.remove(&it.number))
+        while let Some(outcome) = self
+            .submitted
+            .front()
+            .and_then(|it| outcomes.remove(&it.number))
         {
             let batch = self.submitted.pop_front().expect("it has an outcome");
             let result = match outcome {
@@ -171,7 +177,8 @@ impl<M: StateMachine> Serving<M> {
                 } => self.append(host, Some(token), &records, Some((producer, grant))),
                 Action::AppendMarker { token, end } => {
                     let caller = self.track(Some(token), &[]);
-                    (host.replica).end_transaction(caller, end, now_ms as i64, Some(self.epoch));
+                    host.replica
+                        .end_transaction(caller, end, now_ms as i64, Some(self.epoch));
                 }
             }
         }
@@ -187,12 +194,15 @@ impl<M: StateMachine> Serving<M> {
             if !live.is_empty() {
                 self.append(host, None, &live, None);
             }
-            let (offset, state) = (self.next_offset, self.machine.snapshot());
+            let offset = self.next_offset;
+            let state = self.machine.snapshot();
             self.snapshot = Some((self.counter, Control::Keep { offset, state }));
         }
+
         let oldest = self.submitted.front().map_or(u64::MAX, |it| it.number);
         if let Some((_, keep)) = self.snapshot.take_if(|(last, _)| *last < oldest) {
-            (host.replica).propose_control(Caller::Operator, keep, Some(self.epoch));
+            host.replica
+                .propose_control(Caller::Operator, keep, Some(self.epoch));
         }
     }
 
@@ -231,19 +241,24 @@ pub(super) fn replay<M: StateMachine>(image: &mut M::Image, row: &Row) {
     if let Some(outcome) = marker_outcome(row) {
         return M::replay_marker(image, header.producer_id, outcome);
     }
+
     for (key, value) in keys_and_values(row) {
-        let is_read = match header.is_transactional() {
-            true => M::replay_transactional(image, header.producer_id, key, value).is_ok(),
-            false => M::replay(image, key, value).is_ok(),
+        let is_read = if header.is_transactional() {
+            M::replay_transactional(image, header.producer_id, key, value).is_ok()
+        } else {
+            M::replay(image, key, value).is_ok()
         };
         assert!(is_read, "a coordinator cannot read its record");
     }
 }
 
 pub(super) fn marker_outcome(row: &Row) -> Option<transaction::Outcome> {
-    row.marker.map(|marker| match marker.is_commit {
-        true => transaction::Outcome::Commit,
-        false => transaction::Outcome::Abort,
+    row.marker.map(|marker| {
+        if marker.is_commit {
+            transaction::Outcome::Commit
+        } else {
+            transaction::Outcome::Abort
+        }
     })
 }
 

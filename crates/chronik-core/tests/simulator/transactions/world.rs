@@ -83,12 +83,14 @@ impl World {
                 Host::new(at, Restore::new_group(voters.clone()), planted),
             )
         };
+
         let transactions = coordinator::Config {
             last_epoch: 6,
             id_expiration_ms: 7000,
             planted,
             ..Default::default()
         };
+
         let groups = consumer_group::Config {
             planted,
             ..Default::default()
@@ -130,6 +132,7 @@ impl World {
             self.has_healed()
         });
         assert!(has_healed, "a transaction hangs, or a replica lags");
+
         for at in self.addresses() {
             self.check_fetch(at, 0, i64::MAX);
         }
@@ -137,11 +140,12 @@ impl World {
     }
 
     fn has_healed(&self) -> bool {
-        let is_stable = |(at, host): (&Address, &Host)| {
-            self.history.is_current(at.0, host)
-                && host.replica.last_stable_offset() == host.replica.log().high_watermark()
-        };
-        self.events.is_empty() && !self.history.has_unfinished() && self.hosts.iter().all(is_stable)
+        self.events.is_empty()
+            && !self.history.has_unfinished()
+            && self.hosts.iter().all(|(at, host)| {
+                self.history.is_current(at.0, host)
+                    && host.replica.last_stable_offset() == host.replica.log().high_watermark()
+            })
     }
 
     fn run_round(&mut self) {
@@ -153,6 +157,7 @@ impl World {
                 Event::Answer(caller, answer) => self.on_answer(caller, answer),
             }
         }
+
         for at in self.addresses() {
             if !(self.is_frozen && self.isolated == Some(at.1 % NODES)) {
                 self.host(at).replica.group_mut().tick();
@@ -165,6 +170,7 @@ impl World {
             self.drain(at);
             self.maintain(at);
         }
+
         if self.has_faults {
             (0..self.clients.len()).for_each(|client| self.run_client(client));
             self.inject_fault();
@@ -200,7 +206,8 @@ impl World {
         for action in actions {
             match action {
                 Action::Raft(RaftAction::Send(messages)) => {
-                    (self.messages).extend(messages.into_iter().map(|it| (group, it)));
+                    self.messages
+                        .extend(messages.into_iter().map(|it| (group, it)));
                 }
                 Action::Raft(RaftAction::Members { as_of, members })
                     if as_of > self.members[group].0 =>
@@ -241,6 +248,7 @@ impl World {
         let Some(host) = self.hosts.get_mut(&at) else {
             return self.answer(caller, UNAVAILABLE);
         };
+
         match call {
             Call::Coordinator(mut request) => {
                 if let Request::End { connection, .. } = &mut request {
@@ -265,7 +273,8 @@ impl World {
                 self.enlist(caller, enlist);
             }
             Call::Write(enlist, write) => {
-                let (id, epoch) = (enlist.producer.id, enlist.producer.epoch);
+                let id = enlist.producer.id;
+                let epoch = enlist.producer.epoch;
                 let builder = with_record(
                     BatchBuilder::transactional(id, epoch, write.sequence),
                     write,
@@ -285,19 +294,22 @@ impl World {
     }
 
     fn enlist(&mut self, caller: Caller, enlist: Enlist) {
-        let (id, producer, group) = (enlist.transactional_id, enlist.producer, enlist.partition);
-        let request = match enlist.adds_partition {
-            true => Request::Add {
+        let id = enlist.transactional_id;
+        let producer = enlist.producer;
+        let group = enlist.partition;
+        let request = if enlist.adds_partition {
+            Request::Add {
                 id,
                 producer,
                 participants: participants(group_index(group)),
                 connection: None,
-            },
-            false => Request::Verify {
+            }
+        } else {
+            Request::Verify {
                 id,
                 producer,
                 group,
-            },
+            }
         };
         self.call(TRANSACTIONS, caller, Call::Coordinator(request));
     }
@@ -356,13 +368,16 @@ impl World {
         let runtime = self.coordinators.entry(at.1).or_default();
         let host = self.hosts.get_mut(&at).expect("the replica exists");
         let replies = runtime.run_turn(self.now_ms, host, &self.configs.0, takes_snapshot);
+
         if let Some(serving) = &mut runtime.serving {
-            (self.history).check_ids(serving.machine.image(), serving.next_offset);
+            self.history
+                .check_ids(serving.machine.image(), serving.next_offset);
             let epoch = serving.epoch;
             for effect in serving.machine.take_effects() {
                 self.carry_out(at.1, epoch, effect);
             }
         }
+
         for (caller, reply) in replies {
             self.answer(caller, reply.unwrap_or(UNAVAILABLE));
         }
@@ -411,8 +426,10 @@ impl World {
         let host = self.hosts.get_mut(&at).expect("the replica exists");
         let replies = runtime.run_turn(self.now_ms, host, &self.configs.1, takes_snapshot);
         if let Some(serving) = &runtime.serving {
-            (self.history).check_offsets(serving.machine.image(), serving.next_offset);
+            self.history
+                .check_offsets(serving.machine.image(), serving.next_offset);
         }
+
         for (caller, reply) in replies {
             let answer = match reply {
                 Some(GroupReply::CommitOffsets(Ok(_)) | GroupReply::EndTransaction(Ok(()))) => {
@@ -465,6 +482,7 @@ impl World {
             host.replica
                 .propose_control(Caller::Operator, settled, None);
         }
+
         self.check_fetch(at, 0, i64::MAX);
     }
 
@@ -489,12 +507,14 @@ impl World {
 
     /// Takes the next step towards the wanted voters, or destroys a replica that has been removed.
     fn advance_move(&mut self, at: Address) {
-        let (wanted, members) = (&self.wanted[at.0], &self.members[at.0].1);
+        let wanted = &self.wanted[at.0];
+        let members = &self.members[at.0].1;
         if !wanted.contains(&at.1) && !members.contains(at.1) {
             self.seen.insert("move");
             self.hosts.remove(&at);
             return;
         }
+
         let host = self.hosts.get_mut(&at).expect("the replica exists");
         let raft = host.replica.group_mut();
         if raft.is_serving()
@@ -515,10 +535,12 @@ impl World {
             self.isolated = self.isolated.xor(Some(self.rng.below(NODES)));
             self.is_frozen = self.rng.per_mille(500);
         }
+
         let group = self.rng.below(4) as usize;
         let Some(at) = self.find_leader(group) else {
             return;
         };
+
         let now_ms = self.now_ms as i64;
         let high_watermark = self.hosts[&at].replica.log().high_watermark();
         let control = match self.rng.below(200) {
@@ -537,7 +559,9 @@ impl World {
             },
             _ => return,
         };
-        (self.host(at).replica).propose_control(Caller::Operator, control, None);
+        self.host(at)
+            .replica
+            .propose_control(Caller::Operator, control, None);
     }
 
     fn crash(&mut self, node: u64) {
@@ -553,7 +577,7 @@ impl World {
         if self.members[group].1 == Members::of_voters(self.wanted[group].clone()) {
             self.wanted[group].iter_mut().for_each(|id| *id += 1);
             let at = (group, self.wanted[group][2]);
-            (self.hosts).insert(
+            self.hosts.insert(
                 at,
                 Host::new(at, Restore::joining(), self.configs.0.planted),
             );
@@ -573,6 +597,7 @@ impl World {
             }
             _ => {}
         }
+
         self.transfer(at);
     }
 

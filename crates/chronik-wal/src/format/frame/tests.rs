@@ -34,6 +34,7 @@ fn frame_of(records: &[Record], lsn: u64) -> Vec<u8> {
             &mut bytes[filled..],
         );
     }
+
     let header = FrameHeader {
         lsn,
         records: u32::try_from(records.len()).expect("few"),

@@ -45,6 +45,7 @@ fn events() -> impl Strategy<Value = Vec<(GroupUid, SealEvent)>> {
             *next = index + 1;
             events.push((group, SealEvent::Entry(row(index, term))));
         }
+
         events
     })
 }

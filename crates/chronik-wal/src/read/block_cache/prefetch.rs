@@ -42,6 +42,7 @@ impl PrefetchState {
         let mut stops = stops.map(|(segment, stop)| (WindowKey::of(segment, stop), segment));
         let rear = stops.clone().map(|(key, _)| key).min()?;
         let (_, segment) = stops.find(|(key, _)| key.segment == front.segment)?;
+
         Some(Prefetch {
             cache: Arc::clone(cache),
             segment: Arc::downgrade(segment),
@@ -72,6 +73,7 @@ impl Prefetch {
         let Some(segment) = self.segment.upgrade().filter(|_| is_only_reader) else {
             return;
         };
+
         // A read error is reported when the data is requested.
         let Ok(file) = segment
             .window_file(cache.direct)
@@ -79,11 +81,15 @@ impl Prefetch {
         else {
             return;
         };
+
         let end = segment.written().min(file.len());
-        let _pinned: Vec<_> = (lock(&cache.lru).windows.iter())
+        let _pinned: Vec<_> = lock(&cache.lru)
+            .windows
+            .iter()
             .filter(|window| self.unfinished.contains(&window.key))
             .map(|window| Arc::clone(&window.memory))
             .collect();
+
         let keys = std::iter::successors(Some(self.unfinished.end), |key| Some(key.next()));
         let wanted_windows = keys.take(self.count).map(|key| WantedWindow {
             segment: &segment,

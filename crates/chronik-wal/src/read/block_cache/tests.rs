@@ -21,6 +21,7 @@ fn segment_of(blocks: usize) -> (Segment, NamedTempFile, Vec<u8>) {
                 .to_le_bytes(),
         );
     }
+
     let mut file = NamedTempFile::new().expect("a temporary file");
     file.write_all(&bytes).expect("written");
     let (maintenance, _) = Jobs::new();
@@ -68,6 +69,7 @@ fn adjacent_pieces_share_one_read() {
         bytes[2_090_000..2_110_000],
         "a piece of two windows"
     );
+
     // Cached bytes are not read from the file again.
     file.as_file().set_len(0).expect("truncated");
     assert_eq!(
@@ -87,6 +89,7 @@ fn unwritten_bytes_are_not_cached() {
         bytes[4096..8000]
     );
     assert!(get(&windows, &segment, 4096, 9000).is_none());
+
     segment.set_written(16384);
     assert_eq!(
         get(&windows, &segment, 4096, 9000).unwrap(),
@@ -106,6 +109,7 @@ fn memory_is_bounded_and_reclaimed() {
         get(&windows, &segment, 2 * far, 2 * far + 100).is_none(),
         "both are held by readers"
     );
+
     drop(second);
     let third = get(&windows, &segment, 2 * far, 2 * far + 100).unwrap();
     assert_eq!(first, bytes[..100], "what is held does not change");
@@ -121,6 +125,7 @@ fn a_pinned_window_is_not_evicted() {
     for start in [0, WINDOW] {
         get(&windows, &segment, start, start + 100).unwrap();
     }
+
     // The least recently used window is needed last, and must not be read again.
     file.as_file().write_all_at(&[0; 100], 0).expect("written");
     let starts = [2 * WINDOW, 3 * WINDOW, 0];
@@ -143,6 +148,7 @@ fn a_window_is_loaded_once_recent_requests_want_an_eighth_of_it() {
         let mut cursor = windows.cursor_for([(&segment, start..end)].into_iter());
         cursor.piece(&segment, start, end).unwrap().is_some()
     };
+
     // The cache would have evicted each of them before its next use.
     assert!(!(0..60).any(|round| is_cached(round % 3)));
     assert_eq!([7; 5].map(is_cached), [false, false, false, true, true]);
@@ -250,11 +256,13 @@ fn no_prefetch_after_a_seek_or_with_concurrent_readers() {
     client.request(&[0]);
     assert!(client.request(&[2]).is_none(), "forward");
     assert!(client.request(&[1]).is_none(), "back");
+
     client.windows.cursor_for(std::iter::empty());
     assert!(
         client.request(&[2]).is_none(),
         "another reader before the request"
     );
+
     let prefetch = client.request(&[3]).unwrap();
     client.windows.cursor_for(std::iter::empty());
     prefetch.run();

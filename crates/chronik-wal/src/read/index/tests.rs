@@ -42,6 +42,7 @@ fn half_sealed() -> Index {
     for entry in 1..=20 {
         index.insert(GROUP, row(entry, if entry <= 10 { 1 } else { 2 }));
     }
+
     let range = RowRange {
         rewritten: None,
         group: GROUP,
@@ -56,6 +57,7 @@ fn half_sealed() -> Index {
         bytes: 500,
         last_lsn: 10,
     };
+
     index.apply(SegmentChange::Sealed {
         segment: 1,
         ranges: Arc::new([range]),
@@ -81,6 +83,7 @@ fn a_sealed_segment_costs_no_rows() {
     assert_eq!(index.bytes(GROUP), 1000);
     assert_eq!(index.row(GROUP, 10), None);
     assert_eq!(index.row(GROUP, 11).map(|row| row.base_offset), Some(100));
+
     let extent = index.extent(GROUP).expect("a known group");
     assert_eq!(
         (extent.first_index, extent.last_index, extent.next_offset),
@@ -101,6 +104,7 @@ fn retention_trims_unsealed_entries_anywhere_and_sealed_segments_whole() {
     assert_eq!(keep(&index, bytes(500)), Some(10));
     assert_eq!(keep(&index, bytes(430)), Some(11));
     assert_eq!(keep(&index, bytes(0)), Some(20));
+
     let older = |ts| Retention {
         oldest_ts: Some(ts),
         limit_index: 20,
@@ -129,6 +133,7 @@ fn retention_trims_unsealed_entries_anywhere_and_sealed_segments_whole() {
         ),
         None
     );
+
     let below = Retention {
         below_offset: Some(125),
         limit_index: 20,
@@ -147,6 +152,7 @@ fn superseding_inside_a_sealed_segment_forgets_the_term_of_its_new_end() {
             ..row(6, 2)
         },
     );
+
     let extent = index.extent(GROUP).expect("a known group");
     assert_eq!((extent.last_index, extent.next_offset), (6, 60));
     assert_eq!(index.bytes(GROUP), 5 * 50 + 50);
@@ -163,6 +169,7 @@ fn superseding_inside_a_sealed_segment_forgets_the_term_of_its_new_end() {
             offset: 60
         })
     );
+
     let one_left = Retention {
         bytes: Some(50),
         ..all
@@ -182,6 +189,7 @@ fn trimming_covers_spans_and_rows() {
         },
     );
     assert_eq!(index.bytes(GROUP), 6 * 50 + 500);
+
     index.trim(
         GROUP,
         Trim {
@@ -191,11 +199,13 @@ fn trimming_covers_spans_and_rows() {
         },
     );
     assert_eq!(index.bytes(GROUP), 350);
+
     let extent = index.extent(GROUP).expect("a known group");
     assert_eq!(
         (extent.first_index, extent.first_offset, extent.last_index),
         (14, 130, 20)
     );
+
     index.trim(
         GROUP,
         Trim {
@@ -204,11 +214,13 @@ fn trimming_covers_spans_and_rows() {
             offset: 200,
         },
     );
+
     let extent = index.extent(GROUP).expect("a known group");
     assert_eq!(
         (extent.first_index, extent.last_index, extent.next_offset),
         (21, 20, 200)
     );
+
     index.insert(GROUP, row(21, 2));
     assert_eq!(
         index.extent(GROUP).map(|extent| extent.last_index),
@@ -226,6 +238,7 @@ fn plans_respect_their_start_and_budget() {
         });
         rows.collect()
     };
+
     assert_eq!(
         rows_of(&index.plan(GROUP, From::Offset(129), 150)),
         [13, 14, 15]
@@ -234,6 +247,7 @@ fn plans_respect_their_start_and_budget() {
     assert_eq!(rows_of(&index.plan(GROUP, From::Offset(200), 1000)), [0; 0]);
     assert!(index.plan(GROUP, From::Offset(200), 1000).is_empty());
     assert!(index.plan(2, From::Offset(0), 1000).is_empty());
+
     let across = index.plan(GROUP, From::Offset(95), 1000);
     assert!(matches!(
         across.parts[0],
@@ -252,6 +266,7 @@ fn rows_are_forgotten_with_their_group() {
     index.remove(GROUP);
     assert_eq!(index.extent(GROUP), None);
     assert_eq!(index.bytes(GROUP), 0);
+
     index.reset(
         GROUP,
         Trim {
@@ -260,6 +275,7 @@ fn rows_are_forgotten_with_their_group() {
             offset: 70,
         },
     );
+
     let extent = index.extent(GROUP).expect("a known group");
     assert_eq!(
         (extent.first_index, extent.last_index, extent.next_offset),

@@ -68,17 +68,23 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         for (uid, policy) in policies {
             self.manifest.set_policy(uid, policy);
         }
+
         self.counters.set_wants_checkpoint(false);
         let lsn = self.next_lsn - 1;
         let states = self.manifest.states();
         let checkpoint = Checkpoint {
             lsn,
             groups: states.map(|(uid, state)| (uid, state.clone())).collect(),
-            cold: (self.counters.has_cold_files_enabled()).then(|| self.manifest.cold_lists()),
+            cold: self
+                .counters
+                .has_cold_files_enabled()
+                .then(|| self.manifest.cold_lists()),
         };
+
         let known = &mut self.state.checkpoints;
         known.unrecorded.dropped = self.manifest.take_dropped();
-        let (number, changes) = (known.next_number, std::mem::take(&mut known.unrecorded));
+        let number = known.next_number;
+        let changes = std::mem::take(&mut known.unrecorded);
         known.recording.push_back((number, changes));
         *known = Checkpoints {
             lsn,
@@ -117,6 +123,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 (self.sink)(WalEvent::Replaced { group });
             }
         }
+
         self.start_round();
         (self.sink)(WalEvent::Checkpointed { lsn });
         dead.into_iter().for_each(|number| self.retire(number));
@@ -135,9 +142,10 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
     /// Only a checkpoint frees space. That is urgent only on a full disk.
     pub(super) fn check_reclaimable(&mut self) {
         let is_disk_full = self.counters.is_disk_full();
-        let is_known = match is_disk_full {
-            true => self.state.checkpoints.is_requested,
-            false => self.counters.wants_checkpoint(),
+        let is_known = if is_disk_full {
+            self.state.checkpoints.is_requested
+        } else {
+            self.counters.wants_checkpoint()
         };
         let moves_sparse = self.counters.has_cold_files_enabled();
         if !is_known && self.manifest.has_reclaimable(moves_sparse, is_disk_full) {

@@ -36,12 +36,14 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             }
             frame = self.fill_frame()?;
         }
+
         if frame.records > 0 {
             self.write_and_sync(&frame)?;
             self.publish_free_space();
             self.counters
                 .unqueue_bytes(frame.filled - FRAME_HEADER_BYTES);
         }
+
         if frame.has_deletion {
             self.check_reclaimable();
         }
@@ -67,16 +69,19 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             has_deletion: false,
             done: Vec::new(),
         };
+
         while let Some(Work::Task(mut pending)) = self.state.work.pop_front() {
             let whole = frame.filled + pending.bytes <= limit;
             let too_long = FRAME_HEADER_BYTES + pending.bytes > self.options.frame_max;
             if whole || (frame.records == 0 && too_long) {
                 self.add_records(&mut frame, &mut pending, limit, space_left)?;
             }
+
             if pending.records.len() > 0 {
                 self.state.work.push_front(Work::Task(pending));
                 return Ok(frame);
             }
+
             frame.done.push(Durable {
                 token: pending.token,
                 rows: pending.rows,
@@ -85,6 +90,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 return Ok(frame);
             }
         }
+
         Ok(frame)
     }
 
@@ -124,10 +130,12 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         self.manifest
             .apply(&header, number, &|| stored_bytes(record))
             .map_err(|error| sequence_error(error, record))?;
+
         let position = u32::try_from(self.active.position + frame.filled as u64)
             .expect("a segment is below 2 GiB");
         let needed = blocks_up(frame.filled + record_bytes(record.stored_len()));
         self.state.buffer.grow(needed);
+
         let out = &mut self.state.buffer.bytes_mut()[frame.filled..];
         frame.filled += write_record(&header, segment.salt(), &record.head, &record.body, out);
         frame.records += 1;
@@ -135,6 +143,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             record.kind,
             Kind::TrimPrefix | Kind::SnapshotInstall | Kind::GroupDestroy
         );
+
         match record.kind {
             Kind::Entry => {
                 let row = header.row(number, position);
@@ -148,6 +157,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             }
             _ => {}
         }
+
         Ok(())
     }
 
@@ -162,6 +172,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         let bytes = &mut self.state.buffer.bytes_mut()[..total];
         header.write(self.active.segment.salt(), bytes);
         bytes[frame.filled..].fill(0);
+
         let started = Instant::now();
         let position = self.active.position;
         let path = self.active.segment.path();
@@ -171,20 +182,23 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             position,
             source,
         };
-        let (file, planted) = (&self.active.file, self.options.planted);
+
+        let file = &self.active.file;
+        let planted = self.options.planted;
         let written = file
             .write_all_at(bytes, position)
             .map_err(|error| io_failed("write", error));
+
         // The kernel may report a lost page only once: after an error nothing is retried.
-        let synced = match planted.is(Fault::SyncSkipped) {
-            true => written,
-            false => {
-                written.and_then(|()| file.sync_data().map_err(|error| io_failed("sync", error)))
-            }
+        let synced = if planted.is(Fault::SyncSkipped) {
+            written
+        } else {
+            written.and_then(|()| file.sync_data().map_err(|error| io_failed("sync", error)))
         };
         if !planted.is(Fault::SyncErrorIgnored) {
             synced?;
         }
+
         self.counters.synced(started.elapsed());
         self.counters
             .wrote(total as u64, u64::from(frame.records), self.next_lsn);

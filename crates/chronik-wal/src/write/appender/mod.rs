@@ -153,6 +153,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             self.handle_reports()?;
             self.run_timers();
             self.dispatch_jobs();
+
             match self.state.work.front() {
                 None if self.state.closing => return Ok(()),
                 None => self.wait_for_command(),
@@ -178,15 +179,19 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             self.state.closing = true;
             return;
         }
+
         let timers = [
             self.moves.retry_at,
             self.moves.idle_at,
             self.state.checkpoints.request_at,
         ];
         let received = match timers.into_iter().flatten().min() {
-            Some(at) => (self.commands).recv_timeout(at.saturating_duration_since(Instant::now())),
+            Some(at) => self
+                .commands
+                .recv_timeout(at.saturating_duration_since(Instant::now())),
             None => self.commands.recv().map_err(RecvTimeoutError::from),
         };
+
         match received {
             Ok(command) => self.accept(command),
             Err(RecvTimeoutError::Timeout) => {}
@@ -261,6 +266,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             self.state.linger_pause -= 1;
             return;
         }
+
         let until = Instant::now() + self.options.linger_max;
         let before = self.state.work_bytes;
         while self.state.work_bytes < TINY_FRAME_BYTES {
@@ -272,6 +278,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 Err(_) => break,
             }
         }
+
         if self.state.work_bytes == before {
             self.state.linger_pause = LINGER_PAUSE_FRAMES;
         }
@@ -284,6 +291,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         if self.state.closing || self.counters.is_closing() {
             return Ok(false);
         }
+
         match self
             .reports
             .recv_timeout(Duration::from_millis(DISK_FULL_RETRY_MS))
@@ -291,6 +299,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             Ok(report) => self.handle_report(report)?,
             Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {}
         }
+
         Ok(true)
     }
 
@@ -304,6 +313,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 self.handle_final_report(report);
             }
         }
+
         while let Ok(report) = self.reports.try_recv() {
             self.handle_final_report(report);
         }

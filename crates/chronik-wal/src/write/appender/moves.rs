@@ -74,22 +74,26 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         if !is_idle || self.state.checkpoints.has_unrecorded_round() {
             return;
         }
+
         self.moves.unreleased_bytes = 0;
         let is_waiting = self.moves.retry_at.is_some() || self.moves.awaited_seal.is_some();
         if is_waiting || !self.counters.has_cold_files_enabled() {
             return;
         }
+
         let covered_lsn = self.state.checkpoints.lsn;
         match rounds::mark_oldest(&mut self.manifest, self.moves.keep_bytes, covered_lsn) {
             Window::WithinBound => {}
             Window::Marked => self.moves.has_filled_window = true,
             Window::NeedsCheckpoint => return self.request_checkpoint(),
         }
+
         rounds::mark_sparse(
             &mut self.manifest,
             covered_lsn,
             self.counters.is_disk_full(),
         );
+
         let mut free = 0;
         let plan = rounds::plan(&mut self.manifest, || {
             free = free_bytes(&self.layout.log);
@@ -111,6 +115,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         if plan.lacks_space {
             self.moves.retry_at = Some(Instant::now() + MOVE_RETRY);
         }
+
         if let (Some(mut round), Some(mover)) = (plan.round, &self.moves.rounds) {
             round.ballast = (round.disk_bytes > free / 2).then(|| self.layout.ballast());
             let bytes = round.disk_bytes;
@@ -132,6 +137,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         if self.counters.is_closing() {
             return Ok(());
         }
+
         if let Some(error) = moved.error {
             Counters::add(&self.counters.failed_rounds, 1);
             self.moves.retry_at = Some(Instant::now() + MOVE_RETRY);
@@ -139,9 +145,12 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         } else if planned_bytes >= rounds::round_bytes(self.moves.keep_bytes) / 2 {
             self.moves.bytes_per_s = moved.bytes_per_s;
         }
-        let (mut changed, mut damaged) = (Vec::new(), Vec::new());
+
+        let mut changed = Vec::new();
+        let mut damaged = Vec::new();
         for result in moved.groups {
-            let (group, install_lsn) = (result.group, result.install_lsn);
+            let group = result.group;
+            let install_lsn = result.install_lsn;
             let bytes = result.written.as_ref().map_or(0, |files| files.bytes());
             Counters::add(&self.counters.moved_bytes, bytes);
             if self
@@ -156,12 +165,14 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 damaged.push(WalEvent::Damaged { group, damage });
             }
         }
+
         if !changed.is_empty() {
             Counters::add(&self.counters.rounds, 1);
             self.state.checkpoints.unrecorded.has_round = true;
             self.on_accepted(changed);
             self.request_checkpoint();
         }
+
         damaged.into_iter().for_each(&mut self.sink);
         self.grant_leases()?;
         self.start_round();
@@ -190,13 +201,16 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         if !self.counters.has_cold_files_enabled() {
             return Ok(());
         }
-        let (active, mut needs_roll) = (self.active.segment.short_number(), false);
+
+        let active = self.active.segment.short_number();
+        let mut needs_roll = false;
         for (group, index) in groups {
             needs_roll |= self.manifest.want_moved(group, index) == Some(active);
         }
         if needs_roll && !self.counters.is_disk_full() && self.roll()? {
             self.moves.awaited_seal.get_or_insert(active);
         }
+
         self.start_round();
         Ok(())
     }
@@ -219,7 +233,8 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 reply,
             } => {
                 let accepted = self.manifest.accept_replaced(&lease, files, clean_offset);
-                let (group, install_lsn) = (lease.group, lease.install_lsn);
+                let group = lease.group;
+                let install_lsn = lease.install_lsn;
                 drop(lease);
                 if let Some(clean_offset) = accepted {
                     let replaced = (group, install_lsn, clean_offset);
@@ -247,11 +262,13 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         if !self.moves.is_swept {
             return Ok(());
         }
+
         let mut unreached = Vec::new();
         for request in std::mem::take(&mut self.moves.waiting) {
-            let lease = match Instant::now() < request.deadline {
-                true => self.manifest.lease(request.group, &request.wanted),
-                false => Err(ReplaceError::Busy),
+            let lease = if Instant::now() < request.deadline {
+                self.manifest.lease(request.group, &request.wanted)
+            } else {
+                Err(ReplaceError::Busy)
             };
             if let Some(lease) = lease.transpose() {
                 let _ = request.reply.try_send(lease);
@@ -260,9 +277,11 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 self.moves.waiting.push(request);
             }
         }
-        match unreached.is_empty() {
-            true => Ok(()),
-            false => self.move_to_cold(unreached),
+
+        if unreached.is_empty() {
+            Ok(())
+        } else {
+            self.move_to_cold(unreached)
         }
     }
 
@@ -282,7 +301,8 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
     /// Hurries the mover, and then slows producers, as the WAL outgrows its bound. Pinned segments do not count: slowing
     /// producers would not free them.
     pub(super) fn publish_backlog(&self) {
-        let (keep_bytes, moving_bytes) = (self.moves.keep_bytes, self.moves.unreleased_bytes);
+        let keep_bytes = self.moves.keep_bytes;
+        let moving_bytes = self.moves.unreleased_bytes;
         let backlog = match moving_bytes {
             0 => 0,
             _ => moving_bytes + rounds::window_bytes(&self.manifest),
@@ -308,6 +328,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 bytes.min(2 * round_bytes) / self.options.segment_bytes,
             ));
         }
+
         Counters::set(&self.counters.spare_limit, limit as u64);
         while self.spares.len() > limit {
             let spare = self.spares.pop_back().expect("there are too many");

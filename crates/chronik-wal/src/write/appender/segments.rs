@@ -28,6 +28,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         let Some((salt, file)) = self.take_segment(number)? else {
             return Ok(false);
         };
+
         let segment = Arc::new(Segment::new(
             number,
             salt,
@@ -35,6 +36,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             Arc::clone(&self.files),
             self.jobs.clone(),
         ));
+
         let next = Active {
             segment: Arc::clone(&segment),
             file,
@@ -113,6 +115,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         if let Some(used) = self.manifest.segment_mut(full.segment.short_number()) {
             used.last_lsn = last_lsn;
         }
+
         let request = SealJob {
             segment: full.segment,
             first_lsn: full.first_lsn,
@@ -185,8 +188,11 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
     }
 
     pub(crate) fn count_segments(&mut self) {
-        let (mut unsealed, mut sealed, mut sorted) = (0, 0, 0);
-        let (mut bytes, mut spans) = (0, 0);
+        let mut unsealed = 0;
+        let mut sealed = 0;
+        let mut sorted = 0;
+        let mut bytes = 0;
+        let mut spans = 0;
         for used in self.manifest.segments() {
             bytes += used.file_bytes;
             spans += used.live_spans;
@@ -196,6 +202,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 (false, false) => unsealed += 1,
             }
         }
+
         self.limit_spares(bytes);
         self.publish_backlog();
         let (cold_files, cold_bytes) = self.manifest.cold_totals();
@@ -248,6 +255,7 @@ pub(crate) fn activate_segment(
             path
         }
     };
+
     let salt = random_salt()?;
     let mut page = AlignedBuffer::new(BLOCK_BYTES);
     let header = SegmentHeader {
@@ -258,6 +266,7 @@ pub(crate) fn activate_segment(
         segment_bytes,
     };
     header.write(page.bytes_mut());
+
     let written = open_write(&path, direct).and_then(|file| {
         file.write_all_at(page.bytes(), 0)?;
         file.sync_all().map(|()| file)
@@ -278,6 +287,7 @@ pub(crate) fn activate_segment(
         }
         written => written?,
     };
+
     std::fs::rename(&path, layout.segment(number))?;
     sync_directory(&layout.log)?;
     sync_directory(&layout.pool)?;

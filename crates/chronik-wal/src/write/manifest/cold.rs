@@ -109,12 +109,14 @@ impl Manifest {
         let Some(group) = self.groups.get_mut(&uid) else {
             return;
         };
+
         files.retain(|held| held.file.last_index > group.state.trim.index);
         let (count, bytes) = &mut self.cold_totals;
         for held in &files {
             held.set_listed(true);
             (*count, *bytes) = (*count + 1, *bytes + held.file.len);
         }
+
         for old in group.cold.files.iter() {
             (*count, *bytes) = (*count - 1, *bytes - old.file.len);
             let nth = files.binary_search_by_key(&old.file.first_index, |new| new.file.first_index);
@@ -122,6 +124,7 @@ impl Manifest {
                 self.dropped.push(old.clone());
             }
         }
+
         group.cold.files = files.into();
     }
 
@@ -193,6 +196,7 @@ impl Manifest {
         let Some(group) = self.same_log(uid, install_lsn) else {
             return false;
         };
+
         // A file that was trimmed or replaced during the round must not come back, and a leased one must not grow.
         let is_appendable = |resumed: &HeldFile| {
             let last = group.cold.files.last();
@@ -237,12 +241,16 @@ impl Manifest {
         else {
             return false;
         };
-        let (first_index, last_index) = (first.file.first_index, last.file.last_index);
+
+        let first_index = first.file.first_index;
+        let last_index = last.file.last_index;
         let files = &group.cold.files;
         let from = files.partition_point(|held| held.file.last_index < first_index);
         let to = files.partition_point(|held| held.file.first_index <= last_index);
+
         // The first of `old` may have been trimmed since.
-        let (overlapped, known) = (files[from..to].iter().rev(), old.iter().rev());
+        let overlapped = files[from..to].iter().rev();
+        let known = old.iter().rev();
         let is_unchanged = to - from <= old.len()
             && overlapped
                 .zip(known)
@@ -250,6 +258,7 @@ impl Manifest {
         if !is_unchanged || first_index > group.moved_index() + 1 {
             return false;
         }
+
         self.set_files(uid, [&files[..from], &new, &files[to..]].concat());
         self.trim_through(uid, last_index);
         true
@@ -265,7 +274,9 @@ impl Manifest {
         if group.cold.lease.strong_count() > 0 {
             return Err(ReplaceError::Busy);
         }
-        let (all, trim) = (&group.cold.files, group.state.trim);
+
+        let all = &group.cold.files;
+        let trim = group.state.trim;
         let (first_index, last_index) = match wanted {
             Wanted::Files(indexes) => (*indexes.start(), *indexes.end()),
             Wanted::Repair(index) => (*index, *index),
@@ -289,6 +300,7 @@ impl Manifest {
                 _ => return Ok(None),
             },
         };
+
         let after = all[..from].last().map_or(trim, HeldFile::end);
         let lease = Lease {
             group: uid,

@@ -54,7 +54,9 @@ pub(crate) fn mark_oldest(manifest: &mut Manifest, keep_bytes: u64, covered_lsn:
     if window_bytes(manifest) <= keep_bytes && spans <= WINDOW_MAX_SPANS {
         return Window::WithinBound;
     }
-    let (mut oldest, mut bytes) = (Vec::new(), 0);
+
+    let mut oldest = Vec::new();
+    let mut bytes = 0;
     for used in window(manifest).take_while(|used| used.sealed) {
         bytes += used.file_bytes;
         if bytes > round_bytes(keep_bytes) && !oldest.is_empty() {
@@ -65,6 +67,7 @@ pub(crate) fn mark_oldest(manifest: &mut Manifest, keep_bytes: u64, covered_lsn:
         }
         oldest.push(used.segment.short_number());
     }
+
     mark(manifest, oldest);
     Window::Marked
 }
@@ -72,9 +75,10 @@ pub(crate) fn mark_oldest(manifest: &mut Manifest, keep_bytes: u64, covered_lsn:
 /// Marks the mostly dead segments, once that pays off. Short retention leaves a few of them at the end of the log all the
 /// time; they die before they amount to 30 % of the live bytes, so they are never copied.
 pub(crate) fn mark_sparse(manifest: &mut Manifest, covered_lsn: u64, is_disk_full: bool) {
-    let is_wanted =
-        |used: &&SegmentUse| used.last_lsn <= covered_lsn && used.is_sparse(is_disk_full);
-    let sparse = Vec::from_iter(window(manifest).filter(is_wanted));
+    let sparse = Vec::from_iter(
+        window(manifest)
+            .filter(|used| used.last_lsn <= covered_lsn && used.is_sparse(is_disk_full)),
+    );
     let gain: u64 = sparse
         .iter()
         .map(|used| used.file_bytes - used.live_bytes)
@@ -82,9 +86,10 @@ pub(crate) fn mark_sparse(manifest: &mut Manifest, covered_lsn: u64, is_disk_ful
     let spans: u64 = sparse.iter().map(|used| used.live_spans).sum();
     let padding = spans.min(manifest.groups.len() as u64) * GROUP_COST_BYTES;
     let live: u64 = window(manifest).map(|used| used.live_bytes).sum();
-    let pays_off = match is_disk_full {
-        true => gain > 2 * padding,
-        false => gain >= SPARSE_GAIN_PER_PADDING * padding && gain >= live / 10 * 3,
+    let pays_off = if is_disk_full {
+        gain > 2 * padding
+    } else {
+        gain >= SPARSE_GAIN_PER_PADDING * padding && gain >= live / 10 * 3
     };
     if pays_off {
         let numbers = sparse.iter().map(|used| used.segment.short_number());
@@ -103,9 +108,10 @@ pub(crate) fn mark(manifest: &mut Manifest, numbers: Vec<u32>) {
 
 impl SegmentUse {
     pub(super) fn is_sparse(&self, is_disk_full: bool) -> bool {
-        let percent = match is_disk_full {
-            true => SPARSE_PERCENT_WHEN_FULL,
-            false => SPARSE_PERCENT,
+        let percent = if is_disk_full {
+            SPARSE_PERCENT_WHEN_FULL
+        } else {
+            SPARSE_PERCENT
         };
         self.sealed && self.live_spans > 0 && self.live_bytes * 100 < self.file_bytes * percent
     }
@@ -138,6 +144,7 @@ pub(crate) fn plan(manifest: &mut Manifest, space: impl FnOnce() -> Space) -> Ro
     if !manifest.has_wanted && !manifest.segments.values().any(due) {
         return RoundPlan::default();
     }
+
     let mut groups = manifest.groups.values();
     manifest.has_wanted = groups.any(|group| group.cold.wanted_index > group.moved_index());
     let manifest = &*manifest;
@@ -148,6 +155,7 @@ pub(crate) fn plan(manifest: &mut Manifest, space: impl FnOnce() -> Space) -> Ro
         awaits_commit: selection.awaits_commit,
         ..RoundPlan::default()
     };
+
     if !selection.sources.is_empty() {
         let space = space();
         plan.round = round_within(manifest, selection, space.usual_bytes)
@@ -177,6 +185,7 @@ fn round_on_full_disk(manifest: &Manifest, reserve_bytes: u64) -> Option<Round> 
             *left == 0
         })
     };
+
     let round_of = |is_target: &dyn Fn(&SegmentUse) -> bool| {
         let selection = select(manifest, is_target, false);
         round_within(manifest, selection, reserve_bytes).filter(frees_a_segment)
@@ -201,6 +210,7 @@ fn select(
 ) -> Selection {
     let targets = manifest.segments.iter().filter(|(_, used)| is_target(used));
     let targets: FxHashSet<u32> = targets.map(|(number, _)| *number).collect();
+
     // Spans are in the order of their segments, and sorted ones have the highest numbers.
     let has_sorted = manifest.segments.range(SORTED_BIT..).next().is_some();
     let newest = targets.iter().max().copied().unwrap_or(0);
@@ -215,12 +225,15 @@ fn select(
             0
         };
         let wanted_index = wanted_index.max(last.map_or(0, |span| span.last_index));
-        let committed = match manifest.planted.is(Fault::UncommittedMoved) {
-            true => group.state.last_index,
-            false => group.cold.policy.committed,
+        let committed = if manifest.planted.is(Fault::UncommittedMoved) {
+            group.state.last_index
+        } else {
+            group.cold.policy.committed
         };
         let limit = group.damage().map_or(committed, |damage| damage.index - 1);
-        let (mut pass, mut previous) = (0, 0);
+        let mut pass = 0;
+        let mut previous = 0;
+
         for span in &group.spans {
             if span.first_index > wanted_index || !manifest.segments[&span.segment].sealed {
                 break;
@@ -239,24 +252,36 @@ fn select(
             }
         }
     }
+
     selection
 }
 
 /// Makes a round of as many whole sources as fit.
 fn round_within(manifest: &Manifest, selection: Selection, disk_bytes: u64) -> Option<Round> {
-    let (mut round, mut entry_bytes) = (Round::default(), 0);
+    let mut round = Round::default();
+    let mut entry_bytes = 0;
     for ((_, number), spans) in selection.sources {
         let bytes: u64 = spans.iter().map(|(_, span)| span.bytes).sum();
-        let is_new = |uid: &&GroupUid| !round.targets.contains_key(uid);
-        let new = Vec::from_iter(spans.iter().map(|(uid, _)| uid).filter(is_new));
-        let has_no_files = |uid: &&&GroupUid| manifest.groups[uid].cold.files.is_empty();
-        let sectors = new.len() + new.iter().filter(has_no_files).count();
+        let new = Vec::from_iter(
+            spans
+                .iter()
+                .map(|(uid, _)| uid)
+                .filter(|uid| !round.targets.contains_key(uid)),
+        );
+
+        let sectors = new.len()
+            + new
+                .iter()
+                .filter(|uid| manifest.groups[uid].cold.files.is_empty())
+                .count();
         let cost = bytes + sectors as u64 * GROUP_COST_BYTES;
         entry_bytes += bytes;
+
         let is_long = entry_bytes > ROUND_MAX_BYTES && !round.sources.is_empty();
         if is_long || round.disk_bytes + cost > disk_bytes {
             break;
         }
+
         round.disk_bytes += cost;
         for uid in new {
             let group = &manifest.groups[uid];
@@ -267,6 +292,7 @@ fn round_within(manifest: &Manifest, selection: Selection, disk_bytes: u64) -> O
             };
             round.targets.insert(*uid, target);
         }
+
         let used = &manifest.segments[&number];
         round.sources.push(Source {
             segment: Arc::clone(&used.segment),
@@ -274,5 +300,6 @@ fn round_within(manifest: &Manifest, selection: Selection, disk_bytes: u64) -> O
             spans,
         });
     }
+
     (!round.sources.is_empty()).then_some(round)
 }

@@ -85,6 +85,7 @@ impl Leader {
                 self.replica.persisted(number, &mut actions);
             }
         }
+
         outcomes
     }
 
@@ -93,7 +94,9 @@ impl Leader {
         let bytes = BytesMut::from(&builder.build()[..]);
         let header = BatchHeader::check(&bytes).unwrap();
         match admission {
-            Some(it) => (self.replica).produce_transactional((), (header, bytes), ACKS, None, it),
+            Some(it) => self
+                .replica
+                .produce_transactional((), (header, bytes), ACKS, None, it),
             None => self.replica.produce((), header, bytes, ACKS, None),
         }
         self.settle(Vec::new())
@@ -163,12 +166,11 @@ impl Leader {
     }
 
     fn aborted(&self) -> Vec<(i64, i64, i64)> {
-        let fields = |it: Aborted| (it.producer_id, it.first_offset, it.marker_offset);
         self.log()
             .transactions()
             .aborted()
             .iter()
-            .map(fields)
+            .map(|it| (it.producer_id, it.first_offset, it.marker_offset))
             .collect()
     }
 
@@ -197,8 +199,11 @@ impl Leader {
     /// The offsets that a client shows of one response, by its aborted list.
     fn read_committed(&self, from: i64, to: i64) -> Vec<i64> {
         let mut aborted = self.log().transactions().aborted().overlapping(from, to);
-        let (mut dropping, mut shown) = (BTreeSet::new(), Vec::new());
-        for (header, bytes) in (self.batches()).filter(|it| (from..to).contains(&it.0.base_offset))
+        let mut dropping = BTreeSet::new();
+        let mut shown = Vec::new();
+        for (header, bytes) in self
+            .batches()
+            .filter(|it| (from..to).contains(&it.0.base_offset))
         {
             let begun = aborted.extract_if(.., |it| it.first_offset <= header.base_offset);
             dropping.extend(begun.map(|it| it.producer_id));
@@ -209,6 +214,7 @@ impl Leader {
                 None => shown.push(header.base_offset),
             }
         }
+
         shown
     }
 
@@ -225,6 +231,7 @@ impl Leader {
                 None => _ = committed.insert(header.base_offset),
             }
         }
+
         (committed, pending.into_values().flatten().collect())
     }
 }
@@ -261,6 +268,7 @@ fn a_batch_waits_for_its_grant_and_only_those_of_its_producer_wait_behind_it() {
     assert_eq!(leader.send(1, 0, 1), []);
     assert_eq!(leader.send_plain(), [at(0)]);
     assert_eq!(leader.questions.len(), 1);
+
     leader.questions.push(leader.questions[0]);
     assert_eq!(leader.answer(Ok(grant(10))), [at(1), at(2)]);
     assert_eq!(leader.answer(Ok(grant(11))), []);
@@ -307,10 +315,12 @@ fn in_the_new_dialect_the_marker_fences_the_epoch_and_sequences_begin_at_zero() 
     assert_eq!(leader.send_in(true, 1, 0, 1), [not_at_zero]);
     leader.send_in(true, 1, 0, 0);
     leader.answer(Ok(grant(10)));
+
     // The client learns its next epoch at the decision, before the marker is here.
     assert_eq!(leader.send_in(true, 1, 1, 0), []);
     assert_eq!(leader.end(1, 1, 10, Commit), [at(1)]);
     assert_eq!(leader.answer(Ok(grant(12))), [at(2)]);
+
     leader.end(1, 2, 12, Commit);
     let old = rejected(SequenceError::OldEpoch { got: 1, current: 2 });
     assert_eq!(leader.send_in(true, 1, 1, 1), [old]);
@@ -366,6 +376,7 @@ fn a_later_batch_does_not_overtake_the_retry_of_a_first_one() {
         leader.answer(Err(EnlistError::Unavailable)),
         [unavailable; 2]
     );
+
     let early = rejected(SequenceError::OutOfOrder { got: 5, last: 3 });
     assert_eq!(leader.send(1, 0, 5), [early]);
     assert_eq!(leader.begin(1, 0, 4, 10), [at(0)]);
@@ -399,6 +410,7 @@ fn a_change_of_leadership_ends_the_wait_and_voids_the_grant() {
         leader.settle(actions)[..],
         [Outcome::NotLeader(_)]
     ));
+
     leader.send(1, 0, 0);
     assert_eq!(leader.answer(Ok(grant(10))), []);
     assert_eq!(leader.answer(Ok(grant(10))), [at(0)]);
@@ -453,9 +465,11 @@ fn the_leader_asks_about_a_transaction_that_stays_open() {
     let asked = [100, 109, 110, 119, 120].map(|now_ms| leader.replica.check_open(now_ms, 10));
     assert_eq!(asked.each_ref().map(Vec::len), [0, 0, 1, 0, 1]);
     assert_eq!(leader.replica.oldest_open_since_ms(), Some(100));
+
     let Overdue::Ask(inquiry) = asked[2][0] else {
         panic!("it is not abandoned")
     };
+
     leader.replica.end_transaction((), inquiry.abort(), 7, None);
     assert_eq!(leader.settle(Vec::new()), [at(1)]);
     leader.begin(1, 0, 1, 12);
@@ -474,6 +488,7 @@ fn after_a_forced_recovery_an_open_transaction_can_only_be_aborted() {
         [refused(EnlistError::NotEnlisted)]
     );
     assert_eq!(leader.end(1, 0, 10, Commit), [Outcome::Done]);
+
     leader.abort_abandoned();
     assert_eq!(leader.aborted(), [(1, 0, 2), (2, 1, 3)]);
     assert_eq!(leader.log().last_stable_offset(), 4);
@@ -486,6 +501,7 @@ fn a_restore_finds_the_aborts_after_its_snapshot_and_aborts_what_lacks_its_marke
     let early = old.replica.snapshot().unwrap().state;
     old.end(1, 0, 10, Abort);
     old.begin(2, 0, 0, 11);
+
     let uploaded = old.entries.len();
     old.end(2, 0, 11, Abort);
     old.begin(3, 0, 0, 12);
@@ -495,6 +511,7 @@ fn a_restore_finds_the_aborts_after_its_snapshot_and_aborts_what_lacks_its_marke
         for entry in &old.entries[..uploaded] {
             scan.entry(entry.index, &entry.data);
         }
+
         let mut log = Log::default();
         log.entry(
             0,
@@ -503,6 +520,7 @@ fn a_restore_finds_the_aborts_after_its_snapshot_and_aborts_what_lacks_its_marke
         );
         log.committed(0);
         log.restore_transactions(scan);
+
         let stored = crate::raft::Stored::new(vec![1]);
         let mut leader = Leader::start(Restore::from_parts(stored, log), Vec::new());
         assert_eq!(leader.log().last_stable_offset(), 2);
@@ -519,11 +537,13 @@ fn a_restore_finds_an_abort_whose_opening_entry_is_deleted() {
     let deleted = old.entries.len();
     old.send(1, 0, 1);
     old.end(1, 0, 10, Abort);
+
     let mut scan = TransactionScan::new(&Log::default());
     scan.infer_openings();
     for entry in &old.entries[deleted..] {
         scan.entry(entry.index, &entry.data);
     }
+
     let restored = scan.finish(1, 3);
     let first_offsets = restored.aborted().iter().map(|it| it.first_offset);
     assert!(first_offsets.eq([1]) && !restored.has_open());
@@ -579,6 +599,7 @@ fn an_upload_ends_before_the_oldest_open_transaction() {
     leader.begin(1, 0, 0, 10);
     leader.send_plain();
     assert_eq!(leader.log().backlog(), 0..1);
+
     let mut uploader = tier::Uploader::default();
     uploader.request_backup(leader.log());
     let step = uploader.next_step(&tier::View {
@@ -593,6 +614,7 @@ fn an_upload_ends_before_the_oldest_open_transaction() {
         snapshot_ms: 0,
         now_ms: 1,
     });
+
     let Some(tier::Step::Run(tier::Job {
         work: tier::Work::Upload(span),
         ..
@@ -621,7 +643,8 @@ fn compaction_drops_aborted_batches_at_once_and_markers_only_when_they_are_settl
             transactions,
         }
     };
-    let batches: Vec<_> = (leader.batches())
+    let batches: Vec<_> = leader
+        .batches()
         .map(|(header, bytes)| (header, bytes[batch::HEADER_LEN..].to_vec()))
         .collect();
     let first = pass_at(&leader, 1000, 0);
@@ -641,7 +664,10 @@ fn compaction_drops_aborted_batches_at_once_and_markers_only_when_they_are_settl
     };
     assert!(Marker::read(&header, &batch::assemble(&header, &records)).is_some());
     let is_erased = |pass: Pass| pass.clean(&header, &records).retained == Retained::Nothing;
-    let controls = (leader.entries.iter()).filter_map(|entry| Control::decode(&entry.data).ok());
+    let controls = leader
+        .entries
+        .iter()
+        .filter_map(|entry| Control::decode(&entry.data).ok());
     let opens: Vec<Control> = controls.collect();
 
     assert!(!is_erased(pass_at(&leader, 2000, 4)));
@@ -670,6 +696,7 @@ fn run_step(leader: &mut Leader, serial: &mut i64, (kind, id, choice): (u8, i64,
     let outcome = [Abort, Commit][usize::from(choice % 2)];
     let high_watermark = leader.log().high_watermark();
     *serial += 1;
+
     match kind {
         0..=3 if choice == 0 => _ = leader.send_in(true, id, current + 1, 0),
         0..=3 => _ = leader.send(id, current, sequence - i32::from(choice == 1)),
