@@ -6,9 +6,9 @@ use std::str::FromStr;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use crate::cluster::Mutant;
 use crate::run::NetChoice;
 use crate::span::Span;
-use crate::target::Mutant;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -1,6 +1,7 @@
 //! Injects faults into a running cluster and checks which guarantees it kept.
 
 mod cli;
+mod cluster;
 mod commands;
 mod contain;
 mod disk;
@@ -17,7 +18,6 @@ mod seed;
 mod soak;
 mod span;
 mod sys;
-mod target;
 mod verdict;
 mod workload;
 

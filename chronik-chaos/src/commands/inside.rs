@@ -4,10 +4,10 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use super::{CommandError, CommandResult};
+use crate::cluster::exec_mutant;
 use crate::contain::enter;
 use crate::output::Progress;
 use crate::run::{Plan, run};
-use crate::target::exec_mutant;
 
 pub(crate) fn janitor(run_dir: &Path) -> CommandResult {
     enter::run_janitor(run_dir).map_err(CommandError::Processes)?;

@@ -11,12 +11,12 @@ use chronik_local::{kafka, target_dir, wait};
 
 use super::CommandError;
 use crate::cli::{RunOptions, TargetName};
+use crate::cluster::{AttachError, Attachment, TargetKind, read_client_config};
 use crate::contain::enter::{Janitor, start_stage};
 use crate::report;
 use crate::run::Plan;
 use crate::scenario::{Fault, Scenario};
 use crate::schedule::Injection;
-use crate::target::{AttachError, Attachment, TargetKind, read_client_config};
 use crate::verdict::{Outcome, Status, Verdict, compute_verdict};
 use crate::{output, seed};
 

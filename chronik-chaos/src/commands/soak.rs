@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use super::launch::{create_run_dir, execute, plan, target};
 use super::{CommandError, CommandResult};
 use crate::cli::{RunArguments, RunOptions, TargetName};
+use crate::cluster::TargetKind;
 use crate::contain::UndoLog;
 use crate::contain::enter::{lock_run_dir, remove_temporary_dirs};
 use crate::history::VIOLATIONS;
@@ -21,7 +22,6 @@ use crate::run::{NetChoice, Plan};
 use crate::scenario::{Scenario, Soak};
 use crate::soak::{MINUTES, Part, SoakResult, TALLY};
 use crate::span::Span;
-use crate::target::TargetKind;
 
 /// Maximum time for the janitor of an interrupted part to finish.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
-use crate::target::read_client_config;
+use crate::cluster::read_client_config;
 use crate::workload::{TOPIC, remove_topic};
 
 const FILE: &str = "undo.list";

@@ -8,8 +8,8 @@ use chronik_local::wait;
 
 use super::filler::produce_record;
 use super::{Active, NemesisError, Proof, World};
+use crate::cluster::admin::read_metric;
 use crate::kafka::{CALL_TIMEOUT, call_any, create_topic, error_code};
-use crate::target::admin::read_metric;
 
 const TOPIC: &str = "chaos-tiered";
 const DIRECTORY: &str = "bucket";

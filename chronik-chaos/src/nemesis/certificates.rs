@@ -8,10 +8,10 @@ use chronik_security::certificate::Validity;
 
 use super::operator::join_proofs;
 use super::{Active, NemesisError, Proof, World};
+use crate::cluster::admin::{PortCertificate, reload_certificates};
+use crate::cluster::{Secrets, valid_for_years};
 use crate::kafka::EXPIRED;
 use crate::output;
-use crate::target::admin::{PortCertificate, reload_certificates};
-use crate::target::{Secrets, valid_for_years};
 
 /// The name of the invariant in histories and reports.
 pub(crate) const EXPIRED_CERTIFICATE_LOADED: &str = "expired-certificate-loaded";

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::{Active, FaultState, NemesisError, Proof, World};
+use crate::cluster::CLOCK_OFFSET;
+use crate::cluster::admin::read_time_ms;
 use crate::scenario::Parameters;
-use crate::target::CLOCK_OFFSET;
-use crate::target::admin::read_time_ms;
 use crate::workload::spawn;
 
 /// An hour: more than any timeout.

@@ -7,9 +7,9 @@ use std::time::Duration;
 use chronik_local::probe;
 
 use super::{Active, NemesisError, World};
+use crate::cluster::admin::AdminEndpoint;
 use crate::kafka::Endpoint;
 use crate::span::Span;
-use crate::target::admin::AdminEndpoint;
 
 /// Longer than the election timeout, so that the first node has failed to win an election when it is checked.
 const DEFAULT_DELAY: Span = Span::from_ms(5_000);

@@ -11,10 +11,10 @@ use chronik_local::wait;
 
 use super::operator::{TIMEOUT, join_proofs};
 use super::{Active, FaultState, NemesisError, Proof, World};
+use crate::cluster::admin::{is_scrub_clean, read_metric, request_scrub};
 use crate::kafka::metadata;
 use crate::scenario::{Damage, DataFile, Parameters};
 use crate::seed::Rng;
-use crate::target::admin::{is_scrub_clean, read_metric, request_scrub};
 use crate::workload::{DAMAGE_SERVED, ReadOutcome, TOPIC, read_at};
 
 const BITS: u32 = 8;

@@ -11,9 +11,9 @@ use super::operator::{
     TIMEOUT, copy_directory, empty_directory, join_proofs, start_and_await_ready,
 };
 use super::{Active, NemesisError, Proof, World};
+use crate::cluster::admin::is_ready;
+use crate::cluster::{NodeFeatures, NodePlacement, Target, TargetKind};
 use crate::scenario::ClusterSpec;
-use crate::target::admin::is_ready;
-use crate::target::{NodeFeatures, NodePlacement, Target, TargetKind};
 
 /// Kills the nodes, empties their data directories and keeps them down.
 pub(super) fn lose_disk(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {

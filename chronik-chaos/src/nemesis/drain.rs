@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::operator::TIMEOUT;
 use super::{Active, NemesisError, Proof, World};
-use crate::target::admin::AdminEndpoint;
+use crate::cluster::admin::AdminEndpoint;
 use crate::workload::{cluster_view, replicas_on};
 
 pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {

@@ -4,11 +4,11 @@ use chronik_local::wait;
 
 use super::operator::{TIMEOUT, await_health};
 use super::{Proof, World};
+use crate::cluster::admin::read_metric;
 use crate::kafka::{
     CALL_TIMEOUT, Endpoint, Sequence, call_any, create_topic, delete_topic, error_code, metadata,
     produce,
 };
-use crate::target::admin::read_metric;
 
 const TOPIC: &str = "chaos-filler";
 const RECORD_BYTES: usize = 512 << 10;

@@ -35,11 +35,11 @@ pub(crate) use bucket::bucket_settings;
 pub(crate) use certificates::EXPIRED_CERTIFICATE_LOADED;
 pub(crate) use revoke::REVOKED_USER_SERVED;
 
+use crate::cluster::{Target, TargetError};
 use crate::contain::{Cgroup, UndoLog};
 use crate::net::{Counts, Network};
 use crate::scenario::{Cut, Fault, Parameters};
 use crate::seed::Rng;
-use crate::target::{Target, TargetError};
 
 /// Everything that faults can touch.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use chronik_local::wait;
 
 use super::{Active, NemesisError, Proof, World};
-use crate::target::admin::{health_reasons, is_ready, read_metric};
+use crate::cluster::admin::{health_reasons, is_ready, read_metric};
 
 /// A node catches up, or is refused, within this time.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(90);

@@ -9,9 +9,9 @@ use chronik_local::wait;
 
 use super::operator::TIMEOUT;
 use super::{Active, NemesisError, Proof, World};
+use crate::cluster::STAGE_FILE;
+use crate::cluster::admin::request_scrub;
 use crate::scenario::MoveStage;
-use crate::target::STAGE_FILE;
-use crate::target::admin::request_scrub;
 
 /// A node whose WAL thread is held takes no writes, so once a majority is held the others may never reach the stage.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(4);

@@ -2,7 +2,7 @@
 
 use super::operator::{await_health, join_proofs, start_and_await_ready};
 use super::{Active, NemesisError, Proof, World};
-use crate::target::admin::read_metric;
+use crate::cluster::admin::read_metric;
 
 /// The variable of the setting `chaos.max_feature_level`, with which a scenario begins at the older version.
 const LEVEL_CAP: &str = "CHRONIK_CHAOS_MAX_FEATURE_LEVEL";

@@ -9,13 +9,13 @@ use chronik_check::history::Action;
 
 use super::until::Until;
 use super::{RunError, Stage, TICK, file};
+use crate::cluster::TargetError;
 use crate::history::Journal;
 use crate::nemesis::{Active, Victims, World, manual};
 use crate::output::{self, Progress as Screen};
 use crate::scenario::{Cluster, Cut, Fault, NodeSet};
 use crate::schedule::{Edge, FaultTarget, Injection, Planned, When};
 use crate::seed::Rng;
-use crate::target::TargetError;
 use crate::workload::Progress;
 
 /// State of the fault thread: planned, active and finished faults.

@@ -20,6 +20,9 @@ use serde::{Deserialize, Serialize};
 use self::driver::Driver;
 use self::stall_monitor::StallMonitor;
 use self::until::Until;
+use crate::cluster::{
+    DISK_BYTES, Mutant, NodeFeatures, NodePlacement, Target, TargetError, TargetKind,
+};
 use crate::contain::enter::Sharing;
 use crate::history::{Journal, Recorder};
 use crate::kafka::{CoordinatorKey, EXPIRED, Endpoint, Grant};
@@ -29,9 +32,6 @@ use crate::output::{self, Progress as Screen};
 use crate::scenario::{Cluster, Fault, Scenario};
 use crate::schedule::{self, Injection};
 use crate::seed::Rng;
-use crate::target::{
-    DISK_BYTES, Mutant, NodeFeatures, NodePlacement, Target, TargetError, TargetKind,
-};
 use crate::verdict::Facts;
 use crate::workload::{
     Clients, GROUP, Load, OUTPUT_TOPIC, Progress, STATE_TOPIC, TOPIC, TRANSACTIONAL_ID_PREFIX,

@@ -11,6 +11,7 @@ use chronik_local::Sample;
 
 use super::driver::Driver;
 use super::{Plan, RunError, Stage, file, run_number};
+use crate::cluster::admin::{is_ready, under_replicated};
 use crate::history::Recorder;
 use crate::kafka::Grant;
 use crate::nemesis::NemesisError;
@@ -23,7 +24,6 @@ use crate::soak::{
     collect_diagnostics, reread_all,
 };
 use crate::span::Span;
-use crate::target::admin::{is_ready, under_replicated};
 use crate::workload::Progress;
 
 const TICK: Duration = Duration::from_millis(200);

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use chronik_client::ClientError;
 
 use super::{Plan, RunError, Stage, TICK};
+use crate::cluster::TargetKind;
 use crate::contain::UndoAction;
 use crate::kafka::{
     Connection, Grant, all_metadata, call_any, create_topic, create_user, error_code,
 };
 use crate::output::Progress as Screen;
-use crate::target::TargetKind;
 use crate::workload::{OUTPUT_TOPIC, STATE_TOPIC, TOPIC, remove_topic};
 
 const CREATED_TIMEOUT: Duration = Duration::from_secs(60);

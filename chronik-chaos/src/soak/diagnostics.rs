@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use chronik_local::probe;
 
-use crate::target::Node;
+use crate::cluster::Node;
 
 const PAGES: [(&str, &str); 4] = [
     ("metrics.txt", "/metrics"),

@@ -16,9 +16,9 @@ pub(crate) use checks::{Check, Status};
 pub(crate) use timeline::Timeline;
 
 use self::checks::{Coverage, Limit, Miss};
+use crate::cluster::ATTACHED;
 use crate::scenario::{Expect, Fault};
 use crate::schedule::Injection;
-use crate::target::ATTACHED;
 
 /// What the run knows that is not in the history.
 #[derive(Clone, Debug, Serialize, Deserialize)]

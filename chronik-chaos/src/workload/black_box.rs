@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::producer::payload;
 use super::{Clients, Progress, TOPIC, sleep_until};
+use crate::cluster::NO_DNS;
 use crate::seed::Rng;
-use crate::target::NO_DNS;
 
 const PYTHON_PROGRAM: &str = include_str!("black_box.py");
 const JAVA_PROGRAM: &str = include_str!("BlackBox.java");

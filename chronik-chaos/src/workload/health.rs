@@ -13,9 +13,9 @@ use chronik_check::history::{Action, Invariant};
 use super::auditor::{FETCH_TIMEOUT, FETCH_WAIT};
 use super::router::Router;
 use super::{Clients, TOPIC};
+use crate::cluster::admin::{AdminEndpoint, health_reasons};
 use crate::kafka::{Connection, error_code, fetch};
 use crate::seed::Rng;
-use crate::target::admin::{AdminEndpoint, health_reasons};
 
 /// The name of the invariant in histories and reports.
 pub(crate) const HEALTHY_BUT_UNREADABLE: &str = "healthy-but-unreadable";

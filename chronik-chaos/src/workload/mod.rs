@@ -36,12 +36,12 @@ pub(crate) use router::{cluster_view, coordinator_of, replicas_on};
 use self::black_box::BlackBox;
 use self::member::{Behavior, Member};
 use self::router::{Destination, Router};
+use crate::cluster::admin::AdminEndpoint;
 use crate::history::Journal;
 use crate::kafka::{Endpoint, delete_topic, error_code};
 use crate::net::Network;
 use crate::scenario::Workload;
 use crate::seed::Rng;
-use crate::target::admin::AdminEndpoint;
 
 /// The topic of a run; with transactions, their input.
 pub(crate) const TOPIC: &str = "chaos";

@@ -15,10 +15,10 @@ use super::campaign::{Campaign, RunResult};
 use super::launch::plan;
 use super::{CommandError, CommandResult};
 use crate::cli::{RunOptions, SelftestArguments};
+use crate::cluster::Mutant;
 use crate::output;
 use crate::run::Plan;
 use crate::scenario::Scenario;
-use crate::target::Mutant;
 
 pub(crate) use mutant_matrix::{MUTANT_CASES, MutantCase};
 

@@ -2,7 +2,7 @@
 
 use chronik_fault::Fault;
 
-use crate::target::Mutant;
+use crate::cluster::Mutant;
 use crate::verdict::{Outcome, Verdict};
 
 /// A planted bug and the scenarios expected to detect it, the most likely first.
