@@ -219,3 +219,12 @@ impl Writer {
         Bytes::from(self.bytes)
     }
 }
+
+/// Reads a count and then that many elements, each of which takes at least `min_bytes`.
+pub(crate) fn read_all<'a, T>(
+    input: &mut Reader<'a>,
+    min_bytes: usize,
+    read: impl Fn(&mut Reader<'a>) -> Result<T, WireError>,
+) -> Result<Vec<T>, WireError> {
+    (0..input.count(min_bytes)?).map(|_| read(input)).collect()
+}

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::Catalog;
-use super::command::read_all;
 use crate::feature::Feature;
 use crate::ids::TopicId;
 use crate::tier::{Configs, is_enabled};
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BucketState {

@@ -8,7 +8,7 @@ use super::{BucketChange, Listeners, Node, NodeVersion, PartitionRecovery};
 use crate::feature::{Feature, FeatureLevel};
 use crate::ids::{NodeId, ReplicaId, TopicId};
 use crate::security::{Founding, SecurityChange};
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
@@ -678,12 +678,4 @@ fn write_placement(out: &mut Writer, placement: &[Vec<NodeId>]) {
     placement
         .iter()
         .for_each(|replicas| write_replicas(out, replicas));
-}
-
-pub(crate) fn read_all<'a, T>(
-    input: &mut Reader<'a>,
-    min_bytes: usize,
-    read: impl Fn(&mut Reader<'a>) -> Result<T, WireError>,
-) -> Result<Vec<T>, WireError> {
-    (0..input.count(min_bytes)?).map(|_| read(input)).collect()
 }

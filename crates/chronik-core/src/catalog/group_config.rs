@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use super::command::read_all;
 use super::{CatalogError, Outcome};
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 
 /// Maximum number of groups with overrides; every node holds them all.
 const GROUPS_MAX: usize = 10_000;

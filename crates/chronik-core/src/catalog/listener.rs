@@ -1,10 +1,9 @@
 //! The Kafka listeners that a node advertises.
 
-use super::command::read_all;
 use super::{Catalog, Node};
 use crate::feature::Feature;
 use crate::security::named_enum;
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 
 /// The name of the listener at [`Node::kafka_host`] and [`Node::kafka_port`].
 pub const DEFAULT_LISTENER: &str = "default";

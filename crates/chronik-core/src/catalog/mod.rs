@@ -29,7 +29,7 @@ use crate::feature::{Feature, FeatureDisabled, FeatureLevel};
 use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use crate::security::{Founding, Security, SecurityError, SecurityOutcome};
 use crate::tier::InvalidTiering;
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 pub use bucket::{BucketChange, BucketState, Hold, Inherited};
 pub use command::{
     Command, Destination, DrainMark, NewTopic, Origin, Precondition, Proposal, Reassignment,
@@ -605,7 +605,7 @@ impl Catalog {
             catalog.incarnations.insert(node, latest);
         }
 
-        let mut nodes = command::read_all(&mut input, 16, command::read_node)?;
+        let mut nodes = read_all(&mut input, 16, command::read_node)?;
         for _ in 0..input.count(24)? {
             let topic = Arc::new(read_topic(&mut input, version)?);
             catalog.names.insert(topic.id, topic.name.clone());
@@ -617,7 +617,7 @@ impl Catalog {
         }
         if version > SNAPSHOT_WITHOUT_STABLE_REPLICAS {
             catalog.throttle = command::read_limit(&mut input)?;
-            let paused = command::read_all(&mut input, 8, |input| input.u64())?;
+            let paused = read_all(&mut input, 8, |input| input.u64())?;
             catalog.paused = paused.into_iter().collect();
         }
 
@@ -636,7 +636,7 @@ impl Catalog {
         }
 
         if catalog.feature_level >= FeatureLevel::V4 {
-            let rebuilds = command::read_all(&mut input, 8, |input| input.u64())?;
+            let rebuilds = read_all(&mut input, 8, |input| input.u64())?;
             catalog.rebuilds = rebuilds.into_iter().collect();
         }
 
@@ -929,7 +929,7 @@ fn read_topic(input: &mut Reader<'_>, version: u8) -> Result<Topic, WireError> {
         let mut partition = Partition {
             group: GroupUid(input.u64()?),
             replicas: command::read_replicas(input)?,
-            initial_voters: command::read_all(input, 8, |input| Ok(ReplicaId(input.u64()?)))?,
+            initial_voters: read_all(input, 8, |input| Ok(ReplicaId(input.u64()?)))?,
             original_replicas: Vec::new(),
             stable_replicas: Vec::new(),
             reassigned_at: 0,
@@ -945,7 +945,7 @@ fn read_topic(input: &mut Reader<'_>, version: u8) -> Result<Topic, WireError> {
             }
             partition.reassigned_at = input.u64()?;
             partition.removal_counts =
-                command::read_all(input, 12, |input| Ok((NodeId(input.u64()?), input.u32()?)))?;
+                read_all(input, 12, |input| Ok((NodeId(input.u64()?), input.u32()?)))?;
         }
 
         partitions.push(partition);

@@ -8,14 +8,13 @@ use std::collections::BTreeSet;
 
 use imbl::{OrdMap, Vector};
 
-use super::command::read_all;
 use super::{
     BucketChange, Catalog, CatalogError, Hold, Incarnation, Outcome, Partition, TopicOutcome,
 };
 use crate::feature::Feature;
 use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use crate::raft::MAX_TERM;
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 
 /// What the catalog remembers of all recoveries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

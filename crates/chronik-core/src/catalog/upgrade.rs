@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{Catalog, CatalogError, Outcome, command};
+use super::{Catalog, CatalogError, Outcome};
 use crate::feature::{FeatureLevel, LevelRange};
 use crate::ids::NodeId;
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 
 /// The program that an incarnation of a node runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl NodeVersion {
     }
 
     pub(super) fn read_all(input: &mut Reader<'_>) -> Result<Vec<NodeVersion>, WireError> {
-        command::read_all(input, NodeVersion::MIN_BYTES, NodeVersion::read)
+        read_all(input, NodeVersion::MIN_BYTES, NodeVersion::read)
     }
 }
 

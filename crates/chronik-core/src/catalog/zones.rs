@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::command::{read_all, read_replicas, write_replicas};
+use super::command::{read_replicas, write_replicas};
 use super::{Catalog, CatalogError, Partition, PartitionRecovery, Topic, TopicOutcome};
 use crate::feature::Feature;
 use crate::ids::{NodeId, ReplicaId, TopicId};
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 
 pub const LEADER_ZONES: &str = "leader.zones";
 pub const OBSERVER_ZONES: &str = "observer.zones";

@@ -10,9 +10,8 @@ use chronik_records::{BatchHeader, Marker};
 use super::aborted::{Aborted, AbortedList};
 use super::control::{Control, Open};
 use super::log::Log;
-use crate::catalog::command::read_all;
 use crate::transaction::{Inquiry, ProducerEpoch, Serial};
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 
 /// At either limit a leader opens no further transaction. They bound the size of a checkpoint and of a snapshot.
 pub(super) const MAX_OPEN: usize = 4096;

@@ -4,8 +4,7 @@ use super::{
     Acl, AclFilter, ApiToken, AuthorizationMode, Principal, QuotaChange, Role, SecretBytes,
     SecurityError, UserChange,
 };
-use crate::catalog::command::read_all;
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 
 /// The security state with which a cluster is bootstrapped, so that it is never open.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

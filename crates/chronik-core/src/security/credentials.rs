@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use super::error::check_name;
 use super::{MAX_NAME_BYTES, Principal, SecurityError, named_enum};
-use crate::catalog::command::read_all;
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 
 const MAX_SALT_BYTES: usize = 256;
 

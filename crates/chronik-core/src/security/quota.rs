@@ -9,8 +9,7 @@ use imbl::OrdMap;
 
 use super::error::{check_capacity, check_name};
 use super::{MAX_ENTRIES, MAX_NAME_BYTES, Principal, SecurityError, named_enum};
-use crate::catalog::command::read_all;
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 
 named_enum! {
     QuotaKey "quota key" {

@@ -12,8 +12,7 @@ use super::{
     ScramMechanism, SecretBytes, SecurityChange, SecurityError, SecurityOutcome, UserChange,
     WILDCARD, named_enum,
 };
-use crate::catalog::command::read_all;
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 
 /// A copy of a proposal follows the first within seconds.
 const REMEMBERED_CHANGES: usize = 256;

@@ -1,8 +1,7 @@
 //! The changes to a manifest that travel as control entries.
 
 use super::object::{Object, ObjectName, decode_objects, encode_objects};
-use crate::catalog::command::read_all;
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 
 /// A change that does not fit the manifest at its commit has no effect on any replica; its objects are then orphans.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,9 +4,8 @@ use chronik_fault::{Fault, Planted};
 
 use super::change::Change;
 use super::object::{Object, ObjectName, decode_objects, encode_objects, total_bytes};
-use crate::catalog::command::read_all;
 use crate::raft::MAX_POSITION;
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 
 /// A function of the committed control entries alone, so all replicas have the same one at the same index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -6,9 +6,8 @@ use std::hash::Hasher;
 use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 
-use crate::catalog::command::read_all;
 use crate::raft::{MAX_POSITION, MAX_TERM};
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 
 /// Identifies an object of one partition. It is displayed as the last segment of its key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
