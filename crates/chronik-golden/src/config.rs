@@ -1,0 +1,10 @@
+//! The one setting of this crate, which comes from the environment.
+
+/// Whether the developer has asked for the golden files to be rewritten instead of compared.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the one place that reads the environment"
+)]
+pub(crate) fn should_bless() -> bool {
+    std::env::var_os("CHRONIK_BLESS").is_some_and(|value| value == "1")
+}

@@ -1,0 +1,118 @@
+//! Golden bytes: a test helper that fails when a format on disk or between nodes changes.
+//!
+//! A test encodes sample values, and [`Golden`] compares the bytes with a file that is checked in as
+//! `tests/golden/NAME.hex` of the test's crate. Running the test with `CHRONIK_BLESS=1` rewrites the file.
+//!
+//! ```text
+//! let mut golden = Golden::new(env!("CARGO_MANIFEST_DIR"), "frames");
+//! golden.add("heartbeat", heartbeat.encode());
+//! golden.check();
+//! ```
+
+mod config;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+const REMEDY: &str = "If the change is intended: until the first release, regenerate the bytes by running this test with \
+CHRONIK_BLESS=1, and raise the data directory's format number so that older directories are refused. After the first \
+release, keep the old encoding and add a feature level for the new one.";
+
+/// The named byte strings of one golden file.
+#[must_use = "nothing is compared until `check` is called"]
+pub struct Golden {
+    path: PathBuf,
+    hex_by_name: BTreeMap<String, String>,
+}
+
+impl Golden {
+    /// Starts an empty set of samples for the file `tests/golden/{name}.hex` below `crate_dir`.
+    pub fn new(crate_dir: &str, name: &str) -> Golden {
+        Golden {
+            path: Path::new(crate_dir).join(format!("tests/golden/{name}.hex")),
+            hex_by_name: BTreeMap::new(),
+        }
+    }
+
+    /// Adds a sample. Its name must be unique within the file.
+    pub fn add(&mut self, name: &str, bytes: impl AsRef<[u8]>) {
+        let digits = bytes.as_ref().iter().map(|byte| format!("{byte:02x}"));
+        let previous = self.hex_by_name.insert(name.to_owned(), digits.collect());
+        assert!(previous.is_none(), "two samples are named `{name}`");
+    }
+
+    /// Panics unless the file holds exactly the samples that were added.
+    #[track_caller]
+    pub fn check(self) {
+        if config::should_bless() {
+            self.write_file();
+            return;
+        }
+
+        // A missing file is reported like an empty one: every sample is new.
+        let text = fs::read_to_string(&self.path).unwrap_or_default();
+        let differences = self.list_differences(&text);
+        assert!(
+            differences.is_empty(),
+            "a format differs from {}:\n{}\n{REMEDY}",
+            self.path.display(),
+            differences.join("\n")
+        );
+    }
+
+    fn write_file(&self) {
+        let mut text = String::new();
+        for (name, hex) in &self.hex_by_name {
+            text.push_str(&format!("{name} = {hex}\n"));
+        }
+
+        let dir = self.path.parent().expect("the file is in a directory");
+        fs::create_dir_all(dir).expect("the directory of golden files can be created");
+        fs::write(&self.path, text).expect("the golden file can be written");
+    }
+
+    fn list_differences(&self, text: &str) -> Vec<String> {
+        let mut recorded: BTreeMap<&str, &str> = text
+            .lines()
+            .filter_map(|line| line.rsplit_once(" ="))
+            .map(|(name, hex)| (name, hex.trim()))
+            .collect();
+
+        let mut differences = Vec::new();
+        for (name, hex) in &self.hex_by_name {
+            match recorded.remove(name.as_str()) {
+                Some(old) if old == hex => {}
+                Some(old) => differences.push(format!("`{name}` was {old} and is {hex}")),
+                None => differences.push(format!("`{name}` is new")),
+            }
+        }
+        for name in recorded.keys() {
+            differences.push(format!("`{name}` is gone"));
+        }
+
+        differences
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changed_new_and_missing_samples_are_reported() {
+        let mut golden = Golden::new("", "unused");
+        golden.add("changed", [1, 0xab]);
+        golden.add("empty", []);
+        golden.add("new", [3]);
+        golden.add("same", [2]);
+
+        let text = "changed = 01\nempty = \ngone = 04\nsame = 02\n";
+        let expected = [
+            "`changed` was 01 and is 01ab",
+            "`new` is new",
+            "`gone` is gone",
+        ];
+        assert_eq!(golden.list_differences(text), expected);
+    }
+}
