@@ -1,5 +1,7 @@
 //! The rules of this repository that a machine can check, each with a small test of the check itself.
 
+mod checkout;
+mod layers;
 mod source;
 
 use std::fs;
@@ -7,6 +9,8 @@ use std::path::{Path, PathBuf};
 
 use chronik_local::workspace_dir;
 
+use checkout::files_below;
+use layers::Layers;
 use source::{Source, impl_files, is_identifier_char};
 
 /// What `chronik-core` may depend on: nothing that does I/O, reads the clock or generates randomness.
@@ -45,34 +49,62 @@ const UNBOUNDED_CHANNELS: [&str; 6] = [
     "async_channel::unbounded",
 ];
 
-/// The top-level modules of `chronik-server`, from the lowest layer up.
-const SERVER_LAYERS: [&[&str]; 8] = [
-    &["chaos", "clock", "config", "limits", "telemetry"],
-    &["accept", "audit", "bucket", "storage", "tls"],
-    &["metadata", "peer", "remote", "rpc"],
-    &["shard"],
-    &["broker"],
-    &["auth", "backup", "cluster", "coordinator", "repair", "tier"],
-    &["admin", "kafka"],
-    &["node"],
-];
-/// The imports that are allowed within a layer.
-const SAME_LAYER_IMPORTS: [(&str, &str); 7] = [
-    // Fault injection can shift the wall clock.
-    ("clock", "chaos"),
-    // Only `config` reads the environment, which also selects the injected faults.
-    ("config", "chaos"),
-    // The digest of warnings records when they were logged.
-    ("telemetry", "clock"),
-    // Logging is set up from the `log` section.
-    ("telemetry", "config"),
-    // Reloads of certificates are audited.
-    ("tls", "audit"),
-    // Requests are sent over the transport, which treats them as bytes.
-    ("rpc", "peer"),
-    // A snapshot includes the offsets of consumer groups.
-    ("backup", "coordinator"),
-];
+/// The top-level modules of `chronik-server`.
+const SERVER_LAYERS: Layers = Layers {
+    crate_src: "chronik-server/src",
+    parent: &[],
+    layers: &[
+        &["chaos", "clock", "config", "limits", "telemetry"],
+        &["accept", "audit", "bucket", "storage", "tls"],
+        &["metadata", "peer", "remote", "rpc"],
+        &["shard"],
+        &["broker"],
+        &["auth", "backup", "cluster", "coordinator", "repair", "tier"],
+        &["admin", "kafka"],
+        &["node"],
+    ],
+    same_layer_imports: &[
+        // Fault injection can shift the wall clock.
+        ("clock", "chaos"),
+        // Only `config` reads the environment, which also selects the injected faults.
+        ("config", "chaos"),
+        // The digest of warnings records when they were logged.
+        ("telemetry", "clock"),
+        // Logging is set up from the `log` section.
+        ("telemetry", "config"),
+        // Reloads of certificates are audited.
+        ("tls", "audit"),
+        // Requests are sent over the transport, which treats them as bytes.
+        ("rpc", "peer"),
+        // A snapshot includes the offsets of consumer groups.
+        ("backup", "coordinator"),
+    ],
+};
+/// The top-level modules of `chronik-core`.
+const CORE_LAYERS: Layers = Layers {
+    crate_src: "crates/chronik-core/src",
+    parent: &[],
+    layers: &[
+        &["ids", "wire"],
+        &["feature", "lane", "shard", "throttle"],
+        &["raft", "security"],
+        &["catalog"],
+        &["partition"],
+        &[
+            "compaction",
+            "coordinator",
+            "discovery",
+            "election",
+            "fetch_session",
+            "hibernation",
+            "plan",
+            "repair",
+            "tier",
+        ],
+        &["consumer_group", "transaction"],
+    ],
+    same_layer_imports: &[],
+};
 const MAX_IMPL_FILES: usize = 2;
 const PROGRAMS: [&str; 5] = [
     "chronik-bench",
@@ -157,8 +189,12 @@ fn rule_5_every_file_says_what_it_is_for() {
 
 #[test]
 fn rule_6_server_modules_import_only_from_lower_layers() {
-    let violations = layer_violations(&server_sources());
-    assert!(violations.is_empty(), "{violations:#?}");
+    assert_layered(&SERVER_LAYERS);
+}
+
+#[test]
+fn rule_6_core_modules_import_only_from_lower_layers() {
+    assert_layered(&CORE_LAYERS);
 }
 
 #[test]
@@ -175,12 +211,24 @@ fn rule_7_no_program_depends_on_another() {
 }
 
 #[test]
-fn rule_8_a_server_type_is_implemented_in_at_most_two_files() {
-    let sources = server_sources();
-    let mut scattered = impl_files(&sources);
-    assert!(!scattered.is_empty(), "no `impl` block was found");
-    scattered.retain(|_, files| files.len() > MAX_IMPL_FILES);
-    assert!(scattered.is_empty(), "{scattered:#?}");
+fn rule_8_a_type_is_implemented_in_at_most_two_files() {
+    let mut type_count = 0;
+    let mut scattered = Vec::new();
+    for root in crate_roots() {
+        let sources = read_crate(&root);
+        for ((file, name), files) in impl_files(&sources) {
+            type_count += 1;
+            if files.len() > MAX_IMPL_FILES {
+                scattered.push(format!(
+                    "{name} of {}: {files:?}",
+                    root.join(file).display()
+                ));
+            }
+        }
+    }
+
+    assert!(type_count > 0, "no `impl` block was found");
+    assert!(scattered.is_empty(), "{}", scattered.join("\n"));
 }
 
 #[test]
@@ -203,7 +251,7 @@ fn rule_9_banned_words_are_not_used() {
 
 #[test]
 fn imports_are_found_in_groups_inline_paths_and_super_chains() {
-    let imports = |name, code| Vec::from_iter(Source::new(name, code).imported_modules());
+    let imports = |name, code| Vec::from_iter(Source::new(name, code).imported_children_of(&[]));
     assert_eq!(
         imports("a.rs", "use crate::{a::X, b::{self, Y}, c as d,};"),
         ["b", "c"]
@@ -229,7 +277,7 @@ fn imports_are_found_in_groups_inline_paths_and_super_chains() {
 
 #[test]
 fn upward_sideways_and_unlisted_modules_are_violations() {
-    let violations = layer_violations(&[
+    let violations = SERVER_LAYERS.find_violations(&[
         Source::new("shard/mod.rs", "use crate::{broker, peer};"),
         Source::new("backup/mod.rs", "use crate::{cluster, coordinator};"),
         Source::new("novel.rs", ""),
@@ -240,6 +288,32 @@ fn upward_sideways_and_unlisted_modules_are_violations() {
         "novel.rs is in no layer",
     ];
     assert_eq!(violations, expected);
+}
+
+#[test]
+fn layers_below_the_top_level_see_through_re_exports() {
+    let layers = Layers {
+        crate_src: "",
+        parent: &["p"],
+        layers: &[&["low"], &["high"]],
+        same_layer_imports: &[],
+    };
+
+    let violations = layers.find_violations(&[
+        Source::new(
+            "p/mod.rs",
+            "mod low; mod high; pub use high::H; use crate::q::Q; struct Own;",
+        ),
+        Source::new("p/high.rs", "use super::{low::L, H, Q}; use crate::q::R;"),
+        Source::new("p/low/a.rs", "use crate::p::H;"),
+        Source::new("p/low/b.rs", "use super::super::Own;"),
+        Source::new("q.rs", "use crate::p::high;"),
+    ]);
+
+    assert_eq!(
+        violations,
+        ["p/low/a.rs imports high", "p/low/b.rs imports mod"]
+    );
 }
 
 #[test]
@@ -301,43 +375,36 @@ fn a_sentence_has_words_and_an_end() {
     assert!(!opens_with_a_sentence("//! frame\n"));
 }
 
-/// The modules of the server's library.
-fn server_sources() -> Vec<Source> {
-    let root = workspace_dir().join("chronik-server/src");
-    let source = |path: &PathBuf| {
-        let name = path.strip_prefix(&root).expect("a file below the root");
-        Source::new(&name.to_string_lossy(), &read(path))
-    };
-    let mut sources: Vec<Source> = sources_below(&root).iter().map(source).collect();
-    sources.retain(|source| !matches!(source.name(), "lib.rs" | "main.rs"));
-    sources
+fn assert_layered(layers: &Layers) {
+    let sources = read_crate(&workspace_dir().join(layers.crate_src));
+    assert!(!sources.is_empty(), "{} is empty", layers.crate_src);
+
+    let violations = layers.find_violations(&sources);
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
-fn layer_violations(sources: &[Source]) -> Vec<String> {
-    let layer_of = |module: &str| {
-        SERVER_LAYERS
-            .iter()
-            .position(|layer| layer.contains(&module))
-    };
-    let mut violations = Vec::new();
-    for source in sources {
-        let name = source.name();
-        let module = source.top_module();
-        let Some(layer) = layer_of(module) else {
-            violations.push(format!("{name} is in no layer"));
-            continue;
-        };
-        for imported in source.imported_modules() {
-            let is_listed = SAME_LAYER_IMPORTS.contains(&(module, imported.as_str()));
-            if !layer_of(&imported)
-                .is_some_and(|other| other < layer || (other == layer && is_listed))
-            {
-                violations.push(format!("{name} imports {imported}"));
-            }
-        }
-    }
+/// Returns the directory of every library, program and test suite: those with a `lib.rs` or a `main.rs`.
+fn crate_roots() -> Vec<PathBuf> {
+    let mut roots: Vec<PathBuf> = all_sources()
+        .iter()
+        .filter(|path| path.ends_with("lib.rs") || path.ends_with("main.rs"))
+        .filter_map(|path| path.parent())
+        .map(Path::to_path_buf)
+        .collect();
 
-    violations
+    roots.sort();
+    roots.dedup();
+    roots
+}
+
+fn read_crate(root: &Path) -> Vec<Source> {
+    sources_below(root)
+        .iter()
+        .map(|path| {
+            let name = path.strip_prefix(root).expect("a file below the root");
+            Source::new(&name.to_string_lossy(), &read(path))
+        })
+        .collect()
 }
 
 /// Returns line numbers, from 1.
@@ -434,26 +501,6 @@ fn all_sources() -> Vec<PathBuf> {
 
 pub(crate) fn sources_below(dir: &Path) -> Vec<PathBuf> {
     files_below(dir, ".rs")
-}
-
-/// Returns files of the checkout, excluding what was built or downloaded.
-fn files_below(dir: &Path, ending: &str) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    let mut dirs = vec![dir.to_path_buf()];
-    while let Some(dir) = dirs.pop() {
-        for entry in fs::read_dir(&dir).expect("a readable folder") {
-            let path = entry.expect("a readable entry").path();
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            if path.is_dir() {
-                let is_ours = name != "target" && !name.starts_with('.');
-                dirs.extend(is_ours.then_some(path));
-            } else if name.ends_with(ending) {
-                found.push(path);
-            }
-        }
-    }
-
-    found
 }
 
 fn read(path: &Path) -> String {

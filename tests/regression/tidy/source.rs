@@ -32,9 +32,14 @@ impl Source {
             .map(|pair| [pair[0].clone(), pair[1].clone()])
             .collect();
 
+        let mut module: Vec<String> = segments.filter(|part| part != "mod").collect();
+        if matches!(name, "lib.rs" | "main.rs") {
+            module.clear();
+        }
+
         Source {
             name: name.to_owned(),
-            module: segments.filter(|part| part != "mod").collect(),
+            module,
             tokens,
             declarations,
         }
@@ -44,15 +49,29 @@ impl Source {
         &self.name
     }
 
-    pub(super) fn top_module(&self) -> &str {
-        &self.module[0]
+    pub(super) fn is_module(&self, module: &[&str]) -> bool {
+        self.module == module
     }
 
-    /// The other top-level modules that this file names, in a `use` or inline.
-    pub(super) fn imported_modules(&self) -> BTreeSet<String> {
-        let paths = self.references().into_iter();
-        let firsts = paths.filter_map(|reference| reference.path?.into_iter().next());
-        firsts.filter(|first| first != self.top_module()).collect()
+    /// The child of the module `parent` that this file belongs to, if any.
+    pub(super) fn child_of(&self, parent: &[&str]) -> Option<&str> {
+        let child = strip_module(&self.module, parent)?.first()?;
+        Some(child)
+    }
+
+    /// The other children and items of the module `parent` that this file names, in a `use` or inline.
+    pub(super) fn imported_children_of(&self, parent: &[&str]) -> BTreeSet<String> {
+        let mut children = BTreeSet::new();
+        for reference in self.references() {
+            if let Some(path) = &reference.path
+                && let Some([child, ..]) = strip_module(path, parent)
+                && self.child_of(parent) != Some(child)
+            {
+                children.insert(child.clone());
+            }
+        }
+
+        children
     }
 
     fn token(&self, at: usize) -> &str {
@@ -60,7 +79,7 @@ impl Source {
     }
 
     /// Whether the file contains `keyword name`, as in `struct Shard`.
-    fn declares(&self, keyword: &str, name: &str) -> bool {
+    pub(super) fn declares(&self, keyword: &str, name: &str) -> bool {
         self.declarations
             .iter()
             .any(|pair| *pair == [keyword, name])
@@ -93,7 +112,9 @@ impl Source {
 
             if self.token(at) == "{" {
                 let is_module = at >= 2 && self.token(at - 2) == "mod";
-                module.extend(is_module.then(|| self.token(at - 1).to_owned()));
+                if is_module {
+                    module.push(self.token(at - 1).to_owned());
+                }
                 braces.push(is_module);
             } else if self.token(at) == "}" && braces.pop() == Some(true) {
                 module.pop();
@@ -181,7 +202,7 @@ impl Source {
     }
 
     /// Returns the absolute path by which this file reaches a type; `None` for a type of another crate.
-    fn locate(&self, written: &[String]) -> Option<Vec<String>> {
+    pub(super) fn locate(&self, written: &[String]) -> Option<Vec<String>> {
         let (first, rest) = written.split_first()?;
         let mut references = self.references().into_iter();
         match references.find(|reference| reference.imported_as.as_ref() == Some(first)) {
@@ -232,6 +253,12 @@ pub(super) fn impl_files(sources: &[Source]) -> BTreeMap<(&str, String), BTreeSe
     files
 }
 
+/// Returns the rest of `path`, if it starts with `module`.
+pub(super) fn strip_module<'a>(path: &'a [String], module: &[&str]) -> Option<&'a [String]> {
+    let (start, rest) = path.split_at_checked(module.len())?;
+    if start == module { Some(rest) } else { None }
+}
+
 fn is_identifier(token: &str) -> bool {
     token.starts_with(is_identifier_char)
 }
@@ -255,7 +282,9 @@ fn tokenize(mut text: &str) -> Vec<String> {
         } else {
             first.len_utf8()
         };
-        tokens.extend((!first.is_whitespace()).then(|| text[..len].to_owned()));
+        if !first.is_whitespace() {
+            tokens.push(text[..len].to_owned());
+        }
         text = &text[len..];
     }
 
