@@ -15,7 +15,7 @@ use chronik_core::throttle::Throttle;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::peer_io::PeerIo;
-use super::replica::{Assignment, Replica, ReplicaTable};
+use super::replica::{Assignment, ReplicaTable};
 use crate::telemetry::metrics::Metrics;
 
 pub(crate) struct CatchUpThrottle {

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::{debug, info};
 
 use crate::broker::Broker;
-use crate::bucket::{Bucket, BucketError, ObjectInfo};
+use crate::bucket::{Bucket, BucketError};
 use crate::clock;
 use crate::shard::event::ControlEvent;
 use crate::shard::{ShardRouter, TierEvent, TierJob, TierOptions};

@@ -4,7 +4,6 @@ use std::fs::{self, OpenOptions};
 
 use chronik_local::{ChronikOptions, wait};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
-use serde_json::Value;
 
 use super::{CHANGE_BOUND, command, run};
 use crate::storage::small_disk;

@@ -4,7 +4,6 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 
 use chronik_local::wait;
-use serde_json::Value;
 
 use super::{ALL, CHANGE_BOUND, Three};
 

@@ -1,7 +1,7 @@
 //! Validation of the keys by which a node finds its cluster without a peer list.
 
 use super::Violation;
-use crate::config::{Config, DiscoveryMode, Endpoint};
+use crate::config::{Config, DiscoveryMode};
 
 pub(super) fn violations(config: &Config) -> Vec<Violation> {
     let rules = [

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Violation;
-use crate::config::{Config, Peer};
+use crate::config::Config;
 
 /// Every rule that the list and this node's own addresses break.
 pub(super) fn violations(config: &Config) -> Vec<Violation> {

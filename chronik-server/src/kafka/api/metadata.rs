@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_admin::{CTL_CLIENT_ID, OBSERVERS_TAG};
-use chronik_core::catalog::{CatalogError, Node, Partition, Topic, name};
+use chronik_core::catalog::{CatalogError, Partition, Topic, name};
 use chronik_core::ids::{GroupUid, TopicId};
 use chronik_core::security::Resource;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;

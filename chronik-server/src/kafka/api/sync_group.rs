@@ -1,7 +1,6 @@
 //! SyncGroup: the group leader submits the assignments, and each member receives its own.
 
 use chronik_core::consumer_group::message::SyncRequest;
-use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
 
 use super::convert::{member, text};

@@ -7,7 +7,7 @@ use chronik_core::ids::GroupUid;
 use serde::Serialize;
 
 use super::{Cause, Selection, describe_problems, note};
-use crate::shard::offline::{Found, OfflineLog, OfflineReplica};
+use crate::shard::offline::{Found, OfflineLog};
 use crate::storage::snapshot::hex;
 
 /// One exported record.

@@ -19,9 +19,10 @@ impl Lock {
     pub(super) fn take(directory: &Path) -> Result<Self, DataDirError> {
         let path = directory.join(FILE);
         let failed = |action| {
+            let path = path.clone();
             move |source: io::Error| DataDirError::Io {
                 action,
-                path: path.clone(),
+                path,
                 source,
             }
         };

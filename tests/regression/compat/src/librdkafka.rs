@@ -1,7 +1,6 @@
 //! librdkafka's own test runner, built from the sources in the `rdkafka-sys` crate, one process per test number.
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
