@@ -178,6 +178,9 @@ pub(crate) struct LoadArguments {
     /// Fail if the topic does not exist
     #[arg(long)]
     pub(crate) no_create: bool,
+    /// Write to the topic although it exists and its newest records are not from chronik-bench; NAME repeats --topic
+    #[arg(long, value_name = "NAME")]
+    pub(crate) write_to_existing: Option<String>,
     /// Payload size: 1024, 100..2k or dist:FILE with lines of `size weight`
     #[arg(long, default_value = "1024")]
     pub(crate) message_size: SizeSpec,

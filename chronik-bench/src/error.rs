@@ -41,6 +41,16 @@ pub(crate) enum BenchError {
     Rejected { action: String, code: String },
     #[error("topic {topic} does not exist; omit --no-create, or create it first")]
     NoTopic { topic: String },
+    #[error(
+        "topic {topic} exists and may belong to an application: {finding}. Nothing was written. Name a new topic with \
+         --topic, or add --write-to-existing {argument} if its consumers may receive test records"
+    )]
+    ExistingTopic {
+        topic: String,
+        finding: String,
+        /// The value of `--topic`.
+        argument: String,
+    },
     #[error("cannot {action} {path}")]
     File {
         action: &'static str,
@@ -114,6 +124,7 @@ impl BenchError {
             Self::Usage(_)
             | Self::Unit(_)
             | Self::Tls(_)
+            | Self::ExistingTopic { .. }
             | Self::NotAResult { .. }
             | Self::NoResults(_) => Exit::Usage,
             Self::Interrupted => Exit::Interrupted,

@@ -9,6 +9,7 @@ mod collect;
 mod commands;
 mod comparable;
 mod compare;
+mod consent;
 mod distributed;
 mod error;
 mod exit;

@@ -25,11 +25,15 @@ pub(crate) const CHECKPOINT: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) bootstrap: String,
+    /// The value of `--topic`, from which the names in `topics` are derived.
+    pub(crate) topic_argument: String,
     pub(crate) topics: Vec<String>,
     pub(crate) partitions: u32,
     pub(crate) replication_factor: Option<u32>,
     pub(crate) topic_configs: Vec<(String, String)>,
     pub(crate) creates_topics: bool,
+    /// The user has agreed to writes into topics that may be an application's.
+    pub(crate) writes_to_existing: bool,
     pub(crate) mode: Mode,
     pub(crate) drive: Drive,
     pub(crate) producers: u32,
@@ -145,14 +149,25 @@ impl Plan {
             return Err(usage("--entropy must be between 0 and 1"));
         }
 
+        if let Some(named) = &arguments.write_to_existing
+            && *named != arguments.topic
+        {
+            return Err(BenchError::Usage(format!(
+                "--write-to-existing names {named}, but the load is for --topic {}",
+                arguments.topic
+            )));
+        }
+
         let client = ClientSettings::new(arguments, &drive, producers, idempotent, properties);
         Ok(Self {
             bootstrap: arguments.bootstrap_servers.clone(),
+            topic_argument: arguments.topic.clone(),
             topics: topic_names(&arguments.topic, arguments.topics),
             partitions: arguments.partitions,
             replication_factor: arguments.replication_factor,
             topic_configs: topic_configs(&arguments.topic_config)?,
             creates_topics: !arguments.no_create,
+            writes_to_existing: arguments.write_to_existing.is_some(),
             mode: arguments.mode,
             drive,
             producers,
@@ -208,6 +223,10 @@ impl Plan {
             self.mode,
             Mode::Produce | Mode::E2e | Mode::Mixed | Mode::Fanout
         )
+    }
+
+    pub(crate) fn writes_records(&self) -> bool {
+        self.has_producers() || self.mode == Mode::RoundTrip
     }
 
     pub(crate) fn has_consumers(&self) -> bool {

@@ -182,16 +182,16 @@ impl Cluster {
 
         let brokers = self.brokers()?.len() as u32;
         let replicas = replication_factor.unwrap_or(brokers.clamp(1, 3));
-        self.create_topic(name, partitions, replicas, configs)?;
+        let was_created = self.create_topic(name, partitions, replicas, configs)?;
         let begin = Instant::now();
         loop {
             let layout = self.layout(name)?;
             if let Some(layout) = layout
-                && layout.partitions == partitions
+                && (layout.partitions == partitions || !was_created)
                 && layout.leaders.iter().all(|leader| *leader >= 0)
             {
                 return Ok(TopicLayout {
-                    was_created: true,
+                    was_created,
                     ..layout
                 });
             }
@@ -205,13 +205,14 @@ impl Cluster {
         }
     }
 
+    /// Returns `false` if the topic exists already.
     pub(crate) fn create_topic(
         &self,
         name: &str,
         partitions: u32,
         replicas: u32,
         configs: &[(String, String)],
-    ) -> Result<(), BenchError> {
+    ) -> Result<bool, BenchError> {
         let mut topic = NewTopic::new(
             name,
             i32::try_from(partitions).unwrap_or(i32::MAX),
@@ -226,11 +227,13 @@ impl Cluster {
 
         let results = block_on(self.admin.create_topics([&topic], &options()))
             .map_err(BenchError::cluster("creating a topic", &self.bootstrap))?;
+        let was_created = results.iter().all(Result::is_ok);
         accepted(
             results,
             &format!("creating topic {name}"),
             RDKafkaErrorCode::TopicAlreadyExists,
-        )
+        )?;
+        Ok(was_created)
     }
 
     pub(crate) fn delete_topic(&self, name: &str) -> Result<(), BenchError> {

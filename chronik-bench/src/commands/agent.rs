@@ -285,7 +285,10 @@ fn plan(
         client_config: own.client_config.clone(),
         ..distributed::parse(args)?
     };
-    Plan::of(&distributed::share_of(load, index, generators))
+    let mut plan = Plan::of(&distributed::share_of(load, index, generators))?;
+    // The controlling process has created or checked the topics before it sent the load.
+    plan.writes_to_existing = true;
+    Ok(plan)
 }
 
 fn reject(reason: String) -> Response {

@@ -11,6 +11,7 @@ use crate::commands::backlog;
 use crate::commands::baseline::{self, Promotion};
 use crate::comparable::require_one_workload;
 use crate::compare::{Gates, RUNS_MIN, compare};
+use crate::consent::require_consent;
 use crate::distributed;
 use crate::error::BenchError;
 use crate::exit::Exit;
@@ -438,23 +439,25 @@ impl Sink for RunSink<'_> {
     }
 }
 
-/// The topics of a load, created where they are missing.
+/// The topics of a load, created where they are missing. Every load passes here before it writes.
 pub(crate) fn topics(plan: &Plan, cluster: &Cluster) -> Result<Vec<TopicLayout>, BenchError> {
     if plan.mode == Mode::Metadata {
         return Ok(Vec::new());
     }
-    plan.topics
-        .iter()
-        .map(|name| {
-            cluster.ensure_topic(
-                name,
-                plan.partitions,
-                plan.replication_factor,
-                &plan.topic_configs,
-                plan.creates_topics,
-            )
-        })
-        .collect()
+
+    let mut layouts = Vec::new();
+    for name in &plan.topics {
+        let layout = cluster.ensure_topic(
+            name,
+            plan.partitions,
+            plan.replication_factor,
+            &plan.topic_configs,
+            plan.creates_topics,
+        )?;
+        require_consent(plan, cluster, &layout)?;
+        layouts.push(layout);
+    }
+    Ok(layouts)
 }
 
 /// Describes the load for the progress display.

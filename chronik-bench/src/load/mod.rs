@@ -6,6 +6,7 @@ mod end_offsets;
 mod in_flight;
 mod measurement;
 mod monitor;
+mod newest_records;
 mod operations;
 mod read_back;
 mod reader;
@@ -23,6 +24,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 pub(crate) use measurement::{EndReason, Measurement};
+pub(crate) use newest_records::{NewestRecords, read_newest_records};
 pub(crate) use read_back::{Outcome, ReadBack};
 pub(crate) use shared::Shared;
 pub(crate) use start_barrier::StartBarrier;

@@ -203,7 +203,9 @@ impl TopicWorker {
             let partitions = self.partitions;
             let replicas = self.replicas;
             self.time(Tag::TopicCreate, |cluster| {
-                cluster.create_topic(&name, partitions, replicas, &[])
+                cluster
+                    .create_topic(&name, partitions, replicas, &[])
+                    .map(drop)
             });
             self.time(Tag::Metadata, |cluster| cluster.layout(&name).map(drop));
             self.time(Tag::TopicDelete, |cluster| cluster.delete_topic(&name));

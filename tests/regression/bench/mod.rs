@@ -10,6 +10,7 @@ mod subcommands;
 mod tampering_proxy;
 
 use std::fs;
+use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use chronik_local::{wait, workspace_dir};
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::support::drive;
 use cluster::TestCluster;
 pub(crate) use load::Load;
 use load::{assert_valid, count, number, schema};
@@ -25,6 +27,7 @@ use tampering_proxy::Tampering;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 const INTERRUPTED: i32 = 130;
 const INTEGRITY: i32 = 5;
+const USAGE: i32 = 2;
 
 impl TestCluster {
     fn load(&self, arguments: &str) -> Load {
@@ -55,6 +58,40 @@ fn the_documented_command_works() {
     assert!(!page.contains("https://") && !page.contains("NaN"));
     assert!(load.read("latency.hlog").contains("Tag=ack-service,"));
     assert!(load.read("intervals.csv").lines().count() > 4);
+    cluster.finish();
+}
+
+#[test]
+fn a_topic_of_an_application_is_written_to_only_with_consent() {
+    let cluster = TestCluster::start();
+    let bootstrap = cluster.bootstrap();
+    let kcat = |arguments: &[&str]| {
+        let mut command = Command::new("kcat");
+        command.args(["-b", &bootstrap, "-q", "-t", "orders"]);
+        drive("kcat", command.args(arguments))
+    };
+    let load = "--topic orders --partitions 2 --messages 100 --warmup 0s";
+
+    // The tool recognises the topic of an earlier run by its records.
+    cluster.load(load).end_with(0);
+    cluster.load(load).end_with(0);
+
+    let order = cluster.dir().join("order.json");
+    fs::write(&order, "{}").unwrap();
+    kcat(&["-P", "-p", "1", order.to_str().unwrap()]);
+    let count_records = || kcat(&["-C", "-e", "-f", "%o\\n"]).lines().count();
+    let records = count_records();
+
+    for arguments in ["", "--mode round-trip", "--write-to-existing other"] {
+        let mut refused = cluster.load(&format!("{load} {arguments}"));
+        assert_eq!(refused.end(), USAGE, "{}", refused.log());
+        assert!(refused.log().contains("--write-to-existing"));
+    }
+    assert_eq!(count_records(), records);
+
+    let consent = format!("{load} --write-to-existing orders");
+    cluster.load(&consent).end_with(0);
+    assert!(count_records() > records);
     cluster.finish();
 }
 

@@ -101,7 +101,11 @@ fn start_under_load(dir: &TestDir) -> (Cluster, [Process; 2]) {
     let produce = "--rate 500 --message-size 100 --linger-ms 20 --duration 30m --no-spin";
     let consume = "-X auto.offset.reset=earliest -X auto.commit.interval.ms=500 -f .";
     let clients = [
-        spawn("producer", bench(), format!("-t {TOPIC} {produce}")),
+        spawn(
+            "producer",
+            bench(),
+            format!("-t {TOPIC} --write-to-existing {TOPIC} {produce}"),
+        ),
         spawn(
             "consumer",
             "kcat".into(),
