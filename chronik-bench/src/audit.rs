@@ -102,6 +102,7 @@ pub(crate) struct Facts {
     pub(crate) is_exclusive: bool,
     pub(crate) is_idempotent: bool,
     pub(crate) is_co_located: bool,
+    pub(crate) has_debug_broker: bool,
     pub(crate) seeks_maximum: bool,
     pub(crate) window_s: f64,
     pub(crate) window_name: String,
@@ -159,6 +160,7 @@ fn facts(plan: &Plan, measurement: &Measurement, result: &BenchResult) -> Facts 
         is_exclusive: result.target.topics_created,
         is_idempotent: plan.idempotent,
         is_co_located: measurement.is_co_located,
+        has_debug_broker: measurement.has_debug_broker,
         seeks_maximum: !plan.is_open_loop() && plan.has_producers(),
         window_s: result.time.window_s,
         window_name: result.time.window_end.clone(),
@@ -247,6 +249,7 @@ pub(crate) fn evaluate(facts: &Facts) -> Audit {
         ceiling(facts),
         poll_threads(facts),
         shared_host(facts),
+        broker_build(facts),
         batches(facts),
     ];
     Audit { entries }
@@ -630,6 +633,20 @@ fn shared_host(facts: &Facts) -> Entry {
     entry(name, amber_if(is_amber), detail).explain(
         "the generator and the brokers compete for the CPU, so this is not the maximum of the cluster",
         "run chronik-bench on another host, or measure latency at a fixed --rate",
+    )
+}
+
+fn broker_build(facts: &Facts) -> Entry {
+    let name = "broker build";
+    if !facts.has_debug_broker {
+        let detail = "no broker is known to be a debug build".to_owned();
+        return entry(name, Light::Green, detail);
+    }
+
+    let detail = "a broker is a debug build, which is several times slower".to_owned();
+    entry(name, Light::Amber, detail).explain(
+        "these figures do not describe Chronik",
+        "measure a release build; in a checkout, start one with `cargo xtask up --release`",
     )
 }
 

@@ -28,13 +28,15 @@ const THREADS_FIRST: u64 = 120;
 const THREADS_EVERY: u64 = 30;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Prefixes of the metrics that are kept; a page may have thousands.
-const KEPT_PREFIXES: [&str; 4] = [
+const KEPT_PREFIXES: [&str; 5] = [
+    DEBUG_BUILD,
     "process_",
     "chronik_io_",
     "chronik_wal_",
     "chronik_raft_shard",
 ];
 const KEPT_MAX: usize = 200;
+const DEBUG_BUILD: &str = "chronik_debug_build";
 const SYNC_LATENCY: &str = "chronik_wal_sync_latency_seconds";
 const SYNCS: &str = "chronik_wal_syncs_total";
 /// State of a listening socket in `/proc/net/tcp`.
@@ -106,6 +108,20 @@ impl Subjects {
     /// Whether a broker runs on this machine, and so shares it with the generator.
     pub(crate) fn are_local(&self) -> bool {
         !self.brokers.is_empty()
+    }
+
+    /// Whether a broker is known to be a debug build of Chronik: from its metrics, or because its program is in the
+    /// directory where Cargo puts such builds.
+    pub(crate) fn include_debug_build(&self) -> bool {
+        let runs_debug_program = |pid: &u32| {
+            let program = fs::read_link(format!("/proc/{pid}/exe"));
+            program.is_ok_and(|program| program.ends_with("debug/chronik-server"))
+        };
+        let reports_debug_build = |url: &String| {
+            let row = HostRow::of_page(0.0, url, &self.connector);
+            row.is_some_and(|row| row.metrics.get(DEBUG_BUILD) == Some(&1.0))
+        };
+        self.brokers.keys().any(runs_debug_program) || self.urls.iter().any(reports_debug_build)
     }
 
     /// Samples once a second until the load is finished, then once more so that a short load also has a final sample.

@@ -233,3 +233,9 @@ fn maximum_throughput_on_a_shared_host_warns() {
         ["closed loop occupancy", "shared host"]
     );
 }
+
+#[test]
+fn a_debug_build_of_the_broker_is_flagged() {
+    let warned = warned_checks(|facts| facts.has_debug_broker = true);
+    assert_eq!(warned, ["broker build"]);
+}

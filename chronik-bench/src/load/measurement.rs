@@ -67,6 +67,8 @@ pub(crate) struct Measurement {
     pub(crate) undecided_at_end: u64,
     pub(crate) brokers: Vec<BrokerAddress>,
     pub(crate) is_co_located: bool,
+    /// A broker is known to be a debug build.
+    pub(crate) has_debug_broker: bool,
     pub(crate) drift_us: f64,
     /// Share of the window's CPU time taken by other guests of the host (steal time).
     pub(crate) processors_taken: Option<f64>,

@@ -80,6 +80,7 @@ pub(crate) fn execute(
     let before = Measurement {
         brokers,
         is_co_located: subjects.are_local(),
+        has_debug_broker: subjects.include_debug_build(),
         offsets_before: end_offsets(plan, context)?,
         ..Measurement::default()
     };

@@ -39,6 +39,8 @@ metrics_table! {
     node: NodeMetrics {
         /// Always 1; the label says which version runs.
         build: Family<Version, Gauge> = "chronik_build_info";
+        /// 1 if this is a debug build, which is too slow for production and for measurements.
+        debug_build: Gauge = "chronik_debug_build";
         /// 1 while the node serves clients, 0 while it starts or stops.
         ready: Gauge = "chronik_ready";
         /// The node's wall clock at the scrape, in seconds since the Unix epoch.
@@ -677,6 +679,7 @@ impl Metrics {
     pub fn render(&self) -> String {
         process::refresh(&self.process);
         self.node.build.at(Version).set(1);
+        self.node.debug_build.set(cfg!(debug_assertions).into());
         for error in ErrorNumber::SERVER_SIDE {
             self.kafka.errors.expose(error);
         }
