@@ -100,15 +100,6 @@ pub(crate) fn duration(text: &str) -> Result<Duration, UnitError> {
         .ok_or_else(|| UnitError::new(text, "a duration such as 500ms, 60s or 1h30m"))
 }
 
-/// A duration as a person would write it: `12s`, `1m 5s`, `350ms`.
-pub(crate) fn format_duration(duration: Duration) -> String {
-    let coarse = match duration.as_secs() {
-        0 => Duration::from_millis(duration.as_millis() as u64),
-        seconds => Duration::from_secs(seconds),
-    };
-    humantime::format_duration(coarse).to_string()
-}
-
 /// `1234567.8` becomes `1,234,568`.
 pub(crate) fn grouped(value: f64) -> String {
     if !value.is_finite() {

@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
+use chronik_report::{Chart, Series, Table};
 use serde::Serialize;
 
 use crate::audit::SEND_LATENESS;
@@ -13,7 +14,7 @@ use crate::exit::Exit;
 use crate::model::BenchResult;
 use crate::output;
 use crate::plan::{Drive, Plan, Warmup};
-use crate::report::{Chart, Series, Table, sheet};
+use crate::report::sheet;
 use crate::signals::Signals;
 use crate::slo::Slo;
 use crate::store::write_json;

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use chronik_report::format_duration;
 use clap::Parser;
 use rdkafka::producer::{BaseProducer, Producer};
 use serde::{Deserialize, Serialize};
@@ -27,7 +28,7 @@ use crate::sampling::{GENERATOR, HostRow};
 use crate::secrets;
 use crate::signals::Signals;
 use crate::store::{self, read_json, write_json, write_lines};
-use crate::units::{format_duration, grouped};
+use crate::units::grouped;
 
 const STATE: &str = "soak.json";
 /// Maximum time without a record while the records of a killed incarnation are read back.

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use chronik_report::{Chart, Series, format_short};
+
 use super::RunData;
-use super::svg::{Chart, Series, short};
 use crate::collect::{Row, RowLatency};
 use crate::sampling::{GENERATOR, HostRow};
 use crate::units;
@@ -96,7 +97,7 @@ impl<'a> Lines<'a> {
             x_label: SECONDS.to_owned(),
             y_label: y_label.to_owned(),
             is_log_y: false,
-            y_text: short,
+            y_text: format_short,
             x_ticks: Vec::new(),
             highlight: highlight(self.runs),
             series: self.series,

@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use super::table::Table;
+use chronik_report::Table;
+
 use super::tables;
 use crate::audit::Light;
 use crate::model::BenchResult;

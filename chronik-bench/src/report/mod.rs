@@ -1,19 +1,13 @@
 //! Human-readable reports: Markdown to paste, and one self-contained HTML page.
 
-mod bars;
 mod charts;
 mod csv;
 mod html;
 mod markdown;
-mod svg;
-mod table;
 mod tables;
 
-pub(crate) use bars::{Bar, BarChart};
 pub(crate) use html::{Section, comparison, page, sheet};
 pub(crate) use markdown::text;
-pub(crate) use svg::{Chart, Series};
-pub(crate) use table::Table;
 pub(crate) use tables::threads;
 
 use std::fs;

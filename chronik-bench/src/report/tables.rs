@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::table::Table;
+use chronik_report::Table;
+
 use crate::leak::Leak;
 use crate::model::{BenchResult, Latency};
 use crate::statistics::Spread;

@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use super::escape;
+use chronik_report::escape;
+
 use crate::schedule::Injection;
 use crate::verdict::Timeline;
 
@@ -29,6 +30,19 @@ const LEGEND: &str = "<p class=legend>\
 <span><i class=acks></i>acknowledged batches</span> \
 <span><i class=latency></i>slowest acknowledgement</span> \
 <span><b>|n2</b> node 2 is first reported as leader</span></p>";
+
+/// The rules for the elements of the legend and the timeline.
+pub(super) const STYLE: &str = "\
+svg { width: 100% }
+.leader text { font-weight: bold }
+.change { stroke: var(--ink); stroke-width: 1.5 }
+.fault, .band { fill: #d9655b; background: #d9655b }
+.band { opacity: .18 }
+.unproven { fill: #999; background: #999 }
+.acks { fill: #6f9fd2; background: #6f9fd2 }
+.latency { fill: #d99a2b; background: #d99a2b }
+.legend i { display: inline-block; width: 1.4em; height: .8em; margin-right: .4em }
+";
 
 /// Draws the legend and the timeline.
 pub(super) fn draw(page: &mut String, injections: &[Injection], timeline: &Timeline) {
@@ -104,8 +118,8 @@ impl Chart {
     /// Returns the acknowledgements per second in each bucket.
     fn rates<'a>(&self, acked: impl Iterator<Item = &'a (u64, u64)>) -> Vec<f64> {
         let share = 1.0 / self.bucket_s();
-        self.buckets(acked.map(|(_, acked)| (*acked, share)), |sum, one| {
-            sum + one
+        self.buckets(acked.map(|(_, acked)| (*acked, share)), |sum, share| {
+            sum + share
         })
     }
 

@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
+use chronik_report::{CaseOutcome, TestCase, render_junit};
 use serde::Serialize;
 
 use crate::commands::CommandError;
@@ -57,31 +58,28 @@ fn write(run_dir: &Path, name: &str, text: &str) -> Result<(), CommandError> {
 }
 
 fn junit(verdict: &Verdict) -> String {
-    let failure = if verdict.outcome == Outcome::Pass {
-        String::new()
+    let outcome = if verdict.outcome == Outcome::Pass {
+        CaseOutcome::Passed
     } else {
-        let totals = verdict
-            .totals
-            .iter()
-            .map(|(anomaly, count)| format!("{anomaly}: {count}"));
-        let all = totals
-            .chain(verdict.liveness_failures.iter().cloned())
-            .chain(verdict.inconclusive_reasons.iter().cloned());
-        let text = all.collect::<Vec<_>>().join("\n");
-        format!(
-            "<failure message=\"{}\">{}</failure>",
-            verdict.outcome.name(),
-            escape(&text)
-        )
+        let mut reasons = Vec::new();
+        for (anomaly, count) in &verdict.totals {
+            reasons.push(format!("{anomaly}: {count}"));
+        }
+        reasons.extend_from_slice(&verdict.liveness_failures);
+        reasons.extend_from_slice(&verdict.inconclusive_reasons);
+        CaseOutcome::Failed {
+            kind: verdict.outcome.name().to_owned(),
+            details: reasons.join("\n"),
+        }
     };
 
-    let failures = u32::from(verdict.outcome != Outcome::Pass);
-    format!(
-        "<testsuite name=\"chronik-chaos\" tests=\"1\" failures=\"{failures}\">\
-         <testcase classname=\"{}\" name=\"{}\">{failure}</testcase></testsuite>\n",
-        escape(&verdict.target),
-        escape(&verdict.scenario)
-    )
+    let case = TestCase {
+        class_name: verdict.target.clone(),
+        name: verdict.scenario.clone(),
+        seconds: None,
+        outcome,
+    };
+    render_junit("chronik-chaos", &[case])
 }
 
 /// One command that repeats the run's faults.
@@ -91,20 +89,4 @@ fn repro(run_dir: &Path, plan: &Plan) -> String {
         run_dir.display(),
         plan.target.name()
     )
-}
-
-/// Escapes text for use anywhere in XML or HTML.
-fn escape(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
-            '&' => escaped.push_str("&amp;"),
-            '<' => escaped.push_str("&lt;"),
-            '>' => escaped.push_str("&gt;"),
-            '"' => escaped.push_str("&quot;"),
-            letter => escaped.push(letter),
-        }
-    }
-
-    escaped
 }

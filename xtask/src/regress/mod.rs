@@ -16,6 +16,7 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 use std::{env, fs, thread};
 
+use chronik_report::format_duration;
 use clap::Args;
 use xtask::{XtaskError, output, step, target_dir, workspace_dir};
 
@@ -178,8 +179,4 @@ fn digest(bytes: &[u8]) -> String {
     let mut hasher = DefaultHasher::new();
     hasher.write(bytes);
     format!("{:016x}", hasher.finish())
-}
-
-fn format_duration(duration: Duration) -> String {
-    humantime::format_duration(Duration::from_secs(duration.as_secs())).to_string()
 }

@@ -5,20 +5,20 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use chronik_report::{
+    CaseOutcome, Cell, Page, Table, TestCase, Tone, format_duration, render_junit,
+};
 use serde::Serialize;
 use xtask::XtaskError;
 
-use super::format_duration;
 use super::history::{Entry, History, Sample};
 use super::state::{Attempt, Exit, Plan, State, Verdict};
 use super::steps::{Step, quote_path};
 use crate::Outcome;
 
-const STYLE: &str = "body{font:15px/1.5 system-ui,sans-serif;max-width:70em;margin:2em auto;padding:0 1em}\
-    table{border-collapse:collapse;width:100%}td,th{text-align:left;padding:.3em .8em;border-bottom:1px solid #ddd}\
-    pre{background:#f5f5f5;padding:1em;white-space:pre-wrap;overflow-wrap:anywhere}\
-    i{display:inline-block;width:7px;margin-right:2px;background:currentColor}\
-    .passed{color:#17753a}.failed{color:#c01c28}.flaky,.inconclusive{color:#9a6700}.not.run{color:#666}";
+/// For the bars that show the recent runs of a step.
+const BAR_STYLE: &str =
+    "i { display: inline-block; width: 7px; margin-right: 2px; background: currentColor }";
 
 #[derive(Serialize)]
 pub(super) struct Report {
@@ -147,9 +147,14 @@ impl Report {
             .filter(|row| !matches!(row.outcome, Verdict::Passed | Verdict::NotRun))
     }
 
-    /// Step, name, value, previous value and earlier median of every figure.
-    fn list_figures(&self) -> Vec<[String; 5]> {
-        let mut table = Vec::new();
+    fn tabulate_figures(&self) -> Table {
+        let mut table = Table::of_text([
+            "step",
+            "figure",
+            "value",
+            "previous run",
+            "median of earlier runs",
+        ]);
         for row in &self.steps {
             for (name, value) in row.sample().figures {
                 let earlier = row
@@ -161,7 +166,7 @@ impl Report {
                 earlier.sort_by(f64::total_cmp);
                 let median = earlier.get(earlier.len() / 2).copied();
                 let [value, previous, median] = [Some(value), previous, median].map(format_figure);
-                table.push([row.name.to_owned(), name, value, previous, median]);
+                table.row([row.name.to_owned(), name, value, previous, median]);
             }
         }
 
@@ -170,23 +175,17 @@ impl Report {
 
     fn render_markdown(&self) -> String {
         let mut text = format!("# {}\n\n{}\n\n", self.headline(), self.describe_run());
-        text.push_str("| step | outcome | time | trend |\n|---|---|---|---|\n");
-        for row in &self.steps {
-            let outcome = row.outcome.name();
-            let time = format_seconds(row.seconds);
-            _ = writeln!(
-                text,
-                "| {} | {outcome} | {time} | {} |",
-                row.name,
-                row.describe_trend()
-            );
-        }
 
-        if !self.list_figures().is_empty() {
-            text.push_str("\n| step | figure | value | previous run | median of earlier runs |\n|---|---|---|---|---|\n");
+        let mut steps = Table::of_text(["step", "outcome", "time", "trend"]);
+        for row in &self.steps {
+            let time = format_seconds(row.seconds);
+            steps.row([row.name, row.outcome.name(), &time, &row.describe_trend()]);
         }
-        for cells in self.list_figures() {
-            _ = writeln!(text, "| {} |", cells.join(" | "));
+        text.push_str(&steps.markdown());
+
+        let figures = self.tabulate_figures();
+        if !figures.is_empty() {
+            _ = write!(text, "\n{}", figures.markdown());
         }
 
         for row in self.problems() {
@@ -204,89 +203,58 @@ impl Report {
 
     /// Only a passed step is green, so flaky and inconclusive steps are failures with their own `type`.
     fn render_junit(&self) -> String {
-        let tier = self.run.tier;
-        let tests = self.steps.len();
-        let failures = self.problems().count();
-        let skipped = self.count(Verdict::NotRun);
-        let mut text = format!(
-            "<?xml version='1.0' encoding='UTF-8'?>\n\
-             <testsuite name='{tier}' tests='{tests}' failures='{failures}' errors='0' skipped='{skipped}'>\n"
-        );
-        for row @ Row { name, seconds, .. } in &self.steps {
-            let body = match row.outcome {
-                Verdict::Passed => String::new(),
-                Verdict::NotRun => "<skipped/>".to_owned(),
-                outcome => format!(
-                    "<failure type='{0}' message='{0}'>{1}</failure>",
-                    outcome.name(),
-                    escape(&row.describe_problem())
-                ),
+        let tier = self.run.tier.to_string();
+        let mut cases = Vec::new();
+        for row in &self.steps {
+            let outcome = match row.outcome {
+                Verdict::Passed => CaseOutcome::Passed,
+                Verdict::NotRun => CaseOutcome::Skipped,
+                verdict => CaseOutcome::Failed {
+                    kind: verdict.name().to_owned(),
+                    details: row.describe_problem(),
+                },
             };
-            _ = writeln!(
-                text,
-                "<testcase classname='{tier}' name='{name}' time='{seconds}'>{body}</testcase>"
-            );
+            cases.push(TestCase {
+                class_name: tier.clone(),
+                name: row.name.to_owned(),
+                seconds: Some(row.seconds),
+                outcome,
+            });
         }
-
-        text + "</testsuite>\n"
+        render_junit(&tier, &cases)
     }
 
     fn render_html(&self) -> String {
-        let headline = self.headline();
-        let run = escape(&self.describe_run());
-        let mut text = format!(
-            "<!doctype html>\n<html lang='en'><meta charset='utf-8'><title>{headline}</title><style>{STYLE}</style>\n\
-             <h1>{headline}</h1><p>{run}</p>\n\
-             <table><tr><th>step<th>outcome<th>time<th>recent runs<th>trend<th>output</tr>\n"
-        );
+        let mut page = Page::new(&self.headline());
+        page.add_style(BAR_STYLE);
+        page.add_paragraph(&self.describe_run());
+
+        let mut steps =
+            Table::of_text(["step", "outcome", "time", "recent runs", "trend", "output"]);
         for row in &self.steps {
-            let name = row.name;
-            let outcome = row.outcome.name();
-            let time = format_seconds(row.seconds);
-            let bars = row.render_bars();
-            let trend = row.describe_trend();
-            _ = write!(
-                text,
-                "<tr><td>{name}<td class='{outcome}'><b>{outcome}</b><td>{time}<td>{bars}<td>{trend}<td>"
-            );
-
-            for (Attempt { dir, exit, .. }, label) in row.attempts.iter().zip(["log", "rerun"]) {
-                _ = write!(
-                    text,
-                    "<a href='{dir}/output.log'>{label}</a> <a href='{dir}/'>files</a> "
-                );
-                if *exit == Exit::Timeout {
-                    _ = write!(text, "<a href='{dir}/hang.txt'>stacks</a> ");
-                }
-            }
-
-            text.push_str("</tr>\n");
+            steps.row([
+                row.name.into(),
+                Cell::toned(tone_of(row.outcome), row.outcome.name()),
+                format_seconds(row.seconds).into(),
+                Cell::html(row.render_bars()),
+                row.describe_trend().into(),
+                Cell::html(row.render_links()),
+            ]);
         }
+        page.add_table(&steps);
 
-        text.push_str("</table>\n");
         for row in self.problems() {
-            let outcome = row.outcome.name();
-            let details = escape(&row.describe_problem());
-            _ = writeln!(
-                text,
-                "<h2 class='{outcome}'>{}: {outcome}</h2><pre>{details}</pre>",
-                row.name
-            );
+            page.add_heading(&format!("{}: {}", row.name, row.outcome.name()));
+            page.add_preformatted(&row.describe_problem());
         }
 
-        if !self.list_figures().is_empty() {
-            text.push_str("<h2>Figures</h2><table><tr><th>step<th>figure<th>value<th>previous run<th>median of earlier runs</tr>\n");
-            for cells in self.list_figures() {
-                _ = writeln!(
-                    text,
-                    "<tr><td>{}</tr>",
-                    cells.map(|cell| escape(&cell)).join("<td>")
-                );
-            }
-            text.push_str("</table>\n");
+        let figures = self.tabulate_figures();
+        if !figures.is_empty() {
+            page.add_heading("Figures");
+            page.add_table(&figures);
         }
 
-        text + "</html>\n"
+        page.render()
     }
 }
 
@@ -345,16 +313,32 @@ impl Row {
             outcome, seconds, ..
         } in samples
         {
+            let class = tone_of(outcome).class();
             let outcome = outcome.name();
             let time = format_seconds(seconds);
             let height = 4 + 14 * seconds / longest;
             _ = write!(
                 text,
-                "<i class='{outcome}' title='{outcome}, {time}' style='height:{height}px'></i>"
+                "<i class='{class}' title='{outcome}, {time}' style='height:{height}px'></i>"
             );
         }
 
         text
+    }
+
+    fn render_links(&self) -> String {
+        let mut html = String::new();
+        for (attempt, label) in self.attempts.iter().zip(["log", "rerun"]) {
+            let dir = &attempt.dir;
+            _ = write!(
+                html,
+                "<a href='{dir}/output.log'>{label}</a> <a href='{dir}/'>files</a> "
+            );
+            if attempt.exit == Exit::Timeout {
+                _ = write!(html, "<a href='{dir}/hang.txt'>stacks</a> ");
+            }
+        }
+        html
     }
 
     fn describe_problem(&self) -> String {
@@ -388,10 +372,11 @@ fn format_seconds(seconds: u64) -> String {
     format_duration(Duration::from_secs(seconds))
 }
 
-/// For the text of an element. XML cannot represent control characters such as those of terminal colours.
-fn escape(text: &str) -> String {
-    text.replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), "")
-        .replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
+fn tone_of(verdict: Verdict) -> Tone {
+    match verdict {
+        Verdict::Passed => Tone::Good,
+        Verdict::Failed => Tone::Bad,
+        Verdict::Flaky | Verdict::Inconclusive => Tone::Doubt,
+        Verdict::NotRun => Tone::Soft,
+    }
 }

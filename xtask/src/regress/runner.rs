@@ -6,9 +6,9 @@ use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use chronik_report::format_duration;
 use xtask::{XtaskError, output};
 
-use super::format_duration;
 use super::history::History;
 use super::process::Group;
 use super::report::Report;

@@ -120,7 +120,7 @@ fn every_outcome_is_reported_and_a_failure_stops_nothing() {
     wait_for_exit(&read(root, "pid"));
     assert_contains(&read(root, "run/notified"), "SAFETY seed 7");
     let junit = read(root, "run/junit.xml");
-    assert_contains(&junit, "tests='6' failures='4' errors='0' skipped='1'");
+    assert_contains(&junit, r#"tests="6" failures="4" errors="0" skipped="1""#);
     assert_contains(&junit, "\n&lt;b&gt;&amp;\n");
     assert_contains(&read(root, "run/report.html"), "\n&lt;b&gt;&amp;\n");
 }

@@ -1,5 +1,6 @@
 //! The bar charts that a suite defines, filled with the medians of its results.
 
+use chronik_report::{Bar, BarChart};
 use serde::{Deserialize, Serialize};
 
 use super::State;
@@ -7,7 +8,6 @@ use super::results::Results;
 use crate::commands::find_max::ACHIEVED_MIN;
 use crate::model::BenchResult;
 use crate::recorder::Tag;
-use crate::report::{Bar, BarChart};
 use crate::stats;
 use crate::units::{grouped, latency};
 

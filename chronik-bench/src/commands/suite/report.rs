@@ -8,6 +8,7 @@ use std::path::Path;
 
 use chronik_local::contender::Kind;
 use chronik_local::kafka;
+use chronik_report::{BarChart, Table};
 
 use super::State;
 use super::charts::Measure;
@@ -17,7 +18,7 @@ use crate::error::BenchError;
 use crate::model::{BenchResult, Latency};
 use crate::output;
 use crate::recorder::Tag;
-use crate::report::{BarChart, Section, Table, comparison, threads};
+use crate::report::{Section, comparison, threads};
 use crate::stats;
 use crate::store::{plain, write_json};
 use crate::threads::describe_busiest;

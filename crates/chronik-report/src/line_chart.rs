@@ -2,14 +2,11 @@
 
 use std::fmt::Write as _;
 
+use crate::text::{escape, format_short};
+
 /// The colours for light and dark pages, and the styles of all charts.
-pub(super) const STYLE: &str = "\
-:root{--ink:#1a1a1a;--paper:#fff;--soft:#666;--line:#ddd;--shade:#f3f6fa;--good:#0a7d33;--bad:#c00;--doubt:#b36b00}\
-@media(prefers-color-scheme:dark){:root{--ink:#e6e6e6;--paper:#16181c;--soft:#a0a0a0;--line:#3a3d44;--shade:#20242c;--good:#5fd38a;--bad:#ff7b72;--doubt:#e3b341}}\
-text{fill:var(--ink);font:11px system-ui,sans-serif}text.title{font-size:13px;font-weight:600}\
-text.tick{fill:var(--soft)}.grid{stroke:var(--line)}.axis{stroke:var(--soft)}.window{fill:var(--shade)}\
-.paper{fill:var(--paper)}text.end{text-anchor:end}";
-pub(super) const WIDTH: f64 = 720.0;
+pub(crate) const THEME: &str = include_str!("theme.css");
+pub(crate) const WIDTH: f64 = 720.0;
 const HEIGHT: f64 = 260.0;
 const LEFT: f64 = 74.0;
 const RIGHT: f64 = 16.0;
@@ -19,33 +16,33 @@ const TICKS: usize = 5;
 const X_TICKS: f64 = 8.0;
 const COLUMNS: usize = 600;
 /// Distinguishable also by people who see colours differently, and in print.
-pub(super) const COLOURS: [&str; 8] = [
+pub(crate) const COLOURS: [&str; 8] = [
     "#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#7f7f7f", "#000000",
 ];
 const DASHES: [&str; 4] = ["", "6 3", "2 2", "8 3 2 3"];
 
 /// One line.
-pub(crate) struct Series {
-    pub(crate) name: String,
-    pub(crate) points: Vec<(f64, f64)>,
+pub struct Series {
+    pub name: String,
+    pub points: Vec<(f64, f64)>,
     /// Lines of one overlay share a dash, lines of one meaning share a colour.
-    pub(crate) colour: usize,
-    pub(crate) dash: usize,
+    pub colour: usize,
+    pub dash: usize,
 }
 
 /// Axes and lines.
-pub(crate) struct Chart {
-    pub(crate) title: String,
-    pub(crate) x_label: String,
-    pub(crate) y_label: String,
-    pub(crate) is_log_y: bool,
+pub struct Chart {
+    pub title: String,
+    pub x_label: String,
+    pub y_label: String,
+    pub is_log_y: bool,
     /// Formats a value of the y axis.
-    pub(crate) y_text: fn(f64) -> String,
+    pub y_text: fn(f64) -> String,
     /// Explicit ticks of the x axis with their labels; if empty, round numbers are used.
-    pub(crate) x_ticks: Vec<(f64, String)>,
+    pub x_ticks: Vec<(f64, String)>,
     /// Shaded range: the measurement window.
-    pub(crate) highlight: Option<(f64, f64)>,
-    pub(crate) series: Vec<Series>,
+    pub highlight: Option<(f64, f64)>,
+    pub series: Vec<Series>,
 }
 
 struct Scale {
@@ -56,7 +53,7 @@ struct Scale {
 
 impl Chart {
     /// The chart, or a sentence if there is nothing to draw.
-    pub(crate) fn render(&self) -> String {
+    pub fn render(&self) -> String {
         let Some(scale) = self.scale() else {
             return format!(
                 "<p class=\"empty\">{}: no samples</p>\n",
@@ -214,7 +211,7 @@ impl Scale {
         let last = (high / step).floor() as i64;
         (first..=last)
             .map(|number| number as f64 * step)
-            .map(|value| (value, short(value)))
+            .map(|value| (value, format_short(value)))
             .collect()
     }
 
@@ -270,14 +267,14 @@ fn thinned(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
         return points.to_vec();
     }
 
-    let by_height = |one: &(f64, f64), other: &(f64, f64)| one.1.total_cmp(&other.1);
+    let by_height = |left: &(f64, f64), right: &(f64, f64)| left.1.total_cmp(&right.1);
     points
         .chunks(points.len().div_ceil(COLUMNS))
         .flat_map(|column| {
             let lowest = column.iter().copied().min_by(by_height);
             let highest = column.iter().copied().max_by(by_height);
             let mut kept: Vec<(f64, f64)> = lowest.into_iter().chain(highest).collect();
-            kept.sort_by(|one, other| one.0.total_cmp(&other.0));
+            kept.sort_by(|left, right| left.0.total_cmp(&right.0));
             kept
         })
         .collect()
@@ -304,27 +301,6 @@ fn round_up(value: f64) -> f64 {
         .unwrap_or(value)
 }
 
-/// `1500000` is `1.5M`.
-pub(crate) fn short(value: f64) -> String {
-    let (scaled, unit) = match value.abs() {
-        size if size >= 1e9 => (value / 1e9, "G"),
-        size if size >= 1e6 => (value / 1e6, "M"),
-        size if size >= 1e3 => (value / 1e3, "k"),
-        _ => (value, ""),
-    };
-    let text = format!("{scaled:.2}");
-    let text = text.trim_end_matches('0').trim_end_matches('.');
-    format!("{text}{unit}")
-}
-
-/// Escapes text so that it cannot close its enclosing element.
-pub(super) fn escape(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-        .replace('"', "&quot;")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -335,7 +311,7 @@ mod tests {
             x_label: "s".into(),
             y_label: "us".into(),
             is_log_y,
-            y_text: short,
+            y_text: format_short,
             x_ticks: Vec::new(),
             highlight: Some((1.0, 2.0)),
             series: vec![Series {
@@ -379,13 +355,11 @@ mod tests {
         let kept = thinned(&points);
         assert!(kept.len() <= 2 * COLUMNS);
         assert!(kept.contains(&(50_000.0, 9.0)));
-        assert!(kept.is_sorted_by(|one, other| one.0 <= other.0));
+        assert!(kept.is_sorted_by(|left, right| left.0 <= right.0));
     }
 
     #[test]
-    fn numbers_are_short() {
-        assert_eq!(short(1_500_000.0), "1.5M");
-        assert_eq!(short(0.25), "0.25");
+    fn axes_end_at_round_numbers() {
         assert_eq!(round_up(1_300.0), 2_000.0);
     }
 }

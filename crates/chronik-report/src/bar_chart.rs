@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use super::svg::{COLOURS, STYLE, WIDTH, escape};
+use crate::line_chart::{COLOURS, THEME, WIDTH};
+use crate::text::escape;
 
 const MARGIN: f64 = 16.0;
 const TOP: f64 = 54.0;
@@ -17,23 +18,23 @@ const GROUP_GAP: f64 = 12.0;
 const BAR_COLOURS: [usize; 3] = [6, 0, 5];
 
 /// Groups of labelled bars. Each group has its own scale, which starts at zero.
-pub(crate) struct BarChart {
-    pub(crate) title: String,
-    pub(crate) subtitle: String,
-    pub(crate) groups: Vec<(String, Vec<Bar>)>,
+pub struct BarChart {
+    pub title: String,
+    pub subtitle: String,
+    pub groups: Vec<(String, Vec<Bar>)>,
     /// Lines below the bars.
-    pub(crate) notes: Vec<String>,
+    pub notes: Vec<String>,
 }
 
-pub(crate) struct Bar {
-    pub(crate) name: String,
+pub struct Bar {
+    pub name: String,
     /// No bar is drawn unless it is a positive number.
-    pub(crate) value: f64,
-    pub(crate) text: String,
+    pub value: f64,
+    pub text: String,
 }
 
 impl BarChart {
-    pub(crate) fn render(&self) -> String {
+    pub fn render(&self) -> String {
         let mut body = String::new();
         let mut y = TOP;
         for (label, bars) in &self.groups {
@@ -51,7 +52,7 @@ impl BarChart {
         // The attribute `fill` is for viewers that do not know CSS variables.
         let mut svg = format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" width=\"{WIDTH}\" height=\"{height}\" \
-             role=\"img\" aria-label=\"{}\">\n<style>{STYLE}</style>\n\
+             role=\"img\" aria-label=\"{}\">\n<style>{THEME}</style>\n\
              <rect class=\"paper\" width=\"{WIDTH}\" height=\"{height}\" rx=\"6\" fill=\"#fff\"/>\n",
             escape(&self.title)
         );
