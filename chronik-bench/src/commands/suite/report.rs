@@ -12,7 +12,7 @@ use chronik_report::{BarChart, Table};
 
 use super::State;
 use super::charts::Measure;
-use super::definition::{Suite, Target};
+use super::definition::Suite;
 use super::results::Results;
 use crate::error::BenchError;
 use crate::model::{BenchResult, Latency};
