@@ -63,11 +63,11 @@ jobs:
       - name: Compose on Docker, and a picture of each Grafana dashboard
         working-directory: deploy/compose/three-nodes
         run: |
-          docker load --input ../../../target/dist/*-image.tar
+          docker load --input ../../../target/packages/*-image.tar
           docker compose --profile monitoring up --wait
           docker compose run --rm chronikctl health --wait=2m
           # Only traffic for the panels, so its verdict on a shared runner does not matter.
-          ../../../target/release/chronik-bench -b 127.0.0.1:9092 --mode e2e --rate 500 --duration 2m || true
+          ../../../target/dist/chronik-bench -b 127.0.0.1:9092 --mode e2e --rate 500 --duration 2m || true
           for uid in $(jq --raw-output .uid ../../grafana/dashboards/*.json); do
             curl --fail --silent --output /dev/null "http://127.0.0.1:3000/api/dashboards/uid/$uid"
             google-chrome --headless --window-size=1600,3000 --virtual-time-budget=30000 \
@@ -81,7 +81,7 @@ jobs:
       - name: The chart on Kubernetes, with a rolling update
         run: |
           kind create cluster
-          kind load image-archive target/dist/*-image.tar
+          kind load image-archive target/packages/*-image.tar
           kubectl label namespace default pod-security.kubernetes.io/enforce=restricted
           helm install chronik deploy/helm/chronik --wait --timeout 10m \
             --set security.mode=insecure,spread.hosts=preferred,resources.requests.cpu=250m

@@ -49,11 +49,11 @@ jobs:
         with: { persist-credentials: false }
       - uses: ./.github/actions/setup
       - run: cargo xtask dist
-      - run: cargo xtask verify image package systemd --dist target/dist
+      - run: cargo xtask verify image package systemd --dist target/packages
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         with:
           name: dist-${{ matrix.runner }}
-          path: target/dist
+          path: target/packages
           if-no-files-found: error
 
   macos:
@@ -68,7 +68,7 @@ jobs:
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         with:
           name: dist-macos
-          path: target/dist
+          path: target/packages
           if-no-files-found: error
 
   # The only job that may write; it runs no code of the repository or its dependencies.

@@ -1,9 +1,10 @@
-//! Builds the release binaries that a benchmark needs, and runs it.
+//! Builds the programs that a benchmark needs as they are packaged, and runs it.
 
 use std::process::Command;
 
 use clap::{Args, ValueEnum};
-use xtask::{XtaskError, step, target_dir};
+use xtask::step::{self, Profile};
+use xtask::{XtaskError, target_dir};
 
 use crate::{Outcome, setup};
 
@@ -46,7 +47,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
         // A resumed suite is read from its results folder.
         let name = (!has_flag(extra, "--resume")).then(|| format!("builtin:{name}"));
         let arguments = ["suite"].into_iter().chain(name.as_deref());
-        release_tool("chronik-bench", &arguments.collect::<Vec<_>>(), extra)
+        build_tool("chronik-bench", &arguments.collect::<Vec<_>>(), extra)
     };
 
     let mut command = match options.benchmark {
@@ -58,7 +59,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
         Benchmark::Topics => suite("topics")?,
         Benchmark::Clients => suite("clients")?,
         Benchmark::Failover => {
-            release_tool("chronik-chaos", &["compare", "--suite", "failover"], extra)?
+            build_tool("chronik-chaos", &["compare", "--suite", "failover"], extra)?
         }
         Benchmark::Wal => cargo_bench("chronik-wal", "wal"),
         Benchmark::Peer => cargo_bench("chronik-server", "peer"),
@@ -66,14 +67,14 @@ pub(crate) fn run(options: &Options) -> Outcome {
     step::run("benchmark", command.args(extra))
 }
 
-/// Builds the server too; both tools find it in the build directory. Results go to `target/bench` by default.
-fn release_tool(
+/// Builds the server too; both tools find it beside their own binary. Results go to `target/bench` by default.
+fn build_tool(
     program: &str,
     arguments: &[&str],
     extra: &[String],
 ) -> Result<Command, XtaskError> {
-    step::release("chronik-server")?;
-    let mut command = Command::new(step::release(program)?);
+    step::build_program("chronik-server", Profile::Dist)?;
+    let mut command = Command::new(step::build_program(program, Profile::Dist)?);
     command.args(arguments);
     if !has_flag(extra, "--out") {
         command.arg("--out").arg(target_dir().join("bench"));

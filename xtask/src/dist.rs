@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::Args;
-use xtask::{XtaskError, step, target_dir, workspace_dir};
+use xtask::step::{self, Profile};
+use xtask::{XtaskError, target_dir, workspace_dir};
 
 use crate::{Outcome, setup};
 
@@ -20,13 +21,13 @@ pub(crate) fn run(options: &Options) -> Outcome {
     package(&bin).map(drop)
 }
 
-/// Returns the directory that was named, or that of a release build. On macOS only `chronikctl` is built.
+/// Returns the directory that was named, or that of a build with the profile `dist`. On macOS only `chronikctl` is built.
 pub(crate) fn find_or_build_programs(named: Option<&Path>) -> Result<PathBuf, XtaskError> {
     if let Some(dir) = named {
         return Ok(dir.to_owned());
     }
 
-    let mut build = step::cargo(&["build", "--release", "--locked"]);
+    let mut build = Profile::Dist.build();
     if cfg!(target_os = "linux") {
         setup::install_missing(setup::TO_BUILD)?;
         build.args(["--workspace", "--bins"]);
@@ -34,8 +35,8 @@ pub(crate) fn find_or_build_programs(named: Option<&Path>) -> Result<PathBuf, Xt
         build.args(["--package", "chronikctl"]);
     }
 
-    step::run("build (release)", &mut build)?;
-    Ok(target_dir().join("release"))
+    step::run("build (dist)", &mut build)?;
+    Ok(Profile::Dist.dir())
 }
 
 /// Returns the directory with the packages.
@@ -43,7 +44,7 @@ pub(crate) fn package(bin: &Path) -> Result<PathBuf, XtaskError> {
     if cfg!(target_os = "linux") {
         setup::install_missing(setup::TO_PACKAGE)?;
     }
-    let out = target_dir().join("dist");
+    let out = target_dir().join("packages");
     let mut script = Command::new("python3");
     script.arg(workspace_dir().join("xtask/dist.py"));
     script.arg("--bin").arg(bin).arg("--out").arg(&out);

@@ -1,8 +1,10 @@
 //! Stops the nodes that `up` started; their data stays.
 
 use std::fs;
+use std::process::Command;
 
-use xtask::{output, step};
+use xtask::output;
+use xtask::step::{self, Profile};
 
 use crate::{Outcome, up};
 
@@ -17,8 +19,14 @@ pub(crate) fn run() -> Outcome {
         return Ok(());
     }
 
+    // Either build of chronikctl can stop the nodes of the other.
+    let mut chronikctl = Profile::Debug.dir().join("chronikctl");
+    if !chronikctl.is_file() {
+        chronikctl = Profile::Release.dir().join("chronikctl");
+    }
+
     for cluster in clusters {
-        let mut down = up::tool();
+        let mut down = Command::new(&chronikctl);
         down.args(["cluster", "down", "--dir"]).arg(&cluster);
         step::run(
             &format!("stop the nodes in {}", cluster.display()),

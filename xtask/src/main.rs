@@ -58,7 +58,7 @@ enum Command {
         #[arg(long)]
         site: bool,
     },
-    /// Write the archives, the Debian package and the container image to target/dist
+    /// Write the archives, the Debian package and the container image to target/packages
     Dist(dist::Options),
     /// Check the packages, the deployment files and the documentation with real programs
     Verify(verify::Options),

@@ -9,6 +9,39 @@ use std::{env, fs};
 use crate::error::XtaskError;
 use crate::{output, target_dir, workspace_dir};
 
+/// The build profiles of `Cargo.toml` in which the programs are built.
+#[derive(Clone, Copy)]
+pub enum Profile {
+    /// The quickest to compile: for trying things out, and for the tests.
+    Debug,
+    Release,
+    /// With link-time optimisation and debug information: for packages and published figures.
+    Dist,
+}
+
+impl Profile {
+    /// Returns `cargo build` for this profile.
+    pub fn build(self) -> Command {
+        cargo(&["build", "--locked", "--profile", self.name()])
+    }
+
+    /// Returns the directory into which Cargo puts the programs.
+    pub fn dir(self) -> PathBuf {
+        match self {
+            Self::Debug => target_dir().join("debug"),
+            Self::Release | Self::Dist => target_dir().join(self.name()),
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Debug => "dev",
+            Self::Release => "release",
+            Self::Dist => "dist",
+        }
+    }
+}
+
 /// `cargo` in the root of the checkout, building into the folder this program was built into.
 pub fn cargo(arguments: &[&str]) -> Command {
     let mut command = Command::new("cargo");
@@ -24,6 +57,9 @@ pub fn cargo(arguments: &[&str]) -> Command {
     ] {
         command.env_remove(name);
     }
+    // `cargo xtask test` sets this for the test harness, and several build scripts watch it.
+    command.env_remove("RUSTC_BOOTSTRAP");
+
 
     command
         .current_dir(workspace_dir())
@@ -77,8 +113,9 @@ pub fn run_watched(
         .spawn()
         .map_err(|source| spawn_error(command, source))?;
     let stdout = child.stdout.take().expect("the pipe was asked for");
-    for line in BufReader::new(stdout).lines() {
+    for line in BufReader::new(stdout).split(b'\n') {
         let line = line.map_err(|source| spawn_error(command, source))?;
+        let line = String::from_utf8_lossy(&line);
         output::line(&line);
         inspect(&line);
     }
@@ -94,16 +131,17 @@ pub fn server(named: Option<&Path>) -> Result<PathBuf, XtaskError> {
     match named {
         // Nodes run in folders of their own.
         Some(server) => fs::canonicalize(server).map_err(XtaskError::file("find", server)),
-        None => release("chronik-server"),
+        None => build_program("chronik-server", Profile::Release),
     }
 }
 
-/// Builds one of our programs in release mode. Selects the whole workspace; otherwise the next program would enable
-/// other features in the dependencies and recompile them.
-pub fn release(program: &str) -> Result<PathBuf, XtaskError> {
-    let mut build = cargo(&["build", "--release", "--workspace", "--bin", program]);
-    run(&format!("build {program} (release)"), &mut build)?;
-    Ok(target_dir().join("release").join(program))
+/// Builds one of our programs. Selects the whole workspace; otherwise the next program would enable other features in
+/// the dependencies and recompile them.
+pub fn build_program(program: &str, profile: Profile) -> Result<PathBuf, XtaskError> {
+    let mut build = profile.build();
+    build.args(["--workspace", "--bin", program]);
+    run(&format!("build {program} ({})", profile.name()), &mut build)?;
+    Ok(profile.dir().join(program))
 }
 
 /// Creates a temporary directory in a work directory under the build directory; it is removed when dropped.

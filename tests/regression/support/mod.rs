@@ -138,6 +138,9 @@ pub(crate) fn chaos_server() -> PathBuf {
     static BUILT: OnceLock<()> = OnceLock::new();
 
     BUILT.get_or_init(|| {
+        if is_prebuilt("chaos-server") {
+            return;
+        }
         let mut cargo = xtask::step::cargo(&[]);
         cargo
             .args(["build", "--quiet", "--workspace", "--example", NAME])
@@ -163,11 +166,21 @@ pub(crate) fn chaos() -> PathBuf {
     built("chronik-chaos")
 }
 
+/// `cargo xtask test` builds the programs before it runs any test. Under a plain `cargo test`, the first test that needs
+/// a program builds it, so that no test runs a stale one.
+fn is_prebuilt(what: &str) -> bool {
+    let prebuilt = choice("CHRONIK_TEST_PREBUILT").unwrap_or_default();
+    prebuilt.split(',').any(|name| name == what)
+}
+
 /// All programs are built once, together: built separately, or without a test target, they would enable other features
 /// in their dependencies, and cargo would recompile most of them.
 fn built(program: &str) -> PathBuf {
     static BUILT: OnceLock<()> = OnceLock::new();
     BUILT.get_or_init(|| {
+        if is_prebuilt("programs") {
+            return;
+        }
         let mut cargo = xtask::step::cargo(&[]);
         cargo
             .args(["build", "--quiet", "--workspace", "--bins"])

@@ -44,9 +44,9 @@ pub(super) struct Step {
 pub(super) const STEPS: &[Step] = &[
     Step::new("test", 60, "cargo xtask test").in_tiers(&[Pr]),
 
-    Step::new("build", 90, "cargo build --release --locked --workspace --bins")
+    Step::new("build", 90, "cargo build --profile dist --locked --workspace --bins")
         .in_tiers(&[Nightly, Soak])
-        .building(&["release/chronik-server", "release/chronik-chaos", "release/chronik-bench"]),
+        .building(&["dist/chronik-server", "dist/chronik-chaos", "dist/chronik-bench"]),
     Step::new("build-chaos", 60, "cargo build --profile chaos --locked -p chronik-server --features chronik-server/chaos")
         .building(&["chaos/chronik-server"]),
 
@@ -92,9 +92,9 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("schemathesis", 30, "cargo xtask schemathesis --requests {n} --server {server}").scaled(300, 30),
 
     Step::released("dist", 20, "cargo xtask dist --bin {bin}"),
-    Step::new("verify-image", 20, "cargo xtask verify image --bin {bin} --dist {target}/dist").needing(&["build", "dist"]),
-    Step::new("verify-package", 20, "cargo xtask verify package --bin {bin} --dist {target}/dist").needing(&["build", "dist"]),
-    Step::new("verify-systemd", 20, "cargo xtask verify systemd --bin {bin} --dist {target}/dist").needing(&["build", "dist"]),
+    Step::new("verify-image", 20, "cargo xtask verify image --bin {bin} --dist {target}/packages").needing(&["build", "dist"]),
+    Step::new("verify-package", 20, "cargo xtask verify package --bin {bin} --dist {target}/packages").needing(&["build", "dist"]),
+    Step::new("verify-systemd", 20, "cargo xtask verify systemd --bin {bin} --dist {target}/packages").needing(&["build", "dist"]),
     Step::released("verify-compose", 30, "cargo xtask verify compose --bin {bin}"),
     Step::released("verify-helm", 30, "cargo xtask verify helm --bin {bin}"),
     Step::released("verify-workflows", 30, "cargo xtask verify workflows --bin {bin}"),
@@ -208,7 +208,7 @@ impl Step {
                 server.as_deref().unwrap_or("{bin}/chronik-server"),
             )
             .replace("{n}", &amount.to_string())
-            .replace("{bin}", "{target}/release")
+            .replace("{bin}", "{target}/dist")
             .replace("{target}", &quote_path(target_dir))
             .replace("{out}", &quote_path(out))
     }

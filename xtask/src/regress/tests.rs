@@ -272,7 +272,7 @@ fn only_selects_a_step_with_its_builds_and_scale_shortens_it() {
         ..create_test_plan("run")
     };
     let command = steps[1].command_line(&plan, Path::new("t"), Path::new("o"));
-    assert_contains(&command, "t/release/chronik-chaos ");
+    assert_contains(&command, "t/dist/chronik-chaos ");
     assert_contains(&command, " --duration 43200s ");
     assert_eq!(format_duration(steps[1].time_limit(0.5)), "13h 30m");
     assert!(steps::select(STEPS, Tier::Pr, Some("soak")).is_err());
