@@ -68,11 +68,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
 }
 
 /// Builds the server too; both tools find it beside their own binary. Results go to `target/bench` by default.
-fn build_tool(
-    program: &str,
-    arguments: &[&str],
-    extra: &[String],
-) -> Result<Command, XtaskError> {
+fn build_tool(program: &str, arguments: &[&str], extra: &[String]) -> Result<Command, XtaskError> {
     step::build_program("chronik-server", Profile::Dist)?;
     let mut command = Command::new(step::build_program(program, Profile::Dist)?);
     command.args(arguments);

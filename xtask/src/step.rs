@@ -60,7 +60,6 @@ pub fn cargo(arguments: &[&str]) -> Command {
     // `cargo xtask test` sets this for the test harness, and several build scripts watch it.
     command.env_remove("RUSTC_BOOTSTRAP");
 
-
     command
         .current_dir(workspace_dir())
         .env("CARGO_TARGET_DIR", target_dir())

@@ -25,11 +25,21 @@ pub(crate) struct Options {
 
 pub(crate) fn run(options: &Options) -> Outcome {
     setup::install_missing(setup::TO_RUN)?;
-    let profile = if options.release { Profile::Release } else { Profile::Debug };
+    let profile = if options.release {
+        Profile::Release
+    } else {
+        Profile::Debug
+    };
 
     // With the whole workspace selected, the features that chronik-bench needs would be compiled into shared libraries.
     let mut build = profile.build();
-    build.args(["--package", "chronik-server", "--package", "chronikctl", "--bins"]);
+    build.args([
+        "--package",
+        "chronik-server",
+        "--package",
+        "chronikctl",
+        "--bins",
+    ]);
     step::run("build chronik-server and chronikctl", &mut build)?;
 
     let programs = profile.dir();

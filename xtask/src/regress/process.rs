@@ -79,8 +79,7 @@ impl Group {
 
     /// Asks the nodes of the group for support bundles. Each is asked, because a hung one may not answer.
     pub(super) fn write_bundles(&self, target_dir: &Path, out: &Path) -> Result<(), XtaskError> {
-        let programs =
-            ["dist", "debug"].map(|profile| target_dir.join(profile).join("chronikctl"));
+        let programs = ["dist", "debug"].map(|profile| target_dir.join(profile).join("chronikctl"));
         let Some(chronikctl) = programs.iter().find(|program| program.is_file()) else {
             return Ok(());
         };

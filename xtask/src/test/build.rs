@@ -61,7 +61,9 @@ impl TestBinary {
     }
 
     fn package_dir(&self) -> &Path {
-        self.manifest_path.parent().expect("a manifest is in a directory")
+        self.manifest_path
+            .parent()
+            .expect("a manifest is in a directory")
     }
 }
 
@@ -71,26 +73,38 @@ pub(super) fn programs_and_tests() -> Result<Vec<TestBinary>, XtaskError> {
 
 /// A build of its own, because its feature would enable injected bugs in the server of all other tests.
 pub(super) fn simulator() -> Result<Vec<TestBinary>, XtaskError> {
-    build("build the simulator", &["--test", "simulator", "--features", SIMULATOR])
+    build(
+        "build the simulator",
+        &["--test", "simulator", "--features", SIMULATOR],
+    )
 }
 
 /// The server with fault injection, which only long tests use.
 pub(super) fn chaos_server() -> Outcome {
-    let selection = ["--example", "chronik-server-chaos", "--features", "chronik-server/chaos"];
+    let selection = [
+        "--example",
+        "chronik-server-chaos",
+        "--features",
+        "chronik-server/chaos",
+    ];
     build("build the chaos server", &selection).map(drop)
 }
 
 fn build(title: &str, selection: &[&str]) -> Result<Vec<TestBinary>, XtaskError> {
     output::heading(title);
     let mut cargo = step::cargo(&["build", "--workspace", "--locked"]);
-    cargo.args(selection).arg("--message-format=json-render-diagnostics");
+    cargo
+        .args(selection)
+        .arg("--message-format=json-render-diagnostics");
     let messages = step::capture(title, &mut cargo)?;
 
     let binaries = find_test_binaries(&messages);
     let expects_tests = selection.iter().any(|flag| flag.starts_with("--test"));
     if expects_tests && binaries.is_empty() {
         // Passing without having run a test would be worse than failing.
-        return Err(XtaskError::Refused(format!("{title}: Cargo reported no test binary")));
+        return Err(XtaskError::Refused(format!(
+            "{title}: Cargo reported no test binary"
+        )));
     }
     Ok(binaries)
 }
@@ -116,7 +130,10 @@ mod tests {
 {"manifest_path":"/w/wal/Cargo.toml","target":{"name":"library"},"profile":{"test":false},"executable":null}
 {"manifest_path":"/w/wal/Cargo.toml","target":{"name":"program"},"profile":{"test":false},"executable":"/t/a"}
 {"manifest_path":"/w/wal/Cargo.toml","target":{"name":"model"},"profile":{"test":true},"executable":"/t/b"}"#;
-        let titles: Vec<String> = find_test_binaries(messages).iter().map(TestBinary::title).collect();
+        let titles: Vec<String> = find_test_binaries(messages)
+            .iter()
+            .map(TestBinary::title)
+            .collect();
         assert_eq!(titles, ["tests of wal (model)"]);
     }
 }

@@ -71,7 +71,9 @@ pub(crate) fn run(options: &Options) -> Outcome {
 }
 
 fn run_phases(options: &Options, phases: &mut Phases, results: &mut Results) -> Outcome {
-    phases.time("install packages", || setup::install_missing(setup::TO_TEST))?;
+    phases.time("install packages", || {
+        setup::install_missing(setup::TO_TEST)
+    })?;
     if options.patterns.is_empty() {
         phases.time("format", check_format)?;
         phases.time("fuzz lock file", check_fuzz_lock)?;
@@ -163,7 +165,11 @@ fn test_command(options: &Options, binary: &TestBinary) -> Command {
 
     if binary.is_integration_suite() {
         // Without this variable, the tests call Cargo to make sure that the programs are up to date.
-        let prebuilt = if options.full { "programs,chaos-server" } else { "programs" };
+        let prebuilt = if options.full {
+            "programs,chaos-server"
+        } else {
+            "programs"
+        };
         command.env("CHRONIK_TEST_PREBUILT", prebuilt);
         command.arg(format!("--test-threads={}", integration_threads(options)));
     }

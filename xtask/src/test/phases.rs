@@ -41,7 +41,10 @@ impl Phases {
 
     pub(super) fn print(&self) {
         output::heading("time of each phase");
-        output::line(&format_row("phase", ["time", "CPU busy", "disk wait", "stolen"].map(String::from)));
+        output::line(&format_row(
+            "phase",
+            ["time", "CPU busy", "disk wait", "stolen"].map(String::from),
+        ));
         for phase in &self.0 {
             let ticks = phase.ticks;
             let percent = |part: u64| format!("{} %", 100 * part / ticks.total.max(1));
@@ -82,8 +85,20 @@ impl CpuTicks {
 
     fn parse(proc_stat: &str) -> Option<Self> {
         let line = proc_stat.lines().next()?.strip_prefix("cpu ")?;
-        let numbers: Vec<u64> = line.split_whitespace().map_while(|word| word.parse().ok()).collect();
-        let &[user, nice, system, idle, disk_wait, interrupts, soft_interrupts, stolen] = numbers.first_chunk()?;
+        let numbers: Vec<u64> = line
+            .split_whitespace()
+            .map_while(|word| word.parse().ok())
+            .collect();
+        let &[
+            user,
+            nice,
+            system,
+            idle,
+            disk_wait,
+            interrupts,
+            soft_interrupts,
+            stolen,
+        ] = numbers.first_chunk()?;
 
         let busy = user + nice + system + interrupts + soft_interrupts;
         Some(Self {
@@ -114,7 +129,10 @@ mod tests {
             disk_wait: 16,
             stolen: 128,
         };
-        assert_eq!(CpuTicks::parse("cpu  1 2 4 8 16 32 64 128 0 0\ncpu0 1"), Some(expected));
+        assert_eq!(
+            CpuTicks::parse("cpu  1 2 4 8 16 32 64 128 0 0\ncpu0 1"),
+            Some(expected)
+        );
         assert_eq!(CpuTicks::parse("cpu  1 2"), None);
     }
 }

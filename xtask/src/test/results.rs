@@ -53,7 +53,8 @@ impl Results {
         }
 
         output::heading("slowest tests");
-        self.times.sort_by(|left, right| right.seconds.total_cmp(&left.seconds));
+        self.times
+            .sort_by(|left, right| right.seconds.total_cmp(&left.seconds));
         for TestTime { name, seconds } in self.times.iter().take(SLOWEST_TESTS) {
             output::line(&format!("{seconds:>7.1} s  {name}"));
         }
@@ -109,7 +110,10 @@ mod tests {
             results.add_line("wal", line);
         }
 
-        assert_eq!(results.summary(), "test result: ok. 20 passed; 0 failed; 1 ignored");
+        assert_eq!(
+            results.summary(),
+            "test result: ok. 20 passed; 0 failed; 1 ignored"
+        );
         let time = TestTime {
             name: "wal: a::b".to_owned(),
             seconds: 1.5,
