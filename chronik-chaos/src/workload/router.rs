@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_client::{ClientError, Metadata, Partition};
+use chronik_client::{ClientError, Metadata};
 
 use super::TOPIC;
 use crate::kafka::{Connection, CoordinatorKey, Endpoint, find_coordinator, metadata};

@@ -13,7 +13,7 @@ mod tests;
 use std::hash::{DefaultHasher, Hasher};
 use std::path::{self, Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 use std::{env, fs, thread};
 
 use chronik_report::format_duration;

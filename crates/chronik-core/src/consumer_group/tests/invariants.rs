@@ -11,7 +11,7 @@ use crate::consumer_group::image::Image;
 use crate::consumer_group::message::*;
 use crate::consumer_group::records::Record;
 use crate::consumer_group::{Config, Coordinator};
-use crate::coordinator::{AppendError, RawRecord, StateMachine, Ticket, Token};
+use crate::coordinator::{AppendError, StateMachine, Ticket, Token};
 
 /// The next step of a client or the log. Numbers index into the existing state, so that most steps are meaningful.
 #[derive(Clone, Debug)]

@@ -14,7 +14,7 @@ use crate::ids::GroupUid;
 use crate::partition::control::Expiry;
 use crate::partition::enlistments::{MAX_WAITING_BATCHES, MAX_WAITING_PRODUCERS};
 use crate::partition::transactions::MAX_OPEN;
-use crate::partition::{Aborted, Log, Restore, TransactionScan};
+use crate::partition::{Log, Restore, TransactionScan};
 use crate::raft::{Lag, RaftAction, Settings};
 use crate::tier;
 use crate::transaction::Outcome::{Abort, Commit};
