@@ -2,8 +2,13 @@
 //!
 //! Numbers are little-endian and variable-size values are length-prefixed. A reader never allocates for a length that
 //! the remaining bytes cannot justify.
+//!
+//! Metadata derives its encoding with `serde` and `postcard` instead: see [`Writer::value`]. That encoding has no names,
+//! so the order of fields and of enum variants is the format, and golden-bytes tests guard it.
 
 use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 /// Why bytes from disk or from a peer were rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -24,6 +29,17 @@ pub enum WireError {
     NotText { position: usize },
     #[error("{left} bytes follow the end")]
     Trailing { left: usize },
+    #[error("the value at position {position} has {len} bytes, and the limit is {max_bytes}")]
+    TooLarge {
+        position: usize,
+        len: usize,
+        max_bytes: usize,
+    },
+    #[error("the value at position {position} is malformed: {cause}")]
+    Malformed {
+        position: usize,
+        cause: postcard::Error,
+    },
 }
 
 /// Reads what [`Writer`] wrote.
@@ -105,6 +121,29 @@ impl<'a> Reader<'a> {
             1 => read(self).map(Some),
             other => Err(self.unknown("option", other.into())),
         }
+    }
+
+    /// Reads what [`Writer::value`] wrote, unless its encoding is longer than `max_bytes`.
+    ///
+    /// A false element count cannot exhaust memory: `serde` reserves at most 1 MiB ahead for a collection, and every
+    /// element that it then reads consumes input. `T` must not be recursive, because nothing limits the depth.
+    pub fn value<T: DeserializeOwned>(&mut self, max_bytes: usize) -> Result<T, WireError> {
+        let position = self.position;
+        let bytes = self.blob()?;
+        if bytes.len() > max_bytes {
+            return Err(WireError::TooLarge {
+                position,
+                len: bytes.len(),
+                max_bytes,
+            });
+        }
+
+        let (value, rest) = postcard::take_from_bytes(bytes)
+            .map_err(|cause| WireError::Malformed { position, cause })?;
+        if !rest.is_empty() {
+            return Err(WireError::Trailing { left: rest.len() });
+        }
+        Ok(value)
     }
 
     /// Reads a count of elements that take at least `min_bytes` each, which bounds what the caller may allocate.
@@ -206,6 +245,13 @@ impl Writer {
         }
     }
 
+    /// Writes a value in its derived encoding, after the length of that encoding.
+    pub fn value<T: Serialize + ?Sized>(&mut self, value: &T) -> &mut Self {
+        let bytes =
+            postcard::to_stdvec(value).expect("every sequence in our formats knows its length");
+        self.blob(&bytes)
+    }
+
     pub fn count(&mut self, count: usize) -> &mut Self {
         self.u32(u32::try_from(count).expect("a value on disk has fewer than 2^32 elements"))
     }
@@ -227,4 +273,29 @@ pub(crate) fn read_all<'a, T>(
     read: impl Fn(&mut Reader<'a>) -> Result<T, WireError>,
 ) -> Result<Vec<T>, WireError> {
     (0..input.count(min_bytes)?).map(|_| read(input)).collect()
+}
+
+/// Encodes an `imbl` map or set as a sequence: `#[serde(with = "crate::wire::as_sequence")]`.
+///
+/// The `serde` feature of `imbl` stays off, because it allocates for whatever count the input claims.
+pub(crate) mod as_sequence {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(crate) fn serialize<'a, C, S>(collection: &'a C, serializer: S) -> Result<S::Ok, S::Error>
+    where
+        &'a C: IntoIterator<Item: Serialize>,
+        S: Serializer,
+    {
+        let items: Vec<_> = collection.into_iter().collect();
+        items.serialize(serializer)
+    }
+
+    pub(crate) fn deserialize<'de, C, D>(deserializer: D) -> Result<C, D::Error>
+    where
+        C: IntoIterator<Item: Deserialize<'de>> + FromIterator<<C as IntoIterator>::Item>,
+        D: Deserializer<'de>,
+    {
+        let items = Vec::<C::Item>::deserialize(deserializer)?;
+        Ok(items.into_iter().collect())
+    }
 }

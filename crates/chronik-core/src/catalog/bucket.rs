@@ -5,9 +5,10 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::Catalog;
+use super::Configs;
+use super::tiering::is_enabled;
 use crate::feature::Feature;
 use crate::ids::TopicId;
-use crate::tier::{Configs, is_enabled};
 use crate::wire::{Reader, WireError, Writer, read_all};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

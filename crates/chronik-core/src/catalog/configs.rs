@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::{Catalog, CatalogError, Outcome, Topic};
+use super::tiering::{check_configs, is_enabled};
+use super::{Catalog, CatalogError, Configs, Outcome, Topic};
 use crate::feature::Feature;
 use crate::ids::TopicId;
-use crate::tier::{Configs, check_configs, is_enabled};
 use crate::wire::{Reader, WireError, Writer};
 
 impl Catalog {
@@ -147,10 +147,9 @@ pub(super) fn read_configs(input: &mut Reader<'_>) -> Result<Configs, WireError>
 mod tests {
     use super::*;
     use crate::catalog::topic_config::{KEYS, LogConfig, key_of_broker_name};
-    use crate::catalog::{Command, NewTopic};
+    use crate::catalog::{Command, InvalidTiering, NewTopic};
     use crate::feature::FeatureLevel;
     use crate::ids::NodeId;
-    use crate::tier::{InvalidTiering, TierConfig};
 
     fn catalog_at(feature_level: FeatureLevel) -> Catalog {
         Catalog {
@@ -227,8 +226,7 @@ mod tests {
 
         set_default(&mut catalog, "local.retention.ms", Some("100"));
         let topic = catalog.topic("tiered").unwrap();
-        let tier = TierConfig::of(topic, FeatureLevel::V6);
-        assert_eq!(tier.local_retention.ms, Some(100));
+        assert_eq!(topic.config("local.retention.ms"), Some("100"));
         let shorter = [("retention.ms", Some("99"))].into_iter();
         assert!(catalog.changed_configs(Some(topic), shorter).is_err());
     }

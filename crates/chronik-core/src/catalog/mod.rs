@@ -11,6 +11,7 @@ pub mod name;
 mod reassignment;
 mod recovery;
 mod restore_cluster;
+pub(crate) mod tiering;
 pub mod topic_config;
 mod totals;
 mod upgrade;
@@ -28,7 +29,6 @@ use imbl::{OrdMap, OrdSet};
 use crate::feature::{Feature, FeatureDisabled, FeatureLevel};
 use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use crate::security::{Founding, Security, SecurityError, SecurityOutcome};
-use crate::tier::InvalidTiering;
 use crate::wire::{Reader, WireError, Writer, read_all};
 pub use bucket::{BucketChange, BucketState, Hold, Inherited};
 pub use command::{
@@ -40,9 +40,13 @@ use configs::{read_configs, write_configs};
 pub use group_config::{GroupChanges, GroupConfigs, GroupKey};
 pub use listener::{DEFAULT_LISTENER, Listener, Listeners, SecurityProtocol};
 pub use recovery::{ForcedLeader, PartitionRecovery, Recoveries, RecoveryEvent};
+pub use tiering::InvalidTiering;
 pub(crate) use totals::Load;
 use totals::Totals;
 pub use upgrade::{NodeVersion, UpgradeError};
+
+/// Config values by key.
+pub type Configs = OrdMap<Arc<str>, Arc<str>>;
 
 /// The cluster metadata. `version` increases with every applied command.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
+use super::tiering::{DELETE_ON_DISABLE, is_enabled};
 use super::{BucketState, Catalog, Incarnation, Partition, Topic};
 use crate::feature::Feature;
 use crate::ids::{NodeId, ReplicaId};
-use crate::tier::{DELETE_ON_DISABLE, is_enabled};
 
 /// Number of producer ids to skip, because they may have been allocated after this catalog was saved and must not be
 /// reused.

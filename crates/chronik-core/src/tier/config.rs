@@ -1,14 +1,11 @@
-//! The topic keys of tiered storage, the rules between them, and a node's settings for uploads.
+//! A topic's typed settings for tiered storage, and a node's settings for uploads.
 
-use std::sync::Arc;
-
-use imbl::OrdMap;
-
-use crate::catalog::topic_config::{LogConfig, definition};
+use crate::catalog::tiering::{
+    COPY_DISABLE, DELETE_ON_DISABLE, SAME_AS_RETENTION, is_enabled, is_true, number,
+};
+use crate::catalog::topic_config::LogConfig;
 use crate::catalog::{Topic, inherit};
 use crate::feature::{Feature, FeatureLevel};
-
-pub(crate) type Configs = OrdMap<Arc<str>, Arc<str>>;
 
 /// What a topic's keys say about the bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,29 +39,6 @@ pub struct Settings {
     pub merge_below_bytes: u64,
 }
 
-/// A combination of topic configs, or a change of them, that is refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidTiering {
-    #[error("local.retention.{0} must not be -1 or greater than retention.{0}")]
-    LocalRetentionTooLong(&'static str),
-    #[error(
-        "with remote.log.copy.disable=true nothing leaves the local disks early, so local.retention.{0} must be -2 or equal to retention.{0}"
-    )]
-    LocalRetentionWithoutCopy(&'static str),
-    #[error(
-        "some records may be only in the bucket: set remote.log.copy.disable=true to keep them readable and stop uploading, or switch remote.storage.enable off together with remote.log.delete.on.disable=true to delete them"
-    )]
-    SwitchedOff,
-    #[error(
-        "a tiered topic cannot become compacted, because some of its records may be only in the bucket; switch remote.storage.enable off first"
-    )]
-    BecomesCompacted,
-}
-
-pub(crate) const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
-const COPY_DISABLE: &str = "remote.log.copy.disable";
-/// The value of a local limit that stands for the topic's limit.
-const SAME_AS_RETENTION: i64 = -2;
 const HOUR_MS: i64 = 3_600_000;
 
 impl TierConfig {
@@ -115,60 +89,5 @@ impl Default for Settings {
             sweep_every_ms: 24 * HOUR_MS,
             merge_below_bytes: 8 << 20,
         }
-    }
-}
-
-/// Kafka's rules, except that a compacted topic may be uploaded. A new topic has no configs `before`.
-pub(crate) fn check_configs(before: &Configs, after: &Configs) -> Result<(), InvalidTiering> {
-    if !is_enabled(after) {
-        return if is_enabled(before) && !is_true(after, DELETE_ON_DISABLE) {
-            Err(InvalidTiering::SwitchedOff)
-        } else {
-            Ok(())
-        };
-    }
-
-    if is_enabled(before) && !is_compacted(before) && is_compacted(after) {
-        return Err(InvalidTiering::BecomesCompacted);
-    }
-
-    for unit in ["ms", "bytes"] {
-        let whole = number(after, &format!("retention.{unit}"));
-        let local = number(after, &format!("local.retention.{unit}"));
-        if local == SAME_AS_RETENTION || local == whole {
-            continue;
-        }
-        if whole >= 0 && !(0..=whole).contains(&local) {
-            return Err(InvalidTiering::LocalRetentionTooLong(unit));
-        }
-        if is_true(after, COPY_DISABLE) {
-            return Err(InvalidTiering::LocalRetentionWithoutCopy(unit));
-        }
-    }
-
-    Ok(())
-}
-
-pub(crate) fn is_enabled(configs: &Configs) -> bool {
-    is_true(configs, "remote.storage.enable")
-}
-
-fn is_compacted(configs: &Configs) -> bool {
-    let mut policies = value(configs, "cleanup.policy").split(',');
-    policies.any(|policy| policy.trim() == "compact")
-}
-
-fn is_true(configs: &Configs, key: &str) -> bool {
-    value(configs, key).eq_ignore_ascii_case("true")
-}
-
-fn number(configs: &Configs, key: &str) -> i64 {
-    value(configs, key).parse().unwrap_or(-1)
-}
-
-fn value<'a>(configs: &'a Configs, key: &str) -> &'a str {
-    match configs.get(key) {
-        Some(value) => value.trim(),
-        None => definition(key).expect("a key of the table").default,
     }
 }

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `object` | names and descriptions of objects, and the format of pages |
 //! | `change`, `manifest` | the control entries, and the state that they change |
-//! | `config` | the topic keys, and the node's settings |
+//! | `config` | the settings of a topic and of the node |
 //! | `retention` | what leaves the local disk, and what leaves the bucket |
 //! | `uploader`, `job` | the leader's decisions, and the work that it gives to the owner of the I/O |
 //! | `upkeep` | which lines are merged, rewritten, put into a page or taken out of one |
@@ -30,8 +30,7 @@ mod uploader;
 mod tests;
 
 pub use change::Change;
-pub(crate) use config::{Configs, DELETE_ON_DISABLE, check_configs, is_enabled};
-pub use config::{InvalidTiering, Limits, Settings, TierConfig};
+pub use config::{Limits, Settings, TierConfig};
 pub use delay::DeletionDelay;
 pub use job::{Done, Job, PageEdit, Paged, Span, Sweep, Work};
 pub use manifest::{Doomed, Manifest, Position};

@@ -1,4 +1,4 @@
-//! Manifests and their formats, the topic keys, backups of compacted logs, and restores. The simulator's `tiering` runs
+//! Manifests and their formats, backups of compacted logs, and restores. The simulator's `tiering` runs
 //! the rest under faults.
 
 use bytes::Bytes;
@@ -314,49 +314,6 @@ fn a_restore_replaces_or_reports_missing_objects() {
     let holed = plan(&lines, &[lines[1], lines[3], lines[4]]);
     assert_eq!((holed.start_offset, holed.end.offset), (10, 50));
     assert_eq!((holed.missing.len(), &holed.missing[0]), (1, &(20..30)));
-}
-
-fn configs(text: &str) -> Configs {
-    let pairs = text
-        .split_whitespace()
-        .filter_map(|one| one.split_once('='));
-    let mut configs = Configs::new();
-    for (key, value) in pairs {
-        configs.insert(key.into(), value.into());
-    }
-    configs
-}
-
-#[test]
-fn the_topic_keys_follow_the_rules_of_kafka() {
-    use InvalidTiering::*;
-
-    let tiered = configs("remote.storage.enable=true");
-    for (changes, expected) in [
-        ("local.retention.ms=1 local.retention.bytes=-1", Ok(())),
-        ("local.retention.ms=-1", Err(LocalRetentionTooLong("ms"))),
-        (
-            "retention.bytes=5 local.retention.bytes=6",
-            Err(LocalRetentionTooLong("bytes")),
-        ),
-        (
-            "remote.log.copy.disable=true local.retention.ms=1",
-            Err(LocalRetentionWithoutCopy("ms")),
-        ),
-        ("remote.log.copy.disable=true", Ok(())),
-        ("cleanup.policy=delete,compact", Err(BecomesCompacted)),
-        ("remote.storage.enable=false", Err(SwitchedOff)),
-        (
-            "remote.storage.enable=false remote.log.delete.on.disable=TRUE",
-            Ok(()),
-        ),
-    ] {
-        let after = configs(&format!("remote.storage.enable=true {changes}"));
-        assert_eq!(check_configs(&tiered, &after), expected, "{changes}");
-    }
-
-    let compacted = configs("remote.storage.enable=true cleanup.policy=compact");
-    assert_eq!(check_configs(&Configs::new(), &compacted), Ok(()));
 }
 
 #[test]
