@@ -80,6 +80,51 @@ const SERVER_LAYERS: Layers = Layers {
         ("backup", "coordinator"),
     ],
 };
+/// The parts of a shard.
+const SHARD_LAYERS: Layers = Layers {
+    crate_src: "chronik-server/src",
+    parent: &["shard"],
+    layers: &[
+        &[
+            "creations",
+            "history",
+            "request",
+            "settings",
+            "waiter",
+            "wal_records",
+        ],
+        &["session_marks"],
+        &["replica"],
+        &["event"],
+        &[
+            "acks",
+            "catalog_publisher",
+            "commit_notifier",
+            "damage",
+            "inboxes",
+            "peer_io",
+            "read_index",
+            "readiness",
+            "recovery",
+            "snapshot_source",
+            "tail_cache",
+            "transactions",
+        ],
+        &[
+            "catch_up",
+            "elections",
+            "log_io",
+            "metadata_service",
+            "offline",
+            "reads",
+            "scrubber",
+        ],
+        &["health", "inspect", "maintenance", "repairs", "stopped_log"],
+        &["leader_updates", "router", "tiering"],
+        &["event_loop", "tests"],
+    ],
+    same_layer_imports: &[],
+};
 /// The top-level modules of `chronik-core`.
 const CORE_LAYERS: Layers = Layers {
     crate_src: "crates/chronik-core/src",
@@ -190,6 +235,11 @@ fn rule_5_every_file_says_what_it_is_for() {
 #[test]
 fn rule_6_server_modules_import_only_from_lower_layers() {
     assert_layered(&SERVER_LAYERS);
+}
+
+#[test]
+fn rule_6_shard_modules_import_only_from_lower_layers() {
+    assert_layered(&SHARD_LAYERS);
 }
 
 #[test]

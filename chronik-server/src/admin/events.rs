@@ -17,7 +17,7 @@ use super::names::{self, plural, replica_list};
 use crate::broker::{Broker, Leader, View};
 use crate::clock;
 use crate::limits;
-use crate::shard::inspect::NodeLiveness;
+use crate::shard::event::NodeLiveness;
 
 /// The newest events, and a notification channel for subscribers that wait for more.
 #[derive(Clone, Debug, Default)]

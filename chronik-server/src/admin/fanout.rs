@@ -28,7 +28,7 @@ use crate::clock;
 use crate::peer::{CallError, Peers};
 use crate::rpc::{Reply, Request};
 use crate::shard::ShardRouter;
-use crate::shard::inspect::{Inspection, NodeLiveness};
+use crate::shard::event::{Inspection, NodeLiveness};
 pub(super) use calls::PeerCall;
 use endpoints::AdminEndpoints;
 use shared_call::SharedCall;

@@ -19,7 +19,7 @@ use super::{Readiness, history};
 use crate::clock;
 use crate::config::{self, Origin};
 use crate::shard::DamagedFile;
-use crate::shard::inspect::{self, GroupView, Inspection, Role};
+use crate::shard::event::{self, GroupView, Inspection, Role};
 use crate::telemetry::logging::{self, LogControl};
 use crate::telemetry::metrics::{FetchPhase, Metrics, ProducePhase, Seconds};
 
@@ -287,9 +287,9 @@ pub(super) fn levels_to_proto(levels: LevelRange) -> FeatureLevels {
     }
 }
 
-pub(super) fn tiering_to_proto(status: &inspect::TierStatus) -> Option<Tiering> {
+pub(super) fn tiering_to_proto(status: &event::TierStatus) -> Option<Tiering> {
     let (error, failing_for) = status.failure.clone().unzip();
-    (*status != inspect::TierStatus::default()).then(|| Tiering {
+    (*status != event::TierStatus::default()).then(|| Tiering {
         remote_bytes: status.remote_bytes,
         objects: status.objects,
         backlog_bytes: status.backlog_bytes,
@@ -310,7 +310,7 @@ fn buckets_to_proto(histogram: &Seconds) -> Vec<LatencyBucket> {
     buckets.collect()
 }
 
-fn liveness_to_proto(peer: &inspect::NodeLiveness) -> PeerLiveness {
+fn liveness_to_proto(peer: &event::NodeLiveness) -> PeerLiveness {
     PeerLiveness {
         node_id: peer.node.0,
         alive: peer.is_alive,
@@ -318,7 +318,7 @@ fn liveness_to_proto(peer: &inspect::NodeLiveness) -> PeerLiveness {
     }
 }
 
-fn catch_up_to_proto(catch_up: &inspect::CatchUp) -> CatchUp {
+fn catch_up_to_proto(catch_up: &event::CatchUp) -> CatchUp {
     CatchUp {
         log_bytes: catch_up.log_bytes,
         bytes_per_second: catch_up.bytes_per_second,

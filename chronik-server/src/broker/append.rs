@@ -9,7 +9,7 @@ use chronik_records::{BatchHeader, batch};
 use tokio::sync::oneshot;
 
 use super::{AppendError, Appended};
-use crate::shard::event::{Append, Payload};
+use crate::shard::request::{Append, Payload};
 use crate::telemetry::traces::PhaseStart;
 
 /// An in-flight append. Dropping it discards the result but does not cancel the append.

@@ -29,8 +29,10 @@ use tokio::sync::watch;
 pub use crate::metadata::{Leader, View};
 pub(crate) use crate::shard::SessionMarks;
 pub use crate::shard::event::{
-    AppendError, Appended, Bounds, Description, GroupError, Hint, KeptState, NO_MARKER,
-    OffsetQuery, ProducerState, ProposeError, ReadError, ReadPartition, Source, TrimError,
+    Description, KeptState, OffsetQuery, ProducerState, ProposeError, ReadError, Source,
+};
+pub use crate::shard::request::{
+    AppendError, Appended, Bounds, GroupError, Hint, NO_MARKER, ReadPartition, TrimError,
 };
 pub use crate::shard::{Backup, ProducerLimit, UploadState};
 pub use append::{Appends, PendingAppend, all_replicas, check_batch_size};

@@ -1,20 +1,9 @@
 //! Responses to the callers that wait for a partition's proposal: producers, coordinators and DeleteRecords.
 
 use chronik_core::partition::{self, Outcome};
-use tokio::sync::oneshot;
 
-use super::event::{AppendError, Appended, GroupError, Hint, NO_MARKER, TrimError};
 use super::replica::Replica;
-
-/// The caller waiting for the outcome of a proposal.
-#[derive(Debug)]
-pub(crate) enum Ticket {
-    Append(oneshot::Sender<Result<Appended, AppendError>>),
-    Trim(oneshot::Sender<Result<i64, TrimError>>),
-    /// A change of the manifest, whose outcome the shard itself takes.
-    Manifest,
-    Unawaited,
-}
+use super::request::{AppendError, Appended, GroupError, Hint, NO_MARKER, Ticket};
 
 /// The outcome of a proposal, pending delivery to its caller.
 pub(crate) struct PendingAck {

@@ -3,56 +3,16 @@
 //! Every shard then does for its own Raft groups what the first one did for its own.
 
 use std::sync::Arc;
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::mpsc::sync_channel;
 use std::time::Instant;
 
-use chronik_core::catalog::Catalog;
-use chronik_core::ids::GroupUid;
-use chronik_core::shard::{CatalogFeed, Round};
+use chronik_core::shard::CatalogFeed;
 use chronik_fault::Planted;
 use chronik_inbox::Sender;
-use imbl::OrdMap;
 use tokio::sync::oneshot;
 
-use super::event::{ControlEvent, Event};
-use super::metadata_service::{Membership, TopicCreation};
-use super::replica::Applied;
-use crate::metadata::GroupStatus;
-
-#[derive(Clone, Debug)]
-pub(crate) enum CatalogUpdate {
-    /// The node starts from a snapshot with this catalog. The first shard waits until the sender is dropped.
-    Restore(Arc<CatalogCopy>, Arc<Membership>, SyncSender<()>),
-    /// The node is a member of a cluster.
-    Joined(Arc<CatalogCopy>, Arc<Membership>),
-    /// The catalog after one entry.
-    Applied(Arc<CatalogCopy>, Arc<Applied>),
-    /// The end of the entries that were applied together.
-    Changed,
-    /// A snapshot has replaced the catalog.
-    Replaced(Arc<CatalogCopy>),
-    AwaitLeaders(Arc<TopicCreation>),
-    /// The state of the metadata replica, and until when it may be relied on.
-    State(MetadataState, Instant),
-    /// The first shard has contributed to a checkpoint, with the catalog as of the updates before this one.
-    Checkpoint(Round),
-}
-
-/// The catalog, and the status of each of its groups.
-#[derive(Debug)]
-pub(crate) struct CatalogCopy {
-    pub(crate) catalog: Catalog,
-    pub(crate) statuses: OrdMap<GroupUid, Arc<GroupStatus>>,
-}
-
-/// What the other shards must know of the metadata replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MetadataState {
-    pub(crate) is_current: bool,
-    pub(crate) is_single_node: bool,
-    /// Why the metadata replica keeps the node from being ready.
-    pub(crate) missing: Option<&'static str>,
-}
+use super::event::{CatalogCopy, CatalogUpdate, ControlEvent, Event, Membership};
+use super::replica::MetadataState;
 
 pub(crate) struct CatalogPublisher {
     /// Empty on all shards but the first, and on a node with one shard.

@@ -10,6 +10,7 @@ use chronik_core::repair::RepairState;
 use chronik_wal::{Damage, FileId, Index};
 use tracing::{error, info};
 
+use super::event::DamagedFile;
 use super::replica::ReplicaTable;
 use crate::telemetry::metrics::Metrics;
 
@@ -18,14 +19,6 @@ pub(crate) struct DamagedReplicas {
     local: BTreeMap<GroupUid, BTreeMap<FileId, DamagedFile>>,
     /// What each of the other nodes reported last.
     remote: BTreeMap<NodeId, BTreeSet<GroupUid>>,
-}
-
-/// A file with damaged entries of one local replica.
-#[derive(Clone, Debug)]
-pub(crate) struct DamagedFile {
-    /// The known damage with the highest index. A repair finds the rest.
-    pub(crate) damage: Damage,
-    pub(crate) state: RepairState,
 }
 
 impl DamagedReplicas {

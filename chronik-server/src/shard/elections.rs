@@ -11,8 +11,8 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 use super::damage::DamagedReplicas;
+use super::event::NodeLiveness;
 use super::history::History;
-use super::inspect::NodeLiveness;
 use super::replica::{Replica, ReplicaTable};
 use crate::telemetry::metrics::{Metrics, Visit};
 

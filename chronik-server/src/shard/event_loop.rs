@@ -22,20 +22,20 @@ use chronik_inbox::Inbox;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
-use super::acks::{PendingAck, Ticket};
-use super::catalog_publisher::{CatalogPublisher, CatalogUpdate};
+use super::acks::PendingAck;
+use super::catalog_publisher::CatalogPublisher;
 use super::catch_up::CatchUpThrottle;
 use super::commit_notifier::CommitNotifier;
 use super::creations::{CREATIONS_PER_CYCLE, CreationQueue};
 use super::damage::DamagedReplicas;
 use super::elections::Elections;
 use super::event::{
-    Append, AppendError, Appended, ControlEvent, DataEvent, Event, LogEvent, Payload, PeerEvent,
-    Query,
+    CatalogUpdate, ControlEvent, DataEvent, Event, Inspection, LogEvent, NodeUpdate, PeerEvent,
+    Query, RepairEvent, Transfer, TransferError, Transferring,
 };
 use super::health::HealthMonitor;
-use super::inspect::{self, Inspection, Transfer, TransferError, Transferring};
-use super::leader_updates::{NodeUpdate, UpdateBroadcaster};
+use super::inspect::{self};
+use super::leader_updates::UpdateBroadcaster;
 use super::log_io::LogIo;
 use super::maintenance::{
     self, Checkpointer, Compactor, Retention, Review, Ticker, WindowMonitor, gauges, membership,
@@ -43,8 +43,9 @@ use super::maintenance::{
 use super::metadata_service::MetadataService;
 use super::peer_io::PeerIo;
 use super::read_index::{ReadIndexQueue, ReadRequest};
-use super::repairs::{self, RepairEvent, RepairQueue};
+use super::repairs::{self, RepairQueue};
 use super::replica::{Replica, ReplicaTable, RestoredState};
+use super::request::{Append, AppendError, Appended, Payload, Ticket};
 use super::scrubber::Scrubber;
 use super::settings::Settings;
 use super::tail_cache::TailCache;

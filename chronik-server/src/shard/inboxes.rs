@@ -8,8 +8,7 @@ use chronik_inbox::Sender;
 use chronik_wal::WalEvent;
 use tracing::error;
 
-use super::event::{Event, LogEvent};
-use super::log_io::Token;
+use super::event::{Event, LogEvent, Token};
 
 /// The exit code of a node that can no longer guarantee durability.
 const STORAGE_FAILED: i32 = 70;

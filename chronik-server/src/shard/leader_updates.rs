@@ -15,25 +15,10 @@ use chronik_core::shard::{MAX_SHARDS, ShardId, slot_of};
 use tokio::sync::mpsc;
 
 use super::damage::DamagedReplicas;
+use super::event::NodeUpdate;
 use super::maintenance::{RECONCILE_INTERVAL, membership};
 use super::replica::{Replica, ReplicaTable};
-use crate::rpc::{CleanLog, LeaderAndIsr};
-
-/// An update that one node broadcasts to all others.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum NodeUpdate {
-    LeaderAndIsr(Vec<LeaderAndIsr>),
-    /// The clean offsets of the sender's compacted logs.
-    CleanOffsets(Vec<CleanLog>),
-    /// Whether the sender is ineligible to lead: its disk is full, or it is shutting down.
-    LeaderIneligible(bool),
-    /// All groups whose replica on the sender is damaged.
-    Damaged(Vec<GroupUid>),
-    /// Of the partitions that the sender believes the receiver to lead.
-    Digest(Digest),
-    /// The sender is not ready yet, and needs to hear which partitions have a leader.
-    Starting,
-}
+use crate::rpc::LeaderAndIsr;
 
 /// Sends this node's updates in rounds: the changes in each round, and what may be repeated in every few.
 pub(crate) struct UpdateBroadcaster {

@@ -12,11 +12,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_core::ids::GroupUid;
-use chronik_core::partition::Log;
 use chronik_core::raft::eraftpb::Entry;
-use chronik_core::raft::{Fetch, HardState, Install, Members, Persist, Trim, changes_members};
+use chronik_core::raft::{Fetch, HardState, Members, Persist, Trim};
 use chronik_core::shard::{Round, ShardId};
-use chronik_core::wire;
 use chronik_fault::Fault;
 use chronik_inbox::Inbox;
 use chronik_wal::{
@@ -24,12 +22,12 @@ use chronik_wal::{
     SegmentChange, Task, WalEvent, Writer,
 };
 
-use super::event::{Event, LogEvent};
+use super::event::{Event, Installed, LogEvent, Token};
 use super::replica::{
     PartitionReplica, Replica, ReplicaCreation, ReplicaKey, ReplicaTable, batches_of, header_of,
 };
-
 use super::tail_cache::TailCache;
+use super::wal_records::{FORCES_LEADER, entry_record, install_record, members_record};
 use crate::telemetry::metrics::{Metrics, ShardNumber};
 pub(crate) use catch_up_reader::{CatchUpOptions, CatchUpReader};
 use record_budget::RecordBudget;
@@ -52,46 +50,6 @@ pub(crate) struct LogIo {
     metrics: Arc<Metrics>,
 }
 
-/// The purpose of a log task, returned when the task is durable.
-#[derive(Debug)]
-pub(crate) enum Token {
-    /// A replica's Raft ready with this number, and the snapshot that it installs, if any.
-    Ready {
-        of: ReplicaKey,
-        number: u64,
-        installed: Option<Installed>,
-    },
-    /// The log start offset advanced.
-    Trimmed {
-        of: ReplicaKey,
-        trim: Trim,
-        offset: i64,
-    },
-    /// No action is needed on completion.
-    Unawaited(GroupUid),
-}
-
-impl Token {
-    pub(super) fn group(&self) -> GroupUid {
-        match self {
-            Token::Ready { of, .. } | Token::Trimmed { of, .. } => of.group,
-            Token::Unawaited(group) => *group,
-        }
-    }
-}
-
-/// A snapshot from another node that is being written to the log.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Installed {
-    /// The new start of the group's log.
-    start: chronik_wal::Trim,
-    since: Instant,
-}
-
-/// The row flag of an entry that changes the group's membership.
-pub(crate) const CHANGES_MEMBERS: u8 = 0x01;
-/// The row flag of the entry with which a replica made itself the only voter. It is not replicated.
-pub(crate) const FORCES_LEADER: u8 = 0x02;
 /// Delay before rejected tasks are resubmitted while the writer's queue is full.
 const RESUBMIT_AFTER: Duration = Duration::from_millis(1);
 const MAX_CATCH_UP_READ_BYTES: u64 = 1 << 20;
@@ -511,25 +469,6 @@ impl LogIo {
     }
 }
 
-/// Returns the log record of an installed snapshot, and where the log then starts; `log` is the resulting partition
-/// state.
-pub(crate) fn install_record(
-    group: GroupUid,
-    install: &Install,
-    log: Option<&Log>,
-) -> (Record, chronik_wal::Trim) {
-    let start = chronik_wal::Trim {
-        index: install.trim.index,
-        term: install.trim.term,
-        offset: log.map_or(0, |log| log.first_entry_offset() as u64),
-    };
-    let mut record = Record::new(Kind::SnapshotInstall, group.0, install.encode());
-    record.index = start.index;
-    record.term = start.term;
-    record.base_offset = start.offset;
-    (record, start)
-}
-
 /// Converts a partition's entries to log records, and caches those with batches. The others take the next offset.
 fn push_partition_entries(
     partition: &mut PartitionReplica,
@@ -574,43 +513,8 @@ fn push_partition_entries(
     }
 }
 
-fn members_record(group: GroupUid, as_of: u64, members: &Members) -> Record {
-    let mut body = wire::Writer::new();
-    members.encode(&mut body);
-    let mut record = Record::new(Kind::ConfState, group.0, body.finish());
-    record.index = as_of;
-    record
-}
-
 /// Makes the metadata group's commit index as durable as the records that follow.
 fn metadata_commit_record(replicas: &ReplicaTable) -> Option<Record> {
     let state = replicas.metadata()?.group().hard_state().encode();
     Some(Record::new(Kind::HardState, GroupUid::META.0, state))
-}
-
-fn entry_record(group: GroupUid, entry: Entry) -> Record {
-    let mut record = Record::new(Kind::Entry, group.0, Bytes::new());
-    record.term = entry.term;
-    record.index = entry.index;
-    record.flags = if changes_members(&entry) {
-        CHANGES_MEMBERS
-    } else {
-        0
-    };
-    record.body = entry.data;
-    record
-}
-
-/// The inverse of [`entry_record`].
-pub(crate) fn stored_entry(row: &chronik_wal::Row, data: Bytes) -> Entry {
-    let mut entry = Entry {
-        index: row.index,
-        term: row.term,
-        data,
-        ..Entry::default()
-    };
-    if row.flags & CHANGES_MEMBERS != 0 {
-        entry.set_entry_type(chronik_core::raft::eraftpb::EntryType::EntryConfChangeV2);
-    }
-    entry
 }

@@ -6,21 +6,21 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
-use chronik_core::catalog::{Catalog, Command, Listeners, Origin, Outcome, Proposal, TopicOutcome};
+use chronik_core::catalog::{Catalog, Command, Origin, Outcome, Proposal, TopicOutcome};
 use chronik_core::feature::FeatureLevel;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
-use chronik_core::security::Founding;
 use chronik_inbox::Sender;
 use imbl::OrdMap;
 use tokio::sync::{oneshot, watch};
 
-use super::catalog_publisher::CatalogCopy;
-use super::event::{ControlEvent, Event, ProposeError};
+use super::event::{
+    Caller, CatalogCopy, ControlEvent, Event, Membership, MetaBootstrap, ProposeError,
+    TopicCreation,
+};
 use super::readiness::Readiness;
 use super::replica::{MetadataReplica, Replica, ReplicaTable};
 use crate::metadata::{GroupStatus, StatusTracker, View};
 use crate::rpc::LeaderAndIsr;
-use crate::storage::DirectoryId;
 use crate::telemetry::metrics::{Metrics, TopicPhase};
 
 /// The metadata replica and its catalog are in the replica table, because they are driven like any other Raft group.
@@ -47,49 +47,9 @@ pub(crate) struct MetadataService {
     metrics: Arc<Metrics>,
 }
 
-/// A node's identity in its cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Membership {
-    pub(crate) replica: ReplicaId,
-    /// How the local metadata replica is bootstrapped, unless it already exists.
-    pub(crate) meta: MetaBootstrap,
-    /// The cluster id to use if this node bootstraps the cluster.
-    pub(crate) cluster_id: String,
-    /// The security state to begin with if this node bootstraps the cluster.
-    pub(crate) founding: Founding,
-    /// The node is not ready until they are registered.
-    pub(crate) listeners: Listeners,
-}
-
-/// How a node becomes a member of the metadata group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum MetaBootstrap {
-    /// The nodes bootstrap a cluster together, each in its first incarnation.
-    Founded {
-        founders: Vec<NodeId>,
-        /// Data directories of other nodes that were empty at the time: those nodes are bootstrap voters even if they
-        /// arrive late.
-        seen: Vec<(NodeId, DirectoryId)>,
-    },
-    /// The cluster exists, and its leader sends the current state.
-    Joined,
-}
-
-struct Caller {
-    reply: oneshot::Sender<Outcome>,
-    since: Instant,
-}
-
 struct PendingCreation {
     leaderless: BTreeSet<GroupUid>,
     creation: Arc<TopicCreation>,
-}
-
-/// An applied creation of topics or partitions. Its caller gets the response when the last shard lets go of it.
-pub(crate) struct TopicCreation {
-    groups: Vec<GroupUid>,
-    response: Option<(Caller, Outcome)>,
-    metrics: Arc<Metrics>,
 }
 
 impl MetadataService {
@@ -479,32 +439,6 @@ impl MetadataService {
         };
         self.propose(&Proposal { origin, command }, false, replicas)
             .is_ok()
-    }
-}
-
-impl TopicCreation {
-    fn is_awaited(&self) -> bool {
-        self.response
-            .as_ref()
-            .is_some_and(|(caller, _)| !caller.reply.is_closed())
-    }
-}
-
-impl Drop for TopicCreation {
-    fn drop(&mut self) {
-        if let Some((caller, outcome)) = self.response.take()
-            && !caller.reply.is_closed()
-        {
-            let phases = &self.metrics.catalog.topic_creation;
-            phases.at(TopicPhase::Total).observe(caller.since.elapsed());
-            let _ = caller.reply.send(outcome);
-        }
-    }
-}
-
-impl std::fmt::Debug for TopicCreation {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.groups.fmt(formatter)
     }
 }
 

@@ -10,10 +10,10 @@
 
 pub(crate) mod event;
 pub(crate) mod history;
-pub(crate) mod inspect;
 pub(crate) mod offline;
+pub(crate) mod request;
 pub(crate) mod scrubber;
-pub(crate) mod transactions;
+pub(crate) mod waiter;
 
 mod acks;
 mod catalog_publisher;
@@ -25,6 +25,7 @@ mod elections;
 mod event_loop;
 mod health;
 mod inboxes;
+mod inspect;
 mod leader_updates;
 mod log_io;
 mod maintenance;
@@ -45,20 +46,22 @@ mod tail_cache;
 #[cfg(test)]
 mod tests;
 mod tiering;
+mod transactions;
+mod wal_records;
 
-pub(crate) use damage::DamagedFile;
+pub use event::{Backup, UploadState};
+pub(crate) use event::{
+    DamagedFile, Location, Membership, MetaBootstrap, NodeUpdate, RemoteLog, RepairEvent,
+    RepairJob, RepairReport, TierEvent, TierJob, TierOptions, describe_object,
+};
 pub(crate) use event_loop::startup::{Start, StartError, Started, start};
 pub(crate) use health::Health;
-pub(crate) use leader_updates::NodeUpdate;
-pub(crate) use log_io::{CHANGES_MEMBERS, CatchUpOptions, SyncWatch};
+pub(crate) use log_io::{CatchUpOptions, SyncWatch};
 pub(crate) use maintenance::CompactorOptions;
 pub use maintenance::ProducerLimit;
-pub(crate) use metadata_service::{Membership, MetaBootstrap};
 pub(crate) use reads::limit_response;
-pub(crate) use repairs::{RepairEvent, RepairJob, RepairReport};
 pub(crate) use router::ShardRouter;
 pub(crate) use session_marks::SessionMarks;
 pub(crate) use snapshot_source::StateLog;
 pub(crate) use stopped_log::{StoppedLog, StoppedLogError};
-pub use tiering::{Backup, UploadState};
-pub(crate) use tiering::{Location, RemoteLog, TierEvent, TierJob, TierOptions, describe_object};
+pub(crate) use wal_records::CHANGES_MEMBERS;

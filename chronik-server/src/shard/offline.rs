@@ -14,9 +14,9 @@ use chronik_fault::Planted;
 use chronik_records::{BatchError, BatchHeader, Record, RecordsError, batch, decompress_records};
 use chronik_wal::{OpenError, ReadError, ReadOnlyLog, Row, StoredEntry};
 
-use super::log_io::stored_entry;
 use super::recovery::Replay;
 use super::replica::{GroupName, MetadataReplica, ReplicaCreation, State, batches_of};
+use super::wal_records::stored_entry;
 use crate::limits::LARGE_BATCH_BYTES;
 
 /// What the log of a stopped node holds.

@@ -16,10 +16,9 @@ use chronik_fault::{Fault, Planted};
 use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
-use super::event::{
-    Find, OffsetQuery, Query, Read, ReadError, ReadPartition, ReadReply, Source, TrimError,
-};
+use super::event::{Find, OffsetQuery, Query, Read, ReadError, ReadReply, Source};
 use super::replica::{Replica, ReplicaTable};
+use super::request::{ReadPartition, TrimError};
 
 /// Reads that wait to be confirmed. Each connection has one at most.
 pub(crate) struct ReadIndexQueue {

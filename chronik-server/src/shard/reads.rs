@@ -11,11 +11,11 @@ use chronik_wal::{From, Index, Plan};
 
 use super::damage::DamagedReplicas;
 use super::event::{
-    Data, Description, Find, Found, GroupError, KeptState, OffsetQuery, Position, ProducerState,
-    Read, ReadError, ReadPartition, ReadReply, Source,
+    Data, Description, Find, Found, KeptState, Location, OffsetQuery, Position, ProducerState,
+    Read, ReadError, ReadReply, RemoteLog, Source,
 };
 use super::replica::{PartitionReplica, Replica, ReplicaTable};
-use super::tiering::{Location, RemoteLog};
+use super::request::{GroupError, ReadPartition};
 use crate::rpc::{Quorum, QuorumMember};
 use crate::telemetry::metrics::Metrics;
 
@@ -379,7 +379,7 @@ fn check_readable(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shard::event::Bounds;
+    use crate::shard::request::Bounds;
 
     /// The sizes of the batches that remain of each partition.
     fn limited(partitions: &[&[usize]], max_bytes: usize) -> Vec<Vec<usize>> {

@@ -13,8 +13,8 @@ use chronik_core::wire::{Reader, WireError};
 use chronik_records::batch;
 use chronik_wal::{RecoveredGroup, Row, Visitor};
 
-use super::log_io::{FORCES_LEADER, stored_entry};
 use super::replica::{MetadataReplica, PartitionReplica, ReplicaCreation, State, batches_of};
+use super::wal_records::{FORCES_LEADER, stored_entry};
 
 /// The state replayed from the log after the checkpoint.
 #[derive(Default)]

@@ -1,6 +1,7 @@
 //! The local replica of one Raft group: the metadata group or a partition.
 
 mod assignment;
+mod cached_batches;
 mod changes;
 mod creation;
 mod lag_history;
@@ -20,15 +21,14 @@ use chronik_core::partition::Action;
 use chronik_core::raft::eraftpb::Message;
 use chronik_core::raft::{InvalidMessage, Peer, RaftGroup, Trim};
 
-use super::acks::Ticket;
-use super::event::Hint;
 use super::history::Change;
+use super::request::{Hint, Ticket};
 use crate::metadata::{FollowerLag, GroupStatus};
 pub(crate) use assignment::{Assignment, GroupName};
 use changes::ChangeFlag;
 pub(crate) use creation::{InitialState, ReplicaCreation};
 use lag_history::LagHistory;
-pub(crate) use metadata::{Applied, MetadataReplica};
+pub(crate) use metadata::{Applied, MetadataReplica, MetadataState};
 pub(crate) use partition::{PartitionReplica, batches_of, header_of};
 pub(crate) use restored_state::{RestoredState, RestoredStateError};
 pub(crate) use table::ReplicaTable;

@@ -12,20 +12,15 @@ use chronik_inbox::Sender;
 use tokio::sync::oneshot;
 
 use super::event::{
-    Append, AppendError, ControlEvent, DataEvent, Description, Event, Found, Hint, PeerEvent,
-    Query, Read, ReadError, ReadPartition,
+    Captured, ControlEvent, DataEvent, Description, Enlisted, Event, Found, Inspection, Membership,
+    NodeLiveness, NodeUpdate, PeerEvent, Query, Read, ReadError, RepairEvent, StoredLog, TierEvent,
+    Transfer, TransferError, Transferring,
 };
 use super::history::Change;
 use super::inboxes::Inboxes;
-use super::inspect::{Inspection, NodeLiveness, Transfer, TransferError, Transferring};
-use super::leader_updates::NodeUpdate;
 use super::maintenance::ProducerLimit;
-use super::metadata_service::Membership;
 use super::reads::limit_response;
-use super::repairs::{RepairEvent, StoredLog};
-use super::snapshot_source::Captured;
-use super::tiering::TierEvent;
-use super::transactions::Enlisted;
+use super::request::{Append, AppendError, Hint, ReadPartition};
 use crate::peer::{GroupMessage, Liveness};
 use crate::telemetry::metrics::{Metrics, Queue};
 

@@ -7,7 +7,8 @@ use chronik_core::fetch_session::{Marks, ReadNumber};
 use chronik_core::ids::GroupUid;
 use chronik_fault::Planted;
 
-use super::event::{ReadPartition, Waiter};
+use super::request::ReadPartition;
+use super::waiter::Waiter;
 
 /// The marks of one session: the shard sets them, and the session's connection takes them.
 #[derive(Debug)]

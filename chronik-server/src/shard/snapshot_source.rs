@@ -6,17 +6,9 @@ use chronik_core::ids::GroupUid;
 use chronik_core::partition::Log;
 use chronik_core::raft::eraftpb::Entry;
 
+use super::event::Captured;
 use super::replica::{MetadataReplica, PartitionReplica, ReplicaTable, State};
 use crate::storage::snapshot::Part;
-
-/// The result of a capture request.
-#[derive(Debug)]
-pub(crate) struct Captured {
-    /// Number of requested groups that were processed; the caller requests the rest again.
-    pub(crate) processed: usize,
-    /// The captured groups: those that this node hosts and that have state.
-    pub(crate) parts: Vec<Part>,
-}
 
 /// The entries and bytes that stateful groups have written since the process started.
 #[derive(Debug, Default)]

@@ -12,10 +12,10 @@ use chronik_core::raft::{HardState, Install};
 use chronik_core::wire::WireError;
 use chronik_wal::{Kind, Record, Recovered, Task, WalEvent};
 
-use super::log_io::install_record;
 use super::offline::{idle_settings, latest_catalog};
 use super::recovery::Replay;
 use super::replica::{GroupName, State};
+use super::wal_records::install_record;
 
 /// An open log whose threads do not run yet.
 pub(crate) struct StoppedLog {

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use chronik_core::ids::GroupUid;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_records::BatchHeader;
@@ -16,19 +15,6 @@ pub(crate) struct TailCache {
     /// The group, index and size of each cached entry, oldest first. An entry that its partition drops stays counted
     /// until it is due for eviction.
     order: VecDeque<(GroupUid, u64, usize)>,
-}
-
-/// One partition's cached entries, committed or not, oldest first.
-#[derive(Default)]
-pub(crate) struct CachedBatches {
-    entries: VecDeque<CachedEntry>,
-}
-
-struct CachedEntry {
-    index: u64,
-    base_offset: i64,
-    next_offset: i64,
-    bytes: Bytes,
 }
 
 impl TailCache {
@@ -47,12 +33,7 @@ impl TailCache {
         entry: &Entry,
         header: &BatchHeader,
     ) {
-        partition.cache_mut().entries.push_back(CachedEntry {
-            index: entry.index,
-            base_offset: header.base_offset,
-            next_offset: header.next_offset(),
-            bytes: entry.data.clone(),
-        });
+        partition.cache_mut().push(entry, header);
         let group = partition.core().group().uid();
         self.order.push_back((group, entry.index, entry.data.len()));
         self.bytes += entry.data.len();
@@ -65,76 +46,9 @@ impl TailCache {
         {
             self.bytes -= bytes;
             if let Some(partition) = replicas.partition_mut(group) {
-                partition
-                    .cache_mut()
-                    .entries
-                    .pop_front_if(|entry| entry.index <= index);
+                partition.cache_mut().evict_oldest(index);
                 partition.core_mut().group_mut().evict(index);
             }
         }
-    }
-}
-
-impl CachedBatches {
-    /// Returns the batches from `offset` up to `end`, if the first of them is cached. With `min_one`, the
-    /// first is returned even if it exceeds `max_bytes`.
-    pub(crate) fn read(
-        &self,
-        offset: i64,
-        end: i64,
-        max_bytes: usize,
-        min_one: bool,
-    ) -> Option<Vec<Bytes>> {
-        let first = self.position_of(offset);
-        if self.entries.get(first)?.base_offset > offset {
-            return None;
-        }
-
-        let mut batches = Vec::new();
-        let mut bytes = 0;
-        for entry in self.entries.range(first..) {
-            let fits = bytes + entry.bytes.len() <= max_bytes || (min_one && batches.is_empty());
-            if !fits || entry.next_offset > end {
-                break;
-            }
-            bytes += entry.bytes.len();
-            batches.push(entry.bytes.clone());
-        }
-
-        Some(batches)
-    }
-
-    /// The size of the cached batches between two offsets.
-    pub(crate) fn bytes_between(&self, from: i64, to: i64) -> u64 {
-        let entries = self.entries.range(self.position_of(from)..);
-        let entries = entries.take_while(|entry| entry.next_offset <= to);
-        entries.map(|entry| entry.bytes.len() as u64).sum()
-    }
-
-    /// Drops the entries from `index` on, which are being overwritten.
-    pub(crate) fn truncate_from(&mut self, index: u64) {
-        while self
-            .entries
-            .pop_back_if(|entry| entry.index >= index)
-            .is_some()
-        {}
-    }
-
-    /// Drops the entries up to `index`, which were compacted on disk.
-    pub(crate) fn remove_through(&mut self, index: u64) {
-        while self
-            .entries
-            .pop_front_if(|entry| entry.index <= index)
-            .is_some()
-        {}
-    }
-
-    pub(crate) fn clear(&mut self) {
-        self.entries.clear();
-    }
-
-    fn position_of(&self, offset: i64) -> usize {
-        self.entries
-            .partition_point(|entry| entry.next_offset <= offset)
     }
 }

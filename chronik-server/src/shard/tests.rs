@@ -14,12 +14,12 @@ use chronik_wal::{RecoveredGroup, Trim, Visitor};
 use proptest::prelude::*;
 use tokio::sync::oneshot;
 
-use super::acks::Ticket;
-use super::event::{Append, Payload, ProposeError};
+use super::event::ProposeError;
 use super::metadata_service::check_upgrade;
 use super::offline::partition_names;
 use super::recovery::{Replay, Replayed};
 use super::replica::{MetadataReplica, PartitionReplica, Replica, ReplicaCreation, State};
+use super::request::{Append, Payload, Ticket};
 
 const GROUP: GroupUid = GroupUid(2000);
 const ME: ReplicaId = ReplicaId(7 | 1 << 32);

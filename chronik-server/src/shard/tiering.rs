@@ -3,8 +3,6 @@
 //! Each check queues the partitions that use the bucket. While a thread is free, the next one's [`Uploader`] decides on
 //! a job or a proposal, after which the partition goes to the end of the queue again.
 
-mod types;
-
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,16 +19,14 @@ use rustc_hash::FxHashMap;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{error, warn};
 
-use super::acks::Ticket;
 use super::damage::DamagedReplicas;
-use super::inspect::TierStatus;
+use super::event::{Backup, Location, TierEvent, TierJob, TierOptions, TierStatus, UploadState};
 use super::log_io::LogIo;
 use super::maintenance::TopicPass;
 use super::replica::{Replica, ReplicaKey, ReplicaTable};
+use super::request::Ticket;
 use crate::clock;
 use crate::telemetry::metrics::{Metrics, Visit};
-pub use types::{Backup, UploadState};
-pub(crate) use types::{Location, RemoteLog, TierEvent, TierJob, TierOptions, describe_object};
 
 pub(crate) struct Tiering {
     options: TierOptions,

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_core::ids::GroupUid;
-use chronik_core::partition::{self, Outcome, Overdue, Rejected, TransactionError};
-use chronik_core::transaction::{Enlist, EnlistError, Grant};
+use chronik_core::partition::{self, Outcome, Rejected, TransactionError};
+use chronik_core::transaction::Enlist;
 use rustc_hash::FxHashSet;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tracing::warn;
 
-use super::replica::{GroupName, Replica, ReplicaKey, ReplicaTable};
+use super::event::Question;
+use super::replica::{GroupName, Replica, ReplicaTable};
 use crate::clock;
 use crate::telemetry::metrics::Metrics;
 
@@ -21,33 +22,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ASK_AFTER_MS: i64 = 10_000;
 /// Maximum number of cycles whose questions are queued.
 pub(super) const QUEUED_CYCLES: usize = 1024;
-
-#[derive(Debug)]
-pub(crate) enum Question {
-    /// It must be answered with [`Enlisted`], because batches wait for that.
-    Enlist {
-        replica: ReplicaKey,
-        question: partition::Question,
-        enlist: Enlist,
-        topic: Arc<str>,
-        partition: i32,
-    },
-    /// A later check repeats it if the transaction is still open.
-    Overdue {
-        group: GroupUid,
-        name: GroupName,
-        overdue: Overdue,
-    },
-}
-
-#[derive(Debug)]
-pub(crate) struct Enlisted {
-    pub(crate) replica: ReplicaKey,
-    pub(crate) question: partition::Question,
-    pub(crate) answer: Result<Grant, EnlistError>,
-}
-
-pub(crate) type Questions = mpsc::Receiver<Vec<Question>>;
 
 pub(super) struct OpenTransactions {
     /// The partitions that have had an open transaction since the last check, as leaders. No others are visited.

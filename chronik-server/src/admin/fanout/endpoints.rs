@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use chronik_core::ids::NodeId;
 
-use crate::shard::inspect::NodeLiveness;
+use crate::shard::event::NodeLiveness;
 
 /// The admin addresses that nodes reported. The lock is held for a single table access.
 #[derive(Debug, Default)]

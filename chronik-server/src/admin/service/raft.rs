@@ -23,7 +23,7 @@ use crate::admin::{health, history, names};
 use crate::broker::Broker;
 use crate::clock;
 use crate::shard::ShardRouter;
-use crate::shard::inspect::TransferError;
+use crate::shard::event::TransferError;
 
 /// Maximum number of leader changes in one response; the request may set a lower limit.
 const MAX_CHANGES: usize = 1000;

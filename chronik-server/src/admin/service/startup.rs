@@ -8,7 +8,7 @@ use futures_util::Stream;
 
 use crate::admin::events::EventLog;
 use crate::admin::local_node::LocalNode;
-use crate::shard::inspect::Inspection;
+use crate::shard::event::Inspection;
 
 pub(in crate::admin) struct StartupService {
     local: Arc<LocalNode>,

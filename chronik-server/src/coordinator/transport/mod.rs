@@ -12,7 +12,7 @@ pub(crate) use receiver::TransactionReceiver;
 use crate::broker::{Broker, TransactionQueue};
 use crate::peer::Peers;
 use crate::shard::ShardRouter;
-use crate::shard::transactions::Questions;
+use crate::shard::event::Questions;
 
 /// Runs for as long as the node: produce requests need it until the last connection has drained.
 pub(crate) async fn run(

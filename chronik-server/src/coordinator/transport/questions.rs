@@ -10,7 +10,7 @@ use crate::broker::Broker;
 use crate::rpc::{TransactionReply, TransactionRequest};
 use crate::shard::ShardRouter;
 
-use crate::shard::transactions::{Enlisted, Question, Questions};
+use crate::shard::event::{Enlisted, Question, Questions};
 use futures_util::FutureExt;
 
 /// The questions in flight are bounded by the sender, which fails those that it has no room for.

@@ -16,13 +16,12 @@ use tracing::{info, warn};
 
 use super::Shard;
 use crate::clock;
-use crate::shard::acks::{PendingAck, Ticket};
-use crate::shard::catalog_publisher::{CatalogCopy, CatalogUpdate, MetadataState};
+use crate::shard::acks::PendingAck;
 use crate::shard::creations::NewPartition;
-use crate::shard::log_io::Token;
-use crate::shard::metadata_service::{Membership, MetaBootstrap};
-use crate::shard::replica::{Applied, Replica, ReplicaCreation, RestoredState};
-use crate::shard::transactions::{Enlisted, report_if_full};
+use crate::shard::event::{CatalogCopy, CatalogUpdate, Enlisted, Membership, MetaBootstrap, Token};
+use crate::shard::replica::{Applied, MetadataState, Replica, ReplicaCreation, RestoredState};
+use crate::shard::request::Ticket;
+use crate::shard::transactions::report_if_full;
 use crate::telemetry::metrics::ProducePhase;
 
 impl Shard {

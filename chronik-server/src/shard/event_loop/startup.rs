@@ -21,10 +21,11 @@ use crate::shard::catch_up::CatchUpThrottle;
 use crate::shard::commit_notifier::CommitNotifier;
 use crate::shard::damage::DamagedReplicas;
 use crate::shard::elections::Elections;
+use crate::shard::event::{NodeUpdate, Questions, RepairJob, TierJob, TierOptions, Token};
 use crate::shard::health::{Health, HealthMonitor, NodeHealth};
 use crate::shard::inboxes::Inboxes;
-use crate::shard::leader_updates::{self, NodeUpdate, UpdateBroadcaster};
-use crate::shard::log_io::{CatchUpOptions, CatchUpReader, LogIo, SharedLog, SyncWatch, Token};
+use crate::shard::leader_updates::{self, UpdateBroadcaster};
+use crate::shard::log_io::{CatchUpOptions, CatchUpReader, LogIo, SharedLog, SyncWatch};
 use crate::shard::maintenance::{
     Checkpointer, Compactor, CompactorOptions, ProducerLimit, Retention, Ticker, WindowMonitor,
 };
@@ -33,7 +34,7 @@ use crate::shard::peer_io::PeerIo;
 use crate::shard::read_index::ReadIndexQueue;
 use crate::shard::readiness::Readiness;
 use crate::shard::recovery::Replay;
-use crate::shard::repairs::{RepairJob, RepairQueue};
+use crate::shard::repairs::RepairQueue;
 use crate::shard::replica::{
     GroupName, Replica, ReplicaTable, RestoredState, RestoredStateError, State,
 };
@@ -42,8 +43,8 @@ use crate::shard::scrubber::{self, Scrubber};
 use crate::shard::settings::Settings;
 use crate::shard::snapshot_source::StateLog;
 use crate::shard::tail_cache::TailCache;
-use crate::shard::tiering::{TierJob, TierOptions, Tiering};
-use crate::shard::transactions::{OpenTransactions, QUEUED_CYCLES, Questions};
+use crate::shard::tiering::Tiering;
+use crate::shard::transactions::{OpenTransactions, QUEUED_CYCLES};
 use crate::storage::snapshot::{Restored, RestoredError};
 use crate::telemetry::logging;
 use crate::telemetry::metrics::{Metrics, ShardNumber, set_thread_shard};

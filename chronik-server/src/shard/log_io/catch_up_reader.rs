@@ -18,9 +18,9 @@ use chronik_inbox::Sender;
 use chronik_wal::{Plan, ReadError, Reader};
 use tracing::warn;
 
-use super::stored_entry;
 use crate::shard::event::{Event, LogEvent};
 use crate::shard::replica::{GroupName, Replica};
+use crate::shard::wal_records::stored_entry;
 use crate::telemetry::metrics::Metrics;
 
 /// Clones share one limit, which is that of the node.

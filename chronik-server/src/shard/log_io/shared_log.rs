@@ -11,8 +11,9 @@ use chronik_wal::{MovePolicy, Writer};
 use rustc_hash::FxHashMap;
 use tracing::warn;
 
+use super::SyncWatch;
 use super::record_budget::Claims;
-use super::{SyncWatch, Token};
+use crate::shard::event::Token;
 use crate::shard::snapshot_source::StateLog;
 
 pub(crate) struct SharedLog {

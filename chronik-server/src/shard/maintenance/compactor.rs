@@ -27,14 +27,13 @@ use tracing::{info, warn};
 use super::passes::TopicPass;
 use crate::clock;
 use crate::rpc::CleanLog;
-use crate::shard::acks::Ticket;
 use crate::shard::damage::DamagedReplicas;
-use crate::shard::event::Event;
+use crate::shard::event::{Event, FinishedPass, PassError};
 use crate::shard::log_io::LogIo;
 use crate::shard::replica::{Replica, ReplicaTable};
+use crate::shard::request::Ticket;
 use crate::telemetry::metrics::{Metrics, Visit};
-pub(crate) use pass::FinishedPass;
-use pass::{Job, PassError, Worker};
+use pass::{Job, Worker};
 
 /// The node's `compaction.*` settings.
 #[derive(Clone, Copy, Debug)]

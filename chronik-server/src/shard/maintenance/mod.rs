@@ -11,7 +11,7 @@ mod ticker;
 mod window;
 
 pub(crate) use checkpointer::Checkpointer;
-pub(crate) use compactor::{Compactor, CompactorOptions, FinishedPass};
+pub(crate) use compactor::{Compactor, CompactorOptions};
 pub(crate) use passes::TopicPass;
 pub(crate) use retention::{Retention, delete_records, keep_state};
 pub(crate) use review::Review;

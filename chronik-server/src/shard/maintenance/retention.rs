@@ -11,11 +11,11 @@ use tracing::warn;
 
 use super::passes::FullPass;
 use crate::clock;
-use crate::shard::acks::Ticket;
-use crate::shard::event::{Source, TrimError};
+use crate::shard::event::Source;
 use crate::shard::log_io::LogIo;
 use crate::shard::reads::find_partition;
 use crate::shard::replica::ReplicaTable;
+use crate::shard::request::{Ticket, TrimError};
 use crate::telemetry::metrics::{Metrics, Visit};
 
 pub(crate) struct Retention {

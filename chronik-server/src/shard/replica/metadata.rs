@@ -8,7 +8,7 @@ use chronik_core::raft::eraftpb::{Entry, Message};
 use chronik_core::raft::{Install, InvalidMessage, RaftAction, RaftGroup, changes_members};
 use chronik_core::wire::{Reader, WireError, Writer};
 
-use crate::shard::acks::Ticket;
+use crate::shard::request::Ticket;
 
 /// The metadata group and the catalog built from its entries.
 pub(crate) struct MetadataReplica {
@@ -31,6 +31,15 @@ pub(crate) struct Applied {
     pub(crate) registered: Option<(NodeId, bool)>,
     /// The number of the partition whose reassignment it finished; the rest of the topic is unchanged.
     pub(crate) finished_partition: Option<usize>,
+}
+
+/// What the other shards must know of the metadata replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MetadataState {
+    pub(crate) is_current: bool,
+    pub(crate) is_single_node: bool,
+    /// Why the metadata replica keeps the node from being ready.
+    pub(crate) missing: Option<&'static str>,
 }
 
 const STATE_VERSION: u8 = 2;

@@ -11,10 +11,10 @@ use chronik_core::raft::eraftpb::Entry;
 use chronik_fault::Fault;
 use chronik_records::BatchHeader;
 
-use crate::shard::acks::Ticket;
-use crate::shard::event::{Append, Bounds, Payload, Waiter};
+use super::cached_batches::CachedBatches;
+use crate::shard::request::{Append, Bounds, Payload, Ticket};
 use crate::shard::session_marks::{Registrations, SessionMarks};
-use crate::shard::tail_cache::CachedBatches;
+use crate::shard::waiter::Waiter;
 
 pub(crate) struct PartitionReplica {
     core: partition::Replica<Ticket>,

@@ -11,7 +11,7 @@ use chronik_core::wire::WireError;
 use chronik_wal::{Kind, Record};
 
 use super::{GroupName, InitialState, MetadataReplica, PartitionReplica, State};
-use crate::shard::log_io::install_record;
+use crate::shard::wal_records::install_record;
 use crate::storage::snapshot::Part;
 
 /// Parts from which no replica has been created yet.

@@ -13,10 +13,10 @@ use chronik_core::raft::RaftGroup;
 use chronik_core::shard::ShardId;
 use rustc_hash::FxHashMap;
 
+use super::MetadataState;
 use super::changes::ChangeList;
 use super::{GroupName, MetadataReplica, PartitionReplica, Replica, ReplicaKey, Role};
-use crate::shard::acks::Ticket;
-use crate::shard::catalog_publisher::MetadataState;
+use crate::shard::request::Ticket;
 use crate::telemetry::metrics::{Label, Metrics, Visit};
 
 /// A replica that may have output must be touched: a cycle drains only those, so it costs nothing per idle partition.

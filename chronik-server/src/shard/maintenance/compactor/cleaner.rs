@@ -9,7 +9,7 @@ use chronik_records::{BatchHeader, Compression, batch, compress, decompress_reco
 use chronik_wal::{Rewritten, Row};
 
 use crate::limits::LARGE_BATCH_BYTES;
-use crate::shard::log_io::CHANGES_MEMBERS;
+use crate::shard::wal_records::CHANGES_MEMBERS;
 
 /// Decides whether each log entry is kept, rewritten or erased.
 #[derive(Debug)]

@@ -20,7 +20,7 @@ use chronik_wal::{
 
 use super::cleaner::{Cleaner, Content};
 use crate::limits::LARGE_BATCH_BYTES;
-use crate::shard::event::{Event, LogEvent};
+use crate::shard::event::{Event, FinishedPass, LogEvent, PassError};
 
 /// Files of about this size are replaced at a time, which bounds the free space that a pass needs.
 const REPLACEMENT_BYTES: u64 = 256 << 20;
@@ -44,20 +44,6 @@ pub(super) struct Job {
     /// The base offsets of the batches from which the state of producers is recovered.
     pub(super) producers: HashSet<i64>,
     pub(super) is_cancelled: Arc<AtomicBool>,
-}
-
-#[derive(Debug)]
-pub(crate) struct FinishedPass {
-    pub(super) group: GroupUid,
-    pub(super) result: Result<PassReport, PassError>,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(super) enum PassError {
-    #[error(transparent)]
-    Read(#[from] ReadError),
-    #[error(transparent)]
-    Replace(#[from] ReplaceError),
 }
 
 /// What a thread needs for its passes.
@@ -84,14 +70,6 @@ struct Scan {
 struct Pacer {
     since: Instant,
     bytes: usize,
-}
-
-impl PassError {
-    /// The log changed, or the node stops; nothing is wrong.
-    pub(super) fn is_interruption(&self) -> bool {
-        use ReplaceError::{Busy, Gone, Stopped};
-        matches!(self, PassError::Replace(Busy | Gone | Stopped))
-    }
 }
 
 impl Worker {

@@ -1,0 +1,128 @@
+//! What events say about the cluster's metadata: this node's membership, and the catalog changes that the first shard
+//! passes on to the others.
+
+use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
+use std::time::Instant;
+
+use chronik_core::catalog::{Catalog, Listeners, Outcome};
+use chronik_core::feature::FeatureDisabled;
+use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::security::Founding;
+use chronik_core::shard::Round;
+use imbl::OrdMap;
+use tokio::sync::oneshot;
+
+use crate::metadata::GroupStatus;
+use crate::shard::replica::{Applied, MetadataState};
+use crate::storage::DirectoryId;
+use crate::telemetry::metrics::{Metrics, TopicPhase};
+
+/// A node's identity in its cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Membership {
+    pub(crate) replica: ReplicaId,
+    /// How the local metadata replica is bootstrapped, unless it already exists.
+    pub(crate) meta: MetaBootstrap,
+    /// The cluster id to use if this node bootstraps the cluster.
+    pub(crate) cluster_id: String,
+    /// The security state to begin with if this node bootstraps the cluster.
+    pub(crate) founding: Founding,
+    /// The node is not ready until they are registered.
+    pub(crate) listeners: Listeners,
+}
+
+/// How a node becomes a member of the metadata group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum MetaBootstrap {
+    /// The nodes bootstrap a cluster together, each in its first incarnation.
+    Founded {
+        founders: Vec<NodeId>,
+        /// Data directories of other nodes that were empty at the time: those nodes are bootstrap voters even if they
+        /// arrive late.
+        seen: Vec<(NodeId, DirectoryId)>,
+    },
+    /// The cluster exists, and its leader sends the current state.
+    Joined,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum CatalogUpdate {
+    /// The node starts from a snapshot with this catalog. The first shard waits until the sender is dropped.
+    Restore(Arc<CatalogCopy>, Arc<Membership>, SyncSender<()>),
+    /// The node is a member of a cluster.
+    Joined(Arc<CatalogCopy>, Arc<Membership>),
+    /// The catalog after one entry.
+    Applied(Arc<CatalogCopy>, Arc<Applied>),
+    /// The end of the entries that were applied together.
+    Changed,
+    /// A snapshot has replaced the catalog.
+    Replaced(Arc<CatalogCopy>),
+    AwaitLeaders(Arc<TopicCreation>),
+    /// The state of the metadata replica, and until when it may be relied on.
+    State(MetadataState, Instant),
+    /// The first shard has contributed to a checkpoint, with the catalog as of the updates before this one.
+    Checkpoint(Round),
+}
+
+/// The catalog, and the status of each of its groups.
+#[derive(Debug)]
+pub(crate) struct CatalogCopy {
+    pub(crate) catalog: Catalog,
+    pub(crate) statuses: OrdMap<GroupUid, Arc<GroupStatus>>,
+}
+
+pub(crate) struct Caller {
+    pub(crate) reply: oneshot::Sender<Outcome>,
+    pub(crate) since: Instant,
+}
+
+/// An applied creation of topics or partitions. Its caller gets the response when the last shard lets go of it.
+pub(crate) struct TopicCreation {
+    pub(crate) groups: Vec<GroupUid>,
+    pub(crate) response: Option<(Caller, Outcome)>,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+impl TopicCreation {
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.response
+            .as_ref()
+            .is_some_and(|(caller, _)| !caller.reply.is_closed())
+    }
+}
+
+impl Drop for TopicCreation {
+    fn drop(&mut self) {
+        if let Some((caller, outcome)) = self.response.take()
+            && !caller.reply.is_closed()
+        {
+            let phases = &self.metrics.catalog.topic_creation;
+            phases.at(TopicPhase::Total).observe(caller.since.elapsed());
+            let _ = caller.reply.send(outcome);
+        }
+    }
+}
+
+impl std::fmt::Debug for TopicCreation {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.groups.fmt(formatter)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProposeError {
+    #[error("this node does not lead the metadata log")]
+    NotLeader(Option<NodeId>),
+    #[error("the change was not committed in time")]
+    TimedOut,
+    #[error("the node is shutting down")]
+    Stopping,
+    #[error("the disk is full")]
+    DiskFull,
+    #[error(transparent)]
+    FeatureDisabled(#[from] FeatureDisabled),
+    /// Why the metadata leader does not raise the feature level.
+    #[error("{0}")]
+    UpgradeBlocked(String),
+}

@@ -1,0 +1,68 @@
+//! What the threads that work on the disk send back to a shard: the tokens of WAL writes, and compaction results.
+
+use std::time::Instant;
+
+use chronik_core::compaction::PassReport;
+use chronik_core::ids::GroupUid;
+use chronik_core::raft::Trim;
+use chronik_wal::{ReadError, ReplaceError};
+
+use crate::shard::replica::ReplicaKey;
+
+/// The purpose of a log task, returned when the task is durable.
+#[derive(Debug)]
+pub(crate) enum Token {
+    /// A replica's Raft ready with this number, and the snapshot that it installs, if any.
+    Ready {
+        of: ReplicaKey,
+        number: u64,
+        installed: Option<Installed>,
+    },
+    /// The log start offset advanced.
+    Trimmed {
+        of: ReplicaKey,
+        trim: Trim,
+        offset: i64,
+    },
+    /// No action is needed on completion.
+    Unawaited(GroupUid),
+}
+
+impl Token {
+    pub(crate) fn group(&self) -> GroupUid {
+        match self {
+            Token::Ready { of, .. } | Token::Trimmed { of, .. } => of.group,
+            Token::Unawaited(group) => *group,
+        }
+    }
+}
+
+/// A snapshot from another node that is being written to the log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Installed {
+    /// The new start of the group's log.
+    pub(crate) start: chronik_wal::Trim,
+    pub(crate) since: Instant,
+}
+
+#[derive(Debug)]
+pub(crate) struct FinishedPass {
+    pub(crate) group: GroupUid,
+    pub(crate) result: Result<PassReport, PassError>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PassError {
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Replace(#[from] ReplaceError),
+}
+
+impl PassError {
+    /// The log changed, or the node stops; nothing is wrong.
+    pub(crate) fn is_interruption(&self) -> bool {
+        use ReplaceError::{Busy, Gone, Stopped};
+        matches!(self, PassError::Replace(Busy | Gone | Stopped))
+    }
+}

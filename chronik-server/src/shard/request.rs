@@ -1,0 +1,139 @@
+//! The parts of produce and fetch requests that a replica itself handles, and the errors that it responds with.
+
+use bytes::BytesMut;
+use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::partition::producers::SequenceError;
+use chronik_core::partition::{Acks, Admission, TransactionError};
+use chronik_core::transaction::End;
+use chronik_records::BatchHeader;
+use tokio::sync::oneshot;
+
+use crate::telemetry::traces::PhaseStart;
+
+/// One batch for one partition.
+#[derive(Debug)]
+pub(crate) struct Append {
+    pub(crate) group: GroupUid,
+    pub(crate) payload: Payload,
+    /// The batch is rejected in any other leader epoch.
+    pub(crate) expected_epoch: Option<i32>,
+    /// For a traced request: when the shard took the batch from its inbox.
+    pub(crate) dequeued: PhaseStart,
+    pub(crate) reply: oneshot::Sender<Result<Appended, AppendError>>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Payload {
+    /// Its header was checked; its bytes are patched in place. A transactional batch has an admission.
+    Batch {
+        header: BatchHeader,
+        bytes: BytesMut,
+        acks: Acks,
+        admission: Option<Box<Admission>>,
+    },
+    /// The end of a transaction, for which the partition writes a marker unless it has one.
+    Marker { end: End, now_ms: i64 },
+}
+
+/// The base offset in the response to a marker request for which nothing was appended.
+pub const NO_MARKER: i64 = -1;
+
+/// The response to an append, sent once it is durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Appended {
+    pub base_offset: i64,
+    pub log_start_offset: i64,
+}
+
+/// The caller waiting for the outcome of a proposal.
+#[derive(Debug)]
+pub(crate) enum Ticket {
+    Append(oneshot::Sender<Result<Appended, AppendError>>),
+    Trim(oneshot::Sender<Result<i64, TrimError>>),
+    /// A change of the manifest, whose outcome the shard itself takes.
+    Manifest,
+    Unawaited,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ReadPartition {
+    pub group: GroupUid,
+    pub offset: i64,
+    pub max_bytes: usize,
+    /// The client's current leader epoch, if it sent one.
+    pub expected_epoch: Option<i32>,
+}
+
+/// The offset bounds of a partition's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bounds {
+    pub start_offset: i64,
+    /// The records before it are only in the bucket.
+    pub local_start_offset: i64,
+    pub last_remote_offset: Option<i64>,
+    /// All transactions with records below it have a committed marker.
+    pub last_stable_offset: i64,
+    pub high_watermark: i64,
+    pub end_offset: i64,
+    pub epoch: i32,
+}
+
+impl Bounds {
+    /// A consumer sees the records below this offset.
+    pub fn visible_end(&self, read_committed: bool) -> i64 {
+        if read_committed {
+            self.last_stable_offset
+        } else {
+            self.high_watermark
+        }
+    }
+}
+
+/// The leader that the client should use instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hint {
+    pub leader: Option<NodeId>,
+    pub epoch: i32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AppendError {
+    #[error("this node does not lead the partition")]
+    NotLeader(Hint),
+    #[error("this node does not know the partition")]
+    UnknownGroup,
+    #[error(transparent)]
+    Sequence(#[from] SequenceError),
+    #[error(transparent)]
+    Transaction(#[from] TransactionError),
+    #[error("fewer replicas are in sync than min.insync.replicas requires")]
+    NotEnoughReplicas,
+    #[error("the node is overloaded; retry later")]
+    Overloaded,
+    #[error("the disk is full")]
+    DiskFull,
+    #[error("the leader changed; the batch may or may not have been appended")]
+    Unknown,
+    #[error("the batch has {bytes} bytes, and the limit is {max_bytes}")]
+    TooLarge { bytes: usize, max_bytes: u32 },
+    #[error("the node is shutting down")]
+    Stopping,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TrimError {
+    #[error("the offset is above the high watermark {0}")]
+    AboveHighWatermark(i64),
+    #[error(transparent)]
+    Group(#[from] GroupError),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum GroupError {
+    #[error("this node does not lead the partition")]
+    NotLeader(Hint),
+    #[error("this node does not know the partition")]
+    Unknown,
+    #[error("the node is shutting down")]
+    Stopping,
+}

@@ -1,0 +1,69 @@
+//! Converts Raft's entries, snapshots and members to the records of the WAL, which knows nothing of Raft, and back.
+
+use bytes::Bytes;
+use chronik_core::ids::GroupUid;
+use chronik_core::partition::Log;
+use chronik_core::raft::eraftpb::Entry;
+use chronik_core::raft::{Install, Members, changes_members};
+use chronik_core::wire;
+use chronik_wal::{Kind, Record};
+
+/// The row flag of an entry that changes the group's membership.
+pub(crate) const CHANGES_MEMBERS: u8 = 0x01;
+
+/// The row flag of the entry with which a replica made itself the only voter. It is not replicated.
+pub(crate) const FORCES_LEADER: u8 = 0x02;
+
+/// Returns the log record of an installed snapshot, and where the log then starts; `log` is the resulting partition
+/// state.
+pub(crate) fn install_record(
+    group: GroupUid,
+    install: &Install,
+    log: Option<&Log>,
+) -> (Record, chronik_wal::Trim) {
+    let start = chronik_wal::Trim {
+        index: install.trim.index,
+        term: install.trim.term,
+        offset: log.map_or(0, |log| log.first_entry_offset() as u64),
+    };
+    let mut record = Record::new(Kind::SnapshotInstall, group.0, install.encode());
+    record.index = start.index;
+    record.term = start.term;
+    record.base_offset = start.offset;
+    (record, start)
+}
+
+pub(crate) fn members_record(group: GroupUid, as_of: u64, members: &Members) -> Record {
+    let mut body = wire::Writer::new();
+    members.encode(&mut body);
+    let mut record = Record::new(Kind::ConfState, group.0, body.finish());
+    record.index = as_of;
+    record
+}
+
+pub(crate) fn entry_record(group: GroupUid, entry: Entry) -> Record {
+    let mut record = Record::new(Kind::Entry, group.0, Bytes::new());
+    record.term = entry.term;
+    record.index = entry.index;
+    record.flags = if changes_members(&entry) {
+        CHANGES_MEMBERS
+    } else {
+        0
+    };
+    record.body = entry.data;
+    record
+}
+
+/// The inverse of [`entry_record`].
+pub(crate) fn stored_entry(row: &chronik_wal::Row, data: Bytes) -> Entry {
+    let mut entry = Entry {
+        index: row.index,
+        term: row.term,
+        data,
+        ..Entry::default()
+    };
+    if row.flags & CHANGES_MEMBERS != 0 {
+        entry.set_entry_type(chronik_core::raft::eraftpb::EntryType::EntryConfChangeV2);
+    }
+    entry
+}
