@@ -468,7 +468,7 @@ pub(crate) struct SuiteArguments {
     /// Number of rounds, each of which runs the targets in turn; default: as the suite says, or 3
     #[arg(long)]
     pub(crate) rounds: Option<u32>,
-    /// The chronik-server binary for one target, or for all that name none; default: this checkout's release build
+    /// The chronik-server binary for one target, or for all that name none; default: the one next to this program, or on the PATH
     #[arg(long, value_name = "[TARGET=]PATH")]
     pub(crate) server: Vec<String>,
     /// A broker setting for one target, for example candidate:raft.tick=50ms

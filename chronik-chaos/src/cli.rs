@@ -169,7 +169,7 @@ pub(crate) struct RunArguments {
     /// All built-in scenarios with this tag.
     #[arg(long, conflicts_with = "scenarios")]
     pub(crate) suite: Option<String>,
-    /// Runs only this share of the scenarios, for example 0.1; the checkout's commit decides which.
+    /// Runs only this share of the scenarios, for example 0.1; the commit of this program decides which.
     #[arg(long, value_name = "SHARE", default_value_t = 1.0, value_parser = parse_share)]
     pub(crate) sample: f64,
     /// Overrides the scenario's number of nodes; the replication factor is capped to it.
@@ -199,10 +199,11 @@ pub(crate) struct SelftestArguments {
     /// A run with a clean history; without one a history is generated.
     #[arg(long)]
     pub(crate) run: Option<PathBuf>,
-    /// Also plants these bugs into a real server, by number or name; `all` selects every one.
+    /// Also plants these bugs, by number or name, into the `--server`, which must be built with `--features chaos`;
+    /// `all` selects every one.
     #[arg(long, value_delimiter = ',')]
     pub(crate) mutants: Option<Vec<String>>,
-    /// Runs only this share of the mutants, for example 0.1; the checkout's commit decides which.
+    /// Runs only this share of the mutants, for example 0.1; the commit of this program decides which.
     #[arg(long, value_name = "SHARE", default_value_t = 1.0, value_parser = parse_share)]
     pub(crate) sample: f64,
     /// Kills this program during these faults and checks that nothing is left behind; `all` selects every one.
@@ -230,7 +231,7 @@ pub(crate) struct RunOptions {
     /// its nodes.
     #[arg(long, default_value = "chronik")]
     pub(crate) target: TargetName,
-    /// Path of `chronik-server`; by default the one next to this program.
+    /// Path of `chronik-server`; by default the one next to this program, or on the PATH.
     #[arg(long)]
     pub(crate) server: Option<PathBuf>,
     /// Secures the cluster: TLS on all ports, SCRAM, and a workload that has only the ACLs it needs. A replay of a secured

@@ -623,6 +623,7 @@ fn belongs_to_another_program(name: &str) -> bool {
     name.starts_with("CHRONIK_BENCH_")
         || name.starts_with("CHRONIK_CHAOS_")
         || name.starts_with("CHRONIK_TEST_")
+        || name == "CHRONIK_CACHE_DIR"
         || name == "CHRONIK_COMMIT"
 }
 

@@ -12,11 +12,12 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use chronik_client::topic_name;
 use chronik_local::foreign::run;
-use chronik_local::{ChronikOptions, Node, probe, wait, workspace_dir};
+use chronik_local::{ChronikOptions, Node, probe, wait};
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteTopicsRequest};
+use xtask::workspace_dir;
 
 use crate::cluster::try_append;
 use crate::ctl;

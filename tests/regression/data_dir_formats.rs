@@ -5,7 +5,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use chronik_local::foreign::run;
-use chronik_local::{ChronikOptions, wait, workspace_dir};
+use chronik_local::{ChronikOptions, wait};
+use xtask::workspace_dir;
 
 use crate::support::{Broker, server, test_dir};
 use crate::upgrade::{run_upgrade, upgrade_status};

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use chronik_local::foreign::run;
-use chronik_local::workspace_dir;
+use xtask::workspace_dir;
 
 use crate::support::{bench, chaos, chronikctl, server};
 use crate::tidy::sources_below;

@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 use std::process::Command;
 
+use chronik_local::LocalError;
 use chronik_local::foreign::{install_once, run};
-use chronik_local::{LocalError, target_dir};
+use xtask::target_dir;
 
 /// Compiles the `.java` files of a folder against a class path; returns the folder of the classes.
 pub fn compile(name: &str, sources: &[PathBuf], class_path: &str) -> Result<PathBuf, LocalError> {

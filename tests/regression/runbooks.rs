@@ -15,7 +15,8 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-use chronik_local::{wait, workspace_dir};
+use chronik_local::wait;
+use xtask::workspace_dir;
 
 use crate::chaos::can_inject_disk_faults;
 use crate::ctl::{command, run};

@@ -9,11 +9,10 @@ use std::time::Duration;
 use std::{fs, process};
 
 use chronik_local::foreign::run;
-use chronik_local::{
-    ChronikOptions, Launch, Listeners, Node, Security, SecurityLevel, wait, workspace_dir,
-};
+use chronik_local::{ChronikOptions, Launch, Listeners, Node, Security, SecurityLevel, wait};
 use kafka_protocol::messages::ApiVersionsRequest;
 use rustix::process::{Pid, Signal, kill_process};
+use xtask::workspace_dir;
 
 use crate::support::{bench, chaos, chronikctl, server, test_dir};
 use crate::wire::Wire;

@@ -7,7 +7,7 @@ mod source;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use chronik_local::workspace_dir;
+use xtask::workspace_dir;
 
 use checkout::files_below;
 use layers::Layers;
@@ -40,6 +40,15 @@ const CORE_FORBIDDEN: [&str; 8] = [
     "std::io::stdin",
 ];
 const ENVIRONMENT_READS: [&str; 4] = ["env::var(", "env::var_os(", "env::vars(", "env::vars_os("];
+/// The ways to learn where the checkout is, or to run its tools.
+const CHECKOUT_REFERENCES: [&str; 6] = [
+    "CARGO_MANIFEST_DIR",
+    "CARGO_TARGET_DIR",
+    "workspace_dir(",
+    "target_dir(",
+    "Command::new(\"cargo\")",
+    "Command::new(\"git\")",
+];
 const UNBOUNDED_CHANNELS: [&str; 6] = [
     "unbounded_channel",
     "mpsc::channel::<",
@@ -299,6 +308,45 @@ fn rule_9_banned_words_are_not_used() {
     assert!(found.is_empty(), "one of `{BANNED_WORDS}` is in {found:#?}");
 }
 
+/// A program runs on machines that do not have the checkout. What it needs at run time is embedded in it.
+#[test]
+fn rule_10_an_installed_program_looks_for_nothing_in_the_checkout() {
+    let root = workspace_dir();
+    let mut found = Vec::new();
+    for source in all_sources() {
+        let relative = source.strip_prefix(&root).expect("a path in the checkout");
+        if !is_installed(relative) {
+            continue;
+        }
+
+        let text = read(&source);
+        for offence in offences(without_test_module(&text), &CHECKOUT_REFERENCES) {
+            found.push(format!("{}:{offence}", relative.display()));
+        }
+    }
+
+    assert!(found.is_empty(), "{found:#?}");
+}
+
+#[test]
+fn only_tests_and_build_tools_may_know_the_checkout() {
+    assert!(is_installed(Path::new(
+        "chronik-chaos/src/commands/launch.rs"
+    )));
+    assert!(is_installed(Path::new("crates/chronik-local/src/paths.rs")));
+    assert!(!is_installed(Path::new(
+        "chronikctl/src/tui/tests/frames.rs"
+    )));
+    assert!(!is_installed(Path::new("crates/chronik-cli/build.rs")));
+    assert!(!is_installed(Path::new("xtask/src/lib.rs")));
+
+    let text = "#[cfg(test)]\nmod script;\nfn f() {}\n#[cfg(test)]\nmod tests {\n}\n";
+    assert_eq!(
+        without_test_module(text),
+        "#[cfg(test)]\nmod script;\nfn f() {}\n"
+    );
+}
+
 #[test]
 fn imports_are_found_in_groups_inline_paths_and_super_chains() {
     let imports = |name, code| Vec::from_iter(Source::new(name, code).imported_children_of(&[]));
@@ -543,6 +591,23 @@ fn opens_with_a_sentence(text: &str) -> bool {
         .collect();
     let sentence = opening.join(" ");
     sentence.split(' ').count() >= 2 && sentence.ends_with(['.', ':', '!', '?'])
+}
+
+/// Whether this file, named from the root of the checkout, is compiled into a program that users install.
+fn is_installed(path: &Path) -> bool {
+    let is_in_src = path.iter().any(|part| part == "src");
+    let is_test = path
+        .iter()
+        .any(|part| part == "tests" || part == "tests.rs");
+    is_in_src && !is_test && !path.starts_with("xtask")
+}
+
+/// A file's unit tests are at its end.
+fn without_test_module(text: &str) -> &str {
+    match text.split_once("#[cfg(test)]\nmod tests {") {
+        Some((code, _)) => code,
+        None => text,
+    }
 }
 
 fn all_sources() -> Vec<PathBuf> {

@@ -10,11 +10,12 @@ use std::time::Duration;
 use chronik_admin::client::{Client, Timeouts};
 use chronik_admin::v1::TopicDescribeRequest;
 use chronik_local::foreign::venv;
-use chronik_local::{Cluster, Node, probe, wait, workspace_dir};
+use chronik_local::{Cluster, Node, probe, wait};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{ApiVersionsRequest, FetchRequest, TopicName};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use xtask::workspace_dir;
 
 use crate::support::{TestDir, counter, drive, python, server, test_dir, tolerant_options};
 use crate::wire::Wire;

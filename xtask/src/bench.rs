@@ -4,7 +4,7 @@ use std::process::Command;
 
 use clap::{Args, ValueEnum};
 use xtask::step::{self, Profile};
-use xtask::{XtaskError, target_dir};
+use xtask::{CACHE_VARIABLE, XtaskError, target_dir};
 
 use crate::{Outcome, setup};
 
@@ -71,7 +71,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
 fn build_tool(program: &str, arguments: &[&str], extra: &[String]) -> Result<Command, XtaskError> {
     step::build_program("chronik-server", Profile::Dist)?;
     let mut command = Command::new(step::build_program(program, Profile::Dist)?);
-    command.args(arguments);
+    command.args(arguments).env(CACHE_VARIABLE, target_dir());
     if !has_flag(extra, "--out") {
         command.arg("--out").arg(target_dir().join("bench"));
     }

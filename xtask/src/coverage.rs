@@ -7,7 +7,7 @@ use std::process::Command;
 use std::{env, fs};
 
 use clap::Args;
-use xtask::{XtaskError, output, step, target_dir, workspace_dir};
+use xtask::{CACHE_VARIABLE, XtaskError, output, step, target_dir, workspace_dir};
 
 use crate::test::SIMULATOR;
 use crate::{Outcome, setup};
@@ -81,6 +81,7 @@ fn create_command(program: &Path, build_dir: &Path, arguments: &[&str]) -> Comma
         .current_dir(workspace_dir())
         .env("PATH", step::search_path())
         .env("CARGO_TARGET_DIR", build_dir)
+        .env(CACHE_VARIABLE, build_dir)
         .env("CARGO_LLVM_COV_TARGET_DIR", build_dir)
         .env("CARGO_LLVM_COV_BUILD_DIR", build_dir)
         .env("CARGO_INCREMENTAL", "0")
@@ -99,7 +100,7 @@ fn prepare_build_dir() -> Result<PathBuf, XtaskError> {
     let dir = step::work_dir("coverage")?;
     let foreign = step::work_dir("foreign")?;
 
-    // Tests find their build directory by this file, which cargo writes only into a directory that it creates.
+    // The mark of a build directory, which cargo writes only into a directory that it creates.
     let tag = dir.join("CACHEDIR.TAG");
     fs::write(&tag, "Signature: 8a477f597d28d172789f06886806bc55\n")
         .map_err(XtaskError::file("write", tag))?;

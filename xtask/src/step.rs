@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::{env, fs};
 
 use crate::error::XtaskError;
-use crate::{output, target_dir, workspace_dir};
+use crate::{CACHE_VARIABLE, output, target_dir, workspace_dir};
 
 /// The build profiles of `Cargo.toml` in which the programs are built.
 #[derive(Clone, Copy)]
@@ -63,6 +63,7 @@ pub fn cargo(arguments: &[&str]) -> Command {
     command
         .current_dir(workspace_dir())
         .env("CARGO_TARGET_DIR", target_dir())
+        .env(CACHE_VARIABLE, target_dir())
         .env("PATH", search_path())
         .args(arguments);
     command

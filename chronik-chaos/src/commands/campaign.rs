@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use chronik_local::{Store, checkout_commit};
+use chronik_local::Store;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -35,8 +35,7 @@ pub(crate) struct RunResult {
 
 impl Campaign {
     pub(crate) fn open(name: &str, options: &RunOptions) -> Result<Campaign, CommandError> {
-        // A program that was copied away from its checkout has no commit to name.
-        let commit = checkout_commit().unwrap_or_else(|_| "no-checkout".to_owned());
+        let commit = chronik_cli::COMMIT.to_owned();
         let name = format!("{name}{}", if options.secure { "-secure" } else { "" });
         let store = Store::open(&options.out.join(RESULTS), &name, commit, options.resume)?;
         Ok(Campaign {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
 use std::time::Duration;
 
-use chronik_local::{kafka, target_dir, wait};
+use chronik_local::{find_server, kafka, wait};
 
 use super::CommandError;
 use crate::cli::{RunOptions, TargetName};
@@ -277,25 +277,16 @@ pub(super) fn target(options: &RunOptions) -> Result<TargetKind, CommandError> {
             class_path: kafka::class_path()?,
         }),
         TargetName::Chronik => {
-            let server = options.server.clone().unwrap_or_else(default_server);
+            let server = match &options.server {
+                Some(server) => server.clone(),
+                None => find_server().map_err(|error| CommandError::Usage(error.to_string()))?,
+            };
             let server = fs::canonicalize(&server).map_err(|_| {
-                CommandError::Usage(format!(
-                    "{} not found; build it (`cargo build --release -p chronik-server`) or pass --server",
-                    server.display()
-                ))
+                CommandError::Usage(format!("{} not found; pass the path of chronik-server with --server", server.display()))
             })?;
             Ok(TargetKind::Chronik { server })
         }
     }
-}
-
-/// `chronik-server` is installed and built into the same directory as this program.
-fn default_server() -> PathBuf {
-    let here = std::env::current_exe().ok();
-    let beside = here.and_then(|here| Some(here.parent()?.join("chronik-server")));
-    beside
-        .filter(|path| path.is_file())
-        .unwrap_or_else(|| target_dir().join("release/chronik-server"))
 }
 
 pub(super) fn create_run_dir(out: &Path, name: &str) -> Result<PathBuf, CommandError> {

@@ -10,7 +10,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use chronik_check::history::{Action, Outcome, SendEnd, SendInvoke, Value};
-use chronik_local::{LocalError, foreign, kafka, target_dir};
+use chronik_local::{LocalError, foreign, kafka};
 use serde::{Deserialize, Serialize};
 
 use super::producer::payload;
@@ -64,7 +64,7 @@ impl Library {
             ("org.slf4j", "slf4j-nop", "1.7.36"),
         ];
         let jars = foreign::maven::class_path("black-box-jars", &artifacts)?;
-        let dir = target_dir().join("foreign/black-box-java");
+        let dir = foreign::install_dir("black-box-java")?;
         foreign::install_once(&dir, JAVA_PROGRAM, || {
             let source = dir.join("BlackBox.java");
             fs::write(&source, JAVA_PROGRAM).map_err(LocalError::file("write", &source))?;

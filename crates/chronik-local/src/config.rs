@@ -1,6 +1,8 @@
-//! The number of shards that a run of tests gives its nodes. This is the only place that reads the environment.
+//! The only place that reads the environment: the user's directories, and the number of shards that a run of tests
+//! gives its nodes.
 
 use std::collections::BTreeMap;
+use std::env;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -9,12 +11,44 @@ pub const VARYING_SHARDS: &str = "vary";
 
 pub(crate) const TEST_SHARDS: &str = "CHRONIK_TEST_SHARDS";
 
+/// The directories that the environment names.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Directories {
+    pub(crate) chronik_cache: Option<PathBuf>,
+    pub(crate) xdg_cache: Option<PathBuf>,
+    pub(crate) home: Option<PathBuf>,
+    pub(crate) search_path: Vec<PathBuf>,
+}
+
+impl Directories {
+    pub(crate) fn from_environment() -> Self {
+        let search_path = read_path("PATH").unwrap_or_default();
+        Self {
+            chronik_cache: read_path("CHRONIK_CACHE_DIR"),
+            xdg_cache: read_path("XDG_CACHE_HOME"),
+            home: env::home_dir(),
+            search_path: env::split_paths(&search_path).collect(),
+        }
+    }
+}
+
+/// An empty variable counts as unset.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "this is the configuration module"
+)]
+fn read_path(variable: &str) -> Option<PathBuf> {
+    env::var_os(variable)
+        .filter(|value| !value.is_empty())
+        .map(PathBuf::from)
+}
+
 #[expect(
     clippy::disallowed_methods,
     reason = "a test binary has no other way to be given a choice"
 )]
 pub(crate) fn test_shards() -> Option<String> {
-    std::env::var(TEST_SHARDS).ok()
+    env::var(TEST_SHARDS).ok()
 }
 
 /// Returns the number of shards for the next start of the node in this directory. Nodes begin with different ones.

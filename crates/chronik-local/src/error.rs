@@ -26,6 +26,12 @@ pub enum LocalError {
         program: PathBuf,
         next_step: &'static str,
     },
+    #[error(
+        "chronik-server was not found next to this program or on the PATH; pass its path with --server"
+    )]
+    NoServer,
+    #[error("there is no home directory for downloads; name a directory in CHRONIK_CACHE_DIR")]
+    NoCacheDir,
     #[error("{tool} is missing; install it: {next_step}")]
     MissingTool {
         tool: &'static str,

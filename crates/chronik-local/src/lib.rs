@@ -28,7 +28,7 @@ pub use config::VARYING_SHARDS;
 pub use error::LocalError;
 pub use kafka::KafkaOptions;
 pub use node::Node;
-pub use paths::{checkout_commit, target_dir, workspace_dir};
+pub use paths::find_server;
 pub use ports::free_port;
 pub use process::{Launch, Process, Sample, pause, process_exists, terminate, thread_cpu_seconds};
 pub use security::{Security, SecurityLevel};

@@ -36,7 +36,7 @@ impl Store {
         Ok(Self { dir, commit })
     }
 
-    /// Returns the measured commit, marked if the checkout had changes.
+    /// Returns the commit that the results are named after.
     pub fn commit(&self) -> &str {
         &self.commit
     }

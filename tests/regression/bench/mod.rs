@@ -14,9 +14,10 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use chronik_local::{wait, workspace_dir};
+use chronik_local::wait;
 use rustix::process::Signal;
 use serde_json::Value;
+use xtask::workspace_dir;
 
 use crate::support::drive;
 use cluster::TestCluster;

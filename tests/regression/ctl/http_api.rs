@@ -84,8 +84,7 @@ fn generated_requests_get_responses_that_conform_to_openapi() {
 
 #[test]
 fn the_examples_of_the_guide_work() {
-    let guide =
-        std::fs::read_to_string(chronik_local::workspace_dir().join("docs/chronikctl.md")).unwrap();
+    let guide = std::fs::read_to_string(xtask::workspace_dir().join("docs/chronikctl.md")).unwrap();
     let three = Three::with_topic("orders");
     let lines = guide.lines().filter(|line| line.starts_with("curl "));
     let mut tried = 0;

@@ -15,7 +15,7 @@ use chronik_check::history::Value;
 use chronik_check::{RecordVerifier, VerificationReport};
 use chronik_client::{Connection, text, topic_name};
 use chronik_local::wait::TimedOut;
-use chronik_local::{ChronikOptions, probe, wait, workspace_dir};
+use chronik_local::{ChronikOptions, probe, wait};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -24,6 +24,7 @@ use kafka_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
 use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, GroupId};
+use xtask::workspace_dir;
 
 use super::lifecycle::create_on;
 use super::{ALL, CHANGE_BOUND, Ended, Three, run};

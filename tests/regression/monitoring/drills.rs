@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use chronik_local::workspace_dir;
+use xtask::workspace_dir;
 
 use super::read;
 use super::stack::{FAST, Login, Stack};

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::process::Command;
 
-use chronik_local::workspace_dir;
+use xtask::workspace_dir;
 
 use super::{ALERTS, read};
 use crate::support::drive;

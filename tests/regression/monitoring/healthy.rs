@@ -8,8 +8,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use chronik_local::foreign::run_within;
-use chronik_local::{Cluster, Launch, LocalError, Process, probe, workspace_dir};
+use chronik_local::{Cluster, Launch, LocalError, Process, probe};
 use serde_json::Value;
+use xtask::workspace_dir;
 
 use super::stack::{BOUND, FAST, Stack};
 use super::{ALERTS, RULES, read};

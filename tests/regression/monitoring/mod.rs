@@ -7,7 +7,7 @@ mod stack;
 
 use std::fs;
 
-use chronik_local::workspace_dir;
+use xtask::workspace_dir;
 
 const RULES: &str = "deploy/prometheus/recording-rules.yml";
 const ALERTS: &str = "deploy/prometheus/alerts.yml";

@@ -10,10 +10,9 @@ use std::thread;
 use std::time::Duration;
 
 use chronik_local::foreign::{install_once, maven, require, run, run_within, venv};
-use chronik_local::{
-    ChronikOptions, KafkaOptions, LocalError, Node, probe, target_dir, workspace_dir,
-};
+use chronik_local::{ChronikOptions, KafkaOptions, LocalError, Node, probe};
 use tempfile::TempDir;
+use xtask::{target_dir, workspace_dir};
 
 /// Versions of `kafka-clients`: the last of the old line, and the current one.
 pub(crate) const JAVA_CLIENTS: [&str; 2] = ["3.9.1", chronik_local::kafka::VERSION];

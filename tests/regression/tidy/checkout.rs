@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use chronik_local::workspace_dir;
+use xtask::workspace_dir;
 
 /// Returns the files below `dir` whose names end with `ending`, in the order of their paths.
 pub(super) fn files_below(dir: &Path, ending: &str) -> Vec<PathBuf> {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use chronik_report::format_duration;
-use xtask::{XtaskError, output};
+use xtask::{CACHE_VARIABLE, XtaskError, output};
 
 use super::history::History;
 use super::process::Group;
@@ -79,7 +79,11 @@ impl Runner<'_> {
 
         let started = Instant::now();
         let limit = step.time_limit(scale);
-        let mut group = Group::spawn(&command, &[("CARGO_TARGET_DIR", &self.target_dir)], &log)?;
+        let variables = [
+            ("CARGO_TARGET_DIR", self.target_dir.as_path()),
+            (CACHE_VARIABLE, self.target_dir.as_path()),
+        ];
+        let mut group = Group::spawn(&command, &variables, &log)?;
         let exit = loop {
             let remaining = limit.saturating_sub(started.elapsed());
             let exit = group.wait(remaining.min(PROGRESS_INTERVAL))?;

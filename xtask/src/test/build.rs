@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde::Deserialize;
-use xtask::{XtaskError, output, step};
+use xtask::{CACHE_VARIABLE, XtaskError, output, step, target_dir};
 
 use super::SIMULATOR;
 use crate::Outcome;
@@ -56,6 +56,7 @@ impl TestBinary {
         command
             .current_dir(self.package_dir())
             .env("PATH", step::search_path())
+            .env(CACHE_VARIABLE, target_dir())
             .env("CARGO_MANIFEST_DIR", self.package_dir());
         command
     }

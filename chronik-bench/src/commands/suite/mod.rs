@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use chronik_local::contender::{Contender, Kind};
-use chronik_local::{Cluster, Security, SecurityLevel, checkout_commit, probe, target_dir};
+use chronik_local::{Cluster, Security, SecurityLevel, find_server, probe};
 use rustix::fs::{Advice, fadvise};
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +38,7 @@ const DEFAULT_ROUNDS: u32 = 3;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct State {
     started_utc: String,
-    /// Commit of the checkout that this program was built in, if it still exists.
+    /// The commit that this program was built from.
     commit: Option<String>,
     rounds: u32,
     scale: f64,
@@ -105,7 +105,7 @@ fn begin(arguments: &SuiteArguments, name: &str) -> Result<(PathBuf, State), Ben
 
     let state = State {
         started_utc: utc(started),
-        commit: checkout_commit().ok(),
+        commit: Some(chronik_cli::COMMIT.to_owned()),
         rounds: arguments
             .rounds
             .or(suite.rounds)
@@ -278,14 +278,21 @@ impl Session<'_> {
         fs::create_dir_all(&data).map_err(BenchError::file("create the directory", &data))?;
         // Brokers run in another working directory, so their data path must be absolute.
         let data = fs::canonicalize(&data).map_err(BenchError::file("find", &data))?;
-        let server = target.server.clone();
-        let server = server.unwrap_or_else(|| target_dir().join("release/chronik-server"));
+        let server = match (&target.server, kind) {
+            (Some(server), _) => server.clone(),
+            (None, Kind::Chronik) => find_server()?,
+            // Apache Kafka runs from its jars.
+            (None, Kind::Kafka) => PathBuf::new(),
+        };
         let contender = Contender {
             kind,
             nodes: target.nodes,
         };
-        let open = || Security::open(&data.join("certs"), SecurityLevel::Tls);
-        let security = target.tls.then(open).transpose()?;
+        let security = if target.tls {
+            Some(Security::open(&data.join("certs"), SecurityLevel::Tls)?)
+        } else {
+            None
+        };
         let mut cluster = contender.spawn(&server, &data, &target.settings, security.as_ref())?;
         let spawned = Instant::now();
         self.await_ready(&mut cluster)?;

@@ -6,11 +6,6 @@ mod killed;
 mod mutant_matrix;
 mod page;
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
-
-use chronik_local::{foreign, target_dir, workspace_dir};
-
 use super::campaign::{Campaign, RunResult};
 use super::launch::plan;
 use super::{CommandError, CommandResult};
@@ -36,21 +31,23 @@ pub(crate) fn selftest(arguments: &SelftestArguments, options: &RunOptions) -> C
     };
 
     let cases = chosen(wanted)?;
-    let options = RunOptions {
-        server: Some(server(options)?),
-        ..options.clone()
-    };
-    let campaign = Campaign::open("selftest", &options)?;
+    if options.server.is_none() {
+        return Err(CommandError::Usage(
+            "--mutants needs a server with bug injection; build it with `cargo build --profile chaos -p chronik-server --features chaos` and pass it with --server".into(),
+        ));
+    }
+
+    let campaign = Campaign::open("selftest", options)?;
     let mut rows = Vec::new();
     for case in campaign.sample(cases, arguments.sample) {
-        let row = test_mutant(&campaign, case, &options)?;
+        let row = test_mutant(&campaign, case, options)?;
         output::line(row.summary());
         is_good &= row.is_caught();
         rows.push(row);
         write(arguments, &campaign, &rows, &[])?;
     }
 
-    let clean = clean_runs(&campaign, &rows, arguments.clean, &options)?;
+    let clean = clean_runs(&campaign, &rows, arguments.clean, options)?;
     is_good &= clean.iter().all(page::Clean::is_good);
     write(arguments, &campaign, &rows, &clean)?;
     Ok(exit_code(is_good))
@@ -156,30 +153,6 @@ fn planted(
         ..options.clone()
     };
     plan(&Scenario::find(scenario)?, None, None, &options)
-}
-
-/// Returns a server with bug injection: the one that was given, or one that is built now.
-fn server(options: &RunOptions) -> Result<PathBuf, CommandError> {
-    if let Some(server) = &options.server {
-        return Ok(server.clone());
-    }
-
-    let mut cargo = Command::new("cargo");
-    cargo
-        .current_dir(workspace_dir())
-        .env("CARGO_TARGET_DIR", target_dir())
-        .args(["build", "--profile", "chaos", "-p", "chronik-server"])
-        .args(["--features", "chronik-server/chaos"]);
-    output::stderr_line("building chronik-server with the feature `chaos`");
-    foreign::run(
-        "cargo build of chronik-server with the feature chaos",
-        &mut cargo,
-    )?;
-    Ok(beside(&target_dir()))
-}
-
-fn beside(target: &Path) -> PathBuf {
-    target.join("chaos/chronik-server")
 }
 
 #[cfg(test)]

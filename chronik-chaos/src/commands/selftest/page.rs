@@ -145,7 +145,7 @@ CHRONIK_CHAOS_MUTANT=creation-not-resent $nightly --only topic-creation
 pub(super) fn page(commit: &str, rows: &[Row], clean: &[Clean]) -> String {
     let mut page = format!(
         "# Bugs that chronik-chaos detects\n\n\
-         Written by `chronik-chaos selftest --mutants all --clean {} --write docs/chaos-mutants.md` at {commit}. A server \
+         Written by `chronik-chaos selftest --mutants all --clean {} --server target/chaos/chronik-server --write docs/chaos-mutants.md` at {commit}. A server \
          that was built with the feature `chaos` has one planted bug (a mutant); `run` is the attempt in which the scenario \
          detected it. Release builds contain no mutants.\n\n\
          | | mutant | bug | detected by | run | found | expected |\n|---|---|---|---|---|---|---|\n",

@@ -3,9 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::tool::{install_once, require, run};
+use super::tool::{install_dir, install_once, require, run};
 use crate::error::LocalError;
-use crate::paths::target_dir;
 
 /// `group:artifact:version`; no transitive dependency is excluded. The artifact may end in `:classifier`.
 pub type Coordinate<'a> = (&'a str, &'a str, &'a str);
@@ -13,7 +12,7 @@ pub type Coordinate<'a> = (&'a str, &'a str, &'a str);
 /// Copies the artifacts and everything they need at run time; returns the class path `dir/*`.
 pub fn class_path(name: &str, artifacts: &[Coordinate<'_>]) -> Result<String, LocalError> {
     require_java()?;
-    let dir = target_dir().join("foreign").join(name);
+    let dir = install_dir(name)?;
     let pom = pom(artifacts);
     install_once(&dir, &pom, || copy_dependencies(&dir, &pom))?;
     Ok(format!("{}/jars/*", dir.display()))

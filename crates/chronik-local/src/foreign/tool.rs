@@ -1,7 +1,7 @@
 //! Runs tools that must be on the machine, and installs things exactly once.
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::error::LocalError;
+use crate::paths::cache_dir;
 
 /// Fails with the command that installs `tool` when it cannot be run.
 pub fn require(tool: &'static str, next_step: &'static str) -> Result<(), LocalError> {
@@ -80,6 +81,11 @@ pub fn run_within(
         status: output.status,
         output: stdout + &String::from_utf8_lossy(&output.stderr),
     })
+}
+
+/// Returns the directory in the user's cache for the third-party software called `name`.
+pub fn install_dir(name: &str) -> Result<PathBuf, LocalError> {
+    Ok(cache_dir()?.join("foreign").join(name))
 }
 
 /// Calls `install` unless `dir` already holds what `recipe` describes.

@@ -3,14 +3,13 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::tool::{install_once, require, run};
+use super::tool::{install_dir, install_once, require, run};
 use crate::error::LocalError;
-use crate::paths::target_dir;
 
 /// Creates the environment named `name` with the packages of `requirements`; returns its Python.
 pub fn python(name: &str, requirements: &str) -> Result<PathBuf, LocalError> {
     require("python3", "apt-get install -y python3-venv")?;
-    let dir = target_dir().join("foreign").join(name);
+    let dir = install_dir(name)?;
     let venv = dir.join("venv");
     let python = venv.join("bin/python");
     install_once(&dir, requirements, || {

@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use chronik_local::foreign::maven;
-use chronik_local::{Launch, LocalError, kafka, wait, workspace_dir};
+use chronik_local::{Launch, LocalError, kafka, wait};
 
 use super::report::{self, CaseResult, Verdict};
 use super::target::{Nodes, Scenario};
 use super::{Options, lists};
 use crate::{Failure, Outcome};
-use xtask::XtaskError;
+use xtask::{XtaskError, workspace_dir};
 use xtask::{output, step};
 
 const SUITE: &str = "java";

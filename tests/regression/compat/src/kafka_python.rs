@@ -8,13 +8,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use chronik_local::foreign::{self, install_once, venv};
-use chronik_local::{Launch, LocalError, target_dir, wait};
+use chronik_local::{Launch, LocalError, wait};
 
 use super::report::{self, CaseResult, Verdict};
 use super::target::{Nodes, Scenario};
 use super::{Options, lists};
 use crate::{Failure, Outcome};
-use xtask::XtaskError;
+use xtask::{XtaskError, target_dir};
 use xtask::{output, step};
 
 const SUITE: &str = "kafka-python";

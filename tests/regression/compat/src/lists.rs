@@ -7,10 +7,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-use chronik_local::workspace_dir;
-
 use crate::Failure;
-use xtask::XtaskError;
+use xtask::{XtaskError, workspace_dir};
 
 pub(super) struct Lists {
     /// Names with an optional second word that a suite may interpret.

@@ -107,9 +107,7 @@ fn shown_elsewhere(path: &str, elsewhere: &str) -> Vec<String> {
         .next()
         .unwrap_or_default()
         .trim_end_matches('.');
-    let file = chronik_local::workspace_dir()
-        .join("tests/regression")
-        .join(place);
+    let file = xtask::workspace_dir().join("tests/regression").join(place);
     let text = fs::read_to_string(&file).unwrap_or_default();
     let words: Vec<String> = path.split(' ').map(|word| format!("\"{word}\"")).collect();
     if text.contains(&words.join(", ")) {
@@ -135,7 +133,7 @@ fn orphaned_goldens(commands: &[Value]) -> Vec<String> {
 fn golden(path: &str) -> PathBuf {
     let name = format!("{}.txt", path.replace(' ', "-"));
     let folder = "tests/regression/ctl/contract/golden";
-    chronik_local::workspace_dir().join(folder).join(name)
+    xtask::workspace_dir().join(folder).join(name)
 }
 
 fn is_blessed() -> bool {
