@@ -362,13 +362,15 @@ impl<'a> Bootstrapper<'a> {
 
         let nodes = self.config.cluster.nodes();
         let present = states.len() + 1;
-        match present > nodes / 2 {
-            // Another node has started the bootstrap and counts on this node.
-            _ if !bootstrapping.is_empty() => Decision::Bootstrap,
-            true if present == nodes => Decision::Bootstrap,
-            true if self.requires_all_nodes().is_some() => Decision::Wait,
-            true => Decision::BootstrapAfterGrace,
-            false => Decision::Wait,
+        let has_majority = present > nodes / 2;
+
+        // If another node has started the bootstrap, it counts on this node.
+        if !bootstrapping.is_empty() || present == nodes {
+            Decision::Bootstrap
+        } else if has_majority && self.requires_all_nodes().is_none() {
+            Decision::BootstrapAfterGrace
+        } else {
+            Decision::Wait
         }
     }
 

@@ -1,10 +1,15 @@
-//! Binds all listeners first, then builds the components, and sequences the shutdown.
+//! Runs a node from start to shutdown.
+//!
+//! [`run`] has four phases. It binds all listeners first, so that a port conflict is reported at once and the admin API
+//! responds during a long recovery. Then it recovers the replicas from the WAL, starts the services that depend on
+//! them, and finally shuts everything down in an order that loses no acknowledged write.
 
 use std::ffi::OsStr;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use chronik_core::catalog::{self, DEFAULT_LISTENER, Node};
@@ -21,7 +26,7 @@ use tokio::task::JoinSet;
 use tracing::{debug, error, info, warn};
 
 use crate::admin::{self, Admin, AdminServices, LocalSecurity, NodeInfo, Readiness, Rebalancer};
-use crate::audit::Audit;
+use crate::audit::{Audit, AuditGuard};
 use crate::auth::{self, Auth};
 use crate::backup::{self, Sources};
 use crate::broker::{self, Broker, RemoteReads, View};
@@ -46,6 +51,7 @@ use crate::node::watchdog::Watchdog;
 use crate::peer::{self, ClusterIdentity, Peers, Transport};
 use crate::remote::RemoteReader;
 use crate::rpc::{BootstrapState, NodeDescription};
+use crate::shard::scrubber::Scrubber;
 use crate::shard::{self, Health, Membership, MetaBootstrap, NodeUpdate, SyncWatch};
 use crate::storage::DirectoryId;
 use crate::storage::data_dir::{DataDir, DataDirError, Identity};
@@ -122,7 +128,58 @@ const CLIENT_REDIRECT_GRACE: Duration = Duration::from_millis(500);
 /// Timeout for draining client requests at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Serves until a signal requests shutdown. All listeners are bound before anything else is awaited.
+/// What runs from the moment that the listeners are bound until the process exits.
+///
+/// The fields are dropped in this order, so the audit log is closed after everything that writes to it.
+struct Process {
+    /// Closes the connections to other nodes.
+    close_peers: watch::Sender<bool>,
+    traces: Option<Exporter>,
+    _peer_runtime: PeerRuntime,
+    _bulk_runtime: PeerRuntime,
+    /// Tasks that outlast the services. The admin API, for example, reports that the node is stopping.
+    background: JoinSet<()>,
+    readiness: watch::Sender<Readiness>,
+    signals: Signals,
+    _audit: AuditGuard,
+}
+
+/// A node whose listeners are bound, with everything that its recovery and its services need.
+struct BoundNode {
+    config: Config,
+    planted: Planted,
+    metrics: Arc<Metrics>,
+    caps: ConnectionCaps,
+    auth: Auth,
+    tls: Tls,
+    /// Bound, but no client is served before the recovery has ended.
+    kafka_sockets: Vec<TcpListener>,
+    addresses: Addresses,
+    admin: Admin,
+    node_settings: kafka::NodeSettings,
+    watchdog: WatchdogLink,
+    data_dir: Arc<DataDir>,
+    identity: Identity,
+    bucket: Bucket,
+    peer_context: PeerContext,
+    discovery: Discovery,
+}
+
+/// The services of a recovered node, and the handles with which the shutdown stops them.
+struct Services {
+    /// Each task returns its name. None of them ends before the shutdown, unless something is wrong.
+    tasks: JoinSet<&'static str>,
+    stop_tasks: watch::Sender<bool>,
+    stop_clients: watch::Sender<bool>,
+    /// Receives a value if this process may no longer act as its node.
+    exit_requested: oneshot::Receiver<Result<Exit, ServerError>>,
+    broker: Broker,
+    shard: shard::ShardRouter,
+    shard_thread: JoinHandle<()>,
+    scrubber: Scrubber,
+}
+
+/// Serves until a signal requests shutdown, or the node has to stop.
 pub async fn run(
     loaded: Loaded,
     planted: Planted,
@@ -130,32 +187,79 @@ pub async fn run(
     log: LogControl,
     notify_socket: Option<&OsStr>,
 ) -> Result<Exit, ServerError> {
+    let (mut process, mut node) = bind_node(loaded, planted, metrics, log).await?;
+
+    // Not later: recovery may take long, and a quorum needs nodes that systemd may start only after this one.
+    systemd::notify(notify_socket, "READY=1");
+
+    let recovered = tokio::select! {
+        recovered = recover_or_give_up(&mut node) => recovered?,
+        () = process.signals.next() => {
+            systemd::notify(notify_socket, "STOPPING=1");
+            info!("stopped during startup, before serving any client");
+            return Ok(Exit::Stop);
+        }
+    };
+    let Some(started) = recovered else {
+        return Ok(Exit::Restart);
+    };
+
+    let mut services = start_services(node, started, &mut process).await?;
+    let outcome = await_exit_reason(&mut services, &mut process.signals).await;
+
+    // For systemd, a process that restarts in place keeps running.
+    if !matches!(outcome, Ok(Exit::Restart)) {
+        systemd::notify(notify_socket, "STOPPING=1");
+    }
+    process.readiness.send_replace(Readiness::stopping());
+
+    tokio::select! {
+        () = shut_down(services, &process.close_peers, process.traces.take()) => {
+            info!("stopped");
+            outcome
+        }
+        () = process.signals.next() => {
+            warn!("stopped immediately; the next start replays the WAL from its last checkpoint");
+            outcome.map(|_| Exit::Stop)
+        }
+    }
+}
+
+/// Binds all listeners before anything else is awaited, opens the data directory, and begins to serve the admin API
+/// and other nodes.
+async fn bind_node(
+    loaded: Loaded,
+    planted: Planted,
+    metrics: Arc<Metrics>,
+    log: LogControl,
+) -> Result<(Process, BoundNode), ServerError> {
     // First of all: without a handler, the signal ends the process.
     let hangup = signal(SignalKind::hangup()).map_err(ServerError::System)?;
+
     let Loaded {
         config, settings, ..
     } = loaded;
     let caps = ConnectionCaps::establish(&config);
     let (auth, tls) = start_security(&config, &metrics)?;
     // Declared before the tasks, so that it is dropped after them on every way out.
-    let _audit = auth.audit().close_on_drop();
+    let audit = auth.audit().close_on_drop();
     let listeners = Listeners::bind(&config).await?;
-    let mut signals = Signals::new().map_err(ServerError::System)?;
-    let (stop, stopping) = watch::channel(false);
+    let signals = Signals::new().map_err(ServerError::System)?;
     let (readiness, ready) = watch::channel(Readiness::starting());
-    // These run until the very end: the admin API reports that the node is stopping, and peer messages are still
-    // received.
+
     let mut background = JoinSet::new();
     if tls.certificates().is_empty() {
         background.spawn(report_hangups(hangup));
     } else {
         background.spawn(tls.clone().keep_reloading(hangup));
-    };
+    }
+
     let peer_port = tls.port(PEER_PORT);
     let bulk_runtime = PeerRuntime::start("replication", ThreadCounts::of(&config).replication)
         .map_err(ServerError::System)?;
     let peer_runtime = PeerRuntime::start("peers", 1).map_err(ServerError::System)?;
     let security = peer_security(peer_port.clone(), &bulk_runtime, auth.clone());
+
     let info = node_info(&config, settings, &listeners.addresses);
     let local_security = LocalSecurity::new(&config, auth.clone(), tls.clone(), metrics.clone());
     let node_settings = kafka::NodeSettings::new(&config, log.clone());
@@ -182,7 +286,7 @@ pub async fn run(
     let cluster_id = move || cluster.borrow().cluster_id.clone();
     let traces =
         Exporter::start(&config, metrics.clone(), cluster_id).map_err(ServerError::System)?;
-    let mut discovery = Discovery::new(
+    let discovery = Discovery::new(
         &config,
         data_dir.clone(),
         peer_context.peers.clone(),
@@ -191,7 +295,8 @@ pub async fn run(
         peer_context.bootstrap_state.subscribe(),
         metrics.clone(),
     )?;
-    let (closing, closed) = watch::channel(false);
+
+    let (close_peers, closed) = watch::channel(false);
     // The planted bug spares the peer listener of an empty node, or no cluster would exist to test.
     let of_member = match identity.incarnation {
         0 => Planted::NOTHING,
@@ -201,39 +306,89 @@ pub async fn run(
         let handler = peer_context.request_handler.clone();
         move |listener| transport.run(listener, handler, closed)
     }));
-    // Not later: recovery may take long, and a quorum needs nodes that systemd may start only after this one.
-    systemd::notify(notify_socket, "READY=1");
-    let recovery = async {
-        match recover(&config, planted, &identity, &peer_context, metrics.clone()).await {
-            Ok(started) => Ok(Some(started)),
-            Err(error) if error.is_damage() => {
-                let peers = &peer_context.peers;
-                give_up_damaged(
-                    &config,
-                    &error,
-                    (&data_dir, &identity),
-                    &mut discovery,
-                    peers,
-                )
-                .await?;
-                Ok(None)
-            }
-            Err(error) => Err(ServerError::Start(Box::new(error))),
-        }
+
+    let process = Process {
+        close_peers,
+        traces,
+        _peer_runtime: peer_runtime,
+        _bulk_runtime: bulk_runtime,
+        background,
+        readiness,
+        signals,
+        _audit: audit,
     };
-    let started = tokio::select! {
-        started = recovery => match started? {
-            Some(started) => started,
-            None => return Ok(Exit::Restart),
-        },
-        () = signals.next() => {
-            systemd::notify(notify_socket, "STOPPING=1");
-            info!("stopped during startup, before serving any client");
-            return Ok(Exit::Stop);
-        }
+    let node = BoundNode {
+        config,
+        planted,
+        metrics,
+        caps,
+        auth,
+        tls,
+        kafka_sockets: listeners.kafka,
+        addresses: listeners.addresses,
+        admin,
+        node_settings,
+        watchdog,
+        data_dir,
+        identity,
+        bucket,
+        peer_context,
+        discovery,
     };
+    Ok((process, node))
+}
+
+/// Recovers the replicas and starts the shards. Returns `None` if the log is damaged and has been given up: the process
+/// must then restart, and rejoins the cluster with an empty data directory.
+async fn recover_or_give_up(node: &mut BoundNode) -> Result<Option<shard::Started>, ServerError> {
+    let metrics = node.metrics.clone();
+    match recover(
+        &node.config,
+        node.planted,
+        &node.identity,
+        &node.peer_context,
+        metrics,
+    )
+    .await
+    {
+        Ok(started) => Ok(Some(started)),
+        Err(error) if error.is_damage() => {
+            give_up_damaged(node, &error).await?;
+            Ok(None)
+        }
+        Err(error) => Err(ServerError::Start(Box::new(error))),
+    }
+}
+
+/// Builds the components above the shards, from the broker up to the Kafka listeners, and spawns their tasks.
+async fn start_services(
+    node: BoundNode,
+    started: shard::Started,
+    process: &mut Process,
+) -> Result<Services, ServerError> {
+    let BoundNode {
+        config,
+        planted,
+        metrics,
+        caps,
+        auth,
+        tls,
+        kafka_sockets,
+        addresses,
+        admin,
+        node_settings,
+        watchdog,
+        data_dir,
+        identity,
+        bucket,
+        peer_context,
+        mut discovery,
+    } = node;
+    let background = &mut process.background;
+    let (stop_tasks, stopping) = watch::channel(false);
+
+    // The broker, through which all other components reach the partitions.
     let shard = started.shard.clone();
-    let addresses = listeners.addresses;
     let remote = RemoteReader::new(bucket.clone(), &config, metrics.clone());
     let remote = RemoteReads::new(bucket.clone(), remote, shard.clone());
     let (broker, transaction_queue) = Broker::new(
@@ -245,16 +400,24 @@ pub async fn run(
         (started.reader.clone(), remote),
         metrics.clone(),
     );
-    let (jobs, store) = started.repairs;
+
     let peers = peer_context.peers.clone();
-    crate::repair::start(jobs, store, shard.clone(), broker.clone(), peers)
-        .map_err(ServerError::System)?;
+    crate::repair::start(
+        started.repair_jobs,
+        started.cold_store,
+        shard.clone(),
+        broker.clone(),
+        peers,
+    )
+    .map_err(ServerError::System)?;
+
     // Only the catalog as it was stored shows that the cluster was moved, so it is read before any peer can change it.
     // The shard has published it when it responds to its first request.
     _ = shard.node_liveness().await;
     discovery.follow_catalog(&broker.view().catalog).await?;
     let founding = auth::founding(&config, may_found(&identity, &broker.view(), &config))?;
     background.spawn(auth.follow(broker.view_changes()));
+
     let (groups, coordinators) =
         coordinator::new(broker.clone(), coordinator_options(&config, planted));
     let (transactions, transaction_coordinators) = coordinator::new_transactions(
@@ -262,6 +425,7 @@ pub async fn run(
         transaction_config(&config, planted),
         config.transaction.state_partitions,
     );
+
     let sources = Sources {
         broker: broker.clone(),
         shard: shard.clone(),
@@ -282,6 +446,7 @@ pub async fn run(
         stored_snapshots(&snapshots),
         stopping.clone(),
     );
+
     let admin = admin.start_services(admin::Components {
         shard: shard.clone(),
         broker: broker.clone(),
@@ -301,6 +466,7 @@ pub async fn run(
         broker.clone(),
         metrics.clone(),
     );
+
     let receiver = TransactionReceiver::new(broker.clone(), groups.clone(), transactions.clone());
     background.spawn(coordinator::transport::run(
         (broker.clone(), transaction_queue),
@@ -312,11 +478,12 @@ pub async fn run(
     peer_context
         .request_handler
         .open(shard.clone(), broker.clone(), handlers);
+
     let bootstrap = kafka_address(&config, &addresses);
     let kafka_listeners = kafka_listeners(&config, &addresses, &tls);
     let (waiting_for, waits_for) = watch::channel(None);
     let (stop_clients, clients_stopping) = watch::channel(false);
-    let (exit, exit_wanted) = oneshot::channel();
+    let (exit, exit_requested) = oneshot::channel();
     let lifecycle = NodeLifecycle {
         config: config.clone(),
         identity,
@@ -331,42 +498,35 @@ pub async fn run(
         waiting_for,
         stop_clients: stop_clients.clone(),
     };
-    let draining_broker = broker.clone();
-    let has_clients_to_redirect = {
-        let broker = broker.clone();
-        let metrics = metrics.clone();
-        move || {
-            let view = broker.view();
-            let has_others = view.catalog.nodes.len() > 1 && !view.is_isolated();
-            has_others && metrics.kafka.connections.get() > 0
-        }
-    };
     let kafka_context = Arc::new(KafkaContext::new(
         auth.clone(),
-        broker,
+        broker.clone(),
         (groups, transactions),
         node_settings,
         resources::kafka_limits(&config, caps),
         metrics,
     ));
-    let mut services = JoinSet::new();
-    services.spawn(named(
+
+    let mut tasks = JoinSet::new();
+    tasks.spawn(named(
         "lifecycle",
         lifecycle.run(discovery, exit, stopping.clone()),
     ));
-    services.spawn(named("coordinator", coordinators.run(stopping.clone())));
-    services.spawn(named(
+    tasks.spawn(named("coordinator", coordinators.run(stopping.clone())));
+    tasks.spawn(named(
         "transaction-coordinator",
         transaction_coordinators.run(stopping.clone()),
     ));
-    services.spawn(named("events", watch));
-    services.spawn(named("consumer-lag", consumer_lag));
-    services.spawn(named("rebalancer", rebalancer.run(stopping.clone())));
-    services.spawn(named("snapshots", snapshot_task.run(stopping.clone())));
-    services.spawn(named("tier", tier));
-    services.spawn(named("kafka-listener", async move {
+    tasks.spawn(named("events", watch));
+    tasks.spawn(named("consumer-lag", consumer_lag));
+    tasks.spawn(named("rebalancer", rebalancer.run(stopping.clone())));
+    tasks.spawn(named("snapshots", snapshot_task.run(stopping.clone())));
+    tasks.spawn(named("tier", tier));
+
+    let ready = process.readiness.subscribe();
+    tasks.spawn(named("kafka-listener", async move {
         let mut stopping = stopping;
-        let mut sockets = listeners.kafka;
+        let mut sockets = kafka_sockets;
         let first = sockets.remove(0);
         let serve = |first| {
             sockets.insert(0, first);
@@ -386,58 +546,76 @@ pub async fn run(
     background.spawn(publish_readiness(
         started.health,
         waits_for,
-        readiness.clone(),
+        process.readiness.clone(),
         bootstrap,
     ));
 
-    let outcome = tokio::select! {
+    Ok(Services {
+        tasks,
+        stop_tasks,
+        stop_clients,
+        exit_requested,
+        broker,
+        shard,
+        shard_thread: started.thread,
+        scrubber: started.scrubber,
+    })
+}
+
+/// Waits until the node has to stop, and returns what the process does afterwards.
+async fn await_exit_reason(
+    services: &mut Services,
+    signals: &mut Signals,
+) -> Result<Exit, ServerError> {
+    tokio::select! {
         biased;
-        Ok(exit) = exit_wanted => exit,
+        Ok(exit) = &mut services.exit_requested => exit,
         () = signals.next() => {
             info!("shutting down: transferring leadership, then draining client requests; a second signal stops immediately");
             Ok(Exit::Stop)
         }
-        Some(ended) = services.join_next() => {
+        Some(ended) = services.tasks.join_next() => {
             match ended {
                 Ok(name) => error!("task `{name}` exited unexpectedly; shutting down"),
                 Err(error) => error!(%error, "a task panicked; shutting down"),
             }
             Err(ServerError::TaskExited)
         }
-    };
-    // For systemd, a process that restarts in place keeps running.
-    if !matches!(outcome, Ok(Exit::Restart)) {
-        systemd::notify(notify_socket, "STOPPING=1");
     }
-    readiness.send_replace(Readiness::stopping());
-    let drain = async {
-        hand_off_leadership(&shard, &draining_broker).await;
-        if has_clients_to_redirect() {
-            tokio::time::sleep(CLIENT_REDIRECT_GRACE).await;
-        }
+}
 
-        stop_clients.send_replace(true);
-        stop.send_replace(true);
-        _ = tokio::time::timeout(DRAIN_TIMEOUT, async {
-            while services.join_next().await.is_some() {}
-        })
-        .await;
-        started.scrubber.stop().await;
-        shard.stop().await;
-        _ = tokio::task::spawn_blocking(move || started.thread.join()).await;
-        closing.send_replace(true);
-        if let Some(traces) = traces {
-            traces.stop().await;
-        }
-    };
-    tokio::select! {
-        () = drain => info!("stopped"),
-        () = signals.next() => {
-            warn!("stopped immediately; the next start replays the WAL from its last checkpoint");
-            return outcome.map(|_| Exit::Stop);
-        }
+/// Stops the node from the top down: leadership first, then clients and services, then the shards and the WAL.
+async fn shut_down(
+    mut services: Services,
+    close_peers: &watch::Sender<bool>,
+    traces: Option<Exporter>,
+) {
+    hand_off_leadership(&services.shard, &services.broker).await;
+    if has_clients_to_redirect(&services.broker) {
+        tokio::time::sleep(CLIENT_REDIRECT_GRACE).await;
     }
-    outcome
+
+    services.stop_clients.send_replace(true);
+    services.stop_tasks.send_replace(true);
+    let all_ended = async { while services.tasks.join_next().await.is_some() {} };
+    _ = tokio::time::timeout(DRAIN_TIMEOUT, all_ended).await;
+
+    services.scrubber.stop().await;
+    services.shard.stop().await;
+    let shard_thread = services.shard_thread;
+    _ = tokio::task::spawn_blocking(move || shard_thread.join()).await;
+
+    close_peers.send_replace(true);
+    if let Some(traces) = traces {
+        traces.stop().await;
+    }
+}
+
+/// Whether clients are connected that could continue on another node.
+fn has_clients_to_redirect(broker: &Broker) -> bool {
+    let view = broker.view();
+    let has_other_nodes = view.catalog.nodes.len() > 1 && !view.is_isolated();
+    has_other_nodes && broker.metrics().kafka.connections.get() > 0
 }
 
 /// Transfers this node's leadership to other nodes, for a bounded time.
@@ -594,7 +772,11 @@ impl PeerContext {
         };
         let (peers, transport) = peer::new(options);
         let description = watch::Sender::new(describe_node(config, identity, listening, boot));
-        let hash = (!config.cluster.uses_seeds()).then(|| bootstrap::peers_hash(config));
+        let hash = if config.cluster.uses_seeds() {
+            None
+        } else {
+            Some(bootstrap::peers_hash(config))
+        };
         let request_handler = PeerRequestHandler::new(
             bootstrap_state.subscribe(),
             description.subscribe(),
@@ -812,7 +994,10 @@ fn seen(identity: &Identity) -> Vec<(NodeId, DirectoryId)> {
 }
 
 fn cluster_of(identity: &Identity) -> Option<Arc<str>> {
-    (!identity.cluster_id.is_empty()).then(|| identity.cluster_id.as_str().into())
+    if identity.cluster_id.is_empty() {
+        return None;
+    }
+    Some(identity.cluster_id.as_str().into())
 }
 
 /// This node's response to probes until its catalog is read.
@@ -1043,14 +1228,12 @@ fn stored_snapshots(snapshots: &backup::Snapshots) -> StoredSnapshots {
 
 /// Marks a log that cannot be replayed to be set aside by the next start, if the cluster can do without it.
 async fn give_up_damaged(
-    config: &Config,
+    node: &mut BoundNode,
     error: &shard::StartError,
-    (data_dir, identity): (&Arc<DataDir>, &Identity),
-    discovery: &mut Discovery,
-    peers: &Peers,
 ) -> Result<(), ServerError> {
+    let data_dir = &node.data_dir;
     let damage = logging::chain(error);
-    let consent = if config.cluster.is_single_node() {
+    let consent = if node.config.cluster.is_single_node() {
         Err(NoRejoin::Alone)
     } else if data_dir.has_damaged_data() {
         Err(NoRejoin::Repeated)
@@ -1059,7 +1242,12 @@ async fn give_up_damaged(
             damage,
             "the log is damaged; asking the other nodes whether they can do without it"
         );
-        rejoin::await_consent(identity, discovery, peers).await
+        rejoin::await_consent(
+            &node.identity,
+            &mut node.discovery,
+            &node.peer_context.peers,
+        )
+        .await
     };
 
     if let Err(refusal) = consent {
@@ -1110,14 +1298,14 @@ fn advertised_listeners(config: &Config, listening: &Addresses) -> catalog::List
     let mut named = Vec::new();
     for (listener, bound) in config.kafka_listeners().iter().zip(&listening.kafka) {
         let address = listener.advertised_address(bound.port());
-        named.extend(
-            (&*listener.name != DEFAULT_LISTENER).then(|| catalog::Listener {
+        if &*listener.name != DEFAULT_LISTENER {
+            named.push(catalog::Listener {
                 name: listener.name.to_string(),
                 host: address.host().to_owned(),
                 port: address.port(),
                 protocol: listener.protocol,
-            }),
-        );
+            });
+        }
     }
 
     catalog::Listeners {
@@ -1234,11 +1422,14 @@ async fn publish_readiness(
             let may_change = *current != Readiness::stopping();
             may_change && std::mem::replace(current, next.clone()) != next
         });
-        match (changed, next.ready, was_ready) {
-            (true, true, _) => info!(bootstrap = %format!("{host}:{port}"), "serving"),
-            (true, false, true) => warn!("no longer ready: {}", next.reasons.join("; ")),
-            (true, false, false) => debug!("{}", next.reasons.join("; ")),
-            (false, ..) => {}
+        if changed {
+            if next.ready {
+                info!(bootstrap = %format!("{host}:{port}"), "serving");
+            } else if was_ready {
+                warn!("no longer ready: {}", next.reasons.join("; "));
+            } else {
+                debug!("{}", next.reasons.join("; "));
+            }
         }
 
         tokio::select! {

@@ -355,10 +355,12 @@ fn request(reader: &mut Reader) -> Result<PeerFrame, WireError> {
     let id = reader.u64()?;
     let is_call = reader.bool("the request type")?;
     let body = call_body(reader)?;
-    let payload = match is_call {
-        true => RequestBody::Call(body),
-        false if body.is_empty() => RequestBody::Identity,
-        false => return Err(WireError::Trailing { left: body.len() }),
+    let payload = if is_call {
+        RequestBody::Call(body)
+    } else if body.is_empty() {
+        RequestBody::Identity
+    } else {
+        return Err(WireError::Trailing { left: body.len() });
     };
     Ok(PeerFrame::Request { id, payload })
 }

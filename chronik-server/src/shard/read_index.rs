@@ -184,15 +184,21 @@ fn may_be_stale(replica: &Replica, offset: i64, read_committed: bool) -> bool {
     };
 
     let group = replica.group();
-    let is_at_end = || match read_committed {
-        // An observer may lag, and its leader is far away: it asks only before it calls an offset out of range.
-        _ if replica.is_observer() => offset > partition.log().end_offset(),
-        true => offset >= partition.core().last_stable_offset(),
-        false => offset >= partition.log().high_watermark(),
-    };
+    if group.awaits_confirmation() {
+        return true;
+    }
+    // A serving leader knows every commit, and a replica without a leader has no node to ask.
+    if group.is_serving() || replica.leader().is_none() {
+        return false;
+    }
 
-    group.awaits_confirmation()
-        || (!group.is_serving()
-            && replica.leader().is_some()
-            && (is_at_end() || !group.has_current_commit()))
+    let is_at_end = if replica.is_observer() {
+        // An observer may lag, and its leader is far away: it asks only before it calls an offset out of range.
+        offset > partition.log().end_offset()
+    } else if read_committed {
+        offset >= partition.core().last_stable_offset()
+    } else {
+        offset >= partition.log().high_watermark()
+    };
+    is_at_end || !group.has_current_commit()
 }

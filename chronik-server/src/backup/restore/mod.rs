@@ -362,22 +362,26 @@ fn report(
 
     let start_first =
         "start this node first; the other nodes join it once it runs, with empty data directories";
-    match request.new_cluster {
-        true if backup.is_some() => changes.extend([
+    if request.new_cluster && backup.is_some() {
+        changes.extend([
             format!("node {node} bootstraps a NEW cluster with an id of its own, which reads the objects of cluster {from} and deletes none of them until `chronikctl backup allow-deletions`"),
             "partitions may end at different times, records deleted after the snapshots come back, and offsets that the backup does not know will be reused".to_owned(),
             start_first.to_owned(),
-        ]),
-        true => changes.extend([
+        ]);
+    } else if request.new_cluster {
+        changes.extend([
             format!("node {node} bootstraps a NEW cluster with an id of its own; cluster {from} must not run any more"),
             "all records are lost: partitions are empty and continue at their old end offsets, so that committed offsets keep their meaning".to_owned(),
             "offsets written after the snapshot was created will be reused".to_owned(),
             start_first.to_owned(),
-        ]),
-        false => changes.extend([
-            format!("node {node} rejoins cluster {from} as a new incarnation, once a majority admits it"),
+        ]);
+    } else {
+        changes.extend([
+            format!(
+                "node {node} rejoins cluster {from} as a new incarnation, once a majority admits it"
+            ),
             "records and changes since the snapshot are replicated from the other nodes".to_owned(),
-        ]),
+        ]);
     }
 
     if request.new_cluster && catalog.topic(TRANSACTIONS_TOPIC).is_some() {

@@ -15,9 +15,10 @@ pub(in crate::kafka) async fn handle(
     context: &RequestContext,
     request: ListConfigResourcesRequest,
 ) -> ListConfigResourcesResponse {
-    let types = match request.resource_types.is_empty() {
-        true if context.version() >= TYPES_FROM => vec![GROUP, BROKER_LOGGER, BROKER, TOPIC],
-        _ => deduplicate(request.resource_types, |resource_type| *resource_type),
+    let types = if request.resource_types.is_empty() && context.version() >= TYPES_FROM {
+        vec![GROUP, BROKER_LOGGER, BROKER, TOPIC]
+    } else {
+        deduplicate(request.resource_types, |resource_type| *resource_type)
     };
     let view = context.broker().view();
     let mut resources = Vec::new();

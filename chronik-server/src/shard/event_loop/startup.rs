@@ -92,7 +92,8 @@ pub(crate) struct Started {
     pub(crate) updates: mpsc::Receiver<NodeUpdate>,
     pub(crate) health: watch::Receiver<Health>,
     /// For the repair thread.
-    pub(crate) repairs: (mpsc::Receiver<RepairJob>, chronik_wal::ColdStore),
+    pub(crate) repair_jobs: mpsc::Receiver<RepairJob>,
+    pub(crate) cold_store: chronik_wal::ColdStore,
     pub(crate) tier_jobs: mpsc::Receiver<TierJob>,
     /// For transaction coordinators.
     pub(crate) questions: Questions,
@@ -318,7 +319,8 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         reader,
         leader_changes: leader_receiver,
         updates: update_receiver,
-        repairs: (repair_receiver, cold_store),
+        repair_jobs: repair_receiver,
+        cold_store,
         tier_jobs: tier_receiver,
         questions: question_receiver,
         health: health_receiver,

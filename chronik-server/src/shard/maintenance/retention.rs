@@ -47,10 +47,12 @@ impl Retention {
     }
 
     pub(crate) fn next_deadline(&self, is_disk_full: bool) -> Instant {
-        match is_disk_full {
-            _ if self.pass.is_running() => self.last_run,
-            true => self.last_run + self.interval.min(FULL_DISK_INTERVAL),
-            false => self.last_run + self.interval,
+        if self.pass.is_running() {
+            self.last_run
+        } else if is_disk_full {
+            self.last_run + self.interval.min(FULL_DISK_INTERVAL)
+        } else {
+            self.last_run + self.interval
         }
     }
 
