@@ -1,6 +1,7 @@
 //! Flags and value parsers that several commands share.
 
 use std::fmt;
+use std::str::FromStr;
 use std::time::Duration;
 
 use bytesize::ByteSize;
@@ -116,6 +117,15 @@ impl fmt::Display for Rate {
             Some(bytes) => write!(f, "{bytes}B/s"),
         }
     }
+}
+
+/// Parses an integer, but refuses the leading `+` that `str::parse` ignores: a user who types `+1` means "one more",
+/// not 1.
+pub(crate) fn integer<T: FromStr>(text: &str) -> Option<T> {
+    if text.starts_with('+') {
+        return None;
+    }
+    text.parse().ok()
 }
 
 /// `50MiB/s`, `800KiB/s`, `1GB/s`, `none`.

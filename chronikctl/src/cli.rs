@@ -1,7 +1,11 @@
 //! The top-level subcommands with their help, and the dispatch to their implementations.
 
+use std::any::TypeId;
+use std::ffi::OsString;
+
 use chronik_admin::Code;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::args::Global;
 use crate::commands::security::{self, acl, can_i, quota, role, token, user, whoami};
@@ -26,6 +30,53 @@ pub(crate) struct Cli {
     pub(crate) global: Global,
     #[command(subcommand)]
     pub(crate) command: Command,
+}
+
+impl Cli {
+    /// Parses a command line, whose first word is the program.
+    pub(crate) fn parse_words(
+        words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+    ) -> Result<Cli, clap::Error> {
+        let mut command = Cli::command();
+        let matches = command.try_get_matches_from_mut(words)?;
+        if let Some(message) = find_plus_sign(&command, &matches) {
+            return Err(clap::Error::raw(ErrorKind::ValueValidation, message + "\n"));
+        }
+        Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
+    }
+}
+
+/// Describes the first integer argument that was typed with a plus sign. Clap reads `--replicas +1` as 1, although the
+/// user means "one more". Checking the parsed command line covers every such argument, also those added later.
+fn find_plus_sign(command: &clap::Command, matches: &ArgMatches) -> Option<String> {
+    let integers = [
+        TypeId::of::<i16>(),
+        TypeId::of::<i32>(),
+        TypeId::of::<i64>(),
+        TypeId::of::<u8>(),
+        TypeId::of::<u16>(),
+        TypeId::of::<u32>(),
+        TypeId::of::<u64>(),
+        TypeId::of::<usize>(),
+    ];
+    for arg in command.get_arguments() {
+        let parsed_type = arg.get_value_parser().type_id();
+        if !integers.iter().any(|integer| parsed_type == *integer) {
+            continue;
+        }
+
+        for value in matches.get_raw(arg.get_id().as_str()).into_iter().flatten() {
+            let value = value.to_string_lossy();
+            if value.starts_with('+') {
+                return Some(format!(
+                    "invalid value '{value}' for '{arg}': it cannot be relative; give the number itself"
+                ));
+            }
+        }
+    }
+
+    let (name, matches) = matches.subcommand()?;
+    find_plus_sign(command.find_subcommand(name)?, matches)
 }
 
 const EXITS: &str = "Exit codes:

@@ -26,7 +26,6 @@ mod watch;
 
 use std::process::ExitCode;
 
-use clap::Parser;
 use tokio::runtime::Builder;
 
 use cli::{Cli, Command};
@@ -39,7 +38,7 @@ use session::Session;
 fn main() -> ExitCode {
     complete::complete_if_requested();
     let environment = Environment::from_process();
-    let cli = match Cli::try_parse() {
+    let cli = match Cli::parse_words(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => return usage::report_clap_error(&error, &environment),
     };

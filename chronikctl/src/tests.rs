@@ -188,3 +188,27 @@ fn help_and_help_json_list_the_same_exit_codes() {
         assert!(is_there, "{code}: {meaning}");
     }
 }
+
+#[test]
+fn only_a_seek_takes_a_relative_number() {
+    let parse = |line: &str| Cli::parse_words(format!("chronikctl {line}").split(' '));
+    for line in [
+        "topic add-partitions orders --total +2",
+        "topic set-replication-factor orders --replicas +1",
+        "topic trim orders --before +1",
+        "consume orders --from +1",
+        "consume orders --partitions 0,+1",
+        "explain node +1",
+    ] {
+        let error = parse(line).unwrap_err();
+        assert_eq!(
+            error.kind(),
+            clap::error::ErrorKind::ValueValidation,
+            "{line}"
+        );
+    }
+
+    parse("topic add-partitions orders --total 2").unwrap();
+    parse("group seek billing --to +1").unwrap();
+    parse("group seek billing --to -1").unwrap();
+}

@@ -35,13 +35,15 @@ impl LogPosition {
             )
         };
         if let Some(ms) = text.strip_prefix('@') {
-            return ms.parse().map(LogPosition::Time).map_err(|_| expected());
+            return args::integer(ms)
+                .map(LogPosition::Time)
+                .ok_or_else(expected);
         }
 
-        match (text, text.parse::<i64>()) {
+        match (text, args::integer::<i64>(text)) {
             ("start", _) => Ok(LogPosition::Start),
             ("end", _) => Ok(LogPosition::End),
-            (_, Ok(offset)) if offset >= 0 => Ok(LogPosition::Offset(offset)),
+            (_, Some(offset)) if offset >= 0 => Ok(LogPosition::Offset(offset)),
             _ => {
                 let age = args::duration(text).ok();
                 let ms =
@@ -123,7 +125,16 @@ mod tests {
         let time = LogPosition::Time(951_782_400_000);
         assert_eq!(LogPosition::parse("2000-02-29T00:00:00Z"), Ok(time));
 
-        for text in ["", "-1", "soon", "@", "2026-13-01T00:00:00Z"] {
+        for text in [
+            "",
+            "-1",
+            "+1",
+            "@+5",
+            "+10m",
+            "soon",
+            "@",
+            "2026-13-01T00:00:00Z",
+        ] {
             assert!(LogPosition::parse(text).is_err(), "{text}");
         }
         let at = |place: LogPosition, at| place.clamp_to(40, 100, at).at;

@@ -129,10 +129,10 @@ impl Browser {
             "" | "end" => None,
             _ => Some(LogPosition::parse(position)?),
         };
-        self.query.partition = match (partition, partition.parse()) {
+        self.query.partition = match (partition, crate::args::integer(partition)) {
             ("", _) => None,
-            (_, Ok(partition)) => Some(partition),
-            (_, Err(_)) => return Err(format!("{partition:?} is not a partition number")),
+            (_, Some(partition)) => Some(partition),
+            (_, None) => return Err(format!("{partition:?} is not a partition number")),
         };
         self.restart(from);
         Ok(())

@@ -1,6 +1,5 @@
 //! Forms: the input of an action, or where the message browser reads and what it shows.
 
-use clap::Parser;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::action::Action;
@@ -76,7 +75,7 @@ impl Form {
             ],
             Purpose::AddPartitions(_) => &[("total", "the new number of partitions")],
             Purpose::Seek(_) => &[
-                ("to", POSITION),
+                ("to", "start, end, an offset, +N, -N, 10m (ago), or a time"),
                 ("topic", "empty for all topics of the group"),
                 ("partition", "empty for all partitions"),
             ],
@@ -157,7 +156,7 @@ impl Form {
 
 /// Parses an action's command line; the error is clap's first paragraph.
 pub(super) fn parse(arguments: Vec<String>) -> Result<Cli, String> {
-    Cli::try_parse_from(arguments).map_err(|error| {
+    Cli::parse_words(arguments).map_err(|error| {
         let text = error.to_string();
         let first = text.split("\n\n").next().unwrap_or_default();
         let words = first.trim_start_matches("error:").split_whitespace();

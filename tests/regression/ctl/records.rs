@@ -227,6 +227,27 @@ fn consumer_groups_show_lag_and_are_reset_and_deleted() {
         "{group}"
     );
 
+    let seek_by = |distance| {
+        three.run(&[
+            "group", "seek", "billing", "--to", distance, "--yes", "-o", "json",
+        ])
+    };
+    for (distance, from, to, warning) in [
+        ("+1", 1, 2, None),
+        ("+9", 2, 3, Some("OFFSET_CLAMPED")),
+        ("-2", 3, 1, None),
+    ] {
+        let moved = seek_by(distance);
+        let item = &moved.data()["items"][0];
+        assert_eq!(item["from"], from, "{moved:?}");
+        assert_eq!(item["to"], to, "{moved:?}");
+        assert_eq!(moved.json()["warnings"][0]["code"].as_str(), warning);
+    }
+    let no_commit = three.run(&[
+        "group", "seek", "new", "--topic", "orders", "--to", "+1", "--yes",
+    ]);
+    assert_eq!(no_commit.code, 1, "{no_commit:?}");
+
     let seek = ["group", "seek", "billing", "--to", "end", "-o", "json"];
     let planned = three.data(&[&seek[..], &["--dry-run"]].concat());
     assert_eq!(planned["changes"], json!(["orders/0: 1 -> 3"]));

@@ -463,7 +463,8 @@ fn parse_target(text: &str) -> Result<SeekTarget, AdminError> {
     match (text, text.parse::<i64>()) {
         ("start", _) => Ok(SeekTarget::Start),
         ("end", _) => Ok(SeekTarget::End),
-        (_, Ok(offset)) if offset >= 0 => Ok(SeekTarget::Offset(offset)),
+        // `parse` ignores a plus sign, but a caller who sends `+1` does not mean offset 1.
+        (_, Ok(offset)) if offset >= 0 && !text.starts_with('+') => Ok(SeekTarget::Offset(offset)),
         _ => {
             let message = format!("invalid target {text:?}: expected start, end or an offset");
             Err(AdminError::new(Code::InvalidArgument, message))
@@ -535,7 +536,7 @@ mod tests {
             assert_eq!(resolve_target(&offset, target).unwrap(), expected, "{text}");
         }
 
-        for text in ["", "-1", "soon", "1e9", "99999999999999999999"] {
+        for text in ["", "-1", "+1", "soon", "1e9", "99999999999999999999"] {
             let error = parse_target(text).unwrap_err();
             assert_eq!(error.code, Code::InvalidArgument, "{text}");
         }

@@ -24,6 +24,12 @@ const SIZE_UNITS: [(&str, u64); 8] = [
 /// Converts a value as typed to the number that the cluster takes. Kafka's names end in their unit; the values of other
 /// settings are left to the cluster to validate.
 pub(crate) fn plain_value(name: &str, value: &str) -> Result<String, String> {
+    if value.starts_with('+') {
+        return Err(format!(
+            "{name}: {value:?} is relative; give the new value itself"
+        ));
+    }
+
     let (number, expected) = match name.rsplit_once('.') {
         Some((_, "ms")) => (
             whole_ms(value),
@@ -146,5 +152,11 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_relative_value_is_refused() {
+        assert!(plain_value("retention.ms", "+1000").is_err());
+        assert!(plain_value("min.insync.replicas", "+1").is_err());
     }
 }

@@ -15,7 +15,7 @@ use crate::session::Session;
 pub(crate) use describe::GroupDescription;
 pub(crate) use lag::GroupLagList;
 pub(crate) use list::GroupList;
-pub(crate) use seek::{OFFSET_COMMIT, commit_request};
+pub(crate) use seek::{OFFSET_COMMIT, OffsetReset, commit_request};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
@@ -36,7 +36,7 @@ pub(crate) enum GroupCommand {
     Lag(lag::Args),
     /// Resets the committed offsets of a group without members
     #[command(
-        after_help = "Examples:\n  chronikctl group seek billing --to start --dry-run\n  chronikctl group seek billing --topic orders --partition 0 --to 1200 --yes\n  chronikctl group seek billing --to @1700000000000"
+        after_help = "Examples:\n  chronikctl group seek billing --to start --dry-run\n  chronikctl group seek billing --topic orders --partition 0 --to 1200 --yes\n  chronikctl group seek billing --topic orders --partition 0 --to +1    # skip one record\n  chronikctl group seek billing --to @1700000000000"
     )]
     Seek(seek::Args),
     /// Deletes a group without members, and its committed offsets

@@ -230,8 +230,7 @@ pub(super) fn partition(text: &str) -> Result<(String, i32), String> {
     let parts = text.rsplit_once('/');
     let (topic, number) =
         parts.ok_or_else(|| format!("{text:?} is not in the form TOPIC/PARTITION"))?;
-    let number = number
-        .parse()
-        .map_err(|_| format!("{number:?} is not a partition number"))?;
+    let number = crate::args::integer(number)
+        .ok_or_else(|| format!("{number:?} is not a partition number"))?;
     Ok((topic.to_owned(), number))
 }

@@ -278,6 +278,10 @@ fn byte_rate(text: &str) -> Result<Limit, String> {
 
 /// A positive number, whose unit is optional.
 fn number(text: &str, unit: &str) -> Result<Limit, String> {
+    if text.starts_with('+') {
+        return Err(format!("{text:?} is relative; give the new limit itself"));
+    }
+
     match text.strip_suffix(unit).unwrap_or(text).parse::<f64>() {
         Ok(value) if value.is_finite() && value > 0.0 => Ok(Limit(Some(value))),
         _ if text == "none" => Ok(Limit(None)),

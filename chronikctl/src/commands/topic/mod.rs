@@ -107,7 +107,7 @@ pub(crate) struct Item {
     /// The reason, if not done.
     error: Option<String>,
     #[serde(skip)]
-    verdict: Verdict,
+    pub(crate) verdict: Verdict,
 }
 
 impl Item {
@@ -140,6 +140,11 @@ impl Item {
         }
     }
 
+    /// Renders the outcome; `done` is the word for success.
+    pub(crate) fn cell(&self, done: &str) -> Cell {
+        outcome(self.verdict, done, self.error.as_ref())
+    }
+
     /// Marks an accepted item as unverified if a node does not reflect it yet.
     pub(crate) fn verified_against(self, pending: &Pending) -> Item {
         match (self.done, pending.get(&self.name)) {
@@ -154,8 +159,7 @@ impl Item {
 pub(crate) fn items(cluster_id: &str, noun: &'static str, done: &str, items: Vec<Item>) -> Report {
     let mut table = Table::new(&[Column::text(noun), Column::text("outcome")]);
     for item in &items {
-        let outcome = outcome(item.verdict, done, item.error.as_ref());
-        table.row(vec![item.name.as_str().into(), outcome]);
+        table.row(vec![item.name.as_str().into(), item.cell(done)]);
     }
 
     let verdict = worst(items.iter().map(|item| item.verdict));
@@ -206,7 +210,7 @@ fn outcome(verdict: Verdict, done: &str, error: Option<&String>) -> Cell {
 }
 
 /// Combines verdicts: a failed item takes precedence over unverified ones.
-fn worst(verdicts: impl Iterator<Item = Verdict> + Clone) -> Verdict {
+pub(crate) fn worst(verdicts: impl Iterator<Item = Verdict> + Clone) -> Verdict {
     let has = |verdict: Verdict| verdicts.clone().any(|one| one == verdict);
     match (has(Verdict::SomeFailed), has(Verdict::No)) {
         (true, _) => Verdict::SomeFailed,
