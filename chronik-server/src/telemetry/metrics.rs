@@ -255,7 +255,7 @@ metrics_table! {
 
     /// Lag of the consumer groups that this node coordinates.
     consumer: ConsumerMetrics {
-        /// Records after the committed offsets, summed over the partitions that have a committed offset. Absent if the leader of one does not respond.
+        /// Records after the committed offsets, summed over the partitions. An assigned partition without a commit counts from its log start offset. Absent if the leader of a partition does not respond.
         lag_records: SampledGauge<GroupLabels> = "chronik_consumer_lag_records";
         /// Age of the oldest batch after the committed offsets, by its records' timestamps; 0 without lag. Absent if a partition that lags has no readable timestamp.
         lag_seconds: SampledGauge<GroupLabels> = "chronik_consumer_lag_seconds";

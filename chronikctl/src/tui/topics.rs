@@ -204,6 +204,8 @@ fn consumer_group_row(group: &GroupLag, trend: Option<&GroupTrend>) -> Row {
         _ if group.below_start > 0 => (Tone::Bad, "MISSED RECORDS".to_owned()),
         _ if group.unknown > 0 => (Tone::Warn, "partly unknown".to_owned()),
         _ if is_stalled => (Tone::Bad, "STALLED".to_owned()),
+        // Without a commit or an assignment there is no partition whose lag could be measured.
+        _ if group.lag == 0 && group.lag_ms.is_none() => (Tone::Dim, "no offsets".to_owned()),
         _ if group.lag == 0 => (Tone::Good, "caught up".to_owned()),
         _ if is_keeping_up => (Tone::Good, "keeping up".to_owned()),
         None => (Tone::Dim, "-".to_owned()),
@@ -265,6 +267,8 @@ pub(super) fn positions(state: &State) -> Grid {
             duration_cell(position.lag_ms),
             if position.below_start {
                 Cell::text("deleted before they were consumed").toned(Tone::Bad)
+            } else if position.committed.is_none() {
+                Cell::text("no commit yet").toned(Tone::Warn)
             } else {
                 Cell::default()
             },

@@ -7,6 +7,7 @@ mod dashboard;
 mod disk;
 mod doctor;
 mod explain;
+mod group_lag;
 mod growth;
 mod http_api;
 mod lifecycle;

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::Catalog;
-use chronik_core::consumer_group::GroupError;
 use chronik_core::consumer_group::message::{
     CommitRequest, CommittedPartition, CommittedTopic, FetchRequest, FetchedTopic,
     GroupDescription, GroupState, MemberRef, Stability,
 };
+use chronik_core::consumer_group::{GroupError, assigned_partitions};
 use chronik_core::ids::{GroupUid, NodeId};
 use futures_util::{StreamExt, stream};
 use tracing::info;
@@ -27,6 +27,8 @@ use crate::{clock, limits};
 /// Generation of an offset commit that does not come from a member.
 const NO_GENERATION: i32 = -1;
 const NO_EPOCH: i32 = -1;
+/// The committed offset of a partition in which the group has not committed, as in OffsetFetch.
+const NO_OFFSET: i64 = -1;
 
 pub(in crate::admin) struct GroupService {
     fanout: Arc<Fanout>,
@@ -121,6 +123,7 @@ impl GroupService {
         };
 
         if let Some(description) = description {
+            add_uncommitted_partitions(&mut group, &description, &self.broker.view().catalog);
             add_description(&mut group, description);
         }
         Ok(group)
@@ -385,6 +388,41 @@ fn add_description(group: &mut Group, description: GroupDescription) {
     group.members = members.collect();
 }
 
+/// Adds the assigned partitions in which the group has not committed yet. Without them, a group that hangs before its
+/// first commit would have no lag.
+fn add_uncommitted_partitions(
+    group: &mut Group,
+    description: &GroupDescription,
+    catalog: &Catalog,
+) {
+    let committed: BTreeSet<(&str, u32)> = group
+        .offsets
+        .iter()
+        .map(|offset| (offset.topic.as_str(), offset.partition))
+        .collect();
+
+    let mut uncommitted = Vec::new();
+    for (topic_id, index) in assigned_partitions(description, catalog) {
+        let Some(topic) = catalog.topic_by_id(topic_id) else {
+            continue;
+        };
+        let partition = index.unsigned_abs();
+        if !committed.contains(&(&*topic.name, partition)) {
+            uncommitted.push(GroupOffset {
+                topic: topic.name.to_string(),
+                partition,
+                committed: NO_OFFSET,
+                ..GroupOffset::default()
+            });
+        }
+    }
+
+    group.offsets.extend(uncommitted);
+    group
+        .offsets
+        .sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+}
+
 /// Adds the partitions of a topic in which the group has no committed offset yet.
 fn add_missing_partitions(
     group: &mut Group,
@@ -420,7 +458,7 @@ fn set_bounds(offset: &mut GroupOffset, bounds: &PartitionBounds) {
     offset.end = Some(bounds.end);
     let lag = bounds.end - offset.committed.max(bounds.start);
     offset.lag = Some(u64::try_from(lag).unwrap_or_default());
-    offset.below_start = offset.committed < bounds.start;
+    offset.below_start = offset.committed != NO_OFFSET && offset.committed < bounds.start;
 }
 
 /// Returns the age of the oldest unconsumed batch. A producer's clock may be ahead of this node's.
@@ -507,6 +545,10 @@ mod tests {
         };
         set_bounds(&mut offset, &bounds);
         assert_eq!((offset.lag, offset.below_start), (Some(60), true));
+
+        offset.committed = NO_OFFSET;
+        set_bounds(&mut offset, &bounds);
+        assert_eq!((offset.lag, offset.below_start), (Some(60), false));
 
         offset.committed = 120;
         set_bounds(&mut offset, &bounds);

@@ -74,18 +74,21 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
         Cause::new("OFFSET_OUT_OF_RANGE", message)
             .with([format!(
                 "committed offset {} is below the log start offset",
-                position.committed
+                position.committed.unwrap_or_default()
             )])
             .next(format!("chronikctl topic describe {}", position.topic))
     }));
 
     for position in &after.partitions {
-        let Some(end) = position.end.filter(|end| position.committed > *end) else {
+        let (Some(committed), Some(end)) = (position.committed, position.end) else {
             continue;
         };
+        if committed <= end {
+            continue;
+        }
+
         let message = format!(
-            "committed offset {} is beyond the end of {}, {end}: new records below it may be skipped",
-            position.committed,
+            "committed offset {committed} is beyond the end of {}, {end}: new records below it may be skipped",
             name(position)
         );
         causes.push(Cause::new("OFFSET_OUT_OF_RANGE", message).next(format!(
@@ -98,7 +101,7 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
         return causes;
     }
 
-    let known: BTreeMap<String, i64> = before
+    let known: BTreeMap<String, Option<i64>> = before
         .partitions
         .iter()
         .map(|position| (name(position), position.committed))
@@ -111,9 +114,11 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
 
     if !stalled.is_empty() {
         let evidence = stalled.iter().take(MAX_EXAMPLES).map(|position| {
-            let at = position.committed;
             let lag = position.lag.unwrap_or_default();
-            format!("{}: committed offset {at}, lag {lag}", name(position))
+            match position.committed {
+                Some(at) => format!("{}: committed offset {at}, lag {lag}", name(position)),
+                None => format!("{}: no commit yet, lag {lag}", name(position)),
+            }
         });
         let partitions = plural(stalled.len() as u64, "partition");
         let message =

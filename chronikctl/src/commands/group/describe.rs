@@ -55,7 +55,8 @@ pub(crate) struct Member {
 pub(crate) struct PartitionOffset {
     pub(crate) topic: String,
     pub(crate) partition: i32,
-    pub(crate) committed: i64,
+    /// None in an assigned partition without a commit; its lag counts from the log start offset.
+    pub(crate) committed: Option<i64>,
     /// None while the partition has no leader to query.
     pub(crate) start: Option<i64>,
     pub(crate) end: Option<i64>,
@@ -144,7 +145,7 @@ pub(crate) async fn read(kafka: &mut Kafka, name: &str) -> Result<GroupDescripti
     }
 
     let mut partitions = Vec::new();
-    for (topic, offsets) in committed {
+    for (topic, offsets) in add_assigned(committed, &members) {
         let (start, end) = offset_bounds(kafka, &topic).await;
         for (partition, committed) in offsets {
             let name = format!("{topic}/{partition}");
@@ -160,9 +161,9 @@ pub(crate) async fn read(kafka: &mut Kafka, name: &str) -> Result<GroupDescripti
                 committed,
                 start,
                 end,
-                lag: end.map(|end| (end - committed).max(0)),
+                lag: compute_lag(committed, start, end),
                 lag_ms: None,
-                below_start: start.is_some_and(|start| committed < start),
+                below_start: matches!((committed, start), (Some(committed), Some(start)) if committed < start),
                 member_id: owner.map(|owner| owner.member_id.clone()),
             });
         }
@@ -178,6 +179,43 @@ pub(crate) async fn read(kafka: &mut Kafka, name: &str) -> Result<GroupDescripti
         members,
         partitions,
     })
+}
+
+/// Returns the partitions that count towards a group's lag, by topic, each with its committed offset. Those are the
+/// partitions with a commit, and also the assigned ones without: a consumer may hang before its first commit.
+pub(super) fn add_assigned(
+    committed: BTreeMap<String, BTreeMap<i32, i64>>,
+    members: &[Member],
+) -> BTreeMap<String, BTreeMap<i32, Option<i64>>> {
+    let mut topics: BTreeMap<String, BTreeMap<i32, Option<i64>>> = BTreeMap::new();
+    for name in members.iter().flat_map(|member| &member.assigned) {
+        if let Some((topic, partition)) = name.rsplit_once('/')
+            && let Ok(partition) = partition.parse()
+        {
+            topics
+                .entry(topic.to_owned())
+                .or_default()
+                .insert(partition, None);
+        }
+    }
+
+    for (topic, offsets) in committed {
+        let partitions = topics.entry(topic).or_default();
+        for (partition, offset) in offsets {
+            partitions.insert(partition, Some(offset));
+        }
+    }
+    topics
+}
+
+/// Returns the number of offsets after the commit, or in the whole log if there is no commit.
+pub(super) fn compute_lag(
+    committed: Option<i64>,
+    start: Option<i64>,
+    end: Option<i64>,
+) -> Option<i64> {
+    let next = committed.or(start)?;
+    Some((end? - next).max(0))
 }
 
 pub(crate) async fn coordinator(kafka: &mut Kafka, group: &str) -> Result<i32, Failure> {
@@ -347,13 +385,15 @@ fn report(cluster_id: &str, group: &GroupDescription) -> Report {
         table.row(vec![
             position.topic.as_str().into(),
             position.partition.into(),
-            position.committed.into(),
+            Cell::maybe(position.committed),
             Cell::maybe(position.end),
             Cell::maybe(position.lag),
             Cell::maybe(position.lag_ms.map(duration_ms)),
             Cell::maybe(position.member_id.as_ref()),
             if position.below_start {
                 Cell::toned(Tone::Bad, "BELOW LOG START")
+            } else if position.committed.is_none() {
+                Cell::toned(Tone::Warn, "no commit yet")
             } else {
                 Cell::default()
             },
@@ -382,4 +422,26 @@ fn report(cluster_id: &str, group: &GroupDescription) -> Report {
     }
 
     report
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_assigned_partition_without_a_commit_lags_by_its_whole_log() {
+        let member = Member {
+            member_id: String::new(),
+            client_id: String::new(),
+            host: String::new(),
+            assigned: vec!["orders/0".to_owned(), "orders/1".to_owned()],
+        };
+        let committed = BTreeMap::from([("orders".to_owned(), BTreeMap::from([(0, 70)]))]);
+        let topics = add_assigned(committed, &[member]);
+        assert_eq!(topics["orders"], BTreeMap::from([(0, Some(70)), (1, None)]));
+
+        assert_eq!(compute_lag(Some(70), Some(40), Some(100)), Some(30));
+        assert_eq!(compute_lag(None, Some(40), Some(100)), Some(60));
+        assert_eq!(compute_lag(None, None, None), None);
+    }
 }

@@ -197,7 +197,10 @@ fn rates(before: &GroupDescription, after: &GroupDescription, between: Duration)
             continue;
         };
         let appended = was.end.zip(now.end).map_or(0, |(was, now)| now - was);
-        let read = now.committed - was.committed;
+        let read = match (was.committed.or(was.start), now.committed) {
+            (Some(was), Some(now)) => now - was,
+            _ => 0,
+        };
         produced += appended.max(0);
         consumed += read.max(0);
         stalled += u64::from(read == 0 && now.lag.is_some_and(|lag| lag > 0));
@@ -276,7 +279,7 @@ mod tests {
         let partitions = positions.map(|((committed, end), partition)| PartitionOffset {
             topic: "orders".to_owned(),
             partition,
-            committed: *committed,
+            committed: Some(*committed),
             end: Some(*end),
             lag: Some(end - committed),
             ..PartitionOffset::default()

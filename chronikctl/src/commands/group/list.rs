@@ -84,29 +84,30 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     Ok(report)
 }
 
-/// Adds each group's lag, reading the end offsets of a topic once. The warning names the groups whose lag is missing or
+/// Adds each group's lag, reading the offset bounds of a topic once. The warning names the groups whose lag is missing or
 /// too low.
 async fn add_lags(kafka: &mut Kafka, groups: &mut [GroupSummary]) -> Option<Warning> {
-    let mut ends: BTreeMap<String, Offsets> = BTreeMap::new();
+    let mut bounds: BTreeMap<String, (Offsets, Offsets)> = BTreeMap::new();
     let mut incomplete = Vec::new();
     for group in groups {
-        let Ok(topics) = describe::committed(kafka, group.coordinator, &group.group).await else {
+        let committed = describe::committed(kafka, group.coordinator, &group.group).await;
+        let membership = describe::describe(kafka, group.coordinator, &group.group).await;
+        let (Ok(committed), Ok(membership)) = (committed, membership) else {
             incomplete.push(group.group.clone());
             continue;
         };
 
         let mut lags = Vec::new();
-        for (topic, committed) in topics {
-            if !ends.contains_key(&topic) {
-                let (_, end) = offset_bounds(kafka, &topic).await;
-                ends.insert(topic.clone(), end);
+        for (topic, partitions) in describe::add_assigned(committed, &membership.members) {
+            if !bounds.contains_key(&topic) {
+                bounds.insert(topic.clone(), offset_bounds(kafka, &topic).await);
             }
-            let end = &ends[&topic];
-            lags.extend(
-                committed
-                    .into_iter()
-                    .map(|(partition, at)| Some((end.get(&partition)? - at).max(0))),
-            );
+            let (starts, ends) = &bounds[&topic];
+            for (partition, committed) in partitions {
+                let start = starts.get(&partition).copied();
+                let end = ends.get(&partition).copied();
+                lags.push(describe::compute_lag(committed, start, end));
+            }
         }
 
         if lags.contains(&None) {

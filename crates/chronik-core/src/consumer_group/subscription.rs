@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::{BufMut, Bytes};
 
-use super::message::{AssignedTopic, Partitions};
+use super::message::{AssignedTopic, GroupDescription, Partitions};
 use crate::catalog::Catalog;
 
 /// The protocol type whose metadata has a format we know.
@@ -44,6 +44,24 @@ pub(super) fn parse_assignment(mut bytes: &[u8], catalog: &Catalog) -> Option<(P
     take::<2>(&mut bytes)?;
     let partitions = read_partitions(&mut bytes, catalog)?;
     Some((partitions, read_i32(&mut bytes).is_some_and(|len| len > 0)))
+}
+
+/// Returns the partitions that are assigned to the members of a group of either protocol. A classic group has none
+/// while it rebalances, or if its members are not consumers.
+pub fn assigned_partitions(group: &GroupDescription, catalog: &Catalog) -> Partitions {
+    let mut assigned = Partitions::new();
+    for member in &group.members {
+        if let Some(details) = &member.details {
+            for topic in &details.assigned {
+                assigned.extend(topic.partitions.iter().map(|index| (topic.id, *index)));
+            }
+        } else if group.protocol_type == CONSUMER
+            && let Some((partitions, _)) = parse_assignment(&member.assignment, catalog)
+        {
+            assigned.extend(partitions);
+        }
+    }
+    assigned
 }
 
 /// Version 0, which every client reads, and empty user data.
