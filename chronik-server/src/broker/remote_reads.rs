@@ -1,10 +1,10 @@
-//! Reads records that only the bucket holds: resolves the lines of a manifest to objects, and reports damaged ones.
+//! Reads records that only the bucket holds: resolves the entries of a manifest to objects, and reports damaged ones.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use chronik_core::ids::GroupUid;
-use chronik_core::tier::{Object, ObjectName};
+use chronik_core::partition::manifest::{Object, ObjectName};
 use chronik_wal::{SearchTarget, StoredEntry};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
@@ -94,20 +94,20 @@ impl RemoteReads {
     ) -> Result<Option<StoredEntry>, ReadError> {
         let wants_newest = matches!(target, SearchTarget::Newest);
         // The newest record of an object that begins before `from` may be deleted.
-        let newest_of = |lines: &[Object]| {
-            let whole = lines.iter().filter(|it| it.first_offset() >= from);
+        let newest_of = |entries: &[Object]| {
+            let whole = entries.iter().filter(|it| it.first_offset() >= from);
             let newest = whole.map(|it| it.max_ts).max();
             newest.filter(|_| wants_newest).unwrap_or(i64::MIN)
         };
         let mut found = None;
-        min_ts = min_ts.max(newest_of(&log.lines));
+        min_ts = min_ts.max(newest_of(&log.entries));
 
-        for line in &log.lines {
-            if line.max_ts < min_ts {
+        for entry in &log.entries {
+            if entry.max_ts < min_ts {
                 continue;
             }
 
-            let objects = self.expand(log, line).await?;
+            let objects = self.expand(log, entry).await?;
             min_ts = min_ts.max(newest_of(&objects));
             for object in objects.iter() {
                 if object.next_offset <= from || object.max_ts < min_ts {
@@ -137,24 +137,24 @@ impl RemoteReads {
         downloads: &mut Downloads,
     ) -> Result<Vec<Object>, ReadError> {
         let mut objects = Vec::new();
-        for line in &log.lines {
+        for entry in &log.entries {
             let wanted = READ_AHEAD_OBJECTS - objects.len();
             if wanted == 0 {
                 break;
             }
-            if !line.is_page() {
-                objects.push(*line);
+            if !entry.is_page() {
+                objects.push(*entry);
                 continue;
             }
 
-            let page = self.page(log, line);
+            let page = self.page(log, entry);
             match page.clone().and_then(FutureExt::now_or_never) {
                 Some(Ok(listed)) => {
                     let passed = listed.partition_point(|it| it.next_offset <= offset);
                     objects.extend(listed[passed..].iter().take(wanted));
                 }
                 _ if !objects.is_empty() => break,
-                Some(Err(error)) => return Err(self.forget_page(log, line, &error)),
+                Some(Err(error)) => return Err(self.forget_page(log, entry, &error)),
                 None => {
                     downloads.page = downloads.page.take().or(page);
                     break;
@@ -165,34 +165,34 @@ impl RemoteReads {
         Ok(objects)
     }
 
-    async fn expand(&self, log: &RemoteLog, line: &Object) -> Result<Arc<[Object]>, ReadError> {
-        if !line.is_page() {
-            return Ok(Arc::new([*line]));
+    async fn expand(&self, log: &RemoteLog, entry: &Object) -> Result<Arc<[Object]>, ReadError> {
+        if !entry.is_page() {
+            return Ok(Arc::new([*entry]));
         }
-        let page = self.page(log, line);
-        let listed = page.unwrap_or_else(|| self.download_page(log, line)).await;
-        listed.map_err(|error| self.forget_page(log, line, &error))
+        let page = self.page(log, entry);
+        let listed = page.unwrap_or_else(|| self.download_page(log, entry)).await;
+        listed.map_err(|error| self.forget_page(log, entry, &error))
     }
 
     /// Returns `None` while the cache is full of pages that are being downloaded.
-    fn page(&self, log: &RemoteLog, line: &Object) -> Option<Page> {
+    fn page(&self, log: &RemoteLog, entry: &Object) -> Option<Page> {
         let mut cache = self.pages.lock().unwrap_or_else(PoisonError::into_inner);
-        cache.get_or_start(line, || self.download_page(log, line))
+        cache.get_or_start(entry, || self.download_page(log, entry))
     }
 
-    fn download_page(&self, log: &RemoteLog, line: &Object) -> Page {
-        let key = log.location.key(line.name);
-        let line = *line;
+    fn download_page(&self, log: &RemoteLog, entry: &Object) -> Page {
+        let key = log.location.key(entry.name);
+        let entry = *entry;
         let bucket = self.bucket.clone();
-        let mut request = self.bucket.get(&key, 0..line.len);
+        let mut request = self.bucket.get(&key, 0..entry.len);
         let download = async move {
             // The bytes may also be damaged on their way.
             for is_last in [false, false, true] {
                 let bytes = (&mut request).await.map_err(RemoteError::Bucket)?;
-                match line.read_page(&bytes) {
+                match entry.read_page(&bytes) {
                     Ok(objects) => return Ok(Arc::from(objects)),
                     Err(_) if is_last => {}
-                    Err(_) => request = bucket.get(&key, 0..line.len),
+                    Err(_) => request = bucket.get(&key, 0..entry.len),
                 }
             }
             Err(RemoteError::Damaged {
@@ -204,11 +204,11 @@ impl RemoteReads {
     }
 
     /// The next read downloads the page again.
-    fn forget_page(&self, log: &RemoteLog, line: &Object, error: &RemoteError) -> ReadError {
+    fn forget_page(&self, log: &RemoteLog, entry: &Object, error: &RemoteError) -> ReadError {
         let mut cache = self.pages.lock().unwrap_or_else(PoisonError::into_inner);
-        cache.remove(line.name);
+        cache.remove(entry.name);
         drop(cache);
-        self.report(log.group, line, error)
+        self.report(log.group, entry, error)
     }
 
     /// Every failure is retriable: a consumer must not skip records because the bucket is unavailable.
@@ -236,8 +236,8 @@ impl Downloads {
 }
 
 impl PageCache {
-    fn get_or_start(&mut self, line: &Object, start: impl FnOnce() -> Page) -> Option<Page> {
-        if let Some(page) = self.pages.get(&line.name) {
+    fn get_or_start(&mut self, entry: &Object, start: impl FnOnce() -> Page) -> Option<Page> {
+        if let Some(page) = self.pages.get(&entry.name) {
             return Some(page.clone());
         }
 
@@ -248,9 +248,9 @@ impl PageCache {
         }
 
         let page = start();
-        self.pages.insert(line.name, page.clone());
-        self.order.push_back((line.name, line.objects.into()));
-        self.objects += u64::from(line.objects);
+        self.pages.insert(entry.name, page.clone());
+        self.order.push_back((entry.name, entry.objects.into()));
+        self.objects += u64::from(entry.objects);
         Some(page)
     }
 

@@ -313,14 +313,14 @@ fn read_partition(
     })
 }
 
-/// Returns the lines of the manifest from `offset` up to the local log, if the offset is before that.
+/// Returns the entries of the manifest from `offset` up to the local log, if the offset is before that.
 fn find_remote(
     partition: &PartitionReplica,
     offset: i64,
     replicas: &ReplicaTable,
 ) -> Result<Option<Box<RemoteLog>>, ReadError> {
-    let lines = partition.log().remote_lines(offset);
-    if lines.is_empty() {
+    let entries = partition.log().remote_entries(offset);
+    if entries.is_empty() {
         return Ok(None);
     }
 
@@ -331,7 +331,7 @@ fn find_remote(
     Ok(Some(Box::new(RemoteLog {
         group,
         location: location.ok_or(ReadError::UnknownGroup)?,
-        lines: lines.to_vec(),
+        entries: entries.to_vec(),
     })))
 }
 

@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::Log;
+use chronik_core::partition::manifest::{Object, ObjectName};
 use chronik_core::raft::Trim;
 use chronik_core::tier::{
-    Done, Object, ObjectName, Proposal, Step, TierConfig, Uploader, View, local_retention,
+    Done, Proposal, Step, TierConfig, UploadContext, Uploader, local_retention,
 };
 use chronik_wal::{Index, Retention};
 use rustc_hash::FxHashMap;
@@ -299,7 +300,7 @@ impl Tiering {
                     replica: replica.key(),
                     name: replica.name(),
                     location,
-                    lines: view.log.manifest().lines().to_vec(),
+                    entries: view.log.manifest().entries().to_vec(),
                     job,
                 });
                 None
@@ -353,9 +354,9 @@ impl Tiering {
             return;
         };
 
-        // The reader's lines may be outdated, and the object deleted for a good reason.
-        let line = log.manifest().lines_from(object.first_offset()).first();
-        let is_named = line.is_some_and(|line| line.name == object.name || line.is_page());
+        // The reader's entries may be outdated, and the object deleted for a good reason.
+        let entry = log.manifest().entries_from(object.first_offset()).first();
+        let is_named = entry.is_some_and(|entry| entry.name == object.name || entry.is_page());
         if !is_named || object.next_offset <= log.start_offset() {
             return;
         }
@@ -455,7 +456,7 @@ impl Tiering {
             status.remote_bytes += manifest.bytes();
             status.objects += manifest.objects();
             status.backlog_bytes += backlog;
-            obsolete += manifest.doomed().len();
+            obsolete += manifest.pending_deletion().len();
 
             let since_ms = tiered.uploader.waiting_since_ms().filter(|_| backlog > 0);
             oldest_ms = oldest_ms.min(since_ms.unwrap_or(now_ms));
@@ -493,12 +494,12 @@ impl Tiering {
 
 impl TieredLog {
     /// The uploader takes one damaged object at a time. One that it cannot upload again must not stop local trimming.
-    fn next_step(&mut self, view: &View<'_>) -> Option<Step> {
-        let lines = view.log.manifest().lines();
+    fn next_step(&mut self, view: &UploadContext<'_>) -> Option<Step> {
+        let entries = view.log.manifest().entries();
         let log = view.log;
         self.damaged.retain(|name| {
             let is_local = log.first_entry_offset() <= name.first_offset.max(log.start_offset());
-            is_local && !name.is_page && lines.iter().any(|line| line.name == *name)
+            is_local && !name.is_page && entries.iter().any(|entry| entry.name == *name)
         });
         if let Some(name) = self.damaged.iter().max_by_key(|name| name.first_offset) {
             self.uploader.on_damaged_object(*name);
@@ -512,7 +513,7 @@ impl TieredLog {
     }
 }
 
-/// What the [`View`] of an uploader borrows.
+/// What the [`UploadContext`] of an uploader borrows.
 struct Inputs<'a> {
     replica: &'a Replica,
     log: &'a Log,
@@ -541,10 +542,10 @@ impl<'a> Inputs<'a> {
         })
     }
 
-    fn view(&self, index: &Index) -> View<'_> {
+    fn view(&self, index: &Index) -> UploadContext<'_> {
         let group = self.replica.uid();
         let last_file = index.cold_files(group.0).last();
-        View {
+        UploadContext {
             group: self.replica.group(),
             log: self.log,
             config: &self.config,

@@ -164,7 +164,8 @@ impl TierService {
             let bucket = &view.catalog.bucket;
             let snapshot_ms = self.snapshot_ms(snapshots);
             let now_ms = clock::wall_ms();
-            let ripe_below = delay.ripe_below(bucket.deletions(), after_ms, snapshot_ms, now_ms);
+            let deletable_below =
+                delay.deletable_below(bucket.deletions(), after_ms, snapshot_ms, now_ms);
             let is_leader = view.leader(GroupUid::META).node == Some(self.broker.settings().node);
             if !is_leader || !view.is_caught_up || bucket.deleted_topics(u64::MAX).is_empty() {
                 continue;
@@ -173,7 +174,7 @@ impl TierService {
             if delay.wants_snapshot(after_ms, snapshot_ms, now_ms) {
                 _ = wanted.try_send(());
             }
-            for topic in bucket.deleted_topics(ripe_below) {
+            for topic in bucket.deleted_topics(deletable_below) {
                 if let Err(error) = self.empty_topic(topic).await {
                     debug!(%topic, %error, "cannot delete the objects of a deleted topic");
                     self.broker.metrics().tier.failures.increment();

@@ -4,9 +4,8 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use chronik_core::ids::GroupUid;
-use chronik_core::tier::{
-    DamagedPage, Done, Doomed, Job, Object, ObjectName, PageEdit, Span, Sweep, Work,
-};
+use chronik_core::partition::manifest::{DamagedPage, Object, ObjectName, PendingDeletion};
+use chronik_core::tier::{Done, Job, PageEdit, Span, Sweep, Work};
 use chronik_fault::Fault;
 use chronik_records::BatchHeader;
 use chronik_records::batch::Compression;
@@ -88,12 +87,12 @@ impl Worker<'_> {
             }
             Work::Merge(small) => written(worker.merge(small)?, &metrics.merges, &metrics.merged),
             Work::Page(edit) => Done::Written(worker.edit_page(edit)?),
-            Work::Delete(doomed) => {
-                worker.delete(doomed)?;
+            Work::Delete(pending) => {
+                worker.delete(pending)?;
                 Done::Deleted
             }
             Work::Sweep(sweep) => {
-                let sweep = worker.sweep(sweep.clone(), job.lines.clone())?;
+                let sweep = worker.sweep(sweep.clone(), job.entries.clone())?;
                 metrics.sweeps.increment();
                 Done::Swept(sweep)
             }
@@ -173,11 +172,11 @@ impl Worker<'_> {
         if let Some((name, bytes)) = paged.put {
             self.put(name, bytes)?;
         }
-        Ok(paged.lines)
+        Ok(paged.entries)
     }
 
-    fn delete(&self, doomed: &[Doomed]) -> Result<(), JobError> {
-        for page in doomed.iter().filter(|it| it.with_contents) {
+    fn delete(&self, pending: &[PendingDeletion]) -> Result<(), JobError> {
+        for page in pending.iter().filter(|it| it.with_contents) {
             // The objects of a page that cannot be read are left to the next sweep.
             match self.get_page(&page.object) {
                 Ok(bytes) => {
@@ -188,7 +187,7 @@ impl Worker<'_> {
                 Err(error) => return Err(error.into()),
             }
         }
-        self.delete_all(doomed.iter().map(|it| it.object.name).collect())
+        self.delete_all(pending.iter().map(|it| it.object.name).collect())
     }
 
     fn delete_all(&self, names: Vec<ObjectName>) -> Result<(), JobError> {

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::GroupUid;
+use chronik_core::partition::manifest::{Object, ObjectName};
 use chronik_core::partition::{EpochStart, Log, TransactionScan};
 use chronik_core::raft::{Install, Members, Trim};
-use chronik_core::tier::{self, Object, ObjectName, RestorePlanner, TierConfig};
+use chronik_core::tier::{self, RestorePlanner, TierConfig};
 use chronik_fault::Planted;
 
 use super::{Files, RestoreRejected, RestoreRequest};
@@ -33,7 +34,7 @@ pub(super) struct Backup {
 /// The records of one partition.
 pub(super) struct Records {
     pub(super) plan: tier::RestorePlan,
-    /// The plan's lines with the pages resolved, each with its key unless it is missing. Not empty.
+    /// The plan's entries with the pages resolved, each with its key unless it is missing. Not empty.
     pub(super) objects: Vec<(Object, Option<String>)>,
     pub(super) stays_in_bucket: bool,
     /// As of the snapshot, which may be older or newer than the objects.
@@ -236,7 +237,7 @@ impl PartitionSource<'_> {
             ));
         }
 
-        if plan.lines.is_empty() || plan.end.offset <= plan.start_offset {
+        if plan.entries.is_empty() || plan.end.offset <= plan.start_offset {
             return Ok(None);
         }
 
@@ -249,8 +250,8 @@ impl PartitionSource<'_> {
         }
 
         let mut objects = Vec::new();
-        for line in &plan.lines {
-            for object in self.resolve_page(line)? {
+        for entry in &plan.entries {
+            for object in self.resolve_page(entry)? {
                 let key = self.find(object.name)?.map(|info| info.key);
                 if key.is_none() && object.next_offset > plan.start_offset {
                     let first = object.first_offset();
@@ -264,7 +265,7 @@ impl PartitionSource<'_> {
         }
 
         let config = TierConfig::of(self.topic, self.catalog.feature_level);
-        let was_remote = !log.remote_lines(log.start_offset()).is_empty();
+        let was_remote = !log.remote_entries(log.start_offset()).is_empty();
         let mut transactions = TransactionScan::new(&log);
         if LogConfig::of(self.topic, 1).compaction.is_none() {
             transactions.infer_openings();
@@ -321,14 +322,14 @@ impl PartitionSource<'_> {
         Ok(Some((object, epochs.collect())))
     }
 
-    /// Returns the objects that a line stands for. A missing page stays one line, which is reported as missing.
-    fn resolve_page(&mut self, line: &Object) -> Result<Vec<Object>, RestoreRejected> {
-        let Some(page) = self.find(line.name)?.filter(|_| line.is_page()) else {
-            return Ok(vec![*line]);
+    /// Returns the objects that a entry stands for. A missing page stays one entry, which is reported as missing.
+    fn resolve_page(&mut self, entry: &Object) -> Result<Vec<Object>, RestoreRejected> {
+        let Some(page) = self.find(entry.name)?.filter(|_| entry.is_page()) else {
+            return Ok(vec![*entry]);
         };
         for _ in 0..DOWNLOADS {
             let bytes = self.backup.bucket.get(&page.key, 0..page.size).wait()?;
-            if let Ok(objects) = line.read_page(&bytes) {
+            if let Ok(objects) = entry.read_page(&bytes) {
                 return Ok(objects);
             }
         }

@@ -5,10 +5,10 @@
 use bytes::Bytes;
 use chronik_core::catalog::Catalog;
 use chronik_core::ids::GroupUid;
+use chronik_core::partition::manifest::Object;
 use chronik_core::partition::{Control, Restore, TransactionScan};
 use chronik_core::raft::eraftpb::Entry;
 use chronik_core::raft::{HardState, Install, Stored, Trim};
-use chronik_core::tier::Object;
 use chronik_records::batch::{self, BatchHeader};
 use chronik_wal::{Footer, From, GroupImport, Import, MovePolicy, ObjectError, Rewritten, Row};
 

@@ -4,7 +4,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use chronik_core::ids::{GroupUid, TopicId};
-use chronik_core::tier::{self, Done, Job, Object, ObjectName};
+use chronik_core::partition::manifest::{Object, ObjectName};
+use chronik_core::tier::{self, Done, Job};
 use chronik_wal::ObjectSummary;
 use tokio::sync::oneshot;
 
@@ -27,7 +28,7 @@ pub(crate) struct TierJob {
     pub(crate) name: GroupName,
     pub(crate) location: Location,
     /// The manifest at the start of the job.
-    pub(crate) lines: Vec<Object>,
+    pub(crate) entries: Vec<Object>,
     pub(crate) job: Job,
 }
 
@@ -88,12 +89,12 @@ pub(crate) struct Location {
     prefixes: Vec<String>,
 }
 
-/// Lines of a manifest whose records are no longer on this node.
+/// Entries of a manifest whose records are no longer on this node.
 #[derive(Debug)]
 pub(crate) struct RemoteLog {
     pub(crate) group: GroupUid,
     pub(crate) location: Location,
-    pub(crate) lines: Vec<Object>,
+    pub(crate) entries: Vec<Object>,
 }
 
 impl Location {
@@ -120,7 +121,7 @@ impl Location {
     }
 }
 
-/// Returns the manifest's line for an object.
+/// Returns the manifest's entry for an object.
 pub(crate) fn describe_object(name: ObjectName, summary: &ObjectSummary) -> Object {
     Object {
         name,

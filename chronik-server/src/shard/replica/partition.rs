@@ -69,9 +69,9 @@ impl PartitionReplica {
             local_start_offset: log.first_entry_offset().max(log.start_offset()),
             last_remote_offset: log
                 .manifest()
-                .lines()
+                .entries()
                 .last()
-                .map(|line| line.next_offset - 1),
+                .map(|entry| entry.next_offset - 1),
             last_stable_offset: match group.planted().is(Fault::ServeAboveCommit) {
                 true if !log.transactions().has_open() => log.end_offset(),
                 _ => self.core.last_stable_offset(),

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use crate::tier::Change;
+use super::manifest::Change;
 use crate::transaction::{ProducerEpoch, Serial};
 use crate::wire::{Reader, WireError, Writer};
 

@@ -9,10 +9,10 @@ use chronik_records::Marker;
 use chronik_records::batch::{self, BatchHeader};
 
 use super::control::Control;
+use super::manifest::{Change, Manifest, Object};
 use super::producers::{BatchMetadata, LastMarker, Producers, SequenceError, Undo, Verdict};
 use super::replica::TransactionError;
 use super::transactions::{TransactionScan, Transactions};
-use crate::tier::{Change, Manifest, Object};
 use crate::wire::{Reader, WireError, Writer};
 
 /// The state that a leader needs for the next append, and every replica for its own reads.
@@ -181,14 +181,14 @@ impl Log {
         &self.manifest
     }
 
-    /// Returns the lines of the manifest that serve a read from `offset` up to the local start; none if the local log
+    /// Returns the entries of the manifest that serve a read from `offset` up to the local start; none if the local log
     /// serves it.
-    pub fn remote_lines(&self, offset: i64) -> &[Object] {
+    pub fn remote_entries(&self, offset: i64) -> &[Object] {
         if offset >= self.first_entry_offset {
             return &[];
         }
-        let lines = self.manifest.lines_from(offset);
-        &lines[..lines.partition_point(|line| line.first_offset() < self.first_entry_offset)]
+        let entries = self.manifest.entries_from(offset);
+        &entries[..entries.partition_point(|entry| entry.first_offset() < self.first_entry_offset)]
     }
 
     /// The stable offsets that are not in the bucket.

@@ -5,6 +5,7 @@ pub mod control;
 mod enlistments;
 pub mod fuzz;
 pub mod log;
+pub mod manifest;
 pub mod producers;
 pub mod replica;
 pub mod restore;

@@ -5,8 +5,8 @@ use raft::eraftpb::{Entry, Message};
 
 use super::control::Control;
 use super::log::Log;
+use super::manifest::Change;
 use crate::raft::{Install, InvalidMessage, MAX_POSITION, RaftGroup, changes_members};
-use crate::tier::Change;
 
 pub(super) fn validate(
     group: &RaftGroup,

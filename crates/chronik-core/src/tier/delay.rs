@@ -6,23 +6,29 @@
 /// for a restore. Items wait in batches, so one may wait twice; a restart begins the wait again.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DeletionDelay {
-    ripe_below: u64,
+    deletable_below: u64,
     /// The number of items that existed at a time.
     waiting: Option<(u64, i64)>,
 }
 
 impl DeletionDelay {
     /// Returns how many of `total` items may be deleted. `snapshot_ms` is when the newest stored snapshot began.
-    pub fn ripe_below(&mut self, total: u64, delay_ms: i64, snapshot_ms: i64, now_ms: i64) -> u64 {
+    pub fn deletable_below(
+        &mut self,
+        total: u64,
+        delay_ms: i64,
+        snapshot_ms: i64,
+        now_ms: i64,
+    ) -> u64 {
         if let Some((count, since_ms)) = self.elapsed(delay_ms, now_ms)
             && snapshot_ms > since_ms
         {
-            (self.ripe_below, self.waiting) = (count, None);
+            (self.deletable_below, self.waiting) = (count, None);
         }
-        if total > self.ripe_below {
+        if total > self.deletable_below {
             self.waiting.get_or_insert((total, now_ms));
         }
-        self.ripe_below
+        self.deletable_below
     }
 
     /// Whether items wait only for a newer snapshot.

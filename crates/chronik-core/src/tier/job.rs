@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::manifest::{Doomed, Manifest};
-use super::object::{DamagedPage, Object, ObjectName};
+use crate::partition::manifest::{DamagedPage, Manifest, Object, ObjectName, PendingDeletion};
 
 #[derive(Clone, Debug)]
 pub struct Job {
@@ -24,7 +23,7 @@ pub enum Work {
     Merge(Vec<Object>),
     Page(PageEdit),
     /// Delete these objects; of a page with contents, first those that it lists. What is missing counts as deleted.
-    Delete(Vec<Doomed>),
+    Delete(Vec<PendingDeletion>),
     /// Read the pages, and then list the partition's prefix of each origin.
     Sweep(Sweep),
 }
@@ -47,7 +46,7 @@ pub enum Done {
     Failed,
 }
 
-/// Makes a page anew: takes its oldest objects out, or adds the lines that follow it.
+/// Makes a page anew: takes its oldest objects out, or adds the entries that follow it.
 #[derive(Clone, Debug)]
 pub struct PageEdit {
     pub(super) source: Option<Object>,
@@ -60,7 +59,7 @@ pub struct PageEdit {
 pub struct Paged {
     pub put: Option<(ObjectName, Bytes)>,
     /// For [`Done::Written`].
-    pub lines: Vec<Object>,
+    pub entries: Vec<Object>,
 }
 
 /// A search for objects that the manifest does not name.
@@ -99,30 +98,33 @@ impl PageEdit {
     }
 
     pub fn apply(&self, job: &Job, source: &[u8], random: u64) -> Result<Paged, DamagedPage> {
-        let mut lines = match &self.source {
+        let mut entries = match &self.source {
             Some(page) => page.read_page(source)?,
             None => Vec::new(),
         };
-        let mut listed = lines.split_off(self.taken_out.min(lines.len()));
+        let mut listed = entries.split_off(self.taken_out.min(entries.len()));
         listed.extend(&self.added);
 
         let put = Object::write_page(job.name(0, random), &listed).map(|(page, bytes)| {
-            lines.push(page);
+            entries.push(page);
             (page.name, bytes)
         });
-        Ok(Paged { put, lines })
+        Ok(Paged { put, entries })
     }
 }
 
 impl Sweep {
     pub(super) fn new(manifest: &Manifest, origins: Vec<u32>, term: u64) -> Sweep {
-        let lines = manifest.lines().iter();
-        let doomed = manifest.doomed().iter().map(|doomed| &doomed.object);
+        let entries = manifest.entries().iter();
+        let pending = manifest
+            .pending_deletion()
+            .iter()
+            .map(|pending| &pending.object);
         Sweep {
             origins,
             term,
-            unread_pages: lines.clone().copied().filter(Object::is_page).collect(),
-            named: lines.chain(doomed).map(|object| object.name).collect(),
+            unread_pages: entries.clone().copied().filter(Object::is_page).collect(),
+            named: entries.chain(pending).map(|object| object.name).collect(),
             orphans: BTreeSet::new(),
         }
     }

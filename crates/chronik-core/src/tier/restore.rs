@@ -7,12 +7,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use chronik_fault::{Fault, Planted};
 
-use super::manifest::{Manifest, Position};
-use super::object::{Object, ObjectName};
+use crate::partition::manifest::{Manifest, Object, ObjectName, Position};
 use crate::partition::{EpochStart, Log};
 
 pub struct RestorePlanner {
-    lines: Vec<Object>,
+    entries: Vec<Object>,
     start_offset: i64,
     end_offset: i64,
     origin: u32,
@@ -22,17 +21,17 @@ pub struct RestorePlanner {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestorePlan {
-    pub lines: Vec<Object>,
+    pub entries: Vec<Object>,
     pub start_offset: i64,
-    /// The end of the last line; the default if there is none.
+    /// The end of the last entry; the default if there is none.
     pub end: Position,
-    /// The number of lines that the snapshot did not have.
+    /// The number of entries that the snapshot did not have.
     pub added: usize,
-    /// Offsets of lines that are not in the bucket. They stay in the manifest, so that reading them fails.
+    /// Offsets of entries that are not in the bucket. They stay in the manifest, so that reading them fails.
     pub missing: Vec<Range<i64>>,
-    /// Offsets of objects that do not continue the lines. They are not restored, but were in use.
+    /// Offsets of objects that do not continue the entries. They are not restored, but were in use.
     pub beyond_gap: Option<Range<i64>>,
-    /// The leader epochs of the added lines.
+    /// The leader epochs of the added entries.
     pub epochs: Vec<EpochStart>,
 }
 
@@ -57,7 +56,7 @@ impl RestorePlanner {
     ) -> RestorePlanner {
         let manifest = log.manifest();
         RestorePlanner {
-            lines: manifest.lines_from(log.start_offset()).to_vec(),
+            entries: manifest.entries_from(log.start_offset()).to_vec(),
             start_offset: log.start_offset(),
             end_offset: manifest.end().offset,
             origin,
@@ -66,13 +65,13 @@ impl RestorePlanner {
         }
     }
 
-    /// Returns the objects after the manifest's end. If a line is missing, any other object may have replaced it.
+    /// Returns the objects after the manifest's end. If a entry is missing, any other object may have replaced it.
     pub fn footers_needed(&self) -> Vec<ObjectName> {
-        let is_complete = !self.lines.iter().any(|line| self.is_missing(line));
+        let is_complete = !self.entries.iter().any(|entry| self.is_missing(entry));
         let from = if is_complete { self.end_offset } else { 0 };
         let is_needed = |name: &ObjectName| {
-            let is_line = || self.lines.iter().any(|line| line.name == *name);
-            !name.is_page && name.first_offset >= from && !is_line()
+            let is_entry = || self.entries.iter().any(|entry| entry.name == *name);
+            !name.is_page && name.first_offset >= from && !is_entry()
         };
         self.listed.iter().copied().filter(is_needed).collect()
     }
@@ -85,16 +84,16 @@ impl RestorePlanner {
         }
         let chains = self.build_chains(found.iter().map(|(object, _)| *object).collect());
         // As in an election, the later term wins: after a forced recovery, the bucket has objects of a lost history too.
-        let lines_end = self.lines.last().map_or(0, |line| line.next_offset);
-        let ends = chains.range(lines_end..).map(|(_, chain)| chain);
+        let entries_end = self.entries.last().map_or(0, |entry| entry.next_offset);
+        let ends = chains.range(entries_end..).map(|(_, chain)| chain);
         let best = ends.max_by_key(|chain| (chain.last.last_term, chain.last.next_offset));
         let links = std::iter::successors(best, |chain| chains.get(&chain.previous?));
-        let mut lines: Vec<Object> = links.map(|chain| chain.last).collect();
+        let mut entries: Vec<Object> = links.map(|chain| chain.last).collect();
         // The old cluster's retention removes the oldest objects.
-        while lines.pop_if(|line| self.is_missing(line)).is_some() {}
-        lines.reverse();
+        while entries.pop_if(|entry| self.is_missing(entry)).is_some() {}
+        entries.reverse();
 
-        let end = lines.last().map_or(Position::default(), |last| Position {
+        let end = entries.last().map_or(Position::default(), |last| Position {
             index: last.last_index,
             term: last.last_term,
             offset: last.next_offset,
@@ -104,39 +103,41 @@ impl RestorePlanner {
             .into_iter()
             .map(|(object, epochs)| (object.name, epochs))
             .collect();
-        let added = lines.iter().filter_map(|line| epochs_of.get(&line.name));
-        let missing = lines.iter().filter(|line| self.is_missing(line));
+        let added = entries
+            .iter()
+            .filter_map(|entry| epochs_of.get(&entry.name));
+        let missing = entries.iter().filter(|entry| self.is_missing(entry));
         RestorePlan {
-            start_offset: lines
+            start_offset: entries
                 .first()
                 .map_or(0, Object::first_offset)
                 .max(self.start_offset),
             end,
             added: added.clone().count(),
             missing: missing
-                .map(|line| line.first_offset()..line.next_offset)
+                .map(|entry| entry.first_offset()..entry.next_offset)
                 .collect(),
             beyond_gap: used_until
                 .map(|until| end.offset..until)
                 .filter(|gap| !gap.is_empty()),
             epochs: added.flatten().copied().collect(),
-            lines,
+            entries,
         }
     }
 
     /// Orphans and merged objects overlap the others, so the longest object at an offset may be a dead end.
     fn build_chains(&self, found: Vec<Object>) -> BTreeMap<i64, Chain> {
         let mut objects: Vec<(Object, bool)> = found.into_iter().map(|one| (one, true)).collect();
-        objects.extend(self.lines.iter().map(|line| (*line, false)));
+        objects.extend(self.entries.iter().map(|entry| (*entry, false)));
         objects.sort_by_key(|(object, _)| object.first_offset());
-        // Without lines, leaders may have begun at different local starts.
-        let latest_start = match (self.lines.first(), objects.first()) {
-            (Some(line), _) => line.first_offset().max(self.start_offset),
+        // Without entries, leaders may have begun at different local starts.
+        let latest_start = match (self.entries.first(), objects.first()) {
+            (Some(entry), _) => entry.first_offset().max(self.start_offset),
             (None, first) => first.map_or(0, |(object, _)| object.next_offset - 1),
         };
         // An earlier restore may have left gaps: from the offset after each to the offset before it.
-        let starts = self.lines.iter().skip(1).map(Object::first_offset);
-        let ends = self.lines.iter().map(|line| line.next_offset);
+        let starts = self.entries.iter().skip(1).map(Object::first_offset);
+        let ends = self.entries.iter().map(|entry| entry.next_offset);
         let joins: BTreeMap<i64, i64> = starts.chain([self.end_offset]).zip(ends).collect();
 
         let mut chains: BTreeMap<i64, Chain> = BTreeMap::new();
@@ -176,8 +177,8 @@ impl RestorePlanner {
         chains
     }
 
-    fn is_missing(&self, line: &Object) -> bool {
-        line.name.origin == self.origin && !self.listed.contains(&line.name)
+    fn is_missing(&self, entry: &Object) -> bool {
+        entry.name.origin == self.origin && !self.listed.contains(&entry.name)
     }
 }
 
@@ -190,7 +191,10 @@ impl RestorePlan {
 
     /// The same for a partition whose objects are copied to the local disk.
     pub fn into_local_log(self, end: Position, epochs: &[EpochStart], kept: Option<Bytes>) -> Log {
-        let local_start = self.lines.first().map_or(end.offset, Object::first_offset);
+        let local_start = self
+            .entries
+            .first()
+            .map_or(end.offset, Object::first_offset);
         self.build_log(local_start, end, epochs, kept)
     }
 
@@ -206,7 +210,7 @@ impl RestorePlan {
             "a restored log ends after its objects"
         );
 
-        if self.lines.is_empty() {
+        if self.entries.is_empty() {
             return Log::without_records(end.offset, known.last().map(|last| last.epoch), kept);
         }
 
@@ -223,7 +227,7 @@ impl RestorePlan {
         }
 
         epochs.retain(|start| start.offset < end.offset);
-        let manifest = Manifest::restored(self.lines, end);
+        let manifest = Manifest::restored(self.entries, end);
         Log::from_manifest(manifest, self.start_offset, local_start, epochs, kept)
     }
 }

@@ -3,7 +3,7 @@
 use chronik_fault::Fault;
 
 use super::config::TierConfig;
-use super::uploader::View;
+use super::uploader::UploadContext;
 use crate::partition::Log;
 use crate::raft::RaftGroup;
 
@@ -39,7 +39,7 @@ pub fn local_retention(
 
 /// Returns the offset of a trim entry that the bucket calls for. The retention of local records begins once no record
 /// is only in the bucket.
-pub(super) fn trim_offset(view: &View<'_>) -> Option<i64> {
+pub(super) fn trim_offset(view: &UploadContext<'_>) -> Option<i64> {
     let log = view.log;
     let manifest = view.log.manifest();
     let start = log.start_offset();
@@ -52,28 +52,28 @@ pub(super) fn trim_offset(view: &View<'_>) -> Option<i64> {
     let offset = expired_below.min(log.high_watermark()).max(start);
 
     // On a full disk a replica moves its start without an entry, and its manifest does not follow.
-    let dooms = manifest.lines_from(offset).len() < manifest.lines().len();
+    let dooms = manifest.entries_from(offset).len() < manifest.entries().len();
     (offset > start || dooms).then_some(offset)
 }
 
-fn expired_below(view: &View<'_>) -> i64 {
+fn expired_below(view: &UploadContext<'_>) -> i64 {
     let manifest = view.log.manifest();
     let limits = view.config.retention;
     let local_start = view.log.first_entry_offset();
     let oldest_ts = limits.ms.map(|ms| view.now_ms.saturating_sub_unsigned(ms));
     let mut left = manifest.bytes().saturating_add(view.backlog_bytes);
     let mut offset = 0;
-    for line in manifest.lines() {
-        if line.first_offset() >= local_start {
+    for entry in manifest.entries() {
+        if entry.first_offset() >= local_start {
             break;
         }
-        left = left.saturating_sub(line.bytes);
+        left = left.saturating_sub(entry.bytes);
         let is_expired = limits.bytes.is_some_and(|bytes| left >= bytes)
-            || oldest_ts.is_some_and(|oldest| line.max_ts < oldest);
+            || oldest_ts.is_some_and(|oldest| entry.max_ts < oldest);
         if !is_expired {
             return offset;
         }
-        offset = line.next_offset;
+        offset = entry.next_offset;
     }
 
     offset.max(local_start)

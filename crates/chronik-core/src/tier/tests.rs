@@ -5,11 +5,11 @@ use bytes::Bytes;
 use chronik_fault::Planted;
 use proptest::prelude::*;
 
-use super::object::checksum;
 use super::*;
 use crate::catalog::{BucketChange, BucketState, Catalog, Command, Hold, NewTopic, Outcome};
 use crate::feature::FeatureLevel;
 use crate::ids::{GroupUid, NodeId, TopicId};
+use crate::partition::manifest::{Change, Manifest, Object, ObjectName, Position, checksum};
 use crate::partition::{Action, Control, EpochStart, Log, Replica, Restore};
 use crate::raft::{self, Lag, RaftAction, Stored, Trim};
 use crate::wire::{Reader, Writer};
@@ -49,8 +49,8 @@ fn entry(start_offset: i64, change: Change) -> Control {
 }
 
 /// A log of the offsets below `end`, all local, with these objects.
-fn log_with(lines: &[Object], end: i64) -> Log {
-    let manifest = Manifest::restored(lines.to_vec(), end_of(lines[lines.len() - 1]));
+fn log_with(entries: &[Object], end: i64) -> Log {
+    let manifest = Manifest::restored(entries.to_vec(), end_of(entries[entries.len() - 1]));
     let epochs = vec![EpochStart {
         epoch: 1,
         offset: 0,
@@ -64,10 +64,10 @@ fn log_with(lines: &[Object], end: i64) -> Log {
     Log::decode(&mut Reader::new(&state)).unwrap()
 }
 
-fn offsets(lines: &[Object]) -> Vec<(i64, i64)> {
-    lines
+fn offsets(entries: &[Object]) -> Vec<(i64, i64)> {
+    entries
         .iter()
-        .map(|line| (line.first_offset(), line.next_offset))
+        .map(|entry| (entry.first_offset(), entry.next_offset))
         .collect()
 }
 
@@ -83,8 +83,11 @@ fn an_upload_must_continue_the_manifest_or_the_start_of_the_log() {
     assert!(!upload(0, 0, 10) && !upload(0, 5, 15) && !upload(0, 11, 15));
     assert!(!upload(20, 21, 30));
     assert!(upload(20, 18, 30));
-    assert_eq!(offsets(manifest.lines()), [(18, 30)]);
-    assert_eq!(manifest.doomed()[0].object.name, object(0, 10).name);
+    assert_eq!(offsets(manifest.entries()), [(18, 30)]);
+    assert_eq!(
+        manifest.pending_deletion()[0].object.name,
+        object(0, 10).name
+    );
 }
 
 #[test]
@@ -92,8 +95,8 @@ fn a_local_trim_moves_the_log_start_only_beyond_the_uploads() {
     let mut log = log_with(&[object(0, 10)], 30);
     log.trim_entries(10);
     assert_eq!((log.start_offset(), log.first_entry_offset()), (0, 10));
-    assert_eq!(offsets(log.remote_lines(9)), [(0, 10)]);
-    assert_eq!(log.remote_lines(10), []);
+    assert_eq!(offsets(log.remote_entries(9)), [(0, 10)]);
+    assert_eq!(log.remote_entries(10), []);
 
     // As in a replay: the trim is known before the commit of the upload.
     log.entry(40, 1, &entry(0, Change::Uploaded(object(10, 20))).encode());
@@ -113,7 +116,7 @@ fn entries_that_a_snapshot_includes_do_not_change_its_manifest() {
     joined.entry(12, 1, &orphaned);
     joined.committed(12);
     assert_eq!(joined.manifest(), leader.manifest());
-    assert_eq!(joined.manifest().doomed().len(), 1);
+    assert_eq!(joined.manifest().pending_deletion().len(), 1);
 }
 
 #[test]
@@ -124,14 +127,14 @@ fn a_log_without_objects_keeps_its_old_formats() {
 }
 
 #[test]
-fn a_hundred_thousand_objects_take_few_lines() {
+fn a_hundred_thousand_objects_take_few_entries() {
     let job = |edit: &PageEdit| Job {
         origin: 0,
         term: 1,
         work: Work::Page(edit.clone()),
     };
 
-    // The lines of 24 full pages, to which further objects are added.
+    // The entries of 24 full pages, to which further objects are added.
     let full = |number: i64| {
         let objects = (number * 4096..(number + 1) * 4096).map(|at| object(at, at + 1));
         let objects: Vec<Object> = objects.collect();
@@ -144,21 +147,26 @@ fn a_hundred_thousand_objects_take_few_lines() {
 
     for at in 24 * 4096..100_000 {
         assert!(manifest.apply(0, &Change::Uploaded(object(at, at + 1)), Planted::NOTHING));
-        if let Some(edit) = upkeep::fill_page(manifest.lines(), true) {
+        if let Some(edit) = upkeep::fill_page(manifest.entries(), true) {
             let paged = edit.apply(&job(&edit), &newest_page, at as u64).unwrap();
             newest_page = paged.put.unwrap().1;
             let old = edit.source.iter().chain(&edit.added);
-            let old = old.map(|line| line.name).collect();
-            let new = paged.lines;
+            let old = old.map(|entry| entry.name).collect();
+            let new = paged.entries;
             assert!(manifest.apply(0, &Change::Paged { old, new }, Planted::NOTHING));
         }
-        assert!(manifest.lines().len() <= 25 + 32);
+        assert!(manifest.entries().len() <= 25 + 32);
     }
 
     assert_eq!(manifest.objects(), 100_000);
-    assert!(manifest.doomed().iter().all(|doomed| !doomed.with_contents));
+    assert!(
+        manifest
+            .pending_deletion()
+            .iter()
+            .all(|pending| !pending.with_contents)
+    );
     manifest.trim(4096);
-    assert!(manifest.doomed().last().unwrap().with_contents);
+    assert!(manifest.pending_deletion().last().unwrap().with_contents);
 }
 
 /// The only voter of a compacted partition with 30 offsets, of which a backup has the first 10.
@@ -217,7 +225,7 @@ impl Compacted {
             is_compacted: true,
             ..TierConfig::default()
         };
-        let view = View {
+        let view = UploadContext {
             group: self.replica.group(),
             log: self.replica.log(),
             config: &config,
@@ -267,7 +275,7 @@ fn the_backup_of_a_compacted_log_gets_the_new_records_before_it_loses_the_old() 
     assert!(log.work().is_none());
 
     log.snapshot_ms = log.now_ms;
-    assert!(matches!(log.work(), Some(Work::Delete(doomed)) if doomed.len() == 1));
+    assert!(matches!(log.work(), Some(Work::Delete(pending)) if pending.len() == 1));
     assert_eq!(log.replica.log().manifest().clean_offset(), 20);
 }
 
@@ -283,9 +291,9 @@ fn a_new_replica_of_a_tiered_partition_begins_at_the_end_of_the_manifest() {
     assert_eq!(log.epoch_at(0), Some(1));
 }
 
-fn plan(lines: &[Object], listed: &[Object]) -> RestorePlan {
+fn plan(entries: &[Object], listed: &[Object]) -> RestorePlan {
     let names = listed.iter().map(|object| object.name).collect();
-    let planner = RestorePlanner::new(&log_with(lines, 100), 0, names, Planted::NOTHING);
+    let planner = RestorePlanner::new(&log_with(entries, 100), 0, names, Planted::NOTHING);
     let needed = planner.footers_needed();
     let found = listed.iter().filter(|one| needed.contains(&one.name));
     planner.finish(found.map(|object| (*object, Vec::new())).collect())
@@ -296,22 +304,22 @@ fn a_restore_passes_over_a_longer_orphan_and_stops_at_a_gap() {
     let listed = [(0, 10), (10, 20), (10, 25), (20, 30), (40, 50)];
     let listed = listed.map(|(first, next)| object(first, next));
     let plan = plan(&listed[..1], &listed);
-    assert_eq!(offsets(&plan.lines), [(0, 10), (10, 20), (20, 30)]);
+    assert_eq!(offsets(&plan.entries), [(0, 10), (10, 20), (20, 30)]);
     assert_eq!((plan.added, plan.beyond_gap.clone()), (2, Some(30..50)));
 
     let log = plan.into_log(end_of(object(40, 50)), &[], None);
     let log = Log::installed(&log.snapshot(51)).unwrap();
     assert_eq!((log.start_offset(), log.end_offset()), (0, 50));
-    assert_eq!(log.remote_lines(25).len(), 1);
-    assert_eq!((log.remote_lines(30).len(), log.backlog()), (0, 50..50));
+    assert_eq!(log.remote_entries(25).len(), 1);
+    assert_eq!((log.remote_entries(30).len(), log.backlog()), (0, 50..50));
 }
 
 #[test]
 fn a_restore_replaces_or_reports_missing_objects() {
-    let lines = [0, 10, 20, 30, 40].map(|first| object(first, first + 10));
-    let merged = plan(&lines, &[lines[0], object(10, 60)]);
-    assert_eq!(offsets(&merged.lines), [(0, 10), (10, 60)]);
-    let holed = plan(&lines, &[lines[1], lines[3], lines[4]]);
+    let entries = [0, 10, 20, 30, 40].map(|first| object(first, first + 10));
+    let merged = plan(&entries, &[entries[0], object(10, 60)]);
+    assert_eq!(offsets(&merged.entries), [(0, 10), (10, 60)]);
+    let holed = plan(&entries, &[entries[1], entries[3], entries[4]]);
     assert_eq!((holed.start_offset, holed.end.offset), (10, 50));
     assert_eq!((holed.missing.len(), &holed.missing[0]), (1, &(20..30)));
 }
@@ -385,15 +393,15 @@ proptest! {
     fn damaged_entries_manifests_and_pages_cause_no_panic(
         flips in prop::collection::vec(any::<(usize, u8)>(), 0..4)
     ) {
-        let lines = [object(0, 10), object(10, 20)];
-        let (page, bytes) = Object::write_page(ObjectName::default(), &lines).unwrap();
+        let entries = [object(0, 10), object(10, 20)];
+        let (page, bytes) = Object::write_page(ObjectName::default(), &entries).unwrap();
         let damaged = damage(&bytes, &flips);
-        prop_assert_eq!(page.read_page(&damaged).ok(), (damaged == bytes).then(|| lines.to_vec()));
+        prop_assert_eq!(page.read_page(&damaged).ok(), (damaged == bytes).then(|| entries.to_vec()));
         let forged = Object { checksum: checksum(&damaged), ..page };
         let _ = forged.read_page(&damaged);
 
-        let old = vec![lines[0].name, lines[1].name];
-        let mut log = log_with(&lines, 30);
+        let old = vec![entries[0].name, entries[1].name];
+        let mut log = log_with(&entries, 30);
         for (index, change) in (40..).zip([
             Change::Uploaded(object(20, 30)),
             Change::Replaced { old: old.clone(), new: vec![object(0, 20)] },

@@ -2,21 +2,21 @@
 
 use chronik_fault::Fault;
 
-use super::change::Change;
 use super::config::{Settings, TierConfig};
 use super::delay::DeletionDelay;
 use super::job::{Done, Job, MAX_ORPHANS, PageEdit, Span, Sweep, Work};
-use super::manifest::{Doomed, MAX_DOOMED};
-use super::object::{Object, ObjectName};
 use super::retention::trim_offset;
 use super::upkeep::{MAX_INLINE, count_inline, fill_page, find_mergeable, find_stale, open_page};
 use crate::catalog::BucketState;
+use crate::partition::manifest::{
+    Change, MAX_PENDING_DELETIONS, Object, ObjectName, PendingDeletion,
+};
 use crate::partition::{Control, Log};
 use crate::raft::RaftGroup;
 
 /// A replica and its surroundings at the time of a decision.
 #[derive(Clone, Copy)]
-pub struct View<'a> {
+pub struct UploadContext<'a> {
     pub group: &'a RaftGroup,
     pub log: &'a Log,
     pub config: &'a TierConfig,
@@ -95,7 +95,7 @@ struct Running {
     kind: Kind,
     term: u64,
     started_ms: i64,
-    /// The lines that its result replaces.
+    /// The entries that its result replaces.
     old: Vec<Object>,
     clean_offset: i64,
     /// Of an upload the last index, of a deletion the number of objects that are forgotten after it.
@@ -117,7 +117,7 @@ const MAX_BACKOFF_MS: i64 = 60_000;
 
 impl Uploader {
     /// Returns what the replica does next. A follower only notes how long things have waited.
-    pub fn next_step(&mut self, view: &View<'_>) -> Option<Step> {
+    pub fn next_step(&mut self, view: &UploadContext<'_>) -> Option<Step> {
         self.observe(view);
         if self.running.is_some() || self.is_proposing {
             return None;
@@ -149,7 +149,7 @@ impl Uploader {
     }
 
     /// Takes the result of the job; returns the entry that records it.
-    pub fn on_job_done(&mut self, view: &View<'_>, done: Done) -> Option<Proposal> {
+    pub fn on_job_done(&mut self, view: &UploadContext<'_>, done: Done) -> Option<Proposal> {
         let job = *self.running.take()?;
         if !view.group.is_leader() || view.group.term() != job.term {
             return None;
@@ -199,10 +199,10 @@ impl Uploader {
     }
 
     /// Whether deletions wait only for a newer snapshot of this node in the bucket.
-    pub fn wants_snapshot(&self, view: &View<'_>) -> bool {
+    pub fn wants_snapshot(&self, view: &UploadContext<'_>) -> bool {
         let delay_ms = view.settings.delete_after_ms;
         view.group.is_serving()
-            && !view.log.manifest().doomed().is_empty()
+            && !view.log.manifest().pending_deletion().is_empty()
             && self
                 .delay
                 .wants_snapshot(delay_ms, view.snapshot_ms, view.now_ms)
@@ -218,7 +218,7 @@ impl Uploader {
         self.backoffs[Kind::Upload as usize].failures
     }
 
-    fn observe(&mut self, view: &View<'_>) {
+    fn observe(&mut self, view: &UploadContext<'_>) {
         // Offsets decide, not entries: an idle partition would upload the entries of its own uploads for ever.
         self.waiting_since_ms = if view.log.backlog().is_empty() {
             None
@@ -236,8 +236,8 @@ impl Uploader {
             .get_or_insert(view.now_ms.saturating_add(first_ms));
     }
 
-    /// Returns how many of the doomed objects may be deleted.
-    fn count_ripe(&mut self, view: &View<'_>) -> u64 {
+    /// Returns how many of the pending objects may be deleted.
+    fn count_ripe(&mut self, view: &UploadContext<'_>) -> u64 {
         let manifest = view.log.manifest();
         let delay_ms = view.settings.delete_after_ms;
         let snapshot_ms = if view.group.planted().is(Fault::DeletedBeforeSnapshot) {
@@ -245,22 +245,22 @@ impl Uploader {
         } else {
             view.snapshot_ms
         };
-        let total = manifest.doomed_ever();
+        let total = manifest.total_deletions();
         let ripe = self
             .delay
-            .ripe_below(total, delay_ms, snapshot_ms, view.now_ms);
+            .deletable_below(total, delay_ms, snapshot_ms, view.now_ms);
         ripe.min(total).saturating_sub(manifest.forgotten())
     }
 
     /// Begins and ends the rounds in which the objects of a compacted log are replaced with what its passes have left.
-    fn schedule_refresh(&mut self, view: &View<'_>) {
+    fn schedule_refresh(&mut self, view: &UploadContext<'_>) {
         let is_whole = view.log.first_entry_offset() <= view.log.start_offset();
         let local = if view.config.is_compacted && is_whole {
             view.clean_offset
         } else {
             0
         };
-        let remote = view.log.manifest().clean_offset_of_lines();
+        let remote = view.log.manifest().clean_offset_of_entries();
         self.refresh_to = self.refresh_to.min(local);
         if (1..=remote).contains(&self.refresh_to) {
             self.refresh_to = 0;
@@ -274,12 +274,12 @@ impl Uploader {
     }
 
     /// The bucket must have every record that has superseded one of those that it lacks.
-    fn back_up_cold_files(&mut self, view: &View<'_>) {
+    fn back_up_cold_files(&mut self, view: &UploadContext<'_>) {
         let end = view.cold_end.max(view.clean_offset);
         self.backup_to = self.backup_to.max(end.min(view.log.last_stable_offset()));
     }
 
-    fn start(&mut self, kind: Kind, view: &View<'_>) -> Option<Step> {
+    fn start(&mut self, kind: Kind, view: &UploadContext<'_>) -> Option<Step> {
         if view.now_ms < self.backoffs[kind as usize].until_ms {
             return None;
         }
@@ -320,42 +320,43 @@ impl Uploader {
         Some(Step::Run(Job { origin, term, work }))
     }
 
-    fn plan_fill_page(&self, view: &View<'_>) -> Planned {
-        let lines = view.log.manifest().lines();
+    fn plan_fill_page(&self, view: &UploadContext<'_>) -> Planned {
+        let entries = view.log.manifest().entries();
         // Objects that were taken out of a page to be rewritten must not go straight back.
-        if find_stale(lines, self.refresh_to, 0).is_some() && count_inline(lines) <= 4 * MAX_INLINE
+        if find_stale(entries, self.refresh_to, 0).is_some()
+            && count_inline(entries) <= 4 * MAX_INLINE
         {
             return None;
         }
         // The page to extend may be the cause of the failures.
         let may_extend = self.backoffs[Kind::FillPage as usize].failures < 3;
-        fill_page(lines, may_extend).map(page_work)
+        fill_page(entries, may_extend).map(page_work)
     }
 
     /// Retention needs the oldest objects, and a refresh the stale ones.
-    fn plan_open_page(&self, view: &View<'_>) -> Planned {
-        let lines = view.log.manifest().lines();
-        let is_stale = |line: &&Object| line.clean_offset < self.refresh_to;
-        let page = match lines.first()? {
+    fn plan_open_page(&self, view: &UploadContext<'_>) -> Planned {
+        let entries = view.log.manifest().entries();
+        let is_stale = |entry: &&Object| entry.clean_offset < self.refresh_to;
+        let page = match entries.first()? {
             first if first.is_page() => first,
-            _ if find_stale(lines, self.refresh_to, 0).is_some() => return None,
-            _ => lines.iter().find(is_stale)?,
+            _ if find_stale(entries, self.refresh_to, 0).is_some() => return None,
+            _ => entries.iter().find(is_stale)?,
         };
         Some(page_work(open_page(*page)))
     }
 
-    fn plan_sweep(&self, view: &View<'_>) -> Option<Sweep> {
+    fn plan_sweep(&self, view: &UploadContext<'_>) -> Option<Sweep> {
         let manifest = view.log.manifest();
         let is_due = self.sweep_at_ms.is_some_and(|at_ms| at_ms <= view.now_ms)
             && (view.config.uploads || !manifest.is_unused())
             && self.held.is_none()
             && view.bucket.hold().is_none()
-            && manifest.doomed().len() + MAX_ORPHANS <= MAX_DOOMED;
+            && manifest.pending_deletion().len() + MAX_ORPHANS <= MAX_PENDING_DELETIONS;
         let origins = (0..=view.bucket.origin()).filter(|origin| owns(view, *origin));
         is_due.then(|| Sweep::new(manifest, origins.collect(), view.group.term()))
     }
 
-    fn plan_upload(&self, view: &View<'_>) -> Option<Span> {
+    fn plan_upload(&self, view: &UploadContext<'_>) -> Option<Span> {
         let group = view.group;
         let end = view.log.manifest().end();
         let waited_ms = view.now_ms.saturating_sub(self.waiting_since_ms?);
@@ -374,20 +375,20 @@ impl Uploader {
         (is_wanted && span.first_index <= span.last_index).then_some(span)
     }
 
-    fn plan_rewrite(&self, view: &View<'_>) -> Planned {
+    fn plan_rewrite(&self, view: &UploadContext<'_>) -> Planned {
         if self.held.is_some() {
             return None;
         }
 
-        let lines = view.log.manifest().lines();
+        let entries = view.log.manifest().entries();
         let local_start = view.log.first_entry_offset();
-        let is_damaged = |line: &&Object| {
-            let is_local = local_start <= line.first_offset().max(view.log.start_offset());
-            Some(line.name) == self.damaged && !line.is_page() && is_local
+        let is_damaged = |entry: &&Object| {
+            let is_local = local_start <= entry.first_offset().max(view.log.start_offset());
+            Some(entry.name) == self.damaged && !entry.is_page() && is_local
         };
-        let old = match lines.iter().find(is_damaged) {
-            Some(line) => std::slice::from_ref(line),
-            None => find_stale(lines, self.refresh_to, view.settings.object_bytes)?,
+        let old = match entries.iter().find(is_damaged) {
+            Some(entry) => std::slice::from_ref(entry),
+            None => find_stale(entries, self.refresh_to, view.settings.object_bytes)?,
         };
         let first = old.first()?;
         let last = old.last()?;
@@ -399,17 +400,17 @@ impl Uploader {
         Some((Work::Rewrite(span), old.to_vec()))
     }
 
-    fn plan_merge(&self, view: &View<'_>) -> Planned {
+    fn plan_merge(&self, view: &UploadContext<'_>) -> Planned {
         let manifest = view.log.manifest();
-        if self.held.is_some() || manifest.doomed().len() > MAX_DOOMED / 2 {
+        if self.held.is_some() || manifest.pending_deletion().len() > MAX_PENDING_DELETIONS / 2 {
             return None;
         }
-        let old = find_mergeable(manifest.lines(), view.settings, view.config.retention)?;
+        let old = find_mergeable(manifest.entries(), view.settings, view.config.retention)?;
         Some((Work::Merge(old.to_vec()), old.to_vec()))
     }
 
     /// Returns none if there is no orphan.
-    fn on_swept(&mut self, sweep: Sweep, view: &View<'_>) -> Option<Change> {
+    fn on_swept(&mut self, sweep: Sweep, view: &UploadContext<'_>) -> Option<Change> {
         let orphans = sweep.into_orphans();
         self.backoffs[Kind::Sweep as usize] = Backoff::default();
         if orphans.len() < MAX_ORPHANS {
@@ -422,7 +423,7 @@ impl Uploader {
         &mut self,
         job: &Running,
         mut new: Vec<Object>,
-        view: &View<'_>,
+        view: &UploadContext<'_>,
     ) -> Option<Change> {
         let old = job.old.iter().map(|object| object.name).collect();
         if matches!(job.kind, Kind::FillPage | Kind::OpenPage) {
@@ -440,7 +441,7 @@ impl Uploader {
         }
 
         // An empty manifest holds back no tombstone, so one that this object needs may have been removed meanwhile.
-        if view.log.manifest().lines().is_empty() && view.clean_offset != job.clean_offset {
+        if view.log.manifest().entries().is_empty() && view.clean_offset != job.clean_offset {
             return None;
         }
 
@@ -451,7 +452,7 @@ impl Uploader {
         Some(Change::Uploaded(object))
     }
 
-    fn on_failure(&mut self, kind: Kind, view: &View<'_>) {
+    fn on_failure(&mut self, kind: Kind, view: &UploadContext<'_>) {
         let backoff = &mut self.backoffs[kind as usize];
         let pause_ms = (FIRST_BACKOFF_MS << backoff.failures.min(6)).min(MAX_BACKOFF_MS);
         backoff.failures = backoff.failures.saturating_add(1);
@@ -459,7 +460,12 @@ impl Uploader {
     }
 
     /// A change that does not fit, usually because retention has overtaken it, counts as a failure.
-    fn propose_change(&mut self, kind: Kind, change: Change, view: &View<'_>) -> Option<Proposal> {
+    fn propose_change(
+        &mut self,
+        kind: Kind,
+        change: Change,
+        view: &UploadContext<'_>,
+    ) -> Option<Proposal> {
         let log = view.log;
         let manifest = view.log.manifest();
         // A full disk has applied the topic's retention beyond an upload that was then never committed.
@@ -481,7 +487,7 @@ impl Uploader {
         Some(self.propose(control, view))
     }
 
-    fn propose(&mut self, control: Control, view: &View<'_>) -> Proposal {
+    fn propose(&mut self, control: Control, view: &UploadContext<'_>) -> Proposal {
         self.is_proposing = true;
         let epoch = i32::try_from(view.group.term()).expect("a term fits the epochs of Kafka");
         Proposal { control, epoch }
@@ -494,25 +500,30 @@ fn page_work(edit: PageEdit) -> (Work, Vec<Object>) {
 }
 
 /// Objects of another cluster are only forgotten; after an adoption, sweeps find them again.
-fn plan_deletion(view: &View<'_>, count: u64) -> Option<Vec<Doomed>> {
+fn plan_deletion(view: &UploadContext<'_>, count: u64) -> Option<Vec<PendingDeletion>> {
     if count == 0 || view.bucket.hold().is_some() {
         return None;
     }
 
     // A page of ours may list inherited objects.
     let owns_all = (0..view.bucket.origin()).all(|origin| owns(view, origin));
-    let doomed = view.log.manifest().doomed().iter().take(count as usize);
-    let owned = doomed.filter(|doomed| owns(view, doomed.object.name.origin));
+    let pending = view
+        .log
+        .manifest()
+        .pending_deletion()
+        .iter()
+        .take(count as usize);
+    let owned = pending.filter(|pending| owns(view, pending.object.name.origin));
     Some(
         owned
-            .map(|doomed| Doomed {
-                with_contents: doomed.with_contents && owns_all,
-                ..*doomed
+            .map(|pending| PendingDeletion {
+                with_contents: pending.with_contents && owns_all,
+                ..*pending
             })
             .collect(),
     )
 }
 
-fn owns(view: &View<'_>, origin: u32) -> bool {
+fn owns(view: &UploadContext<'_>, origin: u32) -> bool {
     view.bucket.owns(origin) || view.group.planted().is(Fault::RestoreDeletesInOldPrefix)
 }

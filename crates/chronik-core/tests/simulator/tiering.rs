@@ -7,12 +7,13 @@ use bytes::{Bytes, BytesMut};
 use chronik_core::catalog::{BucketState, Catalog};
 use chronik_core::feature::FeatureLevel;
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::partition::manifest::{Change, Object, ObjectName};
 use chronik_core::partition::{Acks, Action, Control, Log, Replica, Restore};
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
 use chronik_core::raft::{self, Lag, Persist, RaftAction, Trim};
 use chronik_core::tier::{
-    Change, Done, Job, Limits, Object, ObjectName, Proposal, RestorePlanner, Settings, Span, Step,
-    TierConfig, Uploader, View, Work, local_retention,
+    Done, Job, Limits, Proposal, RestorePlanner, Settings, Span, Step, TierConfig, UploadContext,
+    Uploader, Work, local_retention,
 };
 use chronik_fault::{Fault, Planted};
 use chronik_records::batch::{self, BatchHeader};
@@ -110,7 +111,7 @@ fn the_planted_tiering_faults_are_detected() {
         (Fault::TrimBeforeManifest, "were deleted early"),
         (Fault::UploadAboveCommit, "is not committed"),
         (Fault::ManifestGapAccepted, "ends beyond the log"),
-        (Fault::SweepBeforeOwnCommit, "is doomed"),
+        (Fault::SweepBeforeOwnCommit, "is pending deletion"),
         (Fault::DeletedBeforeSnapshot, "the stored snapshot"),
         (Fault::RestoreSkipsGap, "a restore"),
         (Fault::RestoreDeletesInOldPrefix, "the old cluster"),
@@ -176,14 +177,14 @@ impl World {
         ensure(self.bucket.puts == puts, "an idle partition uploads")?;
 
         let log = self.leader().ok_or("there is no leader")?.replica.log();
-        let lines = log.manifest().lines();
-        let objects = self.bucket.expand(lines)?;
-        let named = lines.iter().chain(&objects).map(|object| object.name);
+        let entries = log.manifest().entries();
+        let objects = self.bucket.expand(entries)?;
+        let named = entries.iter().chain(&objects).map(|object| object.name);
         let named: BTreeSet<ObjectName> = named.collect();
         let stored = self.bucket.list(ORIGIN);
         ensure(named.iter().eq(&stored), "the bucket has garbage")?;
         ensure(log.backlog().is_empty(), "records were not uploaded")?;
-        let inline = lines.iter().filter(|line| !line.is_page());
+        let inline = entries.iter().filter(|entry| !entry.is_page());
         ensure(inline.count() <= 32, "the manifest is not paged")?;
         ensure(
             self.nodes
@@ -355,15 +356,15 @@ impl World {
                     if let Some((name, bytes)) = paged.put {
                         self.bucket.put(name, Content::Page(bytes));
                     }
-                    Done::Written(paged.lines)
+                    Done::Written(paged.entries)
                 });
                 ("page", done)
             }
-            Work::Delete(doomed) => {
-                for doomed in doomed {
-                    let contents = self.bucket.expand(&[doomed.object]).ok();
-                    let contents = contents.filter(|_| doomed.with_contents);
-                    for object in contents.iter().flatten().chain([&doomed.object]) {
+            Work::Delete(pending) => {
+                for pending in pending {
+                    let contents = self.bucket.expand(&[pending.object]).ok();
+                    let contents = contents.filter(|_| pending.with_contents);
+                    for object in contents.iter().flatten().chain([&pending.object]) {
                         self.bucket.objects.remove(&object.name);
                     }
                 }
@@ -453,9 +454,13 @@ impl World {
         let is_kept = log.start_offset() <= self.deleted_below.max(expired_below);
         ensure(is_kept, "records were deleted early")?;
 
-        let mut doomed = manifest.doomed().iter().map(|doomed| doomed.object.name);
-        let is_named = doomed.any(|name| manifest.lines().iter().any(|line| line.name == name));
-        ensure(!is_named, "an object of the manifest is doomed")?;
+        let mut pending = manifest
+            .pending_deletion()
+            .iter()
+            .map(|pending| pending.object.name);
+        let is_named =
+            pending.any(|name| manifest.entries().iter().any(|entry| entry.name == name));
+        ensure(!is_named, "an object of the manifest is pending deletion")?;
         let is_intact = self.bucket.objects.contains_key(&ObjectName::default());
         ensure(is_intact, "an object of the old cluster was deleted")
     }
@@ -468,7 +473,7 @@ impl World {
         let log = node.replica.log();
         let start = log.start_offset();
         let local_start = log.first_entry_offset();
-        let mut records = self.bucket.read(log.remote_lines(start))?;
+        let mut records = self.bucket.read(log.remote_entries(start))?;
         records.retain(|(offset, _)| *offset < local_start);
         records.extend(node.disk.values().filter_map(|row| row.record));
 
@@ -485,7 +490,7 @@ impl World {
         };
 
         let log = Log::installed(state).map_err(|error| error.to_string())?;
-        let named = self.bucket.read(log.manifest().lines());
+        let named = self.bucket.read(log.manifest().entries());
         named.map_err(|reason| format!("the stored snapshot is useless: {reason}"))?;
         for unreadable in [0, 1] {
             let planner = RestorePlanner::new(&log, ORIGIN, self.bucket.list(ORIGIN), self.planted);
@@ -495,7 +500,7 @@ impl World {
                 Content::Page(_) => None,
             });
             let plan = planner.finish(found.collect());
-            let records = self.bucket.read(&plan.lines)?;
+            let records = self.bucket.read(&plan.entries)?;
             let is_complete = self.has_all(&records, plan.start_offset, plan.end.offset);
             ensure(is_complete, "a restore misses records")?;
 
@@ -503,7 +508,7 @@ impl World {
             let uploaded = leader.map_or(0, |manifest| manifest.end().offset);
 
             // Retention may have overtaken the uploads, which leaves a gap.
-            let has_gap = unreadable > 0 || plan.beyond_gap.is_some() || plan.lines.is_empty();
+            let has_gap = unreadable > 0 || plan.beyond_gap.is_some() || plan.entries.is_empty();
             let is_current = plan.end.offset >= uploaded || has_gap;
             ensure(is_current, "a restore ends before the manifest")?;
         }
@@ -519,9 +524,9 @@ impl World {
 }
 
 impl Shared {
-    fn view<'a>(&'a self, replica: &'a Replica<Ticket>, snapshot_ms: i64) -> View<'a> {
+    fn view<'a>(&'a self, replica: &'a Replica<Ticket>, snapshot_ms: i64) -> UploadContext<'a> {
         let backlog = replica.log().backlog();
-        View {
+        UploadContext {
             group: replica.group(),
             log: replica.log(),
             config: &self.config,
@@ -674,22 +679,22 @@ impl Bucket {
     }
 
     /// Replaces pages with the objects that they list.
-    fn expand(&self, lines: &[Object]) -> Verdict<Vec<Object>> {
+    fn expand(&self, entries: &[Object]) -> Verdict<Vec<Object>> {
         let mut objects = Vec::new();
-        for line in lines {
-            if line.is_page() {
-                let listed = line.read_page(&self.get_page(line).unwrap_or_default());
+        for entry in entries {
+            if entry.is_page() {
+                let listed = entry.read_page(&self.get_page(entry).unwrap_or_default());
                 objects.extend(listed.map_err(|error| error.to_string())?);
             } else {
-                objects.push(*line);
+                objects.push(*entry);
             }
         }
         Ok(objects)
     }
 
-    fn read(&self, lines: &[Object]) -> Verdict<Vec<Record>> {
+    fn read(&self, entries: &[Object]) -> Verdict<Vec<Record>> {
         let mut all = Vec::new();
-        for object in self.expand(lines)? {
+        for object in self.expand(entries)? {
             match self.objects.get(&object.name) {
                 Some(Content::Records(_, records)) => all.extend_from_slice(records),
                 _ => return Err(format!("{} is missing", object.name)),

@@ -30,7 +30,7 @@ use crate::maintenance::pool::Pool;
 use crate::options::{IoMode, Options};
 use crate::read::index::Index;
 use crate::record::{GroupUid, Row, Trim};
-use crate::write::manifest::{GroupState, Manifest};
+use crate::write::manifest::{GroupState, LogManifest};
 
 use self::files::list_segments;
 use self::replay::Replay;
@@ -204,7 +204,7 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
     })
 }
 
-fn groups_of(manifest: &Manifest) -> Vec<RecoveredGroup> {
+fn groups_of(manifest: &LogManifest) -> Vec<RecoveredGroup> {
     let mut groups: Vec<_> = manifest
         .states()
         .map(|(uid, state)| RecoveredGroup::of(uid, state))

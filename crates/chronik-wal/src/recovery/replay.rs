@@ -30,14 +30,14 @@ use crate::options::Options;
 use crate::read::index::Index;
 use crate::read::open_files::OpenFiles;
 use crate::record::{GroupUid, Kind, Row, Trim};
-use crate::write::manifest::Manifest;
+use crate::write::manifest::LogManifest;
 
 /// The state of a recovery.
 pub(super) struct Replay<'a> {
     pub(super) visitor: &'a mut dyn Visitor,
     pub(super) direct: bool,
     pub(super) checkpoint_lsn: u64,
-    pub(super) manifest: Manifest,
+    pub(super) manifest: LogManifest,
     pub(super) index: Index,
     /// Trim points of the checkpoint are applied once all older frames are indexed.
     pub(super) bounds_applied: bool,
@@ -72,7 +72,7 @@ impl<'a> Replay<'a> {
         visitor: &'a mut dyn Visitor,
     ) -> Self {
         let (jobs, job_receiver) = Jobs::new();
-        let mut manifest = Manifest::new(options.planted);
+        let mut manifest = LogManifest::new(options.planted);
         let mut index = Index::default();
         for (uid, state) in checkpoint.groups {
             visitor.checkpointed(&RecoveredGroup::of(uid, &state));

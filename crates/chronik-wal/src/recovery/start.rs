@@ -28,7 +28,7 @@ use crate::read::reader::Reader;
 use crate::record::GroupUid;
 use crate::stats::Counters;
 use crate::write::appender::{Active, Appender, Command, LoopState, Moves, activate_segment};
-use crate::write::manifest::Manifest;
+use crate::write::manifest::LogManifest;
 use crate::write::writer::Writer;
 
 impl Recovered {
@@ -147,7 +147,7 @@ impl Recovered {
 pub(super) struct Parts {
     pub(super) options: Options,
     pub(super) layout: Layout,
-    pub(super) manifest: Manifest,
+    pub(super) manifest: LogManifest,
     pub(super) pool: Pool,
     pub(super) spares: Vec<PathBuf>,
     /// Segments without an index file, in order; the newest may become the active one again.

@@ -118,7 +118,7 @@ const NUMBER_MAX: u64 = 1 << 62;
 
 /// See the module documentation.
 #[derive(Debug, Default)]
-pub(crate) struct Manifest {
+pub(crate) struct LogManifest {
     groups: FxHashMap<GroupUid, LogState>,
     segments: BTreeMap<u32, SegmentUse>,
     /// Cold files that the checkpoint on disk may still list.
@@ -129,7 +129,7 @@ pub(crate) struct Manifest {
     planted: Planted,
 }
 
-impl Manifest {
+impl LogManifest {
     pub(crate) fn new(planted: Planted) -> Self {
         Self {
             planted,

@@ -30,7 +30,7 @@ use crate::options::Options;
 use crate::read::open_files::OpenFiles;
 use crate::record::{GroupUid, MovePolicy, Record, Row, Task};
 use crate::stats::Counters;
-use crate::write::manifest::Manifest;
+use crate::write::manifest::LogManifest;
 
 use self::checkpoints::Checkpoints;
 pub(crate) use self::moves::Moves;
@@ -78,7 +78,7 @@ pub(crate) struct Appender<T, S> {
     pub(crate) options: Options,
     pub(crate) layout: Layout,
     pub(crate) direct: bool,
-    pub(crate) manifest: Manifest,
+    pub(crate) manifest: LogManifest,
     pub(crate) active: Active,
     pub(crate) next_lsn: u64,
     pub(crate) spares: VecDeque<PathBuf>,

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use super::{LogState, Manifest};
+use super::{LogManifest, LogState};
 use crate::error::{Damage, FileId, ReplaceError};
 use crate::event::ColdChange;
 use crate::format::checkpoint::ColdList;
@@ -58,7 +58,7 @@ impl LogState {
     }
 }
 
-impl Manifest {
+impl LogManifest {
     /// During recovery, adds a group's files as the checkpoint lists them.
     pub(crate) fn load_cold(&mut self, context: &Arc<ColdContext>, list: &ColdList) {
         let Some(group) = self.groups.get_mut(&list.group) else {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use chronik_fault::Fault;
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use super::{Manifest, SegmentUse, Span};
+use super::{LogManifest, SegmentUse, Span};
 use crate::limits::{
     BLOCK_BYTES, ROUND_MAX_BYTES, SORTED_BIT, SPARSE_PERCENT, SPARSE_PERCENT_WHEN_FULL,
     WINDOW_MAX_SPANS,
@@ -39,17 +39,17 @@ pub(crate) enum Window {
 }
 
 /// The segments that count toward the bound of the WAL: neither dead nor due.
-fn window(manifest: &Manifest) -> impl Iterator<Item = &SegmentUse> {
+fn window(manifest: &LogManifest) -> impl Iterator<Item = &SegmentUse> {
     let segments = manifest.segments.values();
     segments.filter(|used| !used.is_due && (!used.sealed || used.live_spans > 0))
 }
 
-pub(crate) fn window_bytes(manifest: &Manifest) -> u64 {
+pub(crate) fn window_bytes(manifest: &LogManifest) -> u64 {
     window(manifest).map(|used| used.file_bytes).sum()
 }
 
 /// Marks a round's worth of the oldest segments if the WAL exceeds its bound.
-pub(crate) fn mark_oldest(manifest: &mut Manifest, keep_bytes: u64, covered_lsn: u64) -> Window {
+pub(crate) fn mark_oldest(manifest: &mut LogManifest, keep_bytes: u64, covered_lsn: u64) -> Window {
     let spans: u64 = window(manifest).map(|used| used.live_spans).sum();
     if window_bytes(manifest) <= keep_bytes && spans <= WINDOW_MAX_SPANS {
         return Window::WithinBound;
@@ -74,7 +74,7 @@ pub(crate) fn mark_oldest(manifest: &mut Manifest, keep_bytes: u64, covered_lsn:
 
 /// Marks the mostly dead segments, once that pays off. Short retention leaves a few of them at the end of the log all the
 /// time; they die before they amount to 30 % of the live bytes, so they are never copied.
-pub(crate) fn mark_sparse(manifest: &mut Manifest, covered_lsn: u64, is_disk_full: bool) {
+pub(crate) fn mark_sparse(manifest: &mut LogManifest, covered_lsn: u64, is_disk_full: bool) {
     let sparse = Vec::from_iter(
         window(manifest)
             .filter(|used| used.last_lsn <= covered_lsn && used.is_sparse(is_disk_full)),
@@ -98,7 +98,7 @@ pub(crate) fn mark_sparse(manifest: &mut Manifest, covered_lsn: u64, is_disk_ful
     }
 }
 
-pub(crate) fn mark(manifest: &mut Manifest, numbers: Vec<u32>) {
+pub(crate) fn mark(manifest: &mut LogManifest, numbers: Vec<u32>) {
     for number in numbers {
         if let Some(used) = manifest.segments.get_mut(&number) {
             used.is_due = true;
@@ -139,7 +139,7 @@ pub(crate) struct RoundPlan {
     pub(crate) awaits_commit: bool,
 }
 
-pub(crate) fn plan(manifest: &mut Manifest, space: impl FnOnce() -> Space) -> RoundPlan {
+pub(crate) fn plan(manifest: &mut LogManifest, space: impl FnOnce() -> Space) -> RoundPlan {
     let due = |used: &SegmentUse| used.is_due;
     if !manifest.has_wanted && !manifest.segments.values().any(due) {
         return RoundPlan::default();
@@ -167,7 +167,7 @@ pub(crate) fn plan(manifest: &mut Manifest, space: impl FnOnce() -> Space) -> Ro
 
 /// Moving a full segment gains nothing, so the reserve is spent only on the way to a sparse one. If the older entries of
 /// its groups do not fit, whole older segments go first, each of which gives its space back.
-fn round_on_full_disk(manifest: &Manifest, reserve_bytes: u64) -> Option<Round> {
+fn round_on_full_disk(manifest: &LogManifest, reserve_bytes: u64) -> Option<Round> {
     let is_sparse = |used: &SegmentUse| used.is_due && used.is_sparse(true);
     let sparse = manifest.segments.values().filter(|used| is_sparse(used));
     let newest_lsn = sparse.map(|used| used.last_lsn).max()?;
@@ -204,7 +204,7 @@ struct Selection {
 
 /// Selects each group's entries up to its last one in a target segment, as far as they are committed and intact.
 fn select(
-    manifest: &Manifest,
+    manifest: &LogManifest,
     is_target: impl Fn(&SegmentUse) -> bool,
     with_wanted: bool,
 ) -> Selection {
@@ -257,7 +257,7 @@ fn select(
 }
 
 /// Makes a round of as many whole sources as fit.
-fn round_within(manifest: &Manifest, selection: Selection, disk_bytes: u64) -> Option<Round> {
+fn round_within(manifest: &LogManifest, selection: Selection, disk_bytes: u64) -> Option<Round> {
     let mut round = Round::default();
     let mut entry_bytes = 0;
     for ((_, number), spans) in selection.sources {

@@ -602,7 +602,7 @@ fn an_upload_ends_before_the_oldest_open_transaction() {
 
     let mut uploader = tier::Uploader::default();
     uploader.request_backup(leader.log());
-    let step = uploader.next_step(&tier::View {
+    let step = uploader.next_step(&tier::UploadContext {
         group: leader.replica.group(),
         log: leader.log(),
         config: &tier::TierConfig::default(),

@@ -4,25 +4,30 @@ use std::fmt;
 use std::hash::Hasher;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
+use super::MAX_ENCODED_BYTES;
 use crate::raft::{MAX_POSITION, MAX_TERM};
-use crate::wire::{Reader, WireError, Writer, read_all};
+use crate::wire::{Reader, Writer};
 
 /// Identifies an object of one partition. It is displayed as the last segment of its key.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct ObjectName {
     /// The cluster under whose prefix it is: see `Catalog::cluster_of`.
     pub origin: u32,
     pub first_offset: i64,
     /// The term of the leader that wrote it.
     pub term: u64,
+    /// Drawn anew for every PUT, so that no key is ever written twice.
     pub random: u64,
     pub is_page: bool,
 }
 
-/// An object with consecutive entries of the log, or a page, which sums up the objects that it lists.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Describes an object with consecutive Raft entries, or a page. The fields of a page sum up the objects that it lists.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Object {
     pub name: ObjectName,
     pub first_index: u64,
@@ -35,7 +40,7 @@ pub struct Object {
     /// The length in the bucket.
     pub len: u64,
     pub footer_position: u64,
-    /// Of the footer, or of a whole page.
+    /// The checksum of the object's footer, or of all bytes of a page.
     pub checksum: u32,
     /// It holds no record that is superseded by a newer one below this offset.
     pub clean_offset: i64,
@@ -52,8 +57,6 @@ const PAGE_SUFFIX: &str = ".page";
 const PAGE_VERSION: u8 = 1;
 
 impl ObjectName {
-    pub(super) const ENCODED_BYTES: usize = 29;
-
     /// Accepts only what is displayed the same again, so a foreign key is never taken for an object.
     pub fn parse(origin: u32, last_segment: &str) -> Option<ObjectName> {
         let page = last_segment.strip_suffix(PAGE_SUFFIX);
@@ -65,22 +68,12 @@ impl ObjectName {
             random: u64::from_str_radix(fields.next()?, 16).ok()?,
             is_page: page.is_some(),
         };
-        (name.to_string() == last_segment).then_some(name)
-    }
 
-    pub(super) fn encode(&self, out: &mut Writer) {
-        out.u32(self.origin).i64(self.first_offset).u64(self.term);
-        out.u64(self.random).u8(self.is_page.into());
-    }
-
-    pub(super) fn decode(input: &mut Reader<'_>) -> Result<ObjectName, WireError> {
-        Ok(ObjectName {
-            origin: input.u32()?,
-            first_offset: input.i64()?,
-            term: input.u64()?,
-            random: input.u64()?,
-            is_page: input.u8()? != 0,
-        })
+        if name.to_string() == last_segment {
+            Some(name)
+        } else {
+            None
+        }
     }
 }
 
@@ -95,8 +88,6 @@ impl fmt::Display for ObjectName {
 }
 
 impl Object {
-    const ENCODED_BYTES: usize = ObjectName::ENCODED_BYTES + 80;
-
     pub fn first_offset(&self) -> i64 {
         self.name.first_offset
     }
@@ -107,27 +98,18 @@ impl Object {
 
     /// Verifies the bytes of this page and returns the objects that it lists: at least one, and no page.
     pub fn read_page(&self, bytes: &[u8]) -> Result<Vec<Object>, DamagedPage> {
-        let read = || {
-            let mut input = Reader::new(bytes);
-            let version = input.u8().ok()?;
-            let objects = decode_objects(&mut input).ok()?;
-            let is_valid = version == PAGE_VERSION
-                && input.end().is_ok()
-                && !objects.is_empty()
-                && !objects.iter().any(Object::is_page);
-            is_valid.then_some(objects)
-        };
-        let is_intact = checksum(bytes) == self.checksum;
-        let objects = is_intact.then(read).flatten();
-        objects.ok_or(DamagedPage(self.name))
+        if checksum(bytes) != self.checksum {
+            return Err(DamagedPage(self.name));
+        }
+        decode_page(bytes).ok_or(DamagedPage(self.name))
     }
 
-    /// Returns the line and the bytes of a page of these objects; none if there are none.
-    pub(super) fn write_page(name: ObjectName, objects: &[Object]) -> Option<(Object, Bytes)> {
+    /// Returns the manifest entry and the bytes of a page that lists these objects, or `None` if there are no objects.
+    pub(crate) fn write_page(name: ObjectName, objects: &[Object]) -> Option<(Object, Bytes)> {
         let first = objects.first()?;
         let last = objects.last()?;
         let mut out = Writer::new();
-        encode_objects(objects, out.u8(PAGE_VERSION));
+        out.u8(PAGE_VERSION).value(objects);
 
         let bytes = out.finish();
         let page = Object {
@@ -150,7 +132,7 @@ impl Object {
     }
 
     /// Whether the entries of `next` follow these without a gap, so that one object can hold both.
-    pub(super) fn adjoins(&self, next: &Object) -> bool {
+    pub(crate) fn adjoins(&self, next: &Object) -> bool {
         !self.is_page()
             && !next.is_page()
             && self.next_offset == next.first_offset()
@@ -158,62 +140,40 @@ impl Object {
     }
 
     /// Whether it has at least one offset, and no number near an overflow.
-    pub(super) fn is_valid(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         (0..self.next_offset).contains(&self.first_offset())
             && self.next_offset.unsigned_abs() <= MAX_POSITION
             && self.first_index.max(self.last_index) <= MAX_POSITION
             && self.last_term <= MAX_TERM
     }
-
-    fn encode(&self, out: &mut Writer) {
-        self.name.encode(out);
-        out.u64(self.first_index).u64(self.last_index);
-        out.u64(self.last_term).i64(self.next_offset);
-        out.i64(self.max_ts).u64(self.bytes).u64(self.len);
-        out.u64(self.footer_position).u32(self.checksum);
-        out.i64(self.clean_offset).u32(self.objects);
-    }
-
-    fn decode(input: &mut Reader<'_>) -> Result<Object, WireError> {
-        Ok(Object {
-            name: ObjectName::decode(input)?,
-            first_index: input.u64()?,
-            last_index: input.u64()?,
-            last_term: input.u64()?,
-            next_offset: input.i64()?,
-            max_ts: input.i64()?,
-            bytes: input.u64()?,
-            len: input.u64()?,
-            footer_position: input.u64()?,
-            checksum: input.u32()?,
-            clean_offset: input.i64()?,
-            objects: input.u32()?,
-        })
-    }
 }
 
-pub(super) fn encode_objects(objects: &[Object], out: &mut Writer) {
-    out.count(objects.len());
-    objects.iter().for_each(|object| object.encode(out));
+/// Whether the objects are valid, in log order and without an overlap.
+pub(super) fn is_valid_list(objects: &[Object]) -> bool {
+    let is_ordered = objects.is_sorted_by(|object, next| object.next_offset <= next.first_offset());
+    is_ordered && objects.iter().all(Object::is_valid)
 }
 
-/// Reads objects that are valid, in order and without an overlap.
-pub(super) fn decode_objects(input: &mut Reader<'_>) -> Result<Vec<Object>, WireError> {
-    let objects = read_all(input, Object::ENCODED_BYTES, Object::decode)?;
-    let is_ordered = objects.is_sorted_by(|one, next| one.next_offset <= next.first_offset());
-    if is_ordered && objects.iter().all(Object::is_valid) {
-        Ok(objects)
-    } else {
-        Err(input.unknown("list of objects", objects.len() as u64))
+fn decode_page(bytes: &[u8]) -> Option<Vec<Object>> {
+    let mut input = Reader::new(bytes);
+    if input.u8().ok()? != PAGE_VERSION {
+        return None;
     }
+    let objects: Vec<Object> = input.value(MAX_ENCODED_BYTES).ok()?;
+    input.end().ok()?;
+
+    if objects.is_empty() || objects.iter().any(Object::is_page) || !is_valid_list(&objects) {
+        return None;
+    }
+    Some(objects)
 }
 
-pub(super) fn total_bytes(objects: &[Object]) -> u64 {
+pub(crate) fn total_bytes(objects: &[Object]) -> u64 {
     let sizes = objects.iter().map(|object| object.bytes);
     sizes.fold(0, u64::saturating_add)
 }
 
-pub(super) fn checksum(bytes: &[u8]) -> u32 {
+pub(crate) fn checksum(bytes: &[u8]) -> u32 {
     let mut hasher = SipHasher13::new();
     hasher.write(bytes);
     hasher.finish() as u32
