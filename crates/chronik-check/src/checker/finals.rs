@@ -1,6 +1,6 @@
 //! The final check after the cluster heals: every acknowledged record must be in the final log.
 
-use super::Checker;
+use super::ledger::Ledger;
 use crate::anomaly::{dirty_then_lost, final_lost, unseen};
 use crate::finding::Findings;
 use crate::history::FinalRead;
@@ -21,24 +21,22 @@ enum MissingRecord {
     },
 }
 
-impl Checker {
-    pub(super) fn final_read(&mut self, line: u64, read: &FinalRead) {
-        let id = self.partition_id(&read.partition);
-        let bounds = &mut self.partitions[id as usize].final_bounds;
-        let before = bounds.take();
-        *bounds = Some(FinalBounds {
-            start: before.map_or(read.start, |before| before.start.max(read.start)),
-            end: before.map_or(read.end, |before| before.end.max(read.end)),
-            reached: before.map_or(read.reached, |before| before.reached.max(read.reached)),
-            line,
-        });
-    }
+pub(super) fn record_final_read(ledger: &mut Ledger, line: u64, read: &FinalRead) {
+    let id = ledger.partition_id(&read.partition);
+    let bounds = &mut ledger.partitions[id as usize].final_bounds;
+    let before = bounds.take();
+    *bounds = Some(FinalBounds {
+        start: before.map_or(read.start, |before| before.start.max(read.start)),
+        end: before.map_or(read.end, |before| before.end.max(read.end)),
+        reached: before.map_or(read.reached, |before| before.reached.max(read.reached)),
+        line,
+    });
+}
 
-    pub(super) fn check_final_reads(&mut self) {
-        for (id, writer) in self.writers.iter().enumerate().skip(1) {
-            let id = id as u32;
-            check_writer(&mut self.findings, &self.partitions, id, writer);
-        }
+pub(super) fn check_final_reads(ledger: &mut Ledger) {
+    for (id, writer) in ledger.writers.iter().enumerate().skip(1) {
+        let id = id as u32;
+        check_writer(&mut ledger.findings, &ledger.partitions, id, writer);
     }
 }
 

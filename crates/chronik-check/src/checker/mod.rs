@@ -1,55 +1,37 @@
-//! Feeds events to the rules, and decides when a stretch of the log can be settled and forgotten.
+//! Pairs the invocation of each operation with its end, and feeds the events to the rules.
 
-mod cluster;
 mod finals;
+mod ledger;
 mod polls;
 mod sends;
 mod settle;
 
-use crate::anomaly::group::ConsumerGroups;
-use crate::anomaly::transaction::Transactions;
+use self::ledger::Ledger;
+use self::polls::Consumers;
+use self::sends::SendId;
 use crate::anomaly::transform::{Step, Transforms};
-use crate::anomaly::{invariant_log, split_brain_ack, stuck_lso};
+use crate::anomaly::{invariant_log, replica_divergence, split_brain_ack, stale_tail, stuck_lso};
 use crate::contract::Contract;
-use crate::finding::{Anomaly, Finding, Findings};
-use crate::history::{Action, Event, Name, Value};
-use crate::state::{NO_WRITER, Partition, ReadPosition, Writer};
+use crate::finding::{Anomaly, Finding};
+use crate::history::{
+    Action, Commit, CommitEnd, Event, FetchCommittedEnd, ListOffsetsEnd, LogDigest, Name, Outcome,
+    Poll, RaftStatus, SendEnd, Value,
+};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Number of offsets behind the read frontier that the online checker still tracks per record.
 const WINDOW_OFFSETS: u64 = 16_384;
 
-/// Settling a fraction of the window at a time avoids paying its cost on every poll.
-const SETTLE_STEPS_PER_WINDOW: u64 = 16;
-
-/// Maximum undecided sends per writer, and acknowledged batches per partition, in online mode.
-const MAX_UNDECIDED_SENDS: usize = 1 << 18;
-
-/// In online mode, once a writer has more tracked sends than this, its oldest unanswered ones are dropped: they may
-/// still appear, but their order is no longer checked.
-const MAX_UNANSWERED_SENDS: usize = 1 << 10;
-
 /// Consumes a history event by event and reports every violated guarantee.
 #[derive(Debug)]
 pub struct Checker {
-    contract: Contract,
-    /// In online mode, records behind the frontier are settled and only their digests are kept.
-    is_online: bool,
-    window_offsets: u64,
-    last_time_ns: u64,
-    partition_ids: FxHashMap<Name, u32>,
-    partitions: Vec<Partition>,
-    writer_ids: FxHashMap<(Option<u32>, u32, u32), u32>,
-    writers: Vec<Writer>,
-    ops: FxHashMap<u64, OpenOp>,
-    readers: FxHashMap<(u32, u32), ReadPosition>,
-    groups: ConsumerGroups,
-    transactions: Transactions,
+    ledger: Ledger,
+    consumers: Consumers,
     transforms: Transforms,
     leaders: split_brain_ack::Leaders,
-    findings: Findings,
-    incomplete: BTreeSet<Incomplete>,
+    ops: FxHashMap<u64, OpenOp>,
+    last_time_ns: u64,
     events: u64,
 }
 
@@ -94,7 +76,7 @@ pub enum HistoryError {
 /// An operation that was invoked and has not ended yet.
 #[derive(Clone, Debug)]
 enum OpenOp {
-    Send { writer: u32, seq: u64 },
+    Send(SendId),
     Poll { line: u64 },
     ListOffsets { line: u64 },
     Commit,
@@ -120,24 +102,13 @@ impl Checker {
     }
 
     fn new(contract: Contract, is_online: bool, window_offsets: u64) -> Checker {
-        debug_assert_eq!(NO_WRITER, 0);
         Checker {
-            contract,
-            is_online,
-            window_offsets,
-            last_time_ns: 0,
-            partition_ids: FxHashMap::default(),
-            partitions: Vec::new(),
-            writer_ids: FxHashMap::default(),
-            writers: vec![Writer::default()],
-            ops: FxHashMap::default(),
-            readers: FxHashMap::default(),
-            groups: ConsumerGroups::default(),
-            transactions: Transactions::default(),
+            ledger: Ledger::new(contract, is_online, window_offsets),
+            consumers: Consumers::default(),
             transforms: Transforms::default(),
             leaders: split_brain_ack::Leaders::default(),
-            findings: Findings::default(),
-            incomplete: BTreeSet::new(),
+            ops: FxHashMap::default(),
+            last_time_ns: 0,
             events: 0,
         }
     }
@@ -152,21 +123,32 @@ impl Checker {
         self.events += 1;
         let proc = event.proc;
         match &event.action {
-            Action::SendInvoke(send) => self.send_invoke(line, send)?,
+            Action::SendInvoke(send) => {
+                let send_id = sends::begin_send(&mut self.ledger, line, send)?;
+                self.open(line, send.op, OpenOp::Send(send_id))?;
+            }
             Action::SendEnd(end) => self.send_end(line, end)?,
             Action::PollInvoke { op } => self.open(line, *op, OpenOp::Poll { line })?,
-            Action::Poll(poll) => self.poll(line, proc, poll),
+            Action::Poll(poll) => self.poll_end(line, proc, poll),
             Action::PollFailed { op } => drop(self.ops.remove(op)),
-            Action::Assign(positions) => self.assign(line, proc, positions),
-            Action::Seek(positions) => self.seek(line, proc, positions),
+            Action::Assign(positions) => {
+                self.consumers
+                    .assign(&mut self.ledger, line, proc, positions)
+            }
+            Action::Seek(positions) => self.consumers.seek(&mut self.ledger, line, proc, positions),
             Action::Assigned {
                 group,
                 generation,
                 positions,
-            } => self.assigned(line, proc, group, *generation, positions),
+            } => {
+                self.consumers
+                    .assigned(&mut self.ledger, line, proc, group, *generation, positions)
+            }
             Action::Revoked {
                 group, partitions, ..
-            } => self.revoked(proc, group, partitions),
+            } => self
+                .consumers
+                .revoked(&mut self.ledger, proc, group, partitions),
             Action::CommitInvoke(commit) => self.commit_invoke(line, commit)?,
             Action::CommitEnd(end) => self.commit_end(line, end)?,
             Action::FetchCommittedInvoke { op, group } => {
@@ -179,7 +161,7 @@ impl Checker {
             Action::ListOffsetsEnd(end) => self.list_offsets_end(line, end)?,
             Action::TransactionInvoke(transaction) => {
                 self.open(line, transaction.op, OpenOp::Transaction)?;
-                self.transactions.end_invoke(line, transaction);
+                self.ledger.transactions.end_invoke(line, transaction);
             }
             Action::TransactionEnd { op, outcome } => self.transaction_end(line, *op, *outcome)?,
             Action::Transform(transform) => {
@@ -193,20 +175,20 @@ impl Checker {
                 partition,
                 offset,
                 end,
-            } => stuck_lso::check(&mut self.findings, partition, *offset, *end, line),
+            } => stuck_lso::check(&mut self.ledger.findings, partition, *offset, *end, line),
             Action::RaftStatus(status) => self.raft_status(line, status),
             Action::LogDigest(digest) => self.log_digest(line, digest),
-            Action::Final(read) => self.final_read(line, read),
+            Action::Final(read) => finals::record_final_read(&mut self.ledger, line, read),
             Action::Invariant(invariant) => {
-                invariant_log::check_report(&mut self.findings, line, invariant)
+                invariant_log::check_report(&mut self.ledger.findings, line, invariant)
             }
             Action::ProcExit { node, expected } => {
-                invariant_log::check_exit(&mut self.findings, line, *node, *expected);
+                invariant_log::check_exit(&mut self.ledger.findings, line, *node, *expected);
                 if node.is_none() {
-                    self.readers.retain(|(reader, _), _| *reader != proc);
+                    self.consumers.forget_positions(proc);
                 }
             }
-            Action::Run(_) | Action::Note => {}
+            Action::Run(_) | Action::Note { .. } => {}
         }
 
         Ok(())
@@ -214,36 +196,40 @@ impl Checker {
 
     /// Returns the findings so far; the rest of the history may add findings but never removes any.
     pub fn findings(&self) -> &[Finding] {
-        self.findings.list()
+        self.ledger.findings.list()
     }
 
     /// Returns whether a guarantee is already violated, which is the moment to freeze the cluster.
     pub fn has_error(&self) -> bool {
-        self.findings.has_error()
+        self.ledger.findings.has_error()
     }
 
     /// Settles everything that is left and reports.
     pub fn finish(mut self) -> Report {
-        for partition in 0..self.partitions.len() as u32 {
-            self.settle(partition, u64::MAX);
-        }
-        self.transactions
-            .finish(&self.partitions, &self.writers, &mut self.findings);
-        self.check_final_reads();
-        self.transforms.check(&mut self.findings, |transaction| {
-            self.transactions
-                .took_effect(transaction, &self.partitions, &self.writers)
-        });
-        if self.transactions.overflowed() || self.transforms.is_full() {
-            self.incomplete.insert(Incomplete::TooManyTransactions);
+        let mut ledger = self.ledger;
+        for partition in 0..ledger.partitions.len() as u32 {
+            settle::settle(&mut ledger, partition, u64::MAX);
         }
 
-        let (findings, totals, counted) = self.findings.into_parts();
+        ledger
+            .transactions
+            .finish(&ledger.partitions, &ledger.writers, &mut ledger.findings);
+        finals::check_final_reads(&mut ledger);
+        self.transforms.check(&mut ledger.findings, |transaction| {
+            ledger
+                .transactions
+                .took_effect(transaction, &ledger.partitions, &ledger.writers)
+        });
+        if ledger.transactions.overflowed() || self.transforms.is_full() {
+            ledger.incomplete.insert(Incomplete::TooManyTransactions);
+        }
+
+        let (findings, totals, counted) = ledger.findings.into_parts();
         Report {
             findings,
             totals,
             counted,
-            incomplete: self.incomplete,
+            incomplete: ledger.incomplete,
             events: self.events,
         }
     }
@@ -255,44 +241,144 @@ impl Checker {
         }
     }
 
-    fn partition_id(&mut self, name: &Name) -> u32 {
-        if let Some(id) = self.partition_ids.get(name) {
-            return *id;
-        }
-        let id = self.partitions.len() as u32;
-        self.partitions.push(Partition::new(name.clone()));
-        self.partition_ids.insert(name.clone(), id);
-        id
+    fn send_end(&mut self, line: u64, end: &SendEnd) -> Result<(), HistoryError> {
+        let Some(OpenOp::Send(send_id)) = self.ops.remove(&end.op) else {
+            return Err(HistoryError::UnknownOperation { line, op: end.op });
+        };
+        sends::end_send(&mut self.ledger, line, send_id, end);
+        Ok(())
     }
 
-    fn writer_id(&mut self, bound_partition: Option<u32>, producer: u32, incarnation: u32) -> u32 {
-        let writers = &mut self.writers;
-        *self
-            .writer_ids
-            .entry((bound_partition, producer, incarnation))
-            .or_insert_with(|| {
-                writers.push(Writer {
-                    producer,
-                    incarnation,
-                    bound_partition,
-                    ..Writer::default()
-                });
-                (writers.len() - 1) as u32
-            })
+    fn poll_end(&mut self, line: u64, proc: u32, poll: &Poll) {
+        // A client need not record the invocation of a poll. Without it, a high watermark cannot be shown to be stale.
+        if let Some(OpenOp::Poll { line: began }) = self.ops.remove(&poll.op) {
+            polls::check_high_watermarks(&mut self.ledger, began, line, poll);
+        }
+        self.consumers.poll(&mut self.ledger, line, proc, poll);
     }
 
-    /// Returns the writer of a value seen in a partition: one bound to that partition, or one that writes to any
-    /// partition.
-    fn writer_seen(&mut self, partition: u32, value: Value) -> u32 {
-        let bound_partition = (Some(partition), value.producer, value.incarnation);
-        let everywhere = (None, value.producer, value.incarnation);
-        let known = self
-            .writer_ids
-            .get(&bound_partition)
-            .or_else(|| self.writer_ids.get(&everywhere));
-        match known {
-            Some(writer) => *writer,
-            None => self.writer_id(Some(partition), value.producer, value.incarnation),
+    fn commit_invoke(&mut self, line: u64, commit: &Commit) -> Result<(), HistoryError> {
+        self.open(line, commit.op, OpenOp::Commit)?;
+        let offsets = commit
+            .offsets
+            .iter()
+            .map(|(name, offset)| (self.ledger.partition_id(name), *offset));
+        let offsets: Vec<(u32, u64)> = offsets.collect();
+        self.ledger.groups.commit_invoke(line, commit, offsets);
+        Ok(())
+    }
+
+    fn commit_end(&mut self, line: u64, end: &CommitEnd) -> Result<(), HistoryError> {
+        let Some(OpenOp::Commit) = self.ops.remove(&end.op) else {
+            return Err(HistoryError::UnknownOperation { line, op: end.op });
+        };
+        self.ledger
+            .groups
+            .commit_end(&mut self.ledger.findings, line, end);
+        Ok(())
+    }
+
+    fn fetch_committed_invoke(
+        &mut self,
+        line: u64,
+        op: u64,
+        group: &Name,
+    ) -> Result<(), HistoryError> {
+        self.open(line, op, OpenOp::FetchCommitted)?;
+        self.ledger.groups.fetch_invoke(line, op, group);
+        Ok(())
+    }
+
+    fn fetch_committed_end(
+        &mut self,
+        line: u64,
+        proc: u32,
+        end: &FetchCommittedEnd,
+    ) -> Result<(), HistoryError> {
+        let Some(OpenOp::FetchCommitted) = self.ops.remove(&end.op) else {
+            return Err(HistoryError::UnknownOperation { line, op: end.op });
+        };
+
+        for (name, offset) in &end.offsets {
+            self.transforms
+                .record(line, Step::Offset(name.clone(), *offset));
+            let id = self.ledger.partition_id(name);
+            let name = &self.ledger.partitions[id as usize].name;
+            self.ledger.groups.fetched(
+                &mut self.ledger.findings,
+                name,
+                id,
+                proc,
+                line,
+                end.op,
+                *offset,
+            );
         }
+
+        self.ledger.groups.fetch_end(end.op);
+        Ok(())
+    }
+
+    fn list_offsets_end(&mut self, line: u64, end: &ListOffsetsEnd) -> Result<(), HistoryError> {
+        let Some(OpenOp::ListOffsets { line: began }) = self.ops.remove(&end.op) else {
+            return Err(HistoryError::UnknownOperation { line, op: end.op });
+        };
+
+        for (name, offset) in &end.latest {
+            let id = self.ledger.partition_id(name);
+            let partition = &mut self.ledger.partitions[id as usize];
+            stale_tail::check_log_end(
+                &mut self.ledger.findings,
+                partition,
+                self.ledger.contract,
+                began,
+                line,
+                *offset,
+            );
+        }
+
+        Ok(())
+    }
+
+    fn transaction_end(
+        &mut self,
+        line: u64,
+        op: u64,
+        outcome: Outcome,
+    ) -> Result<(), HistoryError> {
+        let Some(OpenOp::Transaction) = self.ops.remove(&op) else {
+            return Err(HistoryError::UnknownOperation { line, op });
+        };
+        let Some(ended) = self.ledger.transactions.end(line, op, outcome) else {
+            return Ok(());
+        };
+
+        sends::end_transactional_writes(&mut self.ledger, line, ended);
+        if self.ledger.is_online {
+            self.ledger.transactions.evict_ended(
+                &self.ledger.partitions,
+                &self.ledger.writers,
+                &mut self.ledger.findings,
+            );
+        }
+        Ok(())
+    }
+
+    fn raft_status(&mut self, line: u64, status: &RaftStatus) {
+        for (group, view) in &status.groups {
+            split_brain_ack::check_leader(
+                &mut self.ledger.findings,
+                &mut self.leaders,
+                group,
+                *view,
+                line,
+            );
+        }
+    }
+
+    fn log_digest(&mut self, line: u64, digest: &LogDigest) {
+        let id = self.ledger.partition_id(&digest.partition);
+        let partition = &mut self.ledger.partitions[id as usize];
+        replica_divergence::check(&mut self.ledger.findings, partition, digest, line);
     }
 }
