@@ -14,14 +14,13 @@ use std::time::{Duration, Instant};
 
 use chronik_check::history::{Action, Event, FORMAT, RunInfo, write_line};
 use chronik_check::{Checker, Contract, Finding};
-use serde_json::json;
 
 use crate::report::write_json;
 use crate::verdict::{Violation, violation};
 
 /// Maximum number of events queued for the disk; beyond that, clients block.
 const QUEUE_EVENTS: usize = 1 << 14;
-/// The size of one file of a rotating history: about three minutes of the soak.
+/// The size of one file of a rotating history: a minute or two of the soak.
 const ROTATE_BYTES: u64 = 64 << 20;
 /// Offsets of each partition that the checker of a rotating history tracks per record; its runs have many partitions.
 const ROTATING_WINDOW_OFFSETS: u64 = 256;
@@ -54,20 +53,10 @@ impl RunClock {
 #[derive(Clone, Debug)]
 pub(crate) struct Journal {
     pub(crate) clock: RunClock,
-    queue: SyncSender<Entry>,
+    queue: SyncSender<Event>,
     operations: Arc<AtomicU64>,
     procs: Arc<AtomicU64>,
     has_violation: Arc<AtomicBool>,
-}
-
-#[derive(Debug)]
-enum Entry {
-    Event(Event),
-    /// A line that only people and reports read.
-    Note {
-        time_ns: u64,
-        line: serde_json::Value,
-    },
 }
 
 /// The thread that owns the history's file.
@@ -101,11 +90,11 @@ impl Recorder {
     }
 
     fn spawn(writer: Writer, run: u64, contract: Contract) -> io::Result<(Recorder, Journal)> {
-        let (queue, entries) = sync_channel(QUEUE_EVENTS);
+        let (queue, events) = sync_channel(QUEUE_EVENTS);
         let has_violation = Arc::clone(&writer.has_violation);
         let thread = thread::Builder::new()
             .name("recorder".into())
-            .spawn(move || writer.run(&entries))?;
+            .spawn(move || writer.run(&events))?;
         let journal = Journal {
             clock: RunClock::start(),
             queue,
@@ -140,21 +129,22 @@ impl Recorder {
 
 impl Journal {
     pub(crate) fn record(&self, proc: u32, action: Action) {
-        let time_ns = self.clock.now_ns();
-        self.enqueue(Entry::Event(Event {
-            time_ns,
+        let event = Event {
+            time_ns: self.clock.now_ns(),
             proc,
             action,
-        }));
+        };
+        // The recorder ends early only when it cannot write; the run notices that at its end.
+        let _ = self.queue.send(event);
     }
 
     /// Records the start or end of a fault, or any other note that no checker rule reads.
-    pub(crate) fn note(&self, what: &str, text: &str) {
-        let line = json!({ "ty": "info", "f": what, "text": text });
-        self.enqueue(Entry::Note {
-            time_ns: self.clock.now_ns(),
-            line,
-        });
+    pub(crate) fn note(&self, kind: &str, text: &str) {
+        let note = Action::Note {
+            kind: kind.to_owned(),
+            text: text.to_owned(),
+        };
+        self.record(0, note);
     }
 
     pub(crate) fn next_operation(&self) -> u64 {
@@ -170,11 +160,6 @@ impl Journal {
     /// Whether the checker has already found a violation.
     pub(crate) fn has_violation(&self) -> bool {
         self.has_violation.load(Ordering::Relaxed)
-    }
-
-    fn enqueue(&self, entry: Entry) {
-        // The recorder ends early only when it cannot write; the run notices that at its end.
-        let _ = self.queue.send(entry);
     }
 }
 
@@ -222,24 +207,15 @@ impl Writer {
         Ok(writer)
     }
 
-    fn run(mut self, entries: &Receiver<Entry>) -> io::Result<()> {
+    fn run(mut self, events: &Receiver<Event>) -> io::Result<()> {
         let mut bytes = Vec::new();
-        for entry in entries {
-            bytes.clear();
+        for mut event in events {
             self.line += 1;
-            match entry {
-                Entry::Event(mut event) => {
-                    event.time_ns = self.in_order(event.time_ns);
-                    write_line(&event, &mut bytes);
-                    self.check(&event)?;
-                }
-                Entry::Note { time_ns, mut line } => {
-                    line["t"] = self.in_order(time_ns).into();
-                    bytes = line.to_string().into_bytes();
-                    bytes.push(b'\n');
-                }
-            }
+            event.time_ns = self.in_order(event.time_ns);
+            self.check(&event)?;
 
+            bytes.clear();
+            write_line(&event, &mut bytes);
             self.file.write_all(&bytes)?;
             self.rotate(bytes.len() as u64)?;
         }
@@ -297,7 +273,7 @@ impl Writer {
             Err(_) => self.checker = None,
             Ok(()) if checker.has_error() => {
                 let is_first = !self.has_violation.swap(true, Ordering::Relaxed);
-                if let (true, Some(rotation)) = (is_first, &self.rotation) {
+                if is_first && let Some(rotation) = &self.rotation {
                     write_violations(&rotation.dir, checker.findings())?;
                 }
             }

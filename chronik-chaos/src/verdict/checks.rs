@@ -453,9 +453,9 @@ mod tests {
     use super::*;
 
     /// A consumer receives a record whose send was rejected.
-    const HISTORY: &[u8] = br#"{"t":1,"proc":1,"ty":"inv","f":"send","op":1,"p":"t/0","v":[1,0,0]}
-{"t":2,"proc":1,"ty":"fail","f":"send","op":1,"att":[{"r":"MESSAGE_TOO_LARGE"}]}
-{"t":3,"proc":2,"ty":"ok","f":"poll","op":2,"mode":"assign","recs":{"t/0":[[0,[1,0,0],1]]}}"#;
+    const HISTORY: &[u8] = br#"{"time_ns":1,"proc":1,"action":{"send_invoke":{"op":1,"partition":"t/0","value":[1,0,0],"count":1,"acks":-1}}}
+{"time_ns":2,"proc":1,"action":{"send_end":{"op":1,"outcome":"fail","attempts":[{"result":"MESSAGE_TOO_LARGE"}]}}}
+{"time_ns":3,"proc":2,"action":{"poll":{"op":2,"mode":"assign","records":[["t/0",[{"offset":0,"content":{"value":[1,0,0]},"leader_epoch":1,"count":1}]]]}}}"#;
 
     fn check_history() -> (Report, Coverage) {
         let mut checker = Checker::offline(Contract::Kafka);

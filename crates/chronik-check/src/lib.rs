@@ -5,9 +5,9 @@
 //! ```
 //! use chronik_check::{Checker, Contract, history::Reader};
 //!
-//! let history = br#"{"t":1,"proc":1,"ty":"inv","f":"send","op":1,"p":"t/0","v":[1,0,0]}
-//! {"t":2,"proc":1,"ty":"fail","f":"send","op":1,"att":[{"r":"MESSAGE_TOO_LARGE"}]}
-//! {"t":3,"proc":2,"ty":"ok","f":"poll","op":2,"mode":"assign","recs":{"t/0":[[0,[1,0,0],1]]}}"#;
+//! let history = br#"{"time_ns":1,"proc":1,"action":{"send_invoke":{"op":1,"partition":"t/0","value":[1,0,0],"count":1,"acks":-1}}}
+//! {"time_ns":2,"proc":1,"action":{"send_end":{"op":1,"outcome":"fail","attempts":[{"result":"MESSAGE_TOO_LARGE"}]}}}
+//! {"time_ns":3,"proc":2,"action":{"poll":{"op":2,"mode":"assign","records":[["t/0",[{"offset":0,"content":{"value":[1,0,0]},"leader_epoch":1,"count":1}]]]}}}"#;
 //! let mut checker = Checker::offline(Contract::Chronik);
 //! for event in Reader::new(&history[..]) {
 //!     let (line, event) = event?;

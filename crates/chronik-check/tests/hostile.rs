@@ -1,7 +1,7 @@
 //! For arbitrary input, the reader and the checker neither panic nor use memory out of proportion to the input.
 
 use crate::generate::World;
-use chronik_check::history::{MAX_LINE_BYTES, ReadError, Reader, write_line};
+use chronik_check::history::{LineError, MAX_LINE_BYTES, ReadError, Reader, write_line};
 use chronik_check::{Checker, Contract};
 use proptest::prelude::*;
 use std::io::{self, BufRead, Read};
@@ -109,16 +109,22 @@ fn an_unterminated_line_is_rejected() {
 
 #[test]
 fn a_run_of_records_is_bounded() {
-    let huge = br#"{"t":1,"ty":"ok","f":"poll","op":1,"mode":"assign","recs":{"t/0":[[0,[1,0,0],1,4000000000]]}}"#;
+    let huge = br#"{"time_ns":1,"proc":0,"action":{"poll":{"op":1,"mode":"assign","records":[["t/0",[{"offset":0,"content":{"value":[1,0,0]},"leader_epoch":1,"count":4000000000}]]]}}}"#;
     assert!(matches!(
         Reader::new(&huge[..]).next_event(),
-        Err(ReadError::Line { line: 1, .. })
+        Err(ReadError::Line {
+            line: 1,
+            source: LineError::OutOfRange { .. }
+        })
     ));
 
     let huge =
-        br#"{"t":1,"ty":"inv","f":"send","op":1,"p":"t/0","v":[1,0,18446744073709551615],"n":2}"#;
+        br#"{"time_ns":1,"proc":0,"action":{"send_invoke":{"op":1,"partition":"t/0","value":[1,0,18446744073709551615],"count":2,"acks":-1}}}"#;
     assert!(matches!(
         Reader::new(&huge[..]).next_event(),
-        Err(ReadError::Line { line: 1, .. })
+        Err(ReadError::Line {
+            line: 1,
+            source: LineError::OutOfRange { .. }
+        })
     ));
 }

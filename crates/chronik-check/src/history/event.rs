@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// One event. A history is ordered by time; only the recording tool stamps it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// Nanoseconds since the start of the run, monotonic.
     pub time_ns: u64,
@@ -17,7 +17,8 @@ pub struct Event {
 }
 
 /// What happened. Pairs of invocation and end share their `op`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Action {
     /// First line of a history.
     Run(RunInfo),
@@ -83,19 +84,25 @@ pub enum Action {
         node: Option<u32>,
         expected: bool,
     },
-    /// An event that appears only in reports: faults, metadata, subscriptions.
-    Note,
+    /// Something that no rule checks but that helps a person who reads the history, such as the start of a fault.
+    Note {
+        kind: String,
+        text: String,
+    },
 }
 
 /// A topic-partition as `topic/partition`, or a group; cheap to clone.
-#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct Name(Arc<str>);
 
 /// Positions by partition; `None` where the consumer left it to the broker.
 pub type Positions = Vec<(Name, Option<u64>)>;
 
-/// Identifies the writer of a record, independently of the Kafka producer id and sequence.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+/// Identifies the writer of a record, independently of the Kafka producer id and sequence. Histories and findings show
+/// it as `[producer,incarnation,seq]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "(u32, u32, u64)", into = "(u32, u32, u64)")]
 pub struct Value {
     pub producer: u32,
     pub incarnation: u32,
@@ -103,14 +110,14 @@ pub struct Value {
 }
 
 /// A batch's identity in the Kafka protocol: producer id, epoch, base sequence.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wire {
     pub producer_id: i64,
     pub epoch: i16,
     pub base_sequence: i32,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunInfo {
     pub format: u32,
     pub run: u64,
@@ -118,29 +125,36 @@ pub struct RunInfo {
 }
 
 /// A batch of `count` records with consecutive sequences is sent to a partition.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendInvoke {
     pub op: u64,
     /// `topic/*` when a third-party partitioner chooses the partition.
     pub partition: Name,
     pub value: Value,
     /// Present exactly for idempotent producers.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub wire: Option<Wire>,
     pub count: u32,
     pub acks: i16,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub transaction: Option<u64>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendEnd {
     pub op: u64,
     /// The outcome as the client saw it; recomputed from the attempts where they are recorded.
     pub outcome: Outcome,
     /// The partition that a third-party partitioner chose.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub partition: Option<Name>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub leader_epoch: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<u32>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attempts: Vec<Attempt>,
 }
 
@@ -153,15 +167,18 @@ pub enum Outcome {
 }
 
 /// One request of a send; there are no hidden retries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<u32>,
     pub result: AttemptResult,
     /// Set only if a retry was sent under a different identity.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub wire: Option<Wire>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "&'static str")]
 pub enum AttemptResult {
     Ok,
     /// No byte was written to a socket.
@@ -196,16 +213,21 @@ pub enum KafkaError {
     Other,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Poll {
     pub op: u64,
     pub mode: PollMode,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<Name>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub generation: Option<i32>,
+    #[serde(default)]
     pub isolation: Isolation,
     /// The transaction inside which these records were consumed.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub transaction: Option<u64>,
     pub records: Vec<(Name, Vec<Record>)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub high_watermarks: Vec<(Name, u64)>,
 }
 
@@ -227,16 +249,18 @@ pub enum Isolation {
 }
 
 /// `count` records at consecutive offsets with consecutive sequences.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub offset: u64,
     pub content: Content,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub leader_epoch: Option<i32>,
     pub count: u32,
 }
 
 /// The classification of a payload; only the first variant is a record of this run and partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Content {
     Value(Value),
     Corrupt,
@@ -244,7 +268,7 @@ pub enum Content {
     Foreign,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Commit {
     pub op: u64,
     pub group: Name,
@@ -252,27 +276,27 @@ pub struct Commit {
     pub offsets: Vec<(Name, u64)>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitEnd {
     pub op: u64,
     pub outcome: Outcome,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchCommittedEnd {
     pub op: u64,
     /// Empty unless it succeeded; `None` where nothing was committed.
     pub offsets: Positions,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListOffsetsEnd {
     pub op: u64,
     /// Empty unless it succeeded.
     pub latest: Vec<(Name, u64)>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transaction {
     pub op: u64,
     pub transaction: u64,
@@ -281,7 +305,7 @@ pub struct Transaction {
 
 /// A transaction begins that consumes the offsets `start..end` of its input, commits `end`, and writes a key of the
 /// compacted topic. An input has one such transaction at a time, and shares no key with another input.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transform {
     pub transaction: u64,
     pub input: Name,
@@ -291,20 +315,20 @@ pub struct Transform {
 }
 
 /// One node's view of the leaders of its Raft groups.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftStatus {
     pub node: u32,
     pub groups: Vec<(Name, LeaderView)>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderView {
     pub term: u64,
     pub leader: u32,
 }
 
 /// One replica's chained digests at some offsets.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogDigest {
     pub node: u32,
     pub partition: Name,
@@ -314,7 +338,7 @@ pub struct LogDigest {
 }
 
 /// How far the final read of a partition got, and the log start and end offsets that the broker reported.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FinalRead {
     pub partition: Name,
     pub start: u64,
@@ -323,8 +347,9 @@ pub struct FinalRead {
     pub reached: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invariant {
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<u32>,
     /// `panic`, `assertion`, `core`.
     pub kind: String,
@@ -367,6 +392,22 @@ impl fmt::Display for Value {
     }
 }
 
+impl From<(u32, u32, u64)> for Value {
+    fn from((producer, incarnation, seq): (u32, u32, u64)) -> Value {
+        Value {
+            producer,
+            incarnation,
+            seq,
+        }
+    }
+}
+
+impl From<Value> for (u32, u32, u64) {
+    fn from(value: Value) -> Self {
+        (value.producer, value.incarnation, value.seq)
+    }
+}
+
 impl Value {
     /// The value `steps` sequences later.
     pub fn plus(self, steps: u64) -> Value {
@@ -398,6 +439,18 @@ impl AttemptResult {
             "DISCONNECTED" => AttemptResult::Disconnected,
             other => AttemptResult::Error(KafkaError::from_name(other)),
         }
+    }
+}
+
+impl From<String> for AttemptResult {
+    fn from(name: String) -> AttemptResult {
+        AttemptResult::from_name(&name)
+    }
+}
+
+impl From<AttemptResult> for &'static str {
+    fn from(result: AttemptResult) -> Self {
+        result.name()
     }
 }
 
@@ -472,12 +525,6 @@ impl KafkaError {
     }
 
     fn from_name(name: &str) -> KafkaError {
-        // The short form is what people write by hand.
-        let name = if name == "NOT_LEADER" {
-            "NOT_LEADER_OR_FOLLOWER"
-        } else {
-            name
-        };
         let known = ERRORS.iter().find(|(_, known, _)| *known == name);
         known.map_or(KafkaError::Other, |(error, _, _)| *error)
     }

@@ -1,11 +1,8 @@
-//! The parts of a history: events, their canonical JSON lines, a bounded reader and a writer.
+//! The parts of a history: events, their JSON lines, and a bounded reader.
 
 mod event;
-mod fast;
-mod fields;
 mod line;
 mod reader;
-mod writer;
 
 pub use event::{
     Action, Attempt, AttemptResult, Commit, CommitEnd, Content, Event, FetchCommittedEnd,
@@ -13,15 +10,14 @@ pub use event::{
     Outcome, Poll, PollMode, Positions, RaftStatus, Record, RunInfo, SendEnd, SendInvoke,
     Transaction, Transform, Value, Wire,
 };
-pub use line::LineError;
+pub use line::{LineError, write_line};
 pub use reader::{ReadError, Reader};
-pub use writer::write_line;
 
 /// Maximum records in one send or one run of a poll; a larger number indicates a damaged line.
 pub const MAX_RUN_RECORDS: u32 = 1 << 20;
 
 /// Maximum bytes of one history line; a poll of a few thousand uncompressed runs fits.
-pub const MAX_LINE_BYTES: usize = 8 << 20;
+pub const MAX_LINE_BYTES: usize = 16 << 20;
 
-/// The version of the line format that this crate writes and reads.
-pub const FORMAT: u32 = 1;
+/// The version of the line format that this crate writes and reads. Raise it when a field of [`Event`] changes.
+pub const FORMAT: u32 = 2;

@@ -1,14 +1,9 @@
 //! Reads a history from anything that buffers: a file, a decompressor, a slice.
 
 use super::MAX_LINE_BYTES;
-use super::event::{Event, Name};
-use super::line::{self, LineError};
-use memchr::memchr;
-use rustc_hash::FxHashSet;
-use std::io::{self, BufRead};
-
-/// Maximum number of interned names; beyond it a name is copied each time.
-const MAX_SHARED_NAMES: usize = 1 << 17;
+use super::event::Event;
+use super::line::{LineError, parse_line};
+use std::io::{self, BufRead, Read};
 
 /// An iterator over the events of a history with their line numbers, counted from 1.
 #[derive(Debug)]
@@ -16,7 +11,6 @@ pub struct Reader<R> {
     input: R,
     line_number: u64,
     line: Vec<u8>,
-    names: FxHashSet<Name>,
 }
 
 /// Why reading a history failed; each variant names its line.
@@ -44,7 +38,6 @@ impl<R: BufRead> Reader<R> {
             input,
             line_number: 0,
             line: Vec::new(),
-            names: FxHashSet::default(),
         }
     }
 
@@ -53,61 +46,28 @@ impl<R: BufRead> Reader<R> {
         loop {
             self.line_number += 1;
             let line = self.line_number;
-            match self.parse_line()? {
-                Parsed::Event(event) => return Ok(Some((line, event))),
-                Parsed::Empty => {}
-                Parsed::End => return Ok(None),
-            }
-        }
-    }
 
-    /// Parses one line, in place if the input's buffer holds all of it.
-    fn parse_line(&mut self) -> Result<Parsed, ReadError> {
-        let line = self.line_number;
-        self.line.clear();
-        loop {
-            let available = match self.input.fill_buf() {
-                Ok(available) => available,
-                Err(source) if source.kind() == io::ErrorKind::Interrupted => continue,
-                Err(source) => return Err(ReadError::Io { line, source }),
-            };
-            let newline = memchr(b'\n', available);
-            let ends = newline.is_some() || available.is_empty();
-            let taken = newline.unwrap_or(available.len());
-            if self.line.len() + taken > MAX_LINE_BYTES {
+            // One byte more than the limit leaves room for the newline.
+            self.line.clear();
+            let mut limited = self.input.by_ref().take(MAX_LINE_BYTES as u64 + 1);
+            let read_bytes = limited
+                .read_until(b'\n', &mut self.line)
+                .map_err(|source| ReadError::Io { line, source })?;
+            if read_bytes == 0 {
+                return Ok(None);
+            }
+
+            let text = self.line.strip_suffix(b"\n").unwrap_or(&self.line);
+            if text.len() > MAX_LINE_BYTES {
                 return Err(ReadError::TooLong { line });
             }
-            if ends && self.line.is_empty() && taken > 0 {
-                let parsed = parse(&available[..taken], &mut self.names, line);
-                self.input.consume(taken + 1);
-                return parsed;
+            if text.is_empty() {
+                continue;
             }
 
-            self.line.extend_from_slice(&available[..taken]);
-            self.input.consume(taken + usize::from(newline.is_some()));
-            if ends {
-                return match (newline, self.line.is_empty()) {
-                    (None, true) => Ok(Parsed::End),
-                    (Some(_), true) => Ok(Parsed::Empty),
-                    _ => parse(&self.line, &mut self.names, line),
-                };
-            }
+            let event = parse_line(text).map_err(|source| ReadError::Line { line, source })?;
+            return Ok(Some((line, event)));
         }
-    }
-}
-
-/// The result of parsing a line.
-enum Parsed {
-    Event(Event),
-    Empty,
-    End,
-}
-
-fn parse(bytes: &[u8], names: &mut FxHashSet<Name>, line: u64) -> Result<Parsed, ReadError> {
-    let event = line::parse(bytes, &mut |text| shared(names, text));
-    match event {
-        Ok(event) => Ok(Parsed::Event(event)),
-        Err(source) => Err(ReadError::Line { line, source }),
     }
 }
 
@@ -119,13 +79,31 @@ impl<R: BufRead> Iterator for Reader<R> {
     }
 }
 
-fn shared(names: &mut FxHashSet<Name>, text: &str) -> Name {
-    if let Some(name) = names.get(text) {
-        return name.clone();
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LINE: &str = r#"{"time_ns":1,"proc":1,"action":{"poll_invoke":{"op":1}}}"#;
+
+    #[test]
+    fn empty_lines_are_counted_and_the_last_newline_is_optional() {
+        let history = format!("{LINE}\n\n{LINE}");
+        let numbers: Vec<u64> = Reader::new(history.as_bytes())
+            .map(|event| event.unwrap().0)
+            .collect();
+        assert_eq!(numbers, [1, 3]);
     }
-    let name = Name::from(text);
-    if names.len() < MAX_SHARED_NAMES {
-        names.insert(name.clone());
+
+    #[test]
+    fn a_torn_last_line_is_reported_after_the_complete_ones() {
+        let history = format!("{LINE}\n{}", &LINE[..20]);
+        let mut reader = Reader::new(history.as_bytes());
+
+        assert!(matches!(reader.next_event(), Ok(Some((1, _)))));
+        assert!(matches!(
+            reader.next_event(),
+            Err(ReadError::Line { line: 2, .. })
+        ));
+        assert!(matches!(reader.next_event(), Ok(None)));
     }
-    name
 }
