@@ -1,14 +1,14 @@
-//! Detects resource leaks: fits slopes to one-minute medians and estimates when a process would run out of memory.
+//! Applies the leak detector to every sampled process, and estimates when a process would run out of memory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chronik_check::leak::{Growth, Sample};
+use chronik_check::trend::Slope;
 use serde::{Deserialize, Serialize};
 
 use crate::sampling::HostRow;
-use crate::stats::{self, Slope};
 
-const MINUTE_S: f64 = 60.0;
 /// The start of a run is skipped: caches filling up are not a leak.
 const SKIPPED_SHARE: f64 = 0.1;
 const SKIPPED_MIN: Duration = Duration::from_secs(5 * 60);
@@ -72,17 +72,24 @@ pub(crate) fn find(rows: &[HostRow], total: Duration, limits: &LeakLimits) -> Ve
 
     let mut leaks = Vec::new();
     for (subject, rows) in by_subject {
-        for (resource, of, limit) in &resources {
-            let minutes = minute_medians(&rows, *of);
-            let Some(slope) = stats::slope(&minutes) else {
+        for (resource, reading, limit) in &resources {
+            let samples = rows.iter().filter_map(|row| {
+                Some(Sample {
+                    at_s: row.at_s,
+                    value: reading(row)?,
+                })
+            });
+            let Some(growth) = Growth::fit(samples) else {
                 continue;
             };
+
+            let slope = growth.per_minute;
             leaks.push(Leak {
                 subject: subject.to_owned(),
                 resource: (*resource).to_owned(),
                 slope,
                 limit_per_minute: *limit,
-                is_over: limit.is_some_and(|limit| slope.low > limit),
+                is_over: limit.is_some_and(|limit| growth.exceeds(limit)),
                 hours_to_exhaustion: rows.last().and_then(|row| hours_left(resource, slope, row)),
             });
         }
@@ -139,21 +146,6 @@ fn skipped(total: Duration) -> Duration {
     } else {
         share.max(SKIPPED_MIN.min(total / 3))
     }
-}
-
-fn minute_medians(rows: &[&HostRow], of: Reading) -> Vec<(f64, f64)> {
-    let mut minutes: BTreeMap<u64, Vec<f64>> = BTreeMap::new();
-    for row in rows {
-        if let Some(value) = of(row) {
-            let minute = (row.at_s / MINUTE_S) as u64;
-            minutes.entry(minute).or_default().push(value);
-        }
-    }
-
-    minutes
-        .into_iter()
-        .map(|(minute, values)| (minute as f64, stats::median(&values)))
-        .collect()
 }
 
 fn hours_left(resource: &str, slope: Slope, latest: &HostRow) -> Option<f64> {

@@ -4,7 +4,7 @@ mod bootstrap;
 mod e_divisive;
 
 pub(crate) use bootstrap::{Interval, typical_ratio};
-pub(crate) use chronik_check::trend::{Slope, median, slope};
+pub(crate) use chronik_check::trend::median;
 pub(crate) use e_divisive::change_points;
 
 pub(crate) fn mean(values: &[f64]) -> f64 {

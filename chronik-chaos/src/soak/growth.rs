@@ -1,18 +1,17 @@
-//! Finds leaks: samples the node that is never restarted, and fits a robust slope to the median of each minute.
+//! Samples the node that is never restarted, and applies the leak detector to each of its resources.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use chronik_check::trend::{median, slope};
+use chronik_check::leak::{self, Growth};
+use chronik_check::trend::median;
 use chronik_local::Sample;
 use serde::{Deserialize, Serialize};
 
 /// With fewer minutes after the warm-up, an hour's growth cannot be told from noise.
 pub(super) const MINUTES_MIN: usize = 30;
-/// Growth is relative to the median of the first minutes: relative to a long run's mean, any leak would look small.
-const BASE_MINUTES: usize = 10;
 
 const RESOURCES: [&str; 4] = ["memory", "open_files", "threads", "disk"];
 
@@ -33,13 +32,10 @@ pub(crate) struct Minute {
     pub(crate) usage: Usage,
 }
 
-/// The growth of one resource, in percent per hour.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Growth {
+pub(super) struct ResourceGrowth {
     pub(super) resource: &'static str,
-    pub(super) percent: f64,
-    /// The lower end of the 95 % confidence interval.
-    pub(super) percent_low: f64,
+    pub(super) growth: Growth,
 }
 
 impl Usage {
@@ -90,30 +86,23 @@ fn allocated_bytes(dir: &Path) -> u64 {
 }
 
 /// The growth of each resource after the warm-up; empty if the run was too short.
-pub(super) fn measure_growth(minutes: &[Minute], warm_up: Duration) -> Vec<Growth> {
+pub(super) fn measure_growth(minutes: &[Minute], warm_up: Duration) -> Vec<ResourceGrowth> {
     let warm = &minutes[minutes.partition_point(|minute| minute.elapsed_s <= warm_up.as_secs())..];
     if warm.len() < MINUTES_MIN {
         return Vec::new();
     }
 
-    let growth = RESOURCES
-        .into_iter()
-        .enumerate()
-        .filter_map(|(index, resource)| {
-            let values: Vec<f64> = warm
-                .iter()
-                .map(|minute| minute.usage.values()[index])
-                .collect();
-            let base = median(&values[..BASE_MINUTES]).max(1.0);
-            let hours = warm.iter().map(|minute| minute.elapsed_s as f64 / 3_600.0);
-            let per_hour = slope(&hours.zip(values).collect::<Vec<_>>())?;
-            Some(Growth {
-                resource,
-                percent: 100.0 * per_hour.value / base,
-                percent_low: 100.0 * per_hour.low / base,
-            })
+    let mut found = Vec::new();
+    for (index, resource) in RESOURCES.into_iter().enumerate() {
+        let samples = warm.iter().map(|minute| leak::Sample {
+            at_s: minute.elapsed_s as f64,
+            value: minute.usage.values()[index],
         });
-    growth.collect()
+        if let Some(growth) = Growth::fit(samples) {
+            found.push(ResourceGrowth { resource, growth });
+        }
+    }
+    found
 }
 
 #[cfg(test)]
@@ -149,7 +138,9 @@ pub(super) mod tests {
         let growth = measure_growth(&minutes(60, 0.0), WARM_UP);
         assert_eq!(growth.len(), 4);
         assert!(
-            growth.iter().all(|found| found.percent.abs() < 1.0),
+            growth
+                .iter()
+                .all(|found| found.growth.percent_per_hour().abs() < 1.0),
             "{growth:?}"
         );
     }
@@ -157,9 +148,10 @@ pub(super) mod tests {
     #[test]
     fn a_leak_has_the_same_slope_after_an_hour_and_after_a_week() {
         for count in [60, 7 * 24 * 60] {
-            let memory = &measure_growth(&minutes(count, 8.0), WARM_UP)[0];
+            let memory = measure_growth(&minutes(count, 8.0), WARM_UP)[0].growth;
             assert!(
-                (memory.percent - 8.0).abs() < 1.0 && memory.percent_low > 5.0,
+                (memory.percent_per_hour() - 8.0).abs() < 1.0
+                    && memory.exceeds_percent_per_hour(5.0),
                 "{memory:?}"
             );
         }

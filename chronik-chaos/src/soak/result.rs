@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::growth::{Growth, MINUTES_MIN, Minute, measure_growth};
+use super::growth::{MINUTES_MIN, Minute, ResourceGrowth, measure_growth};
 use super::latencies::Latencies;
 use crate::scenario::Soak;
 use crate::verdict::{Outcome, Violation};
@@ -125,7 +125,7 @@ impl SoakResult {
         let growth = parts
             .iter()
             .flat_map(|part| measure_growth(&part.minutes, spec.warm_up.0));
-        let growth: Vec<Growth> = growth.collect();
+        let growth: Vec<ResourceGrowth> = growth.collect();
         if growth.is_empty() {
             self.notes.push(format!(
                 "too short to judge growth, which takes a warm-up of {} and {MINUTES_MIN} minutes without interruption",
@@ -133,19 +133,15 @@ impl SoakResult {
             ));
         }
 
-        for Growth {
-            resource,
-            percent,
-            percent_low,
-        } in growth
-        {
+        for ResourceGrowth { resource, growth } in growth {
+            let percent = growth.percent_per_hour();
             let name = format!("{resource}_growth_percent_per_hour");
             let steepest = self.figures.entry(name).or_insert(f64::MIN);
             *steepest = steepest.max(rounded(percent));
             let node = Soak::STEADY_NODE;
             let limit = spec.growth_max_percent;
             let text = format!("{resource} of n{node} grew by {percent:.1} % an hour");
-            if percent_low > limit {
+            if growth.exceeds_percent_per_hour(limit) {
                 self.liveness_failures
                     .push(format!("{text}, at most {limit} % are allowed"));
             } else if percent > limit {

@@ -22,6 +22,7 @@
 pub mod classify;
 pub mod header;
 pub mod history;
+pub mod leak;
 pub mod trend;
 
 mod anomaly;
