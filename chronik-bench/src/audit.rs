@@ -335,12 +335,15 @@ fn littles_law(facts: &Facts) -> Entry {
 /// A closed loop that is not full measures the generator.
 fn loop_occupancy(facts: &Facts) -> Entry {
     let name = "closed loop occupancy";
-    let Some(concurrency) = facts.concurrency.filter(|_| !facts.is_open_loop) else {
-        return entry(
-            name,
-            Light::Skipped,
-            "not a closed loop of producers".to_owned(),
-        );
+    let concurrency = match facts.concurrency {
+        Some(concurrency) if !facts.is_open_loop => concurrency,
+        _ => {
+            return entry(
+                name,
+                Light::Skipped,
+                "not a closed loop of producers".to_owned(),
+            );
+        }
     };
 
     let share = facts.gauge_mean / f64::from(concurrency);
@@ -449,8 +452,9 @@ fn ranges(facts: &Facts) -> Entry {
 /// Only counts messages that found capacity in the queue: with a full queue, the cluster causes the lateness.
 fn lateness(facts: &Facts) -> Entry {
     let name = SEND_LATENESS;
-    let Some(p99_us) = facts.lateness_p99_us.filter(|_| facts.is_open_loop) else {
-        return entry(name, Light::Skipped, "not an open loop".to_owned());
+    let p99_us = match facts.lateness_p99_us {
+        Some(p99_us) if facts.is_open_loop => p99_us,
+        _ => return entry(name, Light::Skipped, "not an open loop".to_owned()),
     };
 
     let detail = format!(
@@ -465,11 +469,9 @@ fn lateness(facts: &Facts) -> Entry {
 
 fn achieved(facts: &Facts) -> Entry {
     let name = "target rate";
-    let Some(achieved) = facts
-        .achieved
-        .filter(|_| facts.is_open_loop && facts.is_complete)
-    else {
-        return entry(name, Light::Skipped, "no complete open loop".to_owned());
+    let achieved = match facts.achieved {
+        Some(achieved) if facts.is_open_loop && facts.is_complete => achieved,
+        _ => return entry(name, Light::Skipped, "no complete open loop".to_owned()),
     };
 
     let detail = format!(
@@ -536,12 +538,12 @@ fn processors(facts: &Facts) -> Entry {
 /// Throughput above the network's capacity cannot be real.
 fn wire(facts: &Facts) -> Entry {
     let name = "network bandwidth";
-    let Some(network) = facts.network_mb_per_second.filter(|_| !facts.is_co_located) else {
-        return entry(
-            name,
-            Light::Skipped,
-            "brokers are local, or no interface reports its speed".to_owned(),
-        );
+    let network = match facts.network_mb_per_second {
+        Some(network) if !facts.is_co_located => network,
+        _ => {
+            let reason = "brokers are local, or no interface reports its speed";
+            return entry(name, Light::Skipped, reason.to_owned());
+        }
     };
 
     let detail = format!(

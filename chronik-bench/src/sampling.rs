@@ -271,7 +271,10 @@ fn data_folder(pid: u32) -> Option<PathBuf> {
         let about = fs::metadata(handle.path()).ok()?;
         let name = handle.file_name();
         let state = fs::read_to_string(format!("/proc/{pid}/fdinfo/{}", name.to_str()?)).ok()?;
-        (about.is_file() && is_written(&state)).then(|| (about.len(), handle.path()))
+        if !about.is_file() || !is_written(&state) {
+            return None;
+        }
+        Some((about.len(), handle.path()))
     });
     let (_, largest) = written.max()?;
     Some(fs::read_link(largest).ok()?.parent()?.to_path_buf())
@@ -317,7 +320,8 @@ fn without_children(holders: BTreeMap<u32, String>) -> BTreeMap<u32, String> {
         parent?.trim().parse().ok()
     };
     let mut brokers = holders.clone();
-    brokers.retain(|pid, name| parent_of(*pid).and_then(|it| holders.get(&it)) != Some(name));
+    brokers
+        .retain(|pid, name| parent_of(*pid).and_then(|parent| holders.get(&parent)) != Some(name));
     brokers
 }
 
@@ -343,7 +347,10 @@ fn listening_inodes(table: &str) -> Vec<(u16, String)> {
             let inode = fields.get(9)?;
             let (_, port) = local.rsplit_once(':')?;
             let port = u16::from_str_radix(port, 16).ok()?;
-            (*state == LISTENING).then(|| (port, (*inode).to_owned()))
+            if *state != LISTENING {
+                return None;
+            }
+            Some((port, (*inode).to_owned()))
         })
         .collect()
 }

@@ -220,7 +220,7 @@ fn throughput(plan: &Plan, measurement: &Measurement) -> Throughput {
                 && !matches!(measurement.end, EndReason::Messages | EndReason::EndOfData) =>
         {
             let due = due_messages(profile, measurement);
-            (due > 0.0).then(|| totals.intended as f64 / due)
+            ratio(totals.intended as f64, due)
         }
         _ => None,
     };
@@ -524,15 +524,13 @@ fn resource(subject: &str, rows: &[&HostRow], throughput: &Throughput) -> Resour
     let msgs_per_second = throughput
         .msgs_per_second
         .max(throughput.consumed_msgs_per_second);
-    let per_gb = |per_second: f64| {
-        (bytes_per_second > 0.0).then(|| per_second / bytes_per_second * GIGABYTE)
-    };
+    let per_gb = |per_second: f64| Some(ratio(per_second, bytes_per_second)? * GIGABYTE);
 
     Resource {
         subject: subject.to_owned(),
         cores_used,
         cpu_s_per_gb: per_gb(cores_used),
-        cpu_s_per_million_msgs: (msgs_per_second > 0.0).then(|| cores_used / msgs_per_second * 1e6),
+        cpu_s_per_million_msgs: ratio(cores_used, msgs_per_second).map(|seconds| seconds * 1e6),
         resident_max_bytes: max(|row| row.resident_bytes),
         disk_written_mb_per_second: rate(|row| row.disk_written_bytes)
             .map(|bytes| bytes / MEGABYTE),
@@ -547,8 +545,17 @@ fn resource(subject: &str, rows: &[&HostRow], throughput: &Throughput) -> Resour
 fn sync_mean_us(first: &HostRow, last: &HostRow) -> Option<f64> {
     let (seconds_before, count_before) = first.syncs()?;
     let (seconds, count) = last.syncs()?;
-    let count = count - count_before;
-    (count > 0.0).then(|| (seconds - seconds_before) / count * 1e6)
+    let mean_s = ratio(seconds - seconds_before, count - count_before)?;
+    Some(mean_s * 1e6)
+}
+
+/// `None` if there is nothing to divide by.
+fn ratio(amount: f64, base: f64) -> Option<f64> {
+    if base > 0.0 {
+        Some(amount / base)
+    } else {
+        None
+    }
 }
 
 fn verdict(result: &BenchResult, measurement: &Measurement) -> Verdict {

@@ -59,7 +59,7 @@ pub(crate) fn costs(rows: &[&HostRow], cpu_s_per_gb: Option<f64>) -> Vec<ThreadC
 pub(crate) fn describe_busiest<'a>(costs: impl IntoIterator<Item = &'a ThreadCost>) -> String {
     let busiest = costs
         .into_iter()
-        .max_by(|one, other| one.busiest_share.total_cmp(&other.busiest_share));
+        .max_by(|left, right| left.busiest_share.total_cmp(&right.busiest_share));
     busiest.map_or("-".to_owned(), |cost| {
         format!("{} {:.0} %", cost.name, cost.busiest_share * 100.0)
     })

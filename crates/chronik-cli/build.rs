@@ -13,9 +13,11 @@ fn main() {
     let given = env::var("CHRONIK_COMMIT").ok();
     // A debug build does not ask git, or every commit would rebuild all programs.
     let is_release = env::var("PROFILE").is_ok_and(|profile| profile == "release");
-    let commit = given
-        .filter(|commit| !commit.is_empty())
-        .or_else(|| is_release.then(watch_head).flatten());
+    let commit = match given {
+        Some(commit) if !commit.is_empty() => Some(commit),
+        _ if is_release => watch_head(),
+        _ => None,
+    };
     let commit = commit.as_deref().unwrap_or("unknown");
     println!("cargo::rustc-env=BUILD_COMMIT={commit}");
 }
@@ -39,6 +41,9 @@ fn watch_head() -> Option<String> {
 
 fn git(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok()?;
+    if !output.status.success() {
+        return None;
+    }
     let text = String::from_utf8(output.stdout).ok()?;
-    output.status.success().then(|| text.trim().to_owned())
+    Some(text.trim().to_owned())
 }

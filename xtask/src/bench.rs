@@ -45,9 +45,14 @@ pub(crate) fn run(options: &Options) -> Outcome {
     let extra = &options.arguments;
     let suite = |name: &str| {
         // A resumed suite is read from its results folder.
-        let name = (!has_flag(extra, "--resume")).then(|| format!("builtin:{name}"));
-        let arguments = ["suite"].into_iter().chain(name.as_deref());
-        build_tool("chronik-bench", &arguments.collect::<Vec<_>>(), extra)
+        if has_flag(extra, "--resume") {
+            return build_tool("chronik-bench", &["suite"], extra);
+        }
+        build_tool(
+            "chronik-bench",
+            &["suite", &format!("builtin:{name}")],
+            extra,
+        )
     };
 
     let mut command = match options.benchmark {

@@ -143,7 +143,10 @@ pub(crate) fn install_missing(requirements: &[Requirement]) -> Outcome {
         return Err(install_by_hand(&missing));
     }
 
-    let packages: Vec<&str> = missing.iter().map(|one| one.debian_package).collect();
+    let packages: Vec<&str> = missing
+        .iter()
+        .map(|requirement| requirement.debian_package)
+        .collect();
     let install = format!("apt-get install {}", packages.join(" "));
     let is_root = rustix::process::getuid().is_root();
     if !is_root && find("sudo").is_none() {
@@ -221,7 +224,7 @@ fn apt(is_root: bool) -> Command {
 }
 
 fn names(missing: &[&Requirement]) -> String {
-    let names: Vec<&str> = missing.iter().map(|one| one.name).collect();
+    let names: Vec<&str> = missing.iter().map(|requirement| requirement.name).collect();
     names.join("; ")
 }
 

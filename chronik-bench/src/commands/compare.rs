@@ -102,12 +102,12 @@ fn check_comparable(sets: &[ResultSet<'_>], force: bool) -> Result<Vec<String>, 
     let classes: BTreeSet<&str> = results
         .map(|result| result.fingerprint.class.as_str())
         .collect();
-    let machines = (classes.len() > 1).then(|| {
-        format!(
-            "different machines ({})",
-            Vec::from_iter(classes).join(", ")
-        )
-    });
+    let machines = if classes.len() > 1 {
+        let classes = Vec::from_iter(classes).join(", ");
+        Some(format!("different machines ({classes})"))
+    } else {
+        None
+    };
 
     if force {
         let differences = machines.into_iter().chain(workload_differences(sets));

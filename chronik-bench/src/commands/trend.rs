@@ -31,7 +31,7 @@ pub(crate) fn run(arguments: &TrendArguments) -> Result<Exit, BenchError> {
         &[("the history", &results)],
         "select the results of one workload with --name, or move the others to another folder",
     )?;
-    results.sort_by(|one, other| one.time.started_utc.cmp(&other.time.started_utc));
+    results.sort_by(|left, right| left.time.started_utc.cmp(&right.time.started_utc));
 
     let throughput: Vec<f64> = results
         .iter()

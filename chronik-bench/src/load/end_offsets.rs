@@ -43,12 +43,15 @@ impl EndOffsetTracker {
             .collect();
         let range = |(partition_key, end): (&(String, i32), &i64)| {
             let position = *from.get(partition_key)?;
+            if position >= *end {
+                return None;
+            }
             let range = RemainingRange {
                 position,
                 end: *end,
                 last_eof: None,
             };
-            (position < *end).then(|| (partition_key.clone(), range))
+            Some((partition_key.clone(), range))
         };
 
         Self {

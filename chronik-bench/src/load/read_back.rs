@@ -45,9 +45,13 @@ pub(crate) struct Outcome {
 impl Outcome {
     /// Combines the outcomes of two ranges.
     pub(crate) fn and(self, next: Self) -> Self {
+        let unread = match (self.unread, next.unread) {
+            (Some(first), Some(second)) => Some(first + second),
+            _ => None,
+        };
         Self {
             records: self.records + next.records,
-            unread: self.unread.zip(next.unread).map(|(one, other)| one + other),
+            unread,
             problem: self.problem.or(next.problem),
         }
     }
@@ -110,7 +114,7 @@ impl ReadBack<'_> {
         Ok(Outcome {
             records,
             unread: Some(ends.unread()),
-            problem: problem.filter(|_| !ends.are_reached()),
+            problem: if ends.are_reached() { None } else { problem },
         })
     }
 
@@ -118,11 +122,14 @@ impl ReadBack<'_> {
         if self.signals.is_over() {
             return Some("reading was interrupted".to_owned());
         }
-        let message = || match error {
+        if idle <= self.max_wait {
+            return None;
+        }
+        let message = match error {
             Some(error) => format!("no record received for {:?}: {error}", self.max_wait),
             None => format!("no record received for {:?}", self.max_wait),
         };
-        (idle > self.max_wait).then(message)
+        Some(message)
     }
 
     fn record(&self, message: &impl Message) -> ReadRecord {

@@ -238,10 +238,18 @@ impl WorkersBuilder<'_> {
             shared: Arc::clone(&self.workers.shared),
             in_flight: Arc::clone(&in_flight),
             statistics: self.senders.statistics.clone(),
-            transaction: is_transactional.then(Arc::default),
+            transaction: if is_transactional {
+                Some(Arc::default())
+            } else {
+                None
+            },
         };
 
-        let id = is_transactional.then(|| transactional_id(self.workers.shared.run, index));
+        let id = if is_transactional {
+            Some(transactional_id(self.workers.shared.run, index))
+        } else {
+            None
+        };
         let producer: BaseProducer<Deliveries> = plan
             .client
             .producer(index, id)
@@ -300,14 +308,14 @@ impl WorkersBuilder<'_> {
         };
 
         let open = producer.client().context().transaction.clone();
-        let transaction =
-            plan.transaction_messages
-                .zip(open)
-                .map(|(messages, open)| TransactionState {
-                    messages,
-                    open,
-                    verifier: self.senders.verifier.clone(),
-                });
+        let transaction = match (plan.transaction_messages, open) {
+            (Some(messages), Some(open)) => Some(TransactionState {
+                messages,
+                open,
+                verifier: self.senders.verifier.clone(),
+            }),
+            _ => None,
+        };
 
         let recorder = self.recorder();
         let shared = self.workers.shared();
@@ -384,6 +392,11 @@ impl WorkersBuilder<'_> {
 
         let is_live = matches!(plan.mode, Mode::E2e | Mode::Fanout);
         let verifies = is_live && group == VERIFIER_GROUP && plan.verify == Verify::Full;
+        let verifier = if verifies {
+            self.senders.verifier.clone()
+        } else {
+            None
+        };
         let reader = Reader {
             consumer,
             from: share,
@@ -391,7 +404,7 @@ impl WorkersBuilder<'_> {
             state: ReaderState {
                 shared: self.workers.shared(),
                 recorder: self.recorder(),
-                verifier: self.senders.verifier.clone().filter(|_| verifies),
+                verifier,
                 partition_indexes: self.partition_indexes.clone(),
                 times: !plan.measures_reading(),
                 rate: plan

@@ -210,7 +210,7 @@ pub(crate) fn threads(subjects: &[Vec<&BenchResult>]) -> Table {
 
             let cpu_s_per_gb = median(
                 |cost| cost.cpu_s_per_gb.unwrap_or(0.0),
-                |sum, one| sum + one,
+                |sum, cost| sum + cost,
             );
             table.row([
                 rounds[0].label().to_owned(),

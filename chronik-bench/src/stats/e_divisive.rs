@@ -22,13 +22,15 @@ fn split(values: &[f64], offset: usize, random: &mut fastrand::Rng, found: &mut 
     };
 
     let mut shuffled = values.to_vec();
-    let as_large = (0..PERMUTATIONS)
-        .filter(|_| {
-            random.shuffle(&mut shuffled);
-            best_split(&shuffled).is_some_and(|(_, by_chance)| by_chance >= statistic)
-        })
-        .count();
-    let p = (as_large + 1) as f64 / (PERMUTATIONS + 1) as f64;
+    let mut as_large = 0_u32;
+    for _ in 0..PERMUTATIONS {
+        random.shuffle(&mut shuffled);
+        if best_split(&shuffled).is_some_and(|(_, by_chance)| by_chance >= statistic) {
+            as_large += 1;
+        }
+    }
+
+    let p = f64::from(as_large + 1) / (PERMUTATIONS + 1) as f64;
     if p > SIGNIFICANCE {
         return;
     }

@@ -129,7 +129,8 @@ mod tests {
         assert_eq!(table.min_bytes(), 100);
         let mut random = fastrand::Rng::with_seed(1);
         let large = (0..10_000)
-            .filter(|_| table.draw(&mut random) == 1_000)
+            .map(|_| table.draw(&mut random))
+            .filter(|size| *size == 1_000)
             .count();
         assert!((900..1_100).contains(&large), "{large}");
         assert_eq!(SizeSpec::table("100 -1"), None);

@@ -104,7 +104,11 @@ fn short_isrs(page: &str, replicas: usize) -> Vec<String> {
         let (labels, size) = line
             .strip_prefix("chronik_raft_isr_size")?
             .rsplit_once(' ')?;
-        (size.parse::<usize>().ok()? < replicas).then(|| labels.to_owned())
+        let isr_size: usize = size.parse().ok()?;
+        if isr_size >= replicas {
+            return None;
+        }
+        Some(labels.to_owned())
     });
     short.collect()
 }

@@ -202,7 +202,7 @@ impl ExternalNode {
     }
 
     pub(super) fn pid(&self) -> Option<u32> {
-        self.access.pid.filter(|_| !self.is_down)
+        if self.is_down { None } else { self.access.pid }
     }
 
     pub(super) fn is_down(&self) -> bool {
@@ -210,9 +210,13 @@ impl ExternalNode {
     }
 
     pub(super) fn start(&mut self) -> Result<(), LocalError> {
-        let Some(command) = self.access.start_cmd.as_ref().filter(|_| self.is_down) else {
+        if !self.is_down {
+            return Ok(());
+        }
+        let Some(command) = &self.access.start_cmd else {
             return Ok(());
         };
+
         let output = shell(command)?;
         let last = output.lines().last().unwrap_or_default();
         // The previous process's pid may have been reused.

@@ -207,10 +207,11 @@ impl Target {
         let addresses = (1..=cluster.nodes)
             .map(|node| placement.addresses(node))
             .collect::<Result<Vec<Addresses>, LocalError>>()?;
-        let secrets = cluster
-            .secure
-            .then(|| Secrets::create(&run_dir.join(SECRETS), cluster))
-            .transpose()?;
+        let secrets = if cluster.secure {
+            Some(Secrets::create(&run_dir.join(SECRETS), cluster)?)
+        } else {
+            None
+        };
         let security = secrets.as_ref().map(Secrets::security);
         let (operator, workload, admin) = match &secrets {
             Some(secrets) => (
@@ -262,8 +263,10 @@ impl Target {
                 (features.has_clocks, CLOCK_OFFSET_VARIABLE, CLOCK_OFFSET),
                 (features.has_stages, STAGE_VARIABLE, STAGE_FILE),
             ] {
-                let variable = (variable.to_owned(), dir.join(file).display().to_string());
-                launch.environment.extend(is_wanted.then_some(variable));
+                if is_wanted {
+                    let path = dir.join(file).display().to_string();
+                    launch.environment.push((variable.to_owned(), path));
+                }
             }
 
             nodes.push(Node::managed(
@@ -328,8 +331,10 @@ impl Target {
 
     /// The admin ports of Chronik nodes; other targets have none.
     pub(crate) fn admin_endpoints(&self) -> Vec<AdminEndpoint> {
-        let nodes = self.nodes.iter().filter(|_| self.kind.is_chronik());
-        nodes.map(|node| node.admin.clone()).collect()
+        if !self.kind.is_chronik() {
+            return Vec::new();
+        }
+        self.nodes.iter().map(|node| node.admin.clone()).collect()
     }
 }
 

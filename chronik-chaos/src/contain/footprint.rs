@@ -69,11 +69,9 @@ impl Footprint {
         );
 
         let disks = self.run_dir.join(DISKS);
-        left.extend(
-            disks
-                .exists()
-                .then(|| format!("images in {}", disks.display())),
-        );
+        if disks.exists() {
+            left.push(format!("images in {}", disks.display()));
+        }
         left
     }
 }

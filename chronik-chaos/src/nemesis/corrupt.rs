@@ -130,9 +130,12 @@ fn await_repair(world: &mut World, number: u32, change: &Change, with: &Paramete
                 request_scrub(&admin, number)?;
                 is_scrubbing = true;
             }
-            let is_clean = is_scrub_clean(&admin, number)?;
-            is_scrubbing = is_clean;
-            is_clean.then(|| read_metric(&admin, "chronik_wal_damage_found_total"))?
+            if !is_scrub_clean(&admin, number)? {
+                // The scrub found damage, so another one must confirm its repair.
+                is_scrubbing = false;
+                return None;
+            }
+            read_metric(&admin, "chronik_wal_damage_found_total")
         })
         .map(Ok)
     });

@@ -196,7 +196,10 @@ fn read_cluster_id(data: &Path) -> Option<String> {
     let text = fs::read_to_string(data.join("meta.toml")).ok()?;
     let identity: toml::Table = text.parse().ok()?;
     let id = identity.get("cluster_id")?.as_str()?;
-    (!id.is_empty()).then(|| id.to_owned())
+    if id.is_empty() {
+        return None;
+    }
+    Some(id.to_owned())
 }
 
 fn own_copy_of(data: &Path) -> PathBuf {

@@ -60,8 +60,12 @@ pub(super) fn fill(world: &mut World, active: &mut Active) -> Result<(), Nemesis
 }
 
 pub(super) fn empty(world: &mut World, active: &Active) -> Result<Option<Proof>, NemesisError> {
-    let has_topic = active.with.filler == Some(Filler::Topic);
-    let proof = has_topic.then(|| filler::delete(world, &active.victims.nodes));
+    let proof = if active.with.filler == Some(Filler::Topic) {
+        Some(filler::delete(world, &active.victims.nodes))
+    } else {
+        None
+    };
+
     for number in &active.victims.nodes {
         let dir = disk_of(world, active, *number)?.mount_point().to_owned();
         fs::remove_file(dir.join(BALLAST)).map_err(Active::node_error(

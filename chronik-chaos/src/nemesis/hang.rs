@@ -100,10 +100,10 @@ fn suspend_wal_thread(pid: u32) -> io::Result<(PathBuf, SuspendedThread)> {
     for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
         let dir = thread?.path();
         // Other threads come and go.
-        let is_log =
+        let is_wal_writer =
             fs::read_to_string(dir.join("comm")).is_ok_and(|name| name.trim_end() == WAL_THREAD);
         let id = dir.file_name().and_then(|name| name.to_str()?.parse().ok());
-        if let Some(id) = id.filter(|_| is_log) {
+        if is_wal_writer && let Some(id) = id {
             return Ok((dir, SuspendedThread::suspend(id)?));
         }
     }

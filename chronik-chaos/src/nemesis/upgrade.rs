@@ -50,7 +50,10 @@ pub(super) fn finish(world: &mut World) -> Result<Option<Proof>, NemesisError> {
         proofs.push(restart_with(world, number, Version::Newer)?);
     }
 
-    Ok((!proofs.is_empty()).then(|| join_proofs(proofs)))
+    if proofs.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(join_proofs(proofs)))
 }
 
 /// Stops the node if it runs, starts it with this version and waits until it is ready.

@@ -52,8 +52,12 @@ impl Network {
         let target = (address_of(to), PROBE_PORT).into();
         self.hosts[from as usize].enter(|| {
             let start = std::time::Instant::now();
-            let invalid = std::net::TcpStream::connect_timeout(&target, timeout).err()?;
-            (invalid.kind() == io::ErrorKind::ConnectionRefused).then(|| start.elapsed())
+            let error = std::net::TcpStream::connect_timeout(&target, timeout).err()?;
+            // Nothing listens on the port, so a refusal is the response that proves a round trip.
+            if error.kind() != io::ErrorKind::ConnectionRefused {
+                return None;
+            }
+            Some(start.elapsed())
         })
     }
 }

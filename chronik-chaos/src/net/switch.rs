@@ -125,9 +125,13 @@ impl State {
         poll(&mut polled, next.as_ref())?;
 
         let is_stopped = !polled[self.devices.len()].revents().is_empty();
+        if is_stopped {
+            return Ok(None);
+        }
+
         let ready = polled[..self.devices.len()].iter().enumerate();
         let ready = ready.filter(|(_, device)| device.revents().contains(PollFlags::IN));
-        Ok((!is_stopped).then(|| ready.map(|(from, _)| from).collect()))
+        Ok(Some(ready.map(|(from, _)| from).collect()))
     }
 
     fn drain(&mut self, from: usize, buffer: &mut [u8]) {

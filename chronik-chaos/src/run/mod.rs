@@ -515,12 +515,14 @@ impl Stage {
                     && injection.nodes.contains(&number)
             });
             let log = node.log().unwrap_or(Path::new(""));
-            let expected = injections.iter().filter_map(|one| match one.fault {
-                // Both sides of a connection between two clusters log an error.
-                Fault::WrongDisk => Some("clusters never mix"),
-                Fault::ExpiredCert => Some(EXPIRED),
-                _ => None,
-            });
+            let expected = injections
+                .iter()
+                .filter_map(|injection| match injection.fault {
+                    // Both sides of a connection between two clusters log an error.
+                    Fault::WrongDisk => Some("clusters never mix"),
+                    Fault::ExpiredCert => Some(EXPIRED),
+                    _ => None,
+                });
             let lines = log_check::unexpected(log, &Vec::from_iter(expected)).unwrap_or_default();
             let is_panic = |text: &str| text.contains("panicked") || text.contains("panic: ");
 

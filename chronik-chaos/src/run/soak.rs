@@ -213,12 +213,19 @@ impl Supervisor<'_> {
     /// Ends the soak if one partition stays under-replicated although no restart is in progress.
     fn check_replicas(&mut self, is_whole: bool) -> Result<(), RunError> {
         let nodes = &self.driver.stage.world.target.nodes;
-        let asked = nodes.iter().filter(|_| is_whole);
-        let short = asked.filter_map(|node| under_replicated(&node.admin, nodes.len()));
-        let short = short.flatten().collect();
+        let lagging = if is_whole {
+            nodes
+                .iter()
+                .filter_map(|node| under_replicated(&node.admin, nodes.len()))
+                .flatten()
+                .collect()
+        } else {
+            Vec::new()
+        };
+
         let now = self.now();
         let limit = self.plan.scenario.expect.recover_max.0 * OUT_OF_SYNC_FACTOR;
-        match self.out_of_sync.observe(now, short, limit) {
+        match self.out_of_sync.observe(now, lagging, limit) {
             Some(partition) => self.abort(format!(
                 "hang: {partition} has been under-replicated for {}",
                 Span(limit)

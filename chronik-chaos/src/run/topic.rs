@@ -148,7 +148,9 @@ impl Stage {
 
         // No acknowledged record may expire: anything missing at the end counts as lost.
         let mut configs = vec![("retention.ms", "-1".to_owned())];
-        configs.extend((replicas > 1).then(|| ("min.insync.replicas", least_replicas.to_string())));
+        if replicas > 1 {
+            configs.push(("min.insync.replicas", least_replicas.to_string()));
+        }
         configs.extend(
             own_configs
                 .iter()

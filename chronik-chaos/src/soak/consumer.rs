@@ -112,7 +112,10 @@ impl Consumer<'_> {
             return None;
         };
         topic.read_end.store(next, Relaxed);
-        (!records.is_empty()).then(|| (topic.partition.clone(), records))
+        if records.is_empty() {
+            return None;
+        }
+        Some((topic.partition.clone(), records))
     }
 
     /// Continues at the log start offset, if that has overtaken the consumer.

@@ -341,8 +341,9 @@ pub(super) fn security_checks(report: &Report, coverage: &Coverage, facts: &Fact
     let injected = |fault: Fault| {
         let injections = facts.injections.iter();
         // A certificate with a delay is valid when the node loads it.
-        let proven = injections
-            .filter(|one| one.fault == fault && one.proof.is_some() && one.with.delay.is_none());
+        let proven = injections.filter(|injection| {
+            injection.fault == fault && injection.proof.is_some() && injection.with.delay.is_none()
+        });
         match proven.count() {
             0 => Err(format!("no {fault} exercised it")),
             count => Ok(format!("{count} faults")),

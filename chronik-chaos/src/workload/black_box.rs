@@ -129,8 +129,8 @@ impl BlackBox {
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()?;
-        let taken = child.stdin.take().zip(child.stdout.take());
-        let (mut input, output) = taken.expect("both pipes were requested");
+        let mut input = child.stdin.take().expect("the pipe was requested");
+        let output = child.stdout.take().expect("the pipe was requested");
 
         // Unlike its arguments, a process's input is private. One that has already exited is reported at the end.
         let _ = writeln!(input, "{}", properties.expose());
@@ -288,7 +288,8 @@ impl OutcomeReader {
             let opened = self.opened.try_iter().map(|open| (open.op, open));
             self.open.extend(opened);
             if let Some(open) = self.open.remove(&op) {
-                self.end(&open, offset.filter(|_| outcome == "ok"));
+                let acked_offset = if outcome == "ok" { offset } else { None };
+                self.end(&open, acked_offset);
             }
         }
     }

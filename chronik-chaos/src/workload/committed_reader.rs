@@ -74,7 +74,10 @@ pub(crate) fn read_final_output(clients: &Clients, timeout: Duration) -> Vec<i32
             Some(())
         })?;
         while fetch_offset(clients, &mut coordinator, output.proc, partition).is_none() {
-            (Instant::now() < deadline).then(|| sleep(BACKOFF))?;
+            if Instant::now() >= deadline {
+                return None;
+            }
+            sleep(BACKOFF);
         }
 
         Some(())
@@ -128,7 +131,10 @@ impl<'a> Reader<'a> {
                 break end;
             }
             self.router.reset();
-            (Instant::now() < deadline).then(|| sleep(BACKOFF))?;
+            if Instant::now() >= deadline {
+                return None;
+            }
+            sleep(BACKOFF);
         };
 
         let mut stable = 0;

@@ -170,8 +170,10 @@ impl Sweep {
             self.offset = 0;
         }
         let Some(connected) = self.router.connect() else {
-            let is_gone = self.router.is_partition_unknown(self.partition);
-            return is_gone.then(|| "no node knows the partition".to_owned());
+            if self.router.is_partition_unknown(self.partition) {
+                return Some("no node knows the partition".to_owned());
+            }
+            return None;
         };
 
         let (node, connection) = connected.ok()?;

@@ -75,12 +75,11 @@ impl<V> SortedDeque<V> {
 
     pub(crate) fn remove(&mut self, key: u64) -> Option<V> {
         let position = self.position(key);
-        let is_there = self
-            .entries
-            .get(position)
-            .is_some_and(|entry| entry.0 == key);
-        let removed = is_there.then(|| self.entries.remove(position));
-        removed.flatten().map(|(_, value)| value)
+        let (found, _) = self.entries.get(position)?;
+        if *found != key {
+            return None;
+        }
+        self.entries.remove(position).map(|(_, value)| value)
     }
 
     pub(crate) fn first(&self) -> Option<&V> {

@@ -264,7 +264,10 @@ fn acked_sends(events: &[Event]) -> Vec<Acked> {
 }
 
 fn pick<T: Clone>(rng: &mut Dice, from: &[T]) -> Option<T> {
-    (!from.is_empty()).then(|| from[rng.below(from.len() as u64) as usize].clone())
+    if from.is_empty() {
+        return None;
+    }
+    Some(from[rng.below(from.len() as u64) as usize].clone())
 }
 
 fn polls<'a>(

@@ -45,8 +45,11 @@ fn describe_command(command: &Command, path: &str, inherited: &[&Arg], blocks: &
 }
 
 fn describe_argument(arg: &Arg) -> String {
-    let short = arg.get_short().filter(|_| arg.get_long().is_some());
-    let short = short.map(|short| format!("-{short}, ")).unwrap_or_default();
+    // clap displays the short name itself if there is no long one.
+    let short = match (arg.get_short(), arg.get_long()) {
+        (Some(short), Some(_)) => format!("-{short}, "),
+        _ => String::new(),
+    };
     let help = arg.get_long_help().or(arg.get_help());
     let help = help.map(ToString::to_string).unwrap_or_default();
     let mut notes = Vec::new();

@@ -293,13 +293,24 @@ impl ChronikOptions {
             .map(Security::admin)
             .unwrap_or_default();
         let protocol = self.setting("kafka.protocol").unwrap_or(all.protocol());
-        let kafka = Connector::new(Credentials {
-            tls: all.tls.clone().filter(|_| protocol.ends_with("ssl")),
-            sasl: all.sasl.filter(|_| protocol.starts_with("sasl")),
-        })?;
+        let tls = if protocol.ends_with("ssl") {
+            all.tls.clone()
+        } else {
+            None
+        };
+        let sasl = if protocol.starts_with("sasl") {
+            all.sasl
+        } else {
+            None
+        };
+        let kafka = Connector::new(Credentials { tls, sasl })?;
 
         // Unlike the password, the certificate works without a quorum.
-        let tls = all.tls.filter(|_| self.setting("admin.tls") != Some("off"));
+        let tls = if self.setting("admin.tls") == Some("off") {
+            None
+        } else {
+            all.tls
+        };
         let admin = Connector::new(Credentials { tls, sasl: None })?;
         let kafka = Endpoint::new(listeners.kafka, &kafka);
         let admin = Endpoint::new(listeners.admin, &admin);

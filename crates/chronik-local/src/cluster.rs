@@ -120,8 +120,10 @@ impl Cluster {
             let partitions = metadata.partitions(topic);
             let mut known = partitions.iter();
             !partitions.is_empty()
-                && known
-                    .all(|one| one.leader.is_some() && one.leader == one.replicas.first().copied())
+                && known.all(|partition| {
+                    partition.leader.is_some()
+                        && partition.leader == partition.replicas.first().copied()
+                })
         };
 
         wait::until("preferred leaders", READY_TIMEOUT, || {

@@ -86,10 +86,12 @@ impl Contender {
         let mut kafka = KafkaOptions::new(dir);
         let mut chronik = ChronikOptions::with_server_defaults(server, dir);
         if let Some(security) = security {
-            (kafka, chronik) = (kafka.secured(security), chronik.secured(security));
+            kafka = kafka.secured(security);
+            chronik = chronik.secured(security);
         }
         for (key, value) in settings {
-            (kafka, chronik) = (kafka.with(key, value), chronik.with(key, value));
+            kafka = kafka.with(key, value);
+            chronik = chronik.with(key, value);
         }
 
         let mut cluster = match self.kind {

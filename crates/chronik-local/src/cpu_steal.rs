@@ -34,7 +34,10 @@ impl CpuTimes {
     pub fn steal_since(self, earlier: Self) -> Option<f64> {
         let all = self.all.saturating_sub(earlier.all);
         let steal = self.steal.saturating_sub(earlier.steal);
-        (all > 0).then(|| steal as f64 / all as f64)
+        if all == 0 {
+            return None;
+        }
+        Some(steal as f64 / all as f64)
     }
 }
 

@@ -372,9 +372,11 @@ pub fn format_storage(
     write_private(&file, &arguments.into())?;
     let mut tool = Command::new("java");
     tool.args([&logging_flag(logging), "-cp", class_path])
-        .arg(format!("@{}", file.display()))
-        .args(is_standalone.then_some("--standalone"))
-        .args(["-t", "MkU3OEVBNTcwNTJENDM2Qg", "-c"])
+        .arg(format!("@{}", file.display()));
+    if is_standalone {
+        tool.arg("--standalone");
+    }
+    tool.args(["-t", "MkU3OEVBNTcwNTJENDM2Qg", "-c"])
         .arg(properties);
     run("kafka-storage format", &mut tool).map(drop)
 }

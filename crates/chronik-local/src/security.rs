@@ -102,10 +102,14 @@ impl Security {
 
     /// The administrator's certificate and, at the level [`SecurityLevel::Full`], the SCRAM login.
     pub fn admin(&self) -> Credentials {
-        let login = || Sasl::scram(Self::ADMIN, self.password.clone());
+        let sasl = if self.level == SecurityLevel::Full {
+            Some(Sasl::scram(Self::ADMIN, self.password.clone()))
+        } else {
+            None
+        };
         Credentials {
             tls: Some(self.client_files(Self::ADMIN)),
-            sasl: (self.level == SecurityLevel::Full).then(login),
+            sasl,
         }
     }
 

@@ -272,7 +272,10 @@ impl Suite {
                 .targets
                 .iter()
                 .find(|base| base.nodes == target.nodes)?;
-            (base.name != target.name).then(|| [target.name.clone(), base.name.clone()])
+            if base.name == target.name {
+                return None;
+            }
+            Some([target.name.clone(), base.name.clone()])
         });
         pairs.collect()
     }

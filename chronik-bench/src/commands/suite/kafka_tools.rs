@@ -82,9 +82,11 @@ pub(super) fn run(
         ..BenchResult::default()
     };
     result.time.started_utc = utc_ms(started);
-    result.time.processors_taken = CpuTimes::now()
-        .zip(cpu_before)
-        .and_then(|(now, before)| now.steal_since(before));
+    if let Some(before) = cpu_before
+        && let Some(now) = CpuTimes::now()
+    {
+        result.time.processors_taken = now.steal_since(before);
+    }
     result.target.bootstrap.clone_from(&plan.bootstrap);
     result.target.software = Some(software.to_owned());
     result.target.topics = 1;

@@ -79,7 +79,7 @@ impl Results {
     pub(super) fn median_run(&self, workload: &str, target: &str, rounds: u32) -> Option<RunData> {
         let mut results = self.rounds_of(workload, target, rounds);
         let rate = |stored: &&StoredResult| stored.result.throughput.headline_per_second;
-        results.sort_by(|one, other| rate(one).total_cmp(&rate(other)));
+        results.sort_by(|left, right| rate(left).total_cmp(&rate(right)));
         RunData::read(&results.get(results.len() / 2)?.dir).ok()
     }
 

@@ -90,7 +90,9 @@ fn start(scenario: &Path, dir: &Path, options: &RunOptions) -> Result<Child, Com
     let mut command = Command::new(program);
     command.arg("run").arg(scenario).arg("--quiet");
     command.arg("--out").arg(dir.join("runs"));
-    command.args(options.secure.then_some("--secure"));
+    if options.secure {
+        command.arg("--secure");
+    }
     if let Some(server) = &options.server {
         command.arg("--server").arg(server);
     }

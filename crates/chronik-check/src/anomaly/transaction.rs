@@ -235,7 +235,9 @@ impl Transactions {
         writers: &[Writer],
     ) -> Option<bool> {
         let Some(entry) = self.transactions.get(&transaction) else {
-            return (!self.overflowed && !self.has_evicted).then_some(false);
+            // An unknown transaction wrote nothing, unless the checker has dropped some.
+            let may_be_dropped = self.overflowed || self.has_evicted;
+            return if may_be_dropped { None } else { Some(false) };
         };
 
         let is_read_to_end = |(writer, ..): &(u32, u64, u32)| {
@@ -247,7 +249,11 @@ impl Transactions {
             State::Committed { .. } => Some(true),
             State::Ending { commit: true, .. } if !entry.visible.is_empty() => Some(true),
             State::Ending { commit: true, .. } => {
-                entry.writes.iter().all(is_read_to_end).then_some(false)
+                if entry.writes.iter().all(is_read_to_end) {
+                    Some(false)
+                } else {
+                    None
+                }
             }
             // If it is visible, that is reported as an aborted or a precommitted read.
             State::Open | State::Aborted | State::Ending { commit: false, .. } => Some(false),
