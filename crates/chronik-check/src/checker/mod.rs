@@ -205,7 +205,7 @@ impl Checker {
     }
 
     /// Settles everything that is left and reports.
-    pub fn finish(mut self) -> Report {
+    pub fn finish(self) -> Report {
         let mut ledger = self.ledger;
         for partition in 0..ledger.partitions.len() as u32 {
             settle::settle(&mut ledger, partition, u64::MAX);
