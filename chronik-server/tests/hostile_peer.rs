@@ -114,8 +114,9 @@ fn a_stranger_cannot_delete_a_topic_or_forge_a_leader() {
     };
     let mut proposal = Writer::new();
     let mut admin = Writer::new();
-    proposal.u8(2).u8(3).raw(&delete.encode());
-    admin.u8(2).u8(5).blob(&[]);
+    // The version of the frame, and then the positions of `Request::Propose` and of `Request::Admin`.
+    proposal.u8(3).value(&(2_u8, delete));
+    admin.u8(3).value(&(11_u8, Bytes::new()));
     let requests = [proposal.finish(), admin.finish()];
 
     let refused = |kind: &str| {

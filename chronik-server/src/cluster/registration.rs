@@ -81,10 +81,7 @@ impl Registration {
             let view = changes.borrow_and_update().clone();
             self.on_view_change(&view).await;
             let ending = view.catalog.ending(self.node.id, self.node.incarnation);
-            let node = Node {
-                listeners: view.catalog.registrable_listeners(&self.node.listeners),
-                ..self.node.clone()
-            };
+            let node = self.node.clone();
             let known = view.catalog.nodes.get(&node.id);
             let must_register = ending.is_none() && known.is_none_or(|known| **known != node);
 

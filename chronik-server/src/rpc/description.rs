@@ -4,12 +4,13 @@ use bytes::Bytes;
 use chronik_core::discovery::{Addresses, Report, Stage, Voter};
 use chronik_core::ids::NodeId;
 use chronik_core::wire::{Reader, WireError, Writer};
+use serde::{Deserialize, Serialize};
 
 use super::BootstrapState;
 use crate::storage::DirectoryId;
 
 /// A node's identity, and the nodes that it knows.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeDescription {
     pub(crate) node: NodeId,
     /// Differs on every start of the process.
@@ -28,58 +29,52 @@ pub(crate) struct NodeDescription {
 const MAX_MEMBERS: usize = 1024;
 /// The longest host name, a colon and a port.
 const MAX_ADDRESS_BYTES: usize = 260;
+/// Enough for the most members with the longest addresses.
+const MAX_ENCODED_BYTES: usize = 1 << 20;
 
 impl NodeDescription {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Writer::new();
-        out.u64(self.node.0)
-            .u64(self.boot)
-            .raw(&self.directory)
-            .text(&self.peer_address);
-        match &self.state {
-            BootstrapState::Empty { .. } => _ = out.u8(0),
-            BootstrapState::Bootstrapping { seen } => write_voters(out.u8(1), seen),
-            BootstrapState::Member { cluster_id } => _ = out.u8(2).text(cluster_id),
-        }
-
-        write_voters(&mut out, &self.voters);
-        out.u64(self.catalog_version).count(self.members.len());
-        for (node, address) in &self.members {
-            out.u64(node.0).text(address);
-        }
+        out.value(self);
         out.finish()
     }
 
-    /// Ignores trailing bytes: the feature level is not known yet, so later versions can only append.
+    /// Ignores what follows the value: the feature level is not known yet, so later versions can only append.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        let input = &mut Reader::new(bytes);
-        let node = read_node(input)?;
-        let boot = input.u64()?;
-        let directory = input.array()?;
-        Ok(Self {
-            node,
-            boot,
-            directory,
-            peer_address: read_address(input)?,
-            state: match input.u8()? {
-                0 => BootstrapState::Empty { directory },
-                1 => BootstrapState::Bootstrapping {
-                    seen: read_voters(input)?,
-                },
-                2 => BootstrapState::Member {
-                    cluster_id: input.text()?.into(),
-                },
-                other => return Err(input.unknown("bootstrap state", other.into())),
-            },
-            voters: read_voters(input)?,
-            catalog_version: input.u64()?,
-            members: match input.count(8)? {
-                count @ 0..=MAX_MEMBERS => (0..count)
-                    .map(|_| Ok((read_node(input)?, read_address(input)?)))
-                    .collect::<Result<_, WireError>>()?,
-                count => return Err(input.unknown("number of members", count as u64)),
-            },
-        })
+        let mut input = Reader::new(bytes);
+        let mut description: NodeDescription = input.value(MAX_ENCODED_BYTES)?;
+        description.check_limits(&input)?;
+
+        // A node has one directory, even if the two fields disagree.
+        if let BootstrapState::Empty { directory } = &mut description.state {
+            *directory = description.directory;
+        }
+        Ok(description)
+    }
+
+    fn check_limits(&self, input: &Reader<'_>) -> Result<(), WireError> {
+        if self.members.len() > MAX_MEMBERS {
+            return Err(input.unknown("number of members", self.members.len() as u64));
+        }
+
+        for address in self.members.values().chain([&self.peer_address]) {
+            if address.len() > MAX_ADDRESS_BYTES {
+                return Err(input.unknown("address length", address.len() as u64));
+            }
+        }
+
+        let mut nodes = vec![self.node];
+        nodes.extend(self.members.keys());
+        nodes.extend(self.voters.iter().map(|(node, _)| node));
+        if let BootstrapState::Bootstrapping { seen } = &self.state {
+            nodes.extend(seen.iter().map(|(node, _)| node));
+        }
+
+        // Kafka's broker ids are 32-bit numbers.
+        match nodes.iter().find(|node| i32::try_from(node.0).is_err()) {
+            Some(node) => Err(input.unknown("node id", node.0)),
+            None => Ok(()),
+        }
     }
 
     /// The part that decides whether a cluster is formed.
@@ -96,39 +91,61 @@ impl NodeDescription {
     }
 }
 
-fn write_voters(out: &mut Writer, voters: &[Voter]) {
-    out.count(voters.len());
-    for (node, directory) in voters {
-        out.u64(node.0).raw(directory);
-    }
-}
-
-fn read_voters(input: &mut Reader<'_>) -> Result<Vec<Voter>, WireError> {
-    (0..input.count(24)?)
-        .map(|_| Ok((read_node(input)?, input.array()?)))
-        .collect()
-}
-
-fn read_address(input: &mut Reader<'_>) -> Result<String, WireError> {
-    let address: String = input.text()?;
-    match address.len() {
-        0..=MAX_ADDRESS_BYTES => Ok(address),
-        length => Err(input.unknown("address length", length as u64)),
-    }
-}
-
-fn read_node(input: &mut Reader<'_>) -> Result<NodeId, WireError> {
-    match input.u64()? {
-        id if i32::try_from(id).is_ok() => Ok(NodeId(id)),
-        id => Err(input.unknown("node id", id)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    fn description(stage: usize) -> NodeDescription {
+        let voters = vec![(NodeId(0), [1; 16]), (NodeId(2), [2; 16])];
+        let states = [
+            BootstrapState::Empty { directory: [2; 16] },
+            BootstrapState::Bootstrapping {
+                seen: voters.clone(),
+            },
+            BootstrapState::Member {
+                cluster_id: "green".into(),
+            },
+        ];
+        NodeDescription {
+            node: NodeId(2),
+            boot: 7,
+            directory: [2; 16],
+            peer_address: "b:9192".to_owned(),
+            state: states[stage].clone(),
+            voters,
+            catalog_version: 9,
+            members: [(NodeId(0), "a:9192".to_owned())].into(),
+        }
+    }
+
+    #[test]
+    fn a_description_has_its_golden_bytes() {
+        let mut golden =
+            chronik_golden::Golden::new(env!("CARGO_MANIFEST_DIR"), "node_description");
+        golden.add("member", description(2).encode());
+        golden.check();
+    }
+
+    #[test]
+    fn a_description_beyond_the_limits_is_rejected() {
+        let excesses: [fn(&mut NodeDescription); 4] = [
+            |description| description.node = NodeId(1 << 31),
+            |description| description.voters.push((NodeId(1 << 31), [0; 16])),
+            |description| description.peer_address = "a".repeat(MAX_ADDRESS_BYTES + 1),
+            |description| {
+                for id in 0..=MAX_MEMBERS as u64 {
+                    description.members.insert(NodeId(id), String::new());
+                }
+            },
+        ];
+        for exceed in excesses {
+            let mut description = description(2);
+            exceed(&mut description);
+            assert!(NodeDescription::decode(&description.encode()).is_err());
+        }
+    }
 
     proptest! {
         #[test]
@@ -137,22 +154,7 @@ mod tests {
             position in any::<prop::sample::Index>(),
             byte in any::<u8>(),
         ) {
-            let voters = vec![(NodeId(0), [1; 16]), (NodeId(2), [2; 16])];
-            let states = [
-                BootstrapState::Empty { directory: [2; 16] },
-                BootstrapState::Bootstrapping { seen: voters.clone() },
-                BootstrapState::Member { cluster_id: "green".into() },
-            ];
-            let description = NodeDescription {
-                node: NodeId(2),
-                boot: 7,
-                directory: [2; 16],
-                peer_address: "b:9192".to_owned(),
-                state: states[stage].clone(),
-                voters,
-                catalog_version: 9,
-                members: [(NodeId(0), "a:9192".to_owned())].into(),
-            };
+            let description = description(stage);
             let mut bytes = description.encode().to_vec();
             prop_assert_eq!(NodeDescription::decode(&bytes), Ok(description));
             let position = position.index(bytes.len());

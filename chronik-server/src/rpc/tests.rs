@@ -2,17 +2,85 @@
 
 use chronik_core::catalog::{NodeVersion, Origin};
 use chronik_core::ids::{GroupUid, ReplicaId};
+use chronik_core::repair::OfferedEntry;
+use chronik_core::transaction::{
+    Enlist, EnlistError, Grant, Inquiry, Outcome, ProducerEpoch, Serial, Standing,
+};
+use chronik_golden::Golden;
 use proptest::prelude::*;
+use proptest::sample::Index;
 
 use super::*;
 
-#[test]
-fn requests_and_replies_round_trip() {
+const GROUP: GroupUid = GroupUid(1030);
+const PRODUCER: ProducerEpoch = ProducerEpoch { id: 7, epoch: 2 };
+
+fn transaction_requests() -> Vec<TransactionRequest> {
+    let inquiry = Inquiry {
+        producer: PRODUCER,
+        serial: Serial(5),
+        coordinator: 6,
+    };
+    let enlist = Enlist {
+        transactional_id: "pay".to_owned(),
+        producer: PRODUCER,
+        partition: GROUP,
+        adds_partition: true,
+    };
+    vec![
+        TransactionRequest::Enlist {
+            enlist,
+            topic: "orders".into(),
+            partition: 3,
+        },
+        TransactionRequest::Inquire {
+            inquiry,
+            aborts: true,
+        },
+        TransactionRequest::End {
+            group: GROUP,
+            end: inquiry.abort(),
+        },
+    ]
+}
+
+fn transaction_replies() -> Vec<TransactionReply> {
+    vec![
+        TransactionReply::Enlisted(Ok(Grant {
+            serial: Serial(5),
+            coordinator: 6,
+        })),
+        TransactionReply::Enlisted(Err(EnlistError::Fenced)),
+        TransactionReply::Standing(Standing::Finished),
+        TransactionReply::Marked { is_appended: true },
+        TransactionReply::Failed,
+    ]
+}
+
+fn offers() -> [Offer; 2] {
+    let entry = OfferedEntry {
+        index: 4,
+        term: 2,
+        changes_members: false,
+        data: Bytes::from_static(b"an entry"),
+    };
+    [
+        Offer::Entries {
+            committed: 9,
+            entries: vec![entry],
+        },
+        Offer::Lacks { through: 7 },
+    ]
+}
+
+fn requests() -> Vec<Request> {
     let proposal = Proposal {
         origin: Origin { boot: 3, number: 4 },
         command: Command::TakeProducerIds { count: 9 },
     };
-    for request in [
+    vec![
+        Request::Admin(Bytes::from_static(b"a request")),
+        Request::Transactions(transaction_requests()),
         Request::Probe { peers: 7 },
         Request::Join {
             directory: [5; 16],
@@ -20,7 +88,10 @@ fn requests_and_replies_round_trip() {
         },
         Request::Join {
             directory: [5; 16],
-            levels: Some(LevelRange::supported()),
+            levels: Some(LevelRange {
+                min: FeatureLevel(1),
+                max: FeatureLevel(2),
+            }),
         },
         Request::Propose(proposal),
         Request::LeaderAndIsr(vec![LeaderAndIsr {
@@ -73,11 +144,13 @@ fn requests_and_replies_round_trip() {
             members_as_of: 9,
             offset: 70,
         }]),
-    ] {
-        assert_eq!(Request::decode(&request.encode()), Ok(request));
-    }
+    ]
+}
 
-    for reply in [
+fn replies() -> Vec<Reply> {
+    let [entries, lacks] = offers();
+    vec![
+        Reply::Transactions(transaction_replies()),
         Reply::BootstrapState(BootstrapState::Empty { directory: [1; 16] }),
         Reply::BootstrapState(BootstrapState::Bootstrapping {
             seen: vec![(NodeId(0), [2; 16]), (NodeId(9), [3; 16])],
@@ -101,7 +174,8 @@ fn requests_and_replies_round_trip() {
         Reply::Rollback(RollbackVerdict::NoMajority("partition a/0".to_owned())),
         Reply::Rollback(RollbackVerdict::Rejoin),
         Reply::HeldIndex(7),
-        Reply::Offer(Offer::Lacks { through: 7 }),
+        Reply::Offer(entries),
+        Reply::Offer(lacks),
         Reply::Verified { next_index: 7 },
         Reply::NotLeader(None),
         Reply::NotLeader(Some(NodeId(0))),
@@ -117,20 +191,76 @@ fn requests_and_replies_round_trip() {
             }],
         }),
         Reply::Admin(Bytes::from_static(b"a response")),
-    ] {
+    ]
+}
+
+#[test]
+fn requests_and_replies_round_trip() {
+    for request in requests() {
+        assert_eq!(Request::decode(&request.encode()), Ok(request));
+    }
+    for reply in replies() {
         assert_eq!(Reply::decode(&reply.encode()), Ok(reply));
     }
 }
 
 #[test]
-fn a_forwarded_command_that_decodes_can_be_encoded() {
-    for tag in 0..=u8::MAX {
-        for zeros in 0..64 {
-            let bytes = [&[VERSION, 3][..], &[0; 16], &[2, tag], &vec![0; zeros]].concat();
-            if let Ok(request) = Request::decode(&bytes) {
-                assert_eq!(Request::decode(&request.encode()), Ok(request));
-            }
+fn every_request_and_reply_has_its_golden_bytes() {
+    let mut states = Vec::new();
+    let mut statuses = Vec::new();
+    let mut verdicts = Vec::new();
+    for reply in replies() {
+        match reply {
+            Reply::BootstrapState(state) => states.push(state),
+            Reply::MemberStatus(status) => statuses.push(status),
+            Reply::Rollback(verdict) => verdicts.push(verdict),
+            _ => {}
         }
+    }
+    let standings = [Standing::Ongoing, Standing::Finished, Standing::Unknown];
+    let errors = [
+        EnlistError::Fenced,
+        EnlistError::WrongProducerId,
+        EnlistError::NotEnlisted,
+        EnlistError::Unavailable,
+    ];
+
+    let mut golden = Golden::new(env!("CARGO_MANIFEST_DIR"), "rpc");
+    golden.add_variants(&requests(), Request::encode);
+    golden.add_variants(&replies(), Reply::encode);
+    golden.add_variants(&states, encode_frame);
+    golden.add_variants(&statuses, encode_frame);
+    golden.add_variants(&verdicts, encode_frame);
+    golden.add_variants(&offers(), encode_frame);
+    golden.add_variants(&transaction_requests(), encode_frame);
+    golden.add_variants(&transaction_replies(), encode_frame);
+    golden.add_variants(&standings, encode_frame);
+    golden.add_variants(&errors, encode_frame);
+    golden.add_variants(&[Outcome::Abort, Outcome::Commit], encode_frame);
+    golden.check();
+}
+
+#[test]
+fn a_proposal_of_an_unsupported_level_is_rejected() {
+    let request = Request::Propose(Proposal {
+        origin: Origin { boot: 3, number: 4 },
+        command: Command::FinalizeUpgrade {
+            level: FeatureLevel(u16::MAX),
+            nodes: Vec::new(),
+        },
+    });
+    assert!(Request::decode(&request.encode()).is_err());
+}
+
+#[test]
+fn the_number_of_transaction_requests_in_a_call_is_limited() {
+    for count in [MAX_TRANSACTION_REQUESTS, MAX_TRANSACTION_REQUESTS + 1] {
+        let is_allowed = count <= MAX_TRANSACTION_REQUESTS;
+        let request = Request::Transactions(vec![transaction_requests().remove(0); count]);
+        assert_eq!(Request::decode(&request.encode()).is_ok(), is_allowed);
+
+        let reply = Reply::Transactions(vec![TransactionReply::Failed; count]);
+        assert_eq!(Reply::decode(&reply.encode()).is_ok(), is_allowed);
     }
 }
 
@@ -186,25 +316,30 @@ fn a_node_registers_only_itself_and_a_stranger_may_only_join() {
 
 proptest! {
     #[test]
-    fn a_call_about_transactions_that_decodes_is_encoded_the_same(
-        kind in 0..4u8,
-        body in prop::collection::vec(prop_oneof![8 => Just(0), 1 => any::<u8>()], 48),
-    ) {
-        let mut out = Writer::new();
-        out.u8(VERSION).u8(160).count(1).u8(kind).raw(&body);
-        let bytes = out.finish();
-        for end in 0..bytes.len() {
-            if let Ok(request) = Request::decode(&bytes[..end]) {
-                prop_assert_eq!(Request::decode(&request.encode()), Ok(request));
-            }
-            if let Ok(reply) = Reply::decode(&bytes[..end]) {
-                prop_assert_eq!(Reply::decode(&reply.encode()), Ok(reply));
-            }
+    fn what_damaged_bytes_decode_to_survives_another_round_trip(which: Index, at: Index, byte: u8) {
+        let damage = |bytes: Bytes| {
+            let mut bytes = bytes.to_vec();
+            *at.get_mut(&mut bytes) = byte;
+            bytes
+        };
+
+        if let Ok(request) = Request::decode(&damage(which.get(&requests()).encode())) {
+            prop_assert_eq!(Request::decode(&request.encode()), Ok(request));
+        }
+        if let Ok(reply) = Reply::decode(&damage(which.get(&replies()).encode())) {
+            prop_assert_eq!(Reply::decode(&reply.encode()), Ok(reply));
         }
     }
 
     #[test]
     fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
+        // Without a valid frame, the decoder would hardly ever get past the first byte.
+        let mut framed = Writer::new();
+        framed.u8(VERSION).blob(&bytes);
+        let framed = framed.finish();
+        let _ = Request::decode(&framed);
+        let _ = Reply::decode(&framed);
+
         let _ = Request::decode(&bytes);
         let _ = Reply::decode(&bytes);
     }

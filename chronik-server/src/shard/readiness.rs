@@ -215,10 +215,7 @@ fn missing_in_metadata(
     };
 
     let registered = meta.catalog().nodes.get(&me.node());
-    let is_own = |node: &Node| {
-        node.incarnation == me.incarnation()
-            && node.listeners == meta.catalog().registrable_listeners(listeners)
-    };
+    let is_own = |node: &Node| node.incarnation == me.incarnation() && node.listeners == *listeners;
     if meta.group().leadership().leader == 0 {
         Some("it knows no leader of the metadata log")
     } else if !meta.is_caught_up() {

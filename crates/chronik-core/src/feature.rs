@@ -12,10 +12,11 @@
 use std::fmt;
 
 use chronik_fault::FeatureFaults;
+use serde::{Deserialize, Serialize};
 
 use crate::wire::{Reader, WireError, Writer};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct FeatureLevel(pub u16);
 
 impl FeatureLevel {
@@ -65,7 +66,7 @@ impl fmt::Display for FeatureLevel {
 }
 
 /// The feature levels that a program supports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LevelRange {
     pub min: FeatureLevel,
     pub max: FeatureLevel,

@@ -6,9 +6,11 @@
 //! Metadata derives its encoding with `serde` and `postcard` instead: see [`Writer::value`]. That encoding has no names,
 //! so the order of fields and of enum variants is the format, and golden-bytes tests guard it.
 
+use std::fmt;
+
 use bytes::Bytes;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Error as _, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// Why bytes from disk or from a peer were rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -297,5 +299,124 @@ pub(crate) mod as_sequence {
     {
         let items = Vec::<C::Item>::deserialize(deserializer)?;
         Ok(items.into_iter().collect())
+    }
+}
+
+/// A value that contains its own key in a map.
+pub(crate) trait Keyed {
+    type Key: Ord + Clone;
+
+    fn key(&self) -> Self::Key;
+}
+
+/// Encodes only the values of a map, so that a decoded key cannot contradict its value.
+pub(crate) mod as_values {
+    use imbl::OrdMap;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use super::Keyed;
+
+    pub(crate) fn serialize<V, S>(map: &OrdMap<V::Key, V>, serializer: S) -> Result<S::Ok, S::Error>
+    where
+        V: Keyed + Serialize,
+        S: Serializer,
+    {
+        let values: Vec<&V> = map.values().collect();
+        values.serialize(serializer)
+    }
+
+    pub(crate) fn deserialize<'de, V, D>(deserializer: D) -> Result<OrdMap<V::Key, V>, D::Error>
+    where
+        V: Keyed + Clone + Deserialize<'de>,
+        D: Deserializer<'de>,
+    {
+        let values = Vec::<V>::deserialize(deserializer)?;
+        Ok(values
+            .into_iter()
+            .map(|value| (value.key(), value))
+            .collect())
+    }
+}
+
+/// Decodes a sequence, and fails as soon as it has more than `MAX` elements. For `#[serde(deserialize_with)]`.
+pub fn at_most<'de, const MAX: usize, T, D>(deserializer: D) -> Result<Vec<T>, D::Error>
+where
+    T: Deserialize<'de>,
+    D: Deserializer<'de>,
+{
+    deserializer.deserialize_seq(BoundedSequence {
+        max: MAX,
+        elements: Vec::new(),
+    })
+}
+
+struct BoundedSequence<T> {
+    max: usize,
+    elements: Vec<T>,
+}
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for BoundedSequence<T> {
+    type Value = Vec<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "at most {} elements", self.max)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut sequence: A) -> Result<Vec<T>, A::Error> {
+        while let Some(element) = sequence.next_element()? {
+            if self.elements.len() == self.max {
+                return Err(A::Error::invalid_length(self.max + 1, &self));
+            }
+            self.elements.push(element);
+        }
+        Ok(self.elements)
+    }
+}
+
+/// The limit for [`Reader::value`] where the layer below has limited the input already.
+pub const ANY_SIZE: usize = usize::MAX;
+
+/// Returns the frame that [`Writer::value`] makes of one value.
+#[cfg(test)]
+pub(crate) fn encode_value<T: Serialize>(value: &T) -> Vec<u8> {
+    let mut out = Writer::new();
+    out.value(value);
+    out.finish().to_vec()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_is_limited_in_size_and_must_fill_its_frame() {
+        let bytes = encode_value(&[1_u8, 2, 3]);
+        assert_eq!(Reader::new(&bytes).value(3), Ok([1_u8, 2, 3]));
+
+        let too_large = Reader::new(&bytes).value::<[u8; 3]>(2);
+        assert!(matches!(too_large, Err(WireError::TooLarge { len: 3, .. })));
+
+        let shorter = Reader::new(&bytes).value::<[u8; 2]>(3);
+        assert_eq!(shorter, Err(WireError::Trailing { left: 1 }));
+    }
+
+    #[test]
+    fn a_false_count_is_rejected_without_allocating_for_it() {
+        #[derive(Debug, Deserialize)]
+        struct Map(#[serde(with = "as_sequence")] imbl::OrdMap<u64, u64>);
+
+        let bytes = encode_value(&(u64::MAX >> 8));
+        let map = Reader::new(&bytes).value(ANY_SIZE).map(|Map(map)| map);
+        assert!(matches!(map, Err(WireError::Malformed { .. })));
+    }
+
+    #[test]
+    fn a_bounded_sequence_refuses_one_element_more() {
+        #[derive(Debug, PartialEq, Deserialize)]
+        struct Pair(#[serde(deserialize_with = "at_most::<2, _, _>")] Vec<u8>);
+
+        let decode = |elements: Vec<u8>| Reader::new(&encode_value(&elements)).value::<Pair>(9);
+        assert_eq!(decode(vec![1, 2]), Ok(Pair(vec![1, 2])));
+        assert!(decode(vec![1, 2, 3]).is_err());
     }
 }

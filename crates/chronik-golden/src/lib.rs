@@ -10,10 +10,16 @@
 //! ```
 
 mod config;
+mod variants;
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::fs;
 use std::path::{Path, PathBuf};
+
+use serde::de::DeserializeOwned;
+
+use variants::EnumNames;
 
 const REMEDY: &str = "If the change is intended: until the first release, regenerate the bytes by running this test with \
 CHRONIK_BLESS=1, and raise the data directory's format number so that older directories are refused. After the first \
@@ -40,6 +46,33 @@ impl Golden {
         let digits = bytes.as_ref().iter().map(|byte| format!("{byte:02x}"));
         let previous = self.hex_by_name.insert(name.to_owned(), digits.collect());
         assert!(previous.is_none(), "two samples are named `{name}`");
+    }
+
+    /// Adds samples of an enum with a derived encoding, named `Enum::Variant`. Panics if a variant has no sample.
+    #[track_caller]
+    pub fn add_variants<T, B>(&mut self, samples: &[T], encode: impl Fn(&T) -> B)
+    where
+        T: Debug + DeserializeOwned,
+        B: AsRef<[u8]>,
+    {
+        let names = EnumNames::of::<T>();
+        for variant in names.variants {
+            let name = format!("{}::{variant}", names.name);
+            let mut count = 0;
+            for sample in samples {
+                if variants::variant_of(sample) != *variant {
+                    continue;
+                }
+
+                count += 1;
+                if count == 1 {
+                    self.add(&name, encode(sample));
+                } else {
+                    self.add(&format!("{name}/{count}"), encode(sample));
+                }
+            }
+            assert!(count > 0, "`{name}` has no sample");
+        }
     }
 
     /// Panics unless the file holds exactly the samples that were added.
@@ -98,6 +131,13 @@ impl Golden {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[should_panic(expected = "`Result::Err` has no sample")]
+    fn a_variant_without_a_sample_fails() {
+        let samples: [Result<u8, u8>; 1] = [Ok(1)];
+        Golden::new("", "unused").add_variants(&samples, |_| [0]);
+    }
 
     #[test]
     fn changed_new_and_missing_samples_are_reported() {

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
 
 use super::Catalog;
 use super::Configs;
 use super::tiering::is_enabled;
-use crate::feature::Feature;
 use crate::ids::TopicId;
-use crate::wire::{Reader, WireError, Writer, read_all};
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketState {
     is_used: bool,
     marker: Option<u64>,
@@ -19,26 +18,27 @@ pub struct BucketState {
     /// The clusters that this one was restored from, oldest first. The position of one is the origin of its objects.
     inherited: Vec<Inherited>,
     /// Deleted topics whose prefixes are not empty yet, each with its number among the deletions.
+    #[serde(with = "crate::wire::as_sequence")]
     deleted: OrdMap<TopicId, u64>,
     deletions: u64,
 }
 
 /// Why nothing is deleted in the bucket until an operator confirms: another copy of this cluster may be alive, or the
 /// objects may be the only copy of records that a recovery gave up.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hold {
     Relocated,
     Recovered,
 }
 
 /// A cluster whose objects this one reads. It may be alive, so they are deleted only after an adoption.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inherited {
     pub cluster_id: Arc<str>,
     pub is_adopted: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BucketChange {
     /// Precedes the first backup. A tiered topic has the same effect.
     Use,
@@ -137,70 +137,6 @@ impl BucketState {
             ..BucketState::default()
         }
     }
-
-    pub(super) fn encode(&self, out: &mut Writer) {
-        out.u8(self.is_used.into());
-        out.option(self.marker, |out, marker| out.u64(marker));
-        out.option(self.hold, |out, hold| out.u8(hold as u8));
-        out.count(self.inherited.len());
-        for inherited in &self.inherited {
-            out.text(&inherited.cluster_id);
-            out.u8(inherited.is_adopted.into());
-        }
-
-        out.u64(self.deletions).count(self.deleted.len());
-        for (topic, number) in &self.deleted {
-            out.raw(&topic.0).u64(*number);
-        }
-    }
-
-    pub(super) fn decode(input: &mut Reader<'_>) -> Result<BucketState, WireError> {
-        Ok(BucketState {
-            is_used: input.u8()? != 0,
-            marker: input.option(|input| input.u64())?,
-            hold: input.option(read_hold)?,
-            inherited: read_all(input, 5, |input| {
-                Ok(Inherited {
-                    cluster_id: input.text()?.into(),
-                    is_adopted: input.u8()? != 0,
-                })
-            })?,
-            deletions: input.u64()?,
-            deleted: read_all(input, 24, |input| {
-                Ok((TopicId(input.array()?), input.u64()?))
-            })?
-            .into_iter()
-            .collect(),
-        })
-    }
-}
-
-impl BucketChange {
-    pub(super) fn encode(&self, out: &mut Writer) {
-        match self {
-            BucketChange::Use => _ = out.u8(1),
-            BucketChange::Hold(hold) => _ = out.u8(2).u8(*hold as u8),
-            BucketChange::Release => _ = out.u8(3),
-            BucketChange::Adopt => _ = out.u8(4),
-            BucketChange::Emptied(topics) => {
-                out.u8(5).count(topics.len());
-                topics.iter().for_each(|topic| _ = out.raw(&topic.0));
-            }
-            BucketChange::Mark(marker) => _ = out.u8(6).u64(*marker),
-        }
-    }
-
-    pub(super) fn decode(input: &mut Reader<'_>) -> Result<BucketChange, WireError> {
-        Ok(match input.u8()? {
-            1 => BucketChange::Use,
-            2 => BucketChange::Hold(read_hold(input)?),
-            3 => BucketChange::Release,
-            4 => BucketChange::Adopt,
-            5 => BucketChange::Emptied(read_all(input, 16, |input| Ok(TopicId(input.array()?)))?),
-            6 => BucketChange::Mark(input.u64()?),
-            other => return Err(input.unknown("bucket change", other.into())),
-        })
-    }
 }
 
 impl Catalog {
@@ -226,14 +162,6 @@ impl Catalog {
 
     /// A topic has these configs now.
     pub(super) fn note_tiering(&mut self, configs: &Configs) {
-        self.bucket.is_used |= is_enabled(configs) && self.require(Feature::ObjectStore).is_ok();
-    }
-}
-
-fn read_hold(input: &mut Reader<'_>) -> Result<Hold, WireError> {
-    match input.u8()? {
-        0 => Ok(Hold::Relocated),
-        1 => Ok(Hold::Recovered),
-        other => Err(input.unknown("hold", other.into())),
+        self.bucket.is_used |= is_enabled(configs);
     }
 }

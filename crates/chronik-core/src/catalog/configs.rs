@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use super::tiering::{check_configs, is_enabled};
 use super::{Catalog, CatalogError, Configs, Outcome, Topic};
-use crate::feature::Feature;
 use crate::ids::TopicId;
-use crate::wire::{Reader, WireError, Writer};
 
 impl Catalog {
     /// Checks the rules between keys, and returns the configs of a topic, or of a new one, after these changes.
@@ -23,9 +21,7 @@ impl Catalog {
             .try_for_each(|change| self.check_topic_zones(*change))?;
 
         let after = with_changes(&before, changes.into_iter());
-        if self.require(Feature::ObjectStore).is_ok() {
-            check_configs(&inherit(&before, defaults), &inherit(&after, defaults))?;
-        }
+        check_configs(&inherit(&before, defaults), &inherit(&after, defaults))?;
         Ok(after)
     }
 
@@ -34,8 +30,6 @@ impl Catalog {
         &self,
         changes: &[(String, Option<String>)],
     ) -> Result<Configs, CatalogError> {
-        self.require(Feature::TopicDefaults)?;
-        borrow_changes(changes).try_for_each(|change| self.check_zone_key(change))?;
         let defaults = with_changes(&self.topic_defaults, borrow_changes(changes));
         for topic in self
             .topics
@@ -43,11 +37,8 @@ impl Catalog {
             .filter(|topic| !topic.internal && is_enabled(&topic.configs))
         {
             let before = inherit(&topic.configs, &topic.defaults);
-            // A topic from before the rules existed may break them already, and must not block every change.
-            if check_configs(&before, &before).is_ok() {
-                check_configs(&before, &inherit(&topic.configs, &defaults))
-                    .map_err(|error| CatalogError::DefaultConflicts(topic.name.clone(), error))?;
-            }
+            check_configs(&before, &inherit(&topic.configs, &defaults))
+                .map_err(|error| CatalogError::DefaultConflicts(topic.name.clone(), error))?;
         }
 
         Ok(defaults)
@@ -128,35 +119,12 @@ pub(crate) fn inherit(configs: &Configs, defaults: &Configs) -> Configs {
     with_changes(defaults, own)
 }
 
-pub(super) fn write_configs(out: &mut Writer, configs: &Configs) {
-    out.count(configs.len());
-    for (key, value) in configs {
-        out.text(key).text(value);
-    }
-}
-
-pub(super) fn read_configs(input: &mut Reader<'_>) -> Result<Configs, WireError> {
-    let mut configs = Configs::new();
-    for _ in 0..input.count(8)? {
-        configs.insert(input.text()?.into(), input.text()?.into());
-    }
-    Ok(configs)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::catalog::topic_config::{KEYS, LogConfig, key_of_broker_name};
     use crate::catalog::{Command, InvalidTiering, NewTopic};
-    use crate::feature::FeatureLevel;
     use crate::ids::NodeId;
-
-    fn catalog_at(feature_level: FeatureLevel) -> Catalog {
-        Catalog {
-            feature_level,
-            ..Catalog::default()
-        }
-    }
 
     /// The first byte of the name is the topic's id.
     fn create(catalog: &mut Catalog, name: &str, configs: &[(&str, &str)]) {
@@ -190,7 +158,7 @@ mod tests {
     fn a_default_applies_to_old_and_new_topics_that_are_not_internal_and_do_not_set_it() {
         const WEEK: u64 = 604_800_000;
 
-        let mut catalog = catalog_at(FeatureLevel::V6);
+        let mut catalog = Catalog::default();
         create(&mut catalog, "__internal", &[]);
         create(&mut catalog, "before", &[]);
         create(&mut catalog, "own", &[("retention.ms", "9")]);
@@ -207,17 +175,8 @@ mod tests {
     }
 
     #[test]
-    fn defaults_need_feature_level_6() {
-        let outcome = set_default(&mut catalog_at(FeatureLevel::V5), "retention.ms", None);
-        assert!(matches!(
-            outcome,
-            Outcome::Rejected(CatalogError::FeatureDisabled(_))
-        ));
-    }
-
-    #[test]
     fn the_rules_of_tiering_cover_defaults() {
-        let mut catalog = catalog_at(FeatureLevel::V6);
+        let mut catalog = Catalog::default();
         create(&mut catalog, "tiered", &[("remote.storage.enable", "true")]);
         let conflict =
             CatalogError::DefaultConflicts("tiered".into(), InvalidTiering::BecomesCompacted);

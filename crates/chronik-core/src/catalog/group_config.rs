@@ -5,26 +5,33 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{CatalogError, Outcome};
-use crate::wire::{Reader, WireError, Writer, read_all};
+use crate::wire::{as_sequence, at_most};
 
 /// Maximum number of groups with overrides; every node holds them all.
 const GROUPS_MAX: usize = 10_000;
 
 /// A config of a group that uses the consumer protocol (KIP-848). Values are milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum GroupKey {
-    HeartbeatInterval = 0,
-    SessionTimeout = 1,
+    HeartbeatInterval,
+    SessionTimeout,
 }
 
 /// New values; `None` resets a key to the node's setting.
 pub type GroupChanges = Vec<(GroupKey, Option<u32>)>;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+type Overrides = BTreeMap<GroupKey, u32>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupConfigs {
-    by_group: OrdMap<Arc<str>, BTreeMap<GroupKey, u32>>,
+    #[serde(
+        serialize_with = "as_sequence::serialize",
+        deserialize_with = "deserialize_groups"
+    )]
+    by_group: OrdMap<Arc<str>, Overrides>,
 }
 
 impl GroupKey {
@@ -86,46 +93,20 @@ impl GroupConfigs {
         self.by_group.insert(group.into(), values);
         Outcome::Done
     }
-
-    pub(super) fn encode(&self, out: &mut Writer) {
-        out.count(self.by_group.len());
-        for (group, values) in &self.by_group {
-            let changes = values.iter().map(|(key, value)| (*key, Some(*value)));
-            write_changes(out.text(group), &changes.collect::<GroupChanges>());
-        }
-    }
-
-    pub(super) fn decode(input: &mut Reader<'_>) -> Result<GroupConfigs, WireError> {
-        let mut configs = GroupConfigs::default();
-        for _ in 0..input.count(8)? {
-            let group = input.text()?;
-            configs.apply(&group, read_changes(input)?);
-        }
-        Ok(configs)
-    }
 }
 
-pub(super) fn write_changes(out: &mut Writer, changes: &[(GroupKey, Option<u32>)]) {
-    out.count(changes.len());
-    for (key, value) in changes {
-        out.u8(*key as u8).option(*value, Writer::u32);
-    }
-}
-
-pub(super) fn read_changes(input: &mut Reader<'_>) -> Result<GroupChanges, WireError> {
-    read_all(input, 2, |input| {
-        let number = input.u8()?;
-        let key = GroupKey::ALL.get(usize::from(number));
-        let key = key.ok_or_else(|| input.unknown("group config", number.into()))?;
-        Ok((*key, input.option(Reader::u32)?))
-    })
+fn deserialize_groups<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<OrdMap<Arc<str>, Overrides>, D::Error> {
+    let mut groups: Vec<(Arc<str>, Overrides)> = at_most::<GROUPS_MAX, _, _>(deserializer)?;
+    groups.retain(|(_, overrides)| !overrides.is_empty());
+    Ok(groups.into_iter().collect())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::catalog::{Catalog, Command};
-    use crate::feature::FeatureLevel;
 
     #[test]
     fn overrides_survive_encoding_and_a_reset_leaves_nothing() {
@@ -136,8 +117,6 @@ mod tests {
         assert_eq!(Command::decode(&set(Some(7)).encode()), Ok(set(Some(7))));
 
         let mut catalog = Catalog::default();
-        assert!(matches!(catalog.apply(set(Some(7))), Outcome::Rejected(_)));
-        catalog.feature_level = FeatureLevel::V6;
         catalog.apply(set(Some(7)));
 
         let mut catalog = Catalog::decode(&catalog.encode()).unwrap();

@@ -1,9 +1,9 @@
 //! The Kafka listeners that a node advertises.
 
-use super::{Catalog, Node};
-use crate::feature::Feature;
+use serde::{Deserialize, Serialize};
+
+use super::Node;
 use crate::security::named_enum;
-use crate::wire::{Reader, WireError, Writer, read_all};
 
 /// The name of the listener at [`Node::kafka_host`] and [`Node::kafka_port`].
 pub const DEFAULT_LISTENER: &str = "default";
@@ -28,7 +28,7 @@ impl SecurityProtocol {
 }
 
 /// A Kafka listener and its advertised address.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listener {
     pub name: String,
     pub host: String,
@@ -36,8 +36,8 @@ pub struct Listener {
     pub protocol: SecurityProtocol,
 }
 
-/// The default value is what a node has below feature level 3: the listener `default` in plaintext, and no other.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The Kafka listeners of a node. The default value is the listener `default` in plaintext, and no other.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listeners {
     /// None if the listener `default` is disabled.
     pub default_protocol: Option<SecurityProtocol>,
@@ -50,31 +50,6 @@ impl Default for Listeners {
             default_protocol: Some(SecurityProtocol::Plaintext),
             named: Vec::new(),
         }
-    }
-}
-
-impl Listeners {
-    pub(super) fn write(&self, out: &mut Writer) {
-        out.option(self.default_protocol, |out, protocol| protocol.write(out));
-        out.count(self.named.len());
-        for listener in &self.named {
-            out.text(&listener.name).text(&listener.host);
-            listener.protocol.write(out.u16(listener.port));
-        }
-    }
-
-    pub(super) fn read(input: &mut Reader<'_>) -> Result<Listeners, WireError> {
-        Ok(Listeners {
-            default_protocol: input.option(SecurityProtocol::read)?,
-            named: read_all(input, 11, |input| {
-                Ok(Listener {
-                    name: input.text()?,
-                    host: input.text()?,
-                    port: input.u16()?,
-                    protocol: SecurityProtocol::read(input)?,
-                })
-            })?,
-        })
     }
 }
 
@@ -100,15 +75,5 @@ impl Node {
         default
             .into_iter()
             .chain(self.listeners.named.iter().cloned())
-    }
-}
-
-impl Catalog {
-    /// Returns what a node with these listeners registers at the cluster's feature level.
-    pub fn registrable_listeners(&self, listeners: &Listeners) -> Listeners {
-        match self.require(Feature::NamedListeners) {
-            Ok(()) => listeners.clone(),
-            Err(_) => Listeners::default(),
-        }
     }
 }

@@ -18,6 +18,8 @@ mod upgrade;
 pub mod zones;
 
 #[cfg(test)]
+mod format_tests;
+#[cfg(test)]
 mod tests;
 
 use std::cmp::Ordering;
@@ -29,17 +31,17 @@ use imbl::{OrdMap, OrdSet};
 use crate::feature::{Feature, FeatureDisabled, FeatureLevel};
 use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use crate::security::{Founding, Security, SecurityError, SecurityOutcome};
-use crate::wire::{Reader, WireError, Writer, read_all};
+use crate::wire::{ANY_SIZE, Keyed, Reader, WireError, Writer};
 pub use bucket::{BucketChange, BucketState, Hold, Inherited};
 pub use command::{
     Command, Destination, DrainMark, NewTopic, Origin, Precondition, Proposal, Reassignment,
     ReassignmentPlan,
 };
 pub(crate) use configs::inherit;
-use configs::{read_configs, write_configs};
 pub use group_config::{GroupChanges, GroupConfigs, GroupKey};
 pub use listener::{DEFAULT_LISTENER, Listener, Listeners, SecurityProtocol};
 pub use recovery::{ForcedLeader, PartitionRecovery, Recoveries, RecoveryEvent};
+use serde::{Deserialize, Serialize};
 pub use tiering::InvalidTiering;
 pub(crate) use totals::Load;
 use totals::Totals;
@@ -49,47 +51,54 @@ pub use upgrade::{NodeVersion, UpgradeError};
 pub type Configs = OrdMap<Arc<str>, Arc<str>>;
 
 /// The cluster metadata. `version` increases with every applied command.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog {
     pub version: u64,
     /// Empty until the cluster is bootstrapped.
     pub cluster_id: Arc<str>,
     /// Nodes write only what this level allows. It never decreases.
     pub feature_level: FeatureLevel,
+    #[serde(with = "crate::wire::as_values")]
     pub nodes: OrdMap<NodeId, Arc<Node>>,
-    /// The program that each node last registered; empty at feature level 1.
+    /// The program that each node last registered.
+    #[serde(with = "crate::wire::as_values")]
     pub versions: OrdMap<NodeId, NodeVersion>,
+    #[serde(with = "crate::wire::as_values")]
     pub topics: OrdMap<Arc<str>, Arc<Topic>>,
+    #[serde(skip)]
     names: OrdMap<TopicId, Arc<str>>,
     /// Follows `topics`, so partitions change only through [`Catalog::put`] and [`Catalog::put_partition`].
+    #[serde(skip)]
     totals: Totals,
     /// The voters of the metadata group.
     pub meta_voters: Vec<NodeId>,
     /// Nodes that are drained of their replicas and receive no new ones.
+    #[serde(with = "crate::wire::as_sequence")]
     pub drained: OrdSet<NodeId>,
     /// Bytes per second that each node may send to replicas being reassigned; none means no limit.
     pub throttle: Option<u64>,
     /// Paused reassignment operations, identified by the catalog version at which they started.
+    #[serde(with = "crate::wire::as_sequence")]
     pub paused: OrdSet<u64>,
     /// Reassignment operations that remove a replica only to add a new one on the same node afterwards.
+    #[serde(with = "crate::wire::as_sequence")]
     rebuilds: OrdSet<u64>,
     pub recoveries: Recoveries,
-    /// Empty below feature level 3.
     pub security: Security,
-    /// Empty below feature level 5.
     pub bucket: BucketState,
-    /// The configs of topics that do not set them, by their topic keys. Empty below feature level 6.
-    pub topic_defaults: OrdMap<Arc<str>, Arc<str>>,
-    /// Empty below feature level 6.
+    /// The configs of topics that do not set them, by their topic keys.
+    #[serde(with = "crate::wire::as_sequence")]
+    pub topic_defaults: Configs,
     pub group_configs: GroupConfigs,
     /// The latest incarnation of each node that was ever a member.
+    #[serde(with = "crate::wire::as_sequence")]
     incarnations: OrdMap<NodeId, Incarnation>,
     next_uid: u64,
     next_producer_id: i64,
 }
 
 /// One incarnation of a node, from one empty data directory to the next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Incarnation {
     incarnation: u64,
     /// Id of the data directory; zero for a bootstrap voter whose directory was not seen beforehand.
@@ -110,7 +119,7 @@ pub enum Ending {
 }
 
 /// A node and the addresses advertised to clients and other nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     pub id: NodeId,
     pub incarnation: u64,
@@ -124,7 +133,7 @@ pub struct Node {
     pub rack: Option<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topic {
     pub id: TopicId,
     pub name: Arc<str>,
@@ -132,13 +141,15 @@ pub struct Topic {
     pub internal: bool,
     pub partitions: Vec<Partition>,
     /// Config overrides of this topic, by Kafka's names; any other key has its default.
-    pub configs: OrdMap<Arc<str>, Arc<str>>,
+    #[serde(with = "crate::wire::as_sequence")]
+    pub configs: Configs,
     /// A shared copy of [`Catalog::topic_defaults`], so that a topic alone gives its settings; empty in an internal topic.
-    pub defaults: OrdMap<Arc<str>, Arc<str>>,
+    #[serde(skip)]
+    pub defaults: Configs,
 }
 
 /// One partition's Raft group and its replica nodes, the preferred leader first.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Partition {
     pub group: GroupUid,
     pub replicas: Vec<NodeId>,
@@ -152,7 +163,7 @@ pub struct Partition {
     pub reassigned_at: u64,
     /// Nodes whose replicas of this group were destroyed, and how often.
     pub removal_counts: Vec<(NodeId, u32)>,
-    /// The nodes of its permanent learners. Empty below feature level 7.
+    /// The nodes of its permanent learners.
     pub observers: Vec<NodeId>,
     /// `replicas` is the whole election order, by the topic's preferred zones.
     pub is_ranked: bool,
@@ -257,16 +268,24 @@ pub enum CatalogError {
     StaleIncarnation { node: NodeId, got: u64, newest: u64 },
 }
 
-/// The feature level follows the version, and says which sections follow those of level 1.
-const SNAPSHOT_VERSION: u8 = 6;
-/// The format of feature level 1.
-const SNAPSHOT_WITHOUT_LEVEL: u8 = 5;
-/// Format from before stable replicas were recorded, the reassignment throttle and pauses.
-const SNAPSHOT_WITHOUT_STABLE_REPLICAS: u8 = 4;
-/// Before nodes could be marked as drained.
-const SNAPSHOT_WITHOUT_DRAINED: u8 = 3;
-/// Format from before partition reassignment.
-const SNAPSHOT_WITHOUT_REASSIGNMENTS: u8 = 2;
+/// The first byte of an encoded catalog.
+const SNAPSHOT_VERSION: u8 = 7;
+
+impl Keyed for Arc<Node> {
+    type Key = NodeId;
+
+    fn key(&self) -> NodeId {
+        self.id
+    }
+}
+
+impl Keyed for Arc<Topic> {
+    type Key = Arc<str>;
+
+    fn key(&self) -> Arc<str> {
+        self.name.clone()
+    }
+}
 
 impl Default for Catalog {
     fn default() -> Self {
@@ -429,13 +448,7 @@ impl Catalog {
             Command::Admit { node, directory } => self.admit(node, directory),
             Command::RegisterNode(node) => self.register(node),
             Command::RegisterVersion(version) => self.register_version(version),
-            Command::FinalizeUpgrade { level, nodes } => {
-                let outcome = self.finalize_upgrade(level, nodes);
-                for topic in self.topics.clone().values() {
-                    self.note_tiering(&topic.configs);
-                }
-                outcome
-            }
+            Command::FinalizeUpgrade { level, nodes } => self.finalize_upgrade(level, nodes),
             Command::CreateTopics {
                 topics,
                 max_partitions,
@@ -508,158 +521,37 @@ impl Catalog {
         }
     }
 
-    /// The whole state, for a snapshot or a checkpoint.
+    /// Encodes the whole state, for a snapshot or a checkpoint.
+    ///
+    /// The feature level precedes the derived encoding, so that a program can refuse a level that it does not support
+    /// before it meets fields that it does not know.
     pub fn encode(&self) -> Bytes {
         let mut out = Writer::new();
-        match self.feature_level {
-            FeatureLevel::V1 => out.u8(SNAPSHOT_WITHOUT_LEVEL),
-            level => out.u8(SNAPSHOT_VERSION).u16(level.0),
-        };
-
-        out.u64(self.version).text(&self.cluster_id);
-        out.u64(self.next_uid).i64(self.next_producer_id);
-        command::write_replicas(&mut out, &self.meta_voters);
-        out.count(self.incarnations.len());
-
-        for (node, latest) in &self.incarnations {
-            out.u64(node.0)
-                .u64(latest.incarnation)
-                .raw(&latest.directory)
-                .u8(latest.has_ended.into());
-        }
-
-        out.count(self.nodes.len());
-        for node in self.nodes.values() {
-            command::write_node(&mut out, node);
-        }
-
-        out.count(self.topics.len());
-        for topic in self.topics.values() {
-            write_topic(&mut out, topic);
-        }
-
-        out.count(self.drained.len());
-        self.drained.iter().for_each(|node| _ = out.u64(node.0));
-        command::write_limit(&mut out, self.throttle);
-        out.count(self.paused.len());
-        self.paused.iter().for_each(|id| _ = out.u64(*id));
-
-        if self.feature_level >= FeatureLevel::V2 {
-            out.count(self.versions.len());
-            for version in self.versions.values() {
-                version.write(&mut out);
-            }
-            self.recoveries.encode(&mut out);
-        }
-
-        if self.feature_level >= FeatureLevel::V3 {
-            for node in self.nodes.values() {
-                node.listeners.write(&mut out);
-            }
-            self.security.write(&mut out);
-        }
-
-        if self.feature_level >= FeatureLevel::V4 {
-            out.count(self.rebuilds.len());
-            self.rebuilds.iter().for_each(|id| _ = out.u64(*id));
-        }
-
-        if self.feature_level >= FeatureLevel::V5 {
-            self.bucket.encode(&mut out);
-        }
-        if self.feature_level >= FeatureLevel::V6 {
-            write_configs(&mut out, &self.topic_defaults);
-            self.group_configs.encode(&mut out);
-        }
-
-        if self.feature_level >= FeatureLevel::V7 {
-            self.write_zoning(&mut out);
-        }
+        out.u8(SNAPSHOT_VERSION)
+            .u16(self.feature_level.0)
+            .value(self);
         out.finish()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Catalog, WireError> {
         let mut input = Reader::new(bytes);
         let version = input.u8()?;
-        if !(SNAPSHOT_WITHOUT_REASSIGNMENTS..=SNAPSHOT_VERSION).contains(&version) {
+        if version != SNAPSHOT_VERSION {
             return Err(input.unknown("catalog version", version.into()));
         }
 
-        let has_reassignments = version > SNAPSHOT_WITHOUT_REASSIGNMENTS;
-        let mut catalog = Catalog {
-            feature_level: match version {
-                SNAPSHOT_VERSION => FeatureLevel::read(&mut input)?,
-                _ => FeatureLevel::V1,
-            },
-            version: input.u64()?,
-            cluster_id: input.text()?.into(),
-            ..Catalog::default()
-        };
-        catalog.next_uid = input.u64()?;
-        catalog.next_producer_id = input.i64()?;
-        catalog.meta_voters = command::read_replicas(&mut input)?;
-
-        for _ in 0..input.count(32)? {
-            let node = NodeId(input.u64()?);
-            let latest = Incarnation {
-                incarnation: input.u64()?,
-                directory: input.array()?,
-                has_ended: has_reassignments && input.u8()? != 0,
-            };
-            catalog.incarnations.insert(node, latest);
+        let level = FeatureLevel::read(&mut input)?;
+        let mut catalog: Catalog = input.value(ANY_SIZE)?;
+        if catalog.feature_level != level {
+            return Err(input.unknown("feature level", catalog.feature_level.0.into()));
         }
-
-        let mut nodes = read_all(&mut input, 16, command::read_node)?;
-        for _ in 0..input.count(24)? {
-            let topic = Arc::new(read_topic(&mut input, version)?);
-            catalog.names.insert(topic.id, topic.name.clone());
-            catalog.topics.insert(topic.name.clone(), topic);
-        }
-
-        if version > SNAPSHOT_WITHOUT_DRAINED {
-            catalog.drained = command::read_replicas(&mut input)?.into_iter().collect();
-        }
-        if version > SNAPSHOT_WITHOUT_STABLE_REPLICAS {
-            catalog.throttle = command::read_limit(&mut input)?;
-            let paused = read_all(&mut input, 8, |input| input.u64())?;
-            catalog.paused = paused.into_iter().collect();
-        }
-
-        if catalog.feature_level >= FeatureLevel::V2 {
-            for version in NodeVersion::read_all(&mut input)? {
-                catalog.versions.insert(version.node, version);
-            }
-            catalog.recoveries = Recoveries::decode(&mut input)?;
-        }
-
-        if catalog.feature_level >= FeatureLevel::V3 {
-            for node in &mut nodes {
-                node.listeners = Listeners::read(&mut input)?;
-            }
-            catalog.security = Security::read(&mut input)?;
-        }
-
-        if catalog.feature_level >= FeatureLevel::V4 {
-            let rebuilds = read_all(&mut input, 8, |input| input.u64())?;
-            catalog.rebuilds = rebuilds.into_iter().collect();
-        }
-
-        if catalog.feature_level >= FeatureLevel::V5 {
-            catalog.bucket = BucketState::decode(&mut input)?;
-        }
-        if catalog.feature_level >= FeatureLevel::V6 {
-            catalog.replace_topic_defaults(read_configs(&mut input)?);
-            catalog.group_configs = GroupConfigs::decode(&mut input)?;
-        }
-
-        if catalog.feature_level >= FeatureLevel::V7 {
-            catalog.read_zoning(&mut input)?;
-        }
-        for node in nodes {
-            catalog.nodes.insert(node.id, Arc::new(node));
-        }
-
         input.end()?;
+
+        for topic in catalog.topics.values() {
+            catalog.names.insert(topic.id, topic.name.clone());
+        }
+        let defaults = std::mem::take(&mut catalog.topic_defaults);
+        catalog.replace_topic_defaults(defaults);
         catalog.totals = Totals::of(&catalog.topics);
         Ok(catalog)
     }
@@ -678,9 +570,7 @@ impl Catalog {
 
         self.cluster_id = cluster_id.into();
         self.feature_level = feature_level;
-        if self.require(Feature::Security).is_ok() {
-            self.security.found(security);
-        }
+        self.security.found(security);
 
         for node in &voters {
             let directory = seen.iter().find(|(voter, _)| voter == node);
@@ -896,71 +786,4 @@ impl Topic {
             self.partitions.len()
         }
     }
-}
-
-fn write_topic(out: &mut Writer, topic: &Topic) {
-    out.raw(&topic.id.0)
-        .text(&topic.name)
-        .u8(topic.internal.into())
-        .count(topic.partitions.len());
-
-    for partition in &topic.partitions {
-        out.u64(partition.group.0);
-        command::write_replicas(out, &partition.replicas);
-        out.count(partition.initial_voters.len());
-        partition
-            .initial_voters
-            .iter()
-            .for_each(|initial_voters| _ = out.u64(initial_voters.0));
-        command::write_replicas(out, &partition.original_replicas);
-        command::write_replicas(out, &partition.stable_replicas);
-        out.u64(partition.reassigned_at)
-            .count(partition.removal_counts.len());
-        for (node, times) in &partition.removal_counts {
-            out.u64(node.0).u32(*times);
-        }
-    }
-
-    write_configs(out, &topic.configs);
-}
-
-fn read_topic(input: &mut Reader<'_>, version: u8) -> Result<Topic, WireError> {
-    let id = TopicId(input.array()?);
-    let name = input.text()?.into();
-    let internal = input.u8()? != 0;
-    let mut partitions = Vec::new();
-    for _ in 0..input.count(16)? {
-        let mut partition = Partition {
-            group: GroupUid(input.u64()?),
-            replicas: command::read_replicas(input)?,
-            initial_voters: read_all(input, 8, |input| Ok(ReplicaId(input.u64()?)))?,
-            original_replicas: Vec::new(),
-            stable_replicas: Vec::new(),
-            reassigned_at: 0,
-            removal_counts: Vec::new(),
-            observers: Vec::new(),
-            is_ranked: false,
-        };
-
-        if version > SNAPSHOT_WITHOUT_REASSIGNMENTS {
-            partition.original_replicas = command::read_replicas(input)?;
-            if version > SNAPSHOT_WITHOUT_STABLE_REPLICAS {
-                partition.stable_replicas = command::read_replicas(input)?;
-            }
-            partition.reassigned_at = input.u64()?;
-            partition.removal_counts =
-                read_all(input, 12, |input| Ok((NodeId(input.u64()?), input.u32()?)))?;
-        }
-
-        partitions.push(partition);
-    }
-
-    Ok(Topic {
-        id,
-        name,
-        internal,
-        partitions,
-        configs: read_configs(input)?,
-        defaults: OrdMap::new(),
-    })
 }

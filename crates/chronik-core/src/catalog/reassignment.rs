@@ -97,7 +97,6 @@ impl Catalog {
             moves,
             mark,
             throttle,
-            is_legacy,
         } = plan;
 
         let is_plan = mark.is_some() || moves.iter().any(Reassignment::is_planned);
@@ -117,7 +116,7 @@ impl Catalog {
         }
         let started = moves
             .into_iter()
-            .map(|wanted| self.start_reassignment(wanted, is_legacy));
+            .map(|wanted| self.start_reassignment(wanted));
         let started: Vec<_> = started.collect();
 
         // Only now, because a topic that an outcome shares would be copied for each further partition.
@@ -140,19 +139,13 @@ impl Catalog {
     }
 
     /// Returns the name of the topic.
-    fn start_reassignment(
-        &mut self,
-        wanted: Reassignment,
-        is_legacy: bool,
-    ) -> Result<Arc<str>, CatalogError> {
+    fn start_reassignment(&mut self, wanted: Reassignment) -> Result<Arc<str>, CatalogError> {
         let at = wanted.partition as usize;
         let topic = self.topic_with(wanted.topic, at)?;
         let replicas = self.destination(topic, wanted)?;
         let name = topic.name.clone();
         let mut partition = topic.partitions[at].clone();
-        if is_legacy {
-            partition.stable_replicas.clear();
-        } else if !partition.is_reassigning() {
+        if !partition.is_reassigning() {
             partition.stable_replicas.clone_from(&partition.replicas);
         }
 
@@ -216,7 +209,7 @@ impl Catalog {
             to: Destination::Nodes(without(&partition.replicas, &[node])),
             expected: Precondition::At(partition.replicas.clone()),
         };
-        let started = self.start_reassignment(removal, false);
+        let started = self.start_reassignment(removal);
         if started.is_ok() {
             self.rebuilds.insert(self.version);
         }

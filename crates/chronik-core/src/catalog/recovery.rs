@@ -7,29 +7,32 @@
 use std::collections::BTreeSet;
 
 use imbl::{OrdMap, Vector};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{
     BucketChange, Catalog, CatalogError, Hold, Incarnation, Outcome, Partition, TopicOutcome,
 };
-use crate::feature::Feature;
 use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use crate::raft::MAX_TERM;
-use crate::wire::{Reader, WireError, Writer, read_all};
 
 /// What the catalog remembers of all recoveries.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recoveries {
+    #[serde(with = "crate::wire::as_sequence")]
     events: Vector<RecoveryEvent>,
     /// The nodes of the latest offline recovery, with their incarnations then.
+    #[serde(with = "crate::wire::as_sequence")]
     survivors: OrdMap<NodeId, u64>,
     /// Every other incarnation up to this one must never act as its node again, even if the survivors did not know that
     /// node. Later admissions start above it.
     barred_up_to: u64,
+    #[serde(with = "crate::wire::as_sequence")]
     leaders: OrdMap<GroupUid, ForcedLeader>,
 }
 
 /// One recovery.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryEvent {
     /// The id of its plan; 0 for a recovery of partitions alone.
     pub plan_id: u64,
@@ -39,20 +42,22 @@ pub struct RecoveryEvent {
 }
 
 /// A replica that must make itself the only voter of its partition, unless it has reached this term and so has done it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForcedLeader {
     pub replica: ReplicaId,
+    #[serde(deserialize_with = "deserialize_term")]
     pub term: u64,
 }
 
 /// The recovery of one partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionRecovery {
     pub topic: TopicId,
     pub partition: u32,
     /// The current replica id on the node that is to lead.
     pub replica: ReplicaId,
     /// Above every term in which the partition may have had a leader.
+    #[serde(deserialize_with = "deserialize_term")]
     pub term: u64,
     /// If not, the partition begins empty on that node.
     pub keeps_log: bool,
@@ -90,77 +95,6 @@ impl Recoveries {
     pub(super) fn forget_group(&mut self, group: GroupUid) {
         self.leaders.remove(&group);
     }
-
-    pub(super) fn encode(&self, out: &mut Writer) {
-        out.count(self.events.len());
-        for event in &self.events {
-            out.u64(event.plan_id).i64(event.at_ms);
-            super::command::write_replicas(out.u32(event.partitions), &event.lost_nodes);
-        }
-
-        out.count(self.survivors.len());
-        for (node, incarnation) in &self.survivors {
-            out.u64(node.0).u64(*incarnation);
-        }
-        if !self.survivors.is_empty() {
-            out.u64(self.barred_up_to);
-        }
-
-        out.count(self.leaders.len());
-        for (group, leader) in &self.leaders {
-            out.u64(group.0).u64(leader.replica.0).u64(leader.term);
-        }
-    }
-
-    pub(super) fn decode(input: &mut Reader<'_>) -> Result<Recoveries, WireError> {
-        let events = read_all(input, 24, |input| {
-            Ok(RecoveryEvent {
-                plan_id: input.u64()?,
-                at_ms: input.i64()?,
-                partitions: input.u32()?,
-                lost_nodes: super::command::read_replicas(input)?,
-            })
-        })?;
-
-        let survivors = read_all(input, 16, |input| Ok((NodeId(input.u64()?), input.u64()?)))?;
-        let barred_up_to = if survivors.is_empty() {
-            0
-        } else {
-            input.u64()?
-        };
-        let leaders = read_all(input, 24, |input| {
-            let group = GroupUid(input.u64()?);
-            let replica = ReplicaId(input.u64()?);
-            let term = read_term(input)?;
-            Ok((group, ForcedLeader { replica, term }))
-        })?;
-
-        Ok(Recoveries {
-            events: events.into_iter().collect(),
-            survivors: survivors.into_iter().collect(),
-            barred_up_to,
-            leaders: leaders.into_iter().collect(),
-        })
-    }
-}
-
-impl PartitionRecovery {
-    pub(super) fn encode(&self, out: &mut Writer) {
-        out.raw(&self.topic.0).u32(self.partition);
-        out.u64(self.replica.0)
-            .u64(self.term)
-            .u8(self.keeps_log.into());
-    }
-
-    pub(super) fn decode(input: &mut Reader<'_>) -> Result<PartitionRecovery, WireError> {
-        Ok(PartitionRecovery {
-            topic: TopicId(input.array()?),
-            partition: input.u32()?,
-            replica: ReplicaId(input.u64()?),
-            term: read_term(input)?,
-            keeps_log: input.u8()? != 0,
-        })
-    }
 }
 
 impl Catalog {
@@ -171,8 +105,6 @@ impl Catalog {
 
     /// Returns the catalog with which the `survivors` continue after the metadata group has lost its majority. Every
     /// other node keeps its place in the assignments, but can return only with an empty data directory.
-    ///
-    /// It raises the feature level if necessary: each survivor runs this program, and no other node is a member.
     pub(crate) fn recover_cluster(
         &self,
         (plan_id, at_ms): (u64, i64),
@@ -181,7 +113,6 @@ impl Catalog {
     ) -> Result<Catalog, CatalogError> {
         let mut catalog = self.clone();
         catalog.version += SKIPPED_VERSIONS;
-        catalog.feature_level = self.feature_level.max(Feature::Recovery.level());
         catalog.next_uid += SKIPPED_GROUP_UIDS;
         catalog.next_producer_id += super::restore_cluster::SKIPPED_PRODUCER_IDS;
 
@@ -343,9 +274,11 @@ fn discard_other_replicas(
     Ok(())
 }
 
-fn read_term(input: &mut Reader<'_>) -> Result<u64, WireError> {
-    match input.u64()? {
-        term @ ..=MAX_TERM => Ok(term),
-        term => Err(input.unknown("term", term)),
+/// Rejects a term that no replica would accept from its leader.
+fn deserialize_term<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    let term = u64::deserialize(deserializer)?;
+    if term > MAX_TERM {
+        return Err(D::Error::custom("the term is too high"));
     }
+    Ok(term)
 }

@@ -9,8 +9,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use super::tiering::{DELETE_ON_DISABLE, is_enabled};
-use super::{BucketState, Catalog, Incarnation, Partition, Topic};
-use crate::feature::Feature;
+use super::{Catalog, Incarnation, Partition, Topic};
 use crate::ids::{NodeId, ReplicaId};
 
 /// Number of producer ids to skip, because they may have been allocated after this catalog was saved and must not be
@@ -83,10 +82,7 @@ impl Catalog {
             recoveries: super::Recoveries::default(),
             security: self.security.clone(),
             group_configs: self.group_configs.clone(),
-            bucket: match self.require(Feature::ObjectStore) {
-                Ok(()) => self.bucket.inherit(&self.cluster_id),
-                Err(_) => BucketState::default(),
-            },
+            bucket: self.bucket.inherit(&self.cluster_id),
             topic_defaults: self.topic_defaults.clone(),
             incarnations: OrdMap::unit(first, latest),
             next_uid: self.next_uid,

@@ -248,7 +248,6 @@ fn only_one_of_two_conflicting_plans_is_applied() {
             is_drained: true,
         }),
         throttle: Some(Some(9)),
-        ..ReassignmentPlan::default()
     });
     assert_eq!(catalog.apply(late), Outcome::Rejected(moves_already));
     assert_eq!(catalog.topics, between.topics);
@@ -332,82 +331,15 @@ fn a_drained_node_gets_no_replicas_until_it_is_undrained() {
 }
 
 #[test]
-fn checkpoints_and_logs_of_earlier_versions_are_read() {
-    let catalog = four_nodes();
-    let mut old = catalog.encode().to_vec();
-    // The current format has a list of stable replicas per partition and, at the end, a throttle flag and a list of paused
-    // operations; all of them are empty here.
-    let configs = &catalog.topic("moved").unwrap().configs;
-    let configs: usize = configs
-        .iter()
-        .map(|(key, value)| 8 + key.len() + value.len())
-        .sum();
-    let trailing_bytes = (8 + 4) + (4 + configs) + 4 + (1 + 4);
-    let stable_replicas = old.len() - trailing_bytes - 4;
-    old.drain(stable_replicas..stable_replicas + 4);
-    old.truncate(old.len() - 5);
-    old[0] = SNAPSHOT_WITHOUT_STABLE_REPLICAS;
-    assert_eq!(Catalog::decode(&old).unwrap(), catalog);
-    old[0] = SNAPSHOT_WITHOUT_DRAINED;
-    old.truncate(old.len() - 4);
-    assert_eq!(Catalog::decode(&old).unwrap(), catalog);
-
-    let homeless = |to: Destination, expected: Precondition| {
-        let moves = vec![Reassignment {
-            topic: TopicId([7; 16]),
-            partition: 3,
-            to,
-            expected,
-        }];
-        Command::Reassign(ReassignmentPlan {
-            moves,
-            is_legacy: true,
-            ..ReassignmentPlan::default()
-        })
-    };
-    let log = |tag: u8, rest: &[u8]| {
-        let mut log = Writer::new();
-        log.u8(2).u8(tag).count(1).raw(&[7; 16]).u32(3).raw(rest);
-        Command::decode(&log.finish()).unwrap()
-    };
-    assert_eq!(
-        log(9, &[0]),
-        homeless(Destination::Cancel, Precondition::Anything)
-    );
-    assert_eq!(
-        log(12, &[0, 2, 9, 0, 0, 0, 0, 0, 0, 0, 0]),
-        homeless(Destination::Cancel, Precondition::Reassigning { since: 9 })
-    );
-}
-
-/// A node that replays such a reassignment and one that loads it from a checkpoint have the same state.
-#[test]
-fn a_legacy_reassignment_has_no_stable_replicas_but_can_be_cancelled() {
+fn a_partition_that_was_never_reassigned_cannot_be_rolled_back() {
     let mut catalog = four_nodes();
-    reassign_to(&mut catalog, &[4, 2, 3]);
-    finish(&mut catalog);
-    let old = |catalog: &Catalog, to: &[u64]| {
-        Command::Reassign(ReassignmentPlan {
-            moves: vec![wanted(catalog, to)],
-            is_legacy: true,
-            ..ReassignmentPlan::default()
-        })
-    };
-    let command = old(&catalog, &[1, 2, 3]);
-    catalog.apply(command);
-
-    let mut cancelled = catalog.clone();
-    begin(&mut cancelled, Destination::Cancel);
-    assert_eq!(replicas(&cancelled), [4, 2, 3]);
-    finish(&mut catalog);
-
-    let stable_replicas = reassignment_to(&catalog, Destination::Rollback);
+    let rollback = reassignment_to(&catalog, Destination::Rollback);
     let error = CatalogError::NoPreviousAssignment {
         topic: "moved".into(),
         partition: 0,
     };
     assert_eq!(
-        catalog.apply(unmarked(vec![stable_replicas])),
+        catalog.apply(unmarked(vec![rollback])),
         Outcome::Topics(vec![TopicOutcome::Rejected(error)])
     );
 }
@@ -465,7 +397,6 @@ fn a_rollback_restores_the_last_stable_assignment() {
 #[test]
 fn a_rebuild_removes_one_replica_at_a_time_and_adds_a_new_one_in_its_place() {
     let mut catalog = four_nodes();
-    catalog.feature_level = FeatureLevel::V4;
     let topic = catalog.topic("moved").unwrap().id;
     let rebuild = |node| Command::RebuildReplica {
         topic,
@@ -742,7 +673,6 @@ proptest! {
                 ],
                 mark: Some(DrainMark { node: NodeId(4), is_drained: true }),
                 throttle: Some(Some(77)),
-                ..ReassignmentPlan::default()
             }),
             Command::SetThrottle { limit: None, expected: Some(Some(9)) },
             Command::SetThrottle { limit: Some(7), expected: None },

@@ -193,7 +193,7 @@ pub const KEYS: &[ConfigKey] = &[
         kind: Kind::List,
         default: "",
         allowed: Allowed::Any,
-        description: "Not in Kafka. The zones (node.rack) whose voters should lead, the most preferred first; any voter leads if those cannot. From feature level 7 on.",
+        description: "Not in Kafka. The zones (node.rack) whose voters should lead, the most preferred first; any voter leads if those cannot.",
     },
     ConfigKey {
         name: "local.retention.bytes",
@@ -304,7 +304,7 @@ pub const KEYS: &[ConfigKey] = &[
         kind: Kind::List,
         default: "",
         allowed: Allowed::Any,
-        description: "Not in Kafka. The non-voting replicas of each partition, as ZONE:COUNT. The zones in the cluster's value take no voters, and a topic may name only those. From feature level 7 on.",
+        description: "Not in Kafka. The non-voting replicas of each partition, as ZONE:COUNT. The zones in the cluster's value take no voters, and a topic may name only those.",
     },
     ConfigKey {
         name: "preallocate",
@@ -332,7 +332,7 @@ pub const KEYS: &[ConfigKey] = &[
         kind: Kind::Boolean,
         default: "false",
         allowed: Allowed::Any,
-        description: "Uploads committed records to the object store, from feature level 5 on. A compacted topic also stays whole on the local disks.",
+        description: "Uploads committed records to the object store. A compacted topic also stays whole on the local disks.",
     },
     ConfigKey {
         name: "retention.bytes",

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use super::{Catalog, CatalogError, Outcome};
 use crate::feature::{FeatureLevel, LevelRange};
 use crate::ids::NodeId;
-use crate::wire::{Reader, WireError, Writer, read_all};
+use crate::wire::Keyed;
 
 /// The program that an incarnation of a node runs.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeVersion {
     pub node: NodeId,
     pub incarnation: u64,
@@ -38,25 +40,11 @@ pub enum UpgradeError {
     },
 }
 
-impl NodeVersion {
-    const MIN_BYTES: usize = 24;
+impl Keyed for NodeVersion {
+    type Key = NodeId;
 
-    pub(super) fn write(&self, out: &mut Writer) {
-        out.u64(self.node.0).u64(self.incarnation);
-        self.levels.write(out.text(&self.version));
-    }
-
-    pub(super) fn read(input: &mut Reader<'_>) -> Result<NodeVersion, WireError> {
-        Ok(NodeVersion {
-            node: NodeId(input.u64()?),
-            incarnation: input.u64()?,
-            version: input.text()?,
-            levels: LevelRange::read(input)?,
-        })
-    }
-
-    pub(super) fn read_all(input: &mut Reader<'_>) -> Result<Vec<NodeVersion>, WireError> {
-        read_all(input, NodeVersion::MIN_BYTES, NodeVersion::read)
+    fn key(&self) -> NodeId {
+        self.node
     }
 }
 
@@ -140,7 +128,7 @@ mod tests {
     use crate::catalog::Command;
 
     const V1: FeatureLevel = FeatureLevel::V1;
-    const V2: FeatureLevel = FeatureLevel::V2;
+    const V2: FeatureLevel = FeatureLevel(2);
 
     fn two_nodes_at_level_1() -> Catalog {
         let mut catalog = Catalog::default();
@@ -180,7 +168,7 @@ mod tests {
         let older = catalog.apply(finalize(V2, &[version(1, V2), version(2, V1)]));
         let unsupported = UpgradeError::Unsupported {
             node: NodeId(2),
-            levels: LevelRange::V1_ONLY,
+            levels: LevelRange { min: V1, max: V1 },
             level: V2,
         };
         assert_eq!(older, rejected(unsupported));
@@ -198,7 +186,13 @@ mod tests {
             rejected(UpgradeError::Downgrade { current, level })
         );
         assert_eq!((catalog.feature_level, catalog.versions.len()), (V2, 2));
-        assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));
+
+        // Only a test build supports level 2.
+        let is_supported = LevelRange::supported().contains(V2);
+        match Catalog::decode(&catalog.encode()) {
+            Ok(decoded) => assert!(is_supported && decoded == catalog),
+            Err(_) => assert!(!is_supported),
+        }
     }
 
     #[test]
@@ -230,16 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_cannot_be_registered_at_level_1() {
-        let outcome = two_nodes_at_level_1().apply(Command::RegisterVersion(version(1, V2)));
-        assert!(matches!(
-            outcome,
-            Outcome::Rejected(CatalogError::FeatureDisabled(_))
-        ));
-    }
-
-    #[test]
-    fn a_node_registers_in_the_old_format_until_its_listeners_are_allowed() {
+    fn a_node_has_an_address_only_on_its_enabled_listeners() {
         use crate::catalog::{Listener, Listeners, Node, SecurityProtocol};
 
         let own = Listeners {
@@ -256,14 +241,11 @@ mod tests {
             Command::RegisterNode(Node { listeners, ..node })
         };
         let mut catalog = two_nodes_at_level_1();
-        for (level, tag, addresses) in [
-            (V2, 2, [Some(("node-1", 9092)), None]),
-            (FeatureLevel::V3, 96, [None, Some(("h", 9093))]),
+        for (listeners, addresses) in [
+            (Listeners::default(), [Some(("node-1", 9092)), None]),
+            (own, [None, Some(("h", 9093))]),
         ] {
-            assert!(catalog.check_feature(&register(own.clone())).is_err());
-            catalog.apply(finalize(level, &[version(1, level), version(2, level)]));
-            let bytes = register(catalog.registrable_listeners(&own)).encode();
-            assert_eq!(bytes[1], tag);
+            let bytes = register(listeners).encode();
             assert_eq!(
                 catalog.apply(Command::decode(&bytes).unwrap()),
                 Outcome::Done
@@ -277,24 +259,10 @@ mod tests {
         }
     }
 
-    #[test]
-    fn the_commands_have_their_golden_bytes() {
-        let node = "0100000000000000 0100000000000000 01000000 76 0100 0200";
-        for (command, header) in [
-            (finalize(V2, &[version(1, V2)]), "02 41 0200 01000000"),
-            (Command::RegisterVersion(version(1, V2)), "02 42"),
-        ] {
-            let bytes = command.encode();
-            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            assert_eq!(hex, [header, node].concat().replace(' ', ""));
-            assert_eq!(Command::decode(&bytes), Ok(command));
-        }
-    }
-
     proptest! {
         #[test]
         fn a_damaged_command_is_rejected_or_harmless(at in any::<prop::sample::Index>(), byte: u8) {
-            let mut bytes = finalize(V2, &[version(1, V2), version(2, V2)]).encode().to_vec();
+            let mut bytes = finalize(FeatureLevel::newest(), &[version(1, V2), version(2, V2)]).encode().to_vec();
             let at = at.index(bytes.len());
             bytes[at] = byte;
             if let Ok(command @ Command::FinalizeUpgrade { .. }) = Command::decode(&bytes) {

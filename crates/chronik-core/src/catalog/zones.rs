@@ -4,13 +4,11 @@
 //! a topic's value can only change how many. A node is never both an observer and a replica of one partition.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use super::command::{read_replicas, write_replicas};
+use serde::{Deserialize, Serialize};
+
 use super::{Catalog, CatalogError, Partition, PartitionRecovery, Topic, TopicOutcome};
-use crate::feature::Feature;
 use crate::ids::{NodeId, ReplicaId, TopicId};
-use crate::wire::{Reader, WireError, Writer, read_all};
 
 pub const LEADER_ZONES: &str = "leader.zones";
 pub const OBSERVER_ZONES: &str = "observer.zones";
@@ -19,7 +17,7 @@ pub const OBSERVER_MAX_LAG: &str = "observer.max.lag.ms";
 pub const ZONE_KEYS: [&str; 3] = [LEADER_ZONES, OBSERVER_ZONES, OBSERVER_MAX_LAG];
 
 /// The observers and the election order that one partition is to have.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Zoning {
     pub partition: u32,
     /// The partition's replicas, in any order. If it has others by now, nothing changes.
@@ -110,23 +108,11 @@ impl Catalog {
         position.unwrap_or(zones.len())
     }
 
-    /// Checks that the feature level allows a change of a config. An older program could not parse these keys.
-    pub(super) fn check_zone_key(
-        &self,
-        (key, value): (&str, Option<&str>),
-    ) -> Result<(), CatalogError> {
-        if value.is_some() && ZONE_KEYS.contains(&key) {
-            self.require(Feature::Zones)?;
-        }
-        Ok(())
-    }
-
     /// Checks a change of a topic's config: only the cluster can make a zone an observer zone.
     pub(super) fn check_topic_zones(
         &self,
         (key, value): (&str, Option<&str>),
     ) -> Result<(), CatalogError> {
-        self.check_zone_key((key, value))?;
         let named = value.filter(|_| key == OBSERVER_ZONES);
         let mut named = named.and_then(parse_observers).into_iter().flatten();
         match named.find(|(zone, _)| !self.observer_zones().contains_key(zone)) {
@@ -219,34 +205,6 @@ impl Catalog {
         }
         self.clear_finished_pauses();
     }
-
-    /// Writes the partitions that have observers or an election order.
-    pub(super) fn write_zoning(&self, out: &mut Writer) {
-        for topic in self.topics.values() {
-            let zoned = (0..).zip(&topic.partitions);
-            let zoned = zoned.filter(|(_, it)| it.is_zoned());
-            out.count(zoned.clone().count());
-            for (number, partition) in zoned {
-                out.u32(number).u8(partition.is_ranked.into());
-                write_replicas(out, &partition.observers);
-            }
-        }
-    }
-
-    pub(super) fn read_zoning(&mut self, input: &mut Reader<'_>) -> Result<(), WireError> {
-        for name in Vec::from_iter(self.topics.keys().cloned()) {
-            for _ in 0..input.count(9)? {
-                let number = input.u32()?;
-                let topic = self.topics.get_mut(&name).map(Arc::make_mut);
-                let partition = topic.and_then(|topic| topic.partitions.get_mut(number as usize));
-                let partition =
-                    partition.ok_or_else(|| input.unknown("partition", number.into()))?;
-                partition.is_ranked = input.u8()? != 0;
-                partition.observers = read_replicas(input)?;
-            }
-        }
-        Ok(())
-    }
 }
 
 impl Partition {
@@ -268,27 +226,5 @@ impl Topic {
         let default = super::topic_config::definition(OBSERVER_MAX_LAG).map(|key| key.default);
         let value = self.config(OBSERVER_MAX_LAG).or(default.ok());
         value.and_then(|it| it.trim().parse().ok()).unwrap_or(0)
-    }
-}
-
-impl Zoning {
-    pub(super) fn write_all(changes: &[Zoning], out: &mut Writer) {
-        out.count(changes.len());
-        for change in changes {
-            out.u32(change.partition).u8(change.is_ranked.into());
-            write_replicas(out, &change.replicas);
-            write_replicas(out, &change.observers);
-        }
-    }
-
-    pub(super) fn read_all(input: &mut Reader<'_>) -> Result<Vec<Zoning>, WireError> {
-        read_all(input, 13, |input| {
-            Ok(Zoning {
-                partition: input.u32()?,
-                is_ranked: input.u8()? != 0,
-                replicas: read_replicas(input)?,
-                observers: read_replicas(input)?,
-            })
-        })
     }
 }

@@ -7,11 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 
 use chronik_fault::{Fault, Planted};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use siphasher::sip::SipHasher13;
 
 use crate::ids::{GroupUid, NodeId};
 use crate::shard::{SLOTS, slot_of};
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::at_most;
 
 /// The belief that a node leads a partition.
 #[derive(Clone, Copy, Debug)]
@@ -46,17 +48,20 @@ impl Default for Digest {
     }
 }
 
-impl Digest {
-    pub fn write(&self, out: &mut Writer) {
-        self.0.iter().for_each(|hash| _ = out.u32(*hash));
+// `serde` derives nothing for an array of this length, so it is encoded as a sequence.
+impl Serialize for Digest {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.as_slice().serialize(serializer)
     }
+}
 
-    pub fn read(input: &mut Reader<'_>) -> Result<Digest, WireError> {
-        let mut digest = Digest::default();
-        for hash in digest.0.iter_mut() {
-            *hash = input.u32()?;
+impl<'de> Deserialize<'de> for Digest {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Digest, D::Error> {
+        let hashes: Vec<u32> = at_most::<SLOTS, _, _>(deserializer)?;
+        match hashes.try_into() {
+            Ok(hashes) => Ok(Digest(hashes)),
+            Err(_) => Err(D::Error::custom("a digest has one hash for each slot")),
         }
-        Ok(digest)
     }
 }
 

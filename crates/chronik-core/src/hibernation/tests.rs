@@ -8,7 +8,7 @@ use super::*;
 use crate::feature::FeatureLevel;
 use crate::ids::{GroupUid, NodeId};
 use crate::shard::{SLOTS, slot_of};
-use crate::wire::{Reader, Writer};
+use crate::wire::{ANY_SIZE, Reader, encode_value};
 
 #[test]
 fn the_slowdown_grows_with_the_partitions_once_all_nodes_support_it() {
@@ -66,14 +66,12 @@ fn a_slot_is_announced_when_it_differs_twice_in_a_row() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_a_digest_or_too_short(bytes in prop::collection::vec(any::<u8>(), 4 * SLOTS - 4..=4 * SLOTS)) {
-        match Digest::read(&mut Reader::new(&bytes)) {
-            Ok(digest) => {
-                let mut out = Writer::new();
-                digest.write(&mut out);
-                prop_assert_eq!(out.finish().to_vec(), bytes);
-            }
-            Err(_) => prop_assert!(bytes.len() < 4 * SLOTS),
+    fn a_digest_has_exactly_one_hash_for_each_slot(hashes in prop::collection::vec(any::<u32>(), SLOTS - 1..=SLOTS + 1)) {
+        let bytes = encode_value(&hashes);
+        let digest = Reader::new(&bytes).value::<Digest>(ANY_SIZE);
+        prop_assert_eq!(digest.is_ok(), hashes.len() == SLOTS);
+        if let Ok(digest) = digest {
+            prop_assert_eq!(encode_value(&digest), bytes);
         }
     }
 }

@@ -13,7 +13,7 @@ use super::*;
 use crate::ids::NodeId;
 use crate::partition::Control;
 use crate::raft::TermStart;
-use crate::wire::{Reader, Writer};
+use crate::wire::{ANY_SIZE, Reader, encode_value};
 
 const LAST: u64 = 12;
 const NOOP: u64 = 6;
@@ -240,17 +240,15 @@ proptest! {
     #[test]
     fn an_offer_round_trips_and_no_damage_to_it_causes_a_panic(at: prop::sample::Index, byte: u8) {
         let offer = Replica::with(0..=0, Held::Intact).offer(1).unwrap();
-        let mut out = Writer::new();
-        offer.write(&mut out);
-        let mut bytes = out.finish().to_vec();
-        prop_assert_eq!(Offer::read(&mut Reader::new(&bytes)), Ok(offer));
+        let mut bytes = encode_value(&offer);
+        prop_assert_eq!(Reader::new(&bytes).value(ANY_SIZE), Ok(offer));
         *at.get_mut(&mut bytes) = byte;
         let (log, mut losses) = (local_log(Planted::NOTHING), Losses::default());
         let damaged = DamagedEntries { indexes: 1..=3, offsets: 0..6 };
         let mut fill = Fill::new(&log, &[peer(0)], damaged, false, &mut losses).unwrap();
         while let Some(step) = fill.next_step() {
             if let Step::Ask { node, .. } = step {
-                fill.on_response(node, Offer::read(&mut Reader::new(&bytes)).ok());
+                fill.on_response(node, Reader::new(&bytes).value(ANY_SIZE).ok());
             }
         }
     }

@@ -4,9 +4,10 @@ use core::net::IpAddr;
 use std::fmt;
 use std::sync::Arc;
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
 use super::error::check_name;
 use super::{Principal, SecurityError, named_enum};
-use crate::wire::{Reader, WireError, Writer};
 
 /// The name of the only resource of the type cluster.
 pub const CLUSTER_NAME: &str = "kafka-cluster";
@@ -85,7 +86,7 @@ pub enum Host {
 }
 
 /// One rule. The authorizer relies on the order by principal, then host.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Acl {
     pub principal: Principal,
     pub host: Host,
@@ -97,7 +98,7 @@ pub struct Acl {
 }
 
 /// Selects ACLs by their fields. `None` accepts any value, and `*` only the ACLs that have `*`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AclFilter {
     pub principal: Option<String>,
     pub host: Option<Host>,
@@ -150,6 +151,20 @@ impl From<&str> for Host {
     }
 }
 
+/// A host is stored as text, so that decoding gives every address its canonical form.
+impl Serialize for Host {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.to_string().serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Host {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Host, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        Ok(Host::from(text.as_str()))
+    }
+}
+
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -161,8 +176,6 @@ impl fmt::Display for Host {
 }
 
 impl Acl {
-    pub(super) const MIN_BYTES: usize = 16;
-
     /// Validates the fields of a creation in a CreateAcls request, in their order there.
     pub fn from_wire(
         resource_type: i8,
@@ -226,27 +239,6 @@ impl Acl {
             || self.operation == All
             || (is_implied && self.permission == Permission::Allow)
     }
-
-    pub(super) fn write(&self, out: &mut Writer) {
-        out.text(self.principal.as_str())
-            .text(&self.host.to_string());
-        self.resource_type.write(out);
-        self.pattern_type.write(out).text(&self.name);
-        self.operation.write(out);
-        self.permission.write(out);
-    }
-
-    pub(super) fn read(input: &mut Reader<'_>) -> Result<Acl, WireError> {
-        Ok(Acl {
-            principal: Principal::read(input)?,
-            host: input.text()?.as_str().into(),
-            resource_type: ResourceType::read(input)?,
-            pattern_type: PatternType::read(input)?,
-            name: input.text()?.into(),
-            operation: Operation::read(input)?,
-            permission: Permission::read(input)?,
-        })
-    }
 }
 
 /// Reads "allow User:alice from * to read on prefixed topic orders-".
@@ -267,8 +259,6 @@ impl fmt::Display for Acl {
 }
 
 impl AclFilter {
-    pub(super) const MIN_BYTES: usize = 7;
-
     /// Validates the fields of a filter in a DescribeAcls or DeleteAcls request, in their order there.
     pub fn from_wire(
         resource_type: i8,
@@ -323,29 +313,5 @@ impl AclFilter {
     pub(super) fn exact_name(&self) -> Option<&str> {
         let name = self.name.as_deref();
         name.filter(|_| self.pattern_type != PatternFilter::Match)
-    }
-
-    pub(super) fn write(&self, out: &mut Writer) {
-        let host = self.host.as_ref().map(Host::to_string);
-        out.option(self.principal.as_deref(), Writer::text)
-            .option(host.as_deref(), Writer::text)
-            .option(self.resource_type, |out, it| it.write(out));
-        self.pattern_type
-            .write(out)
-            .option(self.name.as_deref(), Writer::text)
-            .option(self.operation, |out, it| it.write(out))
-            .option(self.permission, |out, it| it.write(out));
-    }
-
-    pub(super) fn read(input: &mut Reader<'_>) -> Result<AclFilter, WireError> {
-        Ok(AclFilter {
-            principal: input.option(Reader::text)?,
-            host: input.option(Reader::text)?.as_deref().map(Host::from),
-            resource_type: input.option(ResourceType::read)?,
-            pattern_type: PatternFilter::read(input)?,
-            name: input.option(Reader::text)?,
-            operation: input.option(Operation::read)?,
-            permission: input.option(Permission::read)?,
-        })
     }
 }

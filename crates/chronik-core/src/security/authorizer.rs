@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{
     Acl, AclFilter, CLUSTER_NAME, Host, Operation, PatternType, Permission, Principal,
@@ -266,6 +267,24 @@ impl Acls {
                     && acl.covers_operation(operation)
                     && acl.covers_name(resource.name)
             })
+    }
+}
+
+/// Only the ACLs are stored. Decoding builds the index again.
+impl Serialize for Acls {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let acls: Vec<&Acl> = self.iter().collect();
+        acls.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Acls {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Acls, D::Error> {
+        let mut acls = Acls::default();
+        for acl in Vec::<Acl>::deserialize(deserializer)? {
+            acls.insert(acl);
+        }
+        Ok(acls)
     }
 }
 

@@ -6,9 +6,11 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::error::check_name;
 use super::{MAX_NAME_BYTES, Principal, SecurityError, named_enum};
-use crate::wire::{Reader, WireError, Writer, read_all};
+use crate::wire::Keyed;
 
 const MAX_SALT_BYTES: usize = 256;
 
@@ -20,11 +22,11 @@ named_enum! {
 }
 
 /// Bytes that `Debug` does not print. `==` does not take constant time, so it must not verify a proof.
-#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SecretBytes(Arc<[u8]>);
 
 /// A user's record for one mechanism (RFC 5802).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScramCredential {
     pub mechanism: ScramMechanism,
     pub iterations: u32,
@@ -34,7 +36,7 @@ pub struct ScramCredential {
 }
 
 /// Changes one user's credentials, all or none. A user exists for as long as it has a credential.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserChange {
     /// Without `User:`.
     pub name: String,
@@ -44,7 +46,7 @@ pub struct UserChange {
 }
 
 /// A bearer token for the admin API.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiToken {
     /// Unique in the cluster.
     pub name: Arc<str>,
@@ -58,10 +60,6 @@ pub struct ApiToken {
 impl SecretBytes {
     pub fn expose(&self) -> &[u8] {
         &self.0
-    }
-
-    pub(super) fn read(input: &mut Reader<'_>) -> Result<SecretBytes, WireError> {
-        Ok(input.blob()?.into())
     }
 }
 
@@ -104,32 +102,9 @@ impl ScramCredential {
             Ok(())
         }
     }
-
-    pub(super) fn write_all(out: &mut Writer, credentials: &[ScramCredential]) {
-        out.count(credentials.len());
-        for credential in credentials {
-            credential.mechanism.write(out).u32(credential.iterations);
-            out.blob(credential.salt.expose())
-                .blob(credential.stored_key.expose())
-                .blob(credential.server_key.expose());
-        }
-    }
-
-    pub(super) fn read_all(input: &mut Reader<'_>) -> Result<Vec<ScramCredential>, WireError> {
-        read_all(input, 17, |input| {
-            Ok(ScramCredential {
-                mechanism: ScramMechanism::read(input)?,
-                iterations: input.u32()?,
-                salt: SecretBytes::read(input)?,
-                stored_key: SecretBytes::read(input)?,
-                server_key: SecretBytes::read(input)?,
-            })
-        })
-    }
 }
 
 impl UserChange {
-    pub(super) const MIN_BYTES: usize = 12;
     /// The user's principal must fit into an ACL.
     const MAX_NAME_BYTES: usize = MAX_NAME_BYTES - "User:".len();
 
@@ -151,25 +126,9 @@ impl UserChange {
         let validated = self.set.iter().try_for_each(ScramCredential::validate);
         validated.map_err(SecurityError::UnacceptableCredential)
     }
-
-    pub(super) fn write(&self, out: &mut Writer) {
-        ScramCredential::write_all(out.text(&self.name), &self.set);
-        out.count(self.delete.len());
-        self.delete.iter().for_each(|one| _ = one.write(out));
-    }
-
-    pub(super) fn read(input: &mut Reader<'_>) -> Result<UserChange, WireError> {
-        Ok(UserChange {
-            name: input.text()?,
-            set: ScramCredential::read_all(input)?,
-            delete: read_all(input, 1, ScramMechanism::read)?,
-        })
-    }
 }
 
 impl ApiToken {
-    pub(super) const MIN_BYTES: usize = 21;
-
     pub fn is_expired(&self, now_ms: i64) -> bool {
         self.expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms)
     }
@@ -185,22 +144,12 @@ impl ApiToken {
         }
         Ok(())
     }
+}
 
-    pub(super) fn write(&self, out: &mut Writer) {
-        out.text(&self.name)
-            .text(self.principal.as_str())
-            .blob(self.hash.expose())
-            .i64(self.created_at_ms)
-            .option(self.expires_at_ms, Writer::i64);
-    }
+impl Keyed for Arc<ApiToken> {
+    type Key = SecretBytes;
 
-    pub(super) fn read(input: &mut Reader<'_>) -> Result<ApiToken, WireError> {
-        Ok(ApiToken {
-            name: input.text()?.into(),
-            principal: Principal::read(input)?,
-            hash: SecretBytes::read(input)?,
-            created_at_ms: input.i64()?,
-            expires_at_ms: input.option(Reader::i64)?,
-        })
+    fn key(&self) -> SecretBytes {
+        self.hash.clone()
     }
 }

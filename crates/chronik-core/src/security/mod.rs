@@ -16,7 +16,7 @@ mod quota;
 mod state;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use acl::{
     Acl, AclFilter, CLUSTER_NAME, Host, Operation, PatternFilter, PatternType, Permission,

@@ -1,4 +1,6 @@
-//! Defines an enum whose variants have a number in the protocol and on disk, and a name for operators.
+//! Defines an enum whose variants have a number in the Kafka protocol, and a name for operators.
+//!
+//! On disk a variant is stored as its position, so a new one goes at the end.
 
 macro_rules! named_enum {
     (
@@ -7,7 +9,7 @@ macro_rules! named_enum {
             $($(#[$variant_attribute:meta])* $variant:ident $code:literal $text:literal,)+
         }
     ) => {
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
         $(#[$attribute])*
         pub enum $name {
             $($(#[$variant_attribute])* $variant),+
@@ -16,7 +18,7 @@ macro_rules! named_enum {
         impl $name {
             pub const ALL: &'static [$name] = &[$($name::$variant),+];
 
-            /// Its number on disk, and in the Kafka protocol if that has one.
+            /// Its number in the Kafka protocol, if that has one.
             pub const fn code(self) -> i8 {
                 match self {
                     $($name::$variant => $code),+
@@ -34,16 +36,7 @@ macro_rules! named_enum {
                 }
             }
 
-            pub fn write(self, out: &mut $crate::wire::Writer) -> &mut $crate::wire::Writer {
-                out.u8(self.code().cast_unsigned())
-            }
 
-            pub fn read(
-                input: &mut $crate::wire::Reader<'_>,
-            ) -> Result<$name, $crate::wire::WireError> {
-                let code = input.u8()?;
-                Self::from_code(code.cast_signed()).map_err(|_| input.unknown($what, code.into()))
-            }
 
             fn unknown() -> $crate::security::SecurityError {
                 let names = [$($text),+].join(", ");

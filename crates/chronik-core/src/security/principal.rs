@@ -5,12 +5,13 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::SecurityError;
 use super::error::check_name;
-use crate::wire::{Reader, WireError};
 
 /// Clients are always of the type `User`. As in Kafka, an ACL may name another type, and then matches no client.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Principal(Arc<str>);
 
 impl Principal {
@@ -49,10 +50,6 @@ impl Principal {
                 "the principal must name one user, like User:alice",
             ))
         }
-    }
-
-    pub(super) fn read(input: &mut Reader<'_>) -> Result<Principal, WireError> {
-        Ok(Principal(input.text()?.into()))
     }
 }
 

@@ -6,10 +6,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
 
 use super::error::{check_capacity, check_name};
 use super::{MAX_ENTRIES, MAX_NAME_BYTES, Principal, SecurityError, named_enum};
-use crate::wire::{Reader, WireError, Writer, read_all};
 
 named_enum! {
     QuotaKey "quota key" {
@@ -31,10 +31,10 @@ named_enum! {
 }
 
 /// What a quota is set for: a user, a client id, both, or an IP address. Its parts are in the order of [`EntityType`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct QuotaEntity([Part; 3]);
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 enum Part {
     #[default]
     Absent,
@@ -43,11 +43,11 @@ enum Part {
 }
 
 /// The quotas of one entity, in the order of [`QuotaKey`]. They are the bits of an `f64`, which has no `Eq`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaValues([Option<u64>; 5]);
 
 /// Sets and removes quotas of one entity.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaChange {
     entity: QuotaEntity,
     values: BTreeMap<QuotaKey, Option<u64>>,
@@ -63,8 +63,8 @@ pub struct QuotaFilter {
 }
 
 /// All quotas of a cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Quotas(OrdMap<QuotaEntity, QuotaValues>);
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Quotas(#[serde(with = "crate::wire::as_sequence")] OrdMap<QuotaEntity, QuotaValues>);
 
 /// The quota that applies to a client.
 #[derive(Clone, Debug, PartialEq)]
@@ -150,29 +150,6 @@ impl QuotaEntity {
     fn has(&self, entity_type: EntityType) -> bool {
         self.0[entity_type as usize] != Part::Absent
     }
-
-    fn write(&self, out: &mut Writer) {
-        for part in &self.0 {
-            match part {
-                Part::Absent => out.u8(0),
-                Part::Default => out.u8(1),
-                Part::Named(name) => out.u8(2).text(name),
-            };
-        }
-    }
-
-    fn read(input: &mut Reader<'_>) -> Result<QuotaEntity, WireError> {
-        let mut entity = QuotaEntity::default();
-        for part in &mut entity.0 {
-            *part = match input.u8()? {
-                0 => Part::Absent,
-                1 => Part::Default,
-                2 => Part::Named(input.text()?.into()),
-                other => return Err(input.unknown("quota entity", other.into())),
-            };
-        }
-        Ok(entity)
-    }
 }
 
 /// Reads `user=alice,client-id=<default>`.
@@ -201,8 +178,6 @@ impl QuotaValues {
 }
 
 impl QuotaChange {
-    pub(super) const MIN_BYTES: usize = 7;
-
     /// Takes pairs of quota key and value; no value removes the quota.
     pub fn new<'a>(
         entity: QuotaEntity,
@@ -230,23 +205,6 @@ impl QuotaChange {
 
     pub fn entity(&self) -> &QuotaEntity {
         &self.entity
-    }
-
-    pub(super) fn write(&self, out: &mut Writer) {
-        self.entity.write(out);
-        out.count(self.values.len());
-        for (key, value) in &self.values {
-            key.write(out).option(*value, Writer::u64);
-        }
-    }
-
-    pub(super) fn read(input: &mut Reader<'_>) -> Result<QuotaChange, WireError> {
-        let entity = QuotaEntity::read(input)?;
-        let values = read_all(input, 2, |input| {
-            Ok((QuotaKey::read(input)?, input.option(Reader::u64)?))
-        })?;
-        let values = values.into_iter().collect();
-        Ok(QuotaChange { entity, values })
     }
 }
 
@@ -396,30 +354,6 @@ impl Quotas {
         }
         self.0.insert(change.entity, after);
         Ok(before != Some(after))
-    }
-
-    pub(super) fn write(&self, out: &mut Writer) {
-        out.count(self.len());
-        for (entity, values) in &self.0 {
-            entity.write(out);
-            values
-                .0
-                .iter()
-                .for_each(|value| _ = out.option(*value, Writer::u64));
-        }
-    }
-
-    pub(super) fn read(input: &mut Reader<'_>) -> Result<Quotas, WireError> {
-        let mut quotas = Quotas::default();
-        for _ in 0..input.count(8)? {
-            let entity = QuotaEntity::read(input)?;
-            let mut values = QuotaValues::default();
-            for value in &mut values.0 {
-                *value = input.option(Reader::u64)?;
-            }
-            quotas.0.insert(entity, values);
-        }
-        Ok(quotas)
     }
 
     fn rate(&self, entity: &QuotaEntity, key: QuotaKey) -> Option<f64> {

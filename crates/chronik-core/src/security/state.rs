@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
 
 use super::error::{check_capacity, check_name};
 use super::{
@@ -12,7 +13,6 @@ use super::{
     ScramMechanism, SecretBytes, SecurityChange, SecurityError, SecurityOutcome, UserChange,
     WILDCARD, named_enum,
 };
-use crate::wire::{Reader, WireError, Writer, read_all};
 
 /// A copy of a proposal follows the first within seconds.
 const REMEMBERED_CHANGES: usize = 256;
@@ -42,15 +42,18 @@ named_enum! {
 }
 
 /// Users, API tokens, ACLs, role bindings, quotas and the authorization mode. Cloning it is cheap.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Security {
     version: u64,
     mode: AuthorizationMode,
     salt_key: SecretBytes,
     /// Each user's credentials, ordered by mechanism.
+    #[serde(with = "crate::wire::as_sequence")]
     users: OrdMap<Arc<str>, Arc<[ScramCredential]>>,
     /// By hash.
+    #[serde(with = "crate::wire::as_values")]
     tokens: OrdMap<SecretBytes, Arc<ApiToken>>,
+    #[serde(with = "crate::wire::as_sequence")]
     roles: OrdMap<Principal, Role>,
     acls: Acls,
     quotas: Quotas,
@@ -68,8 +71,8 @@ impl Security {
         self.mode
     }
 
-    /// The key from which all nodes derive the same invented salt for an unknown user. In an upgraded cluster it is
-    /// empty until the first user is created.
+    /// The key from which all nodes derive the same invented salt for an unknown user. If the cluster was
+    /// bootstrapped without one, it is empty until the first user is created.
     pub fn salt_key(&self) -> &SecretBytes {
         &self.salt_key
     }
@@ -199,60 +202,6 @@ impl Security {
         }
 
         Ok(SecurityOutcome::Done)
-    }
-
-    pub(crate) fn write(&self, out: &mut Writer) {
-        self.mode
-            .write(out.u64(self.version))
-            .blob(self.salt_key.expose());
-        out.count(self.users.len());
-        for (name, credentials) in &self.users {
-            ScramCredential::write_all(out.text(name), credentials);
-        }
-
-        out.count(self.tokens.len());
-        self.tokens().for_each(|token| token.write(out));
-        out.count(self.roles.len());
-        for (principal, role) in &self.roles {
-            role.write(out.text(principal.as_str()));
-        }
-
-        out.count(self.acls.len());
-        self.acls.iter().for_each(|acl| acl.write(out));
-        self.quotas.write(out);
-        out.count(self.applied.len());
-        self.applied.iter().for_each(|id| _ = out.u64(*id));
-    }
-
-    pub(crate) fn read(input: &mut Reader<'_>) -> Result<Security, WireError> {
-        let mut security = Security {
-            version: input.u64()?,
-            mode: AuthorizationMode::read(input)?,
-            salt_key: SecretBytes::read(input)?,
-            ..Security::default()
-        };
-
-        for _ in 0..input.count(8)? {
-            let name = input.text()?;
-            let credentials = ScramCredential::read_all(input)?;
-            security.users.insert(name.into(), credentials.into());
-        }
-
-        for token in read_all(input, ApiToken::MIN_BYTES, ApiToken::read)? {
-            security.tokens.insert(token.hash.clone(), Arc::new(token));
-        }
-        for _ in 0..input.count(5)? {
-            security
-                .roles
-                .insert(Principal::read(input)?, Role::read(input)?);
-        }
-
-        for _ in 0..input.count(Acl::MIN_BYTES)? {
-            security.acls.insert(Acl::read(input)?);
-        }
-        security.quotas = Quotas::read(input)?;
-        security.applied = Arc::new(read_all(input, 8, Reader::u64)?.into());
-        Ok(security)
     }
 
     fn alter_users(

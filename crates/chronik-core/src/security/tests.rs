@@ -1,18 +1,19 @@
-//! The security state through the catalog's commands, and the authorizer against a model that scans every ACL.
+//! The changes of the security state, and the authorizer against a model that scans every ACL.
 
 use core::net::IpAddr;
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use chronik_golden::Golden;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
+use serde::de::DeserializeOwned;
 
 use super::*;
-use crate::catalog::{Catalog, CatalogError, Command, Outcome};
-use crate::feature::FeatureLevel;
-use crate::ids::NodeId;
+use crate::wire::{ANY_SIZE, Reader, WireError, encode_value};
 
 /// The value of every byte of a secret.
-const SECRET: u8 = 0xa7;
+pub(crate) const SECRET: u8 = 0xa7;
 const NAMES: &[&str] = &["*", "a", "ab", "abc", "b", "*a", "é", "éa"];
 const PRINCIPALS: &[&str] = &["User:alice", "User:bob", "User:*", "Group:alice"];
 const HOSTS: &[&str] = &["*", "10.0.0.1", "::ffff:10.0.0.1", "::1", "localhost"];
@@ -26,70 +27,54 @@ const OPERATIONS: &[Operation] = &[
 ];
 const TYPES: &[ResourceType] = &[ResourceType::Topic, ResourceType::Group];
 
-fn bootstrap(feature_level: FeatureLevel, security: Founding) -> Command {
-    Command::Bootstrap {
-        cluster_id: "c".to_owned(),
-        voters: vec![NodeId(1)],
-        seen: Vec::new(),
-        feature_level,
-        security,
-    }
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
+    Reader::new(bytes).value(ANY_SIZE)
 }
 
-fn new_catalog() -> Catalog {
-    let mut catalog = Catalog::default();
-    catalog.apply(bootstrap(FeatureLevel::V3, Founding::default()));
-    catalog
+/// Everything that the accessors of the state return, apart from the version.
+fn visible_state(security: &Security) -> impl PartialEq {
+    (
+        security.mode(),
+        Vec::from_iter(security.users()),
+        Vec::from_iter(security.tokens()),
+        Vec::from_iter(security.roles()),
+        security.acls(),
+        security.quotas(),
+        security.salt_key(),
+    )
 }
 
 /// Applies a change, and checks its encoding and that the version follows the state.
-fn apply(catalog: &mut Catalog, change: SecurityChange) -> Result<SecurityOutcome, SecurityError> {
-    let visible = |it: &Security| {
-        let users: Vec<_> = it
-            .users()
-            .map(|(name, all)| (name.to_owned(), all.to_vec()))
-            .collect();
-        let tokens: Vec<_> = it.tokens().cloned().collect();
-        let roles: Vec<_> = it.roles().map(|(who, role)| (who.clone(), role)).collect();
-        let rest = (
-            it.acls().clone(),
-            it.quotas().clone(),
-            it.salt_key().clone(),
-        );
-        (it.mode(), users, tokens, roles, rest)
-    };
+fn apply(
+    security: &mut Security,
+    change: SecurityChange,
+) -> Result<SecurityOutcome, SecurityError> {
+    static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
-    let id = catalog.version;
-    let before = catalog.security.clone();
-    let command = Command::ChangeSecurity { id, change };
-    assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
+    assert_eq!(decode(&encode_value(&change)).as_ref(), Ok(&change));
+    let before = security.clone();
+    let outcome = security.apply(NEXT_ID.fetch_add(1, Ordering::Relaxed), change);
 
-    let outcome = catalog.apply(command);
     assert_eq!(
-        catalog.security.version() > before.version(),
-        visible(&catalog.security) != visible(&before)
+        security.version() > before.version(),
+        visible_state(security) != visible_state(&before)
     );
-    assert_eq!(Catalog::decode(&catalog.encode()).as_ref(), Ok(&*catalog));
-
-    match outcome {
-        Outcome::Security(outcome) => Ok(outcome),
-        Outcome::Rejected(CatalogError::Security(error)) => Err(error),
-        other => panic!("{other:?}"),
-    }
+    assert_eq!(decode(&encode_value(security)).as_ref(), Ok(&*security));
+    outcome
 }
 
-fn apply_items(catalog: &mut Catalog, change: SecurityChange) -> Vec<Result<(), SecurityError>> {
-    match apply(catalog, change) {
+fn apply_items(security: &mut Security, change: SecurityChange) -> Vec<Result<(), SecurityError>> {
+    match apply(security, change) {
         Ok(SecurityOutcome::Items(results)) => results,
         other => panic!("{other:?}"),
     }
 }
 
-fn secret(len: usize) -> SecretBytes {
+pub(crate) fn secret(len: usize) -> SecretBytes {
     vec![SECRET; len].as_slice().into()
 }
 
-fn set_user(name: &str) -> UserChange {
+pub(crate) fn set_user(name: &str) -> UserChange {
     let credential = |mechanism, len| ScramCredential {
         mechanism,
         iterations: 4096,
@@ -156,7 +141,7 @@ fn requester<'a>(principal: &'a Principal, address: &str) -> Requester<'a> {
     }
 }
 
-fn one_of_each_change() -> Vec<SecurityChange> {
+pub(crate) fn one_of_each_change() -> Vec<SecurityChange> {
     let rate = quota(&[("user", None)], "producer_byte_rate", Some(5.0));
     let filter = AclFilter::from_wire(2, Some("a"), 2, Some("User:a"), Some("::1"), 3, 3);
     vec![
@@ -172,19 +157,35 @@ fn one_of_each_change() -> Vec<SecurityChange> {
 }
 
 #[test]
+fn every_variant_has_its_golden_bytes() {
+    let mut golden = Golden::new(env!("CARGO_MANIFEST_DIR"), "security");
+    golden.add_variants(&one_of_each_change(), encode_value);
+    golden.add_variants(AuthorizationMode::ALL, encode_value);
+    golden.add_variants(Role::ALL, encode_value);
+    golden.add_variants(ResourceType::ALL, encode_value);
+    golden.add_variants(Operation::ALL, encode_value);
+    golden.add_variants(PatternType::ALL, encode_value);
+    golden.add_variants(PatternFilter::ALL, encode_value);
+    golden.add_variants(Permission::ALL, encode_value);
+    golden.add_variants(ScramMechanism::ALL, encode_value);
+    golden.add_variants(QuotaKey::ALL, encode_value);
+
+    // Its parts are a named one, a default one and an absent one.
+    let entity = QuotaEntity::new([("user", Some("alice")), ("client-id", None)]).unwrap();
+    golden.add("QuotaEntity", encode_value(&entity));
+    golden.check();
+}
+
+#[test]
 fn a_cluster_is_founded_with_its_mode_and_a_first_user_who_may_do_everything() {
     let founding = Founding {
         mode: AuthorizationMode::Enforce,
         first_user: Some(set_user("admin")),
         salt_key: secret(32),
     };
-    let command = bootstrap(FeatureLevel::V3, founding);
-    let mut catalog = Catalog::default();
-    catalog.apply(Command::decode(&command.encode()).unwrap());
+    let mut security = Security::default();
+    security.found(decode(&encode_value(&founding)).unwrap());
 
-    // The bootstrap command of a later leader changes nothing.
-    catalog.apply(bootstrap(FeatureLevel::V3, Founding::default()));
-    let security = &catalog.security;
     let admin = Principal::user("admin");
     assert_eq!(security.mode(), AuthorizationMode::Enforce);
     assert_eq!(security.role(&admin), Some(Role::Admin));
@@ -210,57 +211,29 @@ fn a_cluster_is_founded_with_its_mode_and_a_first_user_who_may_do_everything() {
 }
 
 #[test]
-fn the_state_survives_restore_and_recovery_and_prints_no_secret() {
-    let mut catalog = new_catalog();
-    let mut printed = format!("{:?}", one_of_each_change());
-    for change in one_of_each_change() {
-        _ = apply(&mut catalog, change);
-    }
-
-    printed += &format!("{catalog:?}");
-    assert!(printed.contains("alice") && !printed.contains(&SECRET.to_string()));
-    let nodes = [NodeId(1)];
-    let restored = catalog.restore_cluster("new", NodeId(1), &nodes);
-    let recovered = catalog.recover_cluster((1, 0), &nodes, &[]).unwrap();
-    for other in [restored, recovered] {
-        let other = Catalog::decode(&other.encode()).unwrap();
-        assert_eq!(other.security, catalog.security);
-    }
-}
-
-#[test]
-fn changes_are_refused_below_level_3() {
-    let mut catalog = Catalog::default();
-    catalog.apply(bootstrap(FeatureLevel::V2, Founding::default()));
-    for change in one_of_each_change() {
-        let outcome = catalog.apply(Command::ChangeSecurity { id: 1, change });
-        let is_disabled = matches!(outcome, Outcome::Rejected(CatalogError::FeatureDisabled(_)));
-        assert!(is_disabled && catalog.security == Security::default());
-    }
-}
-
-#[test]
 fn a_late_copy_of_a_proposal_does_not_undo_a_revocation() {
-    let mut catalog = new_catalog();
+    let mut security = Security::default();
     let id = u64::MAX;
-    let change = set_role("alice", Some(Role::Admin));
-    let grant = Command::ChangeSecurity { id, change };
-    catalog.apply(grant.clone());
-    apply(&mut catalog, set_role("alice", None)).unwrap();
-    let repeated = Outcome::Rejected(SecurityError::AlreadyApplied.into());
-    assert_eq!(catalog.apply(grant), repeated);
-    assert_eq!(catalog.security.roles().len(), 0);
+    let grant = set_role("alice", Some(Role::Admin));
+    security.apply(id, grant.clone()).unwrap();
+    apply(&mut security, set_role("alice", None)).unwrap();
+
+    assert_eq!(
+        security.apply(id, grant),
+        Err(SecurityError::AlreadyApplied)
+    );
+    assert_eq!(security.roles().len(), 0);
 }
 
 #[test]
 fn each_user_has_its_own_result_and_its_tokens_end_with_its_last_credential() {
-    let mut catalog = new_catalog();
+    let mut security = Security::default();
     let mut weak = set_user("weak");
     weak.set[1].iterations = 4095;
     let mut users = Vec::from(["alice", "bob", "bob", ""].map(set_user));
     users.push(weak);
     assert!(matches!(
-        apply_items(&mut catalog, alter_users(users))[..],
+        apply_items(&mut security, alter_users(users))[..],
         [
             Ok(()),
             Err(SecurityError::DuplicateUser),
@@ -269,13 +242,13 @@ fn each_user_has_its_own_result_and_its_tokens_end_with_its_last_credential() {
             Err(SecurityError::UnacceptableCredential(_)),
         ]
     ));
-    assert_eq!(catalog.security.users().len(), 1);
-    assert_eq!(catalog.security.salt_key(), &secret(32));
+    assert_eq!(security.users().len(), 1);
+    assert_eq!(security.salt_key(), &secret(32));
 
-    apply(&mut catalog, create_token("alice")).unwrap();
-    let taken = apply(&mut catalog, create_token("bob"));
+    apply(&mut security, create_token("alice")).unwrap();
+    let taken = apply(&mut security, create_token("bob"));
     assert_eq!(taken, Err(SecurityError::TokenExists("ci".into())));
-    assert!(catalog.security.valid_token(&[SECRET; 32], 100).is_none());
+    assert!(security.valid_token(&[SECRET; 32], 100).is_none());
     for (mechanism, is_deleted, has_token) in [
         (ScramMechanism::Sha256, true, true),
         (ScramMechanism::Sha256, false, true),
@@ -286,27 +259,27 @@ fn each_user_has_its_own_result_and_its_tokens_end_with_its_last_credential() {
             set: Vec::new(),
             delete: vec![mechanism],
         };
-        let results = apply_items(&mut catalog, alter_users(vec![change]));
+        let results = apply_items(&mut security, alter_users(vec![change]));
         assert_eq!(results[0].is_ok(), is_deleted);
-        let token = catalog.security.valid_token(&[SECRET; 32], 99);
+        let token = security.valid_token(&[SECRET; 32], 99);
         assert_eq!(token.is_some(), has_token);
     }
-    assert_eq!(catalog.security.users().len(), 0);
+    assert_eq!(security.users().len(), 0);
 }
 
 #[test]
 fn enforcement_needs_an_administrator() {
     let can_enforce = |setup: &[SecurityChange], enforce: SecurityChange| {
-        let mut catalog = new_catalog();
+        let mut security = Security::default();
         for change in setup {
-            apply(&mut catalog, change.clone()).unwrap();
+            apply(&mut security, change.clone()).unwrap();
         }
-        let result = apply(&mut catalog, enforce);
+        let result = apply(&mut security, enforce);
         assert!(matches!(
             result,
             Ok(_) | Err(SecurityError::NoAdministrator)
         ));
-        catalog.security.mode() == AuthorizationMode::Enforce
+        security.mode() == AuthorizationMode::Enforce
     };
 
     let plain = || enforce(false, None, 50);
@@ -417,26 +390,26 @@ fn quotas_have_kafkas_precedence_and_sharing() {
         vec![client],
         vec![any_client],
     ];
-    let mut catalog = new_catalog();
-    let set = |catalog: &mut Catalog, parts: &[(&str, Option<&str>)], key: QuotaKey, value| {
+    let mut security = Security::default();
+    let set = |security: &mut Security, parts: &[(&str, Option<&str>)], key: QuotaKey, value| {
         let change = SecurityChange::AlterQuotas(vec![quota(parts, key.name(), value).unwrap()]);
-        assert_eq!(apply_items(catalog, change), [Ok(())]);
+        assert_eq!(apply_items(security, change), [Ok(())]);
     };
     let key = QuotaKey::ProducerByteRate;
     let alice = Principal::user("alice");
     for (rank, parts) in (1..).zip(&order) {
-        set(&mut catalog, parts, key, Some(f64::from(rank)));
+        set(&mut security, parts, key, Some(f64::from(rank)));
     }
     // A more specific entity without this key does not count.
     set(
-        &mut catalog,
+        &mut security,
         &order[0],
         QuotaKey::ConsumerByteRate,
         Some(9.0),
     );
     let count = |components: &[(&str, i8, Option<&str>)], is_strict| {
         let filter = QuotaFilter::from_wire(components.iter().copied(), is_strict).unwrap();
-        let all = catalog.security.quotas().iter();
+        let all = security.quotas().iter();
         all.filter(|(entity, _)| filter.matches(entity)).count()
     };
     assert_eq!([count(&[], false), count(&[], true)], [8, 0]);
@@ -456,26 +429,21 @@ fn quotas_have_kafkas_precedence_and_sharing() {
             client_id: has("client-id").then(|| "app".into()),
         };
         let rate = f64::from(rank);
-        let found = catalog.security.quotas().client_quota(key, &alice, "app");
+        let found = security.quotas().client_quota(key, &alice, "app");
         assert_eq!(found, Some(ClientQuota { rate, shared_by }));
-        set(&mut catalog, parts, key, None);
+        set(&mut security, parts, key, None);
     }
-    assert_eq!(catalog.security.quotas().len(), 1);
+    assert_eq!(security.quotas().len(), 1);
 
     let key = QuotaKey::ConnectionCreationRate;
-    set(&mut catalog, &[("ip", None)], key, Some(1.0));
+    set(&mut security, &[("ip", None)], key, Some(1.0));
     set(
-        &mut catalog,
+        &mut security,
         &[("ip", Some("::ffff:10.0.0.1"))],
         key,
         Some(2.0),
     );
-    let rate = |address: &str| {
-        catalog
-            .security
-            .quotas()
-            .connection_rate(address.parse().unwrap())
-    };
+    let rate = |address: &str| security.quotas().connection_rate(address.parse().unwrap());
     assert_eq!([rate("10.0.0.1"), rate("::1")], [Some(2.0), Some(1.0)]);
 }
 
@@ -585,15 +553,15 @@ proptest! {
         deletions in prop::collection::vec((any::<Index>(), prop_oneof![Just(63_u8), 0..64_u8], select(PatternFilter::ALL)), 0..6),
         address in select(&["10.0.0.1", "::ffff:10.0.0.1", "::1", "10.0.0.2"][..]),
     ) {
-        let mut catalog = new_catalog();
-        let results = apply_items(&mut catalog, SecurityChange::CreateAcls(created.clone()));
+        let mut security = Security::default();
+        let results = apply_items(&mut security, SecurityChange::CreateAcls(created.clone()));
         prop_assert!(results.iter().all(Result::is_ok));
         let mut model: BTreeSet<Acl> = created.iter().cloned().collect();
-        let (published, published_model) = (catalog.security.clone(), model.clone());
+        let (published, published_model) = (security.clone(), model.clone());
         for (index, bits, pattern_type) in deletions {
             let filter = filter_like(index.get(&created), bits, pattern_type);
             let expected: Vec<Acl> = model.extract_if(.., |acl| filter.matches(acl)).collect();
-            let outcome = apply(&mut catalog, SecurityChange::DeleteAcls(vec![filter; 2]));
+            let outcome = apply(&mut security, SecurityChange::DeleteAcls(vec![filter; 2]));
             let Ok(SecurityOutcome::DeletedAcls(deleted)) = outcome else {
                 panic!("{outcome:?}")
             };
@@ -601,7 +569,7 @@ proptest! {
                 acls.sort();
                 prop_assert_eq!(&acls, &expected);
             }
-            assert_decides_like_the_model(catalog.security.acls(), &model, address);
+            assert_decides_like_the_model(security.acls(), &model, address);
         }
         assert_decides_like_the_model(published.acls(), &published_model, address);
     }
@@ -613,17 +581,16 @@ proptest! {
             *at.get_mut(&mut bytes) = byte;
             bytes
         };
-        let mut catalog = new_catalog();
+        let mut security = Security::default();
         let changes = one_of_each_change();
-        let command = Command::ChangeSecurity { id: 0, change: which.get(&changes).clone() };
-        if let Ok(command @ Command::ChangeSecurity { .. }) = Command::decode(&damage(&command.encode())) {
-            catalog.apply(command);
+        if let Ok(change) = decode(&damage(&encode_value(which.get(&changes)))) {
+            let _ = security.apply(0, change);
         }
         for (id, change) in (1..).zip(changes) {
-            catalog.apply(Command::ChangeSecurity { id, change });
+            let _ = security.apply(id, change);
         }
-        let state = catalog.encode();
-        prop_assert_eq!(Catalog::decode(&state), Ok(catalog));
-        let _ = Catalog::decode(&damage(&state));
+        let state = encode_value(&security);
+        prop_assert_eq!(decode(&state), Ok(security));
+        let _ = decode::<Security>(&damage(&state));
     }
 }
