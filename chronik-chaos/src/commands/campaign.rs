@@ -1,15 +1,18 @@
 //! A set of related runs, each stored when it ends, so that an interrupted command can resume.
 
+use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use chronik_check::header::body_hash;
 use chronik_local::Store;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::CommandError;
-use super::launch::launch;
-use crate::cli::RunOptions;
+use super::launch::{launch, target};
+use crate::cli::{RunOptions, TargetName};
+use crate::cluster::TargetKind;
 use crate::output;
 use crate::run::Plan;
 use crate::seed::Rng;
@@ -18,7 +21,7 @@ use crate::verdict::Verdict;
 /// Directory of stored results, next to the directories of runs.
 const RESULTS: &str = "results";
 
-/// One command at one commit.
+/// One command, run by one version of this tool against one server program.
 #[derive(Debug)]
 pub(crate) struct Campaign {
     store: Store,
@@ -36,7 +39,16 @@ pub(crate) struct RunResult {
 impl Campaign {
     pub(crate) fn open(name: &str, options: &RunOptions) -> Result<Campaign, CommandError> {
         let commit = chronik_cli::COMMIT.to_owned();
-        let name = format!("{name}{}", if options.secure { "-secure" } else { "" });
+        let mut name = name.to_owned();
+        if options.secure {
+            name.push_str("-secure");
+        }
+        // The commit is this tool's, and says nothing about the server. A resumed command must not count the results
+        // of another server as its own.
+        if let Some(hash) = hash_server(options)? {
+            name.push_str(&format!("-{hash:016x}"));
+        }
+
         let store = Store::open(&options.out.join(RESULTS), &name, commit, options.resume)?;
         Ok(Campaign {
             store,
@@ -126,4 +138,17 @@ impl Campaign {
             self.store.dir().display()
         ));
     }
+}
+
+/// Returns a hash of the `chronik-server` program that the runs start, if they start one.
+fn hash_server(options: &RunOptions) -> Result<Option<u64>, CommandError> {
+    if !matches!(options.target, TargetName::Chronik) {
+        return Ok(None);
+    }
+    let TargetKind::Chronik { server } = target(options)? else {
+        return Ok(None);
+    };
+
+    let program = fs::read(&server).map_err(CommandError::file("read", &server))?;
+    Ok(Some(body_hash(&program)))
 }
