@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use chronik_client::ClientError;
+use chronik_client::{Call, ClientError};
 use chronik_security::Secret;
 use chronik_security::credentials::{Connector, Credentials};
 use chronik_security::tls::TlsError;
@@ -91,7 +91,10 @@ impl User {
     /// Returns the first refusal, once.
     pub(crate) fn take_refusal(&self) -> Option<String> {
         let text = self.refusal.text.get()?;
-        (!self.refusal.is_taken.swap(true, Ordering::Relaxed)).then(|| text.clone())
+        if self.refusal.is_taken.swap(true, Ordering::Relaxed) {
+            return None;
+        }
+        Some(text.clone())
     }
 }
 
@@ -137,25 +140,19 @@ impl Endpoint {
     }
 }
 
-impl Connection {
-    pub(crate) fn call<R: Request>(
+impl Call for Connection {
+    fn call<R: Request>(
         &mut self,
         version: i16,
         request: &R,
         timeout: Duration,
     ) -> Result<R::Response, ClientError> {
-        self.exchange(|client| client.call(version, request, timeout))
-    }
-
-    pub(super) fn exchange<T>(
-        &mut self,
-        request: impl FnOnce(&mut chronik_client::Connection) -> Result<T, ClientError>,
-    ) -> Result<T, ClientError> {
-        request(&mut self.client).inspect_err(|error| self.endpoint.observe_error(error))
+        let response = self.client.call(version, request, timeout);
+        response.inspect_err(|error| self.endpoint.observe_error(error))
     }
 
     /// Returns the error code of a response, after noting it if it denies the request.
-    pub(super) fn observe(&self, code: i16) -> i16 {
+    fn observe(&self, code: i16) -> i16 {
         if error_code::AUTHORIZATION_FAILED.contains(&code) {
             let Endpoint { address, user } = &self.endpoint;
             user.note_refusal(format!("{address}: authorization failed with error {code}"));

@@ -1,29 +1,22 @@
-//! The Kafka requests of the workload and the faults, sent once each with `chronik-client`.
-//!
-//! Except for transactions, every request uses its last version without tagged fields, which Chronik and Apache Kafka
-//! both support.
+//! What the workload and the faults add to `chronik-client`: connections that notice refused users, users and their
+//! ACLs, transactions in both dialects, and retries for the requests that prepare a run.
 
 mod connection;
-mod groups;
-mod partitions;
 mod transactions;
 mod users;
 
 use std::time::Duration;
 
-use chronik_client::{ClientError, Metadata, millis, topic_name};
+use chronik_client::{ClientError, Metadata};
 use chronik_local::wait;
-use kafka_protocol::messages::DeleteTopicsRequest;
 
+pub(crate) use chronik_client::{
+    CoordinatorKey, EARLIEST, Fetched, Joined, LATEST, Produced, Sequence, commit_offsets,
+    committed_offsets, create_topic, decode_assignment, delete_topic, encode_assignment,
+    encode_batch, fetch, fetch_all, fetch_committed, find_coordinator, heartbeat, init_producer_id,
+    join_group, leave_group, list_offsets, produce, produce_all, sync_group,
+};
 pub(crate) use connection::{Connection, EXPIRED, Endpoint, User};
-pub(crate) use groups::{
-    CoordinatorKey, Joined, commit_offsets, committed_offsets, decode_assignment,
-    encode_assignment, find_coordinator, heartbeat, join_group, leave_group, sync_group,
-};
-pub(crate) use partitions::{
-    EARLIEST, Fetched, LATEST, Produced, Sequence, encode_batch, fetch, fetch_all, fetch_committed,
-    init_producer_id, list_offsets, produce, produce_all,
-};
 pub(crate) use transactions::{Answer, Dialect, Session, stable_offset};
 pub(crate) use users::{Grant, create_user, delete_user};
 
@@ -78,12 +71,7 @@ pub(crate) fn metadata(
     topic: &str,
     timeout: Duration,
 ) -> Result<Metadata, ClientError> {
-    let view =
-        connection.exchange(|client| chronik_client::metadata(client, Some(&[topic]), timeout))?;
-    for topic in &view.topics {
-        connection.observe(topic.error);
-    }
-    Ok(view)
+    chronik_client::metadata(connection, Some(&[topic]), timeout)
 }
 
 /// Requests the metadata of all topics that the user may see.
@@ -91,39 +79,5 @@ pub(crate) fn all_metadata(
     connection: &mut Connection,
     timeout: Duration,
 ) -> Result<Metadata, ClientError> {
-    connection.exchange(|client| chronik_client::metadata(client, None, timeout))
-}
-
-/// Creates a topic and returns the error code.
-pub(crate) fn create_topic(
-    connection: &mut Connection,
-    name: &str,
-    partitions: i32,
-    replicas: i16,
-    configs: &[(&str, String)],
-    timeout: Duration,
-) -> Result<i16, ClientError> {
-    let code = connection.exchange(|client| {
-        chronik_client::create_topic(client, name, partitions, replicas, configs, timeout)
-    })?;
-    Ok(connection.observe(code))
-}
-
-/// Deletes a topic and returns the error code.
-pub(crate) fn delete_topic(
-    connection: &mut Connection,
-    name: &str,
-    timeout: Duration,
-) -> Result<i16, ClientError> {
-    let request = DeleteTopicsRequest::default()
-        .with_topic_names(vec![topic_name(name)])
-        .with_timeout_ms(millis(timeout));
-    let response = connection.call(3, &request, timeout)?;
-    Ok(connection.observe(first(response.responses)?.error_code))
-}
-
-/// The entry for the single topic or partition of a request.
-fn first<T>(entries: Vec<T>) -> Result<T, ClientError> {
-    let entry = entries.into_iter().next();
-    entry.ok_or_else(|| ClientError::invalid_response("the topic or partition is missing"))
+    chronik_client::metadata(connection, None, timeout)
 }

@@ -3,20 +3,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_client::{ClientError, millis, text, topic_name};
+use chronik_client::{Call, ClientError, first_entry, millis, requests, text, topic_name};
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
-use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, GroupId,
-    InitProducerIdRequest, OffsetFetchRequest, ProduceRequest, ProducerId, TransactionalId,
-    TxnOffsetCommitRequest,
+    InitProducerIdRequest, ProducerId, TransactionalId, TxnOffsetCommitRequest,
 };
 
-use super::{Connection, error_code, first};
+use super::{Connection, error_code};
 
 /// Longer than a Chronik coordinator holds a request that waits for markers.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -78,7 +75,8 @@ impl Session {
             .with_v3_and_below_producer_epoch(self.epoch)
             .with_v3_and_below_topics(vec![topic]);
         let response = connection.call(3, &request, REQUEST_TIMEOUT)?;
-        let result = first(first(response.results_by_topic_v3_and_below)?.results_by_partition)?;
+        let result =
+            first_entry(first_entry(response.results_by_topic_v3_and_below)?.results_by_partition)?;
         Ok((connection.observe(result.partition_error_code), ()))
     }
 
@@ -89,19 +87,10 @@ impl Session {
         (topic, partition): (&str, i32),
         batch: &Bytes,
     ) -> Answer<i64> {
-        let partition = PartitionProduceData::default()
-            .with_index(partition)
-            .with_records(Some(batch.clone()));
-        let topic = TopicProduceData::default()
-            .with_name(topic_name(topic))
-            .with_partition_data(vec![partition]);
-        let request = ProduceRequest::default()
-            .with_transactional_id(Some(self.id.clone()))
-            .with_acks(-1)
-            .with_timeout_ms(millis(BROKER_TIMEOUT))
-            .with_topic_data(vec![topic]);
+        let request = requests::produce(topic, [(partition, batch.clone())], BROKER_TIMEOUT)
+            .with_transactional_id(Some(self.id.clone()));
         let response = connection.call(self.version(8, 12), &request, REQUEST_TIMEOUT)?;
-        let result = first(first(response.responses)?.partition_responses)?;
+        let result = first_entry(first_entry(response.responses)?.partition_responses)?;
         Ok((connection.observe(result.error_code), result.base_offset))
     }
 
@@ -137,7 +126,7 @@ impl Session {
             .with_generation_id(-1)
             .with_topics(vec![topic]);
         let response = connection.call(self.version(3, 5), &request, REQUEST_TIMEOUT)?;
-        let result = first(first(response.topics)?.partitions)?;
+        let result = first_entry(first_entry(response.topics)?.partitions)?;
         Ok((connection.observe(result.error_code), ()))
     }
 
@@ -151,7 +140,8 @@ impl Session {
         let response = connection.call(self.version(3, 5), &request, REQUEST_TIMEOUT)?;
         let mut next = self.clone();
         if self.dialect == Dialect::New {
-            (next.producer_id, next.epoch) = (response.producer_id.0, response.producer_epoch);
+            next.producer_id = response.producer_id.0;
+            next.epoch = response.producer_epoch;
         }
 
         Ok((connection.observe(response.error_code), next))
@@ -171,19 +161,13 @@ pub(crate) fn stable_offset(
     group: &str,
     (topic, partition): (&str, i32),
 ) -> Answer<Option<u64>> {
-    let topic = OffsetFetchRequestTopic::default()
-        .with_name(topic_name(topic))
-        .with_partition_indexes(vec![partition]);
-    let request = OffsetFetchRequest::default()
-        .with_group_id(GroupId(text(group)))
-        .with_topics(Some(vec![topic]))
-        .with_require_stable(true);
+    let request = requests::offset_fetch(group, topic, &[partition]).with_require_stable(true);
     let response = connection.call(7, &request, REQUEST_TIMEOUT)?;
     if connection.observe(response.error_code) != error_code::NONE {
         return Ok((response.error_code, None));
     }
 
-    let result = first(first(response.topics)?.partitions)?;
+    let result = first_entry(first_entry(response.topics)?.partitions)?;
     Ok((
         connection.observe(result.error_code),
         u64::try_from(result.committed_offset).ok(),

@@ -1,7 +1,7 @@
 //! Creates and deletes SCRAM users with their ACLs, through the requests that Apache Kafka has too.
 
 use bytes::Bytes;
-use chronik_client::{ClientError, text};
+use chronik_client::{Call, ClientError, first_entry, text};
 use chronik_local::wait;
 use chronik_security::credentials::Sasl;
 use chronik_security::scram::{DEFAULT_ITERATIONS, Hash, SaltedPassword};
@@ -11,7 +11,7 @@ use kafka_protocol::messages::alter_user_scram_credentials_request::{
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::{AlterUserScramCredentialsRequest, CreateAclsRequest};
 
-use super::{CALL_TIMEOUT, Connection, Endpoint, RETRY_TIMEOUT, User, call_any, error_code, first};
+use super::{CALL_TIMEOUT, Connection, Endpoint, RETRY_TIMEOUT, User, call_any, error_code};
 
 // Kafka's numbers for the parts of an ACL, and for the mechanism.
 const TOPIC: i8 = 2;
@@ -90,7 +90,7 @@ fn alter_user(
     connection: &mut Connection,
     request: &AlterUserScramCredentialsRequest,
 ) -> Result<i16, ClientError> {
-    let result = first(connection.call(0, request, CALL_TIMEOUT)?.results)?;
+    let result = first_entry(connection.call(0, request, CALL_TIMEOUT)?.results)?;
     Ok(connection.observe(result.error_code))
 }
 

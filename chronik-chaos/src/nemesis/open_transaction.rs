@@ -1,11 +1,8 @@
 //! A producer that vanishes in the middle of a transaction, so that `read_committed` consumers stop at its record.
 
-use chronik_client::{ClientError, text};
+use chronik_client::{Call, ClientError, first_entry, requests, text};
 use chronik_records::BatchBuilder;
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use kafka_protocol::messages::{
-    FindCoordinatorRequest, InitProducerIdRequest, ProduceRequest, TransactionalId,
-};
+use kafka_protocol::messages::{InitProducerIdRequest, TransactionalId};
 
 use super::{Active, Proof, World};
 use crate::kafka::{CALL_TIMEOUT, Connection, Endpoint, call_any, create_topic, error_code};
@@ -57,9 +54,7 @@ fn running_nodes(world: &World) -> Vec<Endpoint> {
 
 /// Returns the producer id and epoch.
 fn start_producer(nodes: &[Endpoint]) -> Result<(i64, i16), String> {
-    let find = FindCoordinatorRequest::default()
-        .with_key(text(ID))
-        .with_key_type(1);
+    let find = requests::find_transaction_coordinator(ID);
     let init = InitProducerIdRequest::default()
         .with_transactional_id(Some(TransactionalId(text(ID))))
         .with_transaction_timeout_ms(TIMEOUT_MS);
@@ -75,22 +70,9 @@ fn start_producer(nodes: &[Endpoint]) -> Result<(i64, i16), String> {
 }
 
 fn produce(connection: &mut Connection, batch: Vec<u8>) -> Result<i16, ClientError> {
-    let partition = PartitionProduceData::default().with_records(Some(batch.into()));
-    let topic = TopicProduceData::default()
-        .with_name(chronik_client::topic_name(TOPIC))
-        .with_partition_data(vec![partition]);
-    let request = ProduceRequest::default()
-        .with_transactional_id(Some(TransactionalId(text(ID))))
-        .with_acks(-1)
-        .with_timeout_ms(chronik_client::millis(CALL_TIMEOUT))
-        .with_topic_data(vec![topic]);
+    let request = requests::produce(TOPIC, [(0, batch.into())], CALL_TIMEOUT)
+        .with_transactional_id(Some(TransactionalId(text(ID))));
     let response = connection.call(PRODUCE, &request, CALL_TIMEOUT)?;
-    let mut partitions = response
-        .responses
-        .into_iter()
-        .flat_map(|topic| topic.partition_responses);
-    let partition = partitions
-        .next()
-        .ok_or_else(|| ClientError::invalid_response("the partition is missing"))?;
+    let partition = first_entry(first_entry(response.responses)?.partition_responses)?;
     Ok(partition.error_code)
 }

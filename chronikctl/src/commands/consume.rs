@@ -11,7 +11,7 @@ use regex_lite::Regex;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
-pub(crate) use self::isolation::{AbortedBatches, Isolation};
+pub(crate) use self::isolation::Isolation;
 pub(crate) use self::member::Member;
 use self::reader::Reader;
 pub(crate) use self::reader::{FETCH, fetch_request};

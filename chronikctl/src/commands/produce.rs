@@ -10,9 +10,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_admin::Code;
+use chronik_client::requests;
 use chronik_records::{BatchBuilder, Compression, Header};
-use kafka_protocol::messages::ProduceRequest;
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
@@ -22,7 +21,7 @@ use super::CommandOutput;
 use super::suggest::find_or_suggest;
 use super::topic::{find, leaders};
 use crate::exit::{Failure, Verdict};
-use crate::kafka::{self, Kafka, check, is_retriable, topic_name};
+use crate::kafka::{self, Kafka, check, is_retriable};
 use crate::output::{
     Cell, Column, PROGRESS_DELAY, Progress, Report, Rows, Table, Tone, note, plural,
 };
@@ -129,8 +128,6 @@ type Unsent = BTreeMap<i32, (u64, Bytes)>;
 type Rejection = (Failure, bool);
 
 const PRODUCE: i16 = 8;
-/// acks=all: wait for the whole ISR.
-const ALL_REPLICAS: i16 = -1;
 /// Kafka's error codes for a timeout, and for too few replicas after the leader appended the batch.
 const MAYBE_APPENDED: [i16; 2] = [7, 20];
 /// Retry interval while a partition has no leader.
@@ -219,7 +216,7 @@ fn encode_batches(
     for record in chunk {
         let key = record.key.as_deref();
         let named = args.partition.or(record.partition);
-        let by_key = || key.map(|key| kafka::for_key(key, partitions));
+        let by_key = || key.map(|key| kafka::partition_for_key(key, partitions));
         let partition = named.or_else(by_key).unwrap_or(round_robin);
         if !(0..partitions).contains(&partition) {
             let failure = Failure::usage(format!(
@@ -286,7 +283,7 @@ async fn send_once(
 ) -> Result<(), Rejection> {
     let topic = find(kafka, &produced.topic).await;
     let led = leaders(&topic.map_err(|failure| (failure, true))?);
-    let mut by_leader: BTreeMap<i32, Vec<PartitionProduceData>> = BTreeMap::new();
+    let mut by_leader: BTreeMap<i32, Vec<(i32, Bytes)>> = BTreeMap::new();
     for (partition, (_, batch)) in unsent.iter() {
         let Some(leader) = led.get(partition) else {
             let name = format!("{}/{partition}", produced.topic);
@@ -294,10 +291,10 @@ async fn send_once(
             let hint = format!("chronikctl raft status --group {name}");
             return Err((failure.hint(hint), true));
         };
-        let data = PartitionProduceData::default()
-            .with_index(*partition)
-            .with_records(Some(batch.clone()));
-        by_leader.entry(*leader).or_default().push(data);
+        by_leader
+            .entry(*leader)
+            .or_default()
+            .push((*partition, batch.clone()));
     }
 
     for (leader, data) in by_leader {
@@ -313,17 +310,11 @@ async fn send_once(
 async fn send_to_leader(
     kafka: &mut Kafka,
     leader: i32,
-    data: Vec<PartitionProduceData>,
+    data: Vec<(i32, Bytes)>,
     unsent: &mut Unsent,
     produced: &mut Produced,
 ) -> Result<(), Rejection> {
-    let data = TopicProduceData::default()
-        .with_name(topic_name(&produced.topic))
-        .with_partition_data(data);
-    let request = ProduceRequest::default()
-        .with_acks(ALL_REPLICAS)
-        .with_timeout_ms(kafka.timeout_ms())
-        .with_topic_data(vec![data]);
+    let request = requests::produce(&produced.topic, data, kafka.timeout());
     let response = kafka.call(leader, PRODUCE, &request).await;
     let topics = response.map_err(|failure| (failure, false))?.responses;
     let mut outcome = Ok(());

@@ -1,10 +1,8 @@
-//! A small Kafka client: one connection per broker, one request at a time, a timeout on every response, and no hidden
-//! retries.
+//! The Kafka client of the commands: it keeps one connection of `chronik-client` per broker, logs in with the context's
+//! credentials, and turns errors into failures with hints. It sends one request at a time and never retries.
 
 mod connection;
 mod errors;
-mod partition;
-mod records;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,10 +21,10 @@ use crate::exit::Failure;
 use crate::login::{Login, Port};
 use connection::Connection;
 
-pub(crate) use chronik_client::{text, topic_name};
+pub(crate) use chronik_client::{
+    FetchedRecord, RecordRef, decode_records, partition_for_key, text, topic_name, visit_records,
+};
 pub(crate) use errors::{check, is_retriable, outcome, rejection};
-pub(crate) use partition::for_key;
-pub(crate) use records::{FetchedRecord, RecordRef, decode, visit_records};
 
 /// A client for one cluster, using the Kafka protocol.
 pub(crate) struct Kafka {

@@ -2,13 +2,24 @@
 //!
 //! Requests and responses are the types of `kafka-protocol`, in the version that the caller names. [`Connection`]
 //! blocks and [`AsyncConnection`] runs on tokio; they share framing, correlation and decoding.
+//!
+//! [`requests`] builds the common requests for either connection. The blocking operations, such as [`produce`], [`fetch`]
+//! and [`join_group`], also send the request and read its response. They use the last version without tagged fields,
+//! which Chronik and Apache Kafka both support.
 
+mod aborted;
 mod batches;
+mod call;
 mod codec;
 mod connection;
 mod decode;
 mod error;
+mod groups;
 mod login;
+mod partitioner;
+mod partitions;
+mod records;
+pub mod requests;
 mod topics;
 
 use std::time::Duration;
@@ -16,12 +27,27 @@ use std::time::Duration;
 use kafka_protocol::messages::TopicName;
 use kafka_protocol::protocol::StrBytes;
 
+pub use aborted::AbortedBatches;
 pub use batches::{complete_batches, verified_batches};
+pub use call::{Call, first_entry};
 pub use codec::InFlight;
 pub use connection::{AsyncConnection, Connection};
 pub use decode::decode;
 pub use error::ClientError;
-pub use topics::{Broker, Metadata, Partition, Topic, create_topic, metadata, metadata_request};
+pub use groups::{
+    Committed, CoordinatorKey, Joined, commit_offsets, committed_offsets, decode_assignment,
+    encode_assignment, find_coordinator, heartbeat, join_group, leave_group, sync_group,
+};
+pub use partitioner::partition_for_key;
+pub use partitions::{
+    Fetched, Produced, Sequence, UncompressedRecord, encode_batch, fetch, fetch_all,
+    fetch_committed, init_producer_id, list_offsets, produce, produce_all,
+};
+pub use records::{FetchedRecord, RecordRef, decode_records, visit_records};
+pub use requests::{EARLIEST, LATEST};
+pub use topics::{
+    Broker, Metadata, Partition, Topic, create_topic, delete_topic, metadata, metadata_request,
+};
 
 /// Converts a string for use in a request.
 pub fn text(text: &str) -> StrBytes {

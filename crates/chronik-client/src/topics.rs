@@ -1,17 +1,17 @@
-//! The requests that several tools share: Metadata and CreateTopics.
+//! Looks up brokers, topics and leaders, and creates and deletes topics.
 
 use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
-use kafka_protocol::messages::{BrokerId, CreateTopicsRequest, MetadataRequest, MetadataResponse};
+use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse};
 
-use crate::{ClientError, Connection, millis, text, topic_name};
+use crate::{Call, ClientError, first_entry, requests, topic_name};
 
 const METADATA_VERSION: i16 = 8;
 const CREATE_TOPICS_VERSION: i16 = 4;
+const DELETE_TOPICS_VERSION: i16 = 3;
 
 /// The cluster as one broker sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,39 +61,45 @@ pub fn metadata_request(topics: Option<&[impl AsRef<str>]>) -> MetadataRequest {
 
 /// Requests the metadata of all topics or the named ones.
 pub fn metadata(
-    connection: &mut Connection,
+    connection: &mut impl Call,
     topics: Option<&[&str]>,
     timeout: Duration,
 ) -> Result<Metadata, ClientError> {
     let response = connection.call(METADATA_VERSION, &metadata_request(topics), timeout)?;
+    for topic in &response.topics {
+        connection.observe(topic.error_code);
+    }
     Ok(response.into())
 }
 
 /// Creates a topic and returns the Kafka error code; 0 means success.
 pub fn create_topic(
-    connection: &mut Connection,
+    connection: &mut impl Call,
     name: &str,
     partitions: i32,
     replicas: i16,
     configs: &[(&str, String)],
     timeout: Duration,
 ) -> Result<i16, ClientError> {
-    let configs = configs.iter().map(|(key, value)| {
-        CreatableTopicConfig::default()
-            .with_name(text(key))
-            .with_value(Some(text(value)))
-    });
-    let topic = CreatableTopic::default()
-        .with_name(topic_name(name))
-        .with_num_partitions(partitions)
-        .with_replication_factor(replicas)
-        .with_configs(configs.collect());
-    let request = CreateTopicsRequest::default()
-        .with_topics(vec![topic])
-        .with_timeout_ms(millis(timeout));
+    let configs: Vec<_> = configs
+        .iter()
+        .map(|(key, value)| (*key, value.as_str()))
+        .collect();
+    let topic = requests::new_topic(name, partitions, replicas, &configs);
+    let request = requests::create_topics([topic], timeout);
     let response = connection.call(CREATE_TOPICS_VERSION, &request, timeout)?;
-    let error_code = response.topics.first().map(|topic| topic.error_code);
-    error_code.ok_or_else(|| ClientError::invalid_response("the topic is missing"))
+    Ok(connection.observe(first_entry(response.topics)?.error_code))
+}
+
+/// Deletes a topic and returns the Kafka error code; 0 means success.
+pub fn delete_topic(
+    connection: &mut impl Call,
+    name: &str,
+    timeout: Duration,
+) -> Result<i16, ClientError> {
+    let request = requests::delete_topics(&[name], timeout);
+    let response = connection.call(DELETE_TOPICS_VERSION, &request, timeout)?;
+    Ok(connection.observe(first_entry(response.responses)?.error_code))
 }
 
 impl Metadata {

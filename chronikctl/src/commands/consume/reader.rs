@@ -4,23 +4,22 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
-use chronik_client::{complete_batches, millis};
+use chronik_client::{AbortedBatches, complete_batches, millis, requests};
 use chronik_records::RecordsError;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_response::PartitionData;
-use kafka_protocol::messages::{BrokerId, FetchRequest};
 use tokio::time::sleep;
 
 use super::Args;
-use super::isolation::{AbortedBatches, Isolation};
+use super::isolation::Isolation;
 use super::render::{Renderer, readable};
 use crate::commands::position::{LogPosition, ResolvedOffset};
 use crate::commands::topic::{
     EARLIEST, LATEST, Offsets, find, leaders, offsets_with_retry, require_offsets,
 };
 use crate::exit::{Failure, Verdict};
-use crate::kafka::{FetchedRecord, Kafka, check, decode, is_retriable, topic_name};
+use crate::kafka::{FetchedRecord, Kafka, check, decode_records, is_retriable};
 use crate::output::{note, plural, print_bytes};
 
 pub(crate) const FETCH: i16 = 11;
@@ -39,25 +38,10 @@ pub(crate) fn fetch_request(
     wait: Duration,
     partition_bytes: i32,
 ) -> FetchRequest {
-    let requested = offsets.iter().map(|(partition, offset)| {
-        FetchPartition::default()
-            .with_partition(*partition)
-            .with_current_leader_epoch(-1)
-            .with_fetch_offset(*offset)
-            .with_log_start_offset(-1)
-            .with_partition_max_bytes(partition_bytes)
-    });
-
-    let requested = FetchTopic::default()
-        .with_topic(topic_name(topic))
-        .with_partitions(requested.collect());
-    FetchRequest::default()
-        .with_replica_id(BrokerId(-1))
+    requests::fetch(topic, offsets.clone(), partition_bytes)
         .with_max_wait_ms(millis(wait))
         .with_min_bytes(1)
         .with_max_bytes(partition_bytes * 16)
-        .with_session_epoch(-1)
-        .with_topics(vec![requested])
 }
 
 pub(super) struct Reader<'a> {
@@ -328,8 +312,8 @@ impl<'a> Reader<'a> {
             }
             let (header, batch) = batch.map_err(RecordsError::from).map_err(invalid)?;
             let (mut records, next) =
-                decode(batches.slice_ref(batch), self.next[&partition]).map_err(invalid)?;
-            if aborted.is_aborted(&header) {
+                decode_records(batches.slice_ref(batch), self.next[&partition]).map_err(invalid)?;
+            if aborted.is_aborted(&header, batch) {
                 records.clear();
             }
             self.print_batch(partition, &records, next);

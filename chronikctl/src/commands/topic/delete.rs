@@ -1,7 +1,7 @@
 //! `chronikctl topic delete`: shows what will be lost, then deletes topics.
 
 use chronik_admin::Code;
-use kafka_protocol::messages::DeleteTopicsRequest;
+use chronik_client::requests;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use regex_lite::Regex;
 
@@ -9,7 +9,7 @@ use super::describe::{self, EARLIEST, LATEST};
 use super::{Outcomes, begin, items, name_of, unreachable_suffix, verified};
 use crate::args::Consent;
 use crate::exit::Failure;
-use crate::kafka::{Kafka, outcome, topic_name};
+use crate::kafka::{Kafka, outcome};
 use crate::mutate::{self, Plan};
 use crate::output::{Report, plural};
 use crate::session::Session;
@@ -126,9 +126,7 @@ async fn describe_loss(kafka: &mut Kafka, name: &str) -> Result<String, Failure>
 }
 
 async fn delete(kafka: &mut Kafka, topics: &[String]) -> Result<Outcomes, Failure> {
-    let request = DeleteTopicsRequest::default()
-        .with_topic_names(topics.iter().map(|name| topic_name(name)).collect())
-        .with_timeout_ms(kafka.timeout_ms());
+    let request = requests::delete_topics(topics, kafka.timeout());
     let response = kafka.call_controller(DELETE_TOPICS, &request).await?;
     let items = response.responses.into_iter().map(|topic| {
         let name = topic.name.map(|name| name.to_string()).unwrap_or_default();

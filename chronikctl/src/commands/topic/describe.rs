@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use chronik_client::requests;
+pub(crate) use chronik_client::{EARLIEST, LATEST};
+use kafka_protocol::messages::BrokerId;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-use kafka_protocol::messages::{BrokerId, ListOffsetsRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
@@ -17,7 +18,7 @@ use super::{lag, trim};
 use crate::commands::config::{readable_value, topic_settings};
 use crate::commands::explain::MAX_LAG_MS;
 use crate::exit::Failure;
-use crate::kafka::{Kafka, check, observers, topic_name};
+use crate::kafka::{Kafka, check, observers};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes, duration_ms};
 use crate::session::Session;
 
@@ -78,10 +79,6 @@ struct Partition {
 
 /// Offsets by partition; partitions whose leader does not respond are missing.
 pub(crate) type Offsets = BTreeMap<i32, i64>;
-
-/// The ListOffsets timestamps for the end and the start of a log.
-pub(crate) const LATEST: i64 = -1;
-pub(crate) const EARLIEST: i64 = -2;
 
 const LIST_OFFSETS: i16 = 5;
 /// Retry interval while a partition has no leader.
@@ -233,19 +230,7 @@ pub(super) async fn offsets(
 
     let mut offsets = Offsets::new();
     for (leader, partitions) in by_leader {
-        let requested = partitions.iter().map(|partition| {
-            ListOffsetsPartition::default()
-                .with_partition_index(*partition)
-                .with_current_leader_epoch(-1)
-                .with_timestamp(timestamp)
-        });
-
-        let requested = ListOffsetsTopic::default()
-            .with_name(topic_name(topic))
-            .with_partitions(requested.collect());
-        let request = ListOffsetsRequest::default()
-            .with_replica_id(BrokerId(-1))
-            .with_topics(vec![requested]);
+        let request = requests::list_offsets(topic, partitions, timestamp);
         let Ok(response) = kafka.call(leader, LIST_OFFSETS, &request).await else {
             continue;
         };

@@ -17,7 +17,7 @@ use crate::commands::consume::{FETCH, Member, fetch_request};
 use crate::commands::produce::send_batches;
 use crate::commands::topic::{EARLIEST, Offsets, find, leaders, require_offsets};
 use crate::exit::Failure;
-use crate::kafka::{Kafka, decode, for_key};
+use crate::kafka::{Kafka, decode_records, partition_for_key};
 use crate::login::Login;
 use crate::output::note;
 use crate::session::Session;
@@ -115,7 +115,9 @@ async fn produce(
             ];
             let key = key.as_bytes();
             let value = value.to_string();
-            let (records, batch) = batches.entry(for_key(key, stream.partitions)).or_default();
+            let (records, batch) = batches
+                .entry(partition_for_key(key, stream.partitions))
+                .or_default();
             batch.push(now, Some(key), Some(value.as_bytes()), &headers);
             *records += 1;
         }
@@ -178,7 +180,7 @@ async fn fetch_round(
             if data.error_code == ResponseError::OffsetOutOfRange.code() {
                 positions.extend(require_offsets(kafka, topic, &[partition], EARLIEST).await?);
             } else if let (0, Some(from)) = (data.error_code, wanted.get(&partition)) {
-                let (records, next) = decode(data.records.unwrap_or_default(), *from)
+                let (records, next) = decode_records(data.records.unwrap_or_default(), *from)
                     .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
                 count += records.len();
                 positions.insert(partition, next);

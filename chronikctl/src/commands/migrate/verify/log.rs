@@ -6,14 +6,14 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
-use chronik_client::complete_batches;
+use chronik_client::{AbortedBatches, complete_batches};
 use chronik_records::RecordsError;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;
 
 use super::compare::{Record, Records};
-use crate::commands::consume::{AbortedBatches, FETCH, Isolation, fetch_request};
+use crate::commands::consume::{FETCH, Isolation, fetch_request};
 use crate::commands::topic::{Offsets, find, leaders};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, RecordRef, check, is_retriable, visit_records};
@@ -155,7 +155,7 @@ impl<'a> Log<'a> {
         let mut aborted = AbortedBatches::new(data.aborted_transactions.unwrap_or_default());
         for batch in complete_batches(&data.records.unwrap_or_default()) {
             let (header, batch) = batch?;
-            let is_aborted = aborted.is_aborted(&header);
+            let is_aborted = aborted.is_aborted(&header, batch);
             visit_records(batch, &mut self.next, |record| {
                 if !is_aborted && record.offset < self.offsets.end {
                     self.buffered.push_back(digest(record, self.has_timestamps));

@@ -3,22 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_client::{Broker, ClientError, decode, millis, text, topic_name};
 use kafka_protocol::messages::consumer_protocol_assignment::TopicPartition;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
-use kafka_protocol::messages::offset_commit_request::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{
-    ConsumerProtocolAssignment, ConsumerProtocolSubscription, FindCoordinatorRequest, GroupId,
-    HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, OffsetCommitRequest, OffsetFetchRequest,
-    SyncGroupRequest,
+    ConsumerProtocolAssignment, ConsumerProtocolSubscription, GroupId, HeartbeatRequest,
+    JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest,
 };
 use kafka_protocol::protocol::Encodable;
 
-use super::Connection;
+use crate::{Broker, Call, ClientError, decode, millis, requests, text, topic_name};
 
 /// The assignment strategy that the members use.
 const STRATEGY: &str = "range";
@@ -26,50 +20,50 @@ const STRATEGY: &str = "range";
 const CONSUMER_PROTOCOL_VERSION: i16 = 0;
 
 /// For each partition the committed offset, if there is one.
-pub(crate) type Committed = Vec<(i32, Option<u64>)>;
+pub type Committed = Vec<(i32, Option<u64>)>;
 
 /// The JoinGroup response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Joined {
-    pub(crate) error: i16,
-    pub(crate) generation: i32,
-    pub(crate) member: String,
+pub struct Joined {
+    pub error: i16,
+    pub generation: i32,
+    pub member: String,
     /// All members; sent only to the group leader.
-    pub(crate) members: Vec<String>,
+    pub members: Vec<String>,
 }
 
 /// What a coordinator is looked up by.
 #[derive(Clone, Debug)]
-pub(crate) enum CoordinatorKey {
+pub enum CoordinatorKey {
     Group(&'static str),
     TransactionalId(String),
 }
 
-pub(crate) fn find_coordinator(
-    connection: &mut Connection,
+/// Returns the coordinator of a group or a transactional id, or `None` if the broker responds with an error.
+pub fn find_coordinator(
+    connection: &mut impl Call,
     key: &CoordinatorKey,
     timeout: Duration,
 ) -> Result<Option<Broker>, ClientError> {
-    let (key_type, key) = match key {
-        CoordinatorKey::Group(group) => (0, *group),
-        CoordinatorKey::TransactionalId(id) => (1, id.as_str()),
+    let request = match key {
+        CoordinatorKey::Group(group) => requests::find_group_coordinator(group),
+        CoordinatorKey::TransactionalId(id) => requests::find_transaction_coordinator(id),
     };
-    let request = FindCoordinatorRequest::default()
-        .with_key_type(key_type)
-        .with_key(text(key));
     let response = connection.call(2, &request, timeout)?;
+    if connection.observe(response.error_code) != 0 {
+        return Ok(None);
+    }
 
-    Ok(
-        (connection.observe(response.error_code) == 0).then(|| Broker {
-            id: response.node_id.0,
-            host: response.host.to_string(),
-            port: response.port,
-        }),
-    )
+    Ok(Some(Broker {
+        id: response.node_id.0,
+        host: response.host.to_string(),
+        port: response.port,
+    }))
 }
 
-pub(crate) fn join_group(
-    connection: &mut Connection,
+/// Joins a group as a consumer of one topic; `member` is empty at first.
+pub fn join_group(
+    connection: &mut impl Call,
     group: &str,
     member: &str,
     topic: &str,
@@ -101,8 +95,8 @@ pub(crate) fn join_group(
 }
 
 /// Submits the group leader's assignments and returns this member's own.
-pub(crate) fn sync_group(
-    connection: &mut Connection,
+pub fn sync_group(
+    connection: &mut impl Call,
     group: &str,
     (generation, member): (i32, &str),
     assignments: &[(String, Bytes)],
@@ -125,8 +119,9 @@ pub(crate) fn sync_group(
     })
 }
 
-pub(crate) fn heartbeat(
-    connection: &mut Connection,
+/// Sends a member's heartbeat and returns the error code.
+pub fn heartbeat(
+    connection: &mut impl Call,
     group: &str,
     (generation, member): (i32, &str),
     timeout: Duration,
@@ -139,8 +134,9 @@ pub(crate) fn heartbeat(
     Ok(connection.observe(response.error_code))
 }
 
-pub(crate) fn leave_group(
-    connection: &mut Connection,
+/// Removes a member from its group and returns the error code.
+pub fn leave_group(
+    connection: &mut impl Call,
     group: &str,
     member: &str,
     timeout: Duration,
@@ -153,27 +149,20 @@ pub(crate) fn leave_group(
 }
 
 /// Commits offsets in one topic; returns the lowest partition error, or 0.
-pub(crate) fn commit_offsets(
-    connection: &mut Connection,
+pub fn commit_offsets(
+    connection: &mut impl Call,
     group: &str,
     (generation, member): (i32, &str),
     topic: &str,
     offsets: &[(i32, u64)],
     timeout: Duration,
 ) -> Result<i16, ClientError> {
-    let partitions = offsets.iter().map(|(partition, offset)| {
-        OffsetCommitRequestPartition::default()
-            .with_partition_index(*partition)
-            .with_committed_offset(offset.cast_signed())
-    });
-    let topic = OffsetCommitRequestTopic::default()
-        .with_name(topic_name(topic))
-        .with_partitions(partitions.collect());
-    let request = OffsetCommitRequest::default()
-        .with_group_id(GroupId(text(group)))
+    let offsets = offsets
+        .iter()
+        .map(|(partition, offset)| (*partition, offset.cast_signed()));
+    let request = requests::offset_commit(group, topic, offsets)
         .with_generation_id_or_member_epoch(generation)
-        .with_member_id(text(member))
-        .with_topics(vec![topic]);
+        .with_member_id(text(member));
     let response = connection.call(7, &request, timeout)?;
     let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
     let errors = partitions.map(|partition| connection.observe(partition.error_code));
@@ -181,19 +170,14 @@ pub(crate) fn commit_offsets(
 }
 
 /// The committed offsets of these partitions, or an error code.
-pub(crate) fn committed_offsets(
-    connection: &mut Connection,
+pub fn committed_offsets(
+    connection: &mut impl Call,
     group: &str,
     topic: &str,
     partitions: &[i32],
     timeout: Duration,
 ) -> Result<Result<Committed, i16>, ClientError> {
-    let topic = OffsetFetchRequestTopic::default()
-        .with_name(topic_name(topic))
-        .with_partition_indexes(partitions.to_vec());
-    let request = OffsetFetchRequest::default()
-        .with_group_id(GroupId(text(group)))
-        .with_topics(Some(vec![topic]));
+    let request = requests::offset_fetch(group, topic, partitions);
     let response = connection.call(5, &request, timeout)?;
     if connection.observe(response.error_code) != 0 {
         return Ok(Err(response.error_code));
@@ -210,7 +194,8 @@ pub(crate) fn committed_offsets(
     Ok(offsets.collect())
 }
 
-pub(crate) fn encode_assignment(topic: &str, partitions: &[i32]) -> Bytes {
+/// Encodes the partitions of one member, for [`sync_group`].
+pub fn encode_assignment(topic: &str, partitions: &[i32]) -> Bytes {
     let topic = TopicPartition::default()
         .with_topic(topic_name(topic))
         .with_partitions(partitions.to_vec());
@@ -220,7 +205,8 @@ pub(crate) fn encode_assignment(topic: &str, partitions: &[i32]) -> Bytes {
     encode_versioned(&assignment)
 }
 
-pub(crate) fn decode_assignment(bytes: &Bytes) -> Result<Vec<i32>, ClientError> {
+/// Decodes the partitions that [`sync_group`] returns.
+pub fn decode_assignment(bytes: &Bytes) -> Result<Vec<i32>, ClientError> {
     if bytes.is_empty() {
         return Ok(Vec::new());
     }

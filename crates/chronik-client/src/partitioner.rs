@@ -1,7 +1,7 @@
 //! Maps keys to partitions as the common Kafka clients do, so that per-key ordering is preserved.
 
 /// Returns the partition of a key, given the partition count.
-pub(crate) fn for_key(key: &[u8], partitions: i32) -> i32 {
+pub fn partition_for_key(key: &[u8], partitions: i32) -> i32 {
     let positive = murmur2(key) & 0x7fff_ffff;
     i32::try_from(positive).expect("31 bits") % partitions.max(1)
 }
@@ -57,6 +57,6 @@ mod tests {
             );
         }
 
-        assert!((0..3).contains(&for_key(b"customer-7", 3)));
+        assert!((0..3).contains(&partition_for_key(b"customer-7", 3)));
     }
 }

@@ -1,38 +1,41 @@
 //! Producer and consumer requests, for one partition of one or of many topics.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_check::history::Isolation;
-use chronik_client::{ClientError, complete_batches, millis, topic_name, verified_batches};
 use chronik_records::batch::HEADER_LEN;
-use chronik_records::{BatchBuilder, Compression, Marker, RecordsError};
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use kafka_protocol::messages::{
-    BrokerId, FetchRequest, InitProducerIdRequest, ListOffsetsRequest, ProduceRequest,
+use chronik_records::{BatchBuilder, Compression, RecordsError};
+use kafka_protocol::messages::fetch_response::AbortedTransaction;
+use kafka_protocol::messages::{FetchRequest, InitProducerIdRequest, ProduceRequest};
+
+use crate::{
+    AbortedBatches, Call, ClientError, complete_batches, first_entry, millis, requests, topic_name,
+    verified_batches,
 };
 
-use super::{Connection, first};
+const PRODUCE_VERSION: i16 = 8;
+const FETCH_VERSION: i16 = 11;
+const LIST_OFFSETS_VERSION: i16 = 5;
+const INIT_PRODUCER_ID_VERSION: i16 = 1;
 
-/// The ListOffsets timestamps for the two ends of a log.
-pub(crate) const LATEST: i64 = -1;
-pub(crate) const EARLIEST: i64 = -2;
-/// The replica id of a client.
-const CONSUMER: BrokerId = BrokerId(-1);
+/// The values are those of the Kafka protocol.
+#[derive(Clone, Copy)]
+enum Isolation {
+    Uncommitted = 0,
+    Committed = 1,
+}
 
 /// Producer identity and sequence for the broker's duplicate detection; all -1 without idempotence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Sequence {
-    pub(crate) producer_id: i64,
-    pub(crate) epoch: i16,
-    pub(crate) base: i32,
+pub struct Sequence {
+    pub producer_id: i64,
+    pub epoch: i16,
+    pub base: i32,
 }
 
 impl Sequence {
-    pub(crate) const NONE: Sequence = Sequence {
+    pub const NONE: Sequence = Sequence {
         producer_id: -1,
         epoch: -1,
         base: -1,
@@ -41,65 +44,54 @@ impl Sequence {
 
 /// The response for one partition of a produce request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Produced {
-    pub(crate) error: i16,
-    pub(crate) base_offset: i64,
+pub struct Produced {
+    pub error: i16,
+    pub base_offset: i64,
 }
 
 /// The response for one partition of a fetch.
 #[derive(Debug, Default)]
-pub(crate) struct Fetched {
-    pub(crate) error: i16,
-    pub(crate) high_watermark: i64,
-    pub(crate) log_start: i64,
-    pub(crate) last_stable_offset: i64,
+pub struct Fetched {
+    pub error: i16,
+    pub high_watermark: i64,
+    pub log_start: i64,
+    pub last_stable_offset: i64,
     records: Bytes,
-    /// The first offset and the producer id of each aborted transaction; empty unless the fetch was `read_committed`.
-    aborted: Vec<(i64, i64)>,
+    /// Empty unless the fetch was `read_committed`.
+    aborted: Vec<AbortedTransaction>,
 }
 
-/// One record of a fetched batch.
+/// One record of an uncompressed batch, borrowed from the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FetchedRecord<'a> {
-    pub(crate) offset: i64,
-    pub(crate) leader_epoch: i32,
+pub struct UncompressedRecord<'a> {
+    pub offset: i64,
+    pub leader_epoch: i32,
     /// Transaction markers take an offset but are not data.
-    pub(crate) is_control: bool,
-    pub(crate) key: &'a [u8],
-    pub(crate) value: &'a [u8],
+    pub is_control: bool,
+    pub key: &'a [u8],
+    pub value: &'a [u8],
 }
 
 impl Fetched {
-    /// Verifies and decodes all complete batches, and drops the aborted ones as Kafka's consumer does. The workload never
-    /// compresses, so a compressed batch is an error.
-    pub(crate) fn records(&self) -> Result<Vec<FetchedRecord<'_>>, RecordsError> {
+    /// Verifies and decodes all complete batches, and drops the aborted ones as Kafka's consumer does. A compressed
+    /// batch is an error; [`visit_records`](crate::visit_records) reads those.
+    pub fn records(&self) -> Result<Vec<UncompressedRecord<'_>>, RecordsError> {
         let mut records = Vec::new();
-        let mut aborted = self.aborted.clone();
-        aborted.sort_unstable();
-        let mut aborted = aborted.into_iter().peekable();
-        let mut aborted_producers = HashSet::new();
+        let mut aborted = AbortedBatches::new(self.aborted.clone());
         for batch in verified_batches(&self.records) {
             let (header, bytes) = batch?;
             if header.compression()? != Compression::None {
                 return Err(RecordsError::Malformed("compression"));
             }
 
-            while let Some((_, producer_id)) =
-                aborted.next_if(|(first, _)| *first <= header.base_offset)
-            {
-                aborted_producers.insert(producer_id);
-            }
-
-            if Marker::read(&header, bytes).is_some_and(|marker| !marker.is_commit) {
-                aborted_producers.remove(&header.producer_id);
-            } else if header.is_transactional() && aborted_producers.contains(&header.producer_id) {
+            if aborted.is_aborted(&header, bytes) {
                 continue;
             }
 
             for record in chronik_records::records(&header, &bytes[HEADER_LEN..]) {
                 let record = record?;
                 let offset = header.base_offset.checked_add(record.offset_delta.into());
-                records.push(FetchedRecord {
+                records.push(UncompressedRecord {
                     offset: offset.ok_or(RecordsError::Malformed("offset"))?,
                     leader_epoch: header.leader_epoch,
                     is_control: header.is_control(),
@@ -113,7 +105,7 @@ impl Fetched {
     }
 
     /// The complete batches as they are stored, unverified, each with the offset after it.
-    pub(crate) fn batches(&self) -> impl Iterator<Item = (u64, &[u8])> {
+    pub fn batches(&self) -> impl Iterator<Item = (u64, &[u8])> {
         complete_batches(&self.records).map_while(|batch| {
             let (header, bytes) = batch.ok()?;
             let base_offset = u64::try_from(header.base_offset).ok()?;
@@ -123,8 +115,8 @@ impl Fetched {
 }
 
 /// Produces one batch to one partition, without retries.
-pub(crate) fn produce(
-    connection: &mut Connection,
+pub fn produce(
+    connection: &mut impl Call,
     (topic, partition): (&str, i32),
     values: &[Vec<u8>],
     sequence: Sequence,
@@ -133,7 +125,7 @@ pub(crate) fn produce(
     timestamp_ms: i64,
 ) -> Result<Produced, ClientError> {
     let batch = encode_batch(values, sequence, timestamp_ms).into();
-    first(produce_all(
+    first_entry(produce_all(
         connection,
         &[((topic, partition), batch)],
         acks,
@@ -142,32 +134,29 @@ pub(crate) fn produce(
 }
 
 /// Produces one batch to each of several topics in one request; the results are in the same order.
-pub(crate) fn produce_all(
-    connection: &mut Connection,
+pub fn produce_all(
+    connection: &mut impl Call,
     batches: &[((&str, i32), Bytes)],
     acks: i16,
     (broker_timeout, timeout): (Duration, Duration),
 ) -> Result<Vec<Produced>, ClientError> {
     let topics = batches.iter().map(|((topic, partition), batch)| {
-        let partition = PartitionProduceData::default()
-            .with_index(*partition)
-            .with_records(Some(batch.clone()));
-        TopicProduceData::default()
-            .with_name(topic_name(topic))
-            .with_partition_data(vec![partition])
+        requests::produce_topic(topic, [(*partition, batch.clone())])
     });
-
     let request = ProduceRequest::default()
-        .with_transactional_id(None)
         .with_acks(acks)
         .with_timeout_ms(millis(broker_timeout))
         .with_topic_data(topics.collect());
-    let responses = connection.call(8, &request, timeout)?.responses.into_iter();
+
+    let responses = connection
+        .call(PRODUCE_VERSION, &request, timeout)?
+        .responses
+        .into_iter();
     let mut topics: HashMap<_, _> = responses
         .map(|topic| (topic.name, topic.partition_responses))
         .collect();
     let results = batches.iter().map(|((topic, _), _)| {
-        let partition = first(topics.remove(&topic_name(topic)).unwrap_or_default())?;
+        let partition = first_entry(topics.remove(&topic_name(topic)).unwrap_or_default())?;
         Ok(Produced {
             error: connection.observe(partition.error_code),
             base_offset: partition.base_offset,
@@ -176,7 +165,8 @@ pub(crate) fn produce_all(
     results.collect()
 }
 
-pub(crate) fn encode_batch(values: &[Vec<u8>], sequence: Sequence, timestamp_ms: i64) -> Vec<u8> {
+/// Encodes one uncompressed batch of records without keys.
+pub fn encode_batch(values: &[Vec<u8>], sequence: Sequence, timestamp_ms: i64) -> Vec<u8> {
     let mut batch = BatchBuilder::idempotent(sequence.producer_id, sequence.epoch, sequence.base);
     for value in values {
         batch.push(timestamp_ms, None, Some(value), &[]);
@@ -185,8 +175,8 @@ pub(crate) fn encode_batch(values: &[Vec<u8>], sequence: Sequence, timestamp_ms:
 }
 
 /// Fetches one partition from an offset; the broker waits up to `max_wait` for records.
-pub(crate) fn fetch(
-    connection: &mut Connection,
+pub fn fetch(
+    connection: &mut impl Call,
     (topic, partition): (&str, i32),
     offset: u64,
     max_bytes: i32,
@@ -194,7 +184,7 @@ pub(crate) fn fetch(
     timeout: Duration,
 ) -> Result<Fetched, ClientError> {
     let positions = [((topic, partition), offset)];
-    first(fetch_all(
+    first_entry(fetch_all(
         connection,
         &positions,
         (max_bytes, max_bytes),
@@ -204,8 +194,8 @@ pub(crate) fn fetch(
 }
 
 /// Fetches one partition of each of several topics in one request; the results are in the same order.
-pub(crate) fn fetch_all(
-    connection: &mut Connection,
+pub fn fetch_all(
+    connection: &mut impl Call,
     positions: &[((&str, i32), u64)],
     limits: (i32, i32),
     max_wait: Duration,
@@ -222,8 +212,8 @@ pub(crate) fn fetch_all(
 }
 
 /// Like [`fetch`], with `read_committed`.
-pub(crate) fn fetch_committed(
-    connection: &mut Connection,
+pub fn fetch_committed(
+    connection: &mut impl Call,
     partition: (&str, i32),
     offset: u64,
     max_bytes: i32,
@@ -232,7 +222,7 @@ pub(crate) fn fetch_committed(
 ) -> Result<Fetched, ClientError> {
     let positions = [(partition, offset)];
     let limits = (max_bytes, max_bytes);
-    first(fetch_with(
+    first_entry(fetch_with(
         connection,
         Isolation::Committed,
         &positions,
@@ -243,7 +233,7 @@ pub(crate) fn fetch_committed(
 }
 
 fn fetch_with(
-    connection: &mut Connection,
+    connection: &mut impl Call,
     isolation: Isolation,
     positions: &[((&str, i32), u64)],
     (partition_max_bytes, max_bytes): (i32, i32),
@@ -251,23 +241,20 @@ fn fetch_with(
     timeout: Duration,
 ) -> Result<Vec<Fetched>, ClientError> {
     let topics = positions.iter().map(|((topic, partition), offset)| {
-        let partition = FetchPartition::default()
-            .with_partition(*partition)
-            .with_fetch_offset(offset.cast_signed())
-            .with_partition_max_bytes(partition_max_bytes);
-        FetchTopic::default()
-            .with_topic(topic_name(topic))
-            .with_partitions(vec![partition])
+        requests::fetch_topic(
+            topic,
+            [(*partition, offset.cast_signed())],
+            partition_max_bytes,
+        )
     });
-
     let request = FetchRequest::default()
-        .with_replica_id(CONSUMER)
         .with_max_wait_ms(millis(max_wait))
-        .with_isolation_level(i8::from(isolation == Isolation::Committed))
+        .with_isolation_level(isolation as i8)
         .with_min_bytes(1)
         .with_max_bytes(max_bytes)
         .with_topics(topics.collect());
-    let response = connection.call(11, &request, timeout)?;
+    let response = connection.call(FETCH_VERSION, &request, timeout)?;
+
     let error = connection.observe(response.error_code);
     let responses = response.responses.into_iter();
     let mut topics: HashMap<_, _> = responses
@@ -283,12 +270,9 @@ fn fetch_with(
             });
         }
 
-        let partition = first(topics.remove(&topic_name(topic)).unwrap_or_default())?;
-        let aborted = partition.aborted_transactions.iter().flatten();
+        let partition = first_entry(topics.remove(&topic_name(topic)).unwrap_or_default())?;
         Ok(Fetched {
-            aborted: aborted
-                .map(|one| (one.first_offset, one.producer_id.0))
-                .collect(),
+            aborted: partition.aborted_transactions.unwrap_or_default(),
             last_stable_offset: partition.last_stable_offset,
             error: connection.observe(partition.error_code),
             high_watermark: partition.high_watermark,
@@ -300,35 +284,27 @@ fn fetch_with(
 }
 
 /// One end of a partition's log: an offset, or an error code.
-pub(crate) fn list_offsets(
-    connection: &mut Connection,
+pub fn list_offsets(
+    connection: &mut impl Call,
     (topic, partition): (&str, i32),
     timestamp: i64,
     timeout: Duration,
 ) -> Result<Result<u64, i16>, ClientError> {
-    let partition = ListOffsetsPartition::default()
-        .with_partition_index(partition)
-        .with_timestamp(timestamp);
-    let topic = ListOffsetsTopic::default()
-        .with_name(topic_name(topic))
-        .with_partitions(vec![partition]);
-    let request = ListOffsetsRequest::default()
-        .with_replica_id(CONSUMER)
-        .with_topics(vec![topic]);
-    let response = connection.call(5, &request, timeout)?;
-    let partition = first(first(response.topics)?.partitions)?;
+    let request = requests::list_offsets(topic, [partition], timestamp);
+    let response = connection.call(LIST_OFFSETS_VERSION, &request, timeout)?;
+    let partition = first_entry(first_entry(response.topics)?.partitions)?;
     Ok(u64::try_from(partition.offset).map_err(|_| connection.observe(partition.error_code)))
 }
 
 /// A new producer id and epoch, or an error code.
-pub(crate) fn init_producer_id(
-    connection: &mut Connection,
+pub fn init_producer_id(
+    connection: &mut impl Call,
     timeout: Duration,
 ) -> Result<Result<(i64, i16), i16>, ClientError> {
     let request = InitProducerIdRequest::default()
         .with_transactional_id(None)
         .with_transaction_timeout_ms(60_000);
-    let response = connection.call(1, &request, timeout)?;
+    let response = connection.call(INIT_PRODUCER_ID_VERSION, &request, timeout)?;
     Ok(match connection.observe(response.error_code) {
         0 => Ok((response.producer_id.0, response.producer_epoch)),
         error => Err(error),
@@ -337,7 +313,7 @@ pub(crate) fn init_producer_id(
 
 #[cfg(test)]
 mod tests {
-    use chronik_records::BatchError;
+    use chronik_records::{BatchError, Marker};
     use proptest::collection::vec;
     use proptest::prelude::*;
 
@@ -414,7 +390,11 @@ mod tests {
             chronik_records::batch::assign_offset(batch, offset, 0);
         }
         let mut fetched = fetched(&batches.concat());
-        fetched.aborted = vec![(2, 7)];
+        fetched.aborted = vec![
+            AbortedTransaction::default()
+                .with_first_offset(2)
+                .with_producer_id(7.into()),
+        ];
 
         let records = fetched.records().unwrap();
         let visible = records.iter().filter(|record| !record.is_control);

@@ -1,43 +1,35 @@
 //! Decodes record batches, with any compression, in bounded memory.
 
 use bytes::Bytes;
-use chronik_client::verified_batches;
 use chronik_records::{Record, RecordsError, decompress_records};
 
+use crate::verified_batches;
+
 /// One record within its batch.
-pub(crate) struct RecordRef<'a> {
-    pub(crate) offset: i64,
-    pub(crate) timestamp_ms: i64,
-    pub(crate) fields: Record<&'a [u8]>,
+#[derive(Debug)]
+pub struct RecordRef<'a> {
+    pub offset: i64,
+    pub timestamp_ms: i64,
+    pub fields: Record<&'a [u8]>,
 }
 
-/// One record as it is shown.
+/// A copy of one record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct FetchedRecord {
-    pub(crate) offset: i64,
-    pub(crate) timestamp_ms: i64,
-    pub(crate) key: Option<Bytes>,
-    pub(crate) value: Option<Bytes>,
-    pub(crate) headers: Vec<(String, Option<Bytes>)>,
+pub struct FetchedRecord {
+    pub offset: i64,
+    pub timestamp_ms: i64,
+    pub key: Option<Bytes>,
+    pub value: Option<Bytes>,
+    pub headers: Vec<(String, Option<Bytes>)>,
 }
 
 /// Maximum decompressed size of one batch.
 const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 
-/// Encodes one batch of records with these keys and values.
-#[cfg(test)]
-pub(crate) fn encode(records: &[(Option<Bytes>, Option<Bytes>)], timestamp_ms: i64) -> Bytes {
-    let mut batch = chronik_records::BatchBuilder::default();
-    for (key, value) in records {
-        batch.push(timestamp_ms, key.as_deref(), value.as_deref(), &[]);
-    }
-    batch.build().into()
-}
-
 /// Passes the records of complete batches to `accept`, starting at `next`, until it returns false; `next` advances over
 /// those that it accepted. An incomplete last batch, which brokers may send, is skipped. Only one batch at a time is
 /// held decompressed.
-pub(crate) fn visit_records(
+pub fn visit_records(
     batches: &[u8],
     next: &mut i64,
     mut accept: impl FnMut(&RecordRef<'_>) -> bool,
@@ -77,7 +69,10 @@ pub(crate) fn visit_records(
 }
 
 /// Copies the records from an offset on, and also returns the offset after the last batch.
-pub(crate) fn decode(batches: Bytes, from: i64) -> Result<(Vec<FetchedRecord>, i64), RecordsError> {
+pub fn decode_records(
+    batches: Bytes,
+    from: i64,
+) -> Result<(Vec<FetchedRecord>, i64), RecordsError> {
     let owned = |field: Option<&[u8]>| field.map(Bytes::copy_from_slice);
     let mut records = Vec::new();
     let mut next = from;
@@ -103,6 +98,15 @@ mod tests {
     use chronik_records::{BatchHeader, batch};
     use proptest::prelude::*;
 
+    /// Encodes one batch of records with these keys and values.
+    fn encode(records: &[(Option<Bytes>, Option<Bytes>)], timestamp_ms: i64) -> Bytes {
+        let mut batch = chronik_records::BatchBuilder::default();
+        for (key, value) in records {
+            batch.push(timestamp_ms, key.as_deref(), value.as_deref(), &[]);
+        }
+        batch.build().into()
+    }
+
     #[test]
     fn records_round_trip_from_any_offset() {
         let record = |text: &'static str| {
@@ -112,15 +116,15 @@ mod tests {
             )
         };
         let batch = encode(&[record("one"), record("two")], 7);
-        let (records, next) = decode(batch.clone(), 0).unwrap();
+        let (records, next) = decode_records(batch.clone(), 0).unwrap();
         assert_eq!((records.len(), next), (2, 2));
         assert_eq!(records[1].value.as_deref(), Some(&b"two"[..]));
         assert_eq!((records[1].offset, records[1].timestamp_ms), (1, 7));
-        assert_eq!(decode(batch.clone(), 1).unwrap().0.len(), 1);
+        assert_eq!(decode_records(batch.clone(), 1).unwrap().0.len(), 1);
 
         // A truncated batch is skipped.
         assert_eq!(
-            decode(batch.slice(..batch.len() - 1), 0).unwrap(),
+            decode_records(batch.slice(..batch.len() - 1), 0).unwrap(),
             (Vec::new(), 0)
         );
     }
@@ -129,18 +133,18 @@ mod tests {
     fn log_append_time_replaces_the_timestamps_of_the_producer() {
         let mut stamped = encode(&[(None, None), (None, None)], 7).to_vec();
         batch::set_log_append_time(&mut stamped, 99);
-        let (records, _) = decode(stamped.into(), 0).unwrap();
+        let (records, _) = decode_records(stamped.into(), 0).unwrap();
         assert_eq!((records[0].timestamp_ms, records[1].timestamp_ms), (99, 99));
     }
 
     proptest! {
         #[test]
         fn arbitrary_batches_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
-            _ = decode(Bytes::from(bytes.clone()), 0);
+            _ = decode_records(Bytes::from(bytes.clone()), 0);
             let header = BatchHeader::read(&encode(&[(None, None)], 0)).unwrap();
             // The attributes select each of the codecs.
             for attributes in 0..=4 {
-                _ = decode(batch::assemble(&BatchHeader { attributes, ..header }, &bytes).into(), 0);
+                _ = decode_records(batch::assemble(&BatchHeader { attributes, ..header }, &bytes).into(), 0);
             }
         }
     }
