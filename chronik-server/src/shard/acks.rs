@@ -1,4 +1,7 @@
 //! Responses to the callers that wait for a partition's proposal: producers, coordinators and DeleteRecords.
+//!
+//! When a proposal commits or fails, its replica returns the caller's [`Ticket`] with the outcome. The event loop
+//! collects these as [`PendingAck`]s, and completes them all at the end of the cycle.
 
 use chronik_core::partition::{self, Outcome};
 
@@ -26,6 +29,7 @@ impl PendingAck {
         }
     }
 
+    /// Translates the outcome into the caller's response, and sends it.
     pub(crate) fn complete(self) {
         let log_start_offset = self.log_start_offset;
         match self.ticket {
@@ -41,6 +45,7 @@ impl PendingAck {
                     Outcome::Rejected(partition::Rejected::Transaction(error)) => Err(error.into()),
                     Outcome::NotLeader(_) => Err(AppendError::NotLeader(self.hint)),
                     Outcome::NotEnoughReplicas => Err(AppendError::NotEnoughReplicas),
+                    // A request for a transaction marker that the partition did not need.
                     Outcome::Done => Ok(Appended {
                         base_offset: NO_MARKER,
                         log_start_offset,

@@ -1,6 +1,10 @@
-//! What the first shard, which owns the metadata group, passes on to the others: each change of the catalog, in order.
+//! Passes the changes of the catalog from the first shard, which owns the metadata group, to the other shards.
 //!
-//! Every shard then does for its own Raft groups what the first one did for its own.
+//! Each of them then does for its own Raft groups what the first one did for its own, such as creating and destroying
+//! replicas. That produces WAL records, which must not get ahead of the metadata records that caused them: after a
+//! crash, recovery would find the effect without its cause. Updates are therefore queued with
+//! [`CatalogPublisher::push`], and sent by [`CatalogPublisher::release`] only once the first shard has submitted all
+//! its records.
 
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
@@ -15,9 +19,11 @@ use super::event::{CatalogCopy, CatalogUpdate, ControlEvent, Event, Membership};
 use super::replica::MetadataState;
 
 pub(crate) struct CatalogPublisher {
-    /// Empty on all shards but the first, and on a node with one shard.
+    /// The inboxes of the other shards. It is empty on all shards but the first, and on a node with one shard.
     others: Vec<Sender<Event>>,
+    /// The updates that have not been released yet.
     feed: CatalogFeed<CatalogUpdate>,
+    /// The state of the metadata replica that was queued last.
     state: Option<MetadataState>,
 }
 
@@ -30,32 +36,36 @@ impl CatalogPublisher {
         }
     }
 
-    pub(crate) fn has_followers(&self) -> bool {
+    pub(crate) fn has_other_shards(&self) -> bool {
         !self.others.is_empty()
     }
 
-    /// Whether the other shards have been sent all of this shard's catalog.
+    /// Whether every queued update has been sent.
     pub(crate) fn is_released(&self) -> bool {
         self.feed.is_empty()
     }
 
-    /// Queues an update, if there is a shard to receive it.
+    /// Queues an update. It is built only if there is a shard to receive it.
     pub(crate) fn push(&mut self, update: impl FnOnce() -> CatalogUpdate) {
-        if self.has_followers() {
+        if self.has_other_shards() {
             self.feed.push(update());
         }
     }
 
     /// Queues the state of the metadata replica, if it has changed.
     pub(crate) fn set_state(&mut self, state: MetadataState, expiry: Instant) {
-        if self.state.replace(state) != Some(state) {
+        if self.state != Some(state) {
+            self.state = Some(state);
             self.push(|| CatalogUpdate::State(state, expiry));
         }
     }
 
-    /// Extends the validity of the state. A shard whose inbox is full does without.
+    /// Tells the other shards that the state still holds. A shard whose inbox is full misses the renewal, and treats
+    /// its catalog as possibly outdated until the next one.
     pub(crate) fn renew_state(&self, expiry: Instant) {
-        if let Some(state) = self.state.filter(|_| self.is_released()) {
+        if self.is_released()
+            && let Some(state) = self.state
+        {
             for inbox in &self.others {
                 let renewal = vec![CatalogUpdate::State(state, expiry)];
                 _ = inbox.try_send(ControlEvent::Catalog(renewal).into());
@@ -63,33 +73,36 @@ impl CatalogPublisher {
         }
     }
 
-    /// Sends the queued updates, unless records that they follow from have yet to be submitted.
+    /// Sends the queued updates, unless the first shard still has records that it could not submit to the WAL.
     pub(crate) fn release(&mut self, has_unsubmitted: bool) {
         let updates = self.feed.release(has_unsubmitted);
         if !updates.is_empty() {
-            self.send(|| ControlEvent::Catalog(updates.clone()));
+            self.send_to_others(|| ControlEvent::Catalog(updates.clone()));
         }
     }
 
-    /// Returns once the other shards have submitted the replicas that they restore from a snapshot.
-    pub(crate) fn restore(&self, copy: CatalogCopy, membership: Membership) {
+    /// Has the other shards create their replicas from a snapshot, and blocks until they have submitted them to the
+    /// WAL.
+    pub(crate) fn restore_others(&self, copy: CatalogCopy, membership: Membership) {
         let (done, all_done) = sync_channel(0);
         let update = CatalogUpdate::Restore(Arc::new(copy), Arc::new(membership), done);
-        self.send(|| ControlEvent::Catalog(vec![update.clone()]));
+        self.send_to_others(|| ControlEvent::Catalog(vec![update.clone()]));
+        // Nothing is ever sent on this channel: `recv` returns when the last copy of the sender is dropped.
         drop(update);
         _ = all_done.recv();
     }
 
     pub(crate) fn stop_others(&self) {
-        self.send(|| ControlEvent::Stop {
+        self.send_to_others(|| ControlEvent::Stop {
             reply: oneshot::channel().0,
         });
     }
 
-    /// Only the first shard ever waits for the inbox of another, so shards cannot deadlock.
-    fn send(&self, event: impl Fn() -> ControlEvent) {
+    /// Sends an event to every other shard, and waits if an inbox is full. Only the first shard ever waits for the
+    /// inbox of another, so shards cannot deadlock.
+    fn send_to_others(&self, event: impl Fn() -> ControlEvent) {
         for inbox in &self.others {
-            // The other shards stop only when this one tells them to.
+            // Sending cannot fail, because the other shards stop only when this one tells them to.
             _ = inbox.send_reserved(event().into());
         }
     }

@@ -1,8 +1,9 @@
-//! Throttles and schedules the catch-up traffic that this node sends to replicas being reassigned.
+//! Applies the throttle of reassignments to the entries that this node's leaders send to new replicas.
 //!
-//! While a throttle is set or an operation is paused, Raft groups hold back the entries that their new learners need.
-//! These groups wait in one round-robin queue, and each sends one message per turn while the throttle is open. No other
-//! traffic uses that queue. A paused group is not queued.
+//! A reassignment adds a learner, which has to copy the whole log. While an operator has set a throttle or paused the
+//! reassignment, the leader's Raft group holds back its messages to that learner. Such groups wait in one round-robin
+//! queue. At the end of each cycle, they send one message per turn for as long as the throttle allows. A paused group
+//! is not queued, and no other traffic passes through here.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,16 +21,18 @@ use crate::telemetry::metrics::Metrics;
 
 pub(crate) struct CatchUpThrottle {
     throttle: Arc<NodeThrottle>,
-    /// Groups with held-back messages to release; `queued` keeps each from being listed twice.
+    /// The groups that have held-back messages, in the order of their turns.
     queue: VecDeque<GroupUid>,
+    /// The members of `queue`, so that none is listed twice.
     queued: FxHashSet<GroupUid>,
     /// The groups that have been told to hold back messages.
     throttled: FxHashSet<GroupUid>,
+    /// How fast each group is copying, for operators.
     rates: FxHashMap<GroupUid, RateMeter>,
     metrics: Arc<Metrics>,
 }
 
-/// The throttle of all shards, so that a single partition can move at the full rate.
+/// The throttle that all shards share. Dividing the rate among them would keep a single partition from using all of it.
 pub(crate) struct NodeThrottle {
     started: Instant,
     throttle: Mutex<Throttle>,
@@ -56,8 +59,14 @@ impl NodeThrottle {
 #[derive(Debug, Default)]
 struct RateMeter {
     total: u64,
-    /// Samples of the running total with their times, oldest first.
-    samples: VecDeque<(Instant, u64)>,
+    /// Earlier values of the total, oldest first.
+    samples: VecDeque<Sample>,
+}
+
+#[derive(Debug)]
+struct Sample {
+    at: Instant,
+    total: u64,
 }
 
 /// Window over which the rate is measured.
@@ -85,7 +94,8 @@ impl CatchUpThrottle {
         opens_in.map(|ms| now + Duration::from_millis(ms))
     }
 
-    /// Applies the catalog's throttle and pauses, regardless of which node leads a group.
+    /// Tells the replicas whose messages to hold back, according to the catalog's throttle and pauses. Followers are
+    /// told too, so that the throttle holds from the moment that one becomes the leader.
     pub(crate) fn apply_catalog(&mut self, replicas: &mut ReplicaTable) {
         let Some(catalog) = replicas.catalog().cloned() else {
             return;
@@ -96,6 +106,7 @@ impl CatchUpThrottle {
                 .with(|throttle, now_ms| throttle.limit(now_ms, catalog.throttle));
         }
 
+        // The groups that were throttled so far are visited too, because their throttle may have ended.
         let mut groups = std::mem::take(&mut self.throttled);
         if catalog.throttle.is_some() || !catalog.paused.is_empty() {
             groups.extend(
@@ -114,6 +125,7 @@ impl CatchUpThrottle {
             if !throttled.is_empty() {
                 self.throttled.insert(group);
             }
+            // The drain queues the group again, in case its pause has ended.
             if replica.group().has_throttled_messages() {
                 replicas.touch(group);
             }
@@ -122,9 +134,10 @@ impl CatchUpThrottle {
 
     /// Queues a group that has held-back messages, unless its reassignment is paused.
     pub(crate) fn enqueue(&mut self, group: GroupUid, replicas: &ReplicaTable) {
-        if replicas
-            .get(group)
-            .is_some_and(|replica| replica.group().has_throttled_messages())
+        let Some(replica) = replicas.get(group) else {
+            return;
+        };
+        if replica.group().has_throttled_messages()
             && !is_paused(group, replicas)
             && self.queued.insert(group)
         {
@@ -133,7 +146,7 @@ impl CatchUpThrottle {
     }
 
     /// Sends held-back messages one at a time while the throttle is open.
-    pub(crate) fn release(&mut self, replicas: &mut ReplicaTable, peer_io: &mut PeerIo) {
+    pub(crate) fn send_held_back(&mut self, replicas: &mut ReplicaTable, peer_io: &mut PeerIo) {
         while !self.queue.is_empty()
             && self.throttle.with(Throttle::is_open)
             && let Some(group) = self.queue.pop_front()
@@ -145,7 +158,8 @@ impl CatchUpThrottle {
             {
                 self.throttle
                     .with(|throttle, _| throttle.spend(payload_bytes(&message)));
-                self.record_sent(group, peer_io.send(replica, message));
+                let sent_bytes = peer_io.send(replica, message);
+                self.record_sent(group, sent_bytes);
                 self.enqueue(group, replicas);
             }
         }
@@ -175,9 +189,12 @@ impl CatchUpThrottle {
 impl RateMeter {
     fn record(&mut self, now: Instant, bytes: u64) {
         let newest = self.samples.back();
-        if newest.is_none_or(|(at, _)| now.duration_since(*at) >= SAMPLE_INTERVAL) {
-            self.samples.push_back((now, self.total));
-            let is_old = |(at, _): &mut (Instant, u64)| now.duration_since(*at) > WINDOW;
+        if newest.is_none_or(|sample| now.duration_since(sample.at) >= SAMPLE_INTERVAL) {
+            self.samples.push_back(Sample {
+                at: now,
+                total: self.total,
+            });
+            let is_old = |sample: &mut Sample| now.duration_since(sample.at) > WINDOW;
             while self.samples.pop_front_if(is_old).is_some() {}
         }
         self.total += bytes;
@@ -186,18 +203,23 @@ impl RateMeter {
     /// Returns the rate in bytes per second.
     fn rate(&self, now: Instant) -> u64 {
         let mut samples = self.samples.iter();
-        let oldest = samples.find(|(at, _)| now.duration_since(*at) <= WINDOW);
-        let Some((since, before)) = oldest else {
+        let oldest = samples.find(|sample| now.duration_since(sample.at) <= WINDOW);
+        let Some(oldest) = oldest else {
             return 0;
         };
-        let span = now.duration_since(*since).max(MIN_SPAN);
-        ((self.total - before) as f64 / span.as_secs_f64()) as u64
+        let span = now.duration_since(oldest.at).max(MIN_SPAN);
+        ((self.total - oldest.total) as f64 / span.as_secs_f64()) as u64
     }
 }
 
 fn is_paused(group: GroupUid, replicas: &ReplicaTable) -> bool {
-    let pair = replicas.get(group).zip(replicas.catalog());
-    pair.is_some_and(|(replica, catalog)| replica.assignment().is_paused(catalog))
+    let Some(replica) = replicas.get(group) else {
+        return false;
+    };
+    let Some(catalog) = replicas.catalog() else {
+        return false;
+    };
+    replica.assignment().is_paused(catalog)
 }
 
 /// Returns the replicas whose catch-up messages must go through the queue.

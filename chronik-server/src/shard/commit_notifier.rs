@@ -1,5 +1,8 @@
-//! Broadcasts the commit index to followers. Normally the next proposal carries it. If none arrives for a while, it is
-//! sent separately, at the cost of two messages and their responses per commit.
+//! Tells followers of a new commit index when no further entry does.
+//!
+//! A follower learns the commit index from the leader's next append. On a busy partition that comes soon and costs
+//! nothing, whereas a separate notification costs a message and a response per follower. So after each drain the leader
+//! only sets a deadline, and sends the notification if no append has carried the commit index by then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -12,7 +15,8 @@ use super::replica::{Replica, ReplicaTable};
 /// How long a commit notification waits for a proposal to carry it: longer than the gaps between the batches of a busy
 /// producer.
 const MAX_DELAY: Duration = Duration::from_millis(100);
-/// The same delay while a consumer fetches from a follower, where it postpones the visibility of records by that much.
+/// The delay while a consumer fetches from a follower. It is short because that consumer sees records only once the
+/// follower knows them to be committed.
 const MAX_DELAY_WITH_READERS: Duration = Duration::from_millis(5);
 /// How long a follower fetch counts as recent: a fetch at the end of a log queries the leader and then usually waits at
 /// most this long for records.
@@ -21,11 +25,17 @@ const RECENT_READ: Duration = Duration::from_secs(5);
 /// Groups whose followers have not yet been sent the current commit index.
 #[derive(Default)]
 pub(crate) struct CommitNotifier {
+    /// The deadlines of `pending`, earliest first.
     deadlines: BTreeSet<(Instant, GroupUid)>,
-    /// Each group's deadline, and its commit index when it was queued.
-    pending: BTreeMap<GroupUid, (Instant, u64)>,
+    pending: BTreeMap<GroupUid, Notification>,
     /// When a follower of each group last sent a ReadIndex request.
     follower_reads: FxHashMap<GroupUid, Instant>,
+}
+
+struct Notification {
+    deadline: Instant,
+    /// The commit index when the notification was scheduled. It is sent only if the followers still lack this one.
+    committed: u64,
 }
 
 impl CommitNotifier {
@@ -33,43 +43,54 @@ impl CommitNotifier {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    /// Schedules a commit notification to this group's followers, in case no proposal carries it first.
+    /// Schedules a commit notification to this group's followers, in case no append carries it first.
     pub(crate) fn schedule(&mut self, replica: &Replica) {
         let group = replica.uid();
-        if let Some(committed) = replica.group().unannounced_commit()
-            && !self.pending.contains_key(&group)
-        {
-            let now = Instant::now();
-            let has_readers = self
-                .follower_reads
-                .get(&group)
-                .is_some_and(|at| now - *at < RECENT_READ);
-            // Any node may create a snapshot, and it uses only committed entries.
-            let deadline = if has_readers || replica.is_stateful() {
-                now + MAX_DELAY_WITH_READERS
-            } else {
-                now + MAX_DELAY
-            };
-            self.pending.insert(group, (deadline, committed));
-            self.deadlines.insert((deadline, group));
+        let Some(committed) = replica.group().unannounced_commit() else {
+            return;
+        };
+        if self.pending.contains_key(&group) {
+            return;
         }
+
+        let now = Instant::now();
+        let has_readers = self
+            .follower_reads
+            .get(&group)
+            .is_some_and(|read_at| now - *read_at < RECENT_READ);
+        // Internal state counts as being read: any node may take a snapshot of it, which includes only the entries that
+        // this node knows to be committed.
+        let deadline = if has_readers || replica.is_stateful() {
+            now + MAX_DELAY_WITH_READERS
+        } else {
+            now + MAX_DELAY
+        };
+
+        self.pending.insert(
+            group,
+            Notification {
+                deadline,
+                committed,
+            },
+        );
+        self.deadlines.insert((deadline, group));
     }
 
-    /// A follower requests the commit index in order to serve a fetch.
+    /// A follower has asked for the commit index in order to serve a fetch, so a pending notification is sent at once.
     pub(crate) fn on_follower_read(&mut self, replica: &mut Replica) {
         self.follower_reads.insert(replica.uid(), Instant::now());
-        if let Some(committed) = self.cancel(replica.uid()) {
+        if let Some(committed) = self.take_pending(replica.uid()) {
             replica.group_mut().announce_commit(committed);
         }
     }
 
     /// Sends the notifications that are due.
-    pub(crate) fn run(&mut self, now: Instant, replicas: &mut ReplicaTable) {
+    pub(crate) fn send_due(&mut self, now: Instant, replicas: &mut ReplicaTable) {
         while let Some(&(deadline, group)) = self.deadlines.first()
             && deadline <= now
         {
             let committed = self
-                .cancel(group)
+                .take_pending(group)
                 .expect("every deadline has a commit index");
             if let Some(replica) = replicas.touch(group) {
                 replica.group_mut().announce_commit(committed);
@@ -83,8 +104,12 @@ impl CommitNotifier {
         self.follower_reads.remove(&group);
     }
 
-    fn cancel(&mut self, group: GroupUid) -> Option<u64> {
-        let (deadline, committed) = self.pending.remove(&group)?;
+    /// Removes a group's notification, and returns its commit index.
+    fn take_pending(&mut self, group: GroupUid) -> Option<u64> {
+        let Notification {
+            deadline,
+            committed,
+        } = self.pending.remove(&group)?;
         self.deadlines.remove(&(deadline, group));
         Some(committed)
     }

@@ -1,6 +1,8 @@
-//! New partitions whose replicas a shard has yet to create, so that a large topic does not hold up a cycle.
+//! The queue of new partitions whose replicas a shard has yet to create.
 //!
-//! Nothing here has to survive a crash: a start creates the replicas that the catalog lists and the log lacks.
+//! A topic may have thousands of partitions, and creating all their replicas at once would stall the event loop. The
+//! loop takes a few from this queue in each iteration instead. The queue need not survive a crash, because a start
+//! creates every replica that the catalog lists and the WAL lacks.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,16 +13,17 @@ use chronik_core::ids::GroupUid;
 /// Maximum new partitions per cycle: a few milliseconds of work.
 pub(crate) const CREATIONS_PER_CYCLE: usize = 256;
 
-/// In the order of the catalog's entries, which is that of the groups' ids.
+/// Holds one element per topic: the next of its partitions to create. The catalog hands out group ids in ascending
+/// order, so the queue is sorted by group id.
 #[derive(Default)]
 pub(crate) struct CreationQueue(VecDeque<NewPartition>);
 
 #[derive(Clone)]
 pub(crate) struct NewPartition {
-    /// As of its creation.
+    /// The topic as it was when the partition was created.
     pub(crate) topic: Arc<Topic>,
     pub(crate) number: usize,
-    /// No earlier process of this node can have seen the creation.
+    /// The creation is not being replayed after a restart: no earlier process of this node can have seen it.
     pub(crate) is_first_time: bool,
 }
 
@@ -42,7 +45,7 @@ impl CreationQueue {
         Some(popped)
     }
 
-    /// The lowest group that is queued. All later ones are too.
+    /// Returns the lowest queued group id. Every group with a higher id is still queued too.
     pub(crate) fn next_group(&self) -> Option<GroupUid> {
         let next = self.0.front()?;
         Some(next.topic.partitions[next.number].group)

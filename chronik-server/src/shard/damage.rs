@@ -1,7 +1,11 @@
-//! Replicas whose log is damaged on disk, on this node and on others.
+//! Tracks which replicas have damaged entries on disk, on this node and on others.
 //!
-//! A damaged replica still replicates and votes. It is out of the ISR, serves no follower fetches, and leads only while no
-//! intact replica can. The mark ends when the damaged entries are replaced or leave the log, or the process restarts.
+//! Local damage is reported by whichever thread fails to read an entry, and reaches the shard as a WAL event. Other
+//! nodes broadcast theirs. Elections, reads and the repair queue consult this list.
+//!
+//! A damaged replica still replicates and votes. It is out of the ISR, serves no follower fetches, and leads only while
+//! no intact replica can. The mark ends when the damaged entries are replaced or leave the log, or the process
+//! restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,15 +53,15 @@ impl DamagedReplicas {
         groups.is_some_and(|groups| groups.contains(&group))
     }
 
-    /// Returns the groups whose replica on that node became damaged or intact.
+    /// Replaces the list of another node's damaged replicas. Returns the groups that have entered or left it.
     pub(crate) fn set_remote(&mut self, node: NodeId, groups: Vec<GroupUid>) -> Vec<GroupUid> {
         let known = self.remote.entry(node).or_default();
         let before = std::mem::replace(known, groups.into_iter().collect());
         before.symmetric_difference(known).copied().collect()
     }
 
-    /// A read, the mover, compaction or the scrubber found damage. Returns whether it is the first of this group in its
-    /// file.
+    /// Records damage that a read, a move to cold files, compaction or the scrubber has found. Returns whether it is
+    /// new, which means that it is the group's first damage in that file.
     pub(crate) fn record(
         &mut self,
         group: GroupUid,
@@ -67,8 +71,10 @@ impl DamagedReplicas {
         metrics: &Metrics,
     ) -> bool {
         // The entries may have been trimmed or replaced since the read was planned.
-        let located = index.locate(group.0, damage);
-        if !located.is_some_and(|damage| self.insert_local(group, damage)) {
+        let Some(located) = index.locate(group.0, damage) else {
+            return false;
+        };
+        if !self.insert_local(group, located) {
             return false;
         }
 
@@ -90,7 +96,8 @@ impl DamagedReplicas {
     /// Records how an attempt to repair a file ended.
     pub(crate) fn set_state(
         &mut self,
-        (group, id): (GroupUid, FileId),
+        group: GroupUid,
+        id: FileId,
         state: RepairState,
         replicas: &ReplicaTable,
     ) {
@@ -114,8 +121,9 @@ impl DamagedReplicas {
         file.state = state;
     }
 
-    /// Drops the damage that a repair, retention, a deletion or a reassignment has removed from this node, except in the
-    /// group that is being repaired. Returns the replicas that are no longer damaged.
+    /// Forgets the damage that a repair, retention, a deletion or a reassignment has removed from this node. The group
+    /// that is being repaired keeps its damage until that repair ends. Returns the groups whose replica is intact
+    /// again.
     pub(crate) fn clear_removed(
         &mut self,
         repairing: Option<GroupUid>,
@@ -165,7 +173,9 @@ impl DamagedReplicas {
         let mut intact = Vec::new();
         self.local.retain(|group, files| {
             files.retain(|_, file| is_in_log(*group, &file.damage));
-            intact.extend(files.is_empty().then_some(*group));
+            if files.is_empty() {
+                intact.push(*group);
+            }
             !files.is_empty()
         });
         intact

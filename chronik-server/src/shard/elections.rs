@@ -1,4 +1,10 @@
-//! Connects the replicas to the election policy in `chronik_core::election`: executes and logs its actions.
+//! Connects the replicas to the election policy in `chronik_core::election`.
+//!
+//! Raft groups do not start elections on their own timeouts here, because thousands of them would do so at once when a
+//! node fails. The policy's scheduler decides which replica campaigns, steps down or transfers its leadership, and
+//! when. The event loop passes it events, such as a suspected node or a newly created group. [`Elections::step`]
+//! applies the resulting commands to the replicas, records their cause in the history, and logs one summary per
+//! failover.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,19 +27,25 @@ pub(crate) struct Elections {
     history: History,
     /// The caller waiting for the leadership transfers of a shutdown to finish.
     handoff_reply: Option<oneshot::Sender<()>>,
-    /// A node's failure or return, and its actions so far. It is logged once all groups have been visited.
-    unlogged: Option<(Event, Vec<Action>)>,
+    /// The failover in progress, which is logged once the scheduler has visited all groups.
+    failover: Option<Failover>,
     /// When the event loop last began to handle an event or to drain a group.
     progress_at: Instant,
     metrics: Arc<Metrics>,
 }
 
-/// What the scheduler reads.
+/// The failure or return of a node, and the actions that it has caused so far.
+struct Failover {
+    event: Event,
+    actions: Vec<Action>,
+}
+
+/// The read-only view of the shard on which the scheduler bases its decisions.
 struct ElectionHost<'a> {
     replicas: &'a ReplicaTable,
     damaged: &'a DamagedReplicas,
     is_disk_full: bool,
-    /// Lookups count as visits, unless the event is about one group.
+    /// Whether lookups count towards the metric of visited replicas. An event about one group has been counted already.
     counts_visits: bool,
 }
 
@@ -43,7 +55,7 @@ impl Elections {
             scheduler: Scheduler::new(settings),
             history: History::default(),
             handoff_reply: None,
-            unlogged: None,
+            failover: None,
             progress_at: Instant::now(),
             metrics,
         }
@@ -53,10 +65,12 @@ impl Elections {
         self.scheduler.next_deadline(now)
     }
 
-    /// Records that the event loop runs. Returns for how long it has not, although it had to run at `due`.
+    /// Records that the event loop is running, and returns for how long it was stalled. Sleeping until `due`, the time of
+    /// the next tick, is normal, so only the time after both `due` and the previous call counts.
     pub(crate) fn record_progress(&mut self, due: Instant) -> Duration {
-        let before = std::mem::replace(&mut self.progress_at, Instant::now());
-        self.progress_at.saturating_duration_since(before.max(due))
+        let expected_at = self.progress_at.max(due);
+        self.progress_at = Instant::now();
+        self.progress_at.saturating_duration_since(expected_at)
     }
 
     pub(crate) fn is_shutting_down(&self) -> bool {
@@ -69,12 +83,14 @@ impl Elections {
 
     /// Returns the liveness of every node that this node has ever seen.
     pub(crate) fn describe_liveness(&self) -> Vec<NodeLiveness> {
-        let describe = |(node, is_alive, since): (_, _, Instant)| NodeLiveness {
-            node,
-            is_alive,
-            since: since.elapsed(),
-        };
-        self.liveness().nodes().map(describe).collect()
+        self.liveness()
+            .nodes()
+            .map(|(node, is_alive, since)| NodeLiveness {
+                node,
+                is_alive,
+                since: since.elapsed(),
+            })
+            .collect()
     }
 
     pub(crate) fn history(&mut self) -> &mut History {
@@ -89,15 +105,16 @@ impl Elections {
         damaged: &DamagedReplicas,
         is_disk_full: bool,
     ) {
+        let is_node_wide = !matches!(event, Event::Group(..));
         let host = ElectionHost {
             replicas,
             damaged,
             is_disk_full,
-            counts_visits: !matches!(event, Event::Group(..)),
+            counts_visits: is_node_wide,
         };
         let actions = self.scheduler.step(Instant::now(), event, &host);
-        if !matches!(event, Event::Group(..)) {
-            self.report(event, &actions, replicas);
+        if is_node_wide {
+            self.log_actions(event, &actions, replicas);
         }
 
         for Action {
@@ -106,6 +123,7 @@ impl Elections {
             cause,
         } in actions
         {
+            // This command only sets a flag and produces no output, so the replica need not be drained.
             let replica = match command {
                 Command::RequireConfirmation => replicas.get_mut(group),
                 _ => replicas.touch(group),
@@ -122,11 +140,17 @@ impl Elections {
         }
     }
 
-    fn report(&mut self, event: Event, actions: &[Action], replicas: &ReplicaTable) {
+    /// Logs what an event that concerns the whole node has caused. The scheduler spreads a failover over several steps,
+    /// so its actions are collected until it has ended.
+    fn log_actions(&mut self, event: Event, actions: &[Action], replicas: &ReplicaTable) {
         match event {
             Event::NodeAlive { .. } | Event::NodeSuspected { .. } => {
-                if let Some((event, actions)) = self.unlogged.replace((event, Vec::new())) {
-                    log_failover(event, &actions, replicas);
+                let failover = Failover {
+                    event,
+                    actions: Vec::new(),
+                };
+                if let Some(previous) = self.failover.replace(failover) {
+                    log_failover(&previous, replicas);
                 }
             }
             Event::Stalled(stall) if !actions.is_empty() => {
@@ -141,15 +165,16 @@ impl Elections {
             _ => {}
         }
 
-        if let Some((_, earlier)) = &mut self.unlogged {
-            earlier.extend(actions.iter().filter(|action| {
+        if let Some(failover) = &mut self.failover {
+            failover.actions.extend(actions.iter().filter(|action| {
                 matches!(action.command, Command::ForgetLeader(_) | Command::StepDown)
             }));
         }
 
-        if let Some((event, actions)) = self.unlogged.take_if(|_| !self.scheduler.is_failing_over())
+        if !self.scheduler.is_failing_over()
+            && let Some(failover) = self.failover.take()
         {
-            log_failover(event, &actions, replicas);
+            log_failover(&failover, replicas);
         }
     }
 
@@ -169,6 +194,7 @@ impl Elections {
         self.handoff_reply = Some(reply);
     }
 
+    /// Responds to the caller of a handoff once this shard leads no group that another node could take over.
     pub(crate) fn complete_handoff_if_done(
         &mut self,
         replicas: &ReplicaTable,
@@ -181,9 +207,9 @@ impl Elections {
             is_disk_full,
             counts_visits: true,
         };
-        if let Some(reply) = self
-            .handoff_reply
-            .take_if(|_| !self.scheduler.has_transferable_leadership(&host))
+        if self.handoff_reply.is_some()
+            && !self.scheduler.has_transferable_leadership(&host)
+            && let Some(reply) = self.handoff_reply.take()
         {
             let _ = reply.send(());
         }
@@ -226,20 +252,28 @@ fn local_replica(replica: &Replica) -> LocalReplica<'_> {
 }
 
 /// Logs at most two lines per event, however many partitions it affects.
-fn log_failover(event: Event, actions: &[Action], replicas: &ReplicaTable) {
-    let affected = |is_meant: fn(Command) -> bool| {
-        let mut meant = actions
-            .iter()
-            .filter(|action| is_meant(action.command))
-            .peekable();
-        meant.peek()?;
-        Some(replicas.summarize(meant.map(|action| action.group)))
-    };
-    let electing = || affected(|command| matches!(command, Command::ForgetLeader(_)));
-    let stepping_down = || affected(|command| command == Command::StepDown);
+fn log_failover(failover: &Failover, replicas: &ReplicaTable) {
+    let mut electing = Vec::new();
+    let mut stepping_down = Vec::new();
+    for action in &failover.actions {
+        match action.command {
+            Command::ForgetLeader(_) => electing.push(action.group),
+            Command::StepDown => stepping_down.push(action.group),
+            _ => {}
+        }
+    }
 
-    match event {
-        Event::NodeAlive { node, .. } => match electing() {
+    let summarize = |groups: Vec<GroupUid>| {
+        if groups.is_empty() {
+            None
+        } else {
+            Some(replicas.summarize(groups))
+        }
+    };
+
+    // Every shard learns of the event, but only the first reports one that has no effect on its groups.
+    match failover.event {
+        Event::NodeAlive { node, .. } => match summarize(electing) {
             Some(affected) => {
                 info!(%node, affected, "node has restarted; electing new leaders for the Raft groups it led")
             }
@@ -252,7 +286,7 @@ fn log_failover(event: Event, actions: &[Action], replicas: &ReplicaTable) {
             } else {
                 "is unreachable"
             };
-            match electing() {
+            match summarize(electing) {
                 Some(affected) => {
                     warn!(%node, affected, "node {cause}; electing new leaders for the Raft groups it led")
                 }
@@ -263,7 +297,7 @@ fn log_failover(event: Event, actions: &[Action], replicas: &ReplicaTable) {
         _ => return,
     }
 
-    if let Some(affected) = stepping_down() {
+    if let Some(affected) = summarize(stepping_down) {
         warn!(
             affected,
             "no quorum: too few nodes are reachable; stepping down as leader"

@@ -69,7 +69,8 @@ pub(crate) enum DataEvent {
         offset: i64,
         reply: oneshot::Sender<Result<i64, TrimError>>,
     },
-    /// The state that replaces all records below `offset`, which may then be trimmed.
+    /// A coordinator's snapshot of its state, which replaces all records below `offset` in its internal topic. Once the
+    /// snapshot is committed, those records are trimmed.
     KeepState {
         group: GroupUid,
         /// The leader epoch in which the state was built; in any other it is dropped.
@@ -105,7 +106,8 @@ pub(crate) enum NodeUpdate {
     LeaderIneligible(bool),
     /// All groups whose replica on the sender is damaged.
     Damaged(Vec<GroupUid>),
-    /// Of the partitions that the sender believes the receiver to lead.
+    /// A hash of the partitions that the sender believes the receiver to lead. If the receiver disagrees, it repeats
+    /// its leader and ISR updates.
     Digest(Digest),
     /// The sender is not ready yet, and needs to hear which partitions have a leader.
     Starting,
@@ -130,9 +132,10 @@ pub(crate) enum LogEvent {
 pub(crate) enum ControlEvent {
     /// This node is now a member of a cluster.
     SetMembership(Box<Membership>),
-    /// From the first shard to the others.
+    /// Changes of the catalog, which the first shard passes on to the others.
     Catalog(Vec<CatalogUpdate>),
-    /// From another shard to the first: groups that have the members that their reassignment is to give them.
+    /// These groups have reached the members that their reassignment aims for. The other shards send this to the first,
+    /// because only that one can propose to the metadata group.
     FinishReassignments(Vec<LeaderAndIsr>),
     /// The data directory durably names a feature level that allows cold files.
     EnableColdFiles,
@@ -152,7 +155,8 @@ pub(crate) enum ControlEvent {
     },
     /// A new block of producer ids.
     AddProducerIds(Range<i64>),
-    /// This node is about to lead a group at an operator's request.
+    /// An operator is moving the leadership of a group to this node. Pinning keeps the leader balancer from moving it
+    /// straight back.
     PinLeader(GroupUid),
     /// An operator requests a leadership transfer.
     TransferLeadership(Transfer),
@@ -166,7 +170,7 @@ pub(crate) enum ControlEvent {
     },
     Repair(RepairEvent),
     Tier(TierEvent),
-    /// Responses of transaction coordinators.
+    /// The answers of transaction coordinators to partitions that asked to take part in a transaction.
     Enlisted(Vec<Enlisted>),
     /// Flushes pending writes, takes a final checkpoint and stops.
     Stop {
@@ -181,7 +185,7 @@ pub(crate) enum Query {
         groups: Vec<GroupUid>,
         reply: oneshot::Sender<Vec<Option<Description>>>,
     },
-    /// A read plan for the entry at each of these offsets.
+    /// Asks where on disk the entry at each of these offsets is. The response is one read plan per offset.
     Locate {
         positions: Vec<(GroupUid, u64)>,
         reply: oneshot::Sender<Vec<chronik_wal::Plan>>,
@@ -195,7 +199,7 @@ pub(crate) enum Query {
     },
     /// All state that is visible to operators.
     Inspect { reply: oneshot::Sender<Inspection> },
-    /// The current state of the first few of these groups, for a snapshot.
+    /// Asks for the current state of these groups, for a snapshot. One response covers only the first few of them.
     Capture {
         groups: Vec<GroupUid>,
         reply: oneshot::Sender<Captured>,
@@ -206,11 +210,13 @@ pub(crate) enum Query {
     },
     /// The history of leader changes.
     History { reply: oneshot::Sender<Vec<Change>> },
+    /// Asks what a partition knows of its idempotent and transactional producers.
     Producers {
         group: GroupUid,
         source: Source,
         reply: oneshot::Sender<Result<Vec<ProducerState>, GroupError>>,
     },
+    /// Asks for the latest state that was stored with [`DataEvent::KeepState`].
     KeptState {
         group: GroupUid,
         source: Source,
@@ -253,8 +259,8 @@ impl From<Query> for Event {
 }
 
 impl Event {
-    /// Returns the Raft group whose shard handles the event; `None` means the first shard. A list must have been split by
-    /// shard.
+    /// Returns the Raft group whose shard handles the event, or `None` if the event alone does not determine a shard.
+    /// An event that lists several groups must already have been split by shard.
     pub(super) fn group(&self) -> Option<GroupUid> {
         match self {
             Event::Data(

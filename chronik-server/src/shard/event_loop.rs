@@ -1,8 +1,14 @@
-//! The thread of a shard, which owns its Raft groups: one inbox, one cycle.
+//! The main loop of a shard's thread.
 //!
-//! A cycle passes the events that have arrived to the parts of the shard, drains each touched group, and submits all
-//! their entries to the log at once, so that one fsync serves many groups. This file has the loop, the dispatch and the
-//! timers; [`actions`] executes what Raft groups and the log report.
+//! The loop waits until an event arrives or a timer is due, and then runs one *cycle*: it dispatches all queued events,
+//! and calls [`Shard::flush`]. Dispatching only changes state in memory and marks the affected replicas as touched. The
+//! flush drains those replicas, sends their messages, and submits all their entries to the WAL at once, so that one
+//! fsync serves many groups. The loop never waits for the disk: the WAL reports a finished write as another event.
+//!
+//! Periodic work hangs off the Raft tick ([`Shard::tick_if_due`]).
+//!
+//! This file has the loop, the dispatch and the timers. [`actions`] executes what the Raft groups and the WAL report,
+//! and [`startup`] builds the shards.
 
 mod actions;
 pub(crate) mod startup;
@@ -55,8 +61,8 @@ use super::{reads, snapshot_source};
 use crate::peer::{Liveness, SuspectReason};
 use crate::telemetry::metrics::{Metrics, Queue, ShardNumber};
 
-/// The inbox, the replicas, and the parts that each own one concern. No part can reach the shard: it receives what it
-/// needs as arguments.
+/// The inbox, the replicas, and the parts that each own one concern. A part has no reference to the shard or to another
+/// part: it receives what it needs as arguments.
 struct Shard {
     settings: Settings,
     inbox: Inbox<Event>,
@@ -79,7 +85,7 @@ struct Shard {
     health: HealthMonitor,
     ticker: Ticker,
     review: Review,
-    /// The groups led here whose members have to change.
+    /// The groups led here whose members differ from their assignment in the catalog.
     unsettled: BTreeSet<GroupUid>,
     checkpointer: Checkpointer,
     window: WindowMonitor,
@@ -116,11 +122,12 @@ impl Shard {
             }
 
             self.review_replicas();
-            self.create_queued(CREATIONS_PER_CYCLE);
+            self.create_queued_replicas(CREATIONS_PER_CYCLE);
             self.tick_if_due();
             self.step_elections(election::Event::Timer);
             self.complete_handoff_if_done();
-            self.commit_notifier.run(Instant::now(), &mut self.replicas);
+            self.commit_notifier
+                .send_due(Instant::now(), &mut self.replicas);
             self.flush();
         };
 
@@ -130,8 +137,8 @@ impl Shard {
         }
     }
 
-    /// Handles the queued events, then flushes their effects. Returns the reply channel of a stop request, if there was
-    /// one.
+    /// Handles `first` and the events queued behind it, then flushes their effects. If one of them asks the shard to
+    /// stop, this returns its reply channel.
     fn run_cycle(&mut self, first: Event) -> Option<oneshot::Sender<()>> {
         let started = Instant::now();
         self.poll_disk();
@@ -154,8 +161,10 @@ impl Shard {
         stop_reply
     }
 
-    /// Drains the touched groups, then sends their messages, submits their records and completes their acks.
+    /// Ends a cycle: drains the touched replicas, then sends their messages, submits their records and responds to
+    /// clients.
     fn flush(&mut self) {
+        // Executing actions may touch further replicas, for example when a metadata entry creates a partition.
         while let Some(replica) = self.replicas.pop_touched() {
             let group = replica.uid();
             replica.drain(&mut self.actions);
@@ -164,33 +173,44 @@ impl Shard {
             self.check_for_stall();
         }
 
-        self.catch_up.release(&mut self.replicas, &mut self.peers);
+        // Messages leave before the WAL write, so that the followers' fsyncs run in parallel with the leader's.
+        self.catch_up
+            .send_held_back(&mut self.replicas, &mut self.peers);
         self.peers.flush();
         self.transactions.flush();
+
         if self.settings.planted.is(Fault::ShardWaitsForDisk) {
             self.log.submit_and_await_sync();
         } else {
             self.log.submit();
         }
-
         self.publisher.release(self.log.has_unsubmitted());
-        // In reverse order: a task waiting for several acks awaits the first one first, so it wakes only once.
-        self.acks.drain(..).rev().for_each(PendingAck::complete);
+
+        // A connection task that waits for several acks awaits the oldest first. Completing them in reverse order wakes
+        // that task only once.
+        for ack in self.acks.drain(..).rev() {
+            ack.complete();
+        }
+
         self.checkpointer
             .contribute(&mut self.replicas, &mut self.log);
         self.cache.evict_to_limit(&mut self.replicas);
         self.replicas.publish_visits(&self.metrics);
     }
 
+    /// Returns how long the loop may sleep if no event arrives.
     fn time_to_next_deadline(&self) -> Duration {
+        // This work is spread over several iterations, and continues at once.
+        if self.creations.next_group().is_some() || self.review.is_running() {
+            return Duration::ZERO;
+        }
+
         let now = Instant::now();
         let deadlines = [
             self.elections.next_deadline(now),
             self.catch_up.next_deadline(now),
             self.commit_notifier.next_deadline(),
             self.log.next_deadline(now),
-            self.creations.next_group().map(|_| now),
-            self.review.is_running().then_some(now),
         ];
 
         let next = deadlines
@@ -200,19 +220,26 @@ impl Shard {
         next.saturating_duration_since(now)
     }
 
-    /// Writes the accepted tasks, takes a checkpoint, and acknowledges the batches that became durable and commit
-    /// without any other replica.
+    /// Writes what has been accepted, contributes to the final checkpoint, and waits until the WAL is closed.
     fn stop(mut self) {
         self.log.submit_all();
         self.publisher.release(self.log.has_unsubmitted());
         self.publisher.stop_others();
+
         let states = self.replicas.take_dirty_states();
-        for (key, number) in self.log.close(states, &mut self.inbox) {
-            let replica = self.replicas.get_mut(key.group);
-            let Some(replica) = replica.filter(|replica| replica.key() == key) else {
+        let durable = self.log.close(states, &mut self.inbox);
+
+        // No more messages are exchanged, but a partition without followers commits on its own fsync. Its producers still
+        // get their acks.
+        for ready in durable {
+            let Some(replica) = self.replicas.get_mut(ready.replica.group) else {
                 continue;
             };
-            replica.persisted(number, &mut self.actions);
+            if replica.key() != ready.replica {
+                continue;
+            }
+
+            replica.persisted(ready.number, &mut self.actions);
             replica.drain(&mut self.actions);
             for action in self.actions.drain(..) {
                 if let Action::Respond(ticket, outcome) = action {
@@ -222,7 +249,7 @@ impl Shard {
         }
     }
 
-    /// Returns the reply channel of a stop request.
+    /// Passes an event to its handler. If the event asks the shard to stop, this returns its reply channel.
     fn dispatch(&mut self, event: Event) -> Option<oneshot::Sender<()>> {
         self.check_for_stall();
         self.metrics.shard.events.at(event.kind()).increment();
@@ -231,7 +258,7 @@ impl Shard {
             Event::Peer(event) => self.on_peer(event),
             Event::Log(event) => self.on_log(event),
             Event::Control(event) => return self.on_control(event),
-            Event::Query(query) => self.read(ReadRequest::Query(query)),
+            Event::Query(query) => self.admit_read(ReadRequest::Query(query)),
         }
         None
     }
@@ -239,15 +266,21 @@ impl Shard {
     fn on_data(&mut self, event: DataEvent) {
         match event {
             DataEvent::Append(appends) => {
-                appends.into_iter().for_each(|append| self.append(append))
+                for append in appends {
+                    self.queue_append(append);
+                }
             }
-            DataEvent::Read(read, reply) => self.read(ReadRequest::Records(read, reply)),
-            DataEvent::FindOffset(find) => self.read(ReadRequest::Offset(find)),
+            DataEvent::Read(read, reply) => self.admit_read(ReadRequest::Records(read, reply)),
+            DataEvent::FindOffset(find) => self.admit_read(ReadRequest::Offset(find)),
             DataEvent::DeleteRecords {
                 group,
                 offset,
                 reply,
-            } => self.read(ReadRequest::DeleteRecords(group, offset, reply)),
+            } => self.admit_read(ReadRequest::DeleteRecords {
+                group,
+                offset,
+                reply,
+            }),
             DataEvent::KeepState {
                 group,
                 epoch,
@@ -274,7 +307,7 @@ impl Shard {
             PeerEvent::Messages { from, mut messages } => {
                 self.peers.drop_foreign(from, &mut messages, &self.replicas);
                 for message in messages {
-                    self.deliver(GroupUid(message.group), message.message);
+                    self.deliver_message(GroupUid(message.group), message.message);
                 }
             }
             PeerEvent::Liveness(change) => self.on_liveness(change),
@@ -289,9 +322,10 @@ impl Shard {
                         .on_clean_offsets(from, reports, &self.replicas)
                 }
                 NodeUpdate::LeaderIneligible(is_ineligible) => {
-                    let node = from;
-                    let is_eligible = !is_ineligible;
-                    self.step_elections(election::Event::NodeEligibility { node, is_eligible });
+                    self.step_elections(election::Event::NodeEligibility {
+                        node: from,
+                        is_eligible: !is_ineligible,
+                    });
                 }
                 NodeUpdate::Damaged(groups) => {
                     for group in self.damaged.set_remote(from, groups) {
@@ -332,11 +366,14 @@ impl Shard {
         }
     }
 
+    /// If the event asks the shard to stop, this returns its reply channel.
     fn on_control(&mut self, event: ControlEvent) -> Option<oneshot::Sender<()>> {
         match event {
             ControlEvent::SetMembership(membership) => self.set_membership(*membership),
             ControlEvent::Catalog(updates) => {
-                updates.into_iter().for_each(|it| self.follow_catalog(it))
+                for update in updates {
+                    self.follow_catalog(update);
+                }
             }
             ControlEvent::FinishReassignments(updates) => self
                 .metadata
@@ -347,10 +384,10 @@ impl Shard {
             }
             ControlEvent::Propose { proposal, reply } => {
                 let is_disk_full = self.log.is_disk_full();
-                _ = reply.send(
-                    self.metadata
-                        .propose(&proposal, is_disk_full, &mut self.replicas),
-                );
+                let result = self
+                    .metadata
+                    .propose(&proposal, is_disk_full, &mut self.replicas);
+                _ = reply.send(result);
             }
             ControlEvent::NextProducerId { reply } => {
                 _ = reply.send(self.metadata.next_producer_id())
@@ -437,32 +474,39 @@ impl Shard {
     fn on_query(&mut self, query: Query) {
         if matches!(query, Query::Capture { .. }) {
             // A snapshot must have every replica that its catalog assigns to this node.
-            self.create_queued(usize::MAX);
+            self.create_queued_replicas(usize::MAX);
         }
 
         let replicas = &self.replicas;
         let index = self.log.index();
         match query {
             Query::Describe { groups, reply } => {
-                _ = reply.send(reads::describe(&groups, replicas, index))
+                _ = reply.send(reads::describe_partitions(&groups, replicas, index))
             }
-            Query::Locate { positions, reply } => _ = reply.send(reads::locate(&positions, index)),
+            Query::Locate { positions, reply } => {
+                _ = reply.send(reads::locate_entries(&positions, index))
+            }
             Query::StoredLog {
                 group,
                 first_index,
                 max_bytes,
                 reply,
             } => {
-                _ =
-                    reply.send(replicas.get(group).map(|replica| {
-                        repairs::stored_log(replica, first_index, max_bytes, index)
-                    }));
+                let log = replicas.get(group).map(|replica| {
+                    repairs::plan_stored_log(replica, first_index, max_bytes, index)
+                });
+                _ = reply.send(log);
             }
             Query::Inspect { reply } => {
                 let has_slot =
                     membership::has_free_slot(&self.unsettled, replicas, &self.is_alive());
-                let groups =
-                    inspect::inspect(replicas, index, &self.damaged, &self.catch_up, has_slot);
+                let groups = inspect::describe_groups(
+                    replicas,
+                    index,
+                    &self.damaged,
+                    &self.catch_up,
+                    has_slot,
+                );
                 let liveness = self.elections.describe_liveness();
                 _ = reply.send(Inspection {
                     groups,
@@ -473,7 +517,8 @@ impl Shard {
                     tier: self.tiering.status(),
                 });
             }
-            // The caller tries again: the other shards may lack groups that this catalog lists.
+            // The other shards have not received this catalog yet, so they may lack groups that it lists. Dropping the
+            // reply makes the caller try again.
             Query::Capture { .. } if !self.publisher.is_released() => {}
             Query::Capture { groups, reply } => {
                 let queued_from = self.creations.next_group();
@@ -496,43 +541,51 @@ impl Shard {
     }
 
     /// Queues a batch in its partition, which assigns its offset when it is drained.
-    fn append(&mut self, append: Append) {
+    fn queue_append(&mut self, append: Append) {
         append.dequeued.note();
         let bytes = match &append.payload {
             Payload::Batch { bytes, .. } => bytes.len(),
-            // It fits every budget: without it, consumers could not read what the disk already holds.
+            // A marker is accepted even on a full disk. Without it, `read_committed` consumers could not read what the
+            // disk already holds.
             Payload::Marker { .. } => 0,
         };
         let max_bytes = self.settings.max_batch_bytes;
-        let result = if bytes > max_bytes as usize {
-            Err(AppendError::TooLarge { bytes, max_bytes })
-        } else if !self.log.record_budget().admit_batch(bytes) {
-            if self.settings.planted.is(Fault::FullDiskAcked) {
+        if bytes > max_bytes as usize {
+            _ = append
+                .reply
+                .send(Err(AppendError::TooLarge { bytes, max_bytes }));
+            return;
+        }
+
+        if !self.log.record_budget().admit_batch(bytes) {
+            let result = if self.settings.planted.is(Fault::FullDiskAcked) {
                 Ok(Appended {
                     base_offset: -1,
                     log_start_offset: 0,
                 })
             } else {
                 Err(AppendError::DiskFull)
-            }
-        } else if let Some(partition) = self
-            .replicas
-            .touch(append.group)
-            .and_then(Replica::partition_mut)
-        {
-            return partition.append(append);
-        } else {
-            Err(AppendError::UnknownGroup)
-        };
-        let _ = append.reply.send(result);
+            };
+            _ = append.reply.send(result);
+            return;
+        }
+
+        let replica = self.replicas.touch(append.group);
+        match replica.and_then(Replica::partition_mut) {
+            Some(partition) => partition.append(append),
+            None => _ = append.reply.send(Err(AppendError::UnknownGroup)),
+        }
     }
 
-    fn read(&mut self, request: ReadRequest) {
+    /// Serves a read at once if that is safe. Otherwise the read waits for a ReadIndex round, and is served when Raft
+    /// confirms the round.
+    fn admit_read(&mut self, request: ReadRequest) {
         if let Some(request) = self.read_index.admit(request, &mut self.replicas) {
             self.serve_read(request);
         }
     }
 
+    /// Responds to a read that needs no further confirmation.
     fn serve_read(&mut self, request: ReadRequest) {
         let replicas = &mut self.replicas;
         let index = self.log.index();
@@ -542,14 +595,16 @@ impl Shard {
             }
             ReadRequest::Offset(find) => reads::find_offset(find, replicas, index),
             ReadRequest::Query(query) => self.on_query(query),
-            ReadRequest::DeleteRecords(group, offset, reply) => {
-                maintenance::delete_records(group, offset, reply, replicas)
-            }
+            ReadRequest::DeleteRecords {
+                group,
+                offset,
+                reply,
+            } => maintenance::delete_records(group, offset, reply, replicas),
         }
     }
 
     /// Passes another node's Raft message to the local replica.
-    fn deliver(&mut self, group: GroupUid, message: Message) {
+    fn deliver_message(&mut self, group: GroupUid, message: Message) {
         let Some(mut message) = self.peers.admit(group, message, &self.replicas) else {
             return;
         };
@@ -565,8 +620,9 @@ impl Shard {
             .touch(group)
             .expect("an admitted message has a replica");
 
-        // A session does not read its idle partitions, so this is what makes a follower ask its leader for the commit
-        // index. It includes entries that a full disk rejects: that read times out, and sends the client to the leader.
+        // A fetch session does not read its idle partitions, so a follower has to mark the sessions when new entries
+        // arrive. Their next read then asks the leader for the commit index. Entries that a full disk rejects count
+        // too: that read times out, which sends the client to the leader.
         let has_entries = kind == MessageType::MsgAppend && !message.entries.is_empty();
         if (has_entries || kind == MessageType::MsgSnapshot)
             && let Some(partition) = replica.partition_mut()
@@ -574,6 +630,8 @@ impl Shard {
             partition.mark_sessions();
         }
 
+        // This compares the sender's log with the local one, so it must be decided before the message changes any
+        // state.
         let is_stale_candidate = replica.group().is_stale_candidate(&message);
         self.log
             .record_budget()
@@ -593,22 +651,28 @@ impl Shard {
         }
     }
 
+    /// Takes a report of the failure detector, which may start elections or make leaders step down.
     fn on_liveness(&mut self, change: Liveness) {
-        let (event, changes_view) = match change {
+        // The transport reports a lost connection again and again while a node is down. Only the first report is news.
+        let changes_view = match change {
+            Liveness::Alive { .. } | Liveness::Suspect { .. } => true,
+            Liveness::Unreachable(node) => self.elections.liveness().is_alive(node),
+        };
+
+        let event = match change {
             Liveness::Alive { node, boot } => {
+                // The node may have the entries that a repair lacked.
                 self.repairs.make_all_due();
-                (election::Event::NodeAlive { node, boot }, true)
+                election::Event::NodeAlive { node, boot }
             }
             Liveness::Suspect { node, why } => {
                 let is_stalled = why == SuspectReason::Stalled;
-                (election::Event::NodeSuspected { node, is_stalled }, true)
+                election::Event::NodeSuspected { node, is_stalled }
             }
-            Liveness::Unreachable(node) => {
-                let was_alive = self.elections.liveness().is_alive(node);
-                (election::Event::ConnectionLost(node), was_alive)
-            }
+            Liveness::Unreachable(node) => election::Event::ConnectionLost(node),
         };
         self.step_elections(event);
+
         if changes_view {
             self.publish_view();
         }
@@ -626,6 +690,7 @@ impl Shard {
         Ok(plan)
     }
 
+    /// Advances Raft's clock by one tick if that is due, and does all periodic work.
     fn tick_if_due(&mut self) {
         let now = Instant::now();
         if now < self.ticker.next_deadline() {
@@ -645,55 +710,71 @@ impl Shard {
         self.publish_health();
         self.poll_disk();
         let stats = self.log.writer().stats();
-        gauges::update(&self.metrics, &self.replicas, &stats);
+        gauges::publish_shard(&self.metrics, &self.replicas, &stats);
         self.window
             .update(now, &stats, &self.replicas, &self.metrics);
         self.publish_metadata_state();
         self.publisher.renew_state(self.state_expiry());
-        self.checkpointer.retry_if_failed(&self.log);
 
+        self.run_storage_maintenance(now);
+        self.transactions
+            .tick(now, &mut self.replicas, &self.metrics);
+
+        if tick.reconcile {
+            self.reconcile();
+        }
+        if tick.balance {
+            self.step_elections(election::Event::BalanceLeaders);
+        }
+    }
+
+    /// Gives checkpoints, retention, compaction and tiering their turn. Each does a bounded amount of work per tick.
+    fn run_storage_maintenance(&mut self, now: Instant) {
+        self.checkpointer.retry_if_failed(&self.log);
         if now >= self.checkpointer.next_deadline()
-            && let Some(round) = self
-                .checkpointer
-                .run(now, &mut self.replicas, &mut self.log)
+            && let Some(round) =
+                self.checkpointer
+                    .begin_if_needed(now, &mut self.replicas, &mut self.log)
         {
             self.publisher.push(|| CatalogUpdate::Checkpoint(round));
             self.publisher.release(self.log.has_unsubmitted());
         }
 
         if now >= self.retention.next_deadline(self.log.is_disk_full()) {
-            self.retention.run(now, &mut self.replicas, &mut self.log);
+            self.retention
+                .check_next_replicas(now, &mut self.replicas, &mut self.log);
         }
         if now >= self.compactor.next_deadline() {
             self.compactor
-                .run(now, &mut self.replicas, &self.log, &self.damaged);
+                .check_next_logs(now, &mut self.replicas, &self.log, &self.damaged);
         }
 
         self.tiering
             .tick(now, &mut self.replicas, &mut self.log, &self.damaged);
-        self.transactions
-            .tick(now, &mut self.replicas, &self.metrics);
+    }
 
-        if tick.reconcile {
-            self.review.begin_round(&mut self.replicas);
-            self.review_replicas();
-            self.reconcile_members();
-            self.metadata.drop_abandoned_callers();
-            self.continue_repairs();
-            self.shed_leadership();
-            self.broadcast_updates();
-            if let Some(metadata) = self.replicas.metadata() {
-                self.reassignment_ages
-                    .update(&self.metrics, metadata.catalog());
-            }
-        }
+    /// Compares what should be with what is, twice a second: the members of groups, repairs, leadership, and what other
+    /// nodes know of them.
+    fn reconcile(&mut self) {
+        self.review.begin_round(&mut self.replicas);
+        self.review_replicas();
+        self.reconcile_members();
 
-        if tick.balance {
-            self.step_elections(election::Event::BalanceLeaders);
+        self.metadata.drop_abandoned_callers();
+        self.continue_repairs();
+        self.shed_leadership();
+        self.broadcast_updates();
+
+        if let Some(metadata) = self.replicas.metadata() {
+            self.reassignment_ages
+                .update(&self.metrics, metadata.catalog());
         }
     }
 
-    /// Runs between any two pieces of work, so that a long cycle is not mistaken for a stall.
+    /// Detects that this thread was paused, for example by swapping or a frozen VM. Other nodes may have elected new
+    /// leaders meanwhile, so the leaders here must be confirmed by a majority before they serve again.
+    ///
+    /// It is called between any two pieces of work, so that a long cycle is not mistaken for a pause.
     fn check_for_stall(&mut self) {
         let stall = self.elections.record_progress(self.ticker.next_deadline());
         if stall >= self.settings.stall_timeout && !self.replicas.is_single_node() {
@@ -701,14 +782,18 @@ impl Shard {
         }
     }
 
-    /// The remaining space is reserved for trimming, so no records may be accepted once the disk is known to be full.
+    /// Checks the free space of the disk. It runs before every cycle, because the last of the space is reserved for the
+    /// entries that free some, and must not be taken by records.
     fn poll_disk(&mut self) {
-        if !self.log.poll_disk() || !self.replicas.shard().is_first() {
+        let has_changed = self.log.poll_disk();
+        // All shards share the disk, so only one of them reports on it.
+        if !has_changed || !self.replicas.shard().is_first() {
             return;
         }
 
         if self.log.is_disk_full() {
-            // It releases dead segments, and tells the WAL which entries may move.
+            // A checkpoint releases the segments that are no longer needed, and tells the WAL which entries may move to
+            // cold files.
             self.checkpointer.request();
             warn!(
                 "the disk is full; rejecting writes and transferring leadership until space is freed"
@@ -720,9 +805,10 @@ impl Shard {
         self.announce_eligibility();
     }
 
-    /// Updates what follows from the state of the next replicas that may have changed.
+    /// Reviews the next replicas of the current round: recomputes their ISR and gauges, and whether their members have
+    /// to change. See [`Review`] for which replicas a round covers.
     fn review_replicas(&mut self) {
-        for group in self.review.step() {
+        for group in self.review.next_groups() {
             self.replicas.mark_reviewed(group);
             self.broadcaster
                 .review(group, &self.replicas, &self.damaged);
@@ -739,9 +825,12 @@ impl Shard {
 
     /// Moves every group that this node leads one step towards its target membership.
     fn reconcile_members(&mut self) {
-        let catalog = self.replicas.catalog().into_iter();
-        let recovered = catalog.flat_map(|catalog| catalog.recoveries.recovered_groups());
-        for group in recovered.collect::<Vec<_>>() {
+        // A replica that a recovery from a lost majority has chosen may not have been able to take over yet.
+        let mut recovered = Vec::new();
+        if let Some(catalog) = self.replicas.catalog() {
+            recovered.extend(catalog.recoveries.recovered_groups());
+        }
+        for group in recovered {
             self.force_leadership_if_chosen(group);
         }
 
@@ -752,15 +841,18 @@ impl Shard {
         self.catch_up.apply_catalog(&mut self.replicas);
         let steps = membership::plan_changes(&self.unsettled, &self.replicas, &self.is_alive());
         for (group, changes) in steps {
+            // A leader does not remove itself. It transfers its leadership, and its successor removes it.
             if !membership::propose_changes(group, changes, &mut self.replicas) {
                 self.step_group_election(group, GroupEvent::Leaving);
             }
         }
     }
 
-    /// A node that cannot write gives up all leadership that another node could take: otherwise clients would be
-    /// rejected for as long as the condition lasts, and its messages would keep the others from ever suspecting it. It
-    /// also gives up groups that it cannot read, and retries the transfers of a shutdown.
+    /// Transfers leadership away from this node where it cannot do the job.
+    ///
+    /// A node that cannot write gives up every group that another node could lead. Otherwise its clients would be
+    /// rejected for as long as the condition lasts, and its heartbeats would keep the other nodes from suspecting it. A
+    /// node also gives up the groups whose log it cannot read, and retries the transfers of a shutdown.
     fn shed_leadership(&mut self) {
         if self.log.is_disk_full() || !self.log.sync_watch().is_ok() {
             self.step_elections(election::Event::StorageUnwritable);
@@ -777,6 +869,8 @@ impl Shard {
         }
     }
 
+    /// Tells the other nodes of changed leaders and ISRs. Every few rounds it also repeats the node's other
+    /// announcements.
     fn broadcast_updates(&mut self) {
         let is_ready = self.health.readiness().is_ready();
         let round = self.broadcaster.run_round(&self.replicas, is_ready);
@@ -806,6 +900,8 @@ impl Shard {
             .announce_damage(shard, self.damaged.local_groups());
     }
 
+    /// Publishes the catalog and the unreachable nodes to the rest of this node. Only the first shard has a view to
+    /// publish.
     fn publish_view(&self) {
         let liveness = self.elections.liveness();
         self.metadata.publish_view(
@@ -823,6 +919,7 @@ impl Shard {
         }
     }
 
+    /// Passes an event to the election policy, and executes what that decides.
     fn step_elections(&mut self, event: election::Event) {
         let is_disk_full = self.log.is_disk_full();
         self.elections

@@ -1,4 +1,8 @@
-//! Whether this node can serve, and if not, why: for operators, and for the nodes that would otherwise rely on it.
+//! Publishes whether this node can serve, and if not, why.
+//!
+//! On every tick each shard's [`HealthMonitor`] works out the [`Health`] of that shard, and [`NodeHealth`] combines the
+//! shards. The result drives the readiness endpoint, the discovery of peers, and the fencing of a node whose data
+//! directory turns out to be an older copy.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -47,12 +51,15 @@ impl NodeHealth {
         let mut shards = self.shards.lock().unwrap_or_else(PoisonError::into_inner);
         shards[shard.number()] = health;
         let health = Health {
-            not_ready: shards.iter().find_map(|it| it.not_ready.clone()),
+            not_ready: shards.iter().find_map(|shard| shard.not_ready.clone()),
             has_metadata_leader: shards[0].has_metadata_leader,
-            lost_entries: shards.iter().find_map(|it| it.lost_entries),
+            lost_entries: shards.iter().find_map(|shard| shard.lost_entries),
         };
-        self.health
-            .send_if_modified(|published| std::mem::replace(published, health.clone()) != health);
+        self.health.send_if_modified(|published| {
+            let has_changed = *published != health;
+            *published = health;
+            has_changed
+        });
     }
 }
 
@@ -82,7 +89,7 @@ impl HealthMonitor {
         &mut self.readiness
     }
 
-    /// Publishes readiness and what the fencing monitor needs, if either has changed.
+    /// Works out this shard's health, and publishes it if it has changed.
     pub(crate) fn publish(
         &mut self,
         me: ReplicaId,
@@ -98,7 +105,7 @@ impl HealthMonitor {
 
         let is_storage_failed =
             !log.is_disk_full() && log.sync_watch().waited() >= STORAGE_FAILED_AFTER;
-        let not_ready = match self.readiness.missing(me, replicas) {
+        let not_ready = match self.readiness.describe_missing(me, replicas) {
             Some(missing) => Some(format!("the node is starting: {missing}{}", unreachable())),
             None if is_storage_failed => Some(format!(
                 "its storage has failed: an fsync has not completed for {STORAGE_FAILED_AFTER:?}"
@@ -107,7 +114,7 @@ impl HealthMonitor {
         };
 
         let health = Health {
-            not_ready: peers.unsupported().map(str::to_owned).or(not_ready),
+            not_ready: peers.unsupported_reason().map(str::to_owned).or(not_ready),
             has_metadata_leader: replicas
                 .get(GroupUid::META)
                 .and_then(Replica::leader)
@@ -119,16 +126,17 @@ impl HealthMonitor {
 
     /// Warns when replicas of a ready node stay without a leader for longer than a failover takes.
     fn warn_if_leaderless(&mut self, replicas: &ReplicaTable, unreachable: impl Fn() -> String) {
-        let leaderless = || replicas.iter().filter(|replica| replica.leader().is_none());
         if !self.readiness.is_ready() || replicas.leaderless_count() == 0 {
             self.leaderless_warning_due = None;
             return;
         }
 
         let now = Instant::now();
-        if now >= *self.leaderless_warning_due.get_or_insert(now + WARN_AFTER) {
+        let due = *self.leaderless_warning_due.get_or_insert(now + WARN_AFTER);
+        if now >= due {
             self.leaderless_warning_due = Some(now + WARN_AGAIN_AFTER);
-            let affected = replicas.summarize(leaderless().map(Replica::uid));
+            let leaderless = replicas.iter().filter(|replica| replica.leader().is_none());
+            let affected = replicas.summarize(leaderless.map(Replica::uid));
             warn!(
                 affected,
                 "some partitions have no leader and reject writes until one is elected{}",

@@ -1,5 +1,8 @@
 //! The history of leader changes and their causes, as far as this node knows. It is bounded and starts empty after
 //! every restart.
+//!
+//! Raft reports only that the leader has changed, not why. So the part that starts an election or a transfer first
+//! notes a *cause* for the group, and the next change of its leader is attributed to that cause.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -49,18 +52,18 @@ impl History {
         self.causes.insert(group, PendingCause { cause, since });
     }
 
-    /// The same, unless another cause is already recorded.
+    /// Records a cause, unless the group already has one.
     pub(crate) fn set_default_cause(&mut self, group: GroupUid, cause: Cause) {
         if self.cause(group).is_none() {
             self.set_cause(group, cause);
         }
     }
 
-    /// Records a new pair of term and leader.
+    /// Records that a group has a new term or leader, and returns the change.
     pub(crate) fn record(&mut self, group: GroupUid, term: u64, leader: Option<NodeId>) -> Change {
         let now = Instant::now();
         let cause = self.cause(group);
-        let since = match leader {
+        let leaderless_since = match leader {
             // If the group was already leaderless, keep the original start time.
             None => {
                 self.leaderless.entry(group).or_insert(now);
@@ -82,7 +85,7 @@ impl History {
             group,
             term,
             leader,
-            leaderless: since.map(|since| now - since),
+            leaderless: leaderless_since.map(|since| now - since),
             cause,
         };
         self.changes.push_back(change.clone());
@@ -90,9 +93,12 @@ impl History {
     }
 
     fn cause(&self, group: GroupUid) -> Option<Cause> {
-        let cause = self.causes.get(&group)?;
-        let is_awaited = self.leaderless.contains_key(&group);
-        (is_awaited || cause.since.elapsed() < CAUSE_AGE).then_some(cause.cause)
+        let pending = self.causes.get(&group)?;
+        let has_leader = !self.leaderless.contains_key(&group);
+        if has_leader && pending.since.elapsed() >= CAUSE_AGE {
+            return None;
+        }
+        Some(pending.cause)
     }
 
     /// Returns all retained changes, oldest first.

@@ -1,4 +1,8 @@
-//! The inboxes of a node's shards, and how lists and the WAL's events are split among them.
+//! The sending ends of all shards' inboxes.
+//!
+//! A Raft group belongs to the shard that its id hashes to. This file finds the inbox for a group, and splits a list
+//! that spans several groups into one list per shard. Requests come through the router, which adds backpressure; the
+//! WAL thread and the scrubber use this type directly.
 
 use std::sync::Arc;
 
@@ -13,7 +17,7 @@ use super::event::{Event, LogEvent, Token};
 /// The exit code of a node that can no longer guarantee durability.
 const STORAGE_FAILED: i32 = 70;
 
-/// In the order of the shards.
+/// The inboxes, indexed by shard number.
 #[derive(Clone)]
 pub(crate) struct Inboxes(Arc<[Sender<Event>]>);
 
@@ -30,11 +34,11 @@ impl Inboxes {
         shard_of(group, self.0.len())
     }
 
-    pub(super) fn of(&self, group: GroupUid) -> &Sender<Event> {
+    pub(super) fn inbox_of(&self, group: GroupUid) -> &Sender<Event> {
         &self.0[self.shard_of(group)]
     }
 
-    /// Passes each shard's items, in their order, to `send`, unless it has none.
+    /// Splits the items by shard, keeping their order, and calls `send` for each shard that has any.
     pub(super) fn split<T>(
         &self,
         items: Vec<T>,
@@ -44,7 +48,7 @@ impl Inboxes {
         if items.is_empty() {
             return;
         }
-        if let Some(inbox) = self.of_all(items.iter().map(&group_of)) {
+        if let Some(inbox) = self.common_inbox(items.iter().map(&group_of)) {
             return send(inbox, items);
         }
 
@@ -61,17 +65,22 @@ impl Inboxes {
     }
 
     /// Returns the inbox of the shard that owns all these groups, if one does.
-    pub(super) fn of_all(
+    pub(super) fn common_inbox(
         &self,
         mut groups: impl Iterator<Item = GroupUid>,
     ) -> Option<&Sender<Event>> {
         let shard = groups.next().map_or(0, |group| self.shard_of(group));
-        (self.0.len() == 1 || groups.all(|group| self.shard_of(group) == shard))
-            .then(|| &self.0[shard])
+        if self.0.len() == 1 || groups.all(|group| self.shard_of(group) == shard) {
+            Some(&self.0[shard])
+        } else {
+            None
+        }
     }
 
-    /// Passes an event of the WAL to the shards that it concerns. It uses the reserve of their inboxes, so that a shard
-    /// whose inbox is full of requests delays neither the WAL nor the other shards.
+    /// Passes an event of the WAL to the shards that it concerns.
+    ///
+    /// Each inbox has some reserved capacity that requests cannot use. These events use it, so that a shard whose inbox
+    /// is full of requests delays neither the WAL nor the other shards.
     pub(super) fn deliver_wal_event(&self, event: WalEvent<Token>) {
         // Sending fails only after the shard has stopped, and then no caller is waiting.
         let send =
@@ -93,13 +102,14 @@ impl Inboxes {
                 }
             }
             WalEvent::Replaced { group } | WalEvent::Damaged { group, .. } => {
-                send(self.of(GroupUid(group)), event)
+                send(self.inbox_of(GroupUid(group)), event)
             }
             WalEvent::Checkpointed { .. }
             | WalEvent::CheckpointDue
             | WalEvent::MoveFailed(_)
-            | WalEvent::Healed(_) => send(self.of(GroupUid::META), event),
-            // No shard handles this: during a restore or a shutdown they wait for the WAL and do not read their inboxes.
+            | WalEvent::Healed(_) => send(self.inbox_of(GroupUid::META), event),
+            // The WAL thread ends the process itself. It cannot leave that to a shard, because during a restore or a
+            // shutdown the shards wait for the WAL and do not read their inboxes.
             WalEvent::Failed(failure) => {
                 error!(error = %failure, "the log could not be written; exiting so that no write is acknowledged without being durable");
                 std::process::exit(STORAGE_FAILED);
@@ -111,6 +121,6 @@ impl Inboxes {
     pub(super) fn report_damage(&self, group: u64, damage: chronik_wal::Damage) {
         let report = LogEvent::Wal(WalEvent::Damaged { group, damage });
         // Sending fails only after the shard has stopped.
-        _ = self.of(GroupUid(group)).send(report.into());
+        _ = self.inbox_of(GroupUid(group)).send(report.into());
     }
 }

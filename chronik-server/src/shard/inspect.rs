@@ -1,4 +1,7 @@
-//! The operator's view of this node's Raft groups, and their only operator command: leadership transfer.
+//! Serves the admin API: describes this shard's Raft groups, and validates an operator's request to transfer a
+//! leadership.
+//!
+//! Both run on the shard's thread between two events, so they see a consistent state. The types are in `event`.
 
 use std::time::Instant;
 
@@ -19,8 +22,10 @@ const MAX_TRANSFER_LAG: u64 = 1000;
 
 const MAX_LISTED_FILES: usize = 64;
 
-/// Builds a point-in-time view of all groups, only on request.
-pub(crate) fn inspect(
+/// Describes all groups of the shard, sorted by id. It visits every replica, so it runs only on request.
+///
+/// `has_free_slot` says whether the shard may start to copy one more partition to a new replica.
+pub(crate) fn describe_groups(
     replicas: &ReplicaTable,
     index: &Index,
     damaged: &DamagedReplicas,
@@ -28,36 +33,39 @@ pub(crate) fn inspect(
     has_free_slot: bool,
 ) -> Vec<GroupView> {
     let now = Instant::now();
-    let catch_up = |group: &RaftGroup| {
-        let learners = group.members().learners;
-        let held_back = learners
-            .iter()
-            .filter(|learner| group.has_throttled_message_for(**learner));
-        CatchUp {
-            log_bytes: index.bytes(group.uid().0),
-            bytes_per_second: throttle.bytes_per_second(group.uid(), now),
-            held_back: held_back
-                .map(|learner| ReplicaId(*learner).node())
-                .collect(),
-            waits_for_slot: !has_free_slot && learners.is_empty(),
-        }
-    };
+    let mut views = Vec::new();
+    for replica in replicas.iter() {
+        let mut view = describe_replica(replica, now);
+        view.log_bytes = index.bytes(replica.uid().0);
+        view.damage = list_damage(replica, damaged);
 
-    let views = replicas.iter().map(|replica| {
-        let is_reassigning =
-            replica.assignment().reassignment().is_some() && replica.group().is_leader();
-        GroupView {
-            catch_up: is_reassigning.then(|| catch_up(replica.group())),
-            log_bytes: index.bytes(replica.uid().0),
-            damage: list_damage(replica, damaged),
-            ..view(replica, now)
+        let group = replica.group();
+        if group.is_leader() && replica.assignment().reassignment().is_some() {
+            let learners = group.members().learners;
+            view.catch_up = Some(CatchUp {
+                log_bytes: view.log_bytes,
+                bytes_per_second: throttle.bytes_per_second(group.uid(), now),
+                held_back: held_back_nodes(group, &learners),
+                waits_for_slot: !has_free_slot && learners.is_empty(),
+            });
         }
-    });
-    let mut views: Vec<GroupView> = views.collect();
+        views.push(view);
+    }
+
     views.sort_unstable_by_key(|view| view.group);
     views
 }
 
+/// Returns the nodes of the learners whose next message waits for the throttle.
+fn held_back_nodes(group: &RaftGroup, learners: &[u64]) -> Vec<NodeId> {
+    learners
+        .iter()
+        .filter(|learner| group.has_throttled_message_for(**learner))
+        .map(|learner| ReplicaId(*learner).node())
+        .collect()
+}
+
+/// Returns the name of a damaged replica and its first damaged files, or `None` if it is intact.
 fn list_damage(replica: &Replica, damaged: &DamagedReplicas) -> Option<(String, Vec<DamagedFile>)> {
     damaged.local(replica.uid())?;
     let mut files: Vec<&DamagedFile> = damaged.files(replica.uid()).collect();
@@ -75,18 +83,20 @@ pub(crate) fn plan_transfer(
 ) -> Result<(ReplicaId, Transferring), TransferError> {
     let replica = replicas.get(transfer.group).ok_or(TransferError::Unknown)?;
     let me = ReplicaId(replica.group().replica()).node();
-    let view = view(replica, Instant::now());
+    let view = describe_replica(replica, Instant::now());
     if view.role != Role::Leader {
         return Err(TransferError::NotLeader(view.leader));
     }
-    if let Some(expected) = transfer.expected_term.filter(|term| *term != view.term) {
+    if let Some(expected) = transfer.expected_term
+        && expected != view.term
+    {
         return Err(TransferError::Stale {
             current: view.term,
             expected,
         });
     }
 
-    // Between two damaged replicas the operator chooses.
+    // Leadership must not move from an intact replica to a damaged one. If both are damaged, the operator decides.
     let is_worse = |node: NodeId| {
         damaged.is_damaged_on(node, transfer.group) && damaged.local(transfer.group).is_none()
     };
@@ -135,16 +145,21 @@ pub(crate) fn plan_transfer(
     Ok((to.replica, plan))
 }
 
-fn view(replica: &Replica, now: Instant) -> GroupView {
+/// Describes what the replica itself knows. The caller fills in its size, its damage and its catch-up.
+fn describe_replica(replica: &Replica, now: Instant) -> GroupView {
     let group = replica.group();
     let members = group.members();
     let me = group.replica();
-    let role = match () {
-        () if group.is_leader() => Role::Leader,
-        () if group.is_candidate() => Role::Candidate,
-        () if members.is_voter(me) => Role::Follower,
-        () if members.learners.contains(&me) => Role::Learner,
-        () => Role::Absent,
+    let role = if group.is_leader() {
+        Role::Leader
+    } else if group.is_candidate() {
+        Role::Candidate
+    } else if members.is_voter(me) {
+        Role::Follower
+    } else if members.learners.contains(&me) {
+        Role::Learner
+    } else {
+        Role::Absent
     };
 
     let last = group.last_index();
@@ -167,6 +182,15 @@ fn view(replica: &Replica, now: Instant) -> GroupView {
         }
     });
 
+    let log = if replica.leader().is_none() {
+        let end_offset = replica
+            .partition()
+            .map_or(0, |partition| partition.log().end_offset());
+        Some(ReplicaLog::of(group, end_offset))
+    } else {
+        None
+    };
+
     let ids = |replicas: &[u64]| replicas.iter().map(|id| ReplicaId(*id)).collect();
     GroupView {
         group: group.uid(),
@@ -186,10 +210,7 @@ fn view(replica: &Replica, now: Instant) -> GroupView {
         log_bytes: 0,
         catch_up: None,
         damage: None,
-        log: replica.leader().is_none().then(|| {
-            let partition = replica.partition();
-            ReplicaLog::of(group, partition.map_or(0, |it| it.log().end_offset()))
-        }),
+        log,
         last_election: replica.last_election().cloned(),
     }
 }

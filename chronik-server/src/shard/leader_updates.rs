@@ -1,7 +1,13 @@
-//! Leader and ISR updates that leaders broadcast to all nodes.
+//! Broadcasts the leaders and ISRs of this shard's partitions to all nodes.
 //!
-//! Nodes with a replica learn the leader through Raft. The other nodes learn it here, and all nodes learn here which
-//! replicas lag. An update that is lost is found by digests (`chronik_core::hibernation`) and sent again.
+//! Every node answers Metadata requests for every partition. A node with a replica learns the leader through Raft, but
+//! the other nodes learn it here, and all nodes learn here which replicas lag.
+//!
+//! When the event loop reviews a replica, [`UpdateBroadcaster::review`] computes its update and notes whether it has
+//! changed. Twice a second, a *round* sends the changed ones. Delivery is not reliable, and repeating all updates would
+//! be too expensive with many partitions. Instead, nodes exchange *digests* (`chronik_core::hibernation`): the groups
+//! are divided into *slots*, and a digest has one hash per slot. The updates of a slot whose hash stays wrong are sent
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,19 +26,25 @@ use super::maintenance::{RECONCILE_INTERVAL, membership};
 use super::replica::{Replica, ReplicaTable};
 use crate::rpc::LeaderAndIsr;
 
-/// Sends this node's updates in rounds: the changes in each round, and what may be repeated in every few.
+/// Sends this shard's updates in rounds. Every tenth round is a *full round*, which also repeats what digests do not
+/// cover.
 pub(crate) struct UpdateBroadcaster {
     /// Channel to the task that sends updates to other nodes.
     updates: mpsc::Sender<NodeUpdate>,
     damaged: Arc<DamagedGroups>,
-    /// What this node has to say about each group that it leads, or that has no leader; by slot.
+    /// The latest update of each group that is led here or has no leader. The key begins with the slot, so that the
+    /// groups of one slot are a range.
     current: BTreeMap<(usize, GroupUid), LeaderAndIsr>,
+    /// The groups whose update goes out in the next round.
     unsent: BTreeSet<GroupUid>,
     /// The groups led here that are being reassigned. Digests do not cover their progress, so each full round repeats it.
     reassigning: BTreeSet<GroupUid>,
+    /// A node has asked for all updates since the last full round.
     is_any_node_starting: bool,
+    /// Remembers earlier digests, to tell a lasting difference from an update that is still under way.
     comparison: Comparison,
-    /// The first slot whose leaders did not get to send their heartbeats after the last digest.
+    /// The heartbeats after one digest are limited. This is the slot at which those after the next digest begin, so
+    /// that every slot gets its turn.
     next_slot: usize,
     rounds: u32,
 }
@@ -84,7 +96,8 @@ impl UpdateBroadcaster {
         let _ = self.updates.try_send(update);
     }
 
-    /// Announces the damaged replicas of all shards. Only the first shard repeats a list that has not changed.
+    /// Replaces this shard's list of damaged replicas, and announces the list of the whole node if that is a change.
+    /// The first shard announces it in any case, which makes up for lost messages.
     pub(crate) fn announce_damage(&self, shard: ShardId, groups: Vec<GroupUid>) {
         let mut damaged = self.damaged.lock().unwrap_or_else(PoisonError::into_inner);
         if shard.is_first() || damaged[shard.number()] != groups {
@@ -100,18 +113,7 @@ impl UpdateBroadcaster {
         replicas: &ReplicaTable,
         damaged: &DamagedReplicas,
     ) {
-        let update = match replicas.get(group).zip(replicas.catalog()) {
-            Some((replica, catalog)) if replica.group().is_serving() && group != GroupUid::META => {
-                let update = leader_and_isr(replica, catalog, damaged);
-                replica.status().set_lagging(&update.lagging);
-                Some(update)
-            }
-            Some((replica, _)) if replica.leader().is_none() && !replica.group().is_candidate() => {
-                Some(LeaderAndIsr::leaderless(group, replica.epoch()))
-            }
-            _ => None,
-        };
-
+        let update = compute_update(group, replicas, damaged);
         let key = (slot_of(group), group);
         if self.current.get(&key) == update.as_ref() {
             return;
@@ -124,6 +126,7 @@ impl UpdateBroadcaster {
             return;
         };
 
+        // An update lists the voters only during a reassignment.
         if !update.voters.is_empty() {
             self.reassigning.insert(group);
         }
@@ -173,8 +176,9 @@ impl UpdateBroadcaster {
         self.is_any_node_starting = true;
     }
 
-    /// Repeats the updates of the slots about which another node stays wrong. Their leaders also send a heartbeat, because
-    /// a replica learns its leader only through Raft.
+    /// Compares another node's digest with this node's own, and repeats the updates of the slots that keep differing.
+    /// The leaders in those slots also send a heartbeat, because a node with a replica learns the leader only through
+    /// Raft.
     pub(crate) fn on_digest(
         &mut self,
         from: NodeId,
@@ -185,6 +189,7 @@ impl UpdateBroadcaster {
         let mut slots = self.comparison.compare(from, received, own);
         let first = slots.partition_point(|slot| *slot < self.next_slot);
         slots.rotate_left(first);
+
         let mut heartbeats = replicas.shard().share(MAX_HEARTBEATS);
         for slot in slots {
             let range = (slot, GroupUid(0))..(slot + 1, GroupUid(0));
@@ -206,6 +211,28 @@ impl UpdateBroadcaster {
     }
 }
 
+/// Returns what this node has to tell the others about a group, if anything. For a partition that is led here, it also
+/// publishes the ISR to this node's own view.
+fn compute_update(
+    group: GroupUid,
+    replicas: &ReplicaTable,
+    damaged: &DamagedReplicas,
+) -> Option<LeaderAndIsr> {
+    let replica = replicas.get(group)?;
+    let catalog = replicas.catalog()?;
+
+    if replica.group().is_serving() && group != GroupUid::META {
+        let update = leader_and_isr(replica, catalog, damaged);
+        replica.status().set_lagging(&update.lagging);
+        Some(update)
+    } else if replica.leader().is_none() && !replica.group().is_candidate() {
+        Some(LeaderAndIsr::leaderless(group, replica.epoch()))
+    } else {
+        None
+    }
+}
+
+/// Builds the update of a partition that this node leads. It lists the nodes that are *not* in the ISR.
 fn leader_and_isr(replica: &Replica, catalog: &Catalog, damaged: &DamagedReplicas) -> LeaderAndIsr {
     let group = replica.group();
     let assignment = replica.assignment();
@@ -228,30 +255,45 @@ fn leader_and_isr(replica: &Replica, catalog: &Catalog, damaged: &DamagedReplica
             && !damaged.is_damaged_on(*node, group.uid())
     };
 
-    let staying = assignment.nodes().iter().filter(|node| !is_in_sync(node));
-    let departing = assignment
-        .removing()
-        .iter()
-        .filter(|node| !is_still_in_sync(node));
-    let reassignment = assignment.reassignment();
-    let voters = members.voters.iter().chain(&members.voters_outgoing);
+    let mut lagging = Vec::new();
+    lagging.extend(
+        assignment
+            .nodes()
+            .iter()
+            .copied()
+            .filter(|node| !is_in_sync(node)),
+    );
+    lagging.extend(
+        assignment
+            .removing()
+            .iter()
+            .copied()
+            .filter(|node| !is_still_in_sync(node)),
+    );
+    lagging.extend(replica.lagging_observers(catalog));
+
+    let mut voters = Vec::new();
+    let mut completed_reassignment = 0;
+    if let Some(reassignment) = assignment.reassignment() {
+        voters.extend(
+            members
+                .voters
+                .iter()
+                .chain(&members.voters_outgoing)
+                .copied()
+                .map(ReplicaId),
+        );
+        if membership::has_target_members(replica, catalog) {
+            completed_reassignment = reassignment;
+        }
+    }
 
     LeaderAndIsr {
         group: group.uid(),
         epoch: replica.epoch(),
         is_leader: true,
-        lagging: staying
-            .chain(departing)
-            .copied()
-            .chain(replica.lagging_observers(catalog))
-            .collect(),
-        completed_reassignment: reassignment
-            .filter(|_| membership::has_target_members(replica, catalog))
-            .unwrap_or(0),
-        voters: voters
-            .filter(|_| reassignment.is_some())
-            .copied()
-            .map(ReplicaId)
-            .collect(),
+        lagging,
+        completed_reassignment,
+        voters,
     }
 }

@@ -1,5 +1,12 @@
-//! The shard's side of the WAL: builds the records to write, submits them once per cycle, and keeps the index of what
+//! The shard's side of the WAL: queues the records to write, submits them once per cycle, and keeps the index of what
 //! is durable.
+//!
+//! The `write_*` methods only queue a *task*: a list of records that the WAL writes atomically, and a [`Token`]. At the
+//! end of the cycle, [`LogIo::submit`] hands all tasks to the WAL's writer thread. After the fsync the tokens come back
+//! in an event, and [`LogIo::on_durable`] adds the entries to the index, which maps Raft indexes and Kafka offsets to
+//! positions on disk.
+//!
+//! Tasks are written in the order in which they were queued, and recovery relies on that.
 
 mod catch_up_reader;
 mod record_budget;
@@ -36,18 +43,26 @@ pub(crate) use sync_watch::SyncWatch;
 
 pub(crate) struct LogIo {
     shard: ShardId,
-    /// The last shard to let go of it closes it.
+    /// Shared by all shards. The last shard to stop closes it.
     writer: Arc<Writer<Token>>,
     shared: Arc<SharedLog>,
+    /// Where the durable entries of this shard's groups are on disk.
     index: Index,
     /// Tasks not yet submitted to the writer, in order.
     tasks: Vec<Task<Token>>,
-    /// The checkpoint to which this shard has contributed, and for which other shards may not be ready.
+    /// The checkpoint to which this shard has contributed while others have not yet. Until they have, it submits
+    /// nothing, so that the checkpoint reflects exactly the records before it.
     held_by: Option<Round>,
     is_disk_full: bool,
     record_budget: RecordBudget,
     catch_up_reader: CatchUpReader,
     metrics: Arc<Metrics>,
+}
+
+/// A Raft ready that has become durable. Raft numbers the batches of entries and hard state that it asks to persist.
+pub(crate) struct DurableReady {
+    pub(crate) replica: ReplicaKey,
+    pub(crate) number: u64,
 }
 
 /// Delay before rejected tasks are resubmitted while the writer's queue is full.
@@ -85,7 +100,8 @@ impl LogIo {
         &self.index
     }
 
-    /// For checkpoints, cold files and statistics. Records must go through this struct, which keeps them in order.
+    /// Returns the writer, for checkpoints, cold files and statistics. Records must not be submitted to it directly, or
+    /// they would overtake the queued ones.
     pub(crate) fn writer(&self) -> &Writer<Token> {
         &self.writer
     }
@@ -107,7 +123,7 @@ impl LogIo {
         self.has_unsubmitted().then(|| now + RESUBMIT_AFTER)
     }
 
-    /// As of the last [`LogIo::poll_disk`].
+    /// Whether the disk was full at the last [`LogIo::poll_disk`].
     pub(crate) fn is_disk_full(&self) -> bool {
         self.is_disk_full
     }
@@ -116,10 +132,13 @@ impl LogIo {
     pub(crate) fn poll_disk(&mut self) -> bool {
         self.record_budget.renew(|| self.writer.writable_bytes());
         let is_full = self.writer.is_disk_full();
-        std::mem::replace(&mut self.is_disk_full, is_full) != is_full
+        let has_changed = is_full != self.is_disk_full;
+        self.is_disk_full = is_full;
+        has_changed
     }
 
-    /// Queues a replica's creation record, which precedes all its other records in the log.
+    /// Queues a replica's creation record, which precedes all its other records in the log. A replica that is restored
+    /// from a snapshot has `following` records, which install that state.
     pub(crate) fn write_creation(
         &mut self,
         group: GroupUid,
@@ -139,42 +158,48 @@ impl LogIo {
             term: created_at.term,
             ..Record::new(Kind::GroupCreate, group.0, creation.encode())
         };
-        self.queue(
+        self.queue_task(
             std::iter::once(created).chain(following).collect(),
             Token::Unawaited(group),
         );
         self.index.reset(group.0, start);
     }
 
-    /// Queues a replica's destruction record after the metadata commit that caused it: otherwise recovery with an older
-    /// catalog would recreate the replica empty, under an id that has already voted. The other shards learn of that commit
-    /// only after [`LogIo::write_catalog_commit`].
+    /// Queues the record that destroys a replica.
+    ///
+    /// A record of the metadata commit index goes first. Otherwise a recovery could end up with a catalog from before
+    /// the deletion, and would create the replica again, empty, under an id that has already voted. Only the first
+    /// shard can write that record; the others learn of a deletion only after its [`LogIo::write_catalog_commit`].
     pub(crate) fn write_destruction(&mut self, group: GroupUid, replicas: &ReplicaTable) {
         self.index.remove(group.0);
         let commit = metadata_commit_record(replicas);
         let destroyed = Record::new(Kind::GroupDestroy, group.0, Bytes::new());
-        self.queue(
+        self.queue_task(
             commit.into_iter().chain([destroyed]).collect(),
             Token::Unawaited(group),
         );
     }
 
-    /// Queues a record of the metadata commit index, and submits it at once if it can, so that the other shards may act on
-    /// the applied entries. The applied index would not do: the record replaces one that may have a higher commit index,
-    /// on which the acknowledgement of a membership change relies.
+    /// Queues a record of the metadata commit index and submits it at once if possible, so that the other shards may
+    /// act on the applied entries.
+    ///
+    /// The record has the commit index and not the applied index, which may be lower. It replaces the previous hard
+    /// state, and the acknowledgement of a membership change may rely on the commit index in that one.
     pub(crate) fn write_catalog_commit(&mut self, replicas: &ReplicaTable) {
         if let Some(record) = metadata_commit_record(replicas) {
-            self.queue(vec![record], Token::Unawaited(GroupUid::META));
+            self.queue_task(vec![record], Token::Unawaited(GroupUid::META));
             self.submit_tasks();
         }
     }
 
-    /// Queues, as one frame, the records of a replica that has made itself the only voter. They follow the metadata
-    /// commit that caused it: with an older catalog, the leader would add the discarded replicas again.
+    /// Queues the records of a replica that has made itself the only voter, as one atomic task. They follow a record of
+    /// the metadata commit that caused this: after a recovery with an older catalog, the new leader would add the
+    /// discarded replicas again.
     pub(crate) fn write_forced_leader(
         &mut self,
         group: GroupUid,
-        (hard_state, entry): (HardState, Entry),
+        hard_state: HardState,
+        entry: Entry,
         replicas: &ReplicaTable,
     ) {
         let partition = replicas.get(group).and_then(Replica::partition);
@@ -189,13 +214,14 @@ impl LogIo {
 
         let term = Record::new(Kind::HardState, group.0, hard_state.encode());
         let commit = metadata_commit_record(replicas);
-        self.queue(
+        self.queue_task(
             commit.into_iter().chain([term, entry, members]).collect(),
             Token::Unawaited(group),
         );
     }
 
-    /// Queues a Raft ready as one task (snapshot, hard state, entries), and caches its batches.
+    /// Queues what Raft has asked to persist as one task: a snapshot, the hard state and entries, each if present. The
+    /// record batches among the entries also go into the tail cache.
     pub(crate) fn write_ready(
         &mut self,
         replica: &mut Replica,
@@ -238,7 +264,10 @@ impl LogIo {
             ),
         }
 
-        let batches = records.iter().filter(|it| it.record_count > 0).count();
+        let batches = records
+            .iter()
+            .filter(|record| record.record_count > 0)
+            .count();
         self.metrics
             .shard
             .batches
@@ -246,28 +275,31 @@ impl LogIo {
             .add(batches as u64);
 
         let token = Token::Ready {
-            of: replica.key(),
+            replica: replica.key(),
             number: persist.number,
             installed,
         };
-        self.queue(records, token);
+        self.queue_task(records, token);
     }
 
+    /// Queues a record of the group's members, as of the entry with index `as_of`.
     pub(crate) fn write_members(&mut self, replica: &mut Replica, as_of: u64, members: &Members) {
         replica.mark_dirty();
         let record = members_record(replica.uid(), as_of, members);
-        self.queue(vec![record], Token::Unawaited(replica.uid()));
+        self.queue_task(vec![record], Token::Unawaited(replica.uid()));
     }
 
+    /// Queues the record that removes the entries through `trim.index`, after which the log starts at `offset`. It
+    /// takes effect once it is durable.
     pub(crate) fn write_trim(&mut self, replica: &Replica, trim: Trim, offset: i64) {
         let mut record = Record::new(Kind::TrimPrefix, replica.uid().0, Bytes::new());
         record.index = trim.index;
         record.term = trim.term;
         record.base_offset = offset as u64;
-        self.queue(
+        self.queue_task(
             vec![record],
             Token::Trimmed {
-                of: replica.key(),
+                replica: replica.key(),
                 trim,
                 offset,
             },
@@ -317,24 +349,23 @@ impl LogIo {
             return;
         }
 
-        self.held_by = self.held_by.filter(|round| self.shared.holds(*round));
-        if self.held_by.is_some() {
+        if let Some(round) = self.held_by
+            && self.shared.is_waiting_for_others(round)
+        {
             return;
         }
+        self.held_by = None;
 
         let count = self.tasks.len();
         self.shared.sync_watch.on_submitting(count);
-        match self.writer.submit(std::mem::take(&mut self.tasks)) {
-            Ok(()) => {}
-            Err(rejected) => {
-                assert_ne!(
-                    rejected.reason,
-                    RejectReason::TooLarge,
-                    "batch sizes are checked on arrival"
-                );
-                self.shared.sync_watch.on_rejected(count);
-                self.tasks = rejected.returned;
-            }
+        if let Err(rejected) = self.writer.submit(std::mem::take(&mut self.tasks)) {
+            assert_ne!(
+                rejected.reason,
+                RejectReason::TooLarge,
+                "batch sizes are checked on arrival"
+            );
+            self.shared.sync_watch.on_rejected(count);
+            self.tasks = rejected.returned;
         }
     }
 
@@ -348,53 +379,60 @@ impl LogIo {
         }
     }
 
-    /// Updates the index with a durable task. Returns the group and the number of the Raft ready that it completes.
+    /// Updates the index with a task that has become durable. If the task held a Raft ready, the caller must report that
+    /// to the replica.
     pub(crate) fn on_durable(
         &mut self,
         task: Durable<Token>,
         replicas: &mut ReplicaTable,
-    ) -> Option<(GroupUid, u64)> {
-        if let Token::Ready { of, .. } | Token::Trimmed { of, .. } = task.token
-            && !replicas.contains_key(of)
+    ) -> Option<DurableReady> {
+        // The replica may have been destroyed, or even created again, while the task was being written.
+        if let Token::Ready { replica, .. } | Token::Trimmed { replica, .. } = task.token
+            && !replicas.contains_key(replica)
         {
             return None;
         }
 
+        // A snapshot replaces the whole log, and the task's entries follow it.
         if let Token::Ready {
-            of,
+            replica,
             installed: Some(installed),
             ..
         } = task.token
         {
-            self.index.reset(of.group.0, installed.start);
+            self.index.reset(replica.group.0, installed.start);
             let latency = &self.metrics.raft.snapshot_apply_latency;
             latency.observe(installed.since.elapsed());
         }
 
         for (group, row) in task.rows {
-            // A group may have been destroyed while its entries were being written.
             if replicas.contains(GroupUid(group)) {
                 self.index.insert(group, row);
             }
         }
 
         match task.token {
-            Token::Ready { of, number, .. } => return Some((of.group, number)),
-            // Only now do readers and recovery agree on the trim.
-            Token::Trimmed { of, trim, offset } => {
-                if replicas.get_mut(of.group)?.trimmed(trim, offset) {
+            Token::Ready {
+                replica, number, ..
+            } => Some(DurableReady { replica, number }),
+            // A trim takes effect only now, so that readers never see a log start that a restart would take back.
+            Token::Trimmed {
+                replica,
+                trim,
+                offset,
+            } => {
+                if replicas.get_mut(replica.group)?.on_trimmed(trim, offset) {
                     let start = chronik_wal::Trim {
                         index: trim.index,
                         term: trim.term,
                         offset: offset as u64,
                     };
-                    self.index.trim(of.group.0, start);
+                    self.index.trim(replica.group.0, start);
                 }
+                None
             }
-            Token::Unawaited(_) => {}
+            Token::Unawaited(_) => None,
         }
-
-        None
     }
 
     pub(crate) fn on_segment_change(&mut self, change: SegmentChange) {
@@ -407,14 +445,14 @@ impl LogIo {
         }
     }
 
-    /// Starts reading the entries that a lagging follower needs.
+    /// Starts to read from disk the entries that a lagging follower needs. They arrive as [`LogEvent::EntriesRead`].
     pub(crate) fn read_for_follower(&self, replica: &mut Replica, fetch: Fetch) {
         let max_bytes = fetch.max_bytes.min(MAX_CATCH_UP_READ_BYTES) as usize;
         let plan = self
             .index
             .plan(replica.uid().0, From::Index(fetch.low), max_bytes);
         if !self.catch_up_reader.try_read(replica, fetch, plan) {
-            // The follower's next heartbeat response triggers a retry.
+            // The readers are busy, so the fetch ends empty. The follower's next heartbeat response triggers another.
             replica.group_mut().fetched(fetch.id, Vec::new());
         }
     }
@@ -434,9 +472,10 @@ impl LogIo {
         self,
         states: Vec<(u64, Bytes)>,
         inbox: &mut Inbox<Event>,
-    ) -> Vec<(ReplicaKey, u64)> {
+    ) -> Vec<DurableReady> {
         self.shared.contribute_final(states, self.has_unsubmitted());
-        // Closing waits for the log's thread, which may be blocked on a full inbox, so keep draining it.
+        // Only the last shard to get here obtains the writer. Closing waits for the WAL's thread, which may be blocked
+        // on this shard's full inbox, so another thread closes it while this one keeps emptying the inbox.
         let closing = Arc::into_inner(self.writer).map(|writer| {
             let shared = self.shared.clone();
             let thread = std::thread::Builder::new().name("wal-close".to_owned());
@@ -447,12 +486,15 @@ impl LogIo {
 
         let mut readies = Vec::new();
         loop {
+            // This is read before the inbox is emptied, so that the WAL's last events are not missed.
             let is_closed =
                 self.shared.is_closed() || closing.as_ref().is_some_and(JoinHandle::is_finished);
             while let Ok(event) = inbox.try_recv() {
                 if let Event::Log(LogEvent::Wal(WalEvent::Durable(tasks))) = event {
                     readies.extend(tasks.into_iter().filter_map(|task| match task.token {
-                        Token::Ready { of, number, .. } => Some((of, number)),
+                        Token::Ready {
+                            replica, number, ..
+                        } => Some(DurableReady { replica, number }),
                         Token::Trimmed { .. } | Token::Unawaited(_) => None,
                     }));
                 }
@@ -464,12 +506,15 @@ impl LogIo {
         }
     }
 
-    fn queue(&mut self, records: Vec<Record>, token: Token) {
+    fn queue_task(&mut self, records: Vec<Record>, token: Token) {
         self.tasks.push(Task { records, token });
     }
 }
 
-/// Converts a partition's entries to log records, and caches those with batches. The others take the next offset.
+/// Converts a partition's entries to WAL records, and caches those that hold record batches.
+///
+/// The index needs an offset for every entry. One without batches, such as a membership change, takes up no offsets,
+/// and is given the offset of the next record.
 fn push_partition_entries(
     partition: &mut PartitionReplica,
     entries: Vec<Entry>,
@@ -479,6 +524,7 @@ fn push_partition_entries(
     let group = partition.core().group();
     let uid = group.uid();
     let planted = group.planted();
+    // A new leader may be overwriting uncommitted entries, which must then leave the cache.
     if let Some(first) = entries.first()
         && !planted.is(Fault::ReplacedRecordsKept)
     {
@@ -513,7 +559,8 @@ fn push_partition_entries(
     }
 }
 
-/// Makes the metadata group's commit index as durable as the records that follow.
+/// Returns a record of the metadata group's commit index, which makes that index as durable as the records after it.
+/// Only the first shard has the metadata replica, so the others get `None`.
 fn metadata_commit_record(replicas: &ReplicaTable) -> Option<Record> {
     let state = replicas.metadata()?.group().hard_state().encode();
     Some(Record::new(Kind::HardState, GroupUid::META.0, state))

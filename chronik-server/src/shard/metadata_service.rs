@@ -1,5 +1,13 @@
-//! This node's use of the metadata group: its cluster membership, its proposals, and the view that it publishes to the
-//! other components.
+//! This node's use of the metadata group: its membership in the cluster, its proposals, and the view that it publishes.
+//!
+//! A change of the metadata takes two events. The proposing task first registers as a caller on its own node
+//! ([`MetadataService::await_proposal`]), and then sends the proposal to the metadata leader, which may be another node
+//! ([`MetadataService::propose`]). Every node applies the committed entry. The entry names the process that proposed
+//! it, and that process responds to its caller ([`MetadataService::respond`]).
+//!
+//! The rest of the node reads metadata from the published [`View`], without asking a shard. The view has the catalog
+//! and one shared [`GroupStatus`] per group, with its leader and ISR. Only the first shard publishes views, but each
+//! shard updates the statuses of its own groups in place.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -23,7 +31,8 @@ use crate::metadata::{GroupStatus, StatusTracker, View};
 use crate::rpc::LeaderAndIsr;
 use crate::telemetry::metrics::{Metrics, TopicPhase};
 
-/// The metadata replica and its catalog are in the replica table, because they are driven like any other Raft group.
+/// The metadata replica and its catalog are not here but in the replica table, because they are driven like any other
+/// Raft group.
 pub(crate) struct MetadataService {
     /// Different for every start of the process; identifies this process's proposals.
     boot: u64,
@@ -35,9 +44,11 @@ pub(crate) struct MetadataService {
     callers: BTreeMap<u64, Caller>,
     /// Topic creations that are applied, but whose partitions do not all have a leader yet.
     creations: Vec<PendingCreation>,
+    /// What is left of the block of producer ids that the metadata group has given this node.
     producer_ids: Range<i64>,
     /// The leader and ISR of each group, shared with the published views.
     statuses: OrdMap<GroupUid, Arc<GroupStatus>>,
+    /// Aggregates all statuses, for the digests that nodes exchange.
     tracker: Arc<StatusTracker>,
     view: watch::Sender<Arc<View>>,
     /// Counts leader changes, for tasks that wait for one.
@@ -48,6 +59,7 @@ pub(crate) struct MetadataService {
 }
 
 struct PendingCreation {
+    /// The new groups of this shard that have no leader yet.
     leaderless: BTreeSet<GroupUid>,
     creation: Arc<TopicCreation>,
 }
@@ -93,6 +105,7 @@ impl MetadataService {
         self.producer_ids.next()
     }
 
+    /// Takes a new block of producer ids. If concurrent requests fetched several, all but the first go unused.
     pub(crate) fn add_producer_ids(&mut self, ids: Range<i64>) {
         if self.producer_ids.is_empty() {
             self.producer_ids = ids;
@@ -112,7 +125,7 @@ impl MetadataService {
         is_disk_full: bool,
         replicas: &mut ReplicaTable,
     ) -> Result<(), ProposeError> {
-        // Commands that free space are accepted as long as any space is left.
+        // A full disk rejects only the commands that need more space. The others, such as a deletion, may free some.
         let grows = matches!(
             proposal.command,
             Command::CreateTopics { .. } | Command::AddPartitions { .. }
@@ -124,7 +137,9 @@ impl MetadataService {
         let replica = replicas
             .get_mut(GroupUid::META)
             .ok_or(ProposeError::NotLeader(None))?;
-        if let Some(metadata) = replica.metadata().filter(|it| it.group().is_leader()) {
+        if let Some(metadata) = replica.metadata()
+            && metadata.group().is_leader()
+        {
             check_upgrade(metadata, &proposal.command)?;
         }
 
@@ -160,13 +175,16 @@ impl MetadataService {
         }
     }
 
-    /// On the metadata leader, completes the reassignments whose groups have reached their target membership.
+    /// Takes the reports of partition leaders whose groups have reached their target members. On the metadata leader,
+    /// it proposes to mark those reassignments as finished.
     pub(crate) fn finish_reassignments(
         &self,
         updates: &[LeaderAndIsr],
         replicas: &mut ReplicaTable,
     ) {
-        let completed = updates.iter().filter(|it| it.completed_reassignment != 0);
+        let completed = updates
+            .iter()
+            .filter(|update| update.completed_reassignment != 0);
         let operations: BTreeSet<(GroupUid, u64)> = completed
             .clone()
             .map(|update| (update.group, update.completed_reassignment))
@@ -175,39 +193,41 @@ impl MetadataService {
             return;
         }
         if !replicas.shard().is_first() {
-            // If this is lost, the leader's next full round repeats it.
+            // Only the first shard can propose. If its inbox is full, the partition's leader soon repeats the report.
             let event = ControlEvent::FinishReassignments(completed.cloned().collect());
             _ = self.first_shard.try_send(event.into());
             return;
         }
-        let Some(metadata) = replicas
-            .metadata()
-            .filter(|metadata| metadata.group().is_serving())
-        else {
+
+        let Some(metadata) = replicas.metadata() else {
             return;
         };
+        if !metadata.group().is_serving() {
+            return;
+        }
 
-        let finished = metadata
-            .catalog()
-            .reassigning()
-            .filter_map(|(topic, number, partition)| {
-                operations
-                    .contains(&(partition.group, partition.reassigned_at))
-                    .then_some(Command::FinishReassignment {
-                        topic: topic.id,
-                        partition: number as u32,
-                        reassigned_at: partition.reassigned_at,
-                    })
-            });
+        // A report may be late. It counts only for the reassignment that it names, not for a newer one.
+        let mut commands = Vec::new();
+        for (topic, number, partition) in metadata.catalog().reassigning() {
+            if operations.contains(&(partition.group, partition.reassigned_at)) {
+                commands.push(Command::FinishReassignment {
+                    topic: topic.id,
+                    partition: number as u32,
+                    reassigned_at: partition.reassigned_at,
+                });
+            }
+        }
 
-        for command in finished.collect::<Vec<_>>() {
+        for command in commands {
             // If this fails, the next metadata leader receives the update again.
             self.propose_unawaited(command, replicas);
         }
     }
 
-    /// Responds to the caller of an applied proposal, unless it has created partitions: every shard must then await their
-    /// leaders.
+    /// Responds to the caller of an applied proposal, if that is a task of this process.
+    ///
+    /// If the proposal has created partitions, the response has to wait for their leaders. It is returned instead, and
+    /// every shard must pass it to [`MetadataService::await_leaders`].
     pub(crate) fn respond(
         &mut self,
         origin: Origin,
@@ -239,7 +259,7 @@ impl MetadataService {
     }
 
     /// Delays the response to a creation until its replicas on this shard know their leaders. The groups from
-    /// `queued_from` on are not created yet.
+    /// `queued_from` on are still in the creation queue, and count as leaderless.
     pub(crate) fn await_leaders(
         &mut self,
         creation: Arc<TopicCreation>,
@@ -268,7 +288,8 @@ impl MetadataService {
         }
     }
 
-    /// A group has a leader, or is gone: completes the topic creations that were waiting only for it.
+    /// Notes that a group has a leader, or has no replica here. A creation that was waiting only for this group is
+    /// dropped, which sends its response unless another shard still holds it.
     pub(crate) fn stop_waiting_for_leader(&mut self, group: GroupUid) {
         self.creations.retain_mut(|pending| {
             pending.leaderless.remove(&group);
@@ -283,7 +304,7 @@ impl MetadataService {
             .retain(|pending| pending.creation.is_awaited());
     }
 
-    /// Returns a group's shared status, which is part of the next published view.
+    /// Returns a group's shared status, and creates it if the group is new. It becomes part of the next published view.
     pub(crate) fn register_group(&mut self, group: GroupUid) -> Arc<GroupStatus> {
         let new = || Arc::new(GroupStatus::tracked(group, self.tracker.clone()));
         self.statuses.entry(group).or_insert_with(new).clone()
@@ -293,16 +314,17 @@ impl MetadataService {
         &self.tracker
     }
 
-    /// Forgets the statuses of partitions that were deleted unseen.
+    /// Forgets the statuses of deleted partitions. This is needed when the deletion was not applied as an entry,
+    /// because a snapshot replaced the catalog.
     pub(crate) fn unregister_groups(&mut self, is_deleted: impl Fn(&GroupUid) -> bool) {
         let deleted: Vec<GroupUid> = self.statuses.keys().copied().filter(is_deleted).collect();
-        deleted
-            .into_iter()
-            .for_each(|group| self.unregister_group(group));
+        for group in deleted {
+            self.unregister_group(group);
+        }
     }
 
     /// Returns what the other shards need in order to follow this catalog.
-    pub(crate) fn copy(&self, catalog: &Catalog) -> CatalogCopy {
+    pub(crate) fn copy_catalog(&self, catalog: &Catalog) -> CatalogCopy {
         CatalogCopy {
             catalog: catalog.clone(),
             statuses: self.statuses.clone(),
@@ -310,7 +332,7 @@ impl MetadataService {
     }
 
     /// Takes over the statuses that the first shard has registered.
-    pub(crate) fn follow(&mut self, copy: &CatalogCopy) {
+    pub(crate) fn adopt_statuses(&mut self, copy: &CatalogCopy) {
         self.statuses = copy.statuses.clone();
     }
 
@@ -318,6 +340,7 @@ impl MetadataService {
         self.statuses.remove(&group);
     }
 
+    /// Publishes a new view. It does nothing on a shard without the metadata replica.
     pub(crate) fn publish_view(
         &self,
         replicas: &ReplicaTable,
@@ -349,22 +372,28 @@ impl MetadataService {
         self.leader_changes.send_modify(|changes| *changes += 1);
     }
 
-    /// A node has a new incarnation: it is out of every ISR until the leaders report otherwise.
+    /// Handles a node that has come back with an empty data directory. It has lost its replicas, so it is out of every ISR
+    /// until the leaders report otherwise.
     pub(crate) fn on_new_incarnation(&self, node: NodeId, replicas: &ReplicaTable) {
-        let topics = replicas
-            .catalog()
-            .into_iter()
-            .flat_map(|catalog| catalog.topics.values());
-        let partitions = topics.flat_map(|topic| &topic.partitions);
-        for partition in partitions.filter(|partition| partition.replicas.contains(&node)) {
-            if replicas.shard().owns(partition.group)
-                && let Some(status) = self.statuses.get(&partition.group)
-            {
-                status.add_lagging(node);
-                let known = status.leader();
-                if known.node == Some(node) && !replicas.contains(partition.group) {
-                    status.publish(known.epoch, None);
-                }
+        let Some(catalog) = replicas.catalog() else {
+            return;
+        };
+
+        for partition in catalog.topics.values().flat_map(|topic| &topic.partitions) {
+            let group = partition.group;
+            if !partition.replicas.contains(&node) || !replicas.shard().owns(group) {
+                continue;
+            }
+            let Some(status) = self.statuses.get(&group) else {
+                continue;
+            };
+
+            status.add_lagging(node);
+
+            // The node does not lead any more either. If there is a local replica, Raft finds that out by itself.
+            let known = status.leader();
+            if known.node == Some(node) && !replicas.contains(group) {
+                status.publish(known.epoch, None);
             }
         }
     }
@@ -384,12 +413,14 @@ impl MetadataService {
                 continue;
             };
 
-            // A leader from before the partition's recovery has a log that is discarded.
+            // After a recovery from a lost majority, ignore the leaders of earlier terms: their logs have been
+            // discarded.
             let catalog = replicas.catalog();
             let forced = catalog.and_then(|catalog| catalog.recoveries.forced_leader(group));
             if forced.is_some_and(|forced| u64::from(update.epoch.unsigned_abs()) < forced.term) {
                 continue;
             }
+
             let known = status.leader();
             if !update.is_leader {
                 if known.node == Some(from) && known.epoch <= update.epoch {
@@ -405,6 +436,8 @@ impl MetadataService {
                 continue;
             }
 
+            // Where there is a local replica, Raft is the authority on the leader, and only the ISR is taken from the
+            // update.
             if !replicas.contains(group) {
                 status.publish(update.epoch, Some(from));
                 if known.node != Some(from) {
@@ -417,14 +450,17 @@ impl MetadataService {
         }
     }
 
-    /// The leader that this node knows reports that it has stepped down, and no successor is known.
+    /// Forgets the leader of a group, because that node reports that it has stepped down and knows no successor.
     fn clear_leader(&self, group: GroupUid, status: &GroupStatus, replicas: &mut ReplicaTable) {
         let Some(replica) = replicas.get_mut(group) else {
             status.publish(status.leader().epoch, None);
-            return self.notify_leader_change();
+            self.notify_leader_change();
+            return;
         };
+
         let known = replica.group().leadership();
-        // A message of this cycle may have begun another term, which is not published yet.
+        // A message in this cycle may have begun a newer term that is not published yet. The report does not apply to
+        // the leader of that term.
         if known.term == replica.group().term() {
             replica.group_mut().forget_leader(known.leader);
             replicas.touch(group);

@@ -1,12 +1,23 @@
-//! The I/O shell around `chronik_core::raft`: each shard is a thread that owns some of the node's Raft groups,
-//! executes their actions and responds to waiting callers. All shards write to one WAL. The first also owns the metadata
-//! group, and passes its changes on ([`catalog_publisher`]).
+//! The threads that run this node's Raft groups.
 //!
-//! The path of an append: [`router`] puts it into the shard's bounded inbox; [`event_loop`] passes it to its
-//! [`replica`], which assigns an offset and proposes it with the rest of the cycle's batches; [`peer_io`] sends it to
-//! the followers and [`log_io`] to the WAL; after the fsync a majority commits, and [`acks`] responds.
+//! Every partition is a Raft group, and so is the metadata log. The decisions of a group are made by state machines in
+//! `chronik_core`, which do no I/O. A *shard* is the I/O shell around them: a thread that owns some of the node's
+//! groups, feeds them events, executes the actions that they return, and responds to waiting callers. All shards write
+//! to one WAL. The *first shard* also owns the metadata group, and passes its changes on to the others
+//! ([`catalog_publisher`]).
+//!
+//! A shard works in *cycles*. In each cycle it takes the queued [`event`]s from its inbox and passes them to the
+//! replicas that they concern, which marks those replicas as *touched*. Then it *drains* each touched replica: it
+//! collects the messages to send, the entries to write and the responses that are due. The writes of all groups go to
+//! the WAL together, so that one fsync serves many partitions.
+//!
+//! For example, [`router`] puts a produce request into the inbox, and [`event_loop`] passes each batch to its
+//! [`replica`], which assigns offsets and proposes it. [`peer_io`] sends the entry to the followers, and [`log_io`]
+//! submits it to the WAL. Once a majority has synced it, the entry commits and [`acks`] responds to the producer.
 //!
 //! Only [`event_loop`] knows all parts. Each of the others owns its state and receives what it needs as arguments.
+//! `ARCHITECTURE.md` lists their layers and has a glossary. Code under `planted.is(..)` is a bug that tests inject on
+//! purpose, and is compiled out of a normal build.
 
 pub(crate) mod event;
 pub(crate) mod history;

@@ -1,4 +1,7 @@
-//! The replicas of a stopped node, rebuilt as a start would rebuild them, but without writing anything.
+//! Reads the replicas of a stopped node, for the `wal` and `recover` commands.
+//!
+//! It runs the same replay as a start ([`super::recovery`]), but writes nothing, starts no shard, and goes on after
+//! damage. What cannot be read is reported as a [`Gap`], so that an operator can export everything else.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,7 +15,7 @@ use chronik_core::raft::{Lag, RaftGroup, Settings as GroupSettings, changes_memb
 use chronik_core::wire::WireError;
 use chronik_fault::Planted;
 use chronik_records::{BatchError, BatchHeader, Record, RecordsError, batch, decompress_records};
-use chronik_wal::{OpenError, ReadError, ReadOnlyLog, Row, StoredEntry};
+use chronik_wal::{OpenError, ReadOnlyLog, Row, StoredEntry};
 
 use super::recovery::Replay;
 use super::replica::{GroupName, MetadataReplica, ReplicaCreation, State, batches_of};
@@ -45,7 +48,7 @@ pub(crate) struct Undecodable {
     source: WireError,
 }
 
-/// One step through a replica's log.
+/// What [`OfflineLog::read_replica`] finds on its way through a log.
 pub(crate) enum Found<'a> {
     /// An intact entry of this many stored bytes. Its records follow.
     Entry(usize),
@@ -76,7 +79,9 @@ impl OfflineLog {
             let uid = GroupUid(group.uid);
             let name = names.remove(&uid).unwrap_or(GroupName::from_uid(uid));
             let mut rebuild = || {
-                let (state, _) = replay.rebuild(group, |replica| idle_settings(uid, replica))?;
+                let state = replay
+                    .rebuild(group, |replica| idle_settings(uid, replica))?
+                    .state;
                 if let State::Metadata(replica) = &state {
                     names = partition_names(replica)?;
                 }
@@ -121,28 +126,31 @@ impl OfflineLog {
             })
         };
 
+        // These are the index and the offset that the next entry has if nothing is missing. `cause` is the first read
+        // error since the last intact entry.
         let mut next_index = group.trim().index + 1;
         let mut next_offset = start;
         let mut cause = None;
         for entry in self.wal.entries(group.uid().0) {
-            let checked = entry.map_err(|error: ReadError| error.to_string());
-            let entry = match checked {
-                Ok(entry) if entry.row.index >= next_index && replica.has_entry(&entry.row) => {
-                    entry
-                }
-                Ok(_) => continue,
+            let entry = match entry {
+                Ok(entry) => entry,
                 Err(error) => {
-                    cause.get_or_insert(error);
+                    cause.get_or_insert(error.to_string());
                     continue;
                 }
             };
+            if entry.row.index < next_index || !replica.has_entry(&entry.row) {
+                continue;
+            }
+
             let row = entry.row;
             let cause = cause.take();
             if row.index > next_index {
                 visit(gap(next_offset, row.base_offset as i64, cause))?;
             }
 
-            (next_index, next_offset) = (row.index + 1, row.next_offset() as i64);
+            next_index = row.index + 1;
+            next_offset = row.next_offset() as i64;
             visit(Found::Entry(entry.bytes.len()))?;
             match replica.read_records(entry, visit) {
                 Ok(flow) => flow?,
@@ -171,7 +179,7 @@ impl OfflineReplica {
             State::Partition(replica) => {
                 let group = replica.core().group();
                 let mut log = replica.log().clone();
-                // What the only member has on its disk is on a majority.
+                // A sole member is its own majority, so everything on its disk is committed.
                 if group.is_sole_member() {
                     log.committed(group.last_index());
                 }
@@ -191,11 +199,14 @@ impl OfflineReplica {
         self.state.group()
     }
 
-    /// A row of another term stands for a lost entry, or was replaced by one.
+    /// Whether a stored row is part of the replica's current log. One of another term was overwritten by a later
+    /// leader, or stands in for an entry that is lost.
     fn has_entry(&self, row: &Row) -> bool {
         self.group().term_of(row.index) == Some(row.term)
     }
 
+    /// Verifies the batches of an entry, and passes their records to `visit`. Transaction markers and records below the
+    /// log start offset are left out.
     fn read_records<B>(
         &self,
         StoredEntry { row, bytes }: StoredEntry,
@@ -242,8 +253,10 @@ impl fmt::Display for Gap {
     }
 }
 
-/// Names the partitions that exist at any point of the rest of the metadata log, of which the other nodes may have
-/// committed any part. A name that was used again belongs to the newer partition.
+/// Names the partitions of the applied catalog, and those that the unapplied entries create or delete.
+///
+/// A stopped node cannot know how many of those entries the other nodes have committed, so a partition keeps its name
+/// even if an entry deletes it. If a name was used again, it belongs to the newer partition.
 pub(super) fn partition_names(
     replica: &MetadataReplica,
 ) -> Result<BTreeMap<GroupUid, GroupName>, WireError> {
@@ -261,8 +274,12 @@ pub(super) fn partition_names(
     topics.extend(catalog.topics);
     let names = topics.values().flat_map(|topic| {
         let partitions = topic.partitions.iter().enumerate();
-        partitions
-            .map(|(number, one)| (one.group, GroupName::Partition(topic.name.clone(), number)))
+        partitions.map(|(number, partition)| {
+            (
+                partition.group,
+                GroupName::Partition(topic.name.clone(), number),
+            )
+        })
     });
     Ok(names.collect())
 }

@@ -1,10 +1,17 @@
-//! Raft messages between this node's replicas and those of other nodes: sending, and the checks on receipt.
+//! Raft messages between this node's replicas and those of other nodes.
+//!
+//! Outgoing messages are handed to the transport while a cycle drains its replicas, and flushed at its end. Raft
+//! tolerates loss, so a message that the transport rejects is dropped.
+//!
+//! An incoming message passes three checks before Raft sees it: [`drop_corrupt`] verifies its checksums on the
+//! receiving task, [`PeerIo::drop_foreign`] that it comes from the node that it names, and [`PeerIo::admit`] that its
+//! sender may still take part in the group.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chronik_core::catalog::Ending;
+use chronik_core::catalog::{Catalog, Ending};
 use chronik_core::feature::LevelRange;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
@@ -21,19 +28,39 @@ use crate::telemetry::metrics::Metrics;
 
 pub(crate) struct PeerIo {
     peers: Peers,
-    /// Messages from candidates and initial leaders for groups that this node is about to learn of, by group and
-    /// number of arrival.
-    early_messages: BTreeMap<(GroupUid, u64), Message>,
-    /// Their expiries and keys, oldest first, also of those that were taken.
-    early_expiries: VecDeque<(Instant, (GroupUid, u64))>,
-    early_arrivals: u64,
+    early: EarlyMessages,
     /// When an invalid message was last logged.
     logged_at: Option<Instant>,
     /// The latest report that this node acknowledged entries which are not in its log.
-    lost_entries: Option<(LostEntries, Instant)>,
-    /// Why this program cannot follow the metadata log, and when the leader last sent what it cannot decode.
-    unsupported: Option<(String, Instant)>,
+    lost_entries: Option<Report<LostEntries>>,
+    /// Why this program cannot follow the metadata log, if the leader has sent entries that it cannot decode.
+    unsupported: Option<Report<String>>,
     metrics: Arc<Metrics>,
+}
+
+/// Messages for groups that have no local replica yet.
+///
+/// The nodes apply the creation of a partition at slightly different times, so its first leader or candidate may be
+/// ahead of this node. Dropping its first message would delay the new partition by a timeout.
+#[derive(Default)]
+struct EarlyMessages {
+    messages: BTreeMap<EarlyKey, Message>,
+    /// When each message expires, oldest first. A message that was taken stays listed until then.
+    expiries: VecDeque<(Instant, EarlyKey)>,
+    arrivals: u64,
+}
+
+/// Sorts the messages by group, and within a group by their order of arrival.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct EarlyKey {
+    group: GroupUid,
+    arrival: u64,
+}
+
+/// A problem that a leader's message has revealed. It expires unless further messages confirm it.
+struct Report<T> {
+    problem: T,
+    reported_at: Instant,
 }
 
 /// How long a message is held until its group is created.
@@ -41,16 +68,14 @@ const EARLY_MESSAGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// One for each partition of the largest cluster that the default configuration allows.
 const MAX_EARLY_MESSAGES: usize = 128 * 1024;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// A leader repeats a true report with every heartbeat.
+/// If a problem is real, every heartbeat or retry of the leader reveals it again well within this time.
 const REPORT_EXPIRES_AFTER: Duration = Duration::from_secs(5);
 
 impl PeerIo {
     pub(crate) fn new(peers: Peers, metrics: Arc<Metrics>) -> PeerIo {
         PeerIo {
             peers,
-            early_messages: BTreeMap::new(),
-            early_expiries: VecDeque::new(),
-            early_arrivals: 0,
+            early: EarlyMessages::default(),
             logged_at: None,
             lost_entries: None,
             unsupported: None,
@@ -106,7 +131,7 @@ impl PeerIo {
         self.peers.flush();
     }
 
-    /// Drops the messages that node `from` may not send: those from replicas of other nodes.
+    /// Drops the messages that claim to come from a replica on another node than the one that sent them.
     pub(crate) fn drop_foreign(
         &mut self,
         from: NodeId,
@@ -115,7 +140,8 @@ impl PeerIo {
     ) {
         messages.retain(|GroupMessage { group, message }| {
             let is_valid = ReplicaId(message.from).node() == from;
-            // A former leader forwards ReadIndex requests; their sender retries.
+            // A former leader forwards ReadIndex requests to its successor. They are dropped too, and their sender
+            // retries, but they are no sign of a fault.
             let is_forwarded = message.get_msg_type() == MessageType::MsgReadIndex;
             if !is_valid && !is_forwarded {
                 self.record_invalid(from, GroupUid(*group), InvalidMessage::NotMember, replicas);
@@ -126,8 +152,8 @@ impl PeerIo {
 
     /// Returns the message if the local replica should process it now.
     ///
-    /// A replica that a recovery has excluded is rejected, and so is a stale incarnation that is no longer a member of
-    /// the group. Other non-members pass: a lagging replica may not know its leader yet.
+    /// Returns the message if the local replica should process it now. If there is no such replica yet, the message may
+    /// be held until it is created.
     pub(crate) fn admit(
         &mut self,
         group: GroupUid,
@@ -135,25 +161,14 @@ impl PeerIo {
         replicas: &ReplicaTable,
     ) -> Option<Message> {
         let Some(replica) = replicas.get(group) else {
-            self.hold_early_message(group, message);
+            self.early.hold(group, message);
             return None;
         };
 
         let sender = ReplicaId(message.from);
-        let is_refused = replicas.catalog().is_some_and(|catalog| {
-            // The replicas that a recovery discarded may still elect a leader among themselves.
-            let current = || replica.assignment().replica_on(sender.node(), catalog);
-            let is_discarded = catalog.recoveries.forced_leader(group).is_some()
-                && sender.removal_count() < current().removal_count();
-            match catalog.ending(sender.node(), sender.incarnation()) {
-                _ if is_discarded => true,
-                Some(Ending::Barred) => true,
-                Some(_) => !replica.group().members().contains(sender.0),
-                None => false,
-            }
-        });
-
-        if is_refused {
+        if let Some(catalog) = replicas.catalog()
+            && is_excluded(sender, replica, catalog)
+        {
             self.record_invalid(sender.node(), group, InvalidMessage::NotMember, replicas);
             return None;
         }
@@ -162,10 +177,7 @@ impl PeerIo {
 
     /// Returns the messages that arrived before their group was created.
     pub(crate) fn take_early_messages(&mut self, group: GroupUid) -> Vec<Message> {
-        let held = self
-            .early_messages
-            .extract_if((group, 0)..=(group, u64::MAX), |_, _| true);
-        held.map(|(_, message)| message).collect()
+        self.early.take(group)
     }
 
     /// Counts and logs an invalid message, and remembers it if it suggests that this node has lost entries.
@@ -183,10 +195,13 @@ impl PeerIo {
                 "the node cannot follow the metadata log that node {from} sends: {reason}; it supports feature {}, so upgrade it to the version of node {from}",
                 LevelRange::supported()
             );
-            if self.unsupported().is_none() {
+            if self.unsupported_reason().is_none() {
                 error!("{text}");
             }
-            self.unsupported = Some((text, now));
+            self.unsupported = Some(Report {
+                problem: text,
+                reported_at: now,
+            });
             return;
         }
 
@@ -196,42 +211,88 @@ impl PeerIo {
         }
 
         if matches!(reason, InvalidMessage::CommitBeyondLog { .. }) {
-            self.lost_entries = Some((
-                LostEntries {
-                    group,
-                    leader: from,
-                },
-                now,
-            ));
+            // A leader commits only what a follower has acknowledged, so this node must have had those entries once.
+            let problem = LostEntries {
+                group,
+                leader: from,
+            };
+            self.lost_entries = Some(Report {
+                problem,
+                reported_at: now,
+            });
         }
     }
 
+    /// Returns recent evidence that this node has lost entries, as happens when its data directory is an older copy.
     pub(crate) fn lost_entries(&self) -> Option<LostEntries> {
-        let (lost, reported_at) = self.lost_entries?;
-        (reported_at.elapsed() < REPORT_EXPIRES_AFTER).then_some(lost)
+        self.lost_entries.as_ref()?.if_recent().copied()
     }
 
-    /// Why this program is too old for its cluster, if it is.
-    pub(crate) fn unsupported(&self) -> Option<&str> {
-        let (text, reported_at) = self.unsupported.as_ref()?;
-        (reported_at.elapsed() < REPORT_EXPIRES_AFTER).then_some(text)
+    /// Returns why this program is too old for its cluster, if it is.
+    pub(crate) fn unsupported_reason(&self) -> Option<&str> {
+        self.unsupported.as_ref()?.if_recent().map(String::as_str)
     }
+}
 
-    fn hold_early_message(&mut self, group: GroupUid, message: Message) {
+impl EarlyMessages {
+    /// Keeps a message if it is one with which a group begins: a vote request, or the announcement of the first leader.
+    fn hold(&mut self, group: GroupUid, message: Message) {
         let now = Instant::now();
-        let expiries = &mut self.early_expiries;
-        while let Some((_, key)) = expiries.pop_front_if(|(expiry, _)| *expiry <= now) {
-            self.early_messages.remove(&key);
+        while let Some((_, key)) = self.expiries.pop_front_if(|(expiry, _)| *expiry <= now) {
+            self.messages.remove(&key);
         }
 
-        let is_first =
+        let begins_group =
             is_vote_request(message.get_msg_type()) || announces_initial_leader(&message);
-        if is_first && expiries.len() < MAX_EARLY_MESSAGES {
-            self.early_arrivals += 1;
-            let key = (group, self.early_arrivals);
-            expiries.push_back((now + EARLY_MESSAGE_TIMEOUT, key));
-            self.early_messages.insert(key, message);
+        if begins_group && self.expiries.len() < MAX_EARLY_MESSAGES {
+            self.arrivals += 1;
+            let key = EarlyKey {
+                group,
+                arrival: self.arrivals,
+            };
+            self.expiries.push_back((now + EARLY_MESSAGE_TIMEOUT, key));
+            self.messages.insert(key, message);
         }
+    }
+
+    fn take(&mut self, group: GroupUid) -> Vec<Message> {
+        let first = EarlyKey { group, arrival: 0 };
+        let last = EarlyKey {
+            group,
+            arrival: u64::MAX,
+        };
+        let held = self.messages.extract_if(first..=last, |_, _| true);
+        held.map(|(_, message)| message).collect()
+    }
+}
+
+impl<T> Report<T> {
+    fn if_recent(&self) -> Option<&T> {
+        if self.reported_at.elapsed() < REPORT_EXPIRES_AFTER {
+            Some(&self.problem)
+        } else {
+            None
+        }
+    }
+}
+
+/// Whether the sender may no longer take part in the group of the local replica.
+///
+/// Not being a member is no reason by itself, because a lagging replica may not know of its leader's membership yet.
+fn is_excluded(sender: ReplicaId, replica: &Replica, catalog: &Catalog) -> bool {
+    // The replicas that a recovery from a lost majority has discarded may still elect a leader among themselves.
+    if catalog.recoveries.forced_leader(replica.uid()).is_some() {
+        let current = replica.assignment().replica_on(sender.node(), catalog);
+        if sender.removal_count() < current.removal_count() {
+            return true;
+        }
+    }
+
+    match catalog.ending(sender.node(), sender.incarnation()) {
+        Some(Ending::Barred) => true,
+        // An incarnation that was replaced or removed takes part until the group has removed its replica.
+        Some(_) => !replica.group().members().contains(sender.0),
+        None => false,
     }
 }
 
@@ -240,7 +301,7 @@ pub(crate) fn drop_corrupt(from: NodeId, messages: &mut Vec<GroupMessage>, metri
     messages.retain(|GroupMessage { group, message }| {
         // ReadIndex messages also carry entries, but those are not log entries.
         let has_batches = *group != GroupUid::META.0 && message.get_msg_type() == MessageType::MsgAppend;
-        let is_intact = !has_batches || message.entries.iter().all(is_intact);
+        let is_intact = !has_batches || message.entries.iter().all(has_valid_checksums);
         if !is_intact {
             metrics.raft.damaged_messages.increment();
             warn!(%from, raft_group = group, "dropped a replication message with a corrupt record batch; the leader will resend it");
@@ -249,7 +310,7 @@ pub(crate) fn drop_corrupt(from: NodeId, messages: &mut Vec<GroupMessage>, metri
     });
 }
 
-fn is_intact(entry: &Entry) -> bool {
+fn has_valid_checksums(entry: &Entry) -> bool {
     let Some(bytes) = batches_of(entry) else {
         return true;
     };

@@ -1,12 +1,16 @@
-//! Linearizable reads (ReadIndex): a read sees everything acknowledged before it arrived, whichever leader acknowledged
-//! it.
+//! Holds back reads until they are linearizable: a read must see everything that was acknowledged before it arrived,
+//! whichever leader acknowledged it.
 //!
-//! A follower learns of a commit shortly after its leader. A read at the end of the follower's committed log therefore
-//! waits until the leader, confirmed by a majority, has reported the commit index. An end offset query goes to the
-//! leader, which may have been deposed without knowing it yet, so it waits in the same way. Clients learn of a new
-//! leader before it has committed anything: until then it is treated like a follower. All reads of a partition that
-//! arrive while one ReadIndex request is in flight share the next one. Other reads need no confirmation, except on a
-//! leader whose event loop has stalled: there every read waits until one round has confirmed it.
+//! It uses Raft's ReadIndex protocol. In one *round*, the leader has a majority confirm that it still leads, and
+//! reports its commit index. All reads of a partition that arrive while one round is in flight share the next one. Most
+//! reads need no round. These do:
+//!
+//! A fetch at the end of a follower's committed log, because a follower learns of a commit shortly after its leader. A
+//! new leader that has not committed an entry of its term yet is treated like a follower.
+//!
+//! A query for the end offset, because the leader may have been deposed without knowing it yet.
+//!
+//! Every read on a leader whose event loop has stalled, until one round has confirmed that it still leads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -18,7 +22,7 @@ use tokio::sync::oneshot;
 
 use super::event::{Find, OffsetQuery, Query, Read, ReadError, ReadReply, Source};
 use super::replica::{Replica, ReplicaTable};
-use super::request::{ReadPartition, TrimError};
+use super::request::TrimError;
 
 /// Reads that wait to be confirmed. Each connection has one at most.
 pub(crate) struct ReadIndexQueue {
@@ -27,16 +31,27 @@ pub(crate) struct ReadIndexQueue {
     planted: Planted,
     next_id: u64,
     waiting: BTreeMap<u64, Waiting>,
-    /// For each partition, its ReadIndex rounds and the ids of the reads waiting for them, in order.
-    rounds: FxHashMap<GroupUid, VecDeque<(u64, u64)>>,
+    /// For each partition, the rounds that reads are waiting for, oldest first.
+    rounds: FxHashMap<GroupUid, VecDeque<AwaitedRound>>,
 }
 
+/// A request that reads the state of replicas, and may therefore have to wait for a round.
 pub(crate) enum ReadRequest {
     Records(Box<Read>, ReadReply),
     Offset(Find),
     Query(Query),
-    /// It reads the bounds of the log before it proposes anything.
-    DeleteRecords(GroupUid, i64, oneshot::Sender<Result<i64, TrimError>>),
+    /// DeleteRecords counts as a read, because it checks the offset against the log's bounds before it proposes anything.
+    DeleteRecords {
+        group: GroupUid,
+        offset: i64,
+        reply: oneshot::Sender<Result<i64, TrimError>>,
+    },
+}
+
+struct AwaitedRound {
+    round: u64,
+    /// The key of the read in [`ReadIndexQueue::waiting`].
+    read_id: u64,
 }
 
 struct Waiting {
@@ -63,49 +78,14 @@ impl ReadIndexQueue {
         mut request: ReadRequest,
         replicas: &mut ReplicaTable,
     ) -> Option<ReadRequest> {
-        let is_unconfirmed = |group: GroupUid| {
-            let replica = replicas.get(group);
-            replica.is_some_and(|replica| replica.group().awaits_confirmation())
-        };
-        let groups: Vec<GroupUid> = match &mut request {
-            ReadRequest::Records(read, _) if read.source == Source::AnyReplica => {
-                read.source = Source::Confirmed;
-                let read_committed = read.read_committed;
-                let may_be_stale = |read: &&ReadPartition| {
-                    replicas
-                        .get(read.group)
-                        .is_some_and(|replica| may_be_stale(replica, read.offset, read_committed))
-                };
-                read.partitions
-                    .iter()
-                    .filter(may_be_stale)
-                    .map(|read| read.group)
-                    .collect()
-            }
-            ReadRequest::Records(read, _) if read.source != Source::Own => {
-                let groups = read.partitions.iter().map(|read| read.group);
-                groups.filter(|group| is_unconfirmed(*group)).collect()
-            }
-            ReadRequest::Offset(find) if is_unconfirmed(find.group) => vec![find.group],
-            ReadRequest::Offset(find)
-                if find.query == OffsetQuery::End
-                    && !self.planted.is(Fault::ReadNotConfirmed)
-                    && replicas.is_leader(find.group) =>
-            {
-                vec![find.group]
-            }
-            ReadRequest::Query(Query::Describe { groups, .. }) => groups
-                .iter()
-                .copied()
-                .filter(|group| is_unconfirmed(*group))
-                .collect(),
-            ReadRequest::Query(
-                Query::Producers { group, source, .. } | Query::KeptState { group, source, .. },
-            ) if *source == Source::Leader && is_unconfirmed(*group) => vec![*group],
-            ReadRequest::DeleteRecords(group, ..) if is_unconfirmed(*group) => vec![*group],
-            _ => Vec::new(),
-        };
+        let groups = self.groups_to_confirm(&request, replicas);
 
+        // Whether it is served now or after its rounds, the read may then be answered by a follower.
+        if let ReadRequest::Records(read, _) = &mut request
+            && read.source == Source::AnyReplica
+        {
+            read.source = Source::Confirmed;
+        }
         if groups.is_empty() {
             return Some(request);
         }
@@ -119,7 +99,7 @@ impl ReadIndexQueue {
                     self.rounds
                         .entry(*group)
                         .or_default()
-                        .push_back((round, id));
+                        .push_back(AwaitedRound { round, read_id: id });
                 }
             }
         }
@@ -133,25 +113,98 @@ impl ReadIndexQueue {
         None
     }
 
-    /// The rounds of a group up to `round` are confirmed, and their entries are visible locally. Returns the next
-    /// request that this completes.
+    /// Returns the groups in which a request has to wait for a round.
+    fn groups_to_confirm(&self, request: &ReadRequest, replicas: &ReplicaTable) -> Vec<GroupUid> {
+        // True for a leader whose event loop has stalled.
+        let is_unconfirmed = |group: GroupUid| {
+            let replica = replicas.get(group);
+            replica.is_some_and(|replica| replica.group().awaits_confirmation())
+        };
+
+        let mut groups = Vec::new();
+        match request {
+            ReadRequest::Records(read, _) => {
+                for partition in &read.partitions {
+                    let needs_round = match read.source {
+                        Source::AnyReplica => {
+                            replicas.get(partition.group).is_some_and(|replica| {
+                                may_be_stale(replica, partition.offset, read.read_committed)
+                            })
+                        }
+                        Source::Leader | Source::Confirmed => is_unconfirmed(partition.group),
+                        Source::Own => false,
+                    };
+                    if needs_round {
+                        groups.push(partition.group);
+                    }
+                }
+            }
+            ReadRequest::Offset(find) => {
+                let asks_leader_for_end = find.query == OffsetQuery::End
+                    && !self.planted.is(Fault::ReadNotConfirmed)
+                    && replicas.is_leader(find.group);
+                if asks_leader_for_end || is_unconfirmed(find.group) {
+                    groups.push(find.group);
+                }
+            }
+            ReadRequest::Query(Query::Describe {
+                groups: described, ..
+            }) => {
+                groups.extend(
+                    described
+                        .iter()
+                        .copied()
+                        .filter(|group| is_unconfirmed(*group)),
+                );
+            }
+            ReadRequest::Query(
+                Query::Producers {
+                    group,
+                    source: Source::Leader,
+                    ..
+                }
+                | Query::KeptState {
+                    group,
+                    source: Source::Leader,
+                    ..
+                },
+            )
+            | ReadRequest::DeleteRecords { group, .. } => {
+                if is_unconfirmed(*group) {
+                    groups.push(*group);
+                }
+            }
+            ReadRequest::Query(_) => {}
+        }
+        groups
+    }
+
+    /// Returns the next request that has nothing more to wait for, now that a group's rounds up to `round` are confirmed
+    /// and their entries are visible locally. Call it until it returns `None`.
     pub(crate) fn pop_confirmed(&mut self, group: GroupUid, round: u64) -> Option<ReadRequest> {
         let rounds = self.rounds.get_mut(&group)?;
-        while let Some((_, id)) = rounds.pop_front_if(|(awaited, _)| *awaited <= round) {
-            let Some(waiting) = self.waiting.get_mut(&id) else {
+        while let Some(awaited) = rounds.pop_front_if(|awaited| awaited.round <= round) {
+            // The read may have expired.
+            let Some(waiting) = self.waiting.get_mut(&awaited.read_id) else {
                 continue;
             };
+
             waiting.unconfirmed -= 1;
             if waiting.unconfirmed == 0 {
-                return self.waiting.remove(&id).map(|waiting| waiting.request);
+                return self
+                    .waiting
+                    .remove(&awaited.read_id)
+                    .map(|waiting| waiting.request);
             }
         }
 
         None
     }
 
-    /// Expires the requests that waited too long. Returns those to serve now, which redirects the client to the leader
-    /// if one is known; the clients of the others must retry.
+    /// Removes the requests that have waited too long, and returns those that the caller must now serve.
+    ///
+    /// A fetch is served as if it had asked for the leader, so a follower redirects the client. An offset query on a
+    /// leader that no majority has confirmed gets an error here, which the client retries.
     pub(crate) fn expire(&mut self, now: Instant, replicas: &ReplicaTable) -> Vec<ReadRequest> {
         let expired = self
             .waiting
@@ -170,7 +223,8 @@ impl ReadIndexQueue {
         to_serve.collect()
     }
 
-    /// A later replica of the group must not confirm this one's rounds. The reads that wait for them expire.
+    /// Forgets the rounds of a replica that is gone, because a later replica of the group counts its rounds from the
+    /// start again. The reads that wait for them expire.
     pub(crate) fn remove_group(&mut self, group: GroupUid) {
         self.rounds.remove(&group);
     }

@@ -1,4 +1,11 @@
 //! Decides when a node that has just started is ready: from then on an operator may stop or wipe the next node.
+//!
+//! A rolling restart relies on this, so being ready means that the node counts towards every majority again. First its
+//! metadata replica must be current, because only then is the list of its partitions complete. Then each partition
+//! stays *pending* until the local replica is a caught-up voter. A partition that has had no leader for a while is not
+//! waited for, or one lost partition would keep the node from ever serving the others.
+//!
+//! Each shard decides for its own groups, and `health` combines the results. Once a shard is ready, it stays so.
 
 use std::time::{Duration, Instant};
 
@@ -54,7 +61,8 @@ impl Readiness {
         self.is_ready
     }
 
-    /// A replica was recovered or created. Before readiness it has to learn the commit index from its leader.
+    /// Registers a replica that was recovered or created. While the node is not ready, the replica asks its leader for
+    /// the commit index, which tells it how far it has to catch up.
     pub(crate) fn add_replica(&mut self, replica: &mut Replica) {
         if self.is_ready {
             return;
@@ -69,7 +77,9 @@ impl Readiness {
         self.pending.remove(&group);
     }
 
-    /// Another node reports that it leads this partition. It may not have added this node's replica yet.
+    /// Takes another node's report that it leads a partition. That leader may not have added this node's replica yet,
+    /// so the report is the only sign that the partition is worth waiting for. It lists `voters` only during a
+    /// reassignment.
     pub(crate) fn on_leader_update(
         &mut self,
         me: ReplicaId,
@@ -81,11 +91,11 @@ impl Readiness {
         };
 
         *led_at = Instant::now();
-        if !voters.is_empty()
-            && !voters
-                .iter()
-                .any(|voter| voter.node() == me.node() && voter.incarnation() < me.incarnation())
-        {
+
+        let has_old_voter = voters
+            .iter()
+            .any(|voter| voter.node() == me.node() && voter.incarnation() < me.incarnation());
+        if !voters.is_empty() && !has_old_voter {
             self.without_old_voter.insert(group);
         }
     }
@@ -104,14 +114,16 @@ impl Readiness {
             return group == GroupUid::META && self.check_all(me, replicas);
         }
 
-        if replicas.get(group).is_some_and(|replica| {
-            replica.assignment().reassignment().is_none() && is_caught_up_voter(me, replica)
-        }) {
+        if let Some(replica) = replicas.get(group)
+            && replica.assignment().reassignment().is_none()
+            && is_caught_up_voter(me, replica)
+        {
             self.pending.remove(&group);
         }
         self.pending.is_empty() && self.check_all(me, replicas)
     }
 
+    /// Checks all pending partitions from time to time, which finds those that have been leaderless for long enough.
     pub(crate) fn check_all_if_due(&mut self, me: ReplicaId, replicas: &ReplicaTable) {
         let now = Instant::now();
         if now >= self.next_check {
@@ -133,7 +145,7 @@ impl Readiness {
 
         let now = Instant::now();
         let current_since = *self.metadata_current_since.get_or_insert(now);
-        let reassigned = self.may_have_old_voter(me, replicas);
+        let reassigned = self.groups_with_possible_old_voter(me, replicas);
         for group in &reassigned {
             self.pending.entry(*group).or_insert(now);
         }
@@ -142,12 +154,15 @@ impl Readiness {
             let Some(replica) = replicas.visit(*group, Visit::Maintenance) else {
                 return reassigned.contains(group);
             };
-            // A voter relies on the leader's reports, which only a leader that can commit sends.
+            // A replica that is no voter yet goes by the leader that Raft knows. A voter goes only by the leader's
+            // updates, because only a leader that can commit sends those.
             if replica.group().leadership().leader != 0 && !is_voter(replica.group()) {
                 *led_at = now;
             }
             reassigned.contains(group) || !is_caught_up_voter(me, replica)
         });
+
+        // What is still pending must have been without a leader for the whole timeout.
         self.is_ready = self
             .pending
             .values()
@@ -166,43 +181,65 @@ impl Readiness {
         me: Option<ReplicaId>,
         replicas: &ReplicaTable,
     ) -> Option<&'static str> {
-        me.map_or(Some(NOT_JOINED), |me| {
-            missing_in_metadata(me, &self.listeners, replicas)
-        })
+        match me {
+            Some(me) => missing_in_metadata(me, &self.listeners, replicas),
+            None => Some(NOT_JOINED),
+        }
     }
 
-    /// Returns what the node is waiting for; `None` once it is ready.
-    pub(crate) fn missing(&self, me: ReplicaId, replicas: &ReplicaTable) -> Option<String> {
+    /// Describes what the node is waiting for, or returns `None` once it is ready.
+    pub(crate) fn describe_missing(
+        &self,
+        me: ReplicaId,
+        replicas: &ReplicaTable,
+    ) -> Option<String> {
         if self.is_ready {
             return None;
         }
+        if let Some(missing) = missing_in_metadata(me, &self.listeners, replicas) {
+            return Some(missing.to_owned());
+        }
+
         let count = self.pending.len();
-        Some(
-            missing_in_metadata(me, &self.listeners, replicas).map_or_else(
-                || format!("it is not yet a caught-up voter in {count} of its partitions"),
-                str::to_owned,
-            ),
-        )
+        Some(format!(
+            "it is not yet a caught-up voter in {count} of its partitions"
+        ))
     }
 
-    /// Partitions that are being moved to or from this node and may still count on data that it lost in a wipe.
-    fn may_have_old_voter(&self, me: ReplicaId, replicas: &ReplicaTable) -> FxHashSet<GroupUid> {
-        let catalog = replicas.catalog().filter(|_| me.incarnation() > 1);
-        let moving = catalog
-            .into_iter()
-            .flat_map(|catalog| catalog.reassigning());
-        let here = moving.filter(|(_, _, partition)| partition.all_replicas().contains(&me.node()));
-        let is_open = |group: &GroupUid| {
-            let votes = replicas
-                .get(*group)
-                .is_some_and(|own| is_voter(own.group()));
-            replicas.shard().owns(*group) && !votes && !self.without_old_voter.contains(group)
+    /// Returns the partitions that are being moved to or from this node, and may still count an earlier incarnation of it
+    /// as a voter. The data of that voter was wiped, so such a partition has one copy less than it seems to.
+    fn groups_with_possible_old_voter(
+        &self,
+        me: ReplicaId,
+        replicas: &ReplicaTable,
+    ) -> FxHashSet<GroupUid> {
+        let mut groups = FxHashSet::default();
+        let Some(catalog) = replicas.catalog() else {
+            return groups;
         };
-        let groups = here.map(|(_, _, partition)| partition.group);
-        groups.filter(is_open).collect()
+        if me.incarnation() <= 1 {
+            return groups;
+        }
+
+        for (_, _, partition) in catalog.reassigning() {
+            let group = partition.group;
+            if !replicas.shard().owns(group) || !partition.all_replicas().contains(&me.node()) {
+                continue;
+            }
+
+            let has_replaced_old_voter = replicas
+                .get(group)
+                .is_some_and(|replica| is_voter(replica.group()));
+            if !has_replaced_old_voter && !self.without_old_voter.contains(&group) {
+                groups.insert(group);
+            }
+        }
+        groups
     }
 }
 
+/// Returns what the metadata replica lacks for the node to be ready. A shard other than the first has no such replica,
+/// and repeats what the first has published.
 fn missing_in_metadata(
     me: ReplicaId,
     listeners: &Listeners,
@@ -229,7 +266,8 @@ fn missing_in_metadata(
     }
 }
 
-/// A replica that a reassignment adds or removes need not catch up: the reassignment may be throttled or paused.
+/// Whether a replica has done its part for readiness. One that a reassignment adds or removes need not catch up,
+/// because the reassignment may be throttled or paused.
 fn is_caught_up_voter(me: ReplicaId, replica: &Replica) -> bool {
     let node = me.node();
     let assignment = replica.assignment();

@@ -1,8 +1,11 @@
-//! Serves reads and queries on partitions from memory, or returns a plan that the caller reads from disk.
+//! Serves fetches, offset queries and descriptions of partitions.
+//!
+//! These functions run on the shard's thread, after `read_index` has decided that the local state is recent enough, and
+//! they never touch the disk. A fetch gets batches from the tail cache if they are there. Otherwise it gets a *plan*, a
+//! list of disk positions that the requesting task reads itself, or the objects in the bucket that it has to download.
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::producers::Producer;
 use chronik_core::raft::Peer;
@@ -22,6 +25,7 @@ use crate::telemetry::metrics::Metrics;
 /// The remaining bytes of a response. The very first batch is returned regardless of its size (KIP-74).
 struct ResponseBudget {
     bytes: usize,
+    /// No batch has been added to the response yet.
     is_empty: bool,
 }
 
@@ -32,7 +36,8 @@ impl ResponseBudget {
     }
 }
 
-/// Responds to a read. Registers its session, and its waiter if there is neither an error nor enough data.
+/// Responds to a fetch. If it finds neither an error nor enough data, its waiter is left with the partitions. Its
+/// session is registered with them in any case.
 pub(crate) fn read_records(
     mut read: Read,
     reply: ReadReply,
@@ -45,25 +50,27 @@ pub(crate) fn read_records(
         bytes: read.max_bytes,
         is_empty: true,
     };
-    let read_one = |request: &ReadPartition| {
-        let is_damaged = damaged.local(request.group).is_some();
-        let replica = replicas.get(request.group);
-        let partition = check_readable(replica, request.expected_epoch, read.source, is_damaged)?;
-        // An observer that is cut off cannot tell whether the leader has this offset, and must not reset the consumer.
-        if let Some(replica) = replica.filter(|it| it.is_observer() && it.leader().is_none())
-            && read.source != Source::Own
-            && request.offset > partition.log().end_offset()
-        {
-            return Err(ReadError::NotLeader(replica.leader_hint()));
-        }
-        let request = (request, read.read_committed);
-        read_partition(request, partition, &mut budget, replicas, index, metrics)
-    };
-    let results: Vec<_> = read.partitions.iter().map(read_one).collect();
+    let mut results = Vec::with_capacity(read.partitions.len());
+    for request in &read.partitions {
+        let result = check_fetch(request, read.source, replicas, damaged).and_then(|partition| {
+            read_partition(
+                request,
+                read.read_committed,
+                partition,
+                &mut budget,
+                replicas,
+                index,
+                metrics,
+            )
+        });
+        results.push(result);
+    }
     metrics.fetch.partitions_visited.add(results.len() as u64);
-    read.record_in_session();
 
-    if let Some((session, number)) = read.session.as_ref().zip(read.read_number) {
+    read.record_in_session();
+    if let Some(session) = &read.session
+        && let Some(number) = read.read_number
+    {
         for request in &read.partitions {
             if let Some(partition) = replicas.partition_mut(request.group) {
                 partition.register_session(session, number);
@@ -73,7 +80,7 @@ pub(crate) fn read_records(
 
     if let Some(waiter) = read.waiter {
         let bytes = read.max_bytes - budget.bytes;
-        if results.iter().any(Result::is_err) || waiter.has_enough(bytes as u64) {
+        if results.iter().any(Result::is_err) || waiter.count_initial_bytes(bytes as u64) {
             waiter.mark_satisfied();
         } else {
             for request in &read.partitions {
@@ -87,8 +94,29 @@ pub(crate) fn read_records(
     let _ = reply.send(results);
 }
 
-/// Applies a response's limit before any bytes are copied or read from disk, for example to the joined results of
-/// several shards, each of which has allowed itself all of it. Returns how much of the limit they use.
+/// Returns the partition that a fetch asks for, if this node may serve it.
+fn check_fetch<'a>(
+    request: &ReadPartition,
+    source: Source,
+    replicas: &'a ReplicaTable,
+    damaged: &DamagedReplicas,
+) -> Result<&'a PartitionReplica, ReadError> {
+    let replica = replicas.get(request.group).ok_or(ReadError::UnknownGroup)?;
+    let is_damaged = damaged.local(request.group).is_some();
+    let partition = check_readable(Some(replica), request.expected_epoch, source, is_damaged)?;
+
+    // An observer that is cut off from its leader cannot tell whether an offset beyond its own log exists. Calling it out
+    // of range would make the consumer reset its position.
+    let is_cut_off = replica.is_observer() && replica.leader().is_none();
+    if is_cut_off && source != Source::Own && request.offset > partition.log().end_offset() {
+        return Err(ReadError::NotLeader(replica.leader_hint()));
+    }
+    Ok(partition)
+}
+
+/// Cuts results down to the size limit of a response, before any bytes are copied or read from disk. When several
+/// shards serve one fetch, each allows itself the whole limit, so their joined results may exceed it. Returns how much
+/// of the limit the results use.
 pub(crate) fn limit_response(results: &mut [Result<Found, ReadError>], max_bytes: usize) -> usize {
     let mut budget = ResponseBudget {
         bytes: max_bytes,
@@ -97,14 +125,14 @@ pub(crate) fn limit_response(results: &mut [Result<Found, ReadError>], max_bytes
     for found in results.iter_mut().flatten() {
         match &mut found.data {
             Data::Cached(batches) => {
-                let fits = |batch: &&Bytes| {
-                    let fits = batch.len() <= budget.bytes || budget.is_empty;
-                    if fits {
-                        budget.spend(batch.len());
+                let mut count = 0;
+                for batch in batches.iter() {
+                    if batch.len() > budget.bytes && !budget.is_empty {
+                        break;
                     }
-                    fits
-                };
-                let count = batches.iter().take_while(fits).count();
+                    budget.spend(batch.len());
+                    count += 1;
+                }
                 batches.truncate(count);
             }
             Data::Stored(plan) => match plan.limit_bytes(budget.bytes) {
@@ -118,6 +146,7 @@ pub(crate) fn limit_response(results: &mut [Result<Found, ReadError>], max_bytes
     max_bytes - budget.bytes
 }
 
+/// Responds to an offset query, which only the leader serves.
 pub(crate) fn find_offset(find: Find, replicas: &ReplicaTable, index: &Index) {
     let group = find.group;
     let partition = check_readable(
@@ -151,7 +180,8 @@ pub(crate) fn find_offset(find: Find, replicas: &ReplicaTable, index: &Index) {
     let _ = find.reply.send(position);
 }
 
-pub(crate) fn describe(
+/// Describes each partition, in order. The result has `None` for one without a local replica.
+pub(crate) fn describe_partitions(
     groups: &[GroupUid],
     replicas: &ReplicaTable,
     index: &Index,
@@ -167,15 +197,21 @@ pub(crate) fn describe(
     groups.iter().map(describe).collect()
 }
 
-pub(crate) fn locate(positions: &[(GroupUid, u64)], index: &Index) -> Vec<Plan> {
+/// Returns a read plan for the entry at each of these offsets.
+pub(crate) fn locate_entries(positions: &[(GroupUid, u64)], index: &Index) -> Vec<Plan> {
     positions
         .iter()
         .map(|(group, offset)| index.plan_first(group.0, From::Offset(*offset)))
         .collect()
 }
 
+/// Describes the members of the metadata group, or returns `None` unless this node is its confirmed leader.
 pub(crate) fn describe_quorum(replicas: &ReplicaTable) -> Option<Quorum> {
     let replica = replicas.get(GroupUid::META)?;
+    if !is_confirmed_leader(replica) {
+        return None;
+    }
+
     let group = replica.group();
     let members = group.members();
     let member = |peer: Peer| QuorumMember {
@@ -196,7 +232,7 @@ pub(crate) fn describe_quorum(replicas: &ReplicaTable) -> Option<Quorum> {
         known.matched = known.matched.max(member.matched);
     }
 
-    is_confirmed_leader(replica).then(|| Quorum {
+    Some(Quorum {
         leader: ReplicaId(group.replica()).node(),
         epoch: replica.epoch(),
         committed: group.committed(),
@@ -213,11 +249,15 @@ pub(crate) fn describe_producers(
     let describe = |(id, producer): (i64, &Producer)| ProducerState {
         id,
         producer: producer.clone(),
-        open: log.transactions().open_of(id).map(|it| it.open),
+        open: log
+            .transactions()
+            .open_of(id)
+            .map(|transaction| transaction.open),
     };
     Ok(log.producers().iter().map(describe).collect())
 }
 
+/// Returns the latest snapshot that a coordinator has stored in its partition, and the offset from which to replay.
 pub(crate) fn kept_state(
     group: GroupUid,
     source: Source,
@@ -250,8 +290,10 @@ fn is_confirmed_leader(replica: &Replica) -> bool {
     replica.group().is_serving() && !replica.group().awaits_confirmation()
 }
 
+/// Finds the data of one partition from the requested offset on, and charges it to the response's budget.
 fn read_partition(
-    (request, read_committed): (&ReadPartition, bool),
+    request: &ReadPartition,
+    read_committed: bool,
     partition: &PartitionReplica,
     budget: &mut ResponseBudget,
     replicas: &ReplicaTable,
@@ -276,16 +318,25 @@ fn read_partition(
 
     let aborted = || {
         let aborted = partition.log().transactions().aborted();
-        (read_committed && !aborted.is_empty()).then(|| aborted.clone())
+        if read_committed && !aborted.is_empty() {
+            Some(aborted.clone())
+        } else {
+            None
+        }
     };
 
-    // Not charged to the budget, or a download that stalls would keep local partitions from being read.
+    // Data in the bucket is not charged to the budget. Otherwise a download that stalls would keep the local partitions
+    // of the same fetch from being read.
     if let Some(remote) = find_remote(partition, offset, replicas)? {
         let planted = partition.core().group().planted();
         return Ok(Found {
             bounds,
             data: Data::Remote(remote),
-            aborted: aborted().filter(|_| !planted.is(Fault::AbortedLeftOut)),
+            aborted: if planted.is(Fault::AbortedLeftOut) {
+                None
+            } else {
+                aborted()
+            },
         });
     }
 
@@ -327,7 +378,7 @@ fn find_remote(
     let group = partition.core().group().uid();
     let location = replicas
         .get(group)
-        .and_then(|it| Location::of(it, replicas));
+        .and_then(|replica| Location::of(replica, replicas));
     Ok(Some(Box::new(RemoteLog {
         group,
         location: location.ok_or(ReadError::UnknownGroup)?,
@@ -335,8 +386,10 @@ fn find_remote(
     })))
 }
 
-/// Returns a partition if it may be read now: this node leads it and has committed in its term, or the source allows
-/// any replica; and the client's leader epoch matches. `is_damaged` matters only for reads from a follower.
+/// Returns a partition if this node may serve a read of it now.
+///
+/// A leader may once it has committed an entry of its term and is not waiting to be confirmed after a stall. A follower
+/// may if the source allows it, and it has a leader and no damage. In both cases the client's leader epoch must match.
 fn check_readable(
     replica: Option<&Replica>,
     expected_epoch: Option<i32>,
@@ -378,6 +431,8 @@ fn check_readable(
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
     use crate::shard::request::Bounds;
 

@@ -1,4 +1,8 @@
-//! Rebuilds the replicas from storage alone: the last checkpoint, then every later record in write order.
+//! Rebuilds the replicas at startup, from this node's storage alone.
+//!
+//! The WAL reads its last checkpoint and then every later record in write order, and calls [`Replay`] as its
+//! [`Visitor`] for each. That yields a [`Replayed`] state per Raft group. The WAL itself keeps the newest hard state,
+//! members and trim of each group, and [`Replay::rebuild`] adds those to produce the replica.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +23,7 @@ use super::wal_records::{FORCES_LEADER, stored_entry};
 /// The state replayed from the log after the checkpoint.
 #[derive(Default)]
 pub(crate) struct Replay {
+    /// By group id. The visitor cannot report a state that it fails to decode, so the error waits here for `rebuild`.
     groups: BTreeMap<u64, Result<Replayed, WireError>>,
 }
 
@@ -32,14 +37,21 @@ pub(crate) enum Replayed {
     Partition(Box<Restore>),
 }
 
+/// A replica as recovery has rebuilt it.
+pub(crate) struct Rebuilt {
+    pub(crate) state: State,
+    /// The nodes of its initial voters, which are the order of preference until the catalog provides one.
+    pub(crate) nodes: Vec<NodeId>,
+}
+
 impl Replay {
-    /// Returns the state of a replica and its initial voters. The state that the log stores beside the entries is applied last, because it is as of the newest
-    /// record.
+    /// Builds the replica of one group after the replay. The hard state, the members and the trim in `recovered` are
+    /// applied last, because they are as of the newest record.
     pub(crate) fn rebuild(
         &mut self,
         recovered: &RecoveredGroup,
         settings: impl Fn(ReplicaId) -> GroupSettings,
-    ) -> Result<(State, Vec<NodeId>), WireError> {
+    ) -> Result<Rebuilt, WireError> {
         let uid = GroupUid(recovered.uid);
         let creation = ReplicaCreation::decode(&recovered.create)?;
         let mut replayed = match self.groups.remove(&recovered.uid) {
@@ -47,19 +59,23 @@ impl Replay {
             None if creation.voters.is_empty() => Replayed::joining(uid),
             None => Replayed::created(uid),
         };
+
+        // A group whose members have never changed has them only in its creation record.
         let stored = replayed.stored();
         if stored.members_as_of == 1 && stored.members == Members::default() {
             let voters = creation.voters.iter().map(|voter| voter.0).collect();
-            replayed.members(1, Members::of_voters(voters));
+            replayed.set_members(1, Members::of_voters(voters));
         }
 
         if let Some(bytes) = &recovered.hard_state {
             let mut hard_state = HardState::decode(bytes)?;
-            // No record is written for a commit index alone, so a checkpoint of the same log may have a later one.
+            // A hard state record is written for a new term or vote, but not when only the commit index advances. The
+            // checkpoint may therefore have a higher commit index, which holds unless a snapshot has replaced the log
+            // since.
             if recovered.snapshot.is_none() {
                 hard_state.commit = hard_state.commit.max(replayed.stored().hard_state.commit);
             }
-            replayed.hard_state(hard_state);
+            replayed.set_hard_state(hard_state);
         }
 
         if let Some((as_of, bytes)) = &recovered.conf_state
@@ -68,7 +84,7 @@ impl Replay {
             let mut input = Reader::new(bytes);
             let members = Members::decode(&mut input)?;
             input.end()?;
-            replayed.members(*as_of, members);
+            replayed.set_members(*as_of, members);
         }
 
         if recovered.trim.index > replayed.stored().trim.index {
@@ -76,14 +92,17 @@ impl Replay {
                 index: recovered.trim.index,
                 term: recovered.trim.term,
             };
-            replayed.trim(trim, recovered.trim.offset as i64);
+            replayed.trim_log(trim, recovered.trim.offset as i64);
         }
 
         if let Replayed::Metadata { stored, .. } = &replayed {
             MetadataReplica::check_entries(&stored.tail)?;
         }
         let state = replayed.into_state(&settings(creation.replica));
-        Ok((state, creation.nodes()))
+        Ok(Rebuilt {
+            state,
+            nodes: creation.nodes(),
+        })
     }
 }
 
@@ -107,7 +126,7 @@ impl Visitor for Replay {
             .groups
             .remove(&group)
             .unwrap_or_else(|| Ok(Replayed::joining(GroupUid(group))));
-        let installed = replayed.and_then(|replayed| replayed.install(stored));
+        let installed = replayed.and_then(|replayed| replayed.install_snapshot(stored));
         self.groups.insert(group, installed);
     }
 
@@ -118,7 +137,7 @@ impl Visitor for Replay {
     fn entry(&mut self, group: u64, row: &Row, stored: &[u8]) -> Result<(), String> {
         let fresh = || Ok(Replayed::created(GroupUid(group)));
         match self.groups.entry(group).or_insert_with(fresh) {
-            Ok(replayed) => replayed.entry(row, stored),
+            Ok(replayed) => replayed.append_entry(row, stored),
             // Reported when the group is rebuilt.
             Err(_) => Ok(()),
         }
@@ -126,7 +145,8 @@ impl Visitor for Replay {
 }
 
 impl Replayed {
-    /// A group whose voters are not known yet: they are taken from its creation record after the replay.
+    /// Returns the state of a replica that was one of the initial voters of its group. The voters are filled in from
+    /// its creation record after the replay.
     fn created(group: GroupUid) -> Replayed {
         match group {
             GroupUid::META => Replayed::metadata(Stored::new(Vec::new())),
@@ -134,6 +154,8 @@ impl Replayed {
         }
     }
 
+    /// Returns the state of a replica that was added to an existing group, and has received nothing from its leader
+    /// yet.
     fn joining(group: GroupUid) -> Replayed {
         match group {
             GroupUid::META => Replayed::metadata(Stored::empty()),
@@ -166,7 +188,7 @@ impl Replayed {
         })
     }
 
-    fn install(self, bytes: &[u8]) -> Result<Replayed, WireError> {
+    fn install_snapshot(self, bytes: &[u8]) -> Result<Replayed, WireError> {
         let install = Install::decode(bytes)?;
         Ok(match self {
             Replayed::Metadata { mut stored, .. } => {
@@ -184,8 +206,9 @@ impl Replayed {
         })
     }
 
-    fn entry(&mut self, row: &Row, bytes: &[u8]) -> Result<(), String> {
+    fn append_entry(&mut self, row: &Row, bytes: &[u8]) -> Result<(), String> {
         let entry = stored_entry(row, Bytes::copy_from_slice(bytes));
+        // The term is also the Kafka leader epoch, which has 32 bits.
         if row.term > i32::MAX as u64 {
             return Err(format!("term {} is too large", row.term));
         }
@@ -193,9 +216,9 @@ impl Replayed {
         match self {
             Replayed::Metadata { stored, .. } => stored.unapplied_entry(&entry),
             Replayed::Partition(restore) => {
-                let is_complete = batch::each(batches_of(&entry).map_or(&[][..], |bytes| bytes))
-                    .all(|batch| batch.is_ok());
-                if !is_complete {
+                if let Some(batches) = batches_of(&entry)
+                    && batch::each(batches).any(|batch| batch.is_err())
+                {
                     return Err("an entry ends in the middle of a record batch".to_owned());
                 }
                 if row.flags & FORCES_LEADER != 0 {
@@ -215,21 +238,21 @@ impl Replayed {
         }
     }
 
-    fn members(&mut self, as_of: u64, members: Members) {
+    fn set_members(&mut self, as_of: u64, members: Members) {
         match self {
             Replayed::Metadata { stored, .. } => stored.members(as_of, members),
             Replayed::Partition(restore) => restore.members(as_of, members),
         }
     }
 
-    fn hard_state(&mut self, hard_state: HardState) {
+    fn set_hard_state(&mut self, hard_state: HardState) {
         match self {
             Replayed::Metadata { stored, .. } => stored.hard_state = hard_state,
             Replayed::Partition(restore) => restore.hard_state(hard_state),
         }
     }
 
-    fn trim(&mut self, trim: Trim, offset: i64) {
+    fn trim_log(&mut self, trim: Trim, offset: i64) {
         match self {
             Replayed::Metadata { stored, .. } => stored.trim(trim),
             Replayed::Partition(restore) => restore.trim(trim, offset),

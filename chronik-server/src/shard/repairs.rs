@@ -1,4 +1,9 @@
-//! Schedules the repairs of damaged replicas, one at a time, and gives the repair thread what it must know of each.
+//! Schedules the repairs of damaged replicas, one at a time for the whole node.
+//!
+//! The repair itself reads from other nodes and rewrites files, so it runs on the repair thread (`crate::repair`).
+//! Twice a second the shard picks the damaged replica that has been due the longest, and sends that thread a
+//! [`RepairJob`] with everything that it must know of the replica. The thread's [`RepairReport`] comes back as an
+//! event. A replica that is still damaged is tried again with exponential backoff.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,18 +24,26 @@ use super::replica::{Replica, ReplicaTable};
 
 pub(crate) struct RepairQueue {
     jobs: mpsc::Sender<RepairJob>,
-    /// One permit for all shards: a job that waited for the repair thread would be out of date.
-    turn: Arc<Semaphore>,
+    /// Has one permit for all shards. A job is built only with the permit, because one that had to wait in a queue for the
+    /// repair thread would be out of date.
+    permit: Arc<Semaphore>,
     running: Option<Running>,
-    /// A damaged replica that is not listed is due.
+    /// When each replica is tried again. A damaged replica that is not listed is due now.
     retries: BTreeMap<GroupUid, Retry>,
+    /// The offsets of each replica whose loss an operator has accepted.
     consents: BTreeMap<GroupUid, SkipConsent>,
-    /// How many checkpoints must still complete. The first may have begun before the request.
-    checkpoint_waiter: Option<(u8, oneshot::Sender<()>)>,
+    checkpoint_waiter: Option<CheckpointWaiter>,
+}
+
+/// The repair thread, waiting until everything that the WAL has accepted so far is in a checkpoint.
+struct CheckpointWaiter {
+    /// How many checkpoints must still complete.
+    remaining: u8,
+    reply: oneshot::Sender<()>,
 }
 
 struct Running {
-    _turn: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
     group: GroupUid,
     consent: Option<SkipConsent>,
 }
@@ -47,10 +60,10 @@ const MAX_RETRY: Duration = Duration::from_secs(60);
 const LOST_RETRY: Duration = Duration::from_secs(600);
 
 impl RepairQueue {
-    pub(crate) fn new(jobs: mpsc::Sender<RepairJob>, turn: Arc<Semaphore>) -> RepairQueue {
+    pub(crate) fn new(jobs: mpsc::Sender<RepairJob>, permit: Arc<Semaphore>) -> RepairQueue {
         RepairQueue {
             jobs,
-            turn,
+            permit,
             running: None,
             retries: BTreeMap::new(),
             consents: BTreeMap::new(),
@@ -67,7 +80,7 @@ impl RepairQueue {
         self.retries.remove(&group);
     }
 
-    /// A node that may have the missing entries has come back.
+    /// Ends every backoff, because a node that may have the missing entries has come back.
     pub(crate) fn make_all_due(&mut self) {
         self.retries.clear();
     }
@@ -78,16 +91,26 @@ impl RepairQueue {
     }
 
     pub(crate) fn await_checkpoint(&mut self, reply: oneshot::Sender<()>) {
-        self.checkpoint_waiter = Some((2, reply));
+        // The next checkpoint to complete may have begun before this request, so only the one after it is certain to do.
+        self.checkpoint_waiter = Some(CheckpointWaiter {
+            remaining: 2,
+            reply,
+        });
     }
 
-    /// Returns whether another checkpoint is needed.
+    /// Counts a completed checkpoint. Returns whether the repair thread waits for another one.
     pub(crate) fn on_checkpoint(&mut self) -> bool {
-        match self.checkpoint_waiter.take() {
-            Some((1, reply)) => _ = reply.send(()),
-            other => self.checkpoint_waiter = other.map(|(left, reply)| (left - 1, reply)),
+        let Some(mut waiter) = self.checkpoint_waiter.take() else {
+            return false;
+        };
+
+        waiter.remaining -= 1;
+        if waiter.remaining == 0 {
+            _ = waiter.reply.send(());
+            return false;
         }
-        self.checkpoint_waiter.is_some()
+        self.checkpoint_waiter = Some(waiter);
+        true
     }
 
     /// Starts the repair that has been due the longest, unless one is running.
@@ -105,21 +128,20 @@ impl RepairQueue {
         let is_damaged = |group: &GroupUid| damaged.local(*group).is_some();
         self.retries.retain(|group, _| is_damaged(group));
         self.consents.retain(|group, _| is_damaged(group));
+
         let now = Instant::now();
-        let groups = damaged.local_groups().into_iter();
-        let groups = groups.filter(|group| replicas.contains(*group));
-        let next = groups.map(|group| (self.retries.get(&group).map(|it| it.at), group));
-        let next = next.min().filter(|(at, _)| at.is_none_or(|at| at <= now));
-        let Some(replica) = next.and_then(|(_, group)| replicas.get(group)) else {
+        let Some(replica) = self.next_due(now, replicas, damaged) else {
             return;
         };
-        let Ok(_turn) = self.turn.clone().try_acquire_owned() else {
+        let Ok(_permit) = self.permit.clone().try_acquire_owned() else {
             return;
         };
 
         let group = replica.uid();
-        let delay = self.retries.get(&group).map(|retry| retry.delay * 2);
-        let delay = delay.map_or(FIRST_RETRY, |delay| delay.min(MAX_RETRY));
+        let delay = match self.retries.get(&group) {
+            Some(retry) => (retry.delay * 2).min(MAX_RETRY),
+            None => FIRST_RETRY,
+        };
         let at = now + delay;
         self.retries.insert(group, Retry { at, delay });
 
@@ -128,13 +150,13 @@ impl RepairQueue {
             consent: consent.clone(),
             ..plan_job(replica, replicas, log, damaged, is_alive)
         };
-        if job.method == Method::Copy
-            && job
-                .files
-                .iter()
-                .any(|file| matches!(file.damage.file, FileId::Segment(_)))
-        {
-            // Only a cold file can be replaced. If this is rejected, so is the repair, and both are retried.
+        let has_damaged_segment = job
+            .files
+            .iter()
+            .any(|file| matches!(file.damage.file, FileId::Segment(_)));
+        if job.method == Method::Copy && has_damaged_segment {
+            // A WAL segment is shared by all groups and cannot be replaced, so the entries first move to cold files. If the
+            // WAL rejects the move, the repair fails too, and both are retried.
             _ = log
                 .writer()
                 .move_to_cold(vec![(group.0, job.log.committed)]);
@@ -142,13 +164,34 @@ impl RepairQueue {
 
         if self.jobs.try_send(job).is_ok() {
             self.running = Some(Running {
-                _turn,
+                _permit,
                 group,
                 consent,
             });
         }
     }
 
+    /// Returns the damaged replica that has been due the longest. One that has not been tried yet comes first.
+    fn next_due<'a>(
+        &self,
+        now: Instant,
+        replicas: &'a ReplicaTable,
+        damaged: &DamagedReplicas,
+    ) -> Option<&'a Replica> {
+        let retry_at = |group: &GroupUid| self.retries.get(group).map(|retry| retry.at);
+        let group = damaged
+            .local_groups()
+            .into_iter()
+            .filter(|group| replicas.contains(*group))
+            .min_by_key(retry_at)?;
+
+        if retry_at(&group).is_some_and(|at| at > now) {
+            return None;
+        }
+        replicas.get(group)
+    }
+
+    /// Takes the report of the running repair, and decides when its replica is tried again.
     pub(crate) fn on_finished(
         &mut self,
         report: RepairReport,
@@ -164,6 +207,8 @@ impl RepairQueue {
         let is_lost = !report.states.is_empty() && states().all(RepairState::is_lost);
         let was_interrupted = report.obsolete.is_some()
             || states().any(|state| matches!(state, RepairState::Delayed(_)));
+
+        // A consent is good for one complete attempt. One that the operator gave during this attempt is kept.
         if !was_interrupted && self.consents.get(&group) == consent.as_ref() {
             self.consents.remove(&group);
         }
@@ -175,16 +220,19 @@ impl RepairQueue {
             retry.at = Instant::now() + if is_final { LOST_RETRY } else { retry.delay };
         }
 
-        if let Some((replica, (index, offset))) = replicas.get(group).zip(report.obsolete) {
+        if let Some((index, offset)) = report.obsolete
+            && let Some(replica) = replicas.get(group)
+        {
             trim_through(replica, index, offset, log);
         }
         for (file, state) in report.states {
-            damaged.set_state((group, file), state, replicas);
+            damaged.set_state(group, file, state, replicas);
         }
     }
 }
 
-pub(crate) fn stored_log(
+/// Plans a read of the local log from `first_index` on, for another node that repairs its replica from this one.
+pub(crate) fn plan_stored_log(
     replica: &Replica,
     first_index: u64,
     max_bytes: usize,
@@ -201,15 +249,20 @@ pub(crate) fn stored_log(
     }
 }
 
-/// Only committed entries are in cold files, which a replica may know better than Raft does after a restart.
+/// Returns the highest index that is known to be committed. After a restart, Raft's own commit index may be behind, but
+/// only committed entries are ever moved to cold files.
 fn known_committed(replica: &Replica, index: &Index) -> u64 {
     let cold_index = index.cold_index(replica.uid().0);
     replica.group().trimmable().max(cold_index)
 }
 
+/// Gets rid of damaged entries that are no longer needed, by trimming the local log through `index`. It does nothing if
+/// the log has changed since the repair was planned, so that the trim would be void or remove uncommitted records.
 fn trim_through(replica: &Replica, index: u64, offset: i64, log: &mut LogIo) {
     let raft = replica.group();
-    let high_watermark = replica.partition().map(|it| it.log().high_watermark());
+    let high_watermark = replica
+        .partition()
+        .map(|partition| partition.log().high_watermark());
     if (raft.trim().index + 1..=raft.trimmable()).contains(&index)
         && offset <= high_watermark.unwrap_or(0)
         && let Some(term) = raft.term_of(index)
@@ -218,6 +271,7 @@ fn trim_through(replica: &Replica, index: u64, offset: i64, log: &mut LogIo) {
     }
 }
 
+/// Collects what the repair thread must know of a replica, and chooses how it is repaired.
 fn plan_job(
     replica: &Replica,
     replicas: &ReplicaTable,
@@ -230,8 +284,9 @@ fn plan_job(
     let name = replica.name();
     let me = ReplicaId(raft.replica());
     let catalog = replicas.catalog();
-    let topic = name.topic_partition().zip(catalog);
-    let topic = topic.and_then(|((topic, _), catalog)| catalog.topic(topic));
+    let topic = name
+        .topic_partition()
+        .and_then(|(topic, _)| catalog?.topic(topic));
     let is_compacted =
         topic.is_some_and(|topic| !topic.internal && LogConfig::of(topic, 1).compaction.is_some());
     let is_enabled = log.writer().has_cold_files_enabled()
@@ -276,7 +331,7 @@ fn plan_job(
     }
 }
 
-/// The other nodes of a group, those without known damage first.
+/// Returns the other nodes that have or should have a replica of the group, those without known damage first.
 fn find_peers(
     replica: &Replica,
     damaged: &DamagedReplicas,

@@ -1,4 +1,11 @@
 //! The local replica of one Raft group: the metadata group or a partition.
+//!
+//! A [`Replica`] wraps the group's state machine from `chronik_core`, and adds what the shard has to remember about it.
+//! It does no I/O. The event loop feeds it messages ([`Replica::step`]) and proposals, and at the end of the cycle
+//! collects the resulting actions ([`Replica::drain`]). When a write that it asked for is durable, the loop calls
+//! [`Replica::persisted`].
+//!
+//! [`ReplicaTable`] holds all replicas of a shard, and tracks which of them need attention.
 
 mod assignment;
 mod cached_batches;
@@ -39,22 +46,28 @@ pub(crate) struct Replica {
     /// The leader and ISR, shared with the published views.
     status: Arc<GroupStatus>,
     assignment: Assignment,
-    /// Changed since the last checkpoint.
+    /// Set if the replica's state has changed since the last checkpoint, so that the next one must encode it.
     dirty: ChangeFlag,
-    /// Changed since its last review.
+    /// Set if its ISR, members or size may have changed since the event loop last reviewed it.
     changed: ChangeFlag,
-    /// As the table has counted it.
+    /// The role under which the table has counted this replica.
     role: Role,
     /// Listed among the groups to drain in this cycle. Only the table uses it.
     is_touched: bool,
+    /// Whether it served as leader at the last [`Replica::poll_started_serving`].
     was_serving: bool,
     /// Since when its current term and leader have been known.
     leader_since: Instant,
     /// The most recent election of a leader since the process started.
     last_election: Option<Change>,
     lag_history: LagHistory,
-    /// The last index of each proposal in flight, and when it was proposed.
-    proposed: VecDeque<(u64, Instant)>,
+    /// The leader's uncommitted proposals, oldest first, for measuring the commit latency.
+    proposed: VecDeque<Proposed>,
+}
+
+struct Proposed {
+    last_index: u64,
+    at: Instant,
 }
 
 #[derive(Clone, Copy)]
@@ -64,6 +77,7 @@ enum Role {
     Leaderless,
 }
 
+/// A Raft group together with the state that is built from its log.
 pub(crate) enum State {
     Metadata(Box<MetadataReplica>),
     Partition(Box<PartitionReplica>),
@@ -87,7 +101,7 @@ pub(crate) struct ReplicaKey {
 }
 
 impl Replica {
-    /// `nodes` is the order of preference until the catalog provides one.
+    /// Creates a replica. `nodes` is the order in which nodes are preferred as leader, until the catalog provides one.
     pub(crate) fn new(state: State, nodes: Vec<NodeId>, status: Arc<GroupStatus>) -> Replica {
         let mut replica = Replica {
             state,
@@ -103,6 +117,7 @@ impl Replica {
             lag_history: LagHistory::default(),
             proposed: VecDeque::new(),
         };
+        // The election policy decides when a replica campaigns, not Raft's own timeout.
         replica.group_mut().defer_campaigns();
         replica
     }
@@ -111,7 +126,8 @@ impl Replica {
         self.state.group()
     }
 
-    /// Messages, trims and output must go through this replica instead, which keeps its state in step.
+    /// Returns the Raft group. Do not step, trim or drain it directly: the methods of this replica do that, and keep
+    /// the state that is built from the log in step.
     pub(crate) fn group_mut(&mut self) -> &mut RaftGroup {
         match &mut self.state {
             State::Metadata(metadata) => metadata.group_mut(),
@@ -176,14 +192,15 @@ impl Replica {
         self.mark_changed();
     }
 
-    /// Whether this replica is one of its partition's observers.
+    /// Whether this replica is an observer: a permanent learner, usually in a remote zone, which serves reads but never
+    /// votes.
     pub(crate) fn is_observer(&self) -> bool {
         self.assignment
             .observers()
             .contains(&ReplicaId(self.group().replica()).node())
     }
 
-    /// On a leader, the observers that are no members yet, or are further behind than their topic allows.
+    /// On a leader, returns the observers that are not members yet, or are further behind than their topic allows.
     pub(crate) fn lagging_observers(&self, catalog: &Catalog) -> Vec<NodeId> {
         let mut lagging = self.assignment.observers().to_vec();
         if lagging.is_empty() {
@@ -211,11 +228,12 @@ impl Replica {
         &self.status
     }
 
-    /// Whether its log holds internal state, which is included in snapshots.
+    /// Whether this is the metadata log or an internal topic, whose contents are included in snapshots.
     pub(crate) fn is_stateful(&self) -> bool {
         self.assignment.is_internal() || self.metadata().is_some()
     }
 
+    /// Returns the Kafka leader epoch, which is the Raft term.
     pub(crate) fn epoch(&self) -> i32 {
         leader_epoch(self.group())
     }
@@ -223,7 +241,11 @@ impl Replica {
     /// The node of the leader that Raft knows.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         let leader = self.group().leadership().leader;
-        (leader != 0).then(|| ReplicaId(leader).node())
+        if leader == 0 {
+            None
+        } else {
+            Some(ReplicaId(leader).node())
+        }
     }
 
     pub(crate) fn leader_hint(&self) -> Hint {
@@ -242,7 +264,7 @@ impl Replica {
         self.last_election.as_ref()
     }
 
-    /// On a leader, the entries that a peer is known to lack.
+    /// On a leader, returns how far a peer is known to be behind, in entries and in time.
     pub(crate) fn follower_lag(&self, now: Instant, peer: &Peer) -> FollowerLag {
         let start = self.group().lag_start(peer);
         let entries = self.group().last_index().saturating_sub(start);
@@ -256,6 +278,7 @@ impl Replica {
         }
     }
 
+    /// Has the replica encoded in the next checkpoint, and reviewed in the next round.
     pub(crate) fn mark_dirty(&mut self) {
         self.dirty.set(self.uid());
         self.mark_changed();
@@ -267,10 +290,11 @@ impl Replica {
 
     /// Encodes the group's state for a checkpoint, if it changed since the last one.
     fn take_dirty_state(&mut self) -> Option<Bytes> {
-        self.dirty.clear().then(|| self.encode())
+        let was_dirty = self.dirty.clear();
+        if was_dirty { Some(self.encode()) } else { None }
     }
 
-    /// Encodes the group's state, exactly as of the appended log.
+    /// Encodes the replica's state for a checkpoint. It reflects every entry that was appended, committed or not.
     pub(crate) fn encode(&self) -> Bytes {
         match &self.state {
             State::Metadata(metadata) => metadata.encode(),
@@ -278,6 +302,7 @@ impl Replica {
         }
     }
 
+    /// Passes another replica's message to Raft.
     pub(crate) fn step(&mut self, message: Message) -> Result<(), InvalidMessage> {
         match &mut self.state {
             State::Metadata(metadata) => metadata.step(message),
@@ -307,11 +332,14 @@ impl Replica {
             // Otherwise a follower would keep these timestamps forever.
             self.proposed.clear();
         } else if last_index > before {
-            self.proposed.push_back((last_index, Instant::now()));
+            self.proposed.push_back(Proposed {
+                last_index,
+                at: Instant::now(),
+            });
         }
     }
 
-    /// The Raft ready with this number is durable.
+    /// Tells Raft that the ready with this number is durable.
     pub(crate) fn persisted(&mut self, number: u64, out: &mut Vec<Action<Ticket>>) {
         self.mark_changed();
         match &mut self.state {
@@ -320,8 +348,9 @@ impl Replica {
         }
     }
 
-    /// A trim is durable. Returns false if it is obsolete: a snapshot with a later start was installed meanwhile.
-    pub(crate) fn trimmed(&mut self, trim: Trim, offset: i64) -> bool {
+    /// Applies a trim that has become durable. Returns false if it is obsolete, because a snapshot with a later start
+    /// was installed meanwhile.
+    pub(crate) fn on_trimmed(&mut self, trim: Trim, offset: i64) -> bool {
         if trim.index <= self.group().trim().index {
             return false;
         }
@@ -349,7 +378,9 @@ impl Replica {
     /// Whether it has started to serve as leader since the last call.
     pub(crate) fn poll_started_serving(&mut self) -> bool {
         let is_serving = self.group().is_serving();
-        let has_started = !std::mem::replace(&mut self.was_serving, is_serving) && is_serving;
+        let has_started = is_serving && !self.was_serving;
+        self.was_serving = is_serving;
+
         if has_started {
             self.mark_changed();
         }
@@ -361,13 +392,14 @@ impl Replica {
         let committed = self.group().committed();
         let count = self
             .proposed
-            .partition_point(|(last, _)| *last <= committed);
+            .partition_point(|proposed| proposed.last_index <= committed);
         self.proposed
             .drain(..count)
-            .map(|(_, proposed_at)| proposed_at.elapsed())
+            .map(|proposed| proposed.at.elapsed())
     }
 
-    /// Frees the committed entries of a partition without followers. Readers have their own cache.
+    /// Frees Raft's copy of the committed entries if the partition has no followers to send them to. Consumers are
+    /// served from the tail cache.
     pub(crate) fn evict_if_unreplicated(&mut self) {
         if self.partition().is_some() && self.group().is_sole_member() {
             let committed = self.group().committed();

@@ -24,14 +24,16 @@ pub(crate) struct Append {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Payload {
-    /// Its header was checked; its bytes are patched in place. A transactional batch has an admission.
+    /// A record batch whose header has been validated. The leader patches the base offset and the leader epoch into
+    /// `bytes` in place. Only a transactional batch has an `admission`, with what the leader needs to verify its
+    /// transaction.
     Batch {
         header: BatchHeader,
         bytes: BytesMut,
         acks: Acks,
         admission: Option<Box<Admission>>,
     },
-    /// The end of a transaction, for which the partition writes a marker unless it has one.
+    /// The end of a transaction. The partition writes a commit or abort marker, unless it has written it already.
     Marker { end: End, now_ms: i64 },
 }
 
@@ -45,16 +47,19 @@ pub struct Appended {
     pub log_start_offset: i64,
 }
 
-/// The caller waiting for the outcome of a proposal.
+/// Says where the outcome of a proposal goes. The partition keeps the ticket while the proposal is in flight, and
+/// returns it together with the outcome.
 #[derive(Debug)]
 pub(crate) enum Ticket {
     Append(oneshot::Sender<Result<Appended, AppendError>>),
     Trim(oneshot::Sender<Result<i64, TrimError>>),
-    /// A change of the manifest, whose outcome the shard itself takes.
+    /// The proposal changes the manifest of a tiered partition. The shard itself takes the outcome.
     Manifest,
+    /// No caller waits for the outcome.
     Unawaited,
 }
 
+/// What a fetch requests of one partition.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadPartition {
     pub group: GroupUid,
@@ -68,13 +73,16 @@ pub struct ReadPartition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
     pub start_offset: i64,
-    /// The records before it are only in the bucket.
+    /// The first offset on this node's disk. The records between `start_offset` and this one are only in the bucket.
     pub local_start_offset: i64,
+    /// The last offset that has been uploaded to the bucket, if any.
     pub last_remote_offset: Option<i64>,
     /// All transactions with records below it have a committed marker.
     pub last_stable_offset: i64,
     pub high_watermark: i64,
+    /// The log end offset, which includes records that are not committed yet.
     pub end_offset: i64,
+    /// The current leader epoch, which is the Raft term.
     pub epoch: i32,
 }
 
@@ -89,7 +97,7 @@ impl Bounds {
     }
 }
 
-/// The leader that the client should use instead.
+/// The leader that this node knows of, so that a client that is turned away can go there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hint {
     pub leader: Option<NodeId>,

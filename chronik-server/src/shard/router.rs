@@ -81,7 +81,7 @@ impl ShardRouter {
     /// Reads partitions, in order, up to the request's limit.
     pub(crate) async fn read(&self, mut read: Read) -> Option<Vec<Result<Found, ReadError>>> {
         let groups = read.partitions.iter().map(|partition| partition.group);
-        if let Some(inbox) = self.inboxes.of_all(groups) {
+        if let Some(inbox) = self.inboxes.common_inbox(groups) {
             let (reply, response) = oneshot::channel();
             self.try_send(inbox, DataEvent::Read(Box::new(read), reply));
             return response.await.ok();
@@ -115,7 +115,7 @@ impl ShardRouter {
         positions: Vec<(GroupUid, u64)>,
     ) -> Option<Vec<chronik_wal::Plan>> {
         let request = |positions, reply| Query::Locate { positions, reply };
-        self.call_split(positions, |position| position.0, request)
+        self.call_split(positions, |(group, _)| *group, request)
             .await
     }
 
@@ -123,7 +123,11 @@ impl ShardRouter {
     pub(crate) fn deliver_messages(&self, from: NodeId, messages: &mut Vec<GroupMessage>) {
         super::peer_io::drop_corrupt(from, messages, &self.metrics);
         let event = |messages| PeerEvent::Messages { from, messages };
-        self.send_split(std::mem::take(messages), |it| GroupUid(it.group), event);
+        self.send_split(
+            std::mem::take(messages),
+            |message| GroupUid(message.group),
+            event,
+        );
     }
 
     /// Queues an update that another node broadcast.
@@ -173,7 +177,7 @@ impl ShardRouter {
 
     /// Transfers leadership of these groups to these nodes, where that is possible immediately.
     pub(crate) fn transfer_to_nodes(&self, targets: Vec<(GroupUid, NodeId)>) {
-        self.send_split(targets, |target| target.0, ControlEvent::TransferToNodes);
+        self.send_split(targets, |(group, _)| *group, ControlEvent::TransferToNodes);
     }
 
     /// Gives the elections of these groups priority, because clients wait for them.
@@ -189,8 +193,11 @@ impl ShardRouter {
     /// Passes on the responses of transaction coordinators, and waits for room.
     pub(crate) async fn deliver_enlisted(&self, answers: Vec<Enlisted>) {
         let mut parts = Vec::new();
-        self.inboxes
-            .split(answers, |it| it.replica.group, |_, part| parts.push(part));
+        self.inboxes.split(
+            answers,
+            |answer| answer.replica.group,
+            |_, part| parts.push(part),
+        );
         for part in parts {
             self.send_reliably(ControlEvent::Enlisted(part)).await;
         }
@@ -315,6 +322,7 @@ impl ShardRouter {
         matches!(tokio::task::spawn_blocking(send).await, Ok(true))
     }
 
+    /// Sends a request to the one shard that it concerns, and awaits the response.
     async fn call<T, E: Into<Event>>(
         &self,
         request: impl FnOnce(oneshot::Sender<T>) -> E,
@@ -324,7 +332,7 @@ impl ShardRouter {
         response.await.ok()
     }
 
-    /// Waits for every shard that responds at all, even if another one does not.
+    /// Sends a request to every shard. It awaits all responses, even if one shard has dropped the request.
     async fn call_all<T, E: Into<Event>>(
         &self,
         request: impl Fn(oneshot::Sender<T>) -> E,
@@ -373,6 +381,7 @@ impl ShardRouter {
             .collect()
     }
 
+    /// Sends each shard one event with the items that it owns.
     fn send_split<I, E: Into<Event>>(
         &self,
         items: Vec<I>,
@@ -385,7 +394,8 @@ impl ShardRouter {
     }
 
     fn inbox_for(&self, event: &Event) -> &Sender<Event> {
-        self.inboxes.of(event.group().unwrap_or(GroupUid::META))
+        self.inboxes
+            .inbox_of(event.group().unwrap_or(GroupUid::META))
     }
 
     /// Returns whether the event was queued.
@@ -402,6 +412,7 @@ impl ShardRouter {
     }
 }
 
+/// Responds to an event that did not fit into the inbox with an error that the client retries.
 fn reject(event: Event) {
     match event {
         Event::Data(DataEvent::Append(appends)) => {

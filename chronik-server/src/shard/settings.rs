@@ -10,14 +10,15 @@ use chronik_fault::Planted;
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) node: NodeId,
-    /// Different for every start of the process.
+    /// A random number that identifies this start of the process.
     pub(crate) boot: u64,
     pub(crate) election_ticks: usize,
     pub(crate) heartbeat_ticks: usize,
     /// A process that stalled for this long may have been deposed as leader.
     pub(crate) stall_timeout: Duration,
-    /// A replica that lags longer leaves the ISR, and must stay in sync for the second period to rejoin it.
+    /// A follower that lags for longer than this leaves the ISR.
     pub(crate) lag_ticks: u64,
+    /// A follower must stay in sync for this long to rejoin the ISR.
     pub(crate) lag_rejoin_ticks: u64,
     /// The largest batch that fits into a segment, whatever else is in its frame.
     pub(crate) max_batch_bytes: u32,
@@ -25,13 +26,14 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    pub(crate) fn of_group(&self, group: GroupUid, replica: ReplicaId) -> GroupSettings {
+    /// Returns the Raft settings for this node's replica of a group.
+    pub(crate) fn group_settings(&self, group: GroupUid, replica: ReplicaId) -> GroupSettings {
         let spread = (replica.node().0 + group.0) % self.election_ticks as u64;
         GroupSettings {
             uid: group,
             replica: replica.0,
             boot: self.boot,
-            // Differs among the voters of a group, provided that their nodes have consecutive ids.
+            // Voters on nodes with consecutive ids get different timeouts, which makes split votes unlikely.
             election_ticks: self.election_ticks + spread as usize,
             heartbeat_ticks: self.heartbeat_ticks,
             applies_entries: group == GroupUid::META,

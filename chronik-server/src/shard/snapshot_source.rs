@@ -1,4 +1,8 @@
-//! Captures the current state of groups for a snapshot: a few per loop iteration, so that other work is not delayed.
+//! Captures the current state of Raft groups for a snapshot file.
+//!
+//! The snapshot task (`crate::backup`) sends one request after the other, and each response covers only a few groups,
+//! so that the event loop is never held up for long. [`StateLog`] tells that task how much has changed since its last
+//! snapshot.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,7 +14,7 @@ use super::event::Captured;
 use super::replica::{MetadataReplica, PartitionReplica, ReplicaTable, State};
 use crate::storage::snapshot::Part;
 
-/// The entries and bytes that stateful groups have written since the process started.
+/// Counts the entries and bytes that the metadata log and the internal topics have written since the process started.
 #[derive(Debug, Default)]
 pub(crate) struct StateLog {
     entries: AtomicU64,
@@ -21,8 +25,10 @@ pub(crate) struct StateLog {
 const MAX_BYTES: usize = 256 << 10;
 const MAX_GROUPS: usize = 64;
 
-/// Stops before a group from `queued_from` on, whose replica a later cycle creates: a snapshot cannot be restored if its
-/// catalog lists a partition that it lacks.
+/// Captures the first few of these groups.
+///
+/// The groups from `queued_from` on are still in the creation queue. The capture stops before them instead of skipping
+/// them, because a snapshot cannot be restored if its catalog lists a partition that it lacks.
 pub(crate) fn capture(
     groups: &[GroupUid],
     queued_from: Option<GroupUid>,
@@ -38,7 +44,7 @@ pub(crate) fn capture(
             break;
         }
         captured.processed += 1;
-        // A replica that has no state of its group yet has no part.
+        // A replica that has just joined its group has no state yet, and yields no part.
         let part = replicas
             .get(*group)
             .and_then(|replica| match replica.state() {
@@ -62,7 +68,7 @@ impl StateLog {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Entries and bytes.
+    /// Returns the number of entries and the number of bytes.
     pub(crate) fn written(&self) -> (u64, u64) {
         (
             self.entries.load(Ordering::Relaxed),

@@ -1,5 +1,8 @@
-//! The log of a stopped node during an offline recovery: what its replicas hold, and the replacement of its metadata
-//! log.
+//! The WAL of a stopped node during an offline recovery from a lost metadata majority (`chronik-server recover`).
+//!
+//! [`StoppedLog::open`] reports how far each replica's log reaches, from which the recovery plans a new catalog.
+//! [`StoppedLog::rewrite`] then installs that catalog as a Raft snapshot of the metadata group. No shard runs
+//! meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::sync_channel;
@@ -20,6 +23,7 @@ use super::wal_records::install_record;
 /// An open log whose threads do not run yet.
 pub(crate) struct StoppedLog {
     recovered: Recovered,
+    /// What this node has, as the planner of the recovery needs it.
     survivor: Survivor,
     metadata_commit: u64,
 }
@@ -60,7 +64,7 @@ impl StoppedLog {
                 source,
             };
             let rebuilt = replay.rebuild(group, |replica| idle_settings(uid, replica));
-            match rebuilt.map_err(unreadable)?.0 {
+            match rebuilt.map_err(unreadable)?.state {
                 State::Metadata(replica) => {
                     metadata = Some((latest_catalog(&replica).map_err(unreadable)?, replica));
                 }
@@ -92,8 +96,11 @@ impl StoppedLog {
     /// Replaces the metadata log with `snapshot`, if there is one, and destroys the replicas of `deleted`. Returns once
     /// that is durable.
     ///
-    /// The snapshot's record alone decides whether the node is recovered: the term before it changes no log, and the
-    /// replicas after it are only garbage.
+    /// Replaces the metadata log with `snapshot`, if there is one, and destroys the replicas of `deleted`. Returns once
+    /// that is durable.
+    ///
+    /// A crash in between is safe, because the snapshot's record alone decides whether the node is recovered. The hard
+    /// state before it only raises the term, and the replicas that are destroyed after it are no longer in the catalog.
     pub(crate) fn rewrite(
         self,
         snapshot: Option<&Install>,
@@ -111,7 +118,8 @@ impl StoppedLog {
                 GroupUid::META.0,
                 hard_state.encode(),
             ));
-            records.push(install_record(GroupUid::META, snapshot, None).0);
+            let (install, _start) = install_record(GroupUid::META, snapshot, None);
+            records.push(install);
         }
 
         records.extend(

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use super::event::ProposeError;
 use super::metadata_service::check_upgrade;
 use super::offline::partition_names;
-use super::recovery::{Replay, Replayed};
+use super::recovery::{Rebuilt, Replay, Replayed};
 use super::replica::{MetadataReplica, PartitionReplica, Replica, ReplicaCreation, State};
 use super::request::{Append, Payload, Ticket};
 
@@ -132,7 +132,7 @@ fn recovered(replica: &Replica) -> RecoveredGroup {
 
 fn rebuild(replay: &mut Replay, group: &RecoveredGroup) -> Replica {
     let rebuilt = replay.rebuild(group, |me| settings(GroupUid(group.uid), me));
-    let (state, nodes) = rebuilt.expect("a state of this version");
+    let Rebuilt { state, nodes } = rebuilt.expect("a state of this version");
     Replica::new(state, nodes, Arc::default())
 }
 
@@ -265,7 +265,9 @@ fn metadata_leader(commands: Vec<Command>) -> Replica {
         seen: Vec::new(),
         security: Default::default(),
     });
-    commands.into_iter().for_each(|one| _ = catalog.apply(one));
+    for command in commands {
+        catalog.apply(command);
+    }
 
     let group = RaftGroup::new(&settings(GroupUid::META, ME), Stored::new(vec![ME.0]));
     let replica = MetadataReplica::new(group, catalog, 2);

@@ -1,5 +1,9 @@
-//! What the partitions that this node leads ask of transaction coordinators: to enlist them, and what has become of the
-//! transactions that stay open. `coordinator::transport` takes the questions there.
+//! What the partitions that this shard leads ask of transaction coordinators.
+//!
+//! Before a leader accepts the first batch of a transaction, it asks the coordinator to *enlist* the partition, so that
+//! the partition is sure to get a marker in the end. It also asks about transactions that stay open for long, because
+//! each of them holds back the last stable offset. The questions of a cycle are sent together, `coordinator::transport`
+//! takes them to the coordinators, and the answers return as events.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,8 +28,9 @@ const ASK_AFTER_MS: i64 = 10_000;
 pub(super) const QUEUED_CYCLES: usize = 1024;
 
 pub(super) struct OpenTransactions {
-    /// The partitions that have had an open transaction since the last check, as leaders. No others are visited.
+    /// The partitions led here that have had an open transaction since the last check. The check visits no others.
     watched: FxHashSet<GroupUid>,
+    /// When the next check is due.
     deadline: Instant,
     unsent: Vec<Question>,
     questions: mpsc::Sender<Vec<Question>>,
@@ -41,6 +46,7 @@ impl OpenTransactions {
         }
     }
 
+    /// Queues a partition's request to take part in a transaction.
     pub(super) fn enlist(
         &mut self,
         replica: &Replica,
@@ -61,9 +67,10 @@ impl OpenTransactions {
         });
     }
 
+    /// Adds a partition to the periodic check if it is led here and has an open transaction.
     pub(super) fn watch_if_open(&mut self, replica: &Replica) {
-        let partition = replica.partition();
-        if partition.is_some_and(|it| it.log().transactions().has_open())
+        if let Some(partition) = replica.partition()
+            && partition.log().transactions().has_open()
             && replica.group().is_leader()
         {
             self.watched.insert(replica.uid());
@@ -127,11 +134,14 @@ impl OpenTransactions {
 /// Tells the operator of a partition that refuses new transactions. Producers only get an error that they retry.
 pub(super) fn report_if_full(replica: &Replica, outcome: Outcome, metrics: &Metrics) {
     if let Outcome::Rejected(Rejected::Transaction(TransactionError::Busy)) = outcome
-        && let Some(transactions) = replica.partition().map(|it| it.log().transactions())
+        && let Some(transactions) = replica
+            .partition()
+            .map(|partition| partition.log().transactions())
         && transactions.is_full()
     {
         let refused = &metrics.partition_transaction.refused;
         refused.increment();
+        // Producers keep retrying, so the warning becomes rarer and rarer.
         if refused.get().is_power_of_two() {
             warn!(
                 partition = %replica.name(),

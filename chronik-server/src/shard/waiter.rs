@@ -14,12 +14,13 @@ use tokio::sync::Notify;
 pub(crate) struct Waiter {
     read_committed: bool,
     min_bytes: u64,
-    /// In the responses to the initial read.
-    present_bytes: AtomicU64,
-    /// Those, and the bytes that have become visible since.
+    /// The bytes that the shards found when the fetch first read its partitions.
+    initial_bytes: AtomicU64,
+    /// The initial bytes plus those that have become visible since.
     counted_bytes: AtomicU64,
     /// The response to the initial read had enough bytes, so the fetch does not wait.
     satisfied: AtomicBool,
+    /// The fetch has been woken, so the partitions need not keep this waiter.
     done: AtomicBool,
     woken: Notify,
 }
@@ -29,7 +30,7 @@ impl Waiter {
         Arc::new(Waiter {
             read_committed,
             min_bytes,
-            present_bytes: AtomicU64::new(0),
+            initial_bytes: AtomicU64::new(0),
             counted_bytes: AtomicU64::new(0),
             satisfied: AtomicBool::new(false),
             done: AtomicBool::new(false),
@@ -52,18 +53,20 @@ impl Waiter {
         self.satisfied.load(Ordering::Acquire)
     }
 
-    /// Counts the bytes of one shard's response, and returns whether the responses so far satisfy the fetch.
-    pub(crate) fn has_enough(&self, present: u64) -> bool {
-        let has_enough =
-            self.present_bytes.fetch_add(present, Ordering::Relaxed) + present >= self.min_bytes;
-        if !has_enough {
-            self.add(present);
+    /// Counts the bytes that one shard found in its initial read. Returns whether the initial reads so far satisfy the
+    /// fetch.
+    pub(crate) fn count_initial_bytes(&self, bytes: u64) -> bool {
+        let total = self.initial_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if total >= self.min_bytes {
+            return true;
         }
-        has_enough
+
+        self.count_new_bytes(bytes);
+        false
     }
 
-    /// Counts newly visible bytes.
-    pub(crate) fn add(&self, bytes: u64) {
+    /// Counts bytes that have become visible, and wakes the fetch once it has enough.
+    pub(crate) fn count_new_bytes(&self, bytes: u64) {
         if self.counted_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes >= self.min_bytes {
             self.wake();
         }

@@ -8,14 +8,15 @@ use chronik_core::raft::{Install, Members, changes_members};
 use chronik_core::wire;
 use chronik_wal::{Kind, Record};
 
-/// The row flag of an entry that changes the group's membership.
+/// The WAL flag of an entry that changes the group's members.
 pub(crate) const CHANGES_MEMBERS: u8 = 0x01;
 
-/// The row flag of the entry with which a replica made itself the only voter. It is not replicated.
+/// The WAL flag of the entry with which a replica made itself the only voter, in a recovery from a lost majority. The
+/// flag is not replicated.
 pub(crate) const FORCES_LEADER: u8 = 0x02;
 
-/// Returns the log record of an installed snapshot, and where the log then starts; `log` is the resulting partition
-/// state.
+/// Returns the record that installs a Raft snapshot, and the position at which the group's log then starts. For a
+/// partition, `log` is its state after the installation.
 pub(crate) fn install_record(
     group: GroupUid,
     install: &Install,
@@ -33,6 +34,7 @@ pub(crate) fn install_record(
     (record, start)
 }
 
+/// Returns the record of a group's members, as of the entry with index `as_of`.
 pub(crate) fn members_record(group: GroupUid, as_of: u64, members: &Members) -> Record {
     let mut body = wire::Writer::new();
     members.encode(&mut body);
@@ -41,6 +43,7 @@ pub(crate) fn members_record(group: GroupUid, as_of: u64, members: &Members) -> 
     record
 }
 
+/// Returns the record of a Raft entry. For a partition, the caller adds the offsets and the timestamp.
 pub(crate) fn entry_record(group: GroupUid, entry: Entry) -> Record {
     let mut record = Record::new(Kind::Entry, group.0, Bytes::new());
     record.term = entry.term;

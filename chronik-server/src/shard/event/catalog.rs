@@ -28,7 +28,7 @@ pub(crate) struct Membership {
     pub(crate) cluster_id: String,
     /// The security state to begin with if this node bootstraps the cluster.
     pub(crate) founding: Founding,
-    /// The node is not ready until they are registered.
+    /// This node's Kafka listeners. It is not ready until the catalog has them.
     pub(crate) listeners: Listeners,
 }
 
@@ -46,22 +46,26 @@ pub(crate) enum MetaBootstrap {
     Joined,
 }
 
+/// One step that the first shard has taken with the metadata group. The other shards replay these steps in order.
 #[derive(Clone, Debug)]
 pub(crate) enum CatalogUpdate {
-    /// The node starts from a snapshot with this catalog. The first shard waits until the sender is dropped.
+    /// The node starts from a snapshot with this catalog. The receiver creates its replicas from that snapshot, and
+    /// then drops the sender, for which the first shard waits.
     Restore(Arc<CatalogCopy>, Arc<Membership>, SyncSender<()>),
-    /// The node is a member of a cluster.
+    /// The node has become a member of a cluster, or has restarted as one.
     Joined(Arc<CatalogCopy>, Arc<Membership>),
-    /// The catalog after one entry.
+    /// One metadata entry was applied. The copy is the catalog after that entry.
     Applied(Arc<CatalogCopy>, Arc<Applied>),
-    /// The end of the entries that were applied together.
+    /// A batch of [`CatalogUpdate::Applied`] has ended.
     Changed,
     /// A snapshot has replaced the catalog.
     Replaced(Arc<CatalogCopy>),
+    /// A client has created partitions. The receiver holds on to the creation until its own new replicas have leaders.
     AwaitLeaders(Arc<TopicCreation>),
-    /// The state of the metadata replica, and until when it may be relied on.
+    /// The state of the metadata replica, and the time until which the receiver may rely on it.
     State(MetadataState, Instant),
-    /// The first shard has contributed to a checkpoint, with the catalog as of the updates before this one.
+    /// The first shard has begun a checkpoint, whose catalog includes all updates before this one. The receiver must
+    /// now contribute the states of its replicas.
     Checkpoint(Round),
 }
 
@@ -72,12 +76,17 @@ pub(crate) struct CatalogCopy {
     pub(crate) statuses: OrdMap<GroupUid, Arc<GroupStatus>>,
 }
 
+/// A task on this node that waits for the outcome of its metadata proposal.
 pub(crate) struct Caller {
     pub(crate) reply: oneshot::Sender<Outcome>,
     pub(crate) since: Instant,
 }
 
-/// An applied creation of topics or partitions. Its caller gets the response when the last shard lets go of it.
+/// The delayed response to a proposal that created topics or partitions.
+///
+/// A client expects to be able to produce to a topic as soon as it is created, so the response waits for the new
+/// leaders. Every shard holds an `Arc` of this struct until its own new replicas have one. Dropping the last `Arc`
+/// sends the response.
 pub(crate) struct TopicCreation {
     pub(crate) groups: Vec<GroupUid>,
     pub(crate) response: Option<(Caller, Outcome)>,

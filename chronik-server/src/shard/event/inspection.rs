@@ -10,7 +10,7 @@ use super::DamagedFile;
 use crate::shard::history::Change;
 use crate::storage::snapshot::Part;
 
-/// Everything this node knows of its groups; those of one shard as of one moment.
+/// Everything that this node knows of its Raft groups. The groups of one shard are captured at the same moment.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inspection {
     pub(crate) groups: Vec<GroupView>,
@@ -69,6 +69,7 @@ pub(crate) struct GroupView {
     pub(crate) role: Role,
     pub(crate) term: u64,
     pub(crate) leader: Option<NodeId>,
+    /// The commit index. This field and the next four are Raft log indexes, not Kafka offsets.
     pub(crate) commit: u64,
     pub(crate) applied: u64,
     pub(crate) persisted: u64,
@@ -79,6 +80,7 @@ pub(crate) struct GroupView {
     pub(crate) since: Duration,
     pub(crate) voters: Vec<ReplicaId>,
     pub(crate) learners: Vec<ReplicaId>,
+    /// The voters of the old configuration, while the group is in joint consensus.
     pub(crate) outgoing: Vec<ReplicaId>,
     /// Empty unless this replica is the leader.
     pub(crate) progress: Vec<Progress>,
@@ -87,7 +89,8 @@ pub(crate) struct GroupView {
     pub(crate) last_election: Option<Change>,
     /// The partition's name and its first damaged files, if it has any.
     pub(crate) damage: Option<(String, Vec<DamagedFile>)>,
-    /// Only while the replica knows no leader.
+    /// How far the local log reaches, for a recovery from a lost majority. It is set only while the replica knows no
+    /// leader.
     pub(crate) log: Option<ReplicaLog>,
 }
 

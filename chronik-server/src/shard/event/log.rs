@@ -9,18 +9,19 @@ use chronik_wal::{ReadError, ReplaceError};
 
 use crate::shard::replica::ReplicaKey;
 
-/// The purpose of a log task, returned when the task is durable.
+/// Travels with a WAL write and comes back when the write is durable, to tell the shard what to do next.
 #[derive(Debug)]
 pub(crate) enum Token {
-    /// A replica's Raft ready with this number, and the snapshot that it installs, if any.
+    /// The write holds the Raft ready with this number: one batch of entries and hard state that Raft asked to persist.
+    /// `installed` is set if it includes a snapshot.
     Ready {
-        of: ReplicaKey,
+        replica: ReplicaKey,
         number: u64,
         installed: Option<Installed>,
     },
-    /// The log start offset advanced.
+    /// The write moves the start of the replica's log forward.
     Trimmed {
-        of: ReplicaKey,
+        replica: ReplicaKey,
         trim: Trim,
         offset: i64,
     },
@@ -31,7 +32,7 @@ pub(crate) enum Token {
 impl Token {
     pub(crate) fn group(&self) -> GroupUid {
         match self {
-            Token::Ready { of, .. } | Token::Trimmed { of, .. } => of.group,
+            Token::Ready { replica, .. } | Token::Trimmed { replica, .. } => replica.group,
             Token::Unawaited(group) => *group,
         }
     }
@@ -45,6 +46,7 @@ pub(crate) struct Installed {
     pub(crate) since: Instant,
 }
 
+/// The result of one compaction pass over a partition.
 #[derive(Debug)]
 pub(crate) struct FinishedPass {
     pub(crate) group: GroupUid,

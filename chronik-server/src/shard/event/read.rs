@@ -14,7 +14,7 @@ use crate::shard::request::{Bounds, Hint, ReadPartition};
 use crate::shard::session_marks::SessionMarks;
 use crate::shard::waiter::Waiter;
 
-/// A read from several partitions at once.
+/// A fetch from several partitions at once.
 #[derive(Clone, Debug)]
 pub(crate) struct Read {
     pub(crate) partitions: Vec<ReadPartition>,
@@ -25,16 +25,20 @@ pub(crate) struct Read {
     pub(crate) max_bytes: usize,
     /// If fewer than its minimum bytes are available, the waiter is notified when more arrive.
     pub(crate) waiter: Option<Arc<Waiter>>,
-    /// The fetch session to register with the partitions.
+    /// The fetch session (KIP-227) of the request. It is registered with the partitions, which mark it when they
+    /// change.
     pub(crate) session: Option<Arc<SessionMarks>>,
-    /// Set once the session knows of this read.
+    /// The number of this read within its session. It is `None` until [`Read::record_in_session`] has assigned it.
     pub(crate) read_number: Option<ReadNumber>,
 }
 
 impl Read {
-    /// Tells the session of this read, once for all the shards that serve it, and before any of them does.
+    /// Tells the session of this read. That must happen once, even if several shards serve parts of the read, and before
+    /// any of them registers the session with a partition.
     pub(crate) fn record_in_session(&mut self) {
-        if let Some(session) = self.session.as_ref().filter(|_| self.read_number.is_none()) {
+        if self.read_number.is_none()
+            && let Some(session) = &self.session
+        {
             self.read_number = Some(session.record_read(&self.partitions, self.waiter.as_ref()));
         }
     }
@@ -45,10 +49,11 @@ pub(crate) type ReadReply = oneshot::Sender<Vec<Result<Found, ReadError>>>;
 /// Which replicas may answer a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
+    /// Only the leader.
     Leader,
     /// Any replica, once it exposes everything that was acknowledged before the read arrived.
     AnyReplica,
-    /// Any replica: that has already been confirmed for this read attempt.
+    /// Any replica, without a further ReadIndex round: this read has been through one as [`Source::AnyReplica`].
     Confirmed,
     /// The local replica, up to the commit index it knows, regardless of which node leads.
     Own,
@@ -59,7 +64,8 @@ pub enum Source {
 pub(crate) struct Found {
     pub(crate) bounds: Bounds,
     pub(crate) data: Data,
-    /// As of the same moment as the bounds; only for `read_committed`, and if there may be records.
+    /// The aborted transactions, as of the same moment as the bounds. It is set only for a `read_committed` fetch that
+    /// may return records.
     pub(crate) aborted: Option<AbortedList>,
 }
 
@@ -90,7 +96,7 @@ pub enum OffsetQuery {
     End,
     /// The first batch, of those that end after `from`, with a record at or after this time.
     Timestamp { from: i64, timestamp: i64 },
-    /// The same, for the record with the highest timestamp.
+    /// The batch, of those that end after `from`, with the highest timestamp.
     MaxTimestamp { from: i64 },
     /// The end of the largest epoch at or below this one.
     EpochEnd(i32),
@@ -98,11 +104,14 @@ pub enum OffsetQuery {
     EpochAt(i64),
 }
 
+/// The response to an [`OffsetQuery`].
 #[derive(Debug)]
 pub(crate) enum Position {
     Bounds(Bounds),
-    /// The local batch to search, `None` if there is no such record; and the objects before the local log, if any.
+    /// The response to a timestamp query. The caller searches the records itself: first in the objects that precede the
+    /// local log, if there are any, then in the local batch that the plan locates, if there is one.
     Batch(Bounds, Option<chronik_wal::Plan>, Option<Box<RemoteLog>>),
+    /// The epoch that was found, and its end offset.
     EpochEnd(Option<(i32, i64)>),
     Epoch(Option<i32>),
 }
@@ -123,7 +132,7 @@ pub struct ProducerState {
     pub open: Option<Open>,
 }
 
-/// A state that replaces records, and the first offset that it does not cover.
+/// A coordinator's snapshot of its state, and the first offset that the snapshot does not cover.
 #[derive(Clone, Debug, Default)]
 pub struct KeptState {
     pub offset: i64,

@@ -24,19 +24,21 @@ pub(crate) struct RepairJob {
     pub(crate) method: Method,
     pub(crate) log: LocalLog,
     pub(crate) peers: Vec<Peer>,
-    /// In the order of the log.
+    /// The damaged files, in the order of the log.
     pub(crate) files: Vec<DamagedFile>,
+    /// The offsets whose loss an operator has accepted, if no replica has them any more.
     pub(crate) consent: Option<SkipConsent>,
 }
 
 /// The result of a [`RepairJob`].
 #[derive(Debug, Default)]
 pub(crate) struct RepairReport {
-    /// A file was replaced. A segment may have further damage, which is then due at once.
+    /// A file was replaced. A segment may have further damage, so the next attempt starts without a backoff.
     pub(crate) has_progress: bool,
     /// The files that are still damaged.
     pub(crate) states: Vec<(FileId, RepairState)>,
-    /// The log is to be trimmed through this index, after which this offset follows.
+    /// The damaged entries are not needed any more, and can be trimmed instead of repaired. The values are the last
+    /// index to remove, and the offset at which the log then starts.
     pub(crate) obsolete: Option<(u64, i64)>,
 }
 

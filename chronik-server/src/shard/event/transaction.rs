@@ -11,7 +11,8 @@ use crate::shard::replica::{GroupName, ReplicaKey};
 
 #[derive(Debug)]
 pub(crate) enum Question {
-    /// It must be answered with [`Enlisted`], because batches wait for that.
+    /// Asks the coordinator to add the partition to a producer's transaction. It must be answered with [`Enlisted`],
+    /// because the producer's batches wait for that.
     Enlist {
         replica: ReplicaKey,
         question: partition::Question,
@@ -19,7 +20,8 @@ pub(crate) enum Question {
         topic: Arc<str>,
         partition: i32,
     },
-    /// A later check repeats it if the transaction is still open.
+    /// Asks what has become of a transaction that has been open for a long time. It may be dropped: a later check
+    /// repeats it if the transaction is still open.
     Overdue {
         group: GroupUid,
         name: GroupName,
@@ -27,6 +29,7 @@ pub(crate) enum Question {
     },
 }
 
+/// A coordinator's answer to [`Question::Enlist`].
 #[derive(Debug)]
 pub(crate) struct Enlisted {
     pub(crate) replica: ReplicaKey,

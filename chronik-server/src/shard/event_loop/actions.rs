@@ -1,5 +1,12 @@
-//! Executes, in order, what Raft groups and the log report: actions, durable writes, and the committed catalog changes
-//! that create and destroy replicas.
+//! The second half of the event loop: executes what the Raft groups and the WAL report.
+//!
+//! A replica does no I/O itself. When it is drained, it returns *actions* such as "send these messages" or "persist
+//! these entries", and [`Shard::execute_actions`] passes each to the part that performs it. When a write is durable,
+//! the WAL sends an event, and [`Shard::on_wal_event`] tells the replica, which may return further actions.
+//!
+//! The committed entries of the metadata group arrive as an action too. Applying them changes the catalog, and the rest
+//! of this file creates and destroys local replicas to match it. The first shard does that directly
+//! ([`Shard::apply_metadata`]), and the others when they receive its updates ([`Shard::follow_catalog`]).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +32,7 @@ use crate::shard::transactions::report_if_full;
 use crate::telemetry::metrics::ProducePhase;
 
 impl Shard {
-    /// Executes the actions that a group has put into the buffer.
+    /// Executes, in order, the actions that the replica of `group` has put into `self.actions`.
     pub(super) fn execute_actions(&mut self, group: GroupUid) {
         let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
@@ -40,8 +47,8 @@ impl Shard {
                 }
                 Action::Raft(RaftAction::Send(messages)) => {
                     for message in messages {
-                        self.catch_up
-                            .record_sent(group, self.peers.send(replica, message));
+                        let catch_up_bytes = self.peers.send(replica, message);
+                        self.catch_up.record_sent(group, catch_up_bytes);
                     }
                 }
                 Action::Raft(RaftAction::Persist(persist)) => {
@@ -87,7 +94,8 @@ impl Shard {
                 }
                 Action::LogStart(offset) => {
                     self.log.trim_below(replica, offset);
-                    // The last stable offset is never below the log start offset.
+                    // The last stable offset is never below the log start offset, so a trim may make records visible to
+                    // `read_committed` fetches.
                     if let Some(partition) = replica.partition_mut() {
                         partition.notify_fetches();
                     }
@@ -98,7 +106,7 @@ impl Shard {
         self.actions = actions;
     }
 
-    /// Lets the parts that follow a group's state see its result.
+    /// Updates everything that depends on the state of a replica, after its actions have been executed.
     pub(super) fn after_drain(&mut self, group: GroupUid) {
         let Some(replica) = self.replicas.get_mut(group) else {
             return;
@@ -117,7 +125,8 @@ impl Shard {
             self.metadata.stop_waiting_for_leader(group);
         }
 
-        // After every drain, because a leader that has stalled accepts no proposal until it is confirmed.
+        // This is tried after every drain, and not only when the replica starts to lead, because a leader that has stalled
+        // accepts no proposal until it is confirmed.
         if group == GroupUid::META && replica.group().is_serving() {
             self.metadata.bootstrap_if_new(&mut self.replicas);
         }
@@ -125,11 +134,11 @@ impl Shard {
             self.step_group_election(group, GroupEvent::TimedOut);
         }
 
-        // The leader may confirm its commit index without any entry being applied.
-        if group == GroupUid::META && self.metadata.has_just_caught_up(&self.replicas) {
-            self.publish_view();
-        }
         if group == GroupUid::META {
+            // The replica can catch up without applying an entry: the leader may just confirm its commit index.
+            if self.metadata.has_just_caught_up(&self.replicas) {
+                self.publish_view();
+            }
             self.publish_metadata_state();
         }
 
@@ -146,31 +155,40 @@ impl Shard {
     /// Passes the responses of transaction coordinators to the replicas that asked.
     pub(super) fn on_enlisted(&mut self, answers: Vec<Enlisted>) {
         let now_ms = clock::wall_ms();
-        for Enlisted {
-            replica,
-            question,
-            answer,
-        } in answers
-        {
-            let found = self.replicas.touch(replica.group);
-            let found = found.filter(|found| found.key() == replica);
-            if let Some(partition) = found.and_then(Replica::partition_mut) {
-                partition
-                    .core_mut()
-                    .enlisted(question, answer, now_ms, &mut self.actions);
-                self.execute_actions(replica.group);
+        for enlisted in answers {
+            let group = enlisted.replica.group;
+            let Some(replica) = self.replicas.touch(group) else {
+                continue;
+            };
+
+            // The replica that asked may have been replaced by a new one of the same group.
+            if replica.key() == enlisted.replica
+                && let Some(partition) = replica.partition_mut()
+            {
+                partition.core_mut().enlisted(
+                    enlisted.question,
+                    enlisted.answer,
+                    now_ms,
+                    &mut self.actions,
+                );
+                self.execute_actions(group);
             }
         }
     }
 
+    /// Handles a report of the WAL: a finished write, a change of its files, or damage.
     pub(super) fn on_wal_event(&mut self, event: WalEvent<Token>) {
         match event {
             WalEvent::Durable(tasks) => {
                 for task in tasks {
-                    if let Some((group, number)) = self.log.on_durable(task, &mut self.replicas)
-                        && let Some(replica) = self.replicas.get_mut(group)
-                    {
-                        replica.persisted(number, &mut self.actions);
+                    let Some(ready) = self.log.on_durable(task, &mut self.replicas) else {
+                        continue;
+                    };
+
+                    // Raft may now send the responses and votes that promise durability, and may commit.
+                    let group = ready.replica.group;
+                    if let Some(replica) = self.replicas.get_mut(group) {
+                        replica.persisted(ready.number, &mut self.actions);
                         self.execute_actions(group);
                         self.replicas.touch(group);
                     }
@@ -183,9 +201,9 @@ impl Shard {
                     .map(|change| GroupUid(change.group))
                     .collect();
                 self.log.on_cold_changes(changes);
-                groups
-                    .iter()
-                    .for_each(|group| self.replicas.mark_changed(*group));
+                for group in &groups {
+                    self.replicas.mark_changed(*group);
+                }
                 self.compactor.on_cold_changes(
                     &groups,
                     &mut self.replicas,
@@ -206,15 +224,15 @@ impl Shard {
                 self.checkpointer
                     .on_complete(&self.replicas, &mut self.log, &self.metrics)
             }
-            // The index has the clean offset that this made durable.
+            // Compaction has replaced cold files. The index already has the new clean offset, so nothing is left to do.
             WalEvent::Replaced { .. } => {}
             WalEvent::Damaged { group, damage } => {
                 let group = GroupUid(group);
                 let index = self.log.index();
-                if self
-                    .damaged
-                    .record(group, &damage, &self.replicas, index, &self.metrics)
-                {
+                let is_new =
+                    self.damaged
+                        .record(group, &damage, &self.replicas, index, &self.metrics);
+                if is_new {
                     self.replicas.mark_changed(group);
                     self.compactor.on_damage(group);
                     self.repairs.make_due(group);
@@ -238,8 +256,8 @@ impl Shard {
         self.metadata.set_membership(membership.clone());
 
         if !self.replicas.contains(GroupUid::META) {
-            // Restore the partitions first, so that the snapshot is no longer needed if a restart finds the metadata
-            // group.
+            // A restart that finds the metadata group in the WAL deletes the snapshot. All partitions must therefore be
+            // in the WAL before the metadata group is.
             if let Some(catalog) = self.restored.catalog() {
                 info!(
                     version = catalog.version,
@@ -247,7 +265,7 @@ impl Shard {
                 );
                 self.restore_partitions(&catalog);
                 self.publisher
-                    .restore(self.metadata.copy(&catalog), membership.clone());
+                    .restore_others(self.metadata.copy_catalog(&catalog), membership.clone());
             }
             self.create_replica(
                 GroupUid::META,
@@ -265,15 +283,19 @@ impl Shard {
         self.check_readiness(GroupUid::META);
     }
 
+    /// Creates this shard's replicas of all partitions in the catalog of a snapshot.
     fn restore_partitions(&mut self, catalog: &Catalog) {
-        catalog
-            .topics
-            .values()
-            .for_each(|topic| self.host_partitions(topic));
+        for topic in catalog.topics.values() {
+            self.host_partitions(topic);
+        }
     }
 
-    /// Applies the catalog before any request arrives. It is not older than any destruction record in the log. A group that
-    /// it does not list was created after it, or a crash came between the catalog's record and the group's destruction.
+    /// Makes the local replicas match the stored catalog, before any request arrives.
+    ///
+    /// The WAL may hold a replica that the catalog does not list, for two reasons. If its group id is one that the
+    /// catalog has not handed out yet, the catalog is simply older, and the replica stays. Otherwise its topic was
+    /// deleted, and the node crashed before it had destroyed the replica. The opposite cannot happen: the catalog is
+    /// never older than a destruction record, so it never brings back a destroyed replica.
     fn on_joined(&mut self) {
         self.restored = RestoredState::default();
         if let Some(next_group) = self.replicas.catalog().map(Catalog::next_group) {
@@ -282,27 +304,27 @@ impl Shard {
         self.host_all_partitions();
     }
 
-    /// Does on another shard what the first one has done for its own groups.
+    /// On a shard other than the first: replays one step of the first shard for this shard's own groups.
     pub(super) fn follow_catalog(&mut self, update: CatalogUpdate) {
         match update {
             CatalogUpdate::Restore(copy, membership, _done) => {
-                self.metadata.follow(&copy);
+                self.metadata.adopt_statuses(&copy);
                 self.metadata.set_membership(Membership::clone(&membership));
                 self.restore_partitions(&copy.catalog);
                 self.log.submit_all();
             }
             CatalogUpdate::Joined(copy, membership) => {
-                self.take_catalog(&copy);
+                self.adopt_catalog(&copy);
                 self.metadata.set_membership(Membership::clone(&membership));
                 self.on_joined();
             }
             CatalogUpdate::Applied(copy, applied) => {
-                self.take_catalog(&copy);
+                self.adopt_catalog(&copy);
                 self.on_catalog_entry(&applied);
             }
             CatalogUpdate::Changed => self.on_catalog_changed(),
             CatalogUpdate::Replaced(copy) => {
-                self.take_catalog(&copy);
+                self.adopt_catalog(&copy);
                 self.on_catalog_replaced();
             }
             CatalogUpdate::AwaitLeaders(creation) => {
@@ -317,12 +339,13 @@ impl Shard {
                     self.check_readiness(GroupUid::META);
                 }
             }
-            CatalogUpdate::Checkpoint(round) => self.checkpointer.owe(round),
+            CatalogUpdate::Checkpoint(round) => self.checkpointer.expect_contribution(round),
         }
     }
 
-    pub(super) fn take_catalog(&mut self, copy: &CatalogCopy) {
-        self.metadata.follow(copy);
+    /// On a shard other than the first: replaces its copy of the catalog.
+    pub(super) fn adopt_catalog(&mut self, copy: &CatalogCopy) {
+        self.metadata.adopt_statuses(copy);
         self.replicas.set_catalog(copy.catalog.clone());
     }
 
@@ -330,12 +353,13 @@ impl Shard {
     fn publish_catalog(&mut self, update: impl FnOnce(Arc<CatalogCopy>) -> CatalogUpdate) {
         if let Some(catalog) = self.replicas.catalog() {
             self.publisher
-                .push(|| update(Arc::new(self.metadata.copy(catalog))));
+                .push(|| update(Arc::new(self.metadata.copy_catalog(catalog))));
         }
     }
 
+    /// On the first shard: tells the other shards if the state of the metadata replica has changed.
     pub(super) fn publish_metadata_state(&mut self) {
-        if self.publisher.has_followers() {
+        if self.publisher.has_other_shards() {
             let state = self.metadata_state();
             self.publisher.set_state(state, self.state_expiry());
         }
@@ -353,36 +377,49 @@ impl Shard {
         }
     }
 
-    /// Once the first shard is this late, its catalog may be outdated.
+    /// Returns until when the other shards may rely on the metadata state. The first shard renews it with every tick.
+    /// If it misses that by more than the stall timeout, it may have missed changes of the catalog too.
     pub(super) fn state_expiry(&self) -> Instant {
         self.ticker.next_deadline() + self.settings.stall_timeout
     }
 
+    /// Publishes the node's health at once if the change of this group has made the shard ready.
     fn check_readiness(&mut self, group: GroupUid) {
-        if let Some(me) = self.metadata.identity()
-            && self
-                .health
-                .readiness()
-                .check_group(me, &self.replicas, group)
-        {
+        let Some(me) = self.metadata.identity() else {
+            return;
+        };
+
+        let became_ready = self
+            .health
+            .readiness()
+            .check_group(me, &self.replicas, group);
+        if became_ready {
             self.publish_health();
         }
     }
 
+    /// Raft reports a new term or a new leader for a group. A leader of 0 means that none is known.
     fn on_leader_change(&mut self, group: GroupUid, leadership: Leadership) {
         let Some(replica) = self.replicas.get_mut(group) else {
             return;
         };
 
-        let leader = (leadership.leader != 0).then(|| ReplicaId(leadership.leader).node());
+        let leader = if leadership.leader == 0 {
+            None
+        } else {
+            Some(ReplicaId(leadership.leader).node())
+        };
         let is_new_term = replica.epoch() > replica.status().leader().epoch;
         let history = self.elections.history();
         let change = history.record(group, leadership.term, leader);
         let leaderless = change.leaderless;
         replica.on_leader_change(change);
 
-        let unknown = GroupEvent::LeaderUnknown { is_new_term };
-        self.step_group_election(group, leader.map_or(unknown, GroupEvent::LeaderElected));
+        let event = match leader {
+            Some(node) => GroupEvent::LeaderElected(node),
+            None => GroupEvent::LeaderUnknown { is_new_term },
+        };
+        self.step_group_election(group, event);
         self.metadata.notify_leader_change();
         self.tiering.on_leader_change(group);
 
@@ -398,7 +435,8 @@ impl Shard {
         }
     }
 
-    /// Applies committed proposals in order, publishes the result, and only then responds.
+    /// Applies committed metadata entries to the catalog, in order. The callers get their responses only after the new
+    /// view is published, so that their next request sees their own change.
     fn apply_metadata(&mut self, entries: &[Entry]) {
         let mut outcomes = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -419,10 +457,11 @@ impl Shard {
         }
 
         self.on_catalog_changed();
-        if self.publisher.has_followers() && !outcomes.is_empty() {
+        if self.publisher.has_other_shards() && !outcomes.is_empty() {
             self.log.write_catalog_commit(&self.replicas);
             self.publisher.push(|| CatalogUpdate::Changed);
-            // Before the view, so that a request that follows from it usually finds the other shards up to date.
+            // The updates go out before the view is published, so that a request that follows from the new view usually
+            // finds the other shards up to date.
             self.publisher.release(self.log.has_unsubmitted());
         }
 
@@ -438,30 +477,35 @@ impl Shard {
         }
     }
 
-    /// Every shard does this for each entry, with the catalog that results from it.
+    /// Creates and destroys local replicas as one applied entry demands. Every shard calls this for each entry, while its
+    /// catalog is the one that results from that entry.
     fn on_catalog_entry(&mut self, applied: &Applied) {
         if let Outcome::Topics(topics) = &applied.outcome {
-            // A plan has an outcome for each partition, and each of them is the whole topic.
+            // A reassignment of many partitions has one outcome per partition, but each outcome covers the whole topic.
             let mut reassigned = BTreeSet::new();
-            for outcome in topics.iter().filter(|outcome| match outcome {
-                TopicOutcome::Reassigned(topic) => reassigned.insert(topic.id),
-                _ => true,
-            }) {
+            for outcome in topics {
+                if let TopicOutcome::Reassigned(topic) = outcome
+                    && !reassigned.insert(topic.id)
+                {
+                    continue;
+                }
                 self.on_topic_change(outcome, applied);
             }
         }
-        if let Some((node, is_new_incarnation)) = applied.registered {
-            if is_new_incarnation {
-                self.metadata.on_new_incarnation(node, &self.replicas);
+
+        if let Some(registered) = applied.registered {
+            if registered.is_new_incarnation {
+                self.metadata
+                    .on_new_incarnation(registered.node, &self.replicas);
             }
-            if node == self.settings.node {
+            if registered.node == self.settings.node {
                 // A new incarnation starts without replicas.
                 self.host_all_partitions();
             }
         }
     }
 
-    /// Every shard does this after the entries that were applied together.
+    /// Every shard calls this once after a batch of entries has been applied.
     fn on_catalog_changed(&mut self) {
         self.catch_up.apply_catalog(&mut self.replicas);
     }
@@ -474,7 +518,7 @@ impl Shard {
                 self.on_partitions_created(topic, *first, is_first_time)
             }
             TopicOutcome::Deleted(topic) => {
-                self.create_queued_of(topic);
+                self.finish_creating(topic);
                 if self.replicas.shard().is_first() {
                     info!(topic = &*topic.name, "topic deleted");
                 }
@@ -484,7 +528,8 @@ impl Shard {
                 }
             }
             TopicOutcome::Reassigned(topic) => match applied.finished_partition {
-                // The start of the reassignment has completed the topic's creation.
+                // Only this partition has changed. Its creation cannot still be queued, because the entry that started
+                // the reassignment emptied the queue of this topic.
                 Some(number) => self.host_partition(topic, number),
                 None => self.host_partitions(topic),
             },
@@ -492,6 +537,7 @@ impl Shard {
         }
     }
 
+    /// Queues the creation of the replicas of a topic's partitions, from number `first` on.
     fn on_partitions_created(&mut self, topic: &Arc<Topic>, first: usize, is_first_time: bool) {
         let partitions = topic.partitions.len();
         if self.replicas.shard().is_first() {
@@ -510,14 +556,15 @@ impl Shard {
             is_first_time,
         });
 
-        // Readiness has to know every replica.
+        // A starting node must not report that it is ready while some of its replicas do not exist yet.
         if !self.health.readiness().is_ready() {
-            self.create_queued(usize::MAX);
+            self.create_queued_replicas(usize::MAX);
         }
     }
 
-    /// Goes through up to `limit` new partitions, and creates the replicas that belong here.
-    pub(super) fn create_queued(&mut self, limit: usize) {
+    /// Takes up to `limit` new partitions from the queue, and creates those of their replicas that belong to this
+    /// shard.
+    pub(super) fn create_queued_replicas(&mut self, limit: usize) {
         for _ in 0..limit {
             let Some(new) = self.creations.pop() else {
                 return;
@@ -529,21 +576,25 @@ impl Shard {
             if !self.replicas.contains(partition.group) {
                 self.metadata.stop_waiting_for_leader(partition.group);
             } else if is_initial_leader && new.is_first_time {
-                // Otherwise an earlier process that saw this creation might have led already.
+                // The first voter of a new partition leads without an election. That is safe only once: if the entry is
+                // being replayed, an earlier process of this node may have led in the same term.
                 self.step_group_election(partition.group, GroupEvent::CreatedAsInitialLeader);
             }
         }
     }
 
-    /// A later change of a topic must not overtake the creation of its partitions.
-    fn create_queued_of(&mut self, topic: &Topic) {
-        let last = topic.partitions.last().map(|partition| partition.group);
+    /// Creates the queued partitions up to the last one of this topic, so that a later change of the topic does not
+    /// overtake their creation.
+    fn finish_creating(&mut self, topic: &Topic) {
+        let Some(last) = topic.partitions.last() else {
+            return;
+        };
         while self
             .creations
             .next_group()
-            .is_some_and(|next| Some(next) <= last)
+            .is_some_and(|next| next <= last.group)
         {
-            self.create_queued(1);
+            self.create_queued_replicas(1);
         }
     }
 
@@ -555,16 +606,17 @@ impl Shard {
         self.publish_view();
     }
 
-    /// Destroys the replicas of the partitions below `end` that the catalog does not list.
+    /// Destroys the local replicas that the catalog does not list, if their group id is below `end`.
     fn destroy_unlisted(&mut self, end: GroupUid) {
-        self.create_queued(usize::MAX);
-        let topics = self
-            .replicas
-            .catalog()
-            .into_iter()
-            .flat_map(|catalog| catalog.topics.values());
-        let partitions = topics.flat_map(|topic| &topic.partitions);
-        let known: BTreeSet<GroupUid> = partitions.map(|partition| partition.group).collect();
+        self.create_queued_replicas(usize::MAX);
+
+        let mut known = BTreeSet::new();
+        if let Some(catalog) = self.replicas.catalog() {
+            for topic in catalog.topics.values() {
+                known.extend(topic.partitions.iter().map(|partition| partition.group));
+            }
+        }
+
         let is_deleted =
             |group: &GroupUid| *group != GroupUid::META && *group < end && !known.contains(group);
         let deleted: Vec<GroupUid> = self
@@ -574,31 +626,34 @@ impl Shard {
             .filter(is_deleted)
             .collect();
 
-        deleted
-            .into_iter()
-            .for_each(|group| self.destroy_replica(group));
+        for group in deleted {
+            self.destroy_replica(group);
+        }
         self.metadata.unregister_groups(is_deleted);
     }
 
+    /// Makes the local replicas of all topics match their assignments.
     fn host_all_partitions(&mut self) {
-        if let Some(topics) = self
-            .replicas
-            .catalog()
-            .map(|catalog| catalog.topics.clone())
-        {
-            topics
-                .values()
-                .for_each(|topic| self.host_partitions(topic));
-            self.catch_up.apply_catalog(&mut self.replicas);
+        let Some(catalog) = self.replicas.catalog() else {
+            return;
+        };
+
+        let topics = catalog.topics.clone();
+        for topic in topics.values() {
+            self.host_partitions(topic);
         }
+        self.catch_up.apply_catalog(&mut self.replicas);
     }
 
     /// Makes the local replicas of a topic's partitions match their assignments.
     fn host_partitions(&mut self, topic: &Topic) {
-        self.create_queued_of(topic);
-        (0..topic.partitions.len()).for_each(|number| self.host_partition(topic, number));
+        self.finish_creating(topic);
+        for number in 0..topic.partitions.len() {
+            self.host_partition(topic, number);
+        }
     }
 
+    /// Creates, replaces or destroys the local replica of one partition, so that it matches the partition's assignment.
     fn host_partition(&mut self, topic: &Topic, number: usize) {
         let Some(me) = self.metadata.identity() else {
             return;
@@ -607,17 +662,19 @@ impl Shard {
         let partition = &topic.partitions[number];
         let group = partition.group;
         if !self.replicas.shard().owns(group) {
-            // The first shard registers the statuses for all.
+            // Another shard has the replica. The group still needs a status in the view, which the first shard
+            // publishes.
             self.metadata.register_group(group);
             return;
         }
 
-        // A replica that left the group must no longer take part in it. This catalog may be older than the replica,
-        // as after a restart, so a replica is destroyed only if the catalog records that it left.
-        if self.replicas.get(group).is_some_and(|replica| {
-            ReplicaId(replica.group().replica()).removal_count()
+        // A replica that was removed from the group must no longer take part in it. It is not enough that the assignment
+        // lacks this node, because after a restart the catalog may be older than the replica. The catalog counts the
+        // removals of each node, and a replica id includes that count as of its creation, so a higher count is proof.
+        if let Some(replica) = self.replicas.get(group)
+            && ReplicaId(replica.group().replica()).removal_count()
                 < partition.removal_count(me.node())
-        }) {
+        {
             info!(
                 topic = &*topic.name,
                 partition = number,
@@ -640,8 +697,10 @@ impl Shard {
         self.force_leadership_if_chosen(group);
     }
 
-    /// Makes the local replica the only voter of its partition if a recovery chose it and it has not done so yet. A
-    /// replica with pending writes is skipped, and retried with the next reconciliation.
+    /// Carries out a recovery from a lost majority, in which an operator has chosen one surviving replica of a
+    /// partition. If that is the local replica, it makes itself the only voter in a new term.
+    ///
+    /// A replica with pending writes is skipped for now. The next reconciliation tries again.
     pub(super) fn force_leadership_if_chosen(&mut self, group: GroupUid) {
         let catalog = self.replicas.catalog();
         let Some(chosen) = catalog.and_then(|catalog| catalog.recoveries.forced_leader(group))
@@ -649,17 +708,16 @@ impl Shard {
             return;
         };
 
-        let is_due = |replica: &&mut Replica| {
-            let raft = replica.group();
-            raft.replica() == chosen.replica.0
-                && raft.term() < chosen.term
-                && raft.last_index() > 0
-                && !raft.has_pending_writes()
-        };
-
-        let Some(replica) = self.replicas.get_mut(group).filter(is_due) else {
+        let Some(replica) = self.replicas.get_mut(group) else {
             return;
         };
+
+        let raft = replica.group();
+        let is_chosen = raft.replica() == chosen.replica.0;
+        let is_done = raft.term() >= chosen.term;
+        if !is_chosen || is_done || raft.last_index() == 0 || raft.has_pending_writes() {
+            return;
+        }
 
         let name = replica.name();
         replica.mark_dirty();
@@ -667,12 +725,14 @@ impl Shard {
             return;
         };
 
-        let settings = self.settings.of_group(group, chosen.replica);
+        let settings = self.settings.group_settings(group, chosen.replica);
         let core = partition.core_mut();
-        let forced = core.force_leadership(&settings, chosen.term, &mut self.actions);
+        let (hard_state, entry) = core.force_leadership(&settings, chosen.term, &mut self.actions);
         let end_offset = core.log().end_offset();
         warn!(partition = %name, end_offset, "recovering from a lost majority: this replica is now the only voter, and any later records are lost");
-        self.log.write_forced_leader(group, forced, &self.replicas);
+
+        self.log
+            .write_forced_leader(group, hard_state, entry, &self.replicas);
         self.read_index.remove_group(group);
         self.commit_notifier.remove_group(group);
         self.catch_up.remove_group(group);
@@ -680,8 +740,10 @@ impl Shard {
         self.replicas.touch(group);
     }
 
+    /// Creates a local replica and queues its creation record. On a restored node it starts with the state from the
+    /// snapshot. `nodes` is the order in which the nodes are preferred as leader.
     fn create_replica(&mut self, group: GroupUid, creation: &ReplicaCreation, nodes: Vec<NodeId>) {
-        let settings = self.settings.of_group(group, creation.replica);
+        let settings = self.settings.group_settings(group, creation.replica);
         let initial = self
             .restored
             .take(&settings)
@@ -695,10 +757,11 @@ impl Shard {
         self.replicas.touch(group);
         self.step_group_election(group, GroupEvent::Created);
         for message in self.peers.take_early_messages(group) {
-            self.deliver(group, message);
+            self.deliver_message(group, message);
         }
     }
 
+    /// Removes a local replica from all parts of the shard, and queues the record that deletes its log.
     fn destroy_replica(&mut self, group: GroupUid) {
         let Some(mut replica) = self.replicas.remove(group) else {
             return;

@@ -1,4 +1,7 @@
 //! Opens the node's log, assembles the shards from their parts, and starts their threads.
+//!
+//! [`start`] replays the WAL and rebuilds all replicas on the calling thread, before any shard runs. Then it starts the
+//! WAL's writer, creates what the shards share, and gives each shard the replicas that hash to it.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -33,7 +36,7 @@ use crate::shard::metadata_service::MetadataService;
 use crate::shard::peer_io::PeerIo;
 use crate::shard::read_index::ReadIndexQueue;
 use crate::shard::readiness::Readiness;
-use crate::shard::recovery::Replay;
+use crate::shard::recovery::{Rebuilt, Replay};
 use crate::shard::repairs::RepairQueue;
 use crate::shard::replica::{
     GroupName, Replica, ReplicaTable, RestoredState, RestoredStateError, State,
@@ -91,13 +94,13 @@ pub(crate) struct Started {
     /// Updates for other nodes about the groups that this node leads.
     pub(crate) updates: mpsc::Receiver<NodeUpdate>,
     pub(crate) health: watch::Receiver<Health>,
-    /// For the repair thread.
+    /// The work for the repair thread.
     pub(crate) repair_jobs: mpsc::Receiver<RepairJob>,
     pub(crate) cold_store: chronik_wal::ColdStore,
     pub(crate) tier_jobs: mpsc::Receiver<TierJob>,
-    /// For transaction coordinators.
+    /// What partition leaders ask of transaction coordinators.
     pub(crate) questions: Questions,
-    /// Ends after all shards.
+    /// The first shard's thread, which ends only after all the others.
     pub(crate) thread: JoinHandle<()>,
     pub(crate) state_log: Arc<StateLog>,
     pub(crate) scrubber: Scrubber,
@@ -157,6 +160,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         );
         start.metrics.wal.files_healed.increment();
     }
+
     let lost = std::mem::take(&mut recovered.lost);
     info!(
         replicas = recovered.groups.len(),
@@ -164,21 +168,13 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         torn_bytes = recovered.torn_bytes,
         "log recovered"
     );
-    let settings = settings(&start);
+    let settings = shard_settings(&start);
 
-    // Before the writer starts: the log of a newer version must stay as it is.
-    let mut states = Vec::new();
-    for group in &recovered.groups {
-        let uid = GroupUid(group.uid);
-        let rebuilt = replay.rebuild(group, |replica| settings.of_group(uid, replica));
-        let (state, nodes) = rebuilt.map_err(|source| StartError::State {
-            group: GroupName::from_uid(uid),
-            source,
-        })?;
-        check_committed(&state, &lost)?;
-        states.push((uid, state, nodes));
-    }
+    // This comes before the writer starts: if a newer version wrote a state that cannot be decoded, the log stays as it is.
+    let rebuilt = rebuild_replicas(&mut replay, &recovered.groups, &lost, &settings)?;
     let mut restored = restored_state(&start, &recovered.groups)?;
+
+    // Start the WAL's threads and the scrubber, which report to the inboxes.
     let count = start.shards;
     let metrics = &start.metrics;
     let (senders, receivers): (Vec<_>, Vec<_>) = (0..count)
@@ -190,8 +186,9 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     if start.has_cold_files {
         writer.enable_cold_files();
     }
+
     let damage_reports = inboxes.clone();
-    // Queued before the client gets its error, so a `health` that follows the error shows the damage.
+    // The report is queued before the client gets its error, so a health check that follows the error shows the damage.
     let reader = reader.on_damage(move |group, damage| damage_reports.report_damage(group, damage));
     let cold_store = writer.cold_store();
     let scrubber = Scrubber::start(
@@ -200,6 +197,8 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         inboxes.clone(),
         metrics.clone(),
     )?;
+
+    // Create what all shards share.
     let state_log = Arc::new(StateLog::default());
     let shared_log = Arc::new(SharedLog::new(
         count,
@@ -207,6 +206,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         state_log.clone(),
         start.planted,
     ));
+
     // Every shard has at least one thread of each kind.
     let tier = TierOptions {
         threads: start.tier.threads.div_ceil(count),
@@ -217,8 +217,9 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         dedupe_buffer_bytes: start.compaction.dedupe_buffer_bytes / count,
         ..start.compaction
     };
+
     let (repair_jobs, repair_receiver) = mpsc::channel(1);
-    let repair_turn = Arc::new(Semaphore::new(1));
+    let repair_permit = Arc::new(Semaphore::new(1));
     let (tier_jobs, tier_receiver) = mpsc::channel(tier.threads * count);
     let (questions, question_receiver) = mpsc::channel(QUEUED_CYCLES * count);
     let (health, health_receiver) = NodeHealth::new(count);
@@ -231,14 +232,20 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let throttle = Arc::default();
     let damaged_groups = Arc::default();
     let producer_limit = ProducerLimit::default();
+
     let mut shards = Vec::new();
     for (id, inbox) in ShardId::all(count).zip(receivers) {
         let sender = &inboxes.all()[id.number()];
-        let others = inboxes.all()[1..].iter().filter(|_| id.is_first());
+        // Only the first shard publishes the catalog to others.
+        let other_shards = if id.is_first() {
+            inboxes.all()[1..].to_vec()
+        } else {
+            Vec::new()
+        };
         let catch_up_reader = CatchUpReader::start(
             reader.clone(),
             sender.clone(),
-            &start.catch_up.of_shard(id),
+            &start.catch_up.share_of(id),
             start.planted,
         )?;
 
@@ -247,7 +254,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             replicas: ReplicaTable::default(),
             restored: restored.split_off(id),
             damaged: DamagedReplicas::default(),
-            repairs: RepairQueue::new(repair_jobs.clone(), repair_turn.clone()),
+            repairs: RepairQueue::new(repair_jobs.clone(), repair_permit.clone()),
             log: LogIo::new(
                 id,
                 writer.clone(),
@@ -269,10 +276,10 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
                 start.boot,
                 view.clone(),
                 leader_changes.clone(),
-                inboxes.of(GroupUid::META).clone(),
+                inboxes.inbox_of(GroupUid::META).clone(),
                 metrics.clone(),
             ),
-            publisher: CatalogPublisher::new(others.cloned().collect(), start.planted),
+            publisher: CatalogPublisher::new(other_shards, start.planted),
             broadcaster: UpdateBroadcaster::new(updates.clone(), Arc::clone(&damaged_groups)),
             health: HealthMonitor::new(health.clone(), Readiness::new(leaderless_timeout(&start))),
             ticker: Ticker::new(start.tick, start.heartbeat_ticks, start.lag_max),
@@ -305,13 +312,17 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         shard.replicas.set_shard(id);
         shards.push(shard);
     }
-    // From here on only the shards hold it, so that the last of them can close it.
+
+    // From here on only the shards hold the writer, so that the last of them can close it.
     drop(writer);
-    add_replicas(&mut shards, states);
+    add_replicas(&mut shards, rebuilt);
     let thread = spawn_all(shards, metrics)?;
+
+    // The replay found these entries to be missing. They are committed, so they are repaired like any other damage.
     for LostEntries { group, damage } in lost {
         inboxes.report_damage(group, damage);
     }
+
     Ok(Started {
         thread,
         shard: ShardRouter::new(inboxes, producer_limit, metrics.clone()),
@@ -329,6 +340,29 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     })
 }
 
+/// Builds the replica of each Raft group that the replay has found.
+fn rebuild_replicas(
+    replay: &mut Replay,
+    groups: &[RecoveredGroup],
+    lost: &[LostEntries],
+    settings: &Settings,
+) -> Result<Vec<Rebuilt>, StartError> {
+    let mut replicas = Vec::new();
+    for group in groups {
+        let uid = GroupUid(group.uid);
+        let rebuilt = replay
+            .rebuild(group, |replica| settings.group_settings(uid, replica))
+            .map_err(|source| StartError::State {
+                group: GroupName::from_uid(uid),
+                source,
+            })?;
+
+        check_lost_entries(&rebuilt.state, lost)?;
+        replicas.push(rebuilt);
+    }
+    Ok(replicas)
+}
+
 /// Returns what the WAL thread calls for each of its events.
 fn wal_sink(start: &Start, inboxes: Inboxes) -> impl FnMut(WalEvent<Token>) + use<> {
     let sync_watch = start.sync_watch.clone();
@@ -342,8 +376,9 @@ fn wal_sink(start: &Start, inboxes: Inboxes) -> impl FnMut(WalEvent<Token>) + us
 }
 
 /// Gives each shard its recovered replicas, and the catalog as it was stored.
-fn add_replicas(shards: &mut [Shard], states: Vec<(GroupUid, State, Vec<NodeId>)>) {
-    for (uid, state, nodes) in states {
+fn add_replicas(shards: &mut [Shard], rebuilt: Vec<Rebuilt>) {
+    for Rebuilt { state, nodes } in rebuilt {
+        let uid = state.group().uid();
         let mut replica = Replica::new(state, nodes, shards[0].metadata.register_group(uid));
         let owner = &mut shards[shard_of(uid, shards.len())];
         owner.health.readiness().add_replica(&mut replica);
@@ -352,43 +387,52 @@ fn add_replicas(shards: &mut [Shard], states: Vec<(GroupUid, State, Vec<NodeId>)
 
     let (first, others) = shards.split_first_mut().expect("a node has a shard");
     let state = first.metadata_state();
-    let copy = first.replicas.catalog().map(|it| first.metadata.copy(it));
+    let copy = first
+        .replicas
+        .catalog()
+        .map(|catalog| first.metadata.copy_catalog(catalog));
     for shard in others.iter_mut() {
         shard
             .replicas
             .set_metadata_state(state, first.state_expiry());
         if let Some(copy) = &copy {
-            shard.take_catalog(copy);
+            shard.adopt_catalog(copy);
         }
         shard.step_elections(election::Event::Started);
     }
 
-    // Apply the entries known to be committed before any replica is created from the catalog.
+    // The first flush then applies the metadata entries that are known to be committed, before any replica is created
+    // from the catalog.
     first.replicas.touch(GroupUid::META);
     first.step_elections(election::Event::Started);
 
-    // Before any peer can ask whether it is still a member.
+    // The view must be there before any peer can ask whether it is still a member.
     first.publish_view();
 }
 
-/// Only committed entries can be fetched from a peer. Others may exist nowhere else, although this replica's
-/// acknowledgement counts towards their majority.
-fn check_committed(state: &State, lost: &[LostEntries]) -> Result<(), StartError> {
+/// Refuses to start if the replica has lost entries that are not known to be committed.
+///
+/// Only committed entries can be fetched from a peer. Others may exist nowhere else, although this replica has
+/// acknowledged them and so counts towards their majority. A group without other members has made no such promise.
+fn check_lost_entries(state: &State, lost: &[LostEntries]) -> Result<(), StartError> {
     let group = state.group();
-    match lost
-        .iter()
-        .find(|lost| lost.group == group.uid().0 && lost.damage.last_index > group.committed())
-    {
-        Some(lost) if !group.is_sole_member() => Err(StartError::UncommittedLost {
-            group: GroupName::from_uid(group.uid()),
-            source: Box::new(lost.damage.clone()),
-        }),
-        _ => Ok(()),
+    if group.is_sole_member() {
+        return Ok(());
     }
+
+    for entries in lost {
+        if entries.group == group.uid().0 && entries.damage.last_index > group.committed() {
+            return Err(StartError::UncommittedLost {
+                group: GroupName::from_uid(group.uid()),
+                source: Box::new(entries.damage.clone()),
+            });
+        }
+    }
+    Ok(())
 }
 
-/// Returns the initial state of groups that are not in the log: none, unless the node was restored and has not run
-/// since.
+/// Reads the snapshot that the node was restored from, unless the WAL already has all of its state. The metadata group
+/// is written last, so its presence shows that, and the snapshot is deleted.
 fn restored_state(start: &Start, groups: &[RecoveredGroup]) -> Result<RestoredState, StartError> {
     let Some(restored) = &start.restored else {
         return Ok(RestoredState::default());
@@ -401,7 +445,7 @@ fn restored_state(start: &Start, groups: &[RecoveredGroup]) -> Result<RestoredSt
     Ok(RestoredState::new(parts)?)
 }
 
-fn settings(start: &Start) -> Settings {
+fn shard_settings(start: &Start) -> Settings {
     let in_ticks = |time: Duration| {
         let ticks = time.as_millis() / start.tick.as_millis().max(1);
         u64::try_from(ticks).unwrap_or(u64::MAX).max(1)
@@ -419,13 +463,14 @@ fn settings(start: &Start) -> Settings {
     }
 }
 
-/// Three election timeouts, and long enough for a leader on another node to have announced itself twice.
+/// Returns how long a partition without a leader delays the node's readiness: three election timeouts, and long enough
+/// for a leader on another node to have announced itself twice.
 fn leaderless_timeout(start: &Start) -> Duration {
     let election_timeout = start.tick * start.election_ticks as u32;
     (3 * election_timeout).max(leader_updates::full_round_interval(start.tick) * 5 / 2)
 }
 
-/// Returns the thread of the first shard, which waits for the others before it ends.
+/// Spawns the threads of all shards. Returns that of the first shard, which waits for the others before it ends.
 fn spawn_all(mut shards: Vec<Shard>, metrics: &Metrics) -> std::io::Result<JoinHandle<()>> {
     metrics.shard.count.set_len(shards.len());
     for shard in (0..shards.len()).map(ShardNumber) {
@@ -446,7 +491,9 @@ fn spawn(shard: Shard, others: Vec<JoinHandle<()>>) -> std::io::Result<JoinHandl
         if ran.is_err() {
             std::process::abort();
         }
-        others.into_iter().for_each(|thread| _ = thread.join());
+        for thread in others {
+            _ = thread.join();
+        }
     };
     std::thread::Builder::new()
         .name(format!("shard-{number}"))

@@ -1,7 +1,10 @@
 //! The threads that read entries from disk for lagging followers, so that the event loop never blocks on a read.
 //!
-//! Reads that `replica.catch_up_throttle` applies to have threads of their own, which pause after each. To Raft that is
-//! a slow disk.
+//! When Raft needs entries that are no longer in memory, the shard looks up their positions in the index and queues a
+//! job here. The entries return to the shard as [`LogEvent::EntriesRead`].
+//!
+//! Reads that `replica.catch_up_throttle` applies to have threads of their own, which pause after each read. To Raft
+//! that looks like a slow disk, and the other reads are not held up.
 
 use std::io;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -23,20 +26,21 @@ use crate::shard::replica::{GroupName, Replica};
 use crate::shard::wal_records::stored_entry;
 use crate::telemetry::metrics::Metrics;
 
-/// Clones share one limit, which is that of the node.
+/// The number of threads and the throttle. Clones share one throttle, because its rate is that of the whole node.
 #[derive(Clone)]
 pub(crate) struct CatchUpOptions {
     threads: usize,
     pacer: Option<Arc<Pacer>>,
 }
 
-/// One queue per thread.
+/// The queues of the reader threads, one per thread. A group always uses the same one.
 pub(crate) struct CatchUpReader {
     unthrottled: Vec<SyncSender<Job>>,
-    /// Empty without a limit.
+    /// It is empty if no throttle is configured.
     throttled: Vec<SyncSender<Job>>,
 }
 
+/// Computes the pauses that keep the throttled reads to their rate.
 struct Pacer {
     started: Instant,
     limit: Mutex<CatchUpLimit>,
@@ -54,8 +58,8 @@ struct Job {
 const MAX_QUEUED_READS: usize = 256;
 
 impl CatchUpOptions {
-    /// The options of one shard's threads.
-    pub(crate) fn of_shard(&self, shard: ShardId) -> CatchUpOptions {
+    /// Returns the options of one shard, which gets its share of the threads.
+    pub(crate) fn share_of(&self, shard: ShardId) -> CatchUpOptions {
         CatchUpOptions {
             threads: shard.share(self.threads),
             pacer: self.pacer.clone(),
@@ -87,33 +91,32 @@ impl CatchUpReader {
         options: &CatchUpOptions,
         planted: Planted,
     ) -> io::Result<CatchUpReader> {
-        let start_threads = |pacer: &Option<Arc<Pacer>>| {
-            let start_thread = |_| -> io::Result<SyncSender<Job>> {
-                let (jobs, queue) = sync_channel(MAX_QUEUED_READS);
-                let reader = reader.clone();
-                let inbox = inbox.clone();
-                let pacer = pacer.clone();
-                std::thread::Builder::new()
-                    .name("catch-up".to_owned())
-                    .spawn(move || {
-                        serve_reads(queue, &reader, &inbox, pacer.as_deref(), planted)
-                    })?;
-                Ok(jobs)
-            };
-            (0..options.threads)
-                .map(start_thread)
-                .collect::<io::Result<Vec<_>>>()
+        let start_thread = |pacer: Option<Arc<Pacer>>| -> io::Result<SyncSender<Job>> {
+            let (jobs, queue) = sync_channel(MAX_QUEUED_READS);
+            let reader = reader.clone();
+            let inbox = inbox.clone();
+            std::thread::Builder::new()
+                .name("catch-up".to_owned())
+                .spawn(move || serve_reads(queue, &reader, &inbox, pacer.as_deref(), planted))?;
+            Ok(jobs)
         };
+
+        let mut unthrottled = Vec::new();
+        let mut throttled = Vec::new();
+        for _ in 0..options.threads {
+            unthrottled.push(start_thread(None)?);
+            if let Some(pacer) = &options.pacer {
+                throttled.push(start_thread(Some(pacer.clone()))?);
+            }
+        }
+
         Ok(CatchUpReader {
-            unthrottled: start_threads(&None)?,
-            throttled: match options.pacer {
-                Some(_) => start_threads(&options.pacer)?,
-                None => Vec::new(),
-            },
+            unthrottled,
+            throttled,
         })
     }
 
-    /// Returns false if the queue is full.
+    /// Queues a read. Returns false if the thread's queue is full.
     pub(super) fn try_read(&self, replica: &Replica, fetch: Fetch, plan: Plan) -> bool {
         let queues = if !self.throttled.is_empty() && replica.group().may_throttle_fetch(&fetch) {
             &self.throttled
@@ -144,6 +147,7 @@ impl Pacer {
     }
 }
 
+/// The main loop of a reader thread.
 fn serve_reads(
     queue: Receiver<Job>,
     reader: &Reader,
@@ -160,10 +164,10 @@ fn serve_reads(
             entries,
         };
 
-        // Its plan keeps segments from being recycled.
+        // The job's plan keeps WAL segments from being recycled, so it must not live through the waits below.
         drop(job);
 
-        // The shard has stopped, so the entries are no longer needed.
+        // Sending fails only after the shard has stopped.
         if inbox.send(read.into()).is_err() {
             return;
         }

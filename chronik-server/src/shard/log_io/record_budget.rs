@@ -1,8 +1,12 @@
-//! Keeps records out of the space that the log reserves for freeing a full disk.
+//! Keeps records out of the space that the WAL reserves for freeing a full disk.
 //!
-//! The log writes in order. If records used up the reserve, the topic deletion or trim that frees space would wait
+//! The WAL writes in order. If records used up the reserve, the topic deletion or trim that frees space would wait
 //! behind them for ever. So records are counted before Raft sees them, whether a producer or a leader sends them.
-//! Transaction markers are not: they are small, and only transactions that have begun need one.
+//! Transaction markers are always accepted: they are small, and only transactions that have already begun need one.
+//!
+//! The WAL knows how much space is left, but not of the bytes that the shards have accepted and not yet submitted. Two
+//! running totals cover that gap: bytes are *admitted* when a shard accepts them, and *settled* when it has submitted
+//! them. A batch fits if the admitted total stays within the settled total plus the space that the WAL has left.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,14 +45,16 @@ impl RecordBudget {
         }
     }
 
-    /// `writable` is what the log has left for records. It is read second, so a concurrent submission counts twice rather
-    /// than not at all.
+    /// Computes the limit for the next cycle. `writable` returns the space that the WAL has left for records. It is
+    /// called after the settled total is read, so bytes that another shard submits in between count twice rather than
+    /// not at all.
     pub(super) fn renew(&mut self, writable: impl FnOnce() -> u64) {
         let settled = self.claims.settled.load(Ordering::Acquire);
         self.limit = settled.saturating_add(writable());
     }
 
-    /// All that this shard has admitted is submitted, so the log counts it.
+    /// Call this when the shard has submitted everything that it admitted. From then on the WAL accounts for those
+    /// bytes.
     pub(super) fn settle(&mut self) {
         if self.unsettled > 0 {
             let bytes = std::mem::take(&mut self.unsettled);
@@ -56,11 +62,12 @@ impl RecordBudget {
         }
     }
 
-    /// Charges a batch to the budget, unless it does not fit.
+    /// Charges a batch to the budget. Returns false, and charges nothing, if it does not fit.
     pub(crate) fn admit_batch(&mut self, bytes: usize) -> bool {
         let bytes = bytes as u64;
         let admitted = &self.claims.admitted;
-        if admitted.fetch_add(bytes, Ordering::Relaxed) + bytes > self.limit && bytes > 0 {
+        let total = admitted.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if total > self.limit && bytes > 0 {
             admitted.fetch_sub(bytes, Ordering::Relaxed);
             return false;
         }
@@ -75,15 +82,28 @@ impl RecordBudget {
             return;
         }
 
-        let is_rejected = |entry: &Entry| {
-            batches_of(entry).is_some_and(|batches| {
-                let is_stored = group.term_of(entry.index) == Some(entry.term);
-                let is_marker = || BatchHeader::read(batches).is_ok_and(|it| it.is_control());
-                !is_stored && !self.admit_batch(batches.len()) && !is_marker()
-            })
-        };
-        if let Some(first) = message.entries.iter().position(is_rejected) {
-            message.entries.truncate(first);
+        let first_rejected = message
+            .entries
+            .iter()
+            .position(|entry| !self.admit_entry(group, entry));
+        if let Some(position) = first_rejected {
+            message.entries.truncate(position);
         }
+    }
+
+    /// Charges an entry from the leader to the budget. Returns whether the follower may accept it.
+    fn admit_entry(&mut self, group: &RaftGroup, entry: &Entry) -> bool {
+        let Some(batches) = batches_of(entry) else {
+            return true;
+        };
+
+        // A retransmission of an entry that the log already has takes no more space.
+        let is_stored = group.term_of(entry.index) == Some(entry.term);
+        if is_stored || self.admit_batch(batches.len()) {
+            return true;
+        }
+
+        // A transaction marker is accepted even if it does not fit.
+        BatchHeader::read(batches).is_ok_and(|header| header.is_control())
     }
 }

@@ -1,4 +1,9 @@
-//! What the shards of a node share besides the WAL itself: the checkpoint that they are putting together.
+//! What the shards of a node share besides the WAL itself, above all the checkpoint that they put together.
+//!
+//! A checkpoint must hold the state of every replica exactly as of one position in the WAL, but each shard can encode
+//! only its own replicas. So the first shard begins a *round*, and each shard *contributes* its changed states once it
+//! has submitted all its records. From then on that shard submits nothing. The last shard to contribute queues the
+//! checkpoint, which releases them all. If a shard takes too long, the round is abandoned and tried again later.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,13 +31,15 @@ pub(crate) struct SharedLog {
     is_closed: AtomicBool,
 }
 
-/// A contribution stays here until a checkpoint is accepted: it holds for as long as its replica does not change, and
-/// one that changes contributes again.
+/// The contributions so far, by group id. They stay here until the WAL accepts a checkpoint, even if a round is
+/// abandoned: a state is valid for as long as its replica does not change, and a replica that changes contributes
+/// again.
 struct NextCheckpoint {
     barrier: CheckpointBarrier<Instant>,
     states: FxHashMap<u64, Bytes>,
+    /// Which entries of each group the WAL may move to cold files.
     policies: FxHashMap<u64, MovePolicy>,
-    /// A shard has stopped with records that it could not submit.
+    /// A shard has stopped with records that it could not submit, so no final checkpoint can be taken.
     is_incomplete: bool,
 }
 
@@ -58,7 +65,7 @@ impl SharedLog {
         }
     }
 
-    /// Returns `None` while a shard has yet to contribute to the last round.
+    /// Begins a round. Returns `None` while a shard has yet to contribute to the previous one.
     pub(crate) fn begin_checkpoint(&self, now: Instant) -> Option<Round> {
         let round = self.lock().barrier.begin(now)?;
         self.has_changes.store(false, Ordering::Relaxed);
@@ -69,6 +76,7 @@ impl SharedLog {
         self.lock().barrier.has_failed()
     }
 
+    /// Tells the first shard, which decides when a checkpoint is due, that another shard has changed replicas.
     pub(crate) fn note_changes(&self) {
         self.has_changes.store(true, Ordering::Relaxed);
     }
@@ -77,7 +85,8 @@ impl SharedLog {
         self.has_changes.load(Ordering::Relaxed)
     }
 
-    /// Adds a shard's part. The last one queues the checkpoint, under the lock, so that no shard's records overtake it.
+    /// Adds a shard's part to the current round. The last contribution queues the checkpoint. It does so under the
+    /// lock, which the other shards take before they submit again, so none of their records can overtake it.
     pub(super) fn contribute(
         &self,
         states: Vec<(u64, Bytes)>,
@@ -92,7 +101,10 @@ impl SharedLog {
         }
 
         let states = std::mem::take(&mut next.states).into_iter().collect();
-        let policies = next.policies.iter().map(|(group, it)| (*group, *it));
+        let policies = next
+            .policies
+            .iter()
+            .map(|(group, policy)| (*group, *policy));
         match writer.checkpoint(states, policies.collect()) {
             Ok(()) => next.policies = FxHashMap::default(),
             Err(rejected) => {
@@ -102,12 +114,13 @@ impl SharedLog {
         }
     }
 
-    pub(super) fn holds(&self, round: Round) -> bool {
+    /// Whether a shard that has contributed to this round must still hold back its records.
+    pub(super) fn is_waiting_for_others(&self, round: Round) -> bool {
         self.lock().barrier.holds(round, Instant::now())
     }
 
-    /// Adds the part of a shard that submits nothing any more. States that are ahead of the WAL are left out, because a round
-    /// that is still open would take them.
+    /// Adds the part of a shard that is stopping. If it has records that it could not submit, its states are ahead of
+    /// the WAL. They are left out then, because a round that is still open would put them into its checkpoint.
     pub(super) fn contribute_final(&self, states: Vec<(u64, Bytes)>, has_unsubmitted: bool) {
         let mut next = self.lock();
         if has_unsubmitted {
@@ -119,11 +132,12 @@ impl SharedLog {
 
     /// Takes a final checkpoint, so that the next start has nothing to replay, and closes the WAL.
     pub(super) fn close(&self, writer: Writer<Token>) {
-        let states = {
-            let mut next = self.lock();
-            (!next.is_incomplete).then(|| next.states.drain().collect())
-        };
-        if states.is_none_or(|states| writer.checkpoint(states, Vec::new()).is_err()) {
+        let mut next = self.lock();
+        let is_complete = !next.is_incomplete;
+        let states = next.states.drain().collect();
+        drop(next);
+
+        if !is_complete || writer.checkpoint(states, Vec::new()).is_err() {
             warn!("cannot take a final checkpoint; the next start replays the end of the WAL");
         }
         writer.close();

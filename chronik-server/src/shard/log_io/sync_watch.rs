@@ -1,13 +1,16 @@
-//! Detects a stalled disk.
+//! Detects a stalled disk, by measuring how long the oldest submitted write has waited for its fsync.
+//!
+//! A node whose disk hangs still sends heartbeats, so the other nodes would never suspect it. The heartbeats therefore
+//! carry the result of [`SyncWatch::is_ok`], and the node itself gives up its leaderships.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::telemetry::metrics::{Metrics, Operation};
 
-/// Tracks how long the log has been waiting for an fsync, for the tasks that report to other nodes. The WAL thread itself
-/// ends a wait, so a busy shard does not look like a stalled disk.
+/// Counts the tasks that are submitted and not durable yet. The shards add to the count, but the WAL's thread subtracts
+/// from it directly, so a busy shard does not look like a stalled disk.
 #[derive(Debug)]
 pub(crate) struct SyncWatch {
     started: Instant,
@@ -42,13 +45,22 @@ impl SyncWatch {
         }
     }
 
-    /// Call it before the tasks are submitted, so that they are never counted as durable first.
+    /// Counts tasks as waiting. Call it before they are submitted, or the WAL's thread could report them as durable first.
     pub(super) fn on_submitting(&self, tasks: usize) {
-        self.update(|unsynced| unsynced + tasks, false);
+        let mut unsynced = self.lock_unsynced();
+        if *unsynced == 0 && tasks > 0 {
+            self.start_waiting();
+        }
+        *unsynced += tasks;
     }
 
+    /// Takes back tasks that the WAL did not accept.
     pub(super) fn on_rejected(&self, tasks: usize) {
-        self.update(|unsynced| unsynced - tasks, false);
+        let mut unsynced = self.lock_unsynced();
+        *unsynced -= tasks;
+        if *unsynced == 0 {
+            self.stop_waiting();
+        }
     }
 
     /// Counts tasks as durable. The wait of any remaining tasks for their own fsync starts now.
@@ -60,19 +72,27 @@ impl SyncWatch {
         } else {
             io.timeouts.at(Operation::WalSync).increment();
         }
-        self.update(|unsynced| unsynced - tasks, true);
+
+        let mut unsynced = self.lock_unsynced();
+        *unsynced -= tasks;
+        if *unsynced == 0 {
+            self.stop_waiting();
+        } else {
+            self.start_waiting();
+        }
     }
 
-    fn update(&self, count: impl FnOnce(usize) -> usize, restarts: bool) {
-        let mut unsynced = self.unsynced.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = *unsynced;
-        *unsynced = count(before);
-        if *unsynced == 0 {
-            self.waiting_since_us.store(0, Ordering::Relaxed);
-        } else if before == 0 || restarts {
-            self.waiting_since_us
-                .store(self.now_us().max(1), Ordering::Relaxed);
-        }
+    fn start_waiting(&self) {
+        self.waiting_since_us
+            .store(self.now_us().max(1), Ordering::Relaxed);
+    }
+
+    fn stop_waiting(&self) {
+        self.waiting_since_us.store(0, Ordering::Relaxed);
+    }
+
+    fn lock_unsynced(&self) -> MutexGuard<'_, usize> {
+        self.unsynced.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn now_us(&self) -> u64 {

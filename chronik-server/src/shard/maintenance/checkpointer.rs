@@ -1,7 +1,11 @@
-//! Checkpoints of the replicas' state, which bound the replay at startup and allow the metadata log to be trimmed.
+//! Decides when to take a checkpoint, and contributes this shard's part to it.
 //!
-//! A checkpoint is a whole file, so most follow the bytes of the log: the WAL asks for those. This file adds the ones
-//! that follow time and the catalog.
+//! A checkpoint stores the state of all replicas, so that a restart replays only the WAL after it. It also lets the WAL
+//! recycle segments, and lets the metadata log be trimmed. It is written as a whole file, which is expensive with many
+//! partitions. Most checkpoints are therefore requested by the WAL, after it has grown by enough bytes. This file adds
+//! those that are needed because the catalog has changed or the last one is old.
+//!
+//! Only the first shard begins a checkpoint. `log_io::shared_log` explains how the shards then put it together.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,6 +25,7 @@ use crate::shard::replica::{MetadataReplica, ReplicaTable};
 use crate::telemetry::metrics::{Metrics, Visit};
 
 pub(crate) struct Checkpointer {
+    /// When the need for a checkpoint was last examined.
     last_attempt: Instant,
     last_started: Instant,
     /// How long changed replicas may go without a checkpoint.
@@ -30,8 +35,8 @@ pub(crate) struct Checkpointer {
     /// A checkpoint is needed at the next tick, even if no replica has changed.
     is_requested: bool,
     is_running: bool,
-    /// The checkpoint that waits for this shard.
-    owed: Option<Round>,
+    /// The checkpoint to which this shard has yet to contribute.
+    pending_round: Option<Round>,
     /// The applied index of the catalog in the latest checkpoint.
     catalog_index: u64,
     /// The metadata log is trimmed once a checkpoint covers this many of its entries.
@@ -46,10 +51,11 @@ pub(crate) struct Checkpointer {
 /// How often the need for a checkpoint is examined.
 const INTERVAL: Duration = Duration::from_secs(5);
 const MAX_AGE: Duration = Duration::from_mins(5);
-/// What checkpoints that are taken only for their age may write, until they are [`MAX_AGE`] apart. A small one is
-/// worth taking early: damage in frames that it covers cannot be mistaken for a torn write.
+/// The write rate that checkpoints may use when they are taken only for their age. A small checkpoint is thus taken
+/// often, and a large one every [`MAX_AGE`]. Taking one early is worthwhile because damage in the part of the WAL that
+/// it covers cannot be mistaken for a torn write.
 const AGED_BYTES_PER_S: u64 = 16 << 10;
-/// Retention deletes whole cold files, so a file holds at most this part of what a topic retains.
+/// Retention deletes whole cold files, so what a topic retains is spread over at least this many.
 const FILES_PER_RETENTION: u64 = 4;
 
 impl Checkpointer {
@@ -61,7 +67,7 @@ impl Checkpointer {
             written_bytes: 0,
             is_requested: false,
             is_running: false,
-            owed: None,
+            pending_round: None,
             catalog_index: 0,
             snapshot_log_entries,
             segment_bytes,
@@ -82,9 +88,9 @@ impl Checkpointer {
         self.is_requested = true;
     }
 
-    /// On the first shard, begins a checkpoint if one is needed and possible. The other shards must then be asked for
-    /// their parts.
-    pub(crate) fn run(
+    /// On the first shard, begins a checkpoint if one is needed and possible. The caller must then pass the returned
+    /// round to the other shards. On those, it only notes whether they have changes.
+    pub(crate) fn begin_if_needed(
         &mut self,
         now: Instant,
         replicas: &mut ReplicaTable,
@@ -101,10 +107,12 @@ impl Checkpointer {
 
         let catalog_index = replicas.metadata().map_or(0, MetadataReplica::applied);
         let is_old = now.saturating_duration_since(self.last_started) >= self.max_age;
-        // After a crash a node dials its peers by the catalog of its checkpoint, so that must be recent.
-        self.is_requested |= log.writer().wants_checkpoint()
-            || catalog_index != self.catalog_index
-            || (is_old && (log.shared().has_changes() || is_dirty));
+        let has_changes = is_dirty || log.shared().has_changes();
+        // After a crash a node dials its peers at the addresses in the catalog of its checkpoint, so that must be recent.
+        let has_new_catalog = catalog_index != self.catalog_index;
+        if log.writer().wants_checkpoint() || has_new_catalog || (is_old && has_changes) {
+            self.is_requested = true;
+        }
         if !self.is_requested || self.is_running || log.has_unsubmitted() {
             return None;
         }
@@ -114,7 +122,7 @@ impl Checkpointer {
         self.is_running = true;
         self.last_started = now;
         self.catalog_index = catalog_index;
-        self.owe(round);
+        self.expect_contribution(round);
         self.contribute(replicas, log);
         Some(round)
     }
@@ -122,25 +130,30 @@ impl Checkpointer {
     /// Asks again for a checkpoint that was abandoned for a slow shard, or that the WAL rejected.
     pub(crate) fn retry_if_failed(&mut self, log: &LogIo) {
         if self.is_running && log.shared().has_checkpoint_failed() {
-            (self.is_running, self.is_requested) = (false, true);
+            self.is_running = false;
+            self.is_requested = true;
         }
     }
 
-    pub(crate) fn owe(&mut self, round: Round) {
-        self.owed = Some(round);
+    /// Notes that a checkpoint has begun and waits for this shard.
+    pub(crate) fn expect_contribution(&mut self, round: Round) {
+        self.pending_round = Some(round);
     }
 
-    /// Contributes to a checkpoint that waits for this shard. The states reflect all tasks so far, so a task not yet
-    /// submitted would be missing from the log.
+    /// Contributes this shard's changed states, if a checkpoint waits for them. The states include the effects of all
+    /// queued WAL tasks, so this waits until those are submitted: otherwise the checkpoint would be ahead of the WAL.
     pub(crate) fn contribute(&mut self, replicas: &mut ReplicaTable, log: &mut LogIo) {
-        if let Some(round) = self.owed.take_if(|_| !log.has_unsubmitted()) {
+        if !log.has_unsubmitted()
+            && let Some(round) = self.pending_round.take()
+        {
             let states = replicas.take_dirty_states();
             let policies = self.move_policies(&states, replicas);
             log.contribute_to_checkpoint(round, states, policies);
         }
     }
 
-    /// The checkpoint is durable: trims the metadata entries that its catalog covers, once there are enough of them.
+    /// Handles a checkpoint that has become durable. Its catalog replaces the metadata entries that it covers, so those
+    /// are trimmed once there are enough of them.
     pub(crate) fn on_complete(
         &mut self,
         replicas: &ReplicaTable,
@@ -149,7 +162,8 @@ impl Checkpointer {
     ) {
         self.is_running = false;
         let total = log.writer().stats().checkpoint_bytes;
-        let bytes = total - std::mem::replace(&mut self.written_bytes, total);
+        let bytes = total - self.written_bytes;
+        self.written_bytes = total;
         self.max_age = Duration::from_secs(bytes / AGED_BYTES_PER_S).min(MAX_AGE);
 
         let index = self.catalog_index;
@@ -165,8 +179,11 @@ impl Checkpointer {
         }
     }
 
-    /// Tells the WAL which entries may move to cold files, and where to cut the files; it keeps the policies that have not
-    /// changed. A file is never longer than a segment, so that a retention that is shortened later still frees a small disk.
+    /// Computes the *move policies* that may have changed since the last checkpoint. The WAL keeps the others.
+    ///
+    /// The WAL knows neither Raft nor topics, so a policy tells it which entries of a group are committed and may move
+    /// to cold files, and how large those files may be. A file is never larger than a segment, so that a retention that
+    /// is shortened later still frees a small disk.
     fn move_policies(
         &mut self,
         states: &[(u64, Bytes)],
@@ -175,14 +192,20 @@ impl Checkpointer {
         let mut groups = std::mem::take(&mut self.open_policies);
         if let Some(catalog) = replicas.catalog() {
             let before = std::mem::replace(&mut self.policy_catalog, catalog.clone());
-            groups.extend(reconfigured(&before, catalog).filter(|it| replicas.contains(*it)));
+            let reconfigured = reconfigured_groups(&before, catalog);
+            groups.extend(
+                reconfigured
+                    .into_iter()
+                    .filter(|group| replicas.contains(*group)),
+            );
         }
 
         groups.retain(|group| replicas.visit(*group, Visit::Maintenance).is_some());
         // These were counted as visited when they were encoded.
         groups.extend(states.iter().map(|(group, _)| GroupUid(*group)));
+
         let mut policies = Vec::new();
-        let mut topics = FxHashMap::default();
+        let mut limits_by_topic = FxHashMap::default();
         for group in groups {
             let Some(replica) = replicas.get(group) else {
                 continue;
@@ -190,10 +213,11 @@ impl Checkpointer {
 
             let limits = match replicas.topic_of(replica) {
                 Some((topic, _)) => {
-                    let known = topics.entry(topic.id);
+                    let known = limits_by_topic.entry(topic.id);
                     Some(*known.or_insert_with(|| local_limits(topic, &self.policy_catalog)))
                 }
-                None => (group == GroupUid::META).then(Limits::default),
+                None if group == GroupUid::META => Some(Limits::default()),
+                None => None,
             };
 
             let committed = replica.group().trimmable();
@@ -202,11 +226,11 @@ impl Checkpointer {
             }
 
             if let Some(limits) = limits {
-                let part = |retention: Option<u64>| Some(retention? / FILES_PER_RETENTION);
-                let bytes = part(limits.bytes).unwrap_or(u64::MAX);
+                let per_file = |retention: Option<u64>| Some(retention? / FILES_PER_RETENTION);
+                let bytes = per_file(limits.bytes).unwrap_or(u64::MAX);
                 let policy = MovePolicy {
                     committed,
-                    file_span_ms: part(limits.ms),
+                    file_span_ms: per_file(limits.ms),
                     file_bytes: Some(bytes.min(self.segment_bytes)),
                 };
                 policies.push((group.0, policy));
@@ -218,7 +242,11 @@ impl Checkpointer {
 }
 
 /// The partitions of the topics whose settings may differ between two catalogs.
-fn reconfigured(before: &Catalog, after: &Catalog) -> impl Iterator<Item = GroupUid> {
+fn reconfigured_groups(before: &Catalog, after: &Catalog) -> Vec<GroupUid> {
+    if before.version == after.version {
+        return Vec::new();
+    }
+
     let has_changed = move |topic: &&Arc<Topic>| {
         before.topics.get(&topic.name).is_some_and(|old| {
             before.feature_level != after.feature_level
@@ -227,11 +255,13 @@ fn reconfigured(before: &Catalog, after: &Catalog) -> impl Iterator<Item = Group
         })
     };
 
-    let topics = (before.version != after.version).then(|| after.topics.values());
-    let changed = topics.into_iter().flatten().filter(has_changed);
-    changed
+    after
+        .topics
+        .values()
+        .filter(has_changed)
         .flat_map(|topic| &topic.partitions)
         .map(|partition| partition.group)
+        .collect()
 }
 
 /// What a topic retains on this disk.
@@ -240,10 +270,15 @@ fn local_limits(topic: &Topic, catalog: &Catalog) -> Limits {
     let tier = TierConfig::of(topic, catalog.feature_level);
     if tier.trims_locally() {
         tier.local_retention
+    } else if config.deletes {
+        Limits {
+            ms: config.retention_ms,
+            bytes: config.retention_bytes,
+        }
     } else {
         Limits {
-            ms: config.retention_ms.filter(|_| config.deletes),
-            bytes: config.retention_bytes.filter(|_| config.deletes),
+            ms: None,
+            bytes: None,
         }
     }
 }

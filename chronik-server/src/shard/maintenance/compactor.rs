@@ -1,8 +1,13 @@
-//! Key compaction of the partitions that this node holds.
+//! Schedules the key compaction of the partitions that this shard holds.
 //!
-//! Each check finds the partitions that are due, has their entries moved from the WAL to cold files where needed, and
-//! queues them for the compaction threads ([`pass`]). Each replica compacts independently; replicas only agree on when
-//! tombstones and transaction markers may be removed (see [`CleanLog`]).
+//! A periodic *check* goes through the compacted partitions and asks each one's [`Schedule`] whether it is due. Only
+//! cold files can be rewritten, so a partition whose dirty entries are still in the WAL first has them moved. Then it
+//! is queued, and a compaction thread runs a *pass* over it ([`pass`]). The result comes back as an event.
+//!
+//! Each replica compacts on its own. Its *clean offset* says how far it has got. The replicas only have to agree on
+//! when tombstones and transaction markers may go: if one replica dropped a tombstone while another still had the older
+//! value, that value would come back after a leader change. So they broadcast their clean offsets ([`CleanLog`]), and a
+//! tombstone is removed only below the lowest of them.
 
 mod cleaner;
 mod pass;
@@ -20,6 +25,7 @@ use chronik_core::compaction::{
     tombstones_below,
 };
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::partition::Control;
 use chronik_inbox::Sender;
 use chronik_wal::{ColdPiece, ColdStore, From, Index, Reader};
 use tracing::{info, warn};
@@ -48,17 +54,18 @@ pub(crate) struct CompactorOptions {
 pub(crate) struct Compactor {
     last_check: Instant,
     interval: Duration,
+    /// The partitions that the current check has yet to visit.
     check: TopicPass,
-    /// The logs that this check has found to wait for a move.
+    /// The logs that the current check has found to need a move to cold files.
     moving: Vec<GroupUid>,
     /// The logs that were checked or compacted since the last report to other nodes.
     unreported: HashSet<GroupUid>,
     logs: HashMap<GroupUid, CompactedLog>,
-    /// Holds each log at most once.
+    /// The logs that are due and wait for a thread. Each is listed at most once.
     queue: VecDeque<GroupUid>,
     idle_threads: Vec<SyncSender<Job>>,
     running: HashMap<GroupUid, RunningPass>,
-    /// The latest report of each other node.
+    /// For each group, the latest clean offset that each other node has reported.
     reported: HashMap<GroupUid, Vec<CleanLog>>,
     metrics: Arc<Metrics>,
 }
@@ -112,8 +119,9 @@ impl Compactor {
         }
     }
 
-    /// Checks the next compacted logs. Moves are requested after the last one, so that a check ends at most one WAL segment.
-    pub(crate) fn run(
+    /// Continues the current check, or begins one. The moves are requested together at its end, because each request
+    /// makes the WAL seal its current segment.
+    pub(crate) fn check_next_logs(
         &mut self,
         now: Instant,
         replicas: &mut ReplicaTable,
@@ -143,56 +151,12 @@ impl Compactor {
                 .begin(replicas, is_compacted, self.logs.keys().copied());
         }
 
-        let mut settled = Vec::new();
         for group in self.check.step(replicas) {
-            let known = self.logs.remove(&group);
-            let replica = replicas.visit(group, Visit::Maintenance);
-            let config = replica.and_then(|it| compaction_config(replicas.topic_of(it)?.0));
-            let Some((replica, config)) = replica.zip(config) else {
-                self.queue.retain(|queued| *queued != group);
-                continue;
-            };
-
-            self.unreported.insert(group);
-            let mut compacted = known.unwrap_or_else(|| CompactedLog {
-                schedule: Schedule::new(&config, now_ms),
-                awaited_index: None,
-                is_queued: false,
-            });
-            let is_busy = compacted.is_queued || self.running.contains_key(&group);
-            let mut is_due = false;
-            if !is_busy && damaged.local(group).is_none() {
-                let files = cold_files(group, log.index());
-                let state = self.log_state(replica, &files, log.index());
-                let can_move = compacted.awaited_index.is_none();
-                match compacted
-                    .schedule
-                    .next_step(&state, &config, can_move, now_ms)
-                {
-                    Some(Step::Move) => compacted.awaited_index = Some(replica.group().trimmable()),
-                    Some(Step::Pass) => is_due = true,
-                    None => {}
-                }
-                is_due |= compacted.take_finished_move(group, log.index());
-                self.moving.extend(compacted.awaited_index.map(|_| group));
-            }
-
-            if replica.group().is_serving()
-                && let Some(partition) = replica.partition()
-            {
-                let below = self.tombstones_below(replica, log.index());
-                settled.extend(partition.log().plan_settled(below).map(|it| (group, it)));
-            }
-
-            self.logs.insert(group, compacted);
-            if is_due {
-                self.enqueue(group);
+            if let Some(control) = self.check_log(group, now_ms, replicas, log.index(), damaged) {
+                replicas.propose_control(group, Ticket::Unawaited, control, None);
             }
         }
 
-        for (group, control) in settled {
-            replicas.propose_control(group, Ticket::Unawaited, control, None);
-        }
         if !self.check.is_running() && !self.moving.is_empty() {
             let moves = self
                 .moving
@@ -204,6 +168,71 @@ impl Compactor {
         }
 
         self.start_passes(replicas, log.index(), damaged);
+    }
+
+    /// Checks one log, and queues it for a pass or a move if it is due.
+    ///
+    /// On the leader it may return a control entry to propose, which tells all replicas how far every one of them has
+    /// compacted, so that they can forget the transactions below that offset.
+    fn check_log(
+        &mut self,
+        group: GroupUid,
+        now_ms: i64,
+        replicas: &ReplicaTable,
+        index: &Index,
+        damaged: &DamagedReplicas,
+    ) -> Option<Control> {
+        let known = self.logs.remove(&group);
+        let replica = replicas.visit(group, Visit::Maintenance)?;
+        let config = replicas
+            .topic_of(replica)
+            .and_then(|(topic, _)| compaction_config(topic));
+        let Some(config) = config else {
+            // The topic is no longer compacted.
+            self.queue.retain(|queued| *queued != group);
+            return None;
+        };
+
+        self.unreported.insert(group);
+        let mut compacted = known.unwrap_or_else(|| CompactedLog {
+            schedule: Schedule::new(&config, now_ms),
+            awaited_index: None,
+            is_queued: false,
+        });
+
+        let is_busy = compacted.is_queued || self.running.contains_key(&group);
+        let mut is_due = false;
+        if !is_busy && damaged.local(group).is_none() {
+            let files = cold_files(group, index);
+            let state = self.log_state(replica, &files, index);
+            let can_move = compacted.awaited_index.is_none();
+            match compacted
+                .schedule
+                .next_step(&state, &config, can_move, now_ms)
+            {
+                Some(Step::Move) => compacted.awaited_index = Some(replica.group().trimmable()),
+                Some(Step::Pass) => is_due = true,
+                None => {}
+            }
+
+            if compacted.take_finished_move(group, index) {
+                is_due = true;
+            }
+            if compacted.awaited_index.is_some() {
+                self.moving.push(group);
+            }
+        }
+
+        self.logs.insert(group, compacted);
+        if is_due {
+            self.enqueue(group);
+        }
+
+        if !replica.group().is_serving() {
+            return None;
+        }
+        let below = self.tombstones_below(replica, index);
+        replica.partition()?.log().plan_settled(below)
     }
 
     /// The cold files of these groups have changed: starts the passes that waited for a move.
@@ -255,6 +284,7 @@ impl Compactor {
         compacted.map(|replica| clean_log(replica, index)).collect()
     }
 
+    /// Stores the clean offsets that another node has broadcast.
     pub(crate) fn on_clean_offsets(
         &mut self,
         from: NodeId,
@@ -272,7 +302,8 @@ impl Compactor {
         }
     }
 
-    /// A repair resets the clean offset. Neither an earlier pass nor the running one may raise it again.
+    /// Cancels the running pass over a log that has turned out to be damaged. A repair may bring back records that were
+    /// compacted away, so it resets the clean offset, and no pass from before may raise that again.
     pub(crate) fn on_damage(&mut self, group: GroupUid) {
         if let Some(compacted) = self.logs.get_mut(&group) {
             compacted.schedule.on_damage();
@@ -295,12 +326,14 @@ impl Compactor {
 
     fn enqueue(&mut self, group: GroupUid) {
         if let Some(compacted) = self.logs.get_mut(&group)
-            && !std::mem::replace(&mut compacted.is_queued, true)
+            && !compacted.is_queued
         {
+            compacted.is_queued = true;
             self.queue.push_back(group);
         }
     }
 
+    /// Gives queued logs to the idle threads.
     fn start_passes(
         &mut self,
         replicas: &mut ReplicaTable,
@@ -315,7 +348,7 @@ impl Compactor {
             };
 
             compacted.is_queued = false;
-            // A later check finds these again.
+            // The log is skipped for now, and a later check finds it again.
             if self.running.contains_key(&group) || damaged.local(group).is_some() {
                 continue;
             }
@@ -323,7 +356,8 @@ impl Compactor {
                 continue;
             };
 
-            // Once the log counts as clean, neither a consumer nor a new replica may get an erased record from memory.
+            // The pass erases records only on disk. Drop the copies in memory too, or a consumer or a new replica could
+            // get an erased record from a log that counts as clean.
             if let Some(partition) = replicas.partition_mut(group) {
                 let cold_index = index.cold_index(group.0);
                 partition.cache_mut().remove_through(cold_index);
@@ -343,7 +377,7 @@ impl Compactor {
         self.metrics.compaction.waiting.set_len(self.queue.len());
     }
 
-    /// Returns nothing if the log has no cold file, or is no longer compacted.
+    /// Collects what a thread needs for a pass. Returns `None` if the log has no cold file, or is no longer compacted.
     fn plan_pass(&self, group: GroupUid, replicas: &ReplicaTable, index: &Index) -> Option<Job> {
         let replica = replicas.get(group)?;
         let name = replica.name();
@@ -351,10 +385,14 @@ impl Compactor {
         let config = compaction_config(replicas.catalog()?.topics.get(topic)?)?;
         let schedule = &self.logs.get(&group)?.schedule;
         let files = cold_files(group, index);
+        if files.is_empty() {
+            return None;
+        }
+
         let state = self.log_state(replica, &files, index);
         let now_ms = clock::wall_ms();
         let dirty_from = schedule.dirty_from(&state);
-        let core = replica.partition().filter(|_| !files.is_empty())?.core();
+        let core = replica.partition()?.core();
         let transactions = core.transaction_view(self.tombstones_below(replica, index));
 
         Some(Job {
@@ -372,6 +410,7 @@ impl Compactor {
         })
     }
 
+    /// Updates the log's schedule with the result of a pass, and logs it.
     fn record_result(
         &mut self,
         group: GroupUid,
@@ -405,6 +444,7 @@ impl Compactor {
         }
 
         match report.end {
+            // The map had no room for all dirty keys, so another pass continues where this one ended.
             PassEnd::MapFull => self.enqueue(group),
             PassEnd::CorruptBatch => {
                 warn!(%partition, offset = clean_offset, "a batch fails its checksum; the replica is not compacted beyond it");
@@ -414,6 +454,7 @@ impl Compactor {
         }
     }
 
+    /// Describes a log for its schedule.
     fn log_state<'a>(
         &self,
         replica: &Replica,
@@ -432,7 +473,9 @@ impl Compactor {
         }
     }
 
-    /// Returns the offset below which tombstones no longer supersede any record, as far as this node knows.
+    /// Returns the offset below which a tombstone no longer hides an older record anywhere: the lowest clean offset of
+    /// all members and of the objects in the bucket. It is 0 while the members are changing, or one has not reported
+    /// yet.
     fn tombstones_below(&self, replica: &Replica, index: &Index) -> i64 {
         let members = replica.group().members();
         if members.is_joint() {
@@ -466,11 +509,13 @@ impl CompactedLog {
     }
 }
 
-/// A coordinator trims its internal topic itself.
+/// Returns the compaction settings of a topic, if it is compacted here. An internal topic is not: its coordinator
+/// replaces old records with a snapshot of its state.
 fn compaction_config(topic: &Topic) -> Option<CompactionConfig> {
-    LogConfig::of(topic, 1)
-        .compaction
-        .filter(|_| !topic.internal)
+    if topic.internal {
+        return None;
+    }
+    LogConfig::of(topic, 1).compaction
 }
 
 fn cold_files(group: GroupUid, index: &Index) -> Vec<ColdFile> {

@@ -21,7 +21,8 @@ pub(crate) struct ReassignmentAges {
 impl ReassignmentAges {
     pub(crate) fn update(&mut self, metrics: &Metrics, catalog: &Catalog) {
         let now = Instant::now();
-        if std::mem::replace(&mut self.catalog_version, catalog.version) != catalog.version {
+        if self.catalog_version != catalog.version {
+            self.catalog_version = catalog.version;
             let known = std::mem::take(&mut self.first_seen);
             for (_, _, partition) in catalog.reassigning() {
                 let since = known.get(&partition.reassigned_at).copied().unwrap_or(now);
@@ -51,10 +52,14 @@ pub(crate) fn publish_replica(replica: &Replica, replicas: &ReplicaTable, index:
     }
 }
 
-/// Only the leader knows them; unlike the ISR of a partition, they are not broadcast.
+/// Returns the voters of the metadata group that are out of sync. Only its leader knows them, because unlike the ISR of
+/// a partition they are not broadcast.
 fn lagging_metadata_voters(metadata: &Replica, replicas: &ReplicaTable) -> Vec<NodeId> {
     let group = metadata.group();
-    let Some(catalog) = replicas.catalog().filter(|_| group.is_leader()) else {
+    if !group.is_leader() {
+        return Vec::new();
+    }
+    let Some(catalog) = replicas.catalog() else {
         return Vec::new();
     };
 
@@ -67,7 +72,8 @@ fn lagging_metadata_voters(metadata: &Replica, replicas: &ReplicaTable) -> Vec<N
     lagging
 }
 
-pub(crate) fn update(metrics: &Metrics, replicas: &ReplicaTable, stats: &Stats) {
+/// Publishes the shard's counts of replicas. The first shard also publishes the gauges that concern the whole node.
+pub(crate) fn publish_shard(metrics: &Metrics, replicas: &ReplicaTable, stats: &Stats) {
     let leaders = replicas.leader_count();
     metrics.raft.awake_groups.set_len(replicas.awake_count());
     metrics.raft.groups.set_len(replicas.count());
@@ -100,10 +106,10 @@ pub(crate) fn update(metrics: &Metrics, replicas: &ReplicaTable, stats: &Stats) 
         metadata.term.set_unsigned(group.term());
         metadata.commit_index.set_unsigned(group.committed());
     }
-    update_storage(metrics, stats);
+    publish_storage(metrics, stats);
 }
 
-fn update_storage(metrics: &Metrics, stats: &Stats) {
+fn publish_storage(metrics: &Metrics, stats: &Stats) {
     let wal = &metrics.wal;
     let cold = &metrics.cold;
     wal.bytes.follow(stats.frame_bytes);

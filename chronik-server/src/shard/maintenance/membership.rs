@@ -1,6 +1,15 @@
-//! Reconciles the members of each Raft group that this node leads with its assignment, one step at a time.
+//! Moves the members of each Raft group that this shard leads towards its assignment in the catalog, one step at a
+//! time.
 //!
-//! `is_alive` must be true for this node.
+//! A reassignment only changes the catalog. The leader then adds each new replica as a learner, promotes it once it has
+//! caught up, and removes the old one. The same steps replace the replica of a node that was wiped.
+//! `chronik_core::plan::membership` chooses the next step; this file computes the target, and decides which groups may
+//! take their step now.
+//!
+//! A group whose members differ from the target is *unsettled*. The event loop keeps the set of those, and plans their
+//! changes twice a second. A learner copies the whole log, so a group needs one of a few *catch-up slots* to add one.
+//!
+//! The `is_alive` argument of these functions must be true for this node itself.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +22,11 @@ use tracing::info;
 use crate::shard::replica::{Replica, ReplicaTable};
 use crate::telemetry::metrics::Visit;
 
-/// The ids of the replicas that should be voters, and of those that should be learners.
-type Target = (Vec<u64>, Vec<u64>);
+/// The ids of the replicas that a group should have.
+struct Target {
+    voters: Vec<u64>,
+    learners: Vec<u64>,
+}
 
 /// Maximum number of groups led by one node that have a replica catching up: reassignments wait for each other so that
 /// clients do not wait for reassignments. Each shard has its share.
@@ -22,25 +34,33 @@ const CATCH_UP_SLOTS: usize = 16;
 /// Maximum number of observers added in one round. They use no catch-up slot, which a slow link would never free.
 const MAX_NEW_OBSERVERS: usize = 256;
 
-/// Whether this node leads the group and has to change its members. An observer that is away is added when it returns.
+/// Whether this node leads the group and has to change its members.
 pub(crate) fn is_unsettled(
     replica: &Replica,
     replicas: &ReplicaTable,
     is_alive: &impl Fn(NodeId) -> bool,
 ) -> bool {
-    let Some(catalog) = replicas.catalog().filter(|_| replica.group().is_serving()) else {
+    if !replica.group().is_serving() {
+        return false;
+    }
+    let Some(catalog) = replicas.catalog() else {
         return false;
     };
 
-    let (voters, mut learners) = current_target(replica, catalog);
-    learners.retain(|learner| {
+    // A paused reassignment counts too. Resuming it changes only the catalog, which would not bring the replica up for
+    // another review.
+    if replica.assignment().reassignment().is_some() {
+        return true;
+    }
+
+    // An observer that is away is added only when it returns.
+    let mut target = current_target(replica, catalog);
+    target.learners.retain(|learner| {
         !is_observer(replica, *learner)
             || is_available(*learner, replicas, is_alive)
             || replica.group().members().contains(*learner)
     });
-
-    // Resuming a reassignment changes the target, but not the replica.
-    replica.assignment().reassignment().is_some() || !has_members(replica, &(voters, learners))
+    !has_members(replica, &target)
 }
 
 /// Returns the next membership change of each of these groups that needs one and may make it now.
@@ -54,50 +74,17 @@ pub(crate) fn plan_changes(
     };
 
     let is_available = |replica: u64| is_available(replica, replicas, is_alive);
-    let mut used_slots = used_slots(unsettled, replicas, is_alive);
-    let mut steps = Vec::new();
+    let mut used_slots = count_used_slots(unsettled, replicas, is_alive);
     let mut new_observers = 0;
-    for replica in led(unsettled, replicas) {
-        let target = current_target(replica, catalog);
-        if has_members(replica, &target) {
+    let mut steps = Vec::new();
+
+    for replica in led_replicas(unsettled, replicas) {
+        let may_add_observer = new_observers < MAX_NEW_OBSERVERS;
+        let Some(changes) = plan_next_step(replica, catalog, may_add_observer, is_available) else {
             continue;
-        }
+        };
 
         let group = replica.group();
-        let (mut voters, mut learners) = target;
-
-        // An observer that cannot be added now must not block the other changes.
-        let members = group.members();
-        learners.retain(|learner| {
-            !is_observer(replica, *learner)
-                || members.contains(*learner)
-                || (is_available(*learner) && new_observers < MAX_NEW_OBSERVERS)
-        });
-
-        // An unavailable replica must not block the others from catching up.
-        voters.sort_by_key(|voter| !is_available(*voter));
-
-        // The metadata log has no record of its earlier voters; after a recovery, its target omits the lost nodes.
-        let next_step = if group.uid() == GroupUid::META || replica.assignment().grows_from_one() {
-            membership::next_growth_step
-        } else {
-            membership::next_step
-        };
-        let Some(changes) = next_step(
-            &members,
-            &voters,
-            &learners,
-            &group.peers(),
-            group.committed(),
-        ) else {
-            continue;
-        };
-
-        // Voters are not throttled: a voter receives all missing entries at once.
-        if changes.iter().any(|change| matches!(change, Change::Voter(voter) if group.has_throttled_message_for(*voter))) {
-            continue;
-        }
-
         let adds_learner = changes
             .iter()
             .any(|change| matches!(change, Change::Learner(_)));
@@ -112,13 +99,65 @@ pub(crate) fn plan_changes(
             {
                 continue;
             }
-            used_slots += usize::from(needs_slot);
+            if needs_slot {
+                used_slots += 1;
+            }
         }
 
         steps.push((group.uid(), changes));
     }
 
     steps
+}
+
+/// Returns the changes that take one group a step closer to its target, if it can take one now.
+fn plan_next_step(
+    replica: &Replica,
+    catalog: &Catalog,
+    may_add_observer: bool,
+    is_available: impl Fn(u64) -> bool,
+) -> Option<Vec<Change>> {
+    let mut target = current_target(replica, catalog);
+    if has_members(replica, &target) {
+        return None;
+    }
+
+    // An observer that cannot be added now must not block the other changes.
+    let group = replica.group();
+    let members = group.members();
+    target.learners.retain(|learner| {
+        !is_observer(replica, *learner)
+            || members.contains(*learner)
+            || (may_add_observer && is_available(*learner))
+    });
+
+    // New voters are added in this order, so an unavailable one goes last and does not keep the others from catching up.
+    target.voters.sort_by_key(|voter| !is_available(*voter));
+
+    // A group that grows from one voter avoids having two, because then either node's failure would stop it. The
+    // metadata log always takes these steps, because the catalog does not record how many voters it had before.
+    let next_step = if group.uid() == GroupUid::META || replica.assignment().grows_from_one() {
+        membership::next_growth_step
+    } else {
+        membership::next_step
+    };
+    let changes = next_step(
+        &members,
+        &target.voters,
+        &target.learners,
+        &group.peers(),
+        group.committed(),
+    )?;
+
+    // The throttle applies only to learners, so promoting one that is being held back would bypass it.
+    for change in &changes {
+        if let Change::Voter(voter) = change
+            && group.has_throttled_message_for(*voter)
+        {
+            return None;
+        }
+    }
+    Some(changes)
 }
 
 /// Proposes a planned change. Returns false if all that remains is to remove the leader, which must transfer leadership
@@ -139,7 +178,7 @@ pub(crate) fn propose_changes(
     }
 
     if replica.group_mut().change_members(&changes).is_ok() {
-        let changes: Vec<String> = changes.iter().map(describe).collect();
+        let changes: Vec<String> = changes.iter().map(describe_change).collect();
         info!(partition = %replica.name(), changes = changes.join(", "), "changing replicas");
         replicas.touch(group);
     }
@@ -152,16 +191,18 @@ pub(crate) fn has_free_slot(
     replicas: &ReplicaTable,
     is_alive: &impl Fn(NodeId) -> bool,
 ) -> bool {
-    used_slots(unsettled, replicas, is_alive) < replicas.shard().share(CATCH_UP_SLOTS)
+    count_used_slots(unsettled, replicas, is_alive) < replicas.shard().share(CATCH_UP_SLOTS)
 }
 
 /// Whether the group has exactly the members that it should have once its reassignment is complete. That does not wait
 /// for observers.
 pub(crate) fn has_target_members(replica: &Replica, catalog: &Catalog) -> bool {
-    let (voters, mut learners) = final_target(replica, catalog);
+    let mut target = final_target(replica, catalog);
     let members = replica.group().members();
-    learners.retain(|learner| !is_observer(replica, *learner) || members.contains(*learner));
-    has_members(replica, &(voters, learners))
+    target
+        .learners
+        .retain(|learner| !is_observer(replica, *learner) || members.contains(*learner));
+    has_members(replica, &target)
 }
 
 fn is_observer(replica: &Replica, member: u64) -> bool {
@@ -169,7 +210,7 @@ fn is_observer(replica: &Replica, member: u64) -> bool {
     observers.contains(&ReplicaId(member).node())
 }
 
-fn describe(change: &Change) -> String {
+fn describe_change(change: &Change) -> String {
     let node = |replica: &u64| ReplicaId(*replica).node();
     match change {
         Change::Voter(replica) => format!("node {} becomes a voter", node(replica)),
@@ -178,7 +219,7 @@ fn describe(change: &Change) -> String {
     }
 }
 
-fn led<'a>(
+fn led_replicas<'a>(
     groups: &BTreeSet<GroupUid>,
     replicas: &'a ReplicaTable,
 ) -> impl Iterator<Item = &'a Replica> {
@@ -188,18 +229,18 @@ fn led<'a>(
     local.filter(|replica| replica.group().is_serving())
 }
 
-fn used_slots(
+fn count_used_slots(
     unsettled: &BTreeSet<GroupUid>,
     replicas: &ReplicaTable,
     is_alive: &impl Fn(NodeId) -> bool,
 ) -> usize {
-    led(unsettled, replicas)
+    led_replicas(unsettled, replicas)
         .filter(|replica| uses_slot(replica, replicas, is_alive))
         .count()
 }
 
-/// A reassignment paused by an operator uses no catch-up slot, and neither does an unavailable learner, which may never
-/// come back, or one that only waits for a second learner.
+/// Whether a group is copying its log to a learner. It is not if an operator has paused the reassignment, if the
+/// learner is unavailable and may never come back, or if the learner has caught up and only waits for a second one.
 fn uses_slot(
     replica: &Replica,
     replicas: &ReplicaTable,
@@ -229,16 +270,19 @@ fn is_available(replica: u64, replicas: &ReplicaTable, is_alive: &impl Fn(NodeId
     is_alive(replica.node()) && replicas.is_current_incarnation(replica)
 }
 
-/// While a reassignment is paused, only the replicas of earlier incarnations are replaced.
+/// Returns the members that the group should move towards now. While a reassignment is paused, that is the members that
+/// it has, except that the replicas of wiped nodes are still replaced.
 fn current_target(replica: &Replica, catalog: &Catalog) -> Target {
     let assignment = replica.assignment();
     if !assignment.is_paused(catalog) {
         return final_target(replica, catalog);
     }
     let current = |member: u64| assignment.replica_on(ReplicaId(member).node(), catalog).0;
-    membership::current_targets(&replica.group().members(), current)
+    let (voters, learners) = membership::current_targets(&replica.group().members(), current);
+    Target { voters, learners }
 }
 
+/// Returns the members that the catalog assigns to the group.
 fn final_target(replica: &Replica, catalog: &Catalog) -> Target {
     let assignment = replica.assignment();
     let id = |node: NodeId| assignment.replica_on(node, catalog).0;
@@ -249,15 +293,21 @@ fn final_target(replica: &Replica, catalog: &Catalog) -> Target {
             let may_join = |node: &NodeId| !catalog.is_lost(*node);
             let voters = catalog.meta_voters.iter().copied().filter(may_join);
             let learners = catalog.meta_learners().filter(may_join);
-            (voters.map(id).collect(), learners.map(id).collect())
+            Target {
+                voters: voters.map(id).collect(),
+                learners: learners.map(id).collect(),
+            }
         }
-        _ => (ids(assignment.nodes()), ids(assignment.observers())),
+        _ => Target {
+            voters: ids(assignment.nodes()),
+            learners: ids(assignment.observers()),
+        },
     }
 }
 
-fn has_members(replica: &Replica, (voters, learners): &Target) -> bool {
+fn has_members(replica: &Replica, Target { voters, learners }: &Target) -> bool {
     let is_same = |some: &[u64], others: &[u64]| {
-        some.len() == others.len() && some.iter().all(|one| others.contains(one))
+        some.len() == others.len() && some.iter().all(|member| others.contains(member))
     };
     let members = replica.group().members();
     !members.is_joint() && is_same(&members.voters, voters) && is_same(&members.learners, learners)

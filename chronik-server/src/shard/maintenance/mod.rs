@@ -1,4 +1,7 @@
-//! A shard's periodic work. All of it runs on the Raft tick, so the deadlines here are rounded up to a tick.
+//! A shard's periodic work: the Raft tick, checkpoints, retention, compaction, membership changes and gauges.
+//!
+//! The event loop calls all of it from its tick, so the deadlines here are rounded up to a tick. It shares the thread
+//! with produce and fetch requests, so each part does only a bounded amount of work per tick and continues in the next.
 
 mod checkpointer;
 mod compactor;

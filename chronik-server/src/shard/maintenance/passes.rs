@@ -1,4 +1,6 @@
-//! Passes over many replicas, a few in each tick.
+//! Cursors for periodic work that has to go through many replicas, and may visit only a few in each tick.
+//!
+//! The limits are per node, and each shard takes its share of them.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +12,7 @@ use crate::shard::replica::ReplicaTable;
 /// A pass over all replicas of a shard.
 #[derive(Default)]
 pub(crate) struct FullPass {
+    /// The last group that was returned, or `None` between two passes.
     last: Option<GroupUid>,
 }
 
@@ -18,7 +21,9 @@ pub(crate) struct FullPass {
 pub(crate) struct TopicPass {
     /// The version of the catalog from which `selected` was taken.
     version: Option<u64>,
+    /// This shard's partitions of the selected topics. It is computed again only when the catalog has changed.
     selected: BTreeSet<GroupUid>,
+    /// The groups that the current pass has yet to return.
     left: BTreeSet<GroupUid>,
 }
 
@@ -34,6 +39,7 @@ impl FullPass {
     pub(crate) fn step(&mut self, replicas: &ReplicaTable, count: usize) -> Vec<GroupUid> {
         let count = replicas.shard().share(count);
         let groups: Vec<GroupUid> = replicas.groups_after(self.last).take(count).collect();
+        // If there were fewer groups than requested, the pass has ended.
         self.last = groups.get(count - 1).copied();
         groups
     }
@@ -52,13 +58,16 @@ impl TopicPass {
         known: impl Iterator<Item = GroupUid>,
     ) {
         if let Some(catalog) = replicas.catalog()
-            && self.version.replace(catalog.version) != Some(catalog.version)
+            && self.version != Some(catalog.version)
         {
+            self.version = Some(catalog.version);
             let topics = catalog.topics.values().filter(|topic| is_selected(topic));
             let groups = topics
                 .flat_map(|topic| &topic.partitions)
-                .map(|it| it.group);
-            self.selected = groups.filter(|it| replicas.shard().owns(*it)).collect();
+                .map(|partition| partition.group);
+            self.selected = groups
+                .filter(|group| replicas.shard().owns(*group))
+                .collect();
         }
         self.left = self.selected.iter().copied().chain(known).collect();
     }

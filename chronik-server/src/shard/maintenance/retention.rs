@@ -1,4 +1,8 @@
-//! Removes old data through control entries: by retention time and size, by producer expiry, and on request.
+//! Removes old records: by retention time and size, on a DeleteRecords request, and when a coordinator stores a
+//! snapshot.
+//!
+//! The leader decides, and proposes a *control entry* with the new log start offset. Every replica trims its log when
+//! that entry commits, so all of them start at the same offset. The same periodic pass also expires idle producer ids.
 
 use std::time::{Duration, Instant};
 
@@ -26,6 +30,7 @@ pub(crate) struct Retention {
     min_insync_replicas: u32,
 }
 
+/// On a full disk, passes run more often and take larger steps, to free space sooner.
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(2);
 /// Replicas of a node that are checked in one tick.
 const STEP: usize = 128;
@@ -56,8 +61,13 @@ impl Retention {
         }
     }
 
-    /// Checks the next replicas.
-    pub(crate) fn run(&mut self, now: Instant, replicas: &mut ReplicaTable, log: &mut LogIo) {
+    /// Continues the current pass over all replicas, or begins one.
+    pub(crate) fn check_next_replicas(
+        &mut self,
+        now: Instant,
+        replicas: &mut ReplicaTable,
+        log: &mut LogIo,
+    ) {
         if !self.pass.is_running() {
             self.last_run = now;
         }
@@ -71,17 +81,20 @@ impl Retention {
         for group in self.pass.step(replicas, count) {
             let replica = replicas.visit(group, Visit::Maintenance);
             let topic = replica.and_then(|replica| replicas.topic_of(replica));
-            if let Some((topic, _)) = topic.filter(|(topic, _)| !topic.internal) {
+            if let Some((topic, _)) = topic
+                && !topic.internal
+            {
                 let config = LogConfig::of(topic, self.min_insync_replicas);
-                let bytes = config.retention_bytes;
-                let ms = config.retention_ms;
-                if config.deletes && (bytes.is_some() || ms.is_some()) {
-                    let oldest_ts = ms.map(|ms| now_ms.saturating_sub_unsigned(ms));
-                    trim_partition(group, bytes, oldest_ts, replicas, log);
+                let max_bytes = config.retention_bytes;
+                let oldest_ts = config
+                    .retention_ms
+                    .map(|ms| now_ms.saturating_sub_unsigned(ms));
+                if config.deletes && (max_bytes.is_some() || oldest_ts.is_some()) {
+                    trim_partition(group, max_bytes, oldest_ts, replicas, log);
                 }
             }
 
-            // The reserve of a full disk is for entries that free space.
+            // Expiring producers frees no disk space, so it must not use the reserve of a full disk.
             if !log.is_disk_full()
                 && let Some(control) = self.plan_expiry(group, replicas, now_ms)
             {
@@ -97,7 +110,11 @@ impl Retention {
         replicas: &ReplicaTable,
         now_ms: i64,
     ) -> Option<Control> {
-        let replica = replicas.get(group).filter(|it| it.group().is_serving())?;
+        let replica = replicas.get(group)?;
+        if !replica.group().is_serving() {
+            return None;
+        }
+
         let log = replica.partition()?.log();
         let expiration_ms = self.producer_id_expiration.as_millis() as i64;
         let expiry = log
@@ -107,6 +124,7 @@ impl Retention {
     }
 }
 
+/// Removes the records of a partition that exceed a size in bytes, or are older than a timestamp.
 fn trim_partition(
     group: GroupUid,
     bytes: Option<u64>,
@@ -114,14 +132,17 @@ fn trim_partition(
     replicas: &mut ReplicaTable,
     log: &mut LogIo,
 ) {
-    // On a full disk every replica trims its own log: the leader's trim entry may be behind records for which followers
-    // have no space. The topic's config must be current, though.
+    // On a full disk every replica trims its own log without waiting for the leader, whose control entry may be stuck
+    // behind records for which the followers have no space. That is safe only with the topic's current settings.
     let trims_locally = log.is_disk_full() && replicas.is_catalog_current();
     let Some(replica) = replicas.get(group) else {
         return;
     };
     let is_leader = replica.group().is_serving();
-    let Some(partition) = replica.partition().filter(|_| is_leader || trims_locally) else {
+    if !is_leader && !trims_locally {
+        return;
+    }
+    let Some(partition) = replica.partition() else {
         return;
     };
 
@@ -141,30 +162,32 @@ fn trim_partition(
         log.trim_below(replica, offset);
     }
 
-    // Records that are only in the bucket expire first, by the decision of the partition's uploader.
+    // If the log begins with records that are only in the bucket, those must expire first, and the partition's uploader
+    // decides on that.
     let start_offset = partition.log().start_offset();
-    if is_leader && offset > start_offset && partition.log().first_entry_offset() <= start_offset {
+    let starts_in_bucket = partition.log().first_entry_offset() > start_offset;
+    if is_leader && offset > start_offset && !starts_in_bucket {
         replicas.propose_control(group, Ticket::Unawaited, Control::Trim { offset }, None);
     }
 }
 
-/// DeleteRecords: responds once a majority knows the new log start offset.
+/// Serves DeleteRecords: proposes a new log start offset, and responds once that is committed. An offset of -1 means
+/// the high watermark.
 pub(crate) fn delete_records(
     group: GroupUid,
     offset: i64,
     reply: oneshot::Sender<Result<i64, TrimError>>,
     replicas: &mut ReplicaTable,
 ) {
-    let (start, high_watermark) = match find_partition(group, Source::Leader, replicas) {
-        Ok(partition) => (
-            partition.log().start_offset(),
-            partition.log().high_watermark(),
-        ),
+    let log = match find_partition(group, Source::Leader, replicas) {
+        Ok(partition) => partition.log(),
         Err(error) => {
             let _ = reply.send(Err(error.into()));
             return;
         }
     };
+    let start = log.start_offset();
+    let high_watermark = log.high_watermark();
     let offset = if offset == -1 { high_watermark } else { offset };
 
     if offset > high_watermark {
@@ -176,7 +199,8 @@ pub(crate) fn delete_records(
     }
 }
 
-/// Replicates a state that replaces old records through the log, so that every replica has it before they are trimmed.
+/// Proposes a coordinator's snapshot, which replaces the records below `offset` in its partition. It travels through
+/// the log, so every replica has it before it trims those records.
 pub(crate) fn keep_state(
     group: GroupUid,
     epoch: i32,

@@ -1,4 +1,9 @@
-//! Chooses the replicas whose members, ISR and gauges are reviewed: those that have changed, and a few of the others.
+//! Chooses which replicas the event loop reviews.
+//!
+//! To *review* a replica is to recompute what follows from its state: its ISR, its gauges, and whether its members have
+//! to change. Doing that after every entry would be too expensive, so it happens in rounds, twice a second. A round
+//! covers the replicas that have marked themselves as changed, and a few of the others in turn. A large round is spread
+//! over several iterations of the loop.
 
 use chronik_core::ids::GroupUid;
 
@@ -7,8 +12,9 @@ use crate::shard::replica::ReplicaTable;
 
 #[derive(Default)]
 pub(crate) struct Review {
+    /// The groups that the current round has yet to review.
     queue: Vec<GroupUid>,
-    /// Finds what changes without an event, such as the age of a follower's lag.
+    /// Goes through all replicas slowly, to find what changes without an event, such as the age of a follower's lag.
     unchanged: FullPass,
 }
 
@@ -26,7 +32,8 @@ impl Review {
         if self.is_running() {
             return;
         }
-        // Its target members follow from the catalog alone.
+        // The metadata group is always reviewed, because any change of the catalog may change the members that it
+        // should have.
         replicas.mark_changed(GroupUid::META);
         for group in self.unchanged.step(replicas, UNCHANGED_PER_ROUND) {
             replicas.mark_changed(group);
@@ -34,8 +41,8 @@ impl Review {
         self.queue = replicas.take_changed();
     }
 
-    /// Returns the groups for one cycle of the event loop.
-    pub(crate) fn step(&mut self) -> Vec<GroupUid> {
+    /// Returns the groups to review in this iteration of the event loop.
+    pub(crate) fn next_groups(&mut self) -> Vec<GroupUid> {
         let first = self.queue.len().saturating_sub(MAX_PER_CYCLE);
         self.queue.drain(first..).collect()
     }

@@ -1,4 +1,8 @@
 //! The Raft tick, and the slower periods that are counted on it.
+//!
+//! An idle group *hibernates*: it is ticked only rarely, and relies on the node-level failure detector instead of its
+//! own heartbeats. So each tick also takes a snapshot of the other nodes' health, and wakes all groups if that has
+//! changed.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -20,7 +24,7 @@ pub(crate) struct Ticker {
     /// A node that is unreachable for this long leaves the ISR.
     max_lag: Duration,
     /// The health and the incarnation of the other nodes, as of the last tick.
-    nodes: BTreeMap<NodeId, (PeerHealth, u64)>,
+    nodes: BTreeMap<NodeId, NodeState>,
     /// For [`Fault::TimersByWallClock`]: the offset of the wall clock at the last tick.
     clock_offset_ms: i64,
 }
@@ -31,6 +35,12 @@ pub(crate) struct Tick {
     pub(crate) reconcile: bool,
     /// Leadership transfers to preferred leaders.
     pub(crate) balance: bool,
+}
+
+#[derive(Clone, Copy)]
+struct NodeState {
+    health: PeerHealth,
+    incarnation: u64,
 }
 
 struct Interval {
@@ -64,11 +74,13 @@ impl Ticker {
         self.tick.deadline
     }
 
+    /// Returns the health of another replica, which is that of its node. A replica of an earlier incarnation is lost
+    /// for good.
     pub(crate) fn health(&self, replica: u64) -> PeerHealth {
         let replica = ReplicaId(replica);
         match self.nodes.get(&replica.node()) {
-            Some((_, incarnation)) if replica.incarnation() < *incarnation => PeerHealth::Lost,
-            Some((health, _)) => *health,
+            Some(node) if replica.incarnation() < node.incarnation => PeerHealth::Lost,
+            Some(node) => node.health,
             None => PeerHealth::Unknown,
         }
     }
@@ -88,7 +100,7 @@ impl Ticker {
             .map(|catalog| (catalog.partition_count(), catalog.feature_level))
             .unwrap_or((0, FeatureLevel::V1));
         let period = slowdown(partitions, level) * self.heartbeat_ticks;
-        for _ in 0..=self.planted_ticks(planted) {
+        for _ in 0..=self.injected_extra_ticks(planted) {
             replicas.tick(period, |replica| self.health(replica));
         }
 
@@ -98,8 +110,8 @@ impl Ticker {
         }
     }
 
-    /// The planted fault that takes a forward jump of the wall clock for elapsed time. Returns the ticks that it adds.
-    fn planted_ticks(&mut self, planted: Planted) -> u128 {
+    /// Returns 0, except under an injected bug that mistakes a forward jump of the wall clock for elapsed time.
+    fn injected_extra_ticks(&mut self, planted: Planted) -> u128 {
         /// Enough for two quorum checks of a hibernating leader.
         const MAX_TICKS: u128 = 128;
         if !planted.is(Fault::TimersByWallClock) {
@@ -110,16 +122,31 @@ impl Ticker {
         (jump_ms / self.tick.period.as_millis().max(1)).min(MAX_TICKS)
     }
 
-    /// Any change may end the quiescence of any group, except that a node which was down is now lost.
+    /// Records the health and the incarnation of the other nodes. Any group may have a replica on a node that has
+    /// changed, so all groups are woken then. A node that goes from one kind of being down to another does not count as
+    /// changed.
     fn update_nodes(&mut self, replicas: &mut ReplicaTable, liveness: &Liveness<Instant>) {
         let mut has_changed = false;
         for (node, ..) in liveness.nodes() {
             let health = liveness.health(node, Instant::now(), self.max_lag);
-            let incarnation = replicas.catalog().map_or(1, |it| it.incarnation(node));
-            let before = self.nodes.insert(node, (health, incarnation));
-            has_changed |= before.is_none_or(|(was, previous)| {
-                previous != incarnation || (was != health && !(was.is_down() && health.is_down()))
-            });
+            let incarnation = replicas
+                .catalog()
+                .map_or(1, |catalog| catalog.incarnation(node));
+            let Some(before) = self.nodes.insert(
+                node,
+                NodeState {
+                    health,
+                    incarnation,
+                },
+            ) else {
+                has_changed = true;
+                continue;
+            };
+
+            let stays_down = before.health.is_down() && health.is_down();
+            if before.incarnation != incarnation || (before.health != health && !stays_down) {
+                has_changed = true;
+            }
         }
 
         if has_changed {

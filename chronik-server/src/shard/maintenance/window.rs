@@ -1,4 +1,8 @@
-//! What the shard does about a WAL that has outgrown its window: it slows producers, and names what holds it back.
+//! Reacts to a WAL that has outgrown its *window*, the size that it is meant to keep.
+//!
+//! Beyond the window, the WAL moves its oldest entries to cold files and recycles their segments. If that cannot keep
+//! up with the writes, the WAL computes a rate limit, which this file passes on to the producers' connections. If
+//! entries that cannot move keep the segments from being recycled, it warns and names their partition.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -17,7 +21,10 @@ pub struct ProducerLimit(Arc<AtomicU64>);
 
 impl ProducerLimit {
     pub(crate) fn bytes_per_second(&self) -> Option<u64> {
-        Some(self.0.load(Relaxed)).filter(|rate| *rate > 0)
+        match self.0.load(Relaxed) {
+            0 => None,
+            rate => Some(rate),
+        }
     }
 
     pub(crate) fn set(&self, bytes_per_second: Option<u64>) {
@@ -43,7 +50,8 @@ impl WindowMonitor {
         }
     }
 
-    /// A round is retried for as long as it fails, so not every failure is logged.
+    /// Logs that a move to cold files has failed. The WAL retries it for as long as it fails, so not every failure is
+    /// logged.
     pub(crate) fn on_move_failed(&mut self, error: &WalError) {
         let now = Instant::now();
         if now >= self.next_failure_warning {
@@ -52,6 +60,7 @@ impl WindowMonitor {
         }
     }
 
+    /// Sets the producers' limit from the WAL's statistics, and warns from time to time while the WAL is too large.
     pub(crate) fn update(
         &mut self,
         now: Instant,
@@ -82,9 +91,9 @@ impl WindowMonitor {
                 keep_bytes,
                 "the WAL grows faster than its records move to cold files; slowing producers until the disk keeps up"
             );
-        } else if let Some(group) = stats
-            .pinned_by
-            .filter(|group| wal_bytes / 2 > keep_bytes && shard.owns(GroupUid(*group)))
+        } else if let Some(group) = stats.pinned_by
+            && wal_bytes / 2 > keep_bytes
+            && shard.owns(GroupUid(group))
         {
             let partition = replicas.name(GroupUid(group));
             warn!(%partition, segments = stats.pinned_segments, "uncommitted or damaged entries keep WAL segments from being freed; see `chronikctl doctor`");
@@ -96,7 +105,8 @@ impl WindowMonitor {
     }
 }
 
-/// The WAL's rate covers replication too, which is never slowed: producers get the share of the replicas led here.
+/// Returns the part of the WAL's rate limit that producers may use. The WAL also takes the entries that this node's
+/// followers replicate, which are never slowed, so producers get the share of the replicas that are leaders here.
 fn producers_share(wal_bytes_per_s: u64, led: usize, replicas: usize) -> u64 {
     let share = wal_bytes_per_s.saturating_mul(led as u64) / replicas.max(1) as u64;
     share.max(MIN_PRODUCER_BYTES_PER_S)

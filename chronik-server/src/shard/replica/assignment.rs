@@ -6,14 +6,16 @@ use std::sync::Arc;
 use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 
-/// A copy of a partition's catalog entry, which cannot be looked up by Raft group.
+/// A copy of the partition's entry in the catalog. The catalog is organized by topic and cannot be searched by Raft
+/// group, so each replica keeps its own copy, which is updated whenever the entry changes.
 #[derive(Default)]
 pub(crate) struct Assignment {
     /// The topic and the partition number.
     partition: Option<(Arc<str>, usize)>,
     is_internal: bool,
     nodes: Vec<NodeId>,
-    /// Nodes whose replica was removed from the group, and how many times.
+    /// How many times each node's replica was removed from the group. The count is part of a replica id, so that a node
+    /// that gets the partition again is a new member to Raft.
     removals: Vec<(NodeId, u32)>,
     reassignment: Option<u64>,
     adding: Vec<NodeId>,
@@ -33,6 +35,7 @@ pub(crate) enum GroupName {
 }
 
 impl Assignment {
+    /// Returns the assignment of a replica that has not been matched with the catalog yet.
     pub(super) fn initial(nodes: Vec<NodeId>) -> Assignment {
         Assignment {
             nodes,
@@ -46,9 +49,11 @@ impl Assignment {
         self.is_internal = topic.internal;
         self.nodes.clone_from(&partition.replicas);
         self.removals.clone_from(&partition.removal_counts);
-        self.reassignment = partition
-            .is_reassigning()
-            .then_some(partition.reassigned_at);
+        self.reassignment = if partition.is_reassigning() {
+            Some(partition.reassigned_at)
+        } else {
+            None
+        };
         self.observers.clone_from(&partition.observers);
         self.is_ranked = partition.is_ranked;
         self.adding = partition.adding();
@@ -73,7 +78,7 @@ impl Assignment {
         &self.nodes
     }
 
-    /// Whether `nodes` is the whole election order.
+    /// Whether the order of [`Assignment::nodes`] decides every election. Otherwise only its first node is preferred.
     pub(crate) fn is_ranked(&self) -> bool {
         self.is_ranked
     }
@@ -83,7 +88,7 @@ impl Assignment {
         &self.observers
     }
 
-    /// The catalog version in which the ongoing reassignment started.
+    /// Returns the id of the ongoing reassignment, which is the catalog version in which it started.
     pub(crate) fn reassignment(&self) -> Option<u64> {
         self.reassignment
     }
@@ -98,8 +103,10 @@ impl Assignment {
         &self.removing
     }
 
-    /// Whether the ongoing reassignment adds to a single replica. False for a recovered partition, which has one voter too
-    /// but needs a second copy as soon as one node is back.
+    /// Whether the ongoing reassignment raises the replication factor from one.
+    ///
+    /// A partition that was recovered from a lost majority has a single voter too, but this is false for it: it needs a
+    /// second copy as soon as any node is back.
     pub(crate) fn grows_from_one(&self) -> bool {
         self.grows_from_one
     }

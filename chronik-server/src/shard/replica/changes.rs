@@ -1,4 +1,8 @@
 //! The lists in which replicas note that they have changed, so that periodic work need not look at the others.
+//!
+//! A shard may have tens of thousands of idle replicas. The table therefore has one [`ChangeList`] per kind of periodic
+//! work, and each replica has a [`ChangeFlag`] per list. Setting a flag that was clear adds the group to the list. The
+//! periodic work takes the list, and clears each flag when it gets to that replica.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -8,7 +12,8 @@ use chronik_core::ids::GroupUid;
 #[derive(Clone, Default)]
 pub(super) struct ChangeList(Arc<Mutex<Vec<GroupUid>>>);
 
-/// A flag of one replica. While it is set, the group is in the list, or with the caller that has taken the list.
+/// One replica's flag for one list. While it is set, the group is either in the list or with the caller that has taken
+/// the list, so setting it again adds nothing.
 pub(super) struct ChangeFlag {
     is_set: bool,
     list: Option<ChangeList>,
@@ -19,7 +24,7 @@ impl ChangeList {
         self.with(|groups| groups.is_empty())
     }
 
-    /// It may name replicas that were destroyed since.
+    /// Empties the list and returns its groups. Some of their replicas may have been destroyed since.
     pub(super) fn take(&self) -> Vec<GroupUid> {
         self.with(std::mem::take)
     }
@@ -39,20 +44,25 @@ impl ChangeFlag {
         }
     }
 
+    /// Connects the flag to a table's list. A new replica counts as changed.
     pub(super) fn attach(&mut self, group: GroupUid, list: &ChangeList) {
-        (self.is_set, self.list) = (false, Some(list.clone()));
+        self.list = Some(list.clone());
+        self.is_set = false;
         self.set(group);
     }
 
     pub(super) fn set(&mut self, group: GroupUid) {
-        if !std::mem::replace(&mut self.is_set, true)
-            && let Some(list) = &self.list
-        {
+        if self.is_set {
+            return;
+        }
+
+        self.is_set = true;
+        if let Some(list) = &self.list {
             list.with(|groups| groups.push(group));
         }
     }
 
-    /// Returns whether it was set.
+    /// Clears the flag, and returns whether it was set.
     pub(super) fn clear(&mut self) -> bool {
         std::mem::take(&mut self.is_set)
     }

@@ -1,4 +1,8 @@
 //! The initial state of a new replica, and the record from which recovery can create it again.
+//!
+//! A replica is created in one of two ways. An initial voter of a new group starts with a log that is already trimmed
+//! through index 1 and knows the other voters. A replica that is added to an existing group starts with nothing, and
+//! gets the members and the log from the leader.
 
 use bytes::Bytes;
 use chronik_core::catalog::{Catalog, Topic};
@@ -17,7 +21,7 @@ pub(crate) struct ReplicaCreation {
     pub(crate) partition: u32,
     /// The id of this node's replica.
     pub(crate) replica: ReplicaId,
-    /// In order of preference. If empty, the replica joins an existing group.
+    /// The initial voters, preferred leader first. It is empty if the replica joins an existing group.
     pub(crate) voters: Vec<ReplicaId>,
 }
 
@@ -26,15 +30,17 @@ pub(crate) struct InitialState {
     pub(crate) state: State,
     /// Where its log begins.
     pub(crate) start: Trim,
-    /// Records that follow its creation record, if it starts with more state than that.
+    /// The records that follow the creation record. Only a replica that is restored from a snapshot has any.
     pub(crate) records: Vec<Record>,
 }
 
 const VERSION: u8 = 2;
 
 impl ReplicaCreation {
-    /// The replica of a partition that node incarnation `me` should hold, if any. A restored cluster starts with one
-    /// node that holds all partitions, assigned to it or not, until the other nodes have joined.
+    /// Returns the replica of a partition that `me`, this incarnation of the node, should have, if any.
+    ///
+    /// A restored cluster starts with one node, which has all partitions until the other nodes have joined, whether
+    /// they are assigned to it or not.
     pub(crate) fn of_partition(
         me: ReplicaId,
         topic: &Topic,
@@ -48,7 +54,11 @@ impl ReplicaCreation {
             || partition.observers.contains(&me.node())
             || (is_initial_voter && is_restored);
 
-        is_hosted.then(|| ReplicaCreation {
+        if !is_hosted {
+            return None;
+        }
+
+        Some(ReplicaCreation {
             topic: topic.id,
             partition: number as u32,
             replica,
@@ -60,7 +70,8 @@ impl ReplicaCreation {
         })
     }
 
-    /// The metadata replica. The bootstrap voters are in their first incarnation; without any, the replica joins.
+    /// Returns this node's replica of the metadata group. `voters` are the nodes that bootstrap the cluster, each in
+    /// its first incarnation. If there are none, the replica joins an existing cluster.
     pub(crate) fn of_metadata(replica: ReplicaId, voters: &[NodeId]) -> ReplicaCreation {
         ReplicaCreation {
             topic: TopicId::ZERO,
@@ -124,7 +135,9 @@ impl ReplicaCreation {
             .u32(self.partition)
             .u64(self.replica.0)
             .count(self.voters.len());
-        self.voters.iter().for_each(|voter| _ = out.u64(voter.0));
+        for voter in &self.voters {
+            out.u64(voter.0);
+        }
         out.finish()
     }
 

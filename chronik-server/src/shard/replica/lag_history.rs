@@ -1,4 +1,7 @@
 //! Converts a follower's lag from entries to time.
+//!
+//! Entries carry no time of their own, so on its ticks the leader samples the last index of its log. A follower is as
+//! far behind as the oldest sample that it has not reached.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -6,7 +9,13 @@ use std::time::{Duration, Instant};
 /// Samples of the log's last index over time. Its size is bounded: older samples become sparser.
 #[derive(Debug, Default)]
 pub(super) struct LagHistory {
-    samples: VecDeque<(Instant, u64)>,
+    samples: VecDeque<Sample>,
+}
+
+#[derive(Debug)]
+struct Sample {
+    at: Instant,
+    last_index: u64,
 }
 
 const MAX_SAMPLES: usize = 64;
@@ -14,10 +23,15 @@ const MAX_SAMPLES: usize = 64;
 impl LagHistory {
     /// Records the log's current last index.
     pub(super) fn record(&mut self, now: Instant, last: u64) {
-        if self.samples.back().is_some_and(|(_, known)| *known >= last) {
+        if self
+            .samples
+            .back()
+            .is_some_and(|newest| newest.last_index >= last)
+        {
             return;
         }
 
+        // Drop every other sample, but never the oldest.
         if self.samples.len() == MAX_SAMPLES {
             let mut position = 0;
             self.samples.retain(|_| {
@@ -26,7 +40,10 @@ impl LagHistory {
             });
         }
 
-        self.samples.push_back((now, last));
+        self.samples.push_back(Sample {
+            at: now,
+            last_index: last,
+        });
     }
 
     pub(super) fn clear(&mut self) {
@@ -35,8 +52,11 @@ impl LagHistory {
 
     /// Returns the age of the oldest entry after `matched`.
     pub(super) fn lag(&self, now: Instant, matched: u64) -> Duration {
-        let missed = self.samples.iter().find(|(_, last)| *last > matched);
-        missed.map_or(Duration::ZERO, |(since, _)| now - *since)
+        let missed = self
+            .samples
+            .iter()
+            .find(|sample| sample.last_index > matched);
+        missed.map_or(Duration::ZERO, |sample| now - sample.at)
     }
 }
 

@@ -1,4 +1,8 @@
 //! The replica of the metadata group: every node applies the same proposals in the same order to its catalog.
+//!
+//! Unlike a partition, whose log is its data, this group has a state machine. Raft returns the committed entries as an
+//! action, and the event loop passes each to [`MetadataReplica::apply`]. A follower that is too far behind gets the
+//! encoded catalog as a Raft snapshot.
 
 use bytes::Bytes;
 use chronik_core::catalog::{Catalog, Command, Origin, Outcome, Proposal};
@@ -14,28 +18,39 @@ use crate::shard::request::Ticket;
 pub(crate) struct MetadataReplica {
     group: RaftGroup,
     catalog: Catalog,
+    /// The index of the last entry that the catalog reflects.
     applied: u64,
     /// The last index in the log when this process opened the group: an earlier process may have applied it.
     last_index_at_start: u64,
+    /// A buffer for Raft's actions, reused to avoid allocations.
     actions: Vec<RaftAction>,
 }
 
 /// The effect of one committed proposal.
 #[derive(Clone, Debug)]
 pub(crate) struct Applied {
+    /// The process and the request that proposed it.
     pub(crate) origin: Origin,
     pub(crate) outcome: Outcome,
-    /// No earlier process of this node can have applied it.
+    /// The entry is not being replayed after a restart: no earlier process of this node can have applied it.
     pub(crate) is_first_time: bool,
-    /// The node that it registered, and whether that replaced another incarnation.
-    pub(crate) registered: Option<(NodeId, bool)>,
+    /// Set if the proposal registered a node.
+    pub(crate) registered: Option<Registered>,
     /// The number of the partition whose reassignment it finished; the rest of the topic is unchanged.
     pub(crate) finished_partition: Option<usize>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Registered {
+    pub(crate) node: NodeId,
+    /// The catalog had another incarnation of the node before, so the node has lost its data.
+    pub(crate) is_new_incarnation: bool,
 }
 
 /// What the other shards must know of the metadata replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MetadataState {
+    /// The result of [`MetadataReplica::is_current`].
     pub(crate) is_current: bool,
     pub(crate) is_single_node: bool,
     /// Why the metadata replica keeps the node from being ready.
@@ -85,7 +100,9 @@ impl MetadataReplica {
             && self.applied == self.group.last_index()
     }
 
-    /// See [`crate::metadata::View::is_caught_up`]. The first leader commits an entry before it bootstraps the cluster.
+    /// Whether the catalog has everything that was committed when this node started; see
+    /// [`crate::metadata::View::is_caught_up`]. The first leader of a new cluster commits an empty entry before it
+    /// proposes the bootstrap, so the catalog must also have a cluster id.
     pub(crate) fn is_caught_up(&self) -> bool {
         self.group.is_caught_up() && !self.catalog.cluster_id.is_empty()
     }
@@ -93,34 +110,45 @@ impl MetadataReplica {
     /// Applies a committed entry; `None` if it holds no proposal.
     pub(crate) fn apply(&mut self, entry: &Entry) -> Option<Applied> {
         self.applied = entry.index;
-        let applied = (!entry.data.is_empty()).then(|| {
-            let proposal = Proposal::decode(&entry.data)
-                .expect("proposals are validated on receipt and on recovery");
-            let registered = match &proposal.command {
-                Command::RegisterNode(node) => {
-                    let before = self.catalog.nodes.get(&node.id);
-                    let is_replaced =
-                        before.is_some_and(|before| before.incarnation != node.incarnation);
-                    Some((node.id, is_replaced))
-                }
-                _ => None,
-            };
+        let applied = if entry.data.is_empty() {
+            None
+        } else {
+            Some(self.apply_proposal(entry))
+        };
 
-            let finished_partition = match &proposal.command {
-                Command::FinishReassignment { partition, .. } => Some(*partition as usize),
-                _ => None,
-            };
-            Applied {
-                origin: proposal.origin,
-                outcome: self.catalog.apply(proposal.command),
-                is_first_time: entry.index > self.last_index_at_start,
-                registered,
-                finished_partition,
-            }
-        });
         self.group.applied(entry.index);
         self.group.evict(entry.index.saturating_sub(CACHED_ENTRIES));
         applied
+    }
+
+    fn apply_proposal(&mut self, entry: &Entry) -> Applied {
+        let proposal = Proposal::decode(&entry.data)
+            .expect("proposals are validated on receipt and on recovery");
+
+        // This compares with the catalog as it is before the command.
+        let registered = match &proposal.command {
+            Command::RegisterNode(node) => {
+                let before = self.catalog.nodes.get(&node.id);
+                Some(Registered {
+                    node: node.id,
+                    is_new_incarnation: before
+                        .is_some_and(|before| before.incarnation != node.incarnation),
+                })
+            }
+            _ => None,
+        };
+        let finished_partition = match &proposal.command {
+            Command::FinishReassignment { partition, .. } => Some(*partition as usize),
+            _ => None,
+        };
+
+        Applied {
+            origin: proposal.origin,
+            outcome: self.catalog.apply(proposal.command),
+            is_first_time: entry.index > self.last_index_at_start,
+            registered,
+            finished_partition,
+        }
     }
 
     /// Processes a peer's message, unless it carries a command or a catalog that could not be applied.
@@ -181,8 +209,9 @@ impl MetadataReplica {
         Ok((applied, Catalog::decode(input.blob()?)?))
     }
 
-    /// Forwards the group's actions. Returns whether a snapshot was offered, which lets the group make further
-    /// progress.
+    /// Moves Raft's actions to `out`, and handles those that concern the catalog: it encodes the catalog for a follower
+    /// that needs a snapshot, and decodes a snapshot from the leader. Returns whether it offered a snapshot, in which
+    /// case Raft has more to send and must be drained again.
     fn forward_actions(&mut self, out: &mut Vec<Action<Ticket>>) -> bool {
         let mut offered_snapshot = false;
         for action in self.actions.drain(..) {

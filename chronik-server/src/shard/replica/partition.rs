@@ -1,4 +1,7 @@
 //! A partition on this node: its replicated log, the newest batches in memory, and the fetches waiting on it.
+//!
+//! Offsets, idempotence and transactions are decided by `chronik_core::partition::Replica`, called the *core* here.
+//! This file adds what only a running server has: the cached batches, the long-polling fetches and the fetch sessions.
 
 use std::ops::Range;
 use std::sync::{Arc, Weak};
@@ -22,17 +25,17 @@ pub(crate) struct PartitionReplica {
     /// Fetches waiting for more records.
     waiters: Vec<Weak<Waiter>>,
     sessions: Registrations,
-    /// The high watermark last announced to waiting fetches.
-    announced: i64,
-    /// The same for the last stable offset.
-    announced_stable: i64,
+    /// The high watermark when the waiting fetches were last notified.
+    notified_high_watermark: i64,
+    /// The last stable offset when the waiting fetches were last notified.
+    notified_stable_offset: i64,
 }
 
 impl PartitionReplica {
     pub(crate) fn new(core: partition::Replica<Ticket>) -> PartitionReplica {
         PartitionReplica {
-            announced: core.log().high_watermark(),
-            announced_stable: core.last_stable_offset(),
+            notified_high_watermark: core.log().high_watermark(),
+            notified_stable_offset: core.last_stable_offset(),
             core,
             cache: CachedBatches::default(),
             waiters: Vec::new(),
@@ -72,9 +75,12 @@ impl PartitionReplica {
                 .entries()
                 .last()
                 .map(|entry| entry.next_offset - 1),
-            last_stable_offset: match group.planted().is(Fault::ServeAboveCommit) {
-                true if !log.transactions().has_open() => log.end_offset(),
-                _ => self.core.last_stable_offset(),
+            last_stable_offset: if group.planted().is(Fault::ServeAboveCommit)
+                && !log.transactions().has_open()
+            {
+                log.end_offset()
+            } else {
+                self.core.last_stable_offset()
             },
             high_watermark: if group.planted().is(Fault::ServeAboveCommit) {
                 log.end_offset()
@@ -86,6 +92,7 @@ impl PartitionReplica {
         }
     }
 
+    /// Queues a batch or a transaction marker. It gets its offset, and is proposed, when the replica is drained.
     pub(crate) fn append(&mut self, append: Append) {
         let ticket = Ticket::Append(append.reply);
         let epoch = append.expected_epoch;
@@ -121,7 +128,7 @@ impl PartitionReplica {
         self.sessions.add(session, read);
     }
 
-    /// Has the fetch sessions read this partition again.
+    /// Tells the registered fetch sessions that they have to read this partition again.
     pub(crate) fn mark_sessions(&mut self) {
         self.sessions.mark(self.core.group().uid());
     }
@@ -129,10 +136,12 @@ impl PartitionReplica {
     /// Counts the bytes that have become visible towards each waiting fetch's `min_bytes`.
     pub(crate) fn notify_fetches(&mut self) {
         self.mark_sessions();
-        let committed = self.log().high_watermark();
-        let stable = self.core.last_stable_offset();
-        let committed = std::mem::replace(&mut self.announced, committed)..committed;
-        let stable = std::mem::replace(&mut self.announced_stable, stable)..stable;
+
+        // The offsets that have become visible since the last call, for each isolation level.
+        let committed = self.notified_high_watermark..self.log().high_watermark();
+        let stable = self.notified_stable_offset..self.core.last_stable_offset();
+        self.notified_high_watermark = committed.end;
+        self.notified_stable_offset = stable.end;
         if self.waiters.is_empty() {
             return;
         }
@@ -153,21 +162,27 @@ impl PartitionReplica {
         };
 
         self.waiters.retain(|waiter| {
-            waiter.upgrade().is_some_and(|waiter| {
-                waiter.add(if waiter.is_read_committed() {
-                    stable_bytes
-                } else {
-                    committed_bytes
-                });
-                !waiter.is_done()
-            })
+            let Some(waiter) = waiter.upgrade() else {
+                return false;
+            };
+            let bytes = if waiter.is_read_committed() {
+                stable_bytes
+            } else {
+                committed_bytes
+            };
+            waiter.count_new_bytes(bytes);
+            !waiter.is_done()
         });
     }
 
+    /// Wakes every waiting fetch, however little data it has, because the leader has changed or the replica is gone.
     pub(crate) fn wake_all_fetches(&mut self) {
         self.mark_sessions();
-        let waiters = self.waiters.drain(..).filter_map(|it| it.upgrade());
-        waiters.for_each(|waiter| waiter.wake());
+        for waiter in self.waiters.drain(..) {
+            if let Some(waiter) = waiter.upgrade() {
+                waiter.wake();
+            }
+        }
     }
 }
 
@@ -176,7 +191,7 @@ impl PartitionReplica {
 pub(crate) fn batches_of(entry: &Entry) -> Option<&Bytes> {
     let has_batches =
         !entry.data.is_empty() && !changes_members(entry) && !Control::is(&entry.data);
-    has_batches.then_some(&entry.data)
+    if has_batches { Some(&entry.data) } else { None }
 }
 
 /// The header of a batch that was validated before it was proposed, or when it arrived.

@@ -1,4 +1,7 @@
-//! The initial state of a restored node: the parts of a snapshot, each for the replica of its group.
+//! The state that a node starts with when its data directory was restored from a snapshot file.
+//!
+//! The file has one *part* per Raft group. When the shard creates the replica of such a group, it takes the part and
+//! writes it to the WAL as an installed Raft snapshot. Once all parts are in the WAL, the file is no longer needed.
 
 use std::collections::BTreeMap;
 
@@ -64,6 +67,7 @@ impl RestoredState {
         self.parts.contains_key(&group)
     }
 
+    /// Removes the part of a group, if there is one, and builds its replica.
     pub(crate) fn take(&mut self, settings: &GroupSettings) -> Option<InitialState> {
         let part = self.parts.remove(&settings.uid)?;
         Some(initial_state(&part, settings))

@@ -1,4 +1,11 @@
-//! All replicas of a shard, and the list of those that must be drained in this cycle.
+//! All replicas of a shard, and the lists of those that need attention.
+//!
+//! A shard may have tens of thousands of mostly idle replicas, so no regular work may visit them all. Three lists say
+//! which ones matter. A replica is *touched* if it may have output, and is then drained at the end of the cycle. It is
+//! *dirty* if the next checkpoint must encode it. It is *changed* if its ISR, members or gauges must be reviewed. A
+//! clock likewise says which replicas a tick visits.
+//!
+//! The table counts every visit of a replica, so that a metric and tests can show when some work breaks this rule.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -19,13 +26,14 @@ use super::{GroupName, MetadataReplica, PartitionReplica, Replica, ReplicaKey, R
 use crate::shard::request::Ticket;
 use crate::telemetry::metrics::{Label, Metrics, Visit};
 
-/// A replica that may have output must be touched: a cycle drains only those, so it costs nothing per idle partition.
+/// Code that gives a replica input must get it with [`ReplicaTable::touch`], or the resulting output is not noticed.
 #[derive(Default)]
 pub(crate) struct ReplicaTable {
     shard: ShardId,
-    /// On all shards but the first: what that one has published of the metadata replica.
+    /// The catalog as the first shard has published it. It is `None` on the first shard, which has the metadata
+    /// replica.
     published_catalog: Option<Catalog>,
-    published_state: Option<(MetadataState, Instant)>,
+    published_state: Option<PublishedState>,
     replicas: FxHashMap<GroupUid, Replica>,
     touched: Vec<GroupUid>,
     clock: Clock,
@@ -34,6 +42,13 @@ pub(crate) struct ReplicaTable {
     /// The number of replicas in each [`Role`].
     roles: [usize; 3],
     visits: Visits,
+}
+
+/// What the first shard has said about its metadata replica, and until when that may be relied on.
+#[derive(Clone, Copy)]
+struct PublishedState {
+    state: MetadataState,
+    expiry: Instant,
 }
 
 /// The visits that are not in the metrics yet, by cause.
@@ -63,23 +78,24 @@ impl ReplicaTable {
     }
 
     pub(crate) fn set_metadata_state(&mut self, state: MetadataState, expiry: Instant) {
-        self.published_state = Some((state, expiry));
+        self.published_state = Some(PublishedState { state, expiry });
     }
 
     /// `None` on the first shard, which has the metadata replica itself.
     pub(crate) fn metadata_state(&self) -> Option<MetadataState> {
-        self.published_state.map(|(state, _)| state)
+        self.published_state.map(|published| published.state)
     }
 
-    /// Whether nothing suggests that the catalog is outdated, and names settings or a hold that no longer apply.
+    /// Whether the catalog is up to date, as far as this node can tell. Work that deletes data on its own authority
+    /// checks this first, because an outdated catalog may have settings that an operator has since changed.
     pub(crate) fn is_catalog_current(&self) -> bool {
         match self.published_state {
-            Some((state, expiry)) => state.is_current && Instant::now() < expiry,
+            Some(PublishedState { state, expiry }) => state.is_current && Instant::now() < expiry,
             None => self.metadata().is_some_and(MetadataReplica::is_current),
         }
     }
 
-    /// The group must have no replica yet.
+    /// Adds a replica. Its group must not have one yet.
     pub(crate) fn insert(&mut self, mut replica: Replica) {
         let group = replica.uid();
         replica.dirty.attach(group, &self.dirty);
@@ -156,7 +172,8 @@ impl ReplicaTable {
         }
     }
 
-    /// Returns the groups to pass to [`ReplicaTable::mark_reviewed`], destroyed ones included.
+    /// Returns the groups that have changed, including those whose replica was destroyed. The caller must pass each to
+    /// [`ReplicaTable::mark_reviewed`], or its later changes are not listed.
     pub(crate) fn take_changed(&mut self) -> Vec<GroupUid> {
         self.changed.take()
     }
@@ -173,20 +190,24 @@ impl ReplicaTable {
 
     /// Encodes the replicas that have changed since the last checkpoint.
     pub(crate) fn take_dirty_states(&mut self) -> Vec<(u64, Bytes)> {
-        let groups = self.dirty.take();
-        groups
-            .into_iter()
-            .filter_map(|group| Some((group.0, self.visit_mut(group)?.take_dirty_state()?)))
-            .collect()
+        let mut states = Vec::new();
+        for group in self.dirty.take() {
+            if let Some(replica) = self.visit_mut(group)
+                && let Some(state) = replica.take_dirty_state()
+            {
+                states.push((group.0, state));
+            }
+        }
+        states
     }
 
-    /// Returns a replica to work that goes through a list of groups, and counts that.
+    /// Like [`ReplicaTable::get`], but counts a visit. Work that goes through a list of groups must use this.
     pub(crate) fn visit(&self, group: GroupUid, cause: Visit) -> Option<&Replica> {
         self.visits.count(cause);
         self.get(group)
     }
 
-    /// The same for periodic work that changes the replica.
+    /// Like [`ReplicaTable::get_mut`], but counts a visit by periodic work.
     pub(crate) fn visit_mut(&mut self, group: GroupUid) -> Option<&mut Replica> {
         let replica = self.replicas.get_mut(&group)?;
         self.visits.count(Visit::Maintenance);
@@ -210,11 +231,12 @@ impl ReplicaTable {
         self.get_mut(group)?.partition_mut()
     }
 
-    /// Only on the first shard.
+    /// Returns the metadata replica, which only the first shard has.
     pub(crate) fn metadata(&self) -> Option<&MetadataReplica> {
         self.get(GroupUid::META)?.metadata()
     }
 
+    /// Returns this shard's latest catalog, or `None` before the node is a member of a cluster.
     pub(crate) fn catalog(&self) -> Option<&Catalog> {
         self.published_catalog
             .as_ref()
@@ -226,7 +248,12 @@ impl ReplicaTable {
         let name = replica.name();
         let (topic, number) = name.topic_partition()?;
         let topic: &Topic = self.catalog()?.topic(topic)?;
-        (topic.partitions.get(number)?.group == replica.uid()).then_some((topic, number))
+
+        // The topic may have been deleted and created again under the same name.
+        if topic.partitions.get(number)?.group != replica.uid() {
+            return None;
+        }
+        Some((topic, number))
     }
 
     pub(crate) fn name(&self, group: GroupUid) -> GroupName {
@@ -237,39 +264,44 @@ impl ReplicaTable {
     /// Names groups for one log line, however many they are: "the metadata log and 5 partitions (a/0, a/1, a/2, ...)".
     pub(crate) fn summarize(&self, groups: impl IntoIterator<Item = GroupUid>) -> String {
         let mut partitions: BTreeSet<GroupUid> = groups.into_iter().collect();
-        let metadata = partitions
-            .remove(&GroupUid::META)
-            .then(|| GroupName::Metadata.to_string());
-        let names = partitions
+        let has_metadata = partitions.remove(&GroupUid::META);
+        if has_metadata && partitions.is_empty() {
+            return GroupName::Metadata.to_string();
+        }
+
+        let names: Vec<String> = partitions
             .iter()
             .take(MAX_NAMES)
-            .map(|group| self.name(*group).to_string());
-        let names = names.collect::<Vec<_>>().join(", ");
-        let partitions = match partitions.len() {
-            0 => metadata.is_none().then(|| "0 partitions".to_owned()),
-            1 => Some(format!("partition {names}")),
-            2..=MAX_NAMES => Some(format!("partitions {names}")),
-            count => Some(format!("{count} partitions ({names}, ...)")),
+            .map(|group| self.name(*group).to_string())
+            .collect();
+        let names = names.join(", ");
+        let summary = match partitions.len() {
+            0 => "0 partitions".to_owned(),
+            1 => format!("partition {names}"),
+            2..=MAX_NAMES => format!("partitions {names}"),
+            count => format!("{count} partitions ({names}, ...)"),
         };
 
-        metadata
-            .into_iter()
-            .chain(partitions)
-            .collect::<Vec<_>>()
-            .join(" and ")
+        if has_metadata {
+            format!("{} and {summary}", GroupName::Metadata)
+        } else {
+            summary
+        }
     }
 
     /// Marks a replica to be drained in this cycle, and returns it.
     pub(crate) fn touch(&mut self, group: GroupUid) -> Option<&mut Replica> {
         let replica = self.replicas.get_mut(&group)?;
-        if !std::mem::replace(&mut replica.is_touched, true) {
+        if !replica.is_touched {
+            replica.is_touched = true;
             self.touched.push(group);
             self.visits.count(Visit::Event);
         }
         Some(replica)
     }
 
-    /// Ticks the replicas that are awake or have their turn; see [`Clock::advance`].
+    /// Ticks the replicas that are awake. A hibernating replica is ticked only once per `period` ticks; see
+    /// [`Clock::advance`].
     pub(crate) fn tick(&mut self, period: usize, health: impl Fn(u64) -> PeerHealth) {
         for due in self.clock.advance(period) {
             let replica = self.replicas.get_mut(&due.group);
@@ -280,7 +312,8 @@ impl ReplicaTable {
                 replica.record_lag();
                 replica.mark_changed();
             }
-            if ticked.has_output && !std::mem::replace(&mut replica.is_touched, true) {
+            if ticked.has_output && !replica.is_touched {
+                replica.is_touched = true;
                 self.touched.push(due.group);
             }
         }
@@ -290,7 +323,7 @@ impl ReplicaTable {
         self.clock.wake_all();
     }
 
-    /// Counts a replica's role, and wakes it unless it is quiescent.
+    /// Updates the count of roles after a replica was drained, and wakes the replica unless it may go on hibernating.
     pub(crate) fn after_drain(&mut self, group: GroupUid, health: impl Fn(u64) -> PeerHealth) {
         let Some(replica) = self.replicas.get_mut(&group) else {
             return;
@@ -301,13 +334,16 @@ impl ReplicaTable {
             Some(_) if replica.group().is_leader() => Role::Leader,
             Some(_) => Role::Follower,
         };
-        self.roles[std::mem::replace(&mut replica.role, role) as usize] -= 1;
+        self.roles[replica.role as usize] -= 1;
         self.roles[role as usize] += 1;
+        replica.role = role;
+
         self.clock.observe(replica.group_mut(), health);
     }
 
     /// Returns the next replica to drain.
     pub(crate) fn pop_touched(&mut self) -> Option<&mut Replica> {
+        // A replica may have been destroyed since it was touched.
         let mut touched = std::iter::from_fn(|| self.touched.pop());
         let group = touched.find(|group| self.replicas.contains_key(group))?;
         let replica = self.replicas.get_mut(&group)?;

@@ -46,11 +46,11 @@ impl Scrubber {
     pub(super) fn start(
         settings: Settings,
         store: ColdStore,
-        shard: Inboxes,
+        inboxes: Inboxes,
         metrics: Arc<Metrics>,
     ) -> io::Result<Scrubber> {
         let (commands, inbox) = sync_channel(state::MAX_DAMAGED_FILES);
-        let (worker, status) = Worker::new(settings, store, inbox, shard, metrics);
+        let (worker, status) = Worker::new(settings, store, inbox, inboxes, metrics);
         let thread = std::thread::Builder::new().name("scrubber".to_owned());
         thread.spawn(move || worker.run())?;
         Ok(Scrubber { commands, status })
@@ -69,7 +69,8 @@ impl Scrubber {
         self.call(Command::Cancel).await
     }
 
-    /// Has this file verified first after a restart, which the shard's own list of damage does not survive.
+    /// Has a damaged file verified first after a restart. The shard keeps its list of damage only in memory, so this is
+    /// how it learns of the damage again.
     pub(super) fn remember_damage(&self, file: FileId) {
         // A file that is dropped here is still part of the next pass.
         _ = self.commands.try_send(Command::RememberDamage(file));

@@ -1,7 +1,12 @@
-//! What the scrubber remembers across restarts, and its decisions. No I/O; times are wall-clock milliseconds.
+//! What the scrubber remembers across restarts, and its decisions. This file does no I/O, and times are wall-clock
+//! milliseconds.
 //!
-//! A pass visits the files that exist when it starts or resumes, in the order of their ids. Data that moves to an
-//! earlier id meanwhile was verified by that move.
+//! A *pass* verifies files in the order of their ids, so the last verified id is all that it needs to resume after a
+//! restart. It covers the files that exist when it starts or resumes. Data that moves to an earlier id meanwhile was
+//! verified by that move.
+//!
+//! There are two kinds of passes. The *scheduled* one runs slowly once per interval. An operator can *request* another,
+//! which runs without pauses while the scheduled one waits.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +27,7 @@ pub(super) struct State {
     completed_at_ms: Option<u64>,
     scheduled: Option<Pass>,
     requested: Option<Pass>,
+    /// The files with known damage, which are verified first after a restart.
     damaged: BTreeSet<StoredId>,
     /// The files that the running pass has yet to verify, the next one last. `None` until they are listed.
     #[serde(skip)]
@@ -46,6 +52,7 @@ pub(crate) struct Pass {
     pub(crate) done_bytes: u64,
     pub(crate) total_bytes: u64,
     pub(crate) damaged_files: u64,
+    /// The file that was verified last, after which the pass resumes.
     last_file: Option<StoredId>,
 }
 
@@ -97,8 +104,10 @@ impl State {
         }
     }
 
-    /// Begins a scheduled pass if one is due. Such a pass is spread over half the interval, by pauses between files:
-    /// a file that is being read cannot be recycled.
+    /// Decides what the worker does next, and begins a scheduled pass if one is due.
+    ///
+    /// A scheduled pass is spread over half the interval. It pauses between files and not within one, because a file
+    /// that is being read cannot be recycled.
     pub(super) fn next_action(&mut self, now_ms: u64, interval_ms: u64) -> Action {
         // A start that seems to be in the future, after the clock was corrected, must not suspend scrubbing until then.
         let since = |at_ms: u64| now_ms.abs_diff(at_ms);
@@ -120,11 +129,14 @@ impl State {
             return Action::Complete;
         };
 
+        // The next file is due once the share of the time that has passed matches the share of the bytes that are done.
         let share = pass.done_bytes as f64 / pass.total_bytes.max(1) as f64;
         let due_after_ms = (share.min(1.0) * interval_ms as f64 / 2.0) as u64;
-        match due_after_ms.saturating_sub(since(pass.started_at_ms)) {
-            ms if ms > 0 && !self.is_requested_running() => Action::Wait { ms },
-            _ => Action::Verify(*file),
+        let ms = due_after_ms.saturating_sub(since(pass.started_at_ms));
+        if ms > 0 && !self.is_requested_running() {
+            Action::Wait { ms }
+        } else {
+            Action::Verify(*file)
         }
     }
 
@@ -135,24 +147,30 @@ impl State {
         let Some(pass) = self.running_mut() else {
             return;
         };
-        let remaining = files.iter().rev().filter(|(file, _)| pass.awaits(*file));
+        let remaining = files
+            .iter()
+            .rev()
+            .filter(|(file, _)| pass.has_yet_to_verify(*file));
         let remaining: Vec<(FileId, u64)> = remaining.copied().collect();
         let sizes = remaining.iter().map(|(_, bytes)| *bytes);
         pass.total_bytes = sizes.fold(pass.done_bytes, u64::saturating_add);
         self.remaining = Some(remaining);
     }
 
-    /// The file of [`Action::Verify`] was verified, or is gone.
+    /// Moves on from the file of [`Action::Verify`], which has been verified or no longer exists.
     pub(super) fn advance(&mut self, is_damaged: bool) {
         let next = self.remaining.as_mut().and_then(Vec::pop);
-        if let Some(((file, bytes), pass)) = next.zip(self.running_mut()) {
+        if let Some((file, bytes)) = next
+            && let Some(pass) = self.running_mut()
+        {
             pass.last_file = Some(file.into());
             pass.done_bytes = pass.done_bytes.saturating_add(bytes);
             pass.damaged_files = pass.damaged_files.saturating_add(is_damaged.into());
         }
     }
 
-    /// Ends the running pass and returns it. One over all files makes a paused scheduled pass unnecessary.
+    /// Ends the running pass and returns it. If it covered all files, the interval starts anew and a waiting scheduled
+    /// pass is cancelled.
     pub(super) fn complete_pass(&mut self, now_ms: u64) -> Option<Pass> {
         self.remaining = None;
         let pass = self.running_mut()?;
@@ -166,7 +184,7 @@ impl State {
         Some(pass)
     }
 
-    /// A scheduled pass pauses until this one ends.
+    /// Starts a pass at an operator's request. A scheduled pass waits until this one has ended.
     pub(super) fn request_pass(&mut self, scope: Option<Scope>, now_ms: u64) {
         self.requested = Some(Pass::new(scope, now_ms));
         self.remaining = None;
@@ -179,7 +197,7 @@ impl State {
         self.remaining = None;
     }
 
-    /// Returns whether that changes anything.
+    /// Adds a file to those with known damage. Returns false if it is listed already, or the list is full.
     pub(super) fn remember_damage(&mut self, file: FileId) -> bool {
         self.damaged.len() < MAX_DAMAGED_FILES && self.damaged.insert(file.into())
     }
@@ -192,7 +210,8 @@ impl State {
         self.damaged.iter().map(|file| (*file).into()).collect()
     }
 
-    /// The time from which a pass counts as overdue.
+    /// Returns when all files were last verified, or when the node first started if they never were. An alert compares
+    /// this with the interval.
     pub(super) fn verified_at_ms(&self) -> u64 {
         self.completed_at_ms.unwrap_or(self.created_at_ms)
     }
@@ -216,6 +235,7 @@ impl State {
         self.requested.as_ref().is_some_and(Pass::is_running)
     }
 
+    /// Returns the pass that is being worked on. A requested pass comes before the scheduled one.
     fn running(&self) -> Option<&Pass> {
         let mut passes = self.requested.iter().chain(&self.scheduled);
         passes.find(|pass| pass.is_running())
@@ -240,7 +260,7 @@ impl Pass {
         self.state == PassState::Running
     }
 
-    fn awaits(&self, file: FileId) -> bool {
+    fn has_yet_to_verify(&self, file: FileId) -> bool {
         let is_in_scope = match (file, &self.scope) {
             (FileId::Cold { group, .. }, Some(scope)) => scope.groups.contains(&group),
             _ => true,

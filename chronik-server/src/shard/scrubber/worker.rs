@@ -1,4 +1,7 @@
 //! The scrubber's low-priority thread: reads one file at a time, a step at a time, and reports damage to the shard.
+//!
+//! The thread alternates between one step of work and a pause, which keeps it to the configured rate. It spends the
+//! pause waiting for commands, so it responds to them at once.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -33,7 +36,7 @@ pub(super) struct Worker {
     settings: Settings,
     store: ColdStore,
     commands: Receiver<Command>,
-    shard: Inboxes,
+    inboxes: Inboxes,
     status: watch::Sender<Status>,
     metrics: Arc<Metrics>,
     state: State,
@@ -41,6 +44,7 @@ pub(super) struct Worker {
     saved_at: Instant,
     /// Files that were damaged before the restart; they come before any pass.
     suspects: Vec<FileId>,
+    /// The file that is partly verified.
     reading: Option<Reading>,
 }
 
@@ -48,7 +52,7 @@ struct Reading {
     file: FileId,
     scrub: Scrub,
     has_damaged_entries: bool,
-    /// A header, an index directory or a footer.
+    /// A part of the file that holds no entries is damaged: a header, an index directory or a footer.
     has_damaged_structure: bool,
 }
 
@@ -65,7 +69,7 @@ impl Worker {
         settings: Settings,
         store: ColdStore,
         commands: Receiver<Command>,
-        shard: Inboxes,
+        inboxes: Inboxes,
         metrics: Arc<Metrics>,
     ) -> (Worker, watch::Receiver<Status>) {
         let state = load_state(&settings.data_dir.join(SCRUB_FILE));
@@ -74,7 +78,7 @@ impl Worker {
             settings,
             store,
             commands,
-            shard,
+            inboxes,
             status,
             metrics,
             suspects: state.damaged_files(),
@@ -122,7 +126,7 @@ impl Worker {
                 Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {
                     let began = Instant::now();
-                    resume_at = match self.work() {
+                    resume_at = match self.do_next_step() {
                         Ok(pause) => began + pause,
                         Err(ScrubError::Store(ReplaceError::Stopped)) => return,
                         Err(error) => {
@@ -134,8 +138,9 @@ impl Worker {
                 }
             };
 
+            // An operator has requested or cancelled a pass, so the current file is abandoned. The files are listed before
+            // the response, so that the status already shows the size of a new pass. If that fails, the next step lists them.
             self.reading = None;
-            // So that the response has the size of the pass; after a failure the next step lists them.
             if let Ok(files) = self.store.list_files() {
                 self.state.set_files(&files);
             }
@@ -148,7 +153,7 @@ impl Worker {
     }
 
     /// Does one step, and returns the time from its start to that of the next.
-    fn work(&mut self) -> Result<Duration, ScrubError> {
+    fn do_next_step(&mut self) -> Result<Duration, ScrubError> {
         if let Some(reading) = self.reading.take() {
             return self.read_step(reading);
         }
@@ -190,11 +195,12 @@ impl Worker {
         Ok(Duration::ZERO)
     }
 
-    /// After an error the file is read again from its start.
+    /// Verifies the next piece of a file, and returns the time until the next step. After an error the file is read
+    /// again from its start.
     fn read_step(&mut self, mut reading: Reading) -> Result<Duration, ScrubError> {
         let Some(step) = reading.scrub.step()? else {
             drop(reading.scrub);
-            // The repair of entries rewrites the whole file.
+            // If entries are damaged too, their repair rewrites the whole file anyway.
             if reading.has_damaged_structure && !reading.has_damaged_entries {
                 self.rewrite_cold_file(reading.file);
             }
@@ -206,7 +212,7 @@ impl Worker {
         self.metrics.scrub.bytes.add(step.bytes);
         for (group, damage) in step.damage {
             reading.has_damaged_entries = true;
-            self.shard.report_damage(group, damage);
+            self.inboxes.report_damage(group, damage);
         }
 
         if let Some(damage) = step.file_damage {
@@ -269,11 +275,14 @@ impl Worker {
         self.status.send_replace(state.status(self.interval_ms()));
     }
 
-    /// A failure, as on a full disk, costs only progress; the next change tries again.
+    /// Stores the state if it has changed. A failure, as on a full disk, costs only progress, and the next change tries
+    /// again.
     fn save(&mut self) {
-        if std::mem::replace(&mut self.is_saved, true) {
+        if self.is_saved {
             return;
         }
+
+        self.is_saved = true;
         self.saved_at = Instant::now();
         let text = serde_json::to_string(&self.state).expect("the state has no maps");
         if let Err(error) = replace_file(&self.settings.data_dir, SCRUB_FILE, &text) {
@@ -286,7 +295,7 @@ impl Worker {
     }
 }
 
-/// Without a usable file, a pass is due at once.
+/// Reads the stored state. Without a usable file it returns a new state, in which a pass is due at once.
 fn load_state(path: &Path) -> State {
     let read = || -> io::Result<State> {
         let file = BufReader::new(File::open(path)?.take(MAX_STATE_BYTES));

@@ -1,4 +1,7 @@
-//! Applies a compaction pass to each log entry.
+//! The second phase of a compaction pass: decides for each stored entry whether it is kept, rewritten or erased.
+//!
+//! Which records survive is decided by `chronik_core::compaction::Pass`. This file decodes the entries for it, and
+//! builds the batches that replace them.
 
 use std::collections::HashSet;
 
@@ -15,7 +18,8 @@ use crate::shard::wal_records::CHANGES_MEMBERS;
 #[derive(Debug)]
 pub(super) struct Cleaner {
     pass: Pass,
-    /// The offset after the last record of the pass. That record's batch is kept as a placeholder.
+    /// The offset after the last record of the pass. The batch with that record is kept even if it becomes empty, so
+    /// that a consumer can still advance to this offset.
     end_offset: i64,
     /// The base offsets of the batches from which the state of producers is recovered.
     producers: HashSet<i64>,
@@ -40,9 +44,14 @@ impl Content {
         if row.flags & CHANGES_MEMBERS != 0 {
             return Content::Members;
         }
+        if stored.is_empty() {
+            return Content::Empty;
+        }
+        if Control::is(stored) {
+            return Content::Control;
+        }
+
         match BatchHeader::read(stored) {
-            _ if stored.is_empty() => Content::Empty,
-            _ if Control::is(stored) => Content::Control,
             Ok(header) if header.len() == stored.len() && header.crc == batch::checksum(stored) => {
                 Content::Batch(header)
             }
@@ -87,8 +96,10 @@ impl Cleaner {
         rewritten
     }
 
+    /// Whether a control entry has no effect any more, so that no replica needs to replay it.
     fn is_spent_control(&self, row: &Row, stored: &[u8]) -> bool {
-        Control::decode(stored).is_ok_and(|it| self.pass.is_spent(&it, row.base_offset as i64))
+        Control::decode(stored)
+            .is_ok_and(|control| self.pass.is_spent(&control, row.base_offset as i64))
     }
 
     fn rewrite_batch(&mut self, header: BatchHeader, stored: &[u8]) -> Rewritten {

@@ -1,4 +1,9 @@
-//! The compaction threads. A pass scans the dirty entries of a log's cold files for their keys, then rewrites the files.
+//! The compaction threads, each of which runs one pass over one log at a time.
+//!
+//! A pass has two phases, as in Kafka. First it scans the *dirty* entries, those above the clean offset, and builds a
+//! map from each key to its latest offset. Then it rewrites the log's cold files from the start, and leaves out every
+//! record whose key has a later offset in the map. The threads run at low priority and pause often, and report to the
+//! shard with [`LogEvent::PassFinished`].
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -33,11 +38,13 @@ pub(super) struct Job {
     pub(super) group: GroupUid,
     /// The log's cold files; there is at least one.
     pub(super) files: Vec<ColdPiece>,
-    /// The entries from `dirty_from` on. The scan takes the plan, because it keeps replaced files on disk.
+    /// The read plan for the entries from `dirty_from` on. A plan keeps the files that it points to on disk, so the
+    /// scan takes it out of the job and drops it before any file is replaced.
     pub(super) dirty: Option<Plan>,
     pub(super) dirty_from: i64,
     pub(super) config: CompactionConfig,
     pub(super) now_ms: i64,
+    /// Tombstones below this offset hide no record on any replica, and may be removed once they are old enough.
     pub(super) tombstones_below: i64,
     pub(super) may_remove_tombstones: bool,
     pub(super) transactions: TransactionView,
@@ -57,16 +64,18 @@ pub(super) struct Worker {
 /// The keys of a log's dirty entries, as far as a pass got.
 struct Scan {
     keys: OffsetMap,
+    /// Why the scan ended.
     end: PassEnd,
     end_timestamp: Option<i64>,
-    /// All keys below this offset are in the map. It may lie inside a batch, so any batch can be compacted.
+    /// The keys of all dirty records below this offset are in the map. It may lie inside a batch, so that even a batch
+    /// with more keys than fit into the map can be compacted.
     end_offset: i64,
     /// The last entry with a record below `end_offset`, or a later one without records.
     last_index: u64,
 }
 
-/// Pauses after each mebibyte for as long as it took, so a thread leaves the disk and its core idle half of the time, and
-/// backs off when they are busy.
+/// Pauses after each mebibyte for as long as that took to process. A thread thus leaves the disk and its core idle half
+/// of the time, and slows down further when they are busy.
 struct Pacer {
     since: Instant,
     bytes: usize,
@@ -90,15 +99,13 @@ impl Worker {
             for job in queue {
                 let group = job.group;
                 let result = self.run_pass(job);
-                // The reader reports the damage that it finds itself.
+                // Damage that the scan finds is reported by the reader, but damage that the rewrite finds is not.
                 if let Err(PassError::Replace(ReplaceError::Damaged(damage))) = &result {
-                    _ = inbox.send(
-                        LogEvent::Wal(WalEvent::Damaged {
-                            group: group.0,
-                            damage: damage.clone(),
-                        })
-                        .into(),
-                    );
+                    let damaged = WalEvent::Damaged {
+                        group: group.0,
+                        damage: damage.clone(),
+                    };
+                    _ = inbox.send(LogEvent::Wal(damaged).into());
                 }
 
                 let finished = LogEvent::PassFinished(Box::new(FinishedPass { group, result }));
@@ -139,12 +146,14 @@ impl Worker {
         };
         let mut cleaner = Cleaner::new(pass, scan.end_offset, std::mem::take(&mut job.producers));
 
-        // Oldest first: a crash in between leaves a log in which every erased record is still superseded.
+        // The files are replaced oldest first. After a crash in between, every erased record then still has the later
+        // record that superseded it.
         let mut next_index = job.files[0].first_index;
         while next_index <= scan.last_index {
             let through = replacement_end(&job.files, next_index).min(scan.last_index);
             let mut replacement = self.store.replace(job.group.0, next_index..=through)?;
-            // Checked after the files are chosen, so they belong to the replica whose keys were scanned.
+            // This is checked after the files have been chosen. If the replica was not destroyed or repaired until now,
+            // they belong to the log whose keys were scanned.
             if job.is_cancelled.load(Ordering::SeqCst) {
                 return Err(ReplaceError::Gone.into());
             }
@@ -153,8 +162,14 @@ impl Worker {
                 cleaner.rewrite(row, stored)
             })?;
             next_index = replacement.last_index().max(through) + 1;
-            let is_last = next_index > scan.last_index;
-            replacement.commit(is_last.then_some(scan.end_offset as u64))?;
+
+            // The clean offset advances only with the last files.
+            let clean_offset = if next_index > scan.last_index {
+                Some(scan.end_offset as u64)
+            } else {
+                None
+            };
+            replacement.commit(clean_offset)?;
         }
 
         report.clean_bytes = Some(cleaner.kept_bytes());
@@ -162,6 +177,7 @@ impl Worker {
         Ok(report)
     }
 
+    /// The first phase: reads the dirty entries in the cold files, and maps each key to its latest offset.
     fn scan_keys(&self, job: &mut Job, pacer: &mut Pacer) -> Result<Scan, ReadError> {
         let last = *job.files.last().expect("a job has files");
         let records = last.next_offset.saturating_sub(job.dirty_from as u64);
@@ -174,7 +190,9 @@ impl Worker {
             last_index: last.last_index,
         };
 
-        if let Some(plan) = job.dirty.take().filter(|_| records > 0) {
+        if let Some(plan) = job.dirty.take()
+            && records > 0
+        {
             self.reader.each(&plan, &mut |entry| {
                 pacer.pace(entry.bytes.len());
                 scan.add_entry(&entry, job)
@@ -185,6 +203,7 @@ impl Worker {
 }
 
 impl Scan {
+    /// Adds the keys of one entry to the map, or ends the scan if the pass must not go beyond this entry.
     fn add_entry(&mut self, entry: &StoredEntry, job: &Job) -> ControlFlow<()> {
         let StoredEntry { row, bytes } = entry;
         if row.index > self.last_index {
@@ -195,7 +214,7 @@ impl Scan {
         let header = match Content::of(row, bytes) {
             Content::Batch(header) => header,
             // It may hold a tombstone, so the log cannot be called clean beyond it.
-            Content::CorruptBatch => return self.stop(PassEnd::CorruptBatch, row, first_dirty),
+            Content::CorruptBatch => return self.end_at(PassEnd::CorruptBatch, row, first_dirty),
             Content::Empty | Content::Control | Content::Members => {
                 return ControlFlow::Continue(());
             }
@@ -206,10 +225,10 @@ impl Scan {
         }
         let min_lag_ms = job.config.min_lag_ms;
         if min_lag_ms > 0 && header.max_timestamp > job.now_ms.saturating_sub_unsigned(min_lag_ms) {
-            return self.stop(PassEnd::TooYoung, row, first_dirty);
+            return self.end_at(PassEnd::TooYoung, row, first_dirty);
         }
         if job.transactions.is_unstable(&header) {
-            return self.stop(PassEnd::Unstable, row, first_dirty);
+            return self.end_at(PassEnd::Unstable, row, first_dirty);
         }
         if job.transactions.hides_keys(&header) {
             return ControlFlow::Continue(());
@@ -218,14 +237,20 @@ impl Scan {
         let records = decompress_records(bytes, LARGE_BATCH_BYTES).unwrap_or_default();
         match index_keys(&header, &records, job.dirty_from, &mut self.keys) {
             Ok(()) => ControlFlow::Continue(()),
-            Err(OffsetMapFull { offset }) => self.stop(PassEnd::MapFull, row, offset),
+            Err(OffsetMapFull { offset }) => self.end_at(PassEnd::MapFull, row, offset),
         }
     }
 
-    fn stop(&mut self, end: PassEnd, row: &Row, offset: i64) -> ControlFlow<()> {
+    /// Ends the scan at `offset`, which is in the entry of `row` or at its start.
+    fn end_at(&mut self, end: PassEnd, row: &Row, offset: i64) -> ControlFlow<()> {
         self.end = end;
         self.end_offset = offset;
-        self.last_index = row.index - u64::from(offset <= row.base_offset as i64);
+        let is_partly_scanned = offset > row.base_offset as i64;
+        self.last_index = if is_partly_scanned {
+            row.index
+        } else {
+            row.index - 1
+        };
         ControlFlow::Break(())
     }
 }
@@ -247,13 +272,15 @@ impl Pacer {
     }
 }
 
-/// Returns the last index of the files that are replaced together with the one that holds `first_index`.
+/// Returns the last index of the files that are replaced together with the one that holds `first_index`. It is
+/// `u64::MAX` if all remaining files are.
 fn replacement_end(files: &[ColdPiece], first_index: u64) -> u64 {
     let mut bytes = 0;
-    let mut rest = files.iter().filter(|file| file.last_index >= first_index);
-    let last = rest.find(|file| {
+    for file in files.iter().filter(|file| file.last_index >= first_index) {
         bytes += file.file_bytes;
-        bytes >= REPLACEMENT_BYTES
-    });
-    last.map_or(u64::MAX, |file| file.last_index)
+        if bytes >= REPLACEMENT_BYTES {
+            return file.last_index;
+        }
+    }
+    u64::MAX
 }
