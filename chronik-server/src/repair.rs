@@ -85,7 +85,10 @@ impl Repairer {
             },
             Method::Wait(state) => state.clone(),
         };
-        let states = job.files.iter().map(|it| (it.damage.file, state.clone()));
+        let states = job
+            .files
+            .iter()
+            .map(|file| (file.damage.file, state.clone()));
         RepairReport {
             states: states.collect(),
             ..RepairReport::default()
@@ -116,7 +119,12 @@ impl Repairer {
         let deleted = || "the partition was deleted".to_owned();
         let (topic, number) = job.name.topic_partition().ok_or_else(deleted)?;
         let topic = self.broker.topic(topic).ok_or_else(deleted)?;
-        if topic.partitions.get(number).map(|it| it.group) != Some(group) {
+        if topic
+            .partitions
+            .get(number)
+            .map(|partition| partition.group)
+            != Some(group)
+        {
             return Err(deleted());
         }
 

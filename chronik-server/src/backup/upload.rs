@@ -82,8 +82,11 @@ impl Uploader {
         loop {
             let (id, info) = self.wait_for_newer(attempted).await;
             let Err(error) = self.store(id, &info).await else {
-                self.snapshots.uploads.send_modify(|it| it.error = None);
-                (attempted, backoff) = (id, MIN_BACKOFF);
+                self.snapshots
+                    .uploads
+                    .send_modify(|status| status.error = None);
+                attempted = id;
+                backoff = MIN_BACKOFF;
                 continue;
             };
             self.metrics.snapshot.upload_failures.increment();
@@ -91,7 +94,7 @@ impl Uploader {
                 warn!(snapshot = id, %error, "cannot store a snapshot in the bucket; retrying");
             }
             let uploads = &self.snapshots.uploads;
-            uploads.send_modify(|it| it.error = Some(error.to_string()));
+            uploads.send_modify(|status| status.error = Some(error.to_string()));
             _ = tokio::time::timeout(backoff, self.wait_for_newer(id)).await;
             backoff = MAX_BACKOFF.min(2 * backoff);
         }

@@ -121,7 +121,11 @@ impl Fetcher {
         let started_at = Instant::now();
         let deadline = started_at + limits.max_wait;
         let may_wait = !limits.max_wait.is_zero() && limits.min_bytes > 0;
-        let waiter = may_wait.then(|| Waiter::new(limits.min_bytes as u64, limits.read_committed));
+        let waiter = if may_wait {
+            Some(Waiter::new(limits.min_bytes as u64, limits.read_committed))
+        } else {
+            None
+        };
         span.start_phase("fetch.plan");
 
         let mut found = self
@@ -140,7 +144,10 @@ impl Fetcher {
             span.start_phase("fetch.wait");
             let _waiting = self.metrics.fetch.waiting.raise();
             let retries = attempt.await_retry(waiter, deadline).await;
-            return (!retries).then(|| add_aborted(fetched, aborted, partitions));
+            if retries {
+                return None;
+            }
+            return Some(add_aborted(fetched, aborted, partitions));
         }
 
         let Some(waiter) = waiter.filter(|waiter| !waiter.is_satisfied()) else {
@@ -192,7 +199,7 @@ impl Fetcher {
                         entries,
                         next_offset,
                     }) => {
-                        let has_records = entries.iter().any(|it| it.row.record_count > 0);
+                        let has_records = entries.iter().any(|entry| entry.row.record_count > 0);
                         if !has_records && next_offset as i64 > request.offset {
                             request.offset = next_offset as i64;
                             attempt.has_skipped_gap = true;
@@ -273,7 +280,7 @@ impl Fetcher {
         let reads_disk = found
             .iter()
             .flatten()
-            .any(|it| matches!(it.data, Data::Stored(_)));
+            .any(|found| matches!(found.data, Data::Stored(_)));
         let mut max_bytes = limits.max_bytes;
         if reads_disk {
             let planned_bytes = limit_response(&mut found, max_bytes);
@@ -304,11 +311,14 @@ impl Fetcher {
                     let entries = stored.next().expect("one result for one plan")?;
                     let end = bounds.visible_end(limits.read_committed);
                     // In a compacted log, a control entry after a gap may leave no room for the batch that follows it.
-                    let gap = entries.iter().take_while(|it| it.row.record_count == 0);
-                    let gap_end = gap.last().map_or(0, |it| it.row.base_offset as i64);
+                    let gap = entries
+                        .iter()
+                        .take_while(|entry| entry.row.record_count == 0);
+                    let gap_end = gap.last().map_or(0, |entry| entry.row.base_offset as i64);
                     let batches = visible_batches(entries, partition.offset, end);
                     if batches.is_empty() && (partition.offset + 1..end).contains(&gap_end) {
-                        (partition.offset, has_skipped_gap) = (gap_end, true);
+                        partition.offset = gap_end;
+                        has_skipped_gap = true;
                     }
                     Ok(Fetched::new(bounds, batches))
                 }
@@ -458,7 +468,7 @@ fn add_aborted(
             && let Some((last, _)) = found
                 .batches
                 .last()
-                .and_then(|it| batch::each(it).flatten().last())
+                .and_then(|batches| batch::each(batches).flatten().last())
         {
             found.aborted = list.overlapping(partitions[number].offset, last.next_offset());
         }

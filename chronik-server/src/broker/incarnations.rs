@@ -56,8 +56,12 @@ impl Incarnations {
         boot: u64,
     ) -> MemberStatus {
         let catalog = self.metadata.view().catalog.clone();
-        let ending = catalog.ending(node, incarnation);
-        let status = match ending.filter(|_| incarnation > 0) {
+        let ending = if incarnation > 0 {
+            catalog.ending(node, incarnation)
+        } else {
+            None
+        };
+        let status = match ending {
             Some(Ending::Removed) => return MemberStatus::Removed,
             Some(Ending::Barred) => return MemberStatus::Barred,
             Some(Ending::Replaced) => MemberStatus::Replaced,

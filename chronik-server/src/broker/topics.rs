@@ -202,12 +202,14 @@ impl Topics {
     /// The explanation for a topic that got more `replicas` per partition than it asked for.
     pub fn raised_factor_notice(&self, spec: &TopicSpec, replicas: usize) -> Option<String> {
         let requested = self.requested_factor(spec);
-        (spec.assignments.is_empty() && replicas > requested as usize).then(|| {
-            format!(
-                "replication factor raised from {requested} to {replicas}: under Raft, {requested} replicas tolerate \
+        if !spec.assignments.is_empty() || replicas <= requested as usize {
+            return None;
+        }
+
+        Some(format!(
+            "replication factor raised from {requested} to {replicas}: under Raft, {requested} replicas tolerate \
                  no node failure (see topic.raise_replication_factor)"
-            )
-        })
+        ))
     }
 
     fn requested_factor(&self, spec: &TopicSpec) -> u32 {
@@ -468,10 +470,10 @@ fn check_assignments(view: &View, assignments: &[Vec<NodeId>]) -> Option<Vec<Vec
         factor > 0 && replicas.len() == factor && distinct && known
     };
 
-    assignments
-        .iter()
-        .all(is_valid)
-        .then(|| assignments.to_vec())
+    if !assignments.iter().all(is_valid) {
+        return None;
+    }
+    Some(assignments.to_vec())
 }
 
 fn new_topic_id() -> TopicId {

@@ -123,7 +123,11 @@ impl<'a> Bootstrapper<'a> {
         let me = (NodeId(self.config.node.id.into()), identity.node_uuid);
         let may_bootstrap = cluster.join.is_empty() && !identity.awaits_rejoin();
         let first = u64::from(cluster.first_node_id);
-        let expected = cluster.expected_nodes.filter(|_| may_bootstrap);
+        let expected = if may_bootstrap {
+            cluster.expected_nodes
+        } else {
+            None
+        };
         let voter_ids = expected.map(|nodes| first..=first + u64::from(nodes) - 1);
         let restored_for = identity.awaits_rejoin().then_some(&identity.cluster_id);
         let own_cluster = cluster.id.as_ref().or(restored_for);
@@ -142,12 +146,16 @@ impl<'a> Bootstrapper<'a> {
                 matches!(node.state, BootstrapState::Member { .. }) && node.boot != self.boot
             });
             let members: Vec<&NodeDescription> = members.filter(|node| !is_foreign(node)).collect();
-            let is_one_cluster = members.iter().all(|one| one.state == members[0].state);
+            let is_one_cluster = members
+                .iter()
+                .all(|member| member.state == members[0].state);
             if is_one_cluster && members.iter().any(|member| member.node == me.0) {
                 return Err(JoinError::IdInUse);
             }
 
-            let states = members.iter().map(|one| (one.node, one.state.clone()));
+            let states = members
+                .iter()
+                .map(|member| (member.node, member.state.clone()));
             let states: BTreeMap<NodeId, BootstrapState> = states.collect();
             if is_one_cluster {
                 discovery.learn(members.iter().copied());
@@ -166,25 +174,26 @@ impl<'a> Bootstrapper<'a> {
             let decision = voter_ids
                 .clone()
                 .map(|ids| discovery::decide(me, ids, &reports));
-            let (proposal, cause) = match decision {
-                Some(discovery::Decision::Bootstrap(voters)) => {
-                    discovery.learn(
-                        responses().filter(|one| voters.contains(&(one.node, one.directory))),
-                    );
-                    discovery.propose_voters(voters.clone());
-                    return Ok(self.form_discovered_cluster(identity, voters));
-                }
-                Some(discovery::Decision::Propose(voters)) => (
-                    voters,
-                    "the nodes in DNS do not all see each other yet".to_owned(),
-                ),
-                Some(discovery::Decision::Wait(cause)) => (Vec::new(), cause.to_string()),
-                None if may_bootstrap => (
-                    Vec::new(),
-                    "it forms none without `cluster.expected_nodes`".to_owned(),
-                ),
-                None => (Vec::new(), "it only joins an existing one".to_owned()),
-            };
+            let (proposal, cause) =
+                match decision {
+                    Some(discovery::Decision::Bootstrap(voters)) => {
+                        discovery.learn(responses().filter(|response| {
+                            voters.contains(&(response.node, response.directory))
+                        }));
+                        discovery.propose_voters(voters.clone());
+                        return Ok(self.form_discovered_cluster(identity, voters));
+                    }
+                    Some(discovery::Decision::Propose(voters)) => (
+                        voters,
+                        "the nodes in DNS do not all see each other yet".to_owned(),
+                    ),
+                    Some(discovery::Decision::Wait(cause)) => (Vec::new(), cause.to_string()),
+                    None if may_bootstrap => (
+                        Vec::new(),
+                        "it forms none without `cluster.expected_nodes`".to_owned(),
+                    ),
+                    None => (Vec::new(), "it only joins an existing one".to_owned()),
+                };
             discovery.propose_voters(proposal);
 
             let mut reasons = vec![if states.is_empty() && !identity.awaits_rejoin() {
@@ -393,7 +402,10 @@ impl<'a> Bootstrapper<'a> {
         } else {
             "nodes"
         };
-        (!unreachable.is_empty()).then(|| format!("{noun} {}", unreachable.join(" and ")))
+        if unreachable.is_empty() {
+            return None;
+        }
+        Some(format!("{noun} {}", unreachable.join(" and ")))
     }
 
     fn form_cluster(

@@ -146,7 +146,9 @@ impl FenceMonitor {
             )
         });
         let before = self.waiting_for.send_replace(reason.clone());
-        if let Some(reason) = reason.filter(|_| before.is_none()) {
+        if let Some(reason) = reason
+            && before.is_none()
+        {
             error!("{reason}");
         }
     }

@@ -59,7 +59,11 @@ fn get(url: &str) -> reqwest::Result<(u16, String)> {
 }
 
 fn local_address(listen: &Endpoint) -> String {
-    let loopback: IpAddr = match listen.socket_address().filter(|_| listen.is_wildcard()) {
+    if !listen.is_wildcard() {
+        return listen.to_string();
+    }
+
+    let loopback: IpAddr = match listen.socket_address() {
         Some(SocketAddr::V4(_)) => Ipv4Addr::LOCALHOST.into(),
         Some(SocketAddr::V6(_)) => Ipv6Addr::LOCALHOST.into(),
         None => return listen.to_string(),

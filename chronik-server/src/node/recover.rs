@@ -150,10 +150,12 @@ pub(super) fn request(matches: &ArgMatches) -> RecoverRequest {
     match verb {
         "apply" => RecoverRequest::Apply {
             file,
-            accepted_loss: chosen.get_flag("accept-data-loss").then(|| {
+            accepted_loss: if chosen.get_flag("accept-data-loss") {
                 let nodes = chosen.get_many::<u64>("lost-nodes").into_iter().flatten();
-                nodes.copied().map(NodeId).collect()
-            }),
+                Some(nodes.copied().map(NodeId).collect())
+            } else {
+                None
+            },
         },
         _ => RecoverRequest::Plan {
             file,
@@ -214,7 +216,11 @@ fn add_to_plan(
     survivor: Survivor,
     promoted_zone: Option<String>,
 ) -> Result<String, Cause> {
-    let earlier = file.exists().then(|| read_plan(file)).transpose()?;
+    let earlier = if file.exists() {
+        Some(read_plan(file)?)
+    } else {
+        None
+    };
     let promoted_zone = promoted_zone.or_else(|| earlier.as_ref()?.promoted_zone.clone());
     let survey = match earlier {
         // It may have been applied elsewhere, so reading it again must not make it another plan.
@@ -279,7 +285,10 @@ fn apply_plan(
         }));
     }
 
-    let planned = survey.survivors.iter().find(|one| one.node() == node);
+    let planned = survey
+        .survivors
+        .iter()
+        .find(|survivor| survivor.node() == node);
     let planned = planned.ok_or(Cause::NotInPlan(node))?;
     let mut events = now.catalog.recoveries.events().iter();
     let is_applied = events.any(|event| event.plan_id == survey.plan_id);
@@ -351,7 +360,12 @@ fn check_other_nodes_are_down(
         .iter()
         .map(|peer| NodeId(peer.id.into()));
     let mut others: BTreeSet<NodeId> = peers.chain(plan.lost_nodes().iter().copied()).collect();
-    others.retain(|node| survey.survivors.iter().all(|one| one.node() != *node));
+    others.retain(|node| {
+        survey
+            .survivors
+            .iter()
+            .all(|survivor| survivor.node() != *node)
+    });
 
     for node in others {
         let mut peers = config.cluster.peers.iter();
@@ -414,7 +428,7 @@ fn describe(survey: &Survey, plan: &ClusterPlan) -> String {
     if survey
         .survivors
         .iter()
-        .any(|one| one.catalog.feature_level < catalog.feature_level)
+        .any(|survivor| survivor.catalog.feature_level < catalog.feature_level)
     {
         let level = catalog.feature_level;
         _ = writeln!(

@@ -345,7 +345,11 @@ fn identity(reader: &mut Reader) -> Result<Identity, WireError> {
 
     Ok(Identity {
         node,
-        cluster_id: (!cluster.is_empty()).then(|| cluster.into()),
+        cluster_id: if cluster.is_empty() {
+            None
+        } else {
+            Some(cluster.into())
+        },
         incarnation,
         boot,
     })

@@ -103,9 +103,11 @@ impl FailureDetector {
             LivenessSignal::DialFailed => {
                 self.failed_dials = self.failed_dials.saturating_add(1);
                 // A heartbeat response in the meantime would have reset the count.
-                (self.failed_dials >= FAILED_DIALS)
-                    .then(|| self.suspect(SuspectReason::Refused))
-                    .flatten()
+                if self.failed_dials >= FAILED_DIALS {
+                    self.suspect(SuspectReason::Refused)
+                } else {
+                    None
+                }
             }
             LivenessSignal::Dialing | LivenessSignal::Responded | LivenessSignal::Congested => None,
         }
@@ -118,7 +120,10 @@ impl FailureDetector {
             self.state,
             State::Suspect(SuspectReason::Silent | SuspectReason::Refused)
         );
-        (!is_silent).then(|| self.last_heartbeat + self.failure_timeout)
+        if is_silent {
+            return None;
+        }
+        Some(self.last_heartbeat + self.failure_timeout)
     }
 
     /// Checks the timeout. A check that runs much too late means that this node was stalled itself, so it first
@@ -130,9 +135,10 @@ impl FailureDetector {
             self.last_heartbeat = now + grace - self.failure_timeout;
             return None;
         }
-        (now >= deadline)
-            .then(|| self.suspect(SuspectReason::Silent))
-            .flatten()
+        if now < deadline {
+            return None;
+        }
+        self.suspect(SuspectReason::Silent)
     }
 
     fn alive(&mut self, boot: u64, now: Instant) -> Option<Liveness> {

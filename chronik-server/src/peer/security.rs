@@ -50,7 +50,11 @@ impl Certificate {
     pub(super) fn of(stream: &AsyncStream, port: &Port) -> Certificate {
         Certificate {
             port: port.clone(),
-            chain: stream.is_tls().then(|| stream.peer_certificates().to_vec()),
+            chain: if stream.is_tls() {
+                Some(stream.peer_certificates().to_vec())
+            } else {
+                None
+            },
         }
     }
 

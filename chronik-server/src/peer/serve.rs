@@ -65,7 +65,11 @@ pub(super) async fn connection(
     };
 
     // Only a node completes the handshake, and strangers must not evict it.
-    let _authenticated = stream.is_tls().then(|| activity.mark_busy());
+    let _authenticated = if stream.is_tls() {
+        Some(activity.mark_busy())
+    } else {
+        None
+    };
     let security = &shared.options().security;
     let caller = Arc::new(Caller {
         address,
@@ -297,13 +301,16 @@ async fn accept_stream(
     let member_stream = shared.link(peer).map(|_| caller.activity.mark_busy());
     let security = &shared.options().security;
     let track = security.track_plaintext.as_ref();
-    let plaintext = track
-        .filter(|_| caller.certificate.is_missing())
-        .map(|track| track(address.ip()));
-    let runtime = security
-        .bulk_runtime
-        .clone()
-        .filter(|_| hello.lane != LaneId::CONTROL);
+    let plaintext = if caller.certificate.is_missing() {
+        track.map(|track| track(address.ip()))
+    } else {
+        None
+    };
+    let runtime = if hello.lane == LaneId::CONTROL {
+        None
+    } else {
+        security.bulk_runtime.clone()
+    };
     if let (Some(_), Some(EndOfStream(phase))) = (&runtime, &end) {
         phase.send_replace(Phase::Bulk);
     }

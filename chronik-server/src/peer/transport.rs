@@ -102,9 +102,12 @@ impl Shared {
 
     /// Time without a heartbeat after which this node is suspected.
     pub(super) fn failure_timeout(&self, node: NodeId) -> Duration {
-        let remote = self.options.limits.remote_failure_timeout;
-        let remote = remote.filter(|_| self.remote_nodes.borrow().contains(&node));
-        remote.unwrap_or(self.options.failure_timeout)
+        if let Some(timeout) = self.options.limits.remote_failure_timeout
+            && self.remote_nodes.borrow().contains(&node)
+        {
+            return timeout;
+        }
+        self.options.failure_timeout
     }
 
     pub(super) fn inbox(&self) -> &dyn Inbox {

@@ -123,7 +123,8 @@ impl Elections {
             cause,
         } in actions
         {
-            // This command only sets a flag and produces no output, so the replica need not be drained.
+            // After a stall every leader gets this command. Its confirmation round begins with its next drain, so they
+            // are not all touched at once.
             let replica = match command {
                 Command::RequireConfirmation => replicas.get_mut(group),
                 _ => replicas.touch(group),

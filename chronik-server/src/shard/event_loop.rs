@@ -653,7 +653,7 @@ impl Shard {
 
     /// Takes a report of the failure detector, which may start elections or make leaders step down.
     fn on_liveness(&mut self, change: Liveness) {
-        // The transport reports a lost connection again and again while a node is down. Only the first report is news.
+        // The view lists the unreachable nodes, so lost messages change it only if the node counted as alive until now.
         let changes_view = match change {
             Liveness::Alive { .. } | Liveness::Suspect { .. } => true,
             Liveness::Unreachable(node) => self.elections.liveness().is_alive(node),

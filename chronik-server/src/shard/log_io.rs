@@ -120,7 +120,11 @@ impl LogIo {
 
     /// When to submit the tasks again that the writer rejected, or that wait for a checkpoint.
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        self.has_unsubmitted().then(|| now + RESUBMIT_AFTER)
+        if self.has_unsubmitted() {
+            Some(now + RESUBMIT_AFTER)
+        } else {
+            None
+        }
     }
 
     /// Whether the disk was full at the last [`LogIo::poll_disk`].

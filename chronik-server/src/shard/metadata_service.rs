@@ -48,7 +48,7 @@ pub(crate) struct MetadataService {
     producer_ids: Range<i64>,
     /// The leader and ISR of each group, shared with the published views.
     statuses: OrdMap<GroupUid, Arc<GroupStatus>>,
-    /// Aggregates all statuses, for the digests that nodes exchange.
+    /// Summarizes all statuses, so that digests and other readers need not visit each of them.
     tracker: Arc<StatusTracker>,
     view: watch::Sender<Arc<View>>,
     /// Counts leader changes, for tasks that wait for one.

@@ -118,7 +118,10 @@ impl Visitor for Replay {
     fn term(&self, group: u64, index: u64) -> Option<u64> {
         let stored = self.groups.get(&group)?.as_ref().ok()?.stored();
         let start = stored.terms.iter().rfind(|start| start.index <= index)?;
-        (index <= stored.last_index).then_some(start.term)
+        if index > stored.last_index {
+            return None;
+        }
+        Some(start.term)
     }
 
     fn installed(&mut self, group: u64, _trim: chronik_wal::Trim, stored: &[u8]) {

@@ -99,9 +99,8 @@ fn write_partition(
     for (object, key) in &records.objects {
         let is_scanned = records.transactions.needs(object.last_index);
         let mut downloaded = None;
-        if let Some(key) = key
-            .as_deref()
-            .filter(|_| is_scanned || !records.stays_in_bucket)
+        if let Some(key) = key.as_deref()
+            && (is_scanned || !records.stays_in_bucket)
         {
             let (footer, bytes) = download(bucket, object, key)?;
             if is_scanned {

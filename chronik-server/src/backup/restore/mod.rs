@@ -136,7 +136,7 @@ pub fn run(
         restoration
             .offsets
             .iter()
-            .for_each(|it| print(&it.to_string()));
+            .for_each(|partition| print(&partition.to_string()));
         restoration.changes.iter().for_each(|line| print(line));
     }
 
@@ -254,12 +254,18 @@ fn write(
     };
     let mut sha256 = write_file(&parts)?;
 
-    if let Some(backup) = backup.filter(|_| !imported.is_empty()) {
+    if let Some(backup) = backup
+        && !imported.is_empty()
+    {
         let meta = parts.iter_mut().find(|part| part.group == GroupUid::META);
         let state = &mut meta.expect("it has no records").install.state;
         let mut catalog = Catalog::decode(state).expect("it was encoded just now");
         let mut imported = restore_cluster::newest(imported);
-        let take = |group: GroupUid| records.remove(&group).zip(imported.remove(&group));
+        let take = |group: GroupUid| {
+            let records = records.remove(&group);
+            let imported = imported.remove(&group);
+            Some((records?, imported?))
+        };
         let has_transactions = import::write_log(
             identity.log_options(config),
             backup.bucket(),
@@ -388,7 +394,7 @@ fn report(
         changes.push("open transactions are aborted, a committed one may be restored only in part, and every transactional id gets a new producer id".to_owned());
     }
     match backup {
-        Some(backup) => changes.extend(backup.warnings().iter().map(|it| format!("WARNING: {it}"))),
+        Some(backup) => changes.extend(backup.warnings().iter().map(|warning| format!("WARNING: {warning}"))),
         None if request.new_cluster && catalog.bucket.is_used() => changes.push(format!(
             "WARNING: the bucket has records of this cluster; to get them back, restore URL/{from} instead"
         )),
@@ -428,19 +434,21 @@ fn report(
 /// Says where each partition of a user's topic begins and ends.
 fn report_offsets(plan: &RestorePlan, catalog: &Catalog) -> Vec<RestoredPartition> {
     let parts = plan.parts.iter();
-    let next_offsets: BTreeMap<_, _> = parts.map(|it| (it.group, it.high_watermark)).collect();
+    let next_offsets: BTreeMap<_, _> = parts
+        .map(|part| (part.group, part.high_watermark))
+        .collect();
     let mut offsets = Vec::new();
     for topic in catalog.topics.values().filter(|topic| !topic.internal) {
         for (number, partition) in topic.partitions.iter().enumerate() {
             let next_offset = next_offsets[&partition.group];
             let records = plan.records.get(&partition.group);
-            let objects = records.iter().flat_map(|it| &it.objects);
+            let objects = records.iter().flat_map(|records| &records.objects);
             offsets.push(RestoredPartition {
                 group: format!("{}/{number}", topic.name),
-                start_offset: records.map_or(next_offset, |it| it.plan.start_offset),
-                end_offset: records.map_or(next_offset, |it| it.plan.end.offset),
+                start_offset: records.map_or(next_offset, |records| records.plan.start_offset),
+                end_offset: records.map_or(next_offset, |records| records.plan.end.offset),
                 next_offset,
-                tiered: records.is_some_and(|it| it.stays_in_bucket),
+                tiered: records.is_some_and(|records| records.stays_in_bucket),
                 bytes: objects.map(|(object, _)| object.bytes).sum(),
             });
         }

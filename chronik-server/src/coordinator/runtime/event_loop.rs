@@ -175,7 +175,8 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
             return request.reject(RuntimeError::NotCoordinator);
         };
 
-        if let Some((required, partition)) = required.zip(self.partitions.get(&group))
+        if let Some(required) = required
+            && let Some(partition) = self.partitions.get(&group)
             && partition.is_behind(required.high_watermark)
         {
             self.unload(group);

@@ -155,7 +155,11 @@ impl Loader<'_> {
         };
 
         // After an empty snapshot, the image itself is what the records give.
-        let mut from_records = (loaded.image != M::Image::default()).then(M::Image::default);
+        let mut from_records = if loaded.image == M::Image::default() {
+            None
+        } else {
+            Some(M::Image::default())
+        };
         loop {
             let offset = loaded.next_offset;
             let fetched = timeout(self.timeout, self.fetch(offset));

@@ -26,7 +26,10 @@ impl Driver<Coordinator> for TransactionDriver {
     fn report(&self, now_ms: u64, machines: &[&Coordinator]) {
         let mut open = 0;
         let mut oldest_ms = now_ms;
-        for (_, entry) in machines.iter().flat_map(|one| one.image().unfinished()) {
+        for (_, entry) in machines
+            .iter()
+            .flat_map(|machine| machine.image().unfinished())
+        {
             open += usize::from(entry.phase == Phase::Ongoing);
             oldest_ms = oldest_ms.min(entry.started_ms.unwrap_or(now_ms));
         }
@@ -55,7 +58,10 @@ impl TransactionDriver {
                 groups,
             } => {
                 let topic = self.broker.topic(TRANSACTIONS_TOPIC)?;
-                let index = topic.partitions.iter().position(|it| it.group == group)?;
+                let index = topic
+                    .partitions
+                    .iter()
+                    .position(|partition| partition.group == group)?;
                 let end = End {
                     producer,
                     serial,

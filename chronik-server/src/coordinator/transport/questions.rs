@@ -19,7 +19,7 @@ pub(super) async fn ask_all(broker: &Broker, shard: &ShardRouter, mut questions:
     loop {
         tokio::select! {
             received = questions.recv() => match received {
-                Some(questions) => in_flight.extend(questions.into_iter().map(|it| ask(broker, it))),
+                Some(questions) => in_flight.extend(questions.into_iter().map(|question| ask(broker, question))),
                 None => return,
             },
             Some(first) = in_flight.next() => {

@@ -176,7 +176,12 @@ fn coordinator_of(view: &View, transactional_id: &str) -> Option<u32> {
 
 fn holds_offsets(view: &View, group: GroupUid) -> bool {
     let topic = view.catalog.topic(OFFSETS_TOPIC);
-    topic.is_some_and(|topic| topic.partitions.iter().any(|it| it.group == group))
+    topic.is_some_and(|topic| {
+        topic
+            .partitions
+            .iter()
+            .any(|partition| partition.group == group)
+    })
 }
 
 fn to_enlist_error(error: TransactionError) -> EnlistError {

@@ -134,8 +134,11 @@ impl Sender {
 
     fn respond(&mut self, caller: Caller, mut reply: TransactionReply) {
         if reply == TransactionReply::Failed {
-            let marked = caller.destination.filter(|_| caller.is_marker);
-            if marked.is_some_and(|group| self.is_deleted(group)) {
+            if caller.is_marker
+                && caller
+                    .destination
+                    .is_some_and(|group| self.is_deleted(group))
+            {
                 reply = TransactionReply::Marked { is_appended: false };
             } else {
                 self.broker
@@ -163,7 +166,10 @@ impl Sender {
             .take_if(|(version, _)| *version != catalog.version);
         let (_, partitions) = self.partitions.get_or_insert_with(|| {
             let partitions = catalog.topics.values().flat_map(|topic| &topic.partitions);
-            (catalog.version, partitions.map(|it| it.group).collect())
+            (
+                catalog.version,
+                partitions.map(|partition| partition.group).collect(),
+            )
         });
         group < catalog.next_group() && !partitions.contains(&group)
     }

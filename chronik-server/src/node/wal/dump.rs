@@ -95,9 +95,9 @@ fn print_table(rows: &[[String; 7]]) -> io::Result<()> {
 }
 
 pub(super) fn export_records(log: &OfflineLog, selection: &Selection) -> Result<(), Cause> {
-    let Some(replica) = log.replicas.iter().find(|one| match selection {
-        Selection::Named(topic, number) => one.name.topic_partition() == Some((topic, *number)),
-        Selection::Group(uid) => one.group().uid() == *uid && *uid != GroupUid::META,
+    let Some(replica) = log.replicas.iter().find(|replica| match selection {
+        Selection::Named(topic, number) => replica.name.topic_partition() == Some((topic, *number)),
+        Selection::Group(uid) => replica.group().uid() == *uid && *uid != GroupUid::META,
     }) else {
         report_problems(log)?;
         return Err(Cause::NoReplica(selection.clone()));

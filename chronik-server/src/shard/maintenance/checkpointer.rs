@@ -44,7 +44,8 @@ pub(crate) struct Checkpointer {
     segment_bytes: u64,
     /// The catalog from which the latest move policies were taken.
     policy_catalog: Catalog,
-    /// Groups whose move policy can change although their state does not: they have uncommitted entries, or no topic yet.
+    /// The groups whose move policy must be computed again even if their state does not change, because they had
+    /// uncommitted entries or were not in the catalog yet.
     open_policies: FxHashSet<GroupUid>,
 }
 

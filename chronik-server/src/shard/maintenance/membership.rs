@@ -134,8 +134,9 @@ fn plan_next_step(
     // New voters are added in this order, so an unavailable one goes last and does not keep the others from catching up.
     target.voters.sort_by_key(|voter| !is_available(*voter));
 
-    // A group that grows from one voter avoids having two, because then either node's failure would stop it. The
-    // metadata log always takes these steps, because the catalog does not record how many voters it had before.
+    // A group that grows from one voter promotes its first two learners together, because with two voters the loss of
+    // the new node would stop it. The metadata log always takes these steps, because the catalog does not record how
+    // many voters it had before.
     let next_step = if group.uid() == GroupUid::META || replica.assignment().grows_from_one() {
         membership::next_growth_step
     } else {
