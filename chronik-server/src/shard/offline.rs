@@ -271,7 +271,9 @@ pub(super) fn partition_names(
         catalog.apply(command);
     }
 
-    topics.extend(catalog.topics);
+    for (name, topic) in catalog.topics.iter() {
+        topics.insert(name.clone(), topic.clone());
+    }
     let names = topics.values().flat_map(|topic| {
         let partitions = topic.partitions.iter().enumerate();
         partitions.map(|(number, partition)| {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use super::Catalog;
 use super::Configs;
 use super::tiering::is_enabled;
 use crate::ids::TopicId;
@@ -92,26 +91,44 @@ impl BucketState {
 
     /// Returns the topics among the first `below` deletions whose prefixes are to be emptied; none during a hold.
     pub fn deleted_topics(&self, below: u64) -> Vec<TopicId> {
-        let deleted = self.deleted.iter();
-        let due = deleted.filter(|(_, number)| **number < below && self.hold.is_none());
-        due.map(|(topic, _)| *topic).collect()
+        if self.hold.is_some() {
+            return Vec::new();
+        }
+
+        self.deleted
+            .iter()
+            .filter(|(_, number)| **number < below)
+            .map(|(topic, _)| *topic)
+            .collect()
     }
 
     pub(super) fn apply(&mut self, change: BucketChange) {
         match change {
             BucketChange::Use => self.is_used = true,
-            BucketChange::Hold(hold) => self.hold = self.is_used.then_some(hold),
+            BucketChange::Hold(hold) => {
+                if self.is_used {
+                    self.hold = Some(hold);
+                }
+            }
             BucketChange::Release => self.hold = None,
             BucketChange::Mark(marker) => self.marker = self.marker.or(Some(marker)),
             BucketChange::Adopt => {
-                let inherited = self.inherited.iter_mut();
-                inherited.for_each(|inherited| inherited.is_adopted = true);
+                for inherited in &mut self.inherited {
+                    inherited.is_adopted = true;
+                }
             }
             BucketChange::Emptied(topics) => {
                 for topic in topics {
                     self.deleted.remove(&topic);
                 }
             }
+        }
+    }
+
+    /// Notes that a topic has these configs now. Once a topic is tiered, the bucket may hold objects.
+    pub(super) fn on_topic_configured(&mut self, configs: &Configs) {
+        if is_enabled(configs) {
+            self.is_used = true;
         }
     }
 
@@ -136,32 +153,5 @@ impl BucketState {
                 .collect(),
             ..BucketState::default()
         }
-    }
-}
-
-impl Catalog {
-    /// The id of the cluster under whose prefix the objects of an origin are.
-    pub fn cluster_of(&self, origin: u32) -> Option<&str> {
-        match self.bucket.inherited.get(origin as usize) {
-            Some(inherited) => Some(&*inherited.cluster_id),
-            None => (origin == self.bucket.origin()).then_some(&*self.cluster_id),
-        }
-    }
-
-    /// An object's key is this prefix, a slash, and its name.
-    pub fn partition_prefix(&self, origin: u32, topic: TopicId, partition: u32) -> Option<String> {
-        Some(format!("{}/{topic}/{partition}", self.cluster_of(origin)?))
-    }
-
-    /// Returns the prefixes of a topic under which this cluster may delete.
-    pub fn topic_prefixes(&self, topic: TopicId) -> Vec<String> {
-        let owned = (0..=self.bucket.origin()).filter(|origin| self.bucket.owns(*origin));
-        let clusters = owned.filter_map(|origin| self.cluster_of(origin));
-        clusters.map(|id| format!("{id}/{topic}")).collect()
-    }
-
-    /// A topic has these configs now.
-    pub(super) fn note_tiering(&mut self, configs: &Configs) {
-        self.bucket.is_used |= is_enabled(configs);
     }
 }

@@ -1,91 +1,68 @@
 //! Changes to the configs of a topic, and to the cluster's defaults for them.
 
-use std::sync::Arc;
-
 use super::tiering::{check_configs, is_enabled};
-use super::{Catalog, CatalogError, Configs, Outcome, Topic};
+use super::zones::check_observer_zones;
+use super::{Catalog, CatalogError, Configs, Topic, Topics};
 use crate::ids::TopicId;
 
-impl Catalog {
-    /// Checks the rules between keys, and returns the configs of a topic, or of a new one, after these changes.
-    pub fn changed_configs<'a>(
-        &self,
-        topic: Option<&Topic>,
-        changes: impl Iterator<Item = (&'a str, Option<&'a str>)>,
-    ) -> Result<Configs, CatalogError> {
-        let defaults = topic.map_or(&self.topic_defaults, |topic| &topic.defaults);
-        let before: Configs = topic.map(|topic| topic.configs.clone()).unwrap_or_default();
-        let changes = Vec::from_iter(changes);
-        changes
-            .iter()
-            .try_for_each(|change| self.check_topic_zones(*change))?;
-
-        let after = with_changes(&before, changes.into_iter());
-        check_configs(&inherit(&before, defaults), &inherit(&after, defaults))?;
-        Ok(after)
+/// Returns the configs that a topic, or a new one, has after these changes, unless they break a rule between keys.
+pub(super) fn check_topic_changes<'a>(
+    catalog: &Catalog,
+    topic: Option<&Topic>,
+    changes: impl Iterator<Item = (&'a str, Option<&'a str>)>,
+) -> Result<Configs, CatalogError> {
+    let changes = Vec::from_iter(changes);
+    for (key, value) in &changes {
+        if let Some(value) = value {
+            check_observer_zones(catalog, key, value)?;
+        }
     }
 
-    /// Checks the rules between keys for every topic, and returns the cluster's defaults after these changes.
-    pub fn changed_topic_defaults(
-        &self,
-        changes: &[(String, Option<String>)],
-    ) -> Result<Configs, CatalogError> {
-        let defaults = with_changes(&self.topic_defaults, borrow_changes(changes));
-        for topic in self
-            .topics
-            .values()
-            .filter(|topic| !topic.internal && is_enabled(&topic.configs))
-        {
-            let before = inherit(&topic.configs, &topic.defaults);
-            check_configs(&before, &inherit(&topic.configs, &defaults))
-                .map_err(|error| CatalogError::DefaultConflicts(topic.name.clone(), error))?;
+    let defaults = topic.map_or(&catalog.topic_defaults, |topic| &topic.defaults);
+    let before = topic.map(|topic| topic.configs.clone()).unwrap_or_default();
+    let after = with_changes(&before, changes.into_iter());
+    check_configs(&inherit(&before, defaults), &inherit(&after, defaults))?;
+    Ok(after)
+}
+
+/// Returns the cluster's defaults after these changes, unless a tiered topic would inherit one that breaks its rules.
+pub(super) fn check_default_changes(
+    topics: &Topics,
+    defaults: &Configs,
+    changes: &[(String, Option<String>)],
+) -> Result<Configs, CatalogError> {
+    let changed = with_changes(defaults, borrow_changes(changes));
+    for topic in topics.values() {
+        if topic.internal || !is_enabled(&topic.configs) {
+            continue;
         }
 
-        Ok(defaults)
+        let before = inherit(&topic.configs, &topic.defaults);
+        let after = inherit(&topic.configs, &changed);
+        check_configs(&before, &after)
+            .map_err(|error| CatalogError::DefaultConflicts(topic.name.clone(), error))?;
     }
 
-    pub(super) fn set_configs(
-        &mut self,
-        id: TopicId,
-        changes: &[(String, Option<String>)],
-    ) -> Outcome {
-        let Some(topic) = self.topic_by_id(id) else {
-            return Outcome::Rejected(CatalogError::UnknownTopic);
-        };
+    Ok(changed)
+}
 
-        let mut topic = (**topic).clone();
-        topic.configs = match self.changed_configs(Some(&topic), borrow_changes(changes)) {
-            Ok(configs) => configs,
-            Err(error) => return Outcome::Rejected(error),
-        };
-        self.note_tiering(&topic.configs);
-        self.topics.insert(topic.name.clone(), Arc::new(topic));
-        Outcome::Done
-    }
+pub(super) fn set_topic_configs(
+    catalog: &mut Catalog,
+    id: TopicId,
+    changes: &[(String, Option<String>)],
+) -> Result<(), CatalogError> {
+    let topic = catalog.topic_by_id(id).ok_or(CatalogError::UnknownTopic)?;
+    let name = topic.name.clone();
+    let configs = check_topic_changes(catalog, Some(topic), borrow_changes(changes))?;
 
-    pub(super) fn set_topic_defaults(&mut self, changes: &[(String, Option<String>)]) -> Outcome {
-        match self.changed_topic_defaults(changes) {
-            Ok(defaults) => self.replace_topic_defaults(defaults),
-            Err(error) => return Outcome::Rejected(error),
-        }
-        Outcome::Done
-    }
+    catalog.bucket.on_topic_configured(&configs);
+    catalog.topics.set_configs(&name, configs);
+    Ok(())
+}
 
-    pub(super) fn replace_topic_defaults(&mut self, defaults: Configs) {
-        if defaults == self.topic_defaults {
-            return;
-        }
-
-        for topic in self.topics.clone().values().filter(|topic| !topic.internal) {
-            let topic = Topic {
-                defaults: defaults.clone(),
-                ..Topic::clone(topic)
-            };
-            self.topics.insert(topic.name.clone(), Arc::new(topic));
-        }
-
-        self.topic_defaults = defaults;
-    }
+pub(super) fn replace_topic_defaults(catalog: &mut Catalog, defaults: Configs) {
+    catalog.topics.share_defaults(&defaults);
+    catalog.topic_defaults = defaults;
 }
 
 fn borrow_changes(
@@ -123,7 +100,7 @@ pub(crate) fn inherit(configs: &Configs, defaults: &Configs) -> Configs {
 mod tests {
     use super::*;
     use crate::catalog::topic_config::{KEYS, LogConfig, key_of_broker_name};
-    use crate::catalog::{Command, InvalidTiering, NewTopic};
+    use crate::catalog::{Command, InvalidTiering, NewTopic, Outcome};
     use crate::ids::NodeId;
 
     /// The first byte of the name is the topic's id.

@@ -240,7 +240,7 @@ fn a_catalog_has_its_golden_bytes_and_keeps_its_security_through_restore_and_rec
     let catalog = full_catalog();
     let survivors = nodes(&[1]);
     let restored = catalog.restore_cluster("new", NodeId(1), &survivors);
-    let recovered = catalog.recover_cluster((6, 7), &survivors, &[]).unwrap();
+    let recovered = catalog.recover_cluster(6, 7, &survivors, &[]).unwrap();
 
     let mut golden = Golden::new(env!("CARGO_MANIFEST_DIR"), "catalog");
     for (name, sample) in [

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{CatalogError, Outcome};
+use super::CatalogError;
 use crate::wire::{as_sequence, at_most};
 
 /// Maximum number of groups with overrides; every node holds them all.
@@ -75,7 +75,7 @@ impl GroupConfigs {
         self.by_group.keys().map(|group| &**group)
     }
 
-    pub(super) fn apply(&mut self, group: &str, changes: GroupChanges) -> Outcome {
+    pub(super) fn apply(&mut self, group: &str, changes: GroupChanges) -> Result<(), CatalogError> {
         let mut values = self.by_group.remove(group).unwrap_or_default();
         for (key, value) in changes {
             match value {
@@ -85,13 +85,13 @@ impl GroupConfigs {
         }
 
         if values.is_empty() {
-            return Outcome::Done;
+            return Ok(());
         }
         if self.by_group.len() >= GROUPS_MAX {
-            return Outcome::Rejected(CatalogError::TooManyGroupConfigs(GROUPS_MAX));
+            return Err(CatalogError::TooManyGroupConfigs(GROUPS_MAX));
         }
         self.by_group.insert(group.into(), values);
-        Outcome::Done
+        Ok(())
     }
 }
 

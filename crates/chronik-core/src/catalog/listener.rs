@@ -2,10 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Node;
 use crate::security::named_enum;
 
-/// The name of the listener at [`Node::kafka_host`] and [`Node::kafka_port`].
+/// The name of the listener at a node's `kafka_host` and `kafka_port`.
 pub const DEFAULT_LISTENER: &str = "default";
 
 named_enum! {
@@ -50,30 +49,5 @@ impl Default for Listeners {
             default_protocol: Some(SecurityProtocol::Plaintext),
             named: Vec::new(),
         }
-    }
-}
-
-impl Node {
-    /// Returns the host and port of this node on a listener; none if it has no such listener.
-    pub fn kafka_address(&self, listener: &str) -> Option<(&str, u16)> {
-        if listener == DEFAULT_LISTENER {
-            let address = (self.kafka_host.as_str(), self.kafka_port);
-            return self.listeners.default_protocol.map(|_| address);
-        }
-        let found = self.listeners.named.iter().find(|it| it.name == listener);
-        found.map(|found| (found.host.as_str(), found.port))
-    }
-
-    /// Returns all its Kafka listeners, `default` first.
-    pub fn kafka_listeners(&self) -> impl Iterator<Item = Listener> {
-        let default = self.listeners.default_protocol.map(|protocol| Listener {
-            name: DEFAULT_LISTENER.to_owned(),
-            host: self.kafka_host.clone(),
-            port: self.kafka_port,
-            protocol,
-        });
-        default
-            .into_iter()
-            .chain(self.listeners.named.iter().cloned())
     }
 }

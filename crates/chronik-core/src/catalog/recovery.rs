@@ -10,9 +10,11 @@ use imbl::{OrdMap, Vector};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{
-    BucketChange, Catalog, CatalogError, Hold, Incarnation, Outcome, Partition, TopicOutcome,
-};
+use super::incarnations::UNKNOWN_DIRECTORY;
+use super::reassignment::forget_finished_operations;
+use super::restore_cluster::SKIPPED_PRODUCER_IDS;
+use super::topic::without;
+use super::{BucketChange, Catalog, CatalogError, Hold, Partition, TopicOutcome};
 use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use crate::raft::MAX_TERM;
 
@@ -97,149 +99,146 @@ impl Recoveries {
     }
 }
 
-impl Catalog {
-    /// Whether a recovery declared this node lost, and it has not joined again with an empty data directory.
-    pub fn is_lost(&self, node: NodeId) -> bool {
-        self.recoveries.is_barred(node, self.incarnation(node))
+/// Bars every node but the `survivors`, gives them the metadata group, and recovers these partitions.
+pub(super) fn recover_cluster(
+    catalog: &mut Catalog,
+    plan_id: u64,
+    at_ms: i64,
+    survivors: &[NodeId],
+    partitions: &[PartitionRecovery],
+) -> Result<(), CatalogError> {
+    catalog.version += SKIPPED_VERSIONS;
+    catalog.next_uid += SKIPPED_GROUP_UIDS;
+    catalog.next_producer_id += SKIPPED_PRODUCER_IDS;
+
+    // A bootstrap voter that never started, or a node that never registered, is in only some of these lists.
+    let known = catalog
+        .meta_voters
+        .iter()
+        .copied()
+        .chain(catalog.meta_learners());
+    let lost: BTreeSet<NodeId> = known.filter(|node| !survivors.contains(node)).collect();
+
+    let highest = catalog
+        .incarnations
+        .highest()
+        .max(catalog.recoveries.barred_up_to);
+    let barred_up_to = highest + SKIPPED_INCARNATIONS;
+    catalog.recoveries.barred_up_to = barred_up_to;
+    catalog.recoveries.survivors = survivors
+        .iter()
+        .map(|node| (*node, catalog.incarnation(*node)))
+        .collect();
+    for node in &lost {
+        catalog
+            .incarnations
+            .begin(*node, barred_up_to, UNKNOWN_DIRECTORY);
+        debug_assert!(catalog.is_lost(*node), "lost node {node} is not barred");
     }
 
-    /// Returns the catalog with which the `survivors` continue after the metadata group has lost its majority. Every
-    /// other node keeps its place in the assignments, but can return only with an empty data directory.
-    pub(crate) fn recover_cluster(
-        &self,
-        (plan_id, at_ms): (u64, i64),
-        survivors: &[NodeId],
-        partitions: &[PartitionRecovery],
-    ) -> Result<Catalog, CatalogError> {
-        let mut catalog = self.clone();
-        catalog.version += SKIPPED_VERSIONS;
-        catalog.next_uid += SKIPPED_GROUP_UIDS;
-        catalog.next_producer_id += super::restore_cluster::SKIPPED_PRODUCER_IDS;
-
-        // A bootstrap voter that never started, or a node that never registered, is in only some of these lists.
-        let known = self.meta_voters.iter().copied().chain(self.meta_learners());
-        let lost: BTreeSet<NodeId> = known.filter(|node| !survivors.contains(node)).collect();
-        let incarnations = self.incarnations.values().map(|latest| latest.incarnation);
-        let highest = incarnations.fold(self.recoveries.barred_up_to, u64::max);
-        catalog.recoveries.survivors = survivors
-            .iter()
-            .map(|node| (*node, self.incarnation(*node)))
-            .collect();
-        catalog.recoveries.barred_up_to = highest + SKIPPED_INCARNATIONS;
-
-        for node in &lost {
-            let barred = Incarnation {
-                incarnation: catalog.recoveries.barred_up_to,
-                directory: [0; 16],
-                has_ended: false,
-            };
-            catalog.incarnations.insert(*node, barred);
-        }
-
-        let mut learners = survivors
-            .iter()
-            .filter(|node| !self.meta_voters.contains(node));
-        for voter in &mut catalog.meta_voters {
-            if lost.contains(voter)
-                && let Some(learner) = learners.next()
-            {
-                *voter = *learner;
-            }
-        }
-
-        let event = RecoveryEvent {
-            plan_id,
-            at_ms,
-            lost_nodes: lost.into_iter().collect(),
-            partitions: partitions.len() as u32,
-        };
-        catalog.force_leaders(event, partitions)?;
-        Ok(catalog)
-    }
-
-    /// Recovers all of these partitions, or none.
-    pub(super) fn recover_partitions(
-        &mut self,
-        at_ms: i64,
-        partitions: &[PartitionRecovery],
-    ) -> Outcome {
-        let event = RecoveryEvent {
-            plan_id: 0,
-            at_ms,
-            lost_nodes: Vec::new(),
-            partitions: partitions.len() as u32,
-        };
-
-        let mut recovered = self.clone();
-        if let Err(error) = recovered.force_leaders(event, partitions) {
-            return Outcome::Rejected(error);
-        }
-
-        *self = recovered;
-        let ids: BTreeSet<TopicId> = partitions.iter().map(|one| one.topic).collect();
-        let topics = ids.into_iter().filter_map(|id| self.topic_by_id(id));
-        Outcome::Topics(topics.cloned().map(TopicOutcome::Reassigned).collect())
-    }
-
-    fn force_leaders(
-        &mut self,
-        event: RecoveryEvent,
-        partitions: &[PartitionRecovery],
-    ) -> Result<(), CatalogError> {
-        self.recoveries.events.push_back(event);
-        self.bucket.apply(BucketChange::Hold(Hold::Recovered));
-        partitions
-            .iter()
-            .try_for_each(|one| self.force_leader(one))?;
-        self.clear_finished_pauses();
-        Ok(())
-    }
-
-    fn force_leader(&mut self, recovery: &PartitionRecovery) -> Result<(), CatalogError> {
-        let node = recovery.replica.node();
-        let number = recovery.partition as usize;
-        let topic = self.topic_by_id(recovery.topic);
-        let topic = topic.ok_or(CatalogError::UnknownPartition)?;
-        let partition = topic.partitions.get(number);
-        let mut partition = partition.ok_or(CatalogError::UnknownPartition)?.clone();
-        let name = topic.name.clone();
-
-        // A retried proposal may be committed twice.
-        let earlier = self.recoveries.forced_leader(partition.group);
-        if earlier.is_some_and(|earlier| earlier.term >= recovery.term)
-            || self.replica_in(&partition, node) != recovery.replica
-            || self.ending(node, recovery.replica.incarnation()).is_some()
+    // Surviving learners take the places of lost voters.
+    let mut learners = without(survivors, &catalog.meta_voters).into_iter();
+    for voter in &mut catalog.meta_voters {
+        if lost.contains(voter)
+            && let Some(learner) = learners.next()
         {
-            return Err(CatalogError::AssignmentChanged {
-                topic: name,
-                partition: recovery.partition,
-            });
+            *voter = learner;
         }
-
-        // The operation gets another id below, so the replica that a rebuild removes would not be added again.
-        if partition.is_reassigning() && self.rebuilds.contains(&partition.reassigned_at) {
-            partition.replicas.clone_from(&partition.stable_replicas);
-        }
-
-        discard_other_replicas(&mut partition, node, recovery.keeps_log)?;
-        let leader = ForcedLeader {
-            replica: self.replica_in(&partition, node),
-            term: recovery.term,
-        };
-        if !recovery.keeps_log {
-            partition.initial_voters = vec![leader.replica];
-        }
-
-        // A discarded leader may still report the reassignment as complete, which would destroy the kept replica if that
-        // is one to be removed. A new operation is also not paused, so the partition gets its replicas back.
-        if partition.is_reassigning() {
-            partition.reassigned_at = self.version;
-        }
-
-        self.recoveries.leaders.insert(partition.group, leader);
-        self.put_partition(&name, number, partition);
-        Ok(())
     }
+
+    let event = RecoveryEvent {
+        plan_id,
+        at_ms,
+        lost_nodes: lost.into_iter().collect(),
+        partitions: partitions.len() as u32,
+    };
+    force_leaders(catalog, event, partitions)
+}
+
+/// Recovers all of these partitions, or none.
+pub(super) fn recover_partitions(
+    catalog: &mut Catalog,
+    at_ms: i64,
+    partitions: &[PartitionRecovery],
+) -> Result<Vec<TopicOutcome>, CatalogError> {
+    let event = RecoveryEvent {
+        plan_id: 0,
+        at_ms,
+        lost_nodes: Vec::new(),
+        partitions: partitions.len() as u32,
+    };
+
+    let mut recovered = catalog.clone();
+    force_leaders(&mut recovered, event, partitions)?;
+    *catalog = recovered;
+
+    let ids: BTreeSet<TopicId> = partitions.iter().map(|recovery| recovery.topic).collect();
+    let topics = ids.into_iter().filter_map(|id| catalog.topic_by_id(id));
+    Ok(topics.cloned().map(TopicOutcome::Reassigned).collect())
+}
+
+fn force_leaders(
+    catalog: &mut Catalog,
+    event: RecoveryEvent,
+    partitions: &[PartitionRecovery],
+) -> Result<(), CatalogError> {
+    catalog.recoveries.events.push_back(event);
+    catalog.bucket.apply(BucketChange::Hold(Hold::Recovered));
+
+    for recovery in partitions {
+        force_leader(catalog, recovery)?;
+    }
+    forget_finished_operations(catalog);
+    Ok(())
+}
+
+fn force_leader(catalog: &mut Catalog, recovery: &PartitionRecovery) -> Result<(), CatalogError> {
+    let (topic, partition) = catalog
+        .topics
+        .find_partition(recovery.topic, recovery.partition)?;
+    let name = topic.name.clone();
+    let mut partition = partition.clone();
+    let node = recovery.replica.node();
+
+    // A retried proposal may be committed twice.
+    let earlier = catalog.recoveries.forced_leader(partition.group);
+    if earlier.is_some_and(|earlier| earlier.term >= recovery.term)
+        || catalog.replica_in(&partition, node) != recovery.replica
+        || catalog
+            .ending(node, recovery.replica.incarnation())
+            .is_some()
+    {
+        return Err(CatalogError::AssignmentChanged {
+            topic: name,
+            partition: recovery.partition,
+        });
+    }
+
+    // The operation gets another id below, so the replica that a rebuild removes would not be added again.
+    if partition.is_reassigning() && catalog.rebuilds.contains(&partition.reassigned_at) {
+        partition.replicas.clone_from(&partition.stable_replicas);
+    }
+
+    discard_other_replicas(&mut partition, node, recovery.keeps_log)?;
+    let leader = ForcedLeader {
+        replica: catalog.replica_in(&partition, node),
+        term: recovery.term,
+    };
+    if !recovery.keeps_log {
+        partition.initial_voters = vec![leader.replica];
+    }
+
+    // A discarded leader may still report the reassignment as complete, which would destroy the kept replica if that
+    // is one to be removed. A new operation is also not paused, so the partition gets its replicas back.
+    if partition.is_reassigning() {
+        partition.reassigned_at = catalog.version;
+    }
+
+    catalog.recoveries.leaders.insert(partition.group, leader);
+    catalog
+        .topics
+        .replace_partition(&name, recovery.partition, partition);
+    Ok(())
 }
 
 /// Gives every replica but the kept one a new id, and makes sure that `leader` hosts the partition.
@@ -259,7 +258,9 @@ fn discard_other_replicas(
     // An observer's log may have diverged too. The kept one becomes a replica below, and the others are planned again.
     discarded.append(&mut partition.observers);
     discarded.retain(|node| *node != leader);
-    discarded.extend((!keeps_log).then_some(leader));
+    if !keeps_log {
+        discarded.push(leader);
+    }
 
     for node in discarded {
         if partition.removal_count(node) >= ReplicaId::MAX_REMOVAL_COUNT {
@@ -268,7 +269,7 @@ fn discard_other_replicas(
         partition.count_removal(node);
     }
 
-    if let Some(first) = partition.replicas.first_mut().filter(|_| !is_hosted) {
+    if !is_hosted && let Some(first) = partition.replicas.first_mut() {
         *first = leader;
     }
     Ok(())

@@ -4,90 +4,72 @@
 //! the first. The others start empty and join like any new node, and the Raft groups grow back to the replicas that
 //! they had.
 
-use std::sync::Arc;
-
 use imbl::{OrdMap, OrdSet};
 
+use super::incarnations::{Incarnations, UNKNOWN_DIRECTORY};
 use super::tiering::{DELETE_ON_DISABLE, is_enabled};
-use super::{Catalog, Incarnation, Partition, Topic};
+use super::{Catalog, Partition, Recoveries, Topic, Topics};
 use crate::ids::{NodeId, ReplicaId};
 
 /// Number of producer ids to skip, because they may have been allocated after this catalog was saved and must not be
 /// reused.
 pub(super) const SKIPPED_PRODUCER_IDS: i64 = 1_000_000;
 
-impl Catalog {
-    /// Returns the catalog of a new cluster of these `nodes`, in which `first` holds all data until the others join.
-    /// Replicas of nodes that are not among them are reassigned to those that are.
-    #[must_use]
-    pub fn restore_cluster(&self, cluster_id: &str, first: NodeId, nodes: &[NodeId]) -> Catalog {
-        let version = self.version + 1;
-        let mut rotation = 0;
-        let mut place = |partition: &Partition| {
+pub(super) fn restore_catalog(
+    old: &Catalog,
+    cluster_id: &str,
+    first: NodeId,
+    nodes: &[NodeId],
+) -> Catalog {
+    let version = old.version + 1;
+
+    let mut topics = Topics::default();
+    let mut rotation = 0;
+    for topic in old.topics.values() {
+        let mut topic = Topic::clone(topic);
+        for partition in &mut topic.partitions {
             rotation += 1;
             let replicas = assign_replicas(partition, nodes, rotation);
-            let needs_reassignment = !replicas.contains(&first);
-            // The partition reaches its target replicas through an ordinary reassignment.
-            let original_replicas = if needs_reassignment {
-                vec![first]
-            } else {
-                Vec::new()
-            };
+            *partition = Partition::new(partition.group, replicas, vec![ReplicaId::new(first, 1)]);
 
-            Partition {
-                group: partition.group,
-                replicas,
-                initial_voters: vec![ReplicaId::new(first, 1)],
-                stable_replicas: original_replicas.clone(),
-                original_replicas,
-                reassigned_at: if needs_reassignment { version } else { 0 },
-                removal_counts: Vec::new(),
-                observers: Vec::new(),
-                is_ranked: false,
+            // If the first node is not among the target replicas, an ordinary reassignment takes the partition there.
+            if !partition.replicas.contains(&first) {
+                partition.original_replicas = vec![first];
+                partition.stable_replicas = vec![first];
+                partition.reassigned_at = version;
             }
-        };
-
-        let topics = self.topics.iter().map(|(name, topic)| {
-            let mut topic = Topic {
-                partitions: topic.partitions.iter().map(&mut place).collect(),
-                ..(**topic).clone()
-            };
-            // It would delete the restored records, which are only in the bucket.
-            if self.bucket.is_used() && !is_enabled(&topic.configs) {
-                topic.configs.remove(DELETE_ON_DISABLE);
-            }
-            (name.clone(), Arc::new(topic))
-        });
-        let topics = topics.collect();
-        let latest = Incarnation {
-            incarnation: 1,
-            directory: [0; 16],
-            has_ended: false,
-        };
-
-        Catalog {
-            version,
-            cluster_id: cluster_id.into(),
-            feature_level: self.feature_level,
-            nodes: OrdMap::new(),
-            versions: OrdMap::new(),
-            totals: super::Totals::of(&topics),
-            topics,
-            names: self.names.clone(),
-            meta_voters: nodes.to_vec(),
-            drained: OrdSet::new(),
-            throttle: self.throttle,
-            paused: OrdSet::new(),
-            rebuilds: OrdSet::new(),
-            recoveries: super::Recoveries::default(),
-            security: self.security.clone(),
-            group_configs: self.group_configs.clone(),
-            bucket: self.bucket.inherit(&self.cluster_id),
-            topic_defaults: self.topic_defaults.clone(),
-            incarnations: OrdMap::unit(first, latest),
-            next_uid: self.next_uid,
-            next_producer_id: self.next_producer_id + SKIPPED_PRODUCER_IDS,
         }
+
+        // This config would delete the restored records, which are only in the bucket.
+        if old.bucket.is_used() && !is_enabled(&topic.configs) {
+            topic.configs.remove(DELETE_ON_DISABLE);
+        }
+        topics.add(topic);
+    }
+
+    let mut incarnations = Incarnations::default();
+    incarnations.begin(first, 1, UNKNOWN_DIRECTORY);
+
+    Catalog {
+        version,
+        cluster_id: cluster_id.into(),
+        feature_level: old.feature_level,
+        nodes: OrdMap::new(),
+        versions: OrdMap::new(),
+        topics,
+        meta_voters: nodes.to_vec(),
+        drained: OrdSet::new(),
+        throttle: old.throttle,
+        paused: OrdSet::new(),
+        rebuilds: OrdSet::new(),
+        recoveries: Recoveries::default(),
+        security: old.security.clone(),
+        bucket: old.bucket.inherit(&old.cluster_id),
+        topic_defaults: old.topic_defaults.clone(),
+        group_configs: old.group_configs.clone(),
+        incarnations,
+        next_uid: old.next_uid,
+        next_producer_id: old.next_producer_id + SKIPPED_PRODUCER_IDS,
     }
 }
 

@@ -3,6 +3,8 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::feature::FeatureLevel;
+use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 
 fn topic(name: &str, partitions: usize) -> NewTopic {
     let mut id = [0; 16];

@@ -493,9 +493,12 @@ pub fn check(name: &str, value: &str) -> Result<(), InvalidConfig> {
 
 /// Returns a warning for an accepted value whose lack of effect matters in an outage.
 pub fn warning(name: &str, value: &str) -> Option<&'static str> {
-    (name == "unclean.leader.election.enable" && value.trim().eq_ignore_ascii_case("true")).then_some(
-        "unclean.leader.election.enable=true has no effect: a partition without a majority of its replicas stays offline",
-    )
+    if name == "unclean.leader.election.enable" && value.trim().eq_ignore_ascii_case("true") {
+        return Some(
+            "unclean.leader.election.enable=true has no effect: a partition without a majority of its replicas stays offline",
+        );
+    }
+    None
 }
 
 impl LogConfig {
@@ -512,12 +515,16 @@ impl LogConfig {
             let policies = value("cleanup.policy").split(',');
             policies.map(str::trim).any(|policy| policy == wanted)
         };
-        let compaction = has_policy("compact").then(|| CompactionConfig {
-            dirty_ratio: value("min.cleanable.dirty.ratio").parse().expect(CHECKED),
-            min_lag_ms: long("min.compaction.lag.ms").unsigned_abs(),
-            max_lag_ms: long("max.compaction.lag.ms").unsigned_abs(),
-            delete_retention_ms: long("delete.retention.ms"),
-        });
+        let compaction = if has_policy("compact") {
+            Some(CompactionConfig {
+                dirty_ratio: value("min.cleanable.dirty.ratio").parse().expect(CHECKED),
+                min_lag_ms: long("min.compaction.lag.ms").unsigned_abs(),
+                max_lag_ms: long("max.compaction.lag.ms").unsigned_abs(),
+                delete_retention_ms: long("delete.retention.ms"),
+            })
+        } else {
+            None
+        };
 
         LogConfig {
             deletes: has_policy("delete"),
@@ -547,7 +554,9 @@ fn check_kind(key: &'static ConfigKey, value: &str) -> Result<(), InvalidConfig>
         Kind::Int => (value.parse::<i32>().is_ok(), "a 32-bit number"),
         Kind::Long => (value.parse::<i64>().is_ok(), "a 64-bit number"),
         Kind::Double => (
-            value.parse::<f64>().is_ok_and(|v| (0.0..=1.0).contains(&v)),
+            value
+                .parse::<f64>()
+                .is_ok_and(|fraction| (0.0..=1.0).contains(&fraction)),
             "a number from 0 to 1",
         ),
         Kind::List if key.name == zones::OBSERVER_ZONES => (

@@ -10,8 +10,9 @@ use crate::ids::NodeId;
 /// The partitions assigned to a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Load {
-    /// Those that prefer it as their leader.
+    /// The partitions whose preferred leader it is.
     pub(crate) leads: usize,
+    /// The partitions of which it has a replica.
     pub(crate) holds: usize,
 }
 
@@ -33,16 +34,14 @@ pub(super) struct Totals {
 
 /// Returns the name of a topic in Kafka's metrics, if another topic could have the same.
 pub(super) fn metric_name(name: &str) -> Option<String> {
-    name.contains(['.', '_']).then(|| name.replace('.', "_"))
+    if name.contains(['.', '_']) {
+        Some(name.replace('.', "_"))
+    } else {
+        None
+    }
 }
 
 impl Totals {
-    pub(super) fn of(topics: &OrdMap<Arc<str>, Arc<Topic>>) -> Totals {
-        let mut totals = Totals::default();
-        topics.values().for_each(|topic| totals.add_topic(topic));
-        totals
-    }
-
     pub(super) fn add_topic(&mut self, topic: &Topic) {
         self.partitions += topic.partitions.len();
         self.user_partitions += topic.user_partitions();
@@ -84,7 +83,10 @@ impl Totals {
         partition: &Partition,
     ) {
         for (position, node) in partition.replicas.iter().enumerate() {
-            let load = self.loads.get_mut(node).expect("it was added");
+            let load = self
+                .loads
+                .get_mut(node)
+                .expect("the replica was counted when its partition was added");
             load.holds -= 1;
             load.leads -= usize::from(position == 0);
             if load.holds == 0 {

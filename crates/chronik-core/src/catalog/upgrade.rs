@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, CatalogError, Outcome};
+use super::{Catalog, CatalogError};
 use crate::feature::{FeatureLevel, LevelRange};
 use crate::ids::NodeId;
 use crate::wire::Keyed;
@@ -48,76 +48,88 @@ impl Keyed for NodeVersion {
     }
 }
 
-impl Catalog {
-    /// Returns everything that prevents setting the feature level, given what the nodes report now.
-    ///
-    /// A registered version does not count: a node that is down may come back with an older program.
-    pub fn upgrade_blockers(
-        &self,
-        level: FeatureLevel,
-        reported: &[NodeVersion],
-    ) -> Vec<UpgradeError> {
-        let current = self.feature_level;
-        if level < current {
-            return vec![UpgradeError::Downgrade { current, level }];
-        }
-        if level == current {
-            return Vec::new();
-        }
+pub(super) fn find_blockers(
+    catalog: &Catalog,
+    level: FeatureLevel,
+    reported: &[NodeVersion],
+) -> Vec<UpgradeError> {
+    let current = catalog.feature_level;
+    if level < current {
+        return vec![UpgradeError::Downgrade { current, level }];
+    }
+    if level == current {
+        return Vec::new();
+    }
 
-        let find_blocker = |node: NodeId| match reported
+    // An admitted node is a learner before it registers, and its levels are not checked again.
+    let members: BTreeSet<NodeId> = catalog.members().chain(catalog.meta_learners()).collect();
+
+    let mut blockers = Vec::new();
+    for node in members {
+        let report = reported
             .iter()
-            .find(|it| it.node == node && self.is_current(it))
-            .map(|it| it.levels)
-        {
-            None if self.nodes.contains_key(&node) => Some(UpgradeError::NotReported(node)),
-            None => Some(UpgradeError::NotRegistered(node)),
-            Some(levels) if levels.contains(level) => None,
-            Some(levels) => Some(UpgradeError::Unsupported {
+            .find(|report| report.node == node && is_current(catalog, report));
+        match report {
+            Some(report) if report.levels.contains(level) => {}
+            Some(report) => blockers.push(UpgradeError::Unsupported {
                 node,
-                levels,
+                levels: report.levels,
                 level,
             }),
-        };
-
-        // An admitted node is a learner before it registers, and its levels are not checked again.
-        let members: BTreeSet<NodeId> = self.members().chain(self.meta_learners()).collect();
-        members.into_iter().filter_map(find_blocker).collect()
-    }
-
-    pub(super) fn finalize_upgrade(
-        &mut self,
-        level: FeatureLevel,
-        reported: Vec<NodeVersion>,
-    ) -> Outcome {
-        if let Some(blocker) = self.upgrade_blockers(level, &reported).into_iter().next() {
-            return Outcome::Rejected(blocker.into());
-        }
-        if level > self.feature_level {
-            self.feature_level = level;
-            for version in reported {
-                self.register_version(version);
+            None if catalog.nodes.contains_key(&node) => {
+                blockers.push(UpgradeError::NotReported(node))
             }
+            None => blockers.push(UpgradeError::NotRegistered(node)),
         }
-        Outcome::Done
+    }
+    blockers
+}
+
+pub(super) fn finalize_upgrade(
+    catalog: &mut Catalog,
+    level: FeatureLevel,
+    reported: Vec<NodeVersion>,
+) -> Result<(), CatalogError> {
+    if let Some(blocker) = find_blockers(catalog, level, &reported).into_iter().next() {
+        return Err(blocker.into());
+    }
+    assert!(
+        level >= catalog.feature_level,
+        "the feature level never decreases"
+    );
+    if level == catalog.feature_level {
+        return Ok(());
     }
 
-    pub(super) fn register_version(&mut self, version: NodeVersion) -> Outcome {
-        if !self.is_current(&version) {
-            return Outcome::Rejected(CatalogError::StaleIncarnation {
-                node: version.node,
-                got: version.incarnation,
-                newest: self.incarnation(version.node),
-            });
+    catalog.feature_level = level;
+    for version in reported {
+        if is_current(catalog, &version) {
+            catalog.versions.insert(version.node, version);
         }
-        self.versions.insert(version.node, version);
-        Outcome::Done
+    }
+    Ok(())
+}
+
+pub(super) fn register_version(
+    catalog: &mut Catalog,
+    version: NodeVersion,
+) -> Result<(), CatalogError> {
+    if !is_current(catalog, &version) {
+        return Err(CatalogError::StaleIncarnation {
+            node: version.node,
+            got: version.incarnation,
+            newest: catalog.incarnation(version.node),
+        });
     }
 
-    fn is_current(&self, version: &NodeVersion) -> bool {
-        version.incarnation == self.incarnation(version.node)
-            && self.ending(version.node, version.incarnation).is_none()
-    }
+    catalog.versions.insert(version.node, version);
+    Ok(())
+}
+
+/// Whether the report comes from the node's latest incarnation, and that one has not ended.
+fn is_current(catalog: &Catalog, version: &NodeVersion) -> bool {
+    version.incarnation == catalog.incarnation(version.node)
+        && catalog.ending(version.node, version.incarnation).is_none()
 }
 
 #[cfg(test)]
@@ -125,7 +137,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::catalog::Command;
+    use crate::catalog::{Command, Outcome};
 
     const V1: FeatureLevel = FeatureLevel::V1;
     const V2: FeatureLevel = FeatureLevel(2);
@@ -253,7 +265,7 @@ mod tests {
             assert_eq!(Catalog::decode(&catalog.encode()).as_ref(), Ok(&catalog));
             let node = &catalog.nodes[&NodeId(1)];
             assert_eq!(
-                ["default", "outside"].map(|it| node.kafka_address(it)),
+                ["default", "outside"].map(|listener| node.kafka_address(listener)),
                 addresses
             );
         }

@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::configs::replace_topic_defaults;
+use super::reassignment::forget_finished_operations;
 use super::{Catalog, CatalogError, Partition, PartitionRecovery, Topic, TopicOutcome};
-use crate::ids::{NodeId, ReplicaId, TopicId};
+use crate::ids::{NodeId, TopicId};
 
 pub const LEADER_ZONES: &str = "leader.zones";
 pub const OBSERVER_ZONES: &str = "observer.zones";
@@ -50,181 +52,137 @@ fn items(list: &str) -> impl Iterator<Item = &str> {
     items.filter(|item| !item.is_empty())
 }
 
-impl Catalog {
-    pub fn zone_of(&self, node: NodeId) -> Option<&str> {
-        self.nodes.get(&node)?.rack.as_deref()
+/// Checks a new value of a topic's config: only the cluster can make a zone an observer zone.
+pub(super) fn check_observer_zones(
+    catalog: &Catalog,
+    key: &str,
+    value: &str,
+) -> Result<(), CatalogError> {
+    if key != OBSERVER_ZONES {
+        return Ok(());
     }
 
-    /// The zones that take no voters, each with the number of observers of a topic that does not set its own.
-    pub fn observer_zones(&self) -> BTreeMap<&str, u8> {
-        let value = self.topic_defaults.get(OBSERVER_ZONES);
-        let zones = value.and_then(|value| parse_observers(value));
-        zones.unwrap_or_default()
-    }
-
-    pub fn is_in_observer_zone(&self, node: NodeId) -> bool {
-        let zone = self.zone_of(node);
-        zone.is_some_and(|zone| self.observer_zones().contains_key(zone))
-    }
-
-    /// Whether any partition has, or may have to get, observers or an election order. It reads no partition.
-    pub(crate) fn uses_zones(&self) -> bool {
-        let mut own = self.topics.values().map(|topic| &topic.configs);
-        self.totals.zoned_partitions > 0
-            || self.topic_defaults.contains_key(OBSERVER_ZONES)
-            || self.topic_defaults.contains_key(LEADER_ZONES)
-            || own.any(|configs| configs.contains_key(LEADER_ZONES))
-    }
-
-    /// Whether planners may give the node a voter.
-    pub fn takes_voters(&self, node: NodeId) -> bool {
-        !self.drained.contains(&node) && !self.is_in_observer_zone(node)
-    }
-
-    /// How many observers each partition of a topic should have in each observer zone. An internal topic has at least one:
-    /// the records of a promoted zone are of little use without the consumers' offsets.
-    pub fn wanted_observers(&self, topic: &Topic) -> BTreeMap<&str, u8> {
-        let own = topic.configs.get(OBSERVER_ZONES);
-        let own = own.and_then(|value| parse_observers(value));
-        let mut zones = self.observer_zones();
-        for (zone, count) in &mut zones {
-            if let Some(own) = &own {
-                *count = own.get(zone).copied().unwrap_or(0);
-            }
-            *count = (*count).max(u8::from(topic.internal));
-        }
-        zones
-    }
-
-    /// The zones that lead a topic, given its own value of `leader.zones`. Internal topics inherit this default too.
-    pub fn leader_zones<'a>(&'a self, own: Option<&'a str>) -> Vec<&'a str> {
-        let default = || self.topic_defaults.get(LEADER_ZONES).map(|value| &**value);
-        parse_leader_zones(own.or_else(default).unwrap_or_default())
-    }
-
-    /// The position of a node's zone in `zones`; all other zones follow with the same rank.
-    pub fn zone_rank(&self, zones: &[&str], node: NodeId) -> usize {
-        let position = zones.iter().position(|it| Some(*it) == self.zone_of(node));
-        position.unwrap_or(zones.len())
-    }
-
-    /// Checks a change of a topic's config: only the cluster can make a zone an observer zone.
-    pub(super) fn check_topic_zones(
-        &self,
-        (key, value): (&str, Option<&str>),
-    ) -> Result<(), CatalogError> {
-        let named = value.filter(|_| key == OBSERVER_ZONES);
-        let mut named = named.and_then(parse_observers).into_iter().flatten();
-        match named.find(|(zone, _)| !self.observer_zones().contains_key(zone)) {
-            Some((zone, _)) => Err(CatalogError::NoObserverZone(zone.into())),
-            None => Ok(()),
+    let of_cluster = catalog.observer_zones();
+    for zone in parse_observers(value).unwrap_or_default().into_keys() {
+        if !of_cluster.contains_key(zone) {
+            return Err(CatalogError::NoObserverZone(zone.into()));
         }
     }
+    Ok(())
+}
 
-    /// Applies the changes that still fit their partitions; the planner makes new ones for the others.
-    pub(super) fn set_zoning(&mut self, id: TopicId, changes: Vec<Zoning>) -> TopicOutcome {
-        let Some(topic) = self.topic_by_id(id) else {
-            return TopicOutcome::Rejected(CatalogError::UnknownTopic);
+/// Applies the changes that still fit their partitions; the planner makes new ones for the others.
+pub(super) fn set_zoning(
+    catalog: &mut Catalog,
+    id: TopicId,
+    changes: Vec<Zoning>,
+) -> Result<TopicOutcome, CatalogError> {
+    let topic = catalog.topic_by_id(id).ok_or(CatalogError::UnknownTopic)?;
+
+    let mut topic = Topic::clone(topic);
+    for change in changes {
+        let Some(partition) = topic.partitions.get_mut(change.partition as usize) else {
+            continue;
         };
-
-        let mut topic = Topic::clone(topic);
-        for change in changes {
-            let partition = topic.partitions.get_mut(change.partition as usize);
-            let Some(partition) = partition.filter(|it| self.is_valid_zoning(it, &change)) else {
-                continue;
-            };
-            // An observer does not vote, so it need not leave the Raft group before it is destroyed.
-            for node in std::mem::take(&mut partition.observers) {
-                if !change.observers.contains(&node) {
-                    partition.count_removal(node);
-                }
-            }
-            partition.replicas = change.replicas;
-            partition.is_ranked = change.is_ranked;
-            partition.observers = change.observers;
+        if !is_valid_zoning(catalog, partition, &change) {
+            continue;
         }
 
-        TopicOutcome::Reassigned(self.put(topic))
+        // An observer does not vote, so it need not leave the Raft group before it is destroyed.
+        for node in std::mem::take(&mut partition.observers) {
+            if !change.observers.contains(&node) {
+                partition.count_removal(node);
+            }
+        }
+        partition.replicas = change.replicas;
+        partition.is_ranked = change.is_ranked;
+        partition.observers = change.observers;
     }
 
-    fn is_valid_zoning(&self, partition: &Partition, change: &Zoning) -> bool {
-        let is_valid_observer = |(at, node): (usize, &NodeId)| {
-            self.nodes.contains_key(node)
+    Ok(TopicOutcome::Reassigned(catalog.topics.replace(topic)))
+}
+
+/// Whether the change only reorders the replicas, and its observers are distinct nodes that may observe the partition.
+fn is_valid_zoning(catalog: &Catalog, partition: &Partition, change: &Zoning) -> bool {
+    let has_same_replicas = change.replicas.len() == partition.replicas.len()
+        && partition
+            .replicas
+            .iter()
+            .all(|node| change.replicas.contains(node));
+
+    has_same_replicas
+        && change.observers.iter().enumerate().all(|(position, node)| {
+            catalog.nodes.contains_key(node)
                 && partition.may_observe(*node)
-                && !change.observers[..at].contains(node)
-        };
-        change.replicas.len() == partition.replicas.len()
-            && partition
-                .replicas
-                .iter()
-                .all(|node| change.replicas.contains(node))
-            && change.observers.iter().enumerate().all(is_valid_observer)
-    }
+                && !change.observers[..position].contains(node)
+        })
+}
 
-    /// After the recovery of the cluster, makes an observer zone a zone of voters: the `survivors` that take voters replace
-    /// the lost nodes in the metadata group and in the `recovered` partitions. The lost nodes are drained, so that
-    /// they get nothing if they return empty.
-    pub(crate) fn promote_zone(
-        &mut self,
-        zone: &str,
-        survivors: &[NodeId],
-        recovered: &[PartitionRecovery],
-    ) {
-        let others = self.observer_zones().into_iter();
-        let others = others.filter(|(other, _)| *other != zone);
-        let others = Vec::from_iter(others.map(|(zone, count)| format!("{zone}:{count}")));
-        let mut defaults = self.topic_defaults.clone();
-        if others.is_empty() {
-            defaults.remove(OBSERVER_ZONES);
-        } else {
-            defaults.insert(OBSERVER_ZONES.into(), others.join(",").into());
-        };
-        self.replace_topic_defaults(defaults);
-        let lost = self.nodes.keys().filter(|node| !survivors.contains(node));
-        self.drained.extend(Vec::from_iter(lost.copied()));
-
-        let mut nodes = survivors.to_vec();
-        nodes.retain(|node| self.takes_voters(*node));
-        self.meta_voters = Vec::from_iter(nodes.iter().copied().take(self.meta_voters.len()));
-        for (rotation, recovery) in recovered.iter().enumerate() {
-            let Some(topic) = self.topic_by_id(recovery.topic) else {
-                continue;
-            };
-            let name = topic.name.clone();
-            let number = recovery.partition as usize;
-            let mut partition = topic.partitions[number].clone();
-            let leader = recovery.replica.node();
-            let others = nodes.iter().cycle().skip(rotation % nodes.len().max(1));
-            let others = others.take(nodes.len()).filter(|node| **node != leader);
-            let replicas = [leader].into_iter().chain(others.copied());
-            // The recovery has discarded every replica but the leader's, so no reassignment has to remove one.
-            partition.replicas = replicas.take(partition.replicas.len()).collect();
-            partition.original_replicas.clear();
-            partition.stable_replicas.clear();
-            self.put_partition(&name, number, partition);
+pub(super) fn promote_zone(
+    catalog: &mut Catalog,
+    zone: &str,
+    survivors: &[NodeId],
+    recovered: &[PartitionRecovery],
+) {
+    remove_observer_zone(catalog, zone);
+    for node in catalog.nodes.keys() {
+        if !survivors.contains(node) {
+            catalog.drained.insert(*node);
         }
-        self.clear_finished_pauses();
     }
+
+    let mut voters = survivors.to_vec();
+    voters.retain(|node| catalog.takes_voters(*node));
+    catalog.meta_voters = voters
+        .iter()
+        .copied()
+        .take(catalog.meta_voters.len())
+        .collect();
+
+    for (rotation, recovery) in recovered.iter().enumerate() {
+        let Ok((topic, partition)) = catalog
+            .topics
+            .find_partition(recovery.topic, recovery.partition)
+        else {
+            continue;
+        };
+        let name = topic.name.clone();
+        let mut partition = partition.clone();
+
+        // The recovered replica stays first. The others start at a different node for each partition, to spread the load.
+        let leader = recovery.replica.node();
+        let mut replicas = voters.clone();
+        replicas.rotate_left(rotation % voters.len().max(1));
+        replicas.retain(|node| *node != leader);
+        replicas.insert(0, leader);
+        replicas.truncate(partition.replicas.len());
+
+        // The recovery has discarded every replica but the leader's, so no reassignment has to remove one.
+        partition.replicas = replicas;
+        partition.original_replicas.clear();
+        partition.stable_replicas.clear();
+        catalog
+            .topics
+            .replace_partition(&name, recovery.partition, partition);
+    }
+
+    forget_finished_operations(catalog);
 }
 
-impl Partition {
-    pub(super) fn is_zoned(&self) -> bool {
-        self.is_ranked || !self.observers.is_empty()
-    }
+/// Takes a zone out of the cluster's value of `observer.zones`, so that its nodes take voters.
+fn remove_observer_zone(catalog: &mut Catalog, zone: &str) {
+    let mut zones = catalog.observer_zones();
+    zones.remove(zone);
+    let items: Vec<String> = zones
+        .iter()
+        .map(|(zone, count)| format!("{zone}:{count}"))
+        .collect();
 
-    /// Whether the node has no other replica of this partition, and a replica id is left for after the observer's removal.
-    pub(crate) fn may_observe(&self, node: NodeId) -> bool {
-        !self.replicas.contains(&node)
-            && !self.original_replicas.contains(&node)
-            && self.removal_count(node) < ReplicaId::MAX_REMOVAL_COUNT
+    let mut defaults = catalog.topic_defaults.clone();
+    if items.is_empty() {
+        defaults.remove(OBSERVER_ZONES);
+    } else {
+        defaults.insert(OBSERVER_ZONES.into(), items.join(",").into());
     }
-}
-
-impl Topic {
-    /// How far an observer may be behind and still get readers.
-    pub fn observer_max_lag_ms(&self) -> u64 {
-        let default = super::topic_config::definition(OBSERVER_MAX_LAG).map(|key| key.default);
-        let value = self.config(OBSERVER_MAX_LAG).or(default.ok());
-        value.and_then(|it| it.trim().parse().ok()).unwrap_or(0)
-    }
+    replace_topic_defaults(catalog, defaults);
 }

@@ -318,8 +318,10 @@ impl Survey {
 
         let partitions = self.plan_partitions(&source.catalog, &nodes);
         let recoveries: Vec<_> = partitions.iter().map(|plan| plan.recovery).collect();
-        let event = (self.plan_id, self.at_ms);
-        let mut catalog = source.catalog.recover_cluster(event, &nodes, &recoveries)?;
+        let mut catalog =
+            source
+                .catalog
+                .recover_cluster(self.plan_id, self.at_ms, &nodes, &recoveries)?;
         if let Some(zone) = &self.promoted_zone {
             check_promotion(&catalog, zone, &nodes)?;
             catalog.promote_zone(zone, &nodes, &recoveries);

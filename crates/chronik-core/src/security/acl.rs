@@ -269,7 +269,7 @@ impl AclFilter {
         operation: i8,
         permission: i8,
     ) -> Result<AclFilter, SecurityError> {
-        let specific = |code: i8| (code != ANY).then_some(code);
+        let specific = |code: i8| if code == ANY { None } else { Some(code) };
         Ok(AclFilter {
             principal: principal.map(str::to_owned),
             host: host.map(Host::from),
@@ -292,9 +292,13 @@ impl AclFilter {
             PatternFilter::Prefixed => acl.pattern_type == PatternType::Prefixed,
         };
         has_pattern_type
-            && self.resource_type.is_none_or(|it| it == acl.resource_type)
-            && self.operation.is_none_or(|it| it == acl.operation)
-            && self.permission.is_none_or(|it| it == acl.permission)
+            && self
+                .resource_type
+                .is_none_or(|wanted| wanted == acl.resource_type)
+            && self.operation.is_none_or(|wanted| wanted == acl.operation)
+            && self
+                .permission
+                .is_none_or(|wanted| wanted == acl.permission)
             && self
                 .name
                 .as_deref()
@@ -305,13 +309,16 @@ impl AclFilter {
             && self
                 .principal
                 .as_deref()
-                .is_none_or(|it| it == acl.principal.as_str())
-            && self.host.as_ref().is_none_or(|it| *it == acl.host)
+                .is_none_or(|wanted| wanted == acl.principal.as_str())
+            && self.host.as_ref().is_none_or(|wanted| *wanted == acl.host)
     }
 
     /// The name that every matching ACL has, if there is one.
     pub(super) fn exact_name(&self) -> Option<&str> {
-        let name = self.name.as_deref();
-        name.filter(|_| self.pattern_type != PatternFilter::Match)
+        if self.pattern_type == PatternFilter::Match {
+            None
+        } else {
+            self.name.as_deref()
+        }
     }
 }

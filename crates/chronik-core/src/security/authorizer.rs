@@ -248,7 +248,7 @@ impl Acls {
 
     fn of_principal(&self, principal: &Principal) -> impl Iterator<Item = &PrincipalAcls> {
         let principals = [principal.as_str(), Principal::WILDCARD].into_iter();
-        principals.filter_map(move |principal| self.by_principal.get(principal).map(|it| &**it))
+        principals.filter_map(move |principal| self.by_principal.get(principal).map(|acls| &**acls))
     }
 
     /// Returns the ACLs that apply to a request, some of them twice.
@@ -319,6 +319,12 @@ fn select<'a, K: Ord + Borrow<str>, V>(
     map: &'a OrdMap<K, V>,
     key: Option<&str>,
 ) -> impl Iterator<Item = &'a V> {
-    let all = key.is_none().then(|| map.values()).into_iter().flatten();
-    key.and_then(|key| map.get(key)).into_iter().chain(all)
+    // At most one of the two is set. Chaining them gives both cases the same iterator type.
+    let selected = key.and_then(|key| map.get(key));
+    let all = if key.is_none() {
+        Some(map.values())
+    } else {
+        None
+    };
+    selected.into_iter().chain(all.into_iter().flatten())
 }

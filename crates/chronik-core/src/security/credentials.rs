@@ -117,7 +117,10 @@ impl UserChange {
 
         let mut mechanisms = BTreeSet::new();
         let set = self.set.iter().map(|credential| &credential.mechanism);
-        if !set.chain(&self.delete).all(|one| mechanisms.insert(*one)) {
+        if !set
+            .chain(&self.delete)
+            .all(|mechanism| mechanisms.insert(*mechanism))
+        {
             return Err(SecurityError::DuplicateUser);
         }
         if mechanisms.is_empty() {

@@ -26,7 +26,7 @@ macro_rules! named_enum {
             }
 
             pub fn from_code(code: i8) -> Result<$name, $crate::security::SecurityError> {
-                let known = Self::ALL.iter().copied().find(|one| one.code() == code);
+                let known = Self::ALL.iter().copied().find(|variant| variant.code() == code);
                 known.ok_or_else(Self::unknown)
             }
 
@@ -51,7 +51,7 @@ macro_rules! named_enum {
             fn from_str(text: &str) -> Result<$name, Self::Err> {
                 let plain = |text: &str| text.replace(['-', '_'], "").to_ascii_lowercase();
                 let wanted = plain(text);
-                let known = Self::ALL.iter().copied().find(|one| plain(one.name()) == wanted);
+                let known = Self::ALL.iter().copied().find(|variant| plain(variant.name()) == wanted);
                 known.ok_or_else(Self::unknown)
             }
         }

@@ -85,7 +85,7 @@ pub struct UsageKey {
 impl EntityType {
     /// Unlike `from_str`, accepts only the spelling of the Kafka protocol.
     fn from_wire(name: &str) -> Option<EntityType> {
-        Self::ALL.iter().copied().find(|one| one.name() == name)
+        Self::ALL.iter().copied().find(|known| known.name() == name)
     }
 }
 

@@ -100,7 +100,11 @@ impl Security {
     /// Returns the token with this SHA-256, unless it has expired.
     pub fn valid_token(&self, hash: &[u8], now_ms: i64) -> Option<&ApiToken> {
         let token = self.tokens.get(hash)?;
-        (!token.is_expired(now_ms)).then_some(&**token)
+        if token.is_expired(now_ms) {
+            None
+        } else {
+            Some(token)
+        }
     }
 
     pub fn roles(&self) -> impl ExactSizeIterator<Item = (&Principal, Role)> {
@@ -166,8 +170,8 @@ impl Security {
         if applied.len() >= REMEMBERED_CHANGES {
             applied.pop_front();
         }
-
         applied.push_back(id);
+
         match change {
             SecurityChange::AlterUsers { users, salt_key } => {
                 return Ok(SecurityOutcome::Items(self.alter_users(users, salt_key)));
@@ -196,7 +200,7 @@ impl Security {
                 if needs_administrator && !self.has_administrator(caller.as_ref(), at_ms) {
                     return Err(SecurityError::NoAdministrator);
                 }
-                self.version += u64::from(mode != self.mode);
+                self.raise_version_if(mode != self.mode);
                 self.mode = mode;
             }
         }
@@ -228,7 +232,7 @@ impl Security {
         // Otherwise a deleted user could go on using the admin API.
         self.remove_tokens(|token| deleted.contains(&token.principal));
         if self.salt_key.expose().is_empty() && !self.users.is_empty() {
-            self.version += u64::from(self.salt_key != salt_key);
+            self.raise_version_if(self.salt_key != salt_key);
             self.salt_key = salt_key;
         }
         results
@@ -238,7 +242,7 @@ impl Security {
         change.validate()?;
         let user: Arc<str> = change.name.into();
         let before = self.credentials(&user);
-        let by_mechanism = |one: ScramCredential| (one.mechanism, one);
+        let by_mechanism = |credential: ScramCredential| (credential.mechanism, credential);
         let mut after: BTreeMap<_, _> = before.iter().cloned().map(by_mechanism).collect();
         for mechanism in change.delete {
             if after.remove(&mechanism).is_none() {
@@ -253,7 +257,7 @@ impl Security {
 
         let after: Arc<[ScramCredential]> = after.into_values().collect();
         let has_changed = *after != *before;
-        self.version += u64::from(has_changed);
+        self.raise_version_if(has_changed);
         if after.is_empty() {
             self.users.remove(&user);
         } else {
@@ -311,7 +315,7 @@ impl Security {
             None => self.roles.remove(&principal),
         };
 
-        self.version += u64::from(before != role);
+        self.raise_version_if(before != role);
         Ok(())
     }
 
@@ -326,12 +330,11 @@ impl Security {
     }
 
     fn delete_acls(&mut self, filters: &[AclFilter]) -> Result<Vec<Vec<Acl>>, SecurityError> {
-        if filters
+        let scanning_filters = filters
             .iter()
-            .filter(|one| one.principal.is_none() || one.exact_name().is_none())
-            .count()
-            > MAX_SCANNING_FILTERS
-        {
+            .filter(|filter| filter.principal.is_none() || filter.exact_name().is_none())
+            .count();
+        if scanning_filters > MAX_SCANNING_FILTERS {
             return Err(SecurityError::Invalid(format!(
                 "more than {MAX_SCANNING_FILTERS} filters lack a principal or an exact resource name; send them in several requests"
             )));
@@ -350,25 +353,38 @@ impl Security {
             matches.push(acls);
         }
 
-        matches
-            .iter()
-            .flatten()
-            .for_each(|acl| self.acls.remove(acl));
-        self.version += u64::from(total > 0);
+        for acl in matches.iter().flatten() {
+            self.acls.remove(acl);
+        }
+        self.raise_version_if(total > 0);
         Ok(matches)
     }
 
     fn alter_quotas(&mut self, changes: Vec<QuotaChange>) -> Vec<Result<(), SecurityError>> {
         let repeated = find_repeated(changes.iter().map(QuotaChange::entity));
-        let alter = |(change, is_repeated): (QuotaChange, bool)| {
+        let mut results = Vec::with_capacity(changes.len());
+        for (change, is_repeated) in changes.into_iter().zip(repeated) {
             if is_repeated {
                 let message = "the request changes the same quota entity more than once";
-                return Err(SecurityError::invalid(message));
+                results.push(Err(SecurityError::invalid(message)));
+            } else {
+                results.push(self.alter_quota(change));
             }
-            self.version += u64::from(self.quotas.apply(change)?);
-            Ok(())
-        };
-        changes.into_iter().zip(repeated).map(alter).collect()
+        }
+        results
+    }
+
+    fn alter_quota(&mut self, change: QuotaChange) -> Result<(), SecurityError> {
+        let has_changed = self.quotas.apply(change)?;
+        self.raise_version_if(has_changed);
+        Ok(())
+    }
+
+    /// Connections cache their decisions until the version changes, so a change without effect leaves it alone.
+    fn raise_version_if(&mut self, has_changed: bool) {
+        if has_changed {
+            self.version += 1;
+        }
     }
 
     /// Whether some principal other than a super user could change the ACLs, through either API.
@@ -376,7 +392,10 @@ impl Security {
         let is_admin = |principal: &Principal| self.role(principal) == Some(Role::Admin);
         let mut tokens = self.tokens().filter(|token| !token.is_expired(now_ms));
         caller.is_some_and(is_admin)
-            || self.users.keys().any(|it| is_admin(&Principal::user(it)))
+            || self
+                .users
+                .keys()
+                .any(|name| is_admin(&Principal::user(name)))
             || tokens.any(|token| is_admin(&token.principal))
             || self.acls.has_administrator()
     }
@@ -385,7 +404,8 @@ impl Security {
 /// Returns for each key whether it occurs more than once.
 fn find_repeated<K: Ord>(keys: impl Iterator<Item = K> + Clone) -> Vec<bool> {
     let mut counts = BTreeMap::new();
-    keys.clone()
-        .for_each(|key| *counts.entry(key).or_insert(0_usize) += 1);
+    for key in keys.clone() {
+        *counts.entry(key).or_insert(0_usize) += 1;
+    }
     keys.map(|key| counts[&key] > 1).collect()
 }

@@ -450,7 +450,8 @@ fn quotas_have_kafkas_precedence_and_sharing() {
 #[test]
 fn a_filter_compares_names_according_to_its_pattern_type() {
     let patterns = [("ab", 3), ("ab", 4), ("a", 3), ("a", 4), ("*", 3)];
-    let acls = patterns.map(|(name, it)| Acl::from_wire(2, name, it, "User:a", "*", 3, 3).unwrap());
+    let acls = patterns
+        .map(|(name, pattern)| Acl::from_wire(2, name, pattern, "User:a", "*", 3, 3).unwrap());
     for (pattern_type, expected) in [
         (PatternFilter::Any, [true, true, false, false, false]),
         (PatternFilter::Match, [true, true, false, true, true]),
@@ -530,7 +531,9 @@ fn assert_decides_like_the_model(acls: &Acls, model: &BTreeSet<Acl>, address: &s
                 .iter()
                 .filter(|acl| applies(acl, requester.address, operation, name))
                 .collect();
-            let is_denied = relevant.iter().any(|it| it.permission == Permission::Deny);
+            let is_denied = relevant
+                .iter()
+                .any(|acl| acl.permission == Permission::Deny);
             let resource = Resource::new(ResourceType::Topic, name);
             let decision = acls.authorize(requester, operation, resource);
             assert_eq!(decision.is_allowed(), !relevant.is_empty() && !is_denied);

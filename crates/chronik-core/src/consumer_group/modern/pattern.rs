@@ -70,7 +70,8 @@ impl Matcher {
             }
         }
 
-        (self.catalog_version, self.seen) = (Some(catalog.version), catalog.topics.clone());
+        self.catalog_version = Some(catalog.version);
+        self.seen = OrdMap::clone(&catalog.topics);
         Some(&self.matched)
     }
 

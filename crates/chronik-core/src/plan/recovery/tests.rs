@@ -293,7 +293,7 @@ fn a_discarded_leader_cannot_finish_a_reassignment_that_removes_the_kept_replica
 
     let logs = vec![log(1, &[1, 2, 3], (2, 9))];
     let plan = plan_partition(&catalog, (&topic, 0), logs, &[NodeId(1)], 0).unwrap();
-    catalog.put(topic);
+    catalog.topics.replace(topic);
     catalog.paused.insert(reassigned_at);
     catalog.apply(Command::RecoverPartitions {
         at_ms: 1,
