@@ -38,8 +38,6 @@ mod upgrade;
 pub mod zones;
 
 #[cfg(test)]
-mod format_tests;
-#[cfg(test)]
 mod tests;
 
 pub use bucket::{BucketChange, BucketState, Hold, Inherited};

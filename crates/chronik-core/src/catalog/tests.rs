@@ -1,5 +1,7 @@
 //! Tests of the catalog's rules and of its encoding round trips.
 
+mod formats;
+
 use proptest::prelude::*;
 
 use super::*;

@@ -4,8 +4,8 @@ use chronik_golden::Golden;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use super::zones::Zoning;
-use super::*;
+use crate::catalog::zones::Zoning;
+use crate::catalog::*;
 use crate::feature::{FeatureLevel, LevelRange};
 use crate::ids::{NodeId, ReplicaId, TopicId};
 use crate::raft::MAX_TERM;
@@ -35,7 +35,7 @@ fn bootstrap(feature_level: FeatureLevel) -> Command {
 }
 
 fn register(id: u64) -> Command {
-    let mut node = tests::node(id, 1);
+    let mut node = super::node(id, 1);
     node.rack = Some("east".to_owned());
     node.listeners.named.push(Listener {
         name: "outside".to_owned(),
