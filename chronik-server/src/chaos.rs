@@ -16,10 +16,13 @@ pub struct FaultSettings {
     /// `CHRONIK_CHAOS_MAX_FEATURE_LEVEL` and `CHRONIK_CHAOS_SKIP_VERSION_GATE`.
     #[cfg(feature = "chaos")]
     pub features: chronik_fault::FeatureFaults,
+    /// `CHRONIK_CHAOS_DELAY_REPAIRS`: damaged data of partitions is never repaired, so that a test can observe it.
+    #[cfg(feature = "chaos")]
+    pub delays_repairs: bool,
 }
 
 pub use hooks::install;
-pub(crate) use hooks::{clock_offset_ms, stage_hook};
+pub(crate) use hooks::{are_repairs_delayed, clock_offset_ms, stage_hook};
 
 #[cfg(feature = "chaos")]
 mod hooks {
@@ -35,6 +38,7 @@ mod hooks {
 
     static CLOCK_OFFSET_FILE: OnceLock<PathBuf> = OnceLock::new();
     static STAGE_FILE: OnceLock<PathBuf> = OnceLock::new();
+    static DELAYS_REPAIRS: OnceLock<bool> = OnceLock::new();
 
     /// Warns that this is a fault-injection build, and injects the requested faults.
     pub fn install(settings: &FaultSettings) -> Result<Planted, UnknownFault> {
@@ -46,12 +50,17 @@ mod hooks {
             STAGE_FILE.get_or_init(|| file.clone());
         }
 
+        DELAYS_REPAIRS.get_or_init(|| settings.delays_repairs);
         settings.features.install();
         warn!(
             planted = fault.map_or("nothing", Fault::name),
             "this build has fault injection enabled; do not use it in production"
         );
         Ok(fault.map_or(Planted::NOTHING, Planted::new))
+    }
+
+    pub(crate) fn are_repairs_delayed() -> bool {
+        DELAYS_REPAIRS.get() == Some(&true)
     }
 
     /// Returns the current clock offset.
@@ -89,6 +98,11 @@ mod hooks {
     /// This build does not support fault injection.
     pub fn install(_: &FaultSettings) -> Result<Planted, UnknownFault> {
         Ok(Planted::NOTHING)
+    }
+
+    /// This build always repairs.
+    pub(crate) fn are_repairs_delayed() -> bool {
+        false
     }
 
     /// This build has no clock offset.

@@ -512,6 +512,9 @@ impl Environment {
                 "CHRONIK_CHAOS_SKIP_VERSION_GATE" => {
                     environment.chaos.features.skips_version_gate = !text.is_empty();
                 }
+                "CHRONIK_CHAOS_DELAY_REPAIRS" => {
+                    environment.chaos.delays_repairs = !text.is_empty();
+                }
                 "CHRONIK_CHAOS_STAGE_FILE" => {
                     environment.chaos.stage_file = Some(PathBuf::from(&text));
                 }

@@ -17,14 +17,12 @@ use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteTopicsRequest};
-use xtask::workspace_dir;
 
 use crate::cluster::try_append;
 use crate::ctl;
 use crate::pipelining::{batch, seal};
 use crate::reassignment::{await_settled, finish, reassign_of};
 use crate::support::{Broker, TestDir, counter, test_dir, tolerant_options};
-use crate::upgrade::run_upgrade;
 use crate::wire::Wire;
 
 const BOUND: Duration = Duration::from_secs(120);
@@ -117,46 +115,6 @@ fn a_new_replica_catches_up_from_cold_files() {
     })
     .unwrap();
     finish(cluster, &[]);
-}
-
-/// The archive is from the last build with defragmentation. `orders` has the numbers 1 to 3,100, of which 3,000 are in
-/// `wal/sorted/`. So is `prices`, of whose 300 records compaction has erased all but the last 10.
-#[test]
-fn a_directory_of_level_3_keeps_working_and_is_drained_after_finalizing() {
-    let dir = test_dir();
-    let archive = workspace_dir().join("tests/regression/data/level-3.tar.gz");
-    let mut tar = Command::new("tar");
-    run("tar", tar.arg("-xzf").arg(archive).current_dir(dir.path())).unwrap();
-    let mut broker = Broker::of(small_window(&dir).start().unwrap(), dir);
-    let data = broker.data_dir().to_owned();
-    let assert_has_records = |broker: &Broker| {
-        assert_eq!(read_numbers(broker, "orders"), Vec::from_iter(1..=3100));
-        assert_eq!(read_numbers(broker, "prices"), Vec::from_iter(291..=300));
-    };
-    let health = |broker: &Broker| {
-        probe::http_ok(broker.admin_endpoint().unwrap(), "/v1/cluster/health").unwrap()
-    };
-    assert_has_records(&broker);
-    assert!(health(&broker).contains("COMPACTION_DISABLED"));
-    create_topic(&broker, "later", 1);
-    write_numbered(&broker, &["later"], now_ms());
-    // Whatever a round would write is on disk after a graceful stop.
-    broker.stop().unwrap();
-    assert!(!data.join("cold").exists());
-    broker.start().unwrap();
-
-    let finalized = run_upgrade(&broker, &["finalize", "--yes"]);
-    assert_eq!(finalized.code, 0, "{finalized:?}");
-    wait::until("an empty wal/sorted", BOUND, || {
-        let left = fs::read_dir(data.join("wal/sorted")).map_or(0, Iterator::count);
-        (left == 0).then_some(())
-    })
-    .unwrap();
-    assert!(!health(&broker).contains("_DISABLED"));
-    broker.kill_and_restart();
-    assert_has_records(&broker);
-    assert_has_numbers(&broker, "later", 0..RECORDS);
-    broker.finish();
 }
 
 pub(crate) fn small_window(dir: &TestDir) -> ChronikOptions {

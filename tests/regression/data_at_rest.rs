@@ -142,12 +142,12 @@ fn a_flipped_bit_in_a_committed_offset_returns_no_wrong_offset() {
 #[test]
 fn leadership_stays_away_from_a_replica_that_cannot_be_repaired() {
     let dir = test_dir();
-    let below_level_4 = ChronikOptions::new(chaos_server(), dir.path())
-        .with("chaos.max_feature_level", "3")
+    let without_repairs = ChronikOptions::new(chaos_server(), dir.path())
+        .with("chaos.delay_repairs", "1")
         .with("peer.failure_timeout", "5s")
         .with("raft.election_ticks", "20")
         .with("wal.segment_size", "8MiB");
-    let (mut cluster, preferred) = three_replicas(below_level_4);
+    let (mut cluster, preferred) = three_replicas(without_repairs);
     restart_with(cluster.node_mut(preferred), flip_payload);
     lead_on(&cluster, &dir, preferred);
     assert_eq!(fetch(cluster.node(preferred), VICTIM), Err(STORAGE_ERROR));
@@ -192,7 +192,7 @@ fn leadership_stays_away_from_a_replica_that_cannot_be_repaired() {
     wait::until("the reason why it is not repaired", BOUND, || {
         let doctor = chronikctl(leader, &dir, &["doctor"]).stdout;
         doctor
-            .contains("repairs need feature level 4")
+            .contains("a fail point delays all repairs")
             .then_some(())
     })
     .unwrap();

@@ -232,7 +232,7 @@ fn assert_older_program_is_refused(cluster: &mut Cluster, level: &'static str) {
 }
 
 /// Of all files below a directory, except the lock file.
-fn modification_times(directory: &Path) -> BTreeMap<PathBuf, SystemTime> {
+pub(crate) fn modification_times(directory: &Path) -> BTreeMap<PathBuf, SystemTime> {
     let mut times = BTreeMap::new();
     for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
         let metadata = entry.metadata().unwrap();

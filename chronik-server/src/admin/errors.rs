@@ -64,7 +64,7 @@ pub(super) fn stale_plan(difference: impl Display) -> AdminError {
 }
 
 /// A feature was used before the cluster reached its level.
-pub(super) fn feature_disabled(error: FeatureDisabled) -> AdminError {
+fn feature_disabled(error: FeatureDisabled) -> AdminError {
     blocked("FEATURE_DISABLED", error).hint("chronikctl upgrade status")
 }
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::Catalog;
-use chronik_core::feature::{Feature, LevelRange};
+use chronik_core::feature::LevelRange;
 use chronik_core::ids::{NodeId, ReplicaId};
 use chronik_core::repair::RepairState;
 use rustix::process::{Resource, getrlimit};
@@ -75,10 +75,9 @@ impl LocalNode {
 
     /// Returns this node's status together with all its replicas.
     pub(super) async fn report(&self, inspection: &Inspection, catalog: &Catalog) -> NodeReport {
-        let has_sizes = catalog.require(Feature::ReplicaSizes).is_ok();
         let replica = |view: &GroupView| NodeReplica {
             group_id: view.group.0,
-            log_bytes: if has_sizes { view.log_bytes } else { 0 },
+            log_bytes: view.log_bytes,
             log_end: view.log.as_ref().map(super::health::log_end_to_proto),
             view: Some(view_to_proto(self.info.node, view)),
             catch_up: view.catch_up.as_ref().map(catch_up_to_proto),

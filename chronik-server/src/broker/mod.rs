@@ -177,11 +177,6 @@ impl Broker {
         self.shard.producer_limit()
     }
 
-    /// See [`ShardRouter::enable_cold_files`].
-    pub(crate) async fn enable_cold_files(&self) {
-        self.shard.enable_cold_files().await;
-    }
-
     pub fn fetcher(&self) -> &Fetcher {
         &self.fetcher
     }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::catalog::{BucketChange, Command, Hold, Node, Outcome};
-use chronik_core::feature::Feature;
 use chronik_core::ids::NodeId;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
@@ -177,10 +176,6 @@ impl Registration {
 
     /// Tells each reachable node what this one believes it to lead.
     async fn send_digests(&self, view: &View) {
-        if view.catalog.feature_level < Feature::Hibernation.level() {
-            return;
-        }
-
         let nodes = view.catalog.nodes.keys().copied();
         let others =
             nodes.filter(|node| *node != self.node.id && !view.unreachable.contains_key(node));
@@ -191,7 +186,7 @@ impl Registration {
         futures_util::future::join_all(others.map(send)).await;
     }
 
-    /// Cold files are enabled only now, because from now on a program that cannot read them refuses the directory.
+    /// Once the directory names the feature level, a program that does not support that level refuses it.
     async fn write_identity(&mut self) {
         let data_dir = self.data_dir.clone();
         let identity = self.identity.clone();
@@ -199,15 +194,13 @@ impl Registration {
         let written = tokio::task::spawn_blocking(write).await;
         if let Err(error) = written.expect("writing does not panic") {
             if !std::mem::replace(&mut self.has_write_failed, true) {
-                error!(%error, "cannot persist the cluster id and feature level; retrying, and writing no cold files until then");
+                error!(%error, "cannot persist the cluster id and feature level; retrying");
             }
             return;
         }
 
-        (self.is_identity_dirty, self.has_write_failed) = (false, false);
-        if self.identity.feature_level >= Feature::ColdFiles.level() {
-            self.broker.enable_cold_files().await;
-        }
+        self.is_identity_dirty = false;
+        self.has_write_failed = false;
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use chronik_core::feature::{Feature, FeatureDisabled};
 use tokio::time::Instant;
 
 use super::discovery::Discovery;
@@ -21,8 +20,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub enum NoRejoin {
     #[error("it knows no other member of its cluster")]
     Alone,
-    #[error(transparent)]
-    Level(#[from] FeatureDisabled),
     #[error(
         "it still has the `damaged-*` directory of an earlier rejoin, so its disk may be failing"
     )]
@@ -43,7 +40,6 @@ pub(crate) async fn await_consent(
         return Err(NoRejoin::Alone);
     }
 
-    identity.feature_level.require(Feature::Rejoin)?;
     let deadline = Instant::now() + CONFIRM_TIMEOUT;
     let mut refusal = NoRejoin::NoLeader;
     while Instant::now() < deadline {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use chronik_core::catalog::{self, DEFAULT_LISTENER, Node};
 use chronik_core::consumer_group;
-use chronik_core::feature::{Feature, UnsupportedLevel};
+use chronik_core::feature::UnsupportedLevel;
 use chronik_core::ids::{NodeId, ReplicaId};
 use chronik_core::security::Founding;
 use chronik_core::transaction;
@@ -1161,7 +1161,6 @@ async fn recover(
     let start = shard::Start {
         shards: ThreadCounts::of(config).shards,
         log: log_options(config, planted, identity),
-        has_cold_files: identity.feature_level >= Feature::ColdFiles.level(),
         planted,
         node: NodeId(config.node.id.into()),
         boot: peer_context.boot,

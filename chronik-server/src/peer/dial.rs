@@ -38,7 +38,7 @@ use crate::tls::{Port, Trust};
 /// The gRPC method of a lane.
 pub(super) const PATH: &str = "/chronik.peer.v1.Peer/Stream";
 
-/// The gRPC method that needs no hello, and so no node id. A version without it responds with `Unimplemented`.
+/// The gRPC method that needs no hello, and so no node id.
 pub(super) const DESCRIBE_PATH: &str = "/chronik.peer.v1.Peer/Describe";
 const DESCRIPTION_BYTES: usize = 1 << 20;
 
@@ -83,10 +83,6 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: LaneId) {
     loop {
         // Created before the attempt, so that a peer that appears during it is not missed.
         let peer_appeared = link.next_contact();
-        if !link.may_dial(lane) {
-            peer_appeared.await;
-            continue;
-        }
 
         if lane == LaneId::CONTROL {
             link.signal(LivenessSignal::Dialing);
@@ -191,7 +187,7 @@ pub(crate) async fn describe(
     let response = attempt(port, address, deadline, request).await;
     response.map_err(|error| match error {
         DialError::Stream(status) if status.code() == Code::Unimplemented => {
-            "this is not the peer port of a node, or its version is too old".to_owned()
+            "this is not the peer port of a node".to_owned()
         }
         error => error.to_string(),
     })
@@ -292,9 +288,6 @@ async fn open(shared: &Shared, link: &Link, lane: LaneId) -> Result<Connection, 
     }
 
     link.set_dialed_boot(hello.identity.boot);
-    if lane == LaneId::CONTROL {
-        link.set_version(hello.newest_version, shared);
-    }
     Ok(Connection { incoming, socket })
 }
 

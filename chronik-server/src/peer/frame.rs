@@ -73,11 +73,10 @@ pub enum RequestBody {
     Call(Bytes),
 }
 
-/// The newest version that this program speaks, and the oldest one it understands.
-pub const NEWEST_VERSION: u16 = 2;
-pub const OLDEST_VERSION: u16 = 1;
-/// The first version that accepts more than one bulk lane.
-pub(super) const SEVERAL_LANES_VERSION: u16 = 2;
+/// The newest version that this program speaks. Until the first release, every change of a frame or a request raises it.
+pub const NEWEST_VERSION: u16 = 3;
+/// The oldest version that this program understands.
+pub const OLDEST_VERSION: u16 = NEWEST_VERSION;
 
 impl PeerFrame {
     /// How many bytes [`PeerFrame::encode`] writes.
@@ -181,7 +180,7 @@ impl Hello {
         if newest < OLDEST_VERSION || oldest > NEWEST_VERSION {
             return Some(format!(
                 "node {} supports peer protocol versions {oldest} to {newest}, \
-                 node {} supports {OLDEST_VERSION} to {NEWEST_VERSION}: upgrade the older one in smaller steps",
+                 node {} supports {OLDEST_VERSION} to {NEWEST_VERSION}: they cannot be in one cluster; run the same version on both",
                 self.identity.node, own.node
             ));
         }

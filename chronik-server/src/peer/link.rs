@@ -1,7 +1,7 @@
 //! All state of one peer: its lanes, its circuit breaker, and its failure detector task.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Instant;
 
 use chronik_core::ids::NodeId;
@@ -12,7 +12,6 @@ use tracing::{info, warn};
 
 use super::breaker::{Breaker, State};
 use super::call::Calls;
-use super::frame::SEVERAL_LANES_VERSION;
 use super::limits::{LIVENESS_SIGNALS, Limits};
 use super::liveness::{FailureDetector, Liveness, LivenessSignal, SuspectReason};
 use super::outbox::Outbox;
@@ -27,8 +26,6 @@ pub(super) struct Link {
     calls: Calls,
     /// By lane.
     outboxes: Vec<Arc<Outbox>>,
-    /// The newest protocol version of the peer, as of the last control connection; 0 before the first.
-    version: AtomicU16,
     /// The breaker state of each kind of lane, read by senders.
     breakers: [AtomicU8; 2],
     signals: mpsc::Sender<LivenessSignal>,
@@ -56,7 +53,6 @@ impl Link {
             outboxes: (0..=limits.bulk_lanes)
                 .map(|_| Outbox::new(limits.lane_bytes))
                 .collect(),
-            version: AtomicU16::new(0),
             breakers: [State::Closed; 2].map(|state| AtomicU8::new(state.number())),
             signals,
             appeared: Notify::new(),
@@ -133,37 +129,9 @@ impl Link {
         self.lanes().skip(1)
     }
 
-    /// The number of bulk lanes over which the Raft groups are spread. A peer counts as current until it has responded.
-    pub(super) fn usable_bulk_lanes(&self) -> usize {
-        self.bulk_lanes_at(self.version.load(Ordering::Relaxed))
-    }
-
-    fn bulk_lanes_at(&self, version: u16) -> usize {
-        if (1..SEVERAL_LANES_VERSION).contains(&version) {
-            1
-        } else {
-            self.outboxes.len() - 1
-        }
-    }
-
-    /// Whether the peer is known to accept this lane.
-    pub(super) fn may_dial(&self, lane: LaneId) -> bool {
-        lane.index() <= LaneId::FIRST_BULK.index()
-            || self.version.load(Ordering::Relaxed) >= SEVERAL_LANES_VERSION
-    }
-
-    /// Records the peer's protocol version. If that moves groups to other lanes, which only an upgrade or an older peer
-    /// does, their queued messages are dropped: they would arrive late or never.
-    pub(super) fn set_version(&self, version: u16, shared: &Shared) {
-        let before = self.version.swap(version, Ordering::Relaxed);
-        if self.bulk_lanes_at(before) != self.bulk_lanes_at(version) {
-            self.bulk_lanes()
-                .for_each(|lane| self.drop_queued(lane, shared));
-            shared.inbox().liveness(Liveness::Unreachable(self.node()));
-        }
-        if before != version {
-            self.peer_appeared();
-        }
+    /// The number of bulk lanes over which the Raft groups are spread.
+    pub(super) fn bulk_lane_count(&self) -> usize {
+        self.outboxes.len() - 1
     }
 
     /// Whether the breaker rejects messages on this lane.

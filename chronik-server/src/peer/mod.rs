@@ -63,7 +63,7 @@ pub struct LaneId(u8);
 
 impl LaneId {
     const CONTROL: LaneId = LaneId(0);
-    /// The only bulk lane of protocol version 1.
+    /// The bulk lane that every node has.
     const FIRST_BULK: LaneId = LaneId(1);
 
     fn bulk(number: usize) -> LaneId {

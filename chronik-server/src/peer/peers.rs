@@ -97,7 +97,7 @@ impl Peers {
             Lane::Control => LaneId::CONTROL,
             Lane::Bulk => {
                 let group = GroupUid(message.group);
-                let lanes = outgoing.link.usable_bulk_lanes();
+                let lanes = outgoing.link.bulk_lane_count();
                 LaneId::bulk(choose_bulk_lane(
                     group,
                     &message.message,

@@ -137,8 +137,6 @@ pub(crate) enum ControlEvent {
     /// These groups have reached the members that their reassignment aims for. The other shards send this to the first,
     /// because only that one can propose to the metadata group.
     FinishReassignments(Vec<LeaderAndIsr>),
-    /// The data directory durably names a feature level that allows cold files.
-    EnableColdFiles,
     /// Registers the caller waiting for a proposal of this node, before the proposal is sent anywhere.
     AwaitProposal {
         number: u64,
@@ -308,7 +306,6 @@ impl Event {
             ) => None,
             Event::Control(
                 ControlEvent::SetMembership(_)
-                | ControlEvent::EnableColdFiles
                 | ControlEvent::AwaitProposal { .. }
                 | ControlEvent::Propose { .. }
                 | ControlEvent::FinishReassignments(_)
@@ -344,9 +341,7 @@ impl Event {
             Event::Log(LogEvent::EntriesRead { .. }) => EventKind::Fetched,
             Event::Log(LogEvent::PassFinished(_)) => EventKind::CompactionPass,
             Event::Control(event) => match event {
-                ControlEvent::SetMembership(_)
-                | ControlEvent::Catalog(_)
-                | ControlEvent::EnableColdFiles => EventKind::Membership,
+                ControlEvent::SetMembership(_) | ControlEvent::Catalog(_) => EventKind::Membership,
                 ControlEvent::AwaitProposal { .. }
                 | ControlEvent::Propose { .. }
                 | ControlEvent::FinishReassignments(_) => EventKind::Propose,

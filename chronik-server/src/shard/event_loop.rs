@@ -378,7 +378,6 @@ impl Shard {
             ControlEvent::FinishReassignments(updates) => self
                 .metadata
                 .finish_reassignments(&updates, &mut self.replicas),
-            ControlEvent::EnableColdFiles => self.log.writer().enable_cold_files(),
             ControlEvent::AwaitProposal { number, reply } => {
                 self.metadata.await_proposal(number, reply)
             }
@@ -512,7 +511,6 @@ impl Shard {
                     groups,
                     liveness,
                     wal: self.log.writer().stats(),
-                    has_cold_files_enabled: self.log.writer().has_cold_files_enabled(),
                     compaction_backlog: self.metrics.compaction.waiting.get().unsigned_abs(),
                     tier: self.tiering.status(),
                 });

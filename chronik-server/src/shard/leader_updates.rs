@@ -14,7 +14,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use chronik_core::catalog::Catalog;
-use chronik_core::feature::Feature;
 use chronik_core::hibernation::{Comparison, Digest};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::shard::{MAX_SHARDS, ShardId, slot_of};
@@ -136,19 +135,18 @@ impl UpdateBroadcaster {
 
     /// Broadcasts the queued updates.
     pub(crate) fn run_round(&mut self, replicas: &ReplicaTable, is_ready: bool) -> Round {
-        let Some(catalog) = replicas.catalog().filter(|_| !replicas.is_single_node()) else {
+        if replicas.catalog().is_none() || replicas.is_single_node() {
             return Round::default();
-        };
+        }
 
         self.rounds += 1;
-        let has_digests = catalog.feature_level >= Feature::Hibernation.level();
-        if has_digests && !is_ready && self.rounds.is_multiple_of(STARTING_EVERY) {
+        if !is_ready && self.rounds.is_multiple_of(STARTING_EVERY) {
             self.send(NodeUpdate::Starting);
         }
 
         let is_full = self.rounds.is_multiple_of(FULL_ROUND_EVERY);
         if is_full {
-            if std::mem::take(&mut self.is_any_node_starting) || !has_digests {
+            if std::mem::take(&mut self.is_any_node_starting) {
                 self.unsent.extend(self.current.keys().map(|key| key.1))
             } else {
                 self.unsent.extend(&self.reassigning)

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_core::catalog::topic_config::LogConfig;
-use chronik_core::feature::Feature;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::raft::Trim;
 use chronik_core::repair::{CompactedReplica, LocalLog, Method, Peer, RepairState, SkipConsent};
@@ -289,12 +288,12 @@ fn plan_job(
         .and_then(|(topic, _)| catalog?.topic(topic));
     let is_compacted =
         topic.is_some_and(|topic| !topic.internal && LogConfig::of(topic, 1).compaction.is_some());
-    let is_enabled = log.writer().has_cold_files_enabled()
-        && catalog.is_some_and(|catalog| catalog.require(Feature::Repair).is_ok());
     let peers = find_peers(replica, damaged, is_alive);
     let method = match topic {
         _ if group == GroupUid::META => Method::Trim,
-        _ if !is_enabled => Method::Wait(RepairState::Disabled),
+        _ if crate::chaos::are_repairs_delayed() => Method::Wait(RepairState::Delayed(
+            "a fail point delays all repairs".to_owned(),
+        )),
         None => Method::Wait(RepairState::Delayed(
             "the partition is not in the catalog yet".to_owned(),
         )),

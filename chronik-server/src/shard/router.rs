@@ -170,11 +170,6 @@ impl ShardRouter {
         self.send(ControlEvent::SetMembership(Box::new(membership)));
     }
 
-    /// Lets the WAL write cold files. Call it only once an older program would refuse the data directory.
-    pub(crate) async fn enable_cold_files(&self) {
-        self.send_reliably(ControlEvent::EnableColdFiles).await;
-    }
-
     /// Transfers leadership of these groups to these nodes, where that is possible immediately.
     pub(crate) fn transfer_to_nodes(&self, targets: Vec<(GroupUid, NodeId)>) {
         self.send_split(targets, |(group, _)| *group, ControlEvent::TransferToNodes);

@@ -196,7 +196,7 @@ impl Tiering {
 
     fn begin_check(&mut self, replicas: &ReplicaTable) {
         if let Some(catalog) = replicas.catalog().filter(|it| it.bucket.is_used()) {
-            let uploads = |topic: &Topic| TierConfig::of(topic, catalog.feature_level).uploads;
+            let uploads = |topic: &Topic| TierConfig::of(topic).uploads;
             self.check
                 .begin(replicas, uploads, self.partitions.keys().copied());
         }
@@ -216,7 +216,7 @@ impl Tiering {
                 continue;
             };
 
-            let config = TierConfig::of(topic, catalog.feature_level);
+            let config = TierConfig::of(topic);
             let trims_locally = config.trims_locally() && self.is_readable_by_all(catalog);
             if let Some(partition) = replicas.partition_mut(group) {
                 partition.core_mut().set_tiered(trims_locally);
@@ -536,7 +536,7 @@ impl<'a> Inputs<'a> {
             replica,
             log: log_of(replica)?,
             catalog,
-            config: TierConfig::of(topic, catalog.feature_level),
+            config: TierConfig::of(topic),
             options,
             snapshot_ms,
         })

@@ -66,7 +66,8 @@ pub enum DataDirError {
     /// An earlier version wrote it, in a format that this one does not read.
     #[error(
         "the data directory {} has format {found}, and this version reads only format {known}; \
-         start the version that wrote it, or choose another directory with `node.data_dir`", path.display()
+         start the version that wrote it, or begin with an empty directory in `node.data_dir` and copy the \
+         topics with `chronikctl migrate`", path.display()
     )]
     OlderFormat {
         /// The directory.
@@ -184,6 +185,8 @@ impl DataDir {
         let lock = create_directory(&path).and_then(|()| Lock::take(&path));
         let lock = lock.map_err(|error| check_writable(&path).err().unwrap_or(error))?;
         check_not_barred(&path)?;
+        // Completing a rollback moves files, so a directory of another format must be refused before.
+        identity::check_format(&path)?;
         rollback::complete(&path, config)?;
 
         let identity = match Identity::read(&path)? {

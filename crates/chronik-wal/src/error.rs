@@ -168,8 +168,6 @@ pub enum ReplaceError {
     Busy,
     #[error("the entries are not known to be committed")]
     Uncommitted,
-    #[error("cold files are not enabled")]
-    Disabled,
     #[error("the WAL has stopped")]
     Stopped,
 }

@@ -13,7 +13,7 @@
 //! requested by the owner, stores every group as of one log sequence number (LSN). A segment that has no live entries
 //! as of the checkpoint on disk, and whose last frame the checkpoint covers, is reused once no plan holds it.
 //!
-//! The segments are a bounded window. Once [cold files are enabled](Writer::enable_cold_files), the mover copies
+//! The segments are a bounded window. The mover copies
 //! committed entries from the oldest segments, and from mostly dead ones, to files that belong to one group each, so a
 //! group's log is cold files and then segments, without a gap. The checkpoint lists those files. The order is always: sync
 //! files and directories, change the manifest, checkpoint, and only then recycle or unlink. A [`Replacement`] rewrites
@@ -63,8 +63,7 @@
 //!
 //! `wal/<number>.seg` and `.idx`, `wal/checkpoint` and its copy, `wal/pool/` for spare segments, and
 //! `cold/<uid>/<first index>-<generation>`. Every file in `wal/` has a valid first page: a spare gets its header and an
-//! fsync before it is renamed into place. Segments in `wal/sorted/`, from older versions, are read until the first rounds
-//! have drained them.
+//! fsync before it is renamed into place.
 
 mod cold;
 mod error;

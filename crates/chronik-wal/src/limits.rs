@@ -6,9 +6,6 @@ use std::time::Duration;
 /// was acknowledged must never be written again.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
-/// Segment numbers fit 31 bits: the top bit marks the sorted segments that older versions wrote.
-pub(crate) const SORTED_BIT: u32 = 1 << 31;
-
 /// How many submits and checkpoints may wait for the WAL thread.
 pub(crate) const QUEUE_COMMANDS: usize = 1024;
 

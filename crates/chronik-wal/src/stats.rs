@@ -25,7 +25,6 @@ pub struct Stats {
     /// Segments by state.
     pub segments_unsealed: u64,
     pub segments_sealed: u64,
-    pub segments_sorted: u64,
     /// Spare segments that are ready.
     pub pool: u64,
     /// Submits and checkpoints that wait for the WAL thread.
@@ -70,7 +69,6 @@ pub(crate) struct Counters {
     pub(crate) records: AtomicU64,
     pub(crate) segments_unsealed: AtomicU64,
     pub(crate) segments_sealed: AtomicU64,
-    pub(crate) segments_sorted: AtomicU64,
     pub(crate) pool: AtomicU64,
     pub(crate) queue: AtomicU64,
     pub(crate) rolls: AtomicU64,
@@ -102,7 +100,6 @@ pub(crate) struct Counters {
     queued_bytes: AtomicU64,
     /// Only the maintenance thread clears it.
     disk_full: AtomicBool,
-    cold_files_enabled: AtomicBool,
     /// The mover has fallen behind the log.
     behind: AtomicBool,
     /// A round uses the space of the ballast.
@@ -176,15 +173,6 @@ impl Counters {
         self.disk_full.store(full, Ordering::Relaxed);
     }
 
-    /// Returns whether that is new.
-    pub(crate) fn enable_cold_files(&self) -> bool {
-        !self.cold_files_enabled.swap(true, Ordering::Relaxed)
-    }
-
-    pub(crate) fn has_cold_files_enabled(&self) -> bool {
-        self.cold_files_enabled.load(Ordering::Relaxed)
-    }
-
     pub(crate) fn set_behind(&self, behind: bool) {
         self.behind.store(behind, Ordering::Relaxed);
     }
@@ -250,7 +238,6 @@ impl Counters {
             sync_total_us: get(&self.sync_total_us),
             segments_unsealed: get(&self.segments_unsealed),
             segments_sealed: get(&self.segments_sealed),
-            segments_sorted: get(&self.segments_sorted),
             pool: get(&self.pool),
             queue: get(&self.queue),
             rolls: get(&self.rolls),

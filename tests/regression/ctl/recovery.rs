@@ -24,7 +24,6 @@ use kafka_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
 use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, GroupId};
-use xtask::workspace_dir;
 
 use super::lifecycle::create_on;
 use super::{ALL, CHANGE_BOUND, Ended, Three, run};
@@ -263,17 +262,12 @@ fn partitions_that_lost_their_majority_to_a_wiped_node_are_recovered_online() {
     three.finish();
 }
 
-/// The first node has the directory of an earlier build, whose topic holds the values 1 to 200.
 #[test]
 #[ignore = "full: grows a cluster first"]
-fn a_cluster_at_feature_level_1_is_diagnosed_and_recovered_offline() {
+fn a_cluster_that_has_grown_is_diagnosed_and_recovered_offline() {
     let dir = test_dir();
     let cluster = tolerant_options(&dir).cluster_with_joiners(1, 2).unwrap();
     let mut three = Three { cluster, dir };
-    let mut tar = Command::new("tar");
-    tar.current_dir(three.cluster.node(1).data_dir().parent().unwrap());
-    let archive = workspace_dir().join("tests/regression/data/format-2.tar.gz");
-    assert_eq!(run(tar.arg("-xzf").arg(archive), &three.dir).code, 0);
     three.cluster.node_mut(1).start().unwrap();
     replace_nodes(&mut three, &[2, 3]);
     create_on(&three, "wide", &ALL);
@@ -281,11 +275,6 @@ fn a_cluster_at_feature_level_1_is_diagnosed_and_recovered_offline() {
 
     three.cluster.node_mut(3).kill().unwrap();
     await_output(&three, &["doctor"], "partition recover --dry-run single/0");
-    let too_early = recover_online(&three, &["--all", "--accept-data-loss"]);
-    assert!(
-        too_early.stderr.contains("upgrade finalize"),
-        "{too_early:?}"
-    );
     produce(&three, "wide", 0, "held");
     let held = read(&three, "wide", 0);
     three.cluster.node_mut(2).kill().unwrap();
@@ -297,12 +286,10 @@ fn a_cluster_at_feature_level_1_is_diagnosed_and_recovered_offline() {
         recover(&three, 1, "plan", &plan),
         apply(&three, 1, &plan, "2,3"),
     ] {
-        assert!(ended.stdout.contains("level: raised to 2"), "{ended:?}");
+        assert_eq!(ended.code, 0, "{ended:?}");
     }
     three.cluster.node_mut(1).start().unwrap();
     replace_nodes(&mut three, &[2, 3]);
-    let values: Vec<String> = (1..=200).map(|value| value.to_string()).collect();
-    assert_eq!(read_with_kcat(&three, 0), values);
     assert_continues(&three, "wide", 0, &held);
     assert_continues(&three, "single", 0, &[]);
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{BucketChange, Catalog, Command, Outcome};
-use chronik_core::feature::Feature;
 use chronik_core::ids::GroupUid;
 use tracing::info;
 
@@ -63,11 +62,6 @@ impl BackupService {
         if self.bucket.is_default() {
             let message = "NO_BUCKET: a backup needs `object_store.url` on every node";
             return Err(AdminError::new(Code::Blocked, message).hint("see docs/backup.md"));
-        }
-        let level = Feature::ObjectStore.level();
-        if view.catalog.feature_level < level {
-            let message = format!("FEATURE_DISABLED: a backup needs feature level {}", level.0);
-            return Err(AdminError::new(Code::Blocked, message).hint("chronikctl upgrade status"));
         }
 
         let upload = !request.dry_run;

@@ -124,7 +124,6 @@ impl ClusterService {
         let cluster_id = catalog.cluster_id.to_string();
         let mut health = health::assess_cluster(request, &cluster_id, &nodes, &groups);
         health::check_replication(catalog, &mut health);
-        health.warnings.extend(health::check_cold_files(catalog));
         health.warnings.extend(health::check_zones(&view));
         health::check_bucket(&reports, catalog, &mut health);
         health::check_tiering(&nodes, &mut health);

@@ -8,15 +8,13 @@ use std::sync::Arc;
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{Destination, Precondition, Reassignment, ReassignmentPlan};
-use chronik_core::feature::Feature;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::plan::growth;
 use tracing::{info, warn};
 
 use super::placement::submit_reassignments;
 use crate::admin::errors::{
-    PROPOSE_TIMEOUT, blocked, catalog_error, check_cluster, feature_disabled, overloaded,
-    propose_error, unknown_node,
+    PROPOSE_TIMEOUT, blocked, catalog_error, check_cluster, overloaded, propose_error, unknown_node,
 };
 use crate::admin::fanout::{Fanout, reports_of};
 use crate::admin::{health, history, names};
@@ -252,9 +250,6 @@ impl RaftService {
     ) -> Result<Recovery, AdminError> {
         let view = self.broker.view();
         check_cluster(&view.catalog, request.expect.as_ref())?;
-        view.catalog
-            .require(Feature::Recovery)
-            .map_err(feature_disabled)?;
 
         let responses = self.fanout.collect_reports().await?;
         let plans = recovery::plan(&view, &reports_of(&responses), &request.partitions)?;

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
-use chronik_core::feature::Feature;
 use chronik_core::ids::NodeId;
 use chronik_core::security::{
     self, ApiToken, Decision, Principal, QuotaChange, QuotaEntity, QuotaKey, Requester, Resource,
@@ -132,7 +131,6 @@ impl<'a> SecurityService<'a> {
             cluster_id: view.catalog.cluster_id.to_string(),
             queried_node: self.fanout.local_id().0,
             authorization_mode: state.mode().to_string(),
-            feature_enabled: view.catalog.require(Feature::Security).is_ok(),
             users: state.users().len() as u64,
             tokens: state.tokens().len() as u64,
             acls: state.acls().len() as u64,

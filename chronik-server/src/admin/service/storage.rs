@@ -91,7 +91,6 @@ impl StorageService {
             error: None,
             wal_bytes: wal.wal_bytes,
             wal_keep_bytes: wal.keep_bytes,
-            cold_files_enabled: inspection.has_cold_files_enabled,
             cold_bytes: wal.cold_bytes,
             cold_files: wal.cold_files,
             move_backlog_bytes: wal.wal_bytes.saturating_sub(wal.keep_bytes),

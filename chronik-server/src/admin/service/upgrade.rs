@@ -112,12 +112,10 @@ impl UpgradeService {
 
 fn version_of(node: NodeId, report: &NodeReport) -> Option<NodeVersion> {
     let status = report.status.as_ref()?;
-    let levels = match &report.feature_levels {
-        Some(levels) => LevelRange {
-            min: FeatureLevel(levels.min.try_into().ok()?),
-            max: FeatureLevel(levels.max.try_into().ok()?),
-        },
-        None => LevelRange::V1_ONLY,
+    let reported = report.feature_levels.as_ref()?;
+    let levels = LevelRange {
+        min: FeatureLevel(reported.min.try_into().ok()?),
+        max: FeatureLevel(reported.max.try_into().ok()?),
     };
 
     Some(NodeVersion {

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use chronik_core::feature::Feature;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::plan::zones::{self, Absences};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -34,7 +33,7 @@ pub(super) async fn follow_zone_configs(broker: Broker) {
             Vec::from_iter(view.unreachable.keys().copied()),
         );
         let is_leader = view.leader(GroupUid::META).node == Some(broker.settings().node);
-        if !is_leader || !view.is_caught_up || view.catalog.require(Feature::Zones).is_err() {
+        if !is_leader || !view.is_caught_up {
             (planned, due) = (None, None);
         } else if planned.as_ref() != Some(&inputs) || due.is_some_and(|at| at <= Instant::now()) {
             planned = Some(inputs);

@@ -29,16 +29,14 @@ struct PartitionImport {
 }
 
 /// Writes each partition of the new `catalog` for which `take` has records and the part of an empty partition.
-/// Returns whether any of them has had a transaction.
 pub(super) fn write_log(
     options: chronik_wal::Options,
     bucket: &Bucket,
     catalog: &Catalog,
     mut take: impl FnMut(GroupUid) -> Option<(Records, Part)>,
     print: &mut dyn FnMut(&str),
-) -> Result<bool, RestoreRejected> {
+) -> Result<(), RestoreRejected> {
     let mut import = Import::begin(options)?;
-    let mut has_transactions = false;
     for topic in catalog.topics.values() {
         for (number, partition) in topic.partitions.iter().enumerate() {
             let Some((records, part)) = take(partition.group) else {
@@ -48,7 +46,6 @@ pub(super) fn write_log(
                 print(&format!("downloading {}/{number}", topic.name));
             }
             let (log, restore) = write_partition(&import, bucket, records, &part)?;
-            has_transactions |= !restore.log().transactions().is_unused();
             let hard_state = restore.stored().hard_state.encode();
             let (create, state) = encode_replica(topic, number, restore);
             import.add(log, create, hard_state, state)?;
@@ -56,7 +53,7 @@ pub(super) fn write_log(
     }
 
     import.commit()?;
-    Ok(has_transactions)
+    Ok(())
 }
 
 fn write_partition(

@@ -13,7 +13,6 @@ use chronik_admin::v1::{Restoration, RestoredFile, RestoredPartition};
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{BucketChange, Catalog, Command};
 use chronik_core::consumer_group::Image;
-use chronik_core::feature::Feature;
 use chronik_core::ids::{GroupUid, NodeId};
 
 use self::from_bucket::{Backup, Records};
@@ -120,7 +119,6 @@ pub fn run(
     };
     if !records.is_empty() && !catalog.bucket.is_used() {
         // The snapshots are older than the first upload.
-        catalog.feature_level = catalog.feature_level.max(Feature::ObjectStore.level());
         _ = catalog.apply(Command::ChangeBucket(BucketChange::Use));
     }
 
@@ -252,21 +250,21 @@ fn write(
         let path = path.clone();
         sha256.map_err(|source| RestoreRejected::Write { path, source })
     };
-    let mut sha256 = write_file(&parts)?;
+    let sha256 = write_file(&parts)?;
 
     if let Some(backup) = backup
         && !imported.is_empty()
     {
-        let meta = parts.iter_mut().find(|part| part.group == GroupUid::META);
-        let state = &mut meta.expect("it has no records").install.state;
-        let mut catalog = Catalog::decode(state).expect("it was encoded just now");
+        let meta = parts.iter().find(|part| part.group == GroupUid::META);
+        let state = &meta.expect("it has no records").install.state;
+        let catalog = Catalog::decode(state).expect("it was encoded just now");
         let mut imported = restore_cluster::newest(imported);
         let take = |group: GroupUid| {
             let records = records.remove(&group);
             let imported = imported.remove(&group);
             Some((records?, imported?))
         };
-        let has_transactions = import::write_log(
+        import::write_log(
             identity.log_options(config),
             backup.bucket(),
             &catalog,
@@ -274,12 +272,6 @@ fn write(
             print,
         )?;
 
-        if has_transactions && catalog.require(Feature::Transactions).is_err() {
-            // The snapshots are older than the upgrade, and no older program may get these logs.
-            catalog.feature_level = Feature::Transactions.level();
-            *state = catalog.encode();
-            sha256 = write_file(&parts)?;
-        }
         identity.feature_level = catalog.feature_level;
     }
 

@@ -26,8 +26,6 @@ pub fn new(
 ) -> (CoordinatorHandle, CoordinatorRuntime<Coordinator>) {
     let topic = InternalTopic {
         name: OFFSETS_TOPIC,
-        // Older versions have stored offsets in it.
-        adopts_user_topic: true,
         partitions: broker.settings().offsets_partitions,
         report_key_count: |metrics, groups| metrics.catalog.consumer_groups.set_len(groups),
     };

@@ -27,7 +27,7 @@ pub(super) struct Loaded<M: StateMachine> {
     pub(super) next_offset: i64,
     pub(super) snapshot_bytes: u64,
     pub(super) bytes_since_snapshot: u64,
-    /// Some keys are only in the snapshot: it was restored from a backup, or taken by an older version.
+    /// Some keys are only in the snapshot: it was restored from a backup.
     pub(super) lacks_records: bool,
 }
 

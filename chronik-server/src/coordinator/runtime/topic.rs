@@ -18,17 +18,15 @@ pub(crate) struct InternalTopic {
     pub(crate) name: &'static str,
     /// The partition count with which it is created.
     pub(crate) partitions: u32,
-    /// Whether a topic of this name that a client has created is used too.
-    pub(crate) adopts_user_topic: bool,
     /// Publishes how many keys this node coordinates.
     pub(crate) report_key_count: fn(&Metrics, usize),
 }
 
 impl InternalTopic {
-    /// Older versions let clients create a topic of this name. A snapshot would trim their records.
+    /// Returns the topic, unless it is not internal: a snapshot would trim the records of a client.
     pub(super) fn get(self, broker: &Broker) -> Option<Arc<Topic>> {
         let topic = broker.topic(self.name);
-        topic.filter(|topic| topic.internal || self.adopts_user_topic)
+        topic.filter(|topic| topic.internal)
     }
 
     pub(super) async fn get_or_create(

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::catalog::Node;
-use chronik_core::feature::Feature;
 use chronik_core::ids::GroupUid;
 use chronik_core::transaction::coordinator::{
     Connection, Coordinator, Description, Filter, Participant, Reply, Request, TransactionError,
@@ -44,10 +43,8 @@ impl TransactionHandle {
         }
     }
 
-    /// Returns the node that coordinates an id. Creates the state topic on first use, if the feature level allows it.
+    /// Returns the node that coordinates an id. Creates the state topic on first use.
     pub async fn find(&self, id: &str) -> Result<Arc<Node>, TransactionError> {
-        let enabled = self.broker.view().catalog.require(Feature::Transactions);
-        enabled.map_err(|_| TransactionError::Unavailable)?;
         let node = self.runtime.find_coordinator(id).await;
         node.ok_or(TransactionError::Unavailable)
     }

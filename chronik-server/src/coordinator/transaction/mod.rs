@@ -21,7 +21,6 @@ pub fn new_transactions(
 ) -> (TransactionHandle, CoordinatorRuntime<Coordinator>) {
     let topic = InternalTopic {
         name: TRANSACTIONS_TOPIC,
-        adopts_user_topic: false,
         partitions,
         report_key_count: |metrics, ids| metrics.transaction.ids.set_len(ids),
     };

@@ -19,13 +19,13 @@ const NAMED_SOFTWARE_FROM: i16 = 3;
 const FEATURES_FROM: i16 = 3;
 /// The name under which `kafka-features describe` shows the feature level.
 const FEATURE_NAME: &str = "chronik.version";
-/// Kafka's features, each with its level and the feature level from which it is finalized.
-const KAFKA_FEATURES: [(&str, i16, FeatureLevel); 3] = [
-    ("group.version", 1, FeatureLevel::V6),
+/// Kafka's features, each with its level.
+const KAFKA_FEATURES: [(&str, i16); 3] = [
+    ("group.version", 1),
     // 4.0-IV3: the release that has the other two and no share groups, and a level that every 4.x tool can name. User
     // interfaces show it as the cluster's version; clients negotiate by API versions and ignore it.
-    ("metadata.version", 25, FeatureLevel::V1),
-    ("transaction.version", 2, FeatureLevel::V6),
+    ("metadata.version", 25),
+    ("transaction.version", 2),
 ];
 
 /// Responds immediately; `None` is a request in a version above ours, of which only the header was read.
@@ -61,12 +61,10 @@ pub(in crate::kafka) fn handle(
 }
 
 fn with_features(response: ApiVersionsResponse, catalog: &Catalog) -> ApiVersionsResponse {
-    let own = FeatureLevel::V1.0;
+    let oldest = FeatureLevel::V1.0;
     let newest = FeatureLevel::newest().0;
-    let own = (FEATURE_NAME, own.cast_signed(), newest.cast_signed());
-    let of_kafka = KAFKA_FEATURES.iter();
-    let of_kafka = of_kafka.filter(|(_, _, from)| *from <= FeatureLevel::newest());
-    let supported = once(own).chain(of_kafka.map(|(name, level, _)| (*name, *level, *level)));
+    let own = (FEATURE_NAME, oldest.cast_signed(), newest.cast_signed());
+    let supported = once(own).chain(KAFKA_FEATURES.map(|(name, level)| (name, level, level)));
     let supported = supported.map(|(name, min, max)| {
         SupportedFeatureKey::default()
             .with_name(StrBytes::from_static_str(name))
@@ -97,10 +95,7 @@ fn with_features(response: ApiVersionsResponse, catalog: &Catalog) -> ApiVersion
 pub(super) fn finalized_features(
     cluster: FeatureLevel,
 ) -> impl Iterator<Item = (&'static str, i16)> {
-    let of_kafka = KAFKA_FEATURES.into_iter();
-    let of_kafka = of_kafka.filter(move |(_, _, from)| *from <= cluster);
-    once((FEATURE_NAME, cluster.0.cast_signed()))
-        .chain(of_kafka.map(|(name, level, _)| (name, level)))
+    once((FEATURE_NAME, cluster.0.cast_signed())).chain(KAFKA_FEATURES)
 }
 
 fn advertised(row: &SupportedApi) -> ApiVersion {

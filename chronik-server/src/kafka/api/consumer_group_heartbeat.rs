@@ -3,7 +3,6 @@
 use chronik_core::consumer_group::message::{
     ConsumerHeartbeatRequest, MemberRef, Partitions, TopicFilter, by_topic,
 };
-use chronik_core::feature::Feature;
 use chronik_core::security::Operation;
 use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions as Owned;
 use kafka_protocol::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
@@ -65,8 +64,7 @@ fn check(
     for topic in request.subscribed_topic_names.iter().flatten() {
         access.check(authorization::topic(topic))?;
     }
-    let enabled = access.view().catalog.require(Feature::ConsumerProtocol);
-    enabled.map_err(|disabled| (ErrorCode::UnsupportedVersion, disabled.to_string()))
+    Ok(())
 }
 
 fn heartbeat_request(

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use chronik_core::catalog::{Catalog, Node, name};
-use chronik_core::feature::Feature;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka_protocol::protocol::StrBytes;
@@ -98,10 +97,8 @@ async fn find_node(
     }
 }
 
-/// Only an operator can remove these obstacles, so the error is one that clients report instead of retrying.
+/// Only an operator can remove this obstacle, so the error is one that clients report instead of retrying.
 fn check_transactions(catalog: &Catalog) -> Result<(), Rejection> {
-    let enabled = catalog.require(Feature::Transactions);
-    enabled.map_err(|error| (ErrorCode::InvalidRequest, error.to_string()))?;
     let obstacle = match catalog.topic(name::TRANSACTION_STATE) {
         Some(topic) => (!topic.internal).then_some(&topic.name),
         None => catalog.collision(name::TRANSACTION_STATE),
@@ -124,7 +121,6 @@ fn error_response(key: StrBytes, error: ErrorCode, message: &str) -> Coordinator
 #[cfg(test)]
 mod tests {
     use chronik_core::catalog::{Command, NewTopic};
-    use chronik_core::feature::FeatureLevel;
     use chronik_core::ids::{NodeId, TopicId};
 
     use super::*;
@@ -137,7 +133,6 @@ mod tests {
             ("__transaction.state", false),
         ] {
             let mut catalog = Catalog::default();
-            catalog.feature_level = FeatureLevel::V6;
             assert!(check_transactions(&catalog).is_ok());
             let topic = NewTopic {
                 name: name.to_owned(),

@@ -13,7 +13,6 @@ use std::time::Duration;
 use bytes::BytesMut;
 use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::LogConfig;
-use chronik_core::feature::Feature;
 use chronik_core::ids::{GroupUid, TopicId};
 use chronik_core::partition::Admission;
 use chronik_core::transaction::{Enlist, ProducerEpoch};
@@ -356,8 +355,6 @@ impl RequestParameters {
             return Ok(None);
         }
 
-        let enabled = self.view.catalog.require(Feature::Transactions);
-        enabled.map_err(|error| (ErrorCode::UnsupportedVersion, error.to_string()))?;
         let Some(transactional_id) = self.transactional_id.as_deref() else {
             let message = "a transactional batch needs a transactional id".to_owned();
             return Err((ErrorCode::TransactionalIdAuthorizationFailed, message));

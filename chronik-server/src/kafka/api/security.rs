@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use chronik_core::feature::Feature;
 use chronik_core::security::{Security, SecurityError};
 
 use super::changes;
@@ -14,14 +13,12 @@ use crate::kafka::request_context::RequestContext;
 /// These requests carry no timeout of their own.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Fails where an empty state would mislead: before the catalog has caught up, and below its feature level.
+/// Fails where an empty state would mislead: before the catalog has caught up.
 pub(super) fn current_state(context: &RequestContext) -> Result<Security, Rejection> {
     let view = context.broker().view();
     if !view.is_caught_up {
         return Err(rejection(ProposeError::NotLeader(None)));
     }
-    let enabled = view.catalog.require(Feature::Security);
-    enabled.map_err(|disabled| rejection(ProposeError::from(disabled)))?;
     Ok(view.catalog.security.clone())
 }
 

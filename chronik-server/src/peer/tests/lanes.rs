@@ -294,9 +294,8 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, edit: impl Fn(
     }
 }
 
-/// Sends appends of many groups from a node with four bulk lanes to one that claims this version, checks their order, and
-/// returns the lanes that were opened.
-async fn replicate_to_version(version: u8) -> BTreeSet<u8> {
+#[tokio::test(flavor = "multi_thread")]
+async fn each_group_keeps_its_order_on_several_bulk_lanes() {
     const GROUPS: u64 = 32;
     const APPENDS: u64 = 50;
 
@@ -319,9 +318,7 @@ async fn replicate_to_version(version: u8) -> BTreeSet<u8> {
             let record =
                 move |hello: &mut [u8]| opened.send_modify(|lanes| _ = lanes.insert(hello[2]));
             tokio::spawn(forward(requests, to_target, record));
-            tokio::spawn(forward(responses, to_dialer, move |hello| {
-                hello[0] = version
-            }));
+            tokio::spawn(forward(responses, to_dialer, |_| {}));
         }
     });
     one.peers.set_members(vec![Member {
@@ -346,20 +343,7 @@ async fn replicate_to_version(version: u8) -> BTreeSet<u8> {
 
     let in_order = Vec::from_iter(0..APPENDS);
     assert!(indexes.values().all(|indexes| *indexes == in_order));
-    lanes.borrow().clone()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn each_group_keeps_its_order_on_several_bulk_lanes() {
-    assert_eq!(
-        replicate_to_version(2).await,
-        BTreeSet::from([0, 1, 2, 3, 4])
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_of_the_previous_version_gets_all_groups_on_one_bulk_lane() {
-    assert_eq!(replicate_to_version(1).await, BTreeSet::from([0, 1]));
+    assert_eq!(*lanes.borrow(), BTreeSet::from([0, 1, 2, 3, 4]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,7 +16,6 @@ pub(crate) struct Inspection {
     pub(crate) groups: Vec<GroupView>,
     pub(crate) liveness: Vec<NodeLiveness>,
     pub(crate) wal: chronik_wal::Stats,
-    pub(crate) has_cold_files_enabled: bool,
     /// Partitions that are due for compaction and wait for a thread.
     pub(crate) compaction_backlog: u64,
     pub(crate) tier: TierStatus,

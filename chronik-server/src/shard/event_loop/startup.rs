@@ -56,8 +56,6 @@ use crate::telemetry::metrics::{Metrics, ShardNumber, set_thread_shard};
 pub(crate) struct Start {
     pub(crate) shards: usize,
     pub(crate) log: chronik_wal::Options,
-    /// The data directory names a feature level that allows cold files.
-    pub(crate) has_cold_files: bool,
     pub(crate) planted: Planted,
     pub(crate) node: NodeId,
     /// Different for every start of the process.
@@ -183,9 +181,6 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let inboxes = Inboxes::new(senders);
     let (writer, reader, mut index) = recovered.start(wal_sink(&start, inboxes.clone()))?;
     let writer = Arc::new(writer);
-    if start.has_cold_files {
-        writer.enable_cold_files();
-    }
 
     let damage_reports = inboxes.clone();
     // The report is queued before the client gets its error, so a health check that follows the error shows the damage.

@@ -215,7 +215,7 @@ impl Checkpointer {
             let limits = match replicas.topic_of(replica) {
                 Some((topic, _)) => {
                     let known = limits_by_topic.entry(topic.id);
-                    Some(*known.or_insert_with(|| local_limits(topic, &self.policy_catalog)))
+                    Some(*known.or_insert_with(|| local_limits(topic)))
                 }
                 None if group == GroupUid::META => Some(Limits::default()),
                 None => None,
@@ -249,11 +249,10 @@ fn reconfigured_groups(before: &Catalog, after: &Catalog) -> Vec<GroupUid> {
     }
 
     let has_changed = move |topic: &&Arc<Topic>| {
-        before.topics.get(&topic.name).is_some_and(|old| {
-            before.feature_level != after.feature_level
-                || old.configs != topic.configs
-                || old.defaults != topic.defaults
-        })
+        before
+            .topics
+            .get(&topic.name)
+            .is_some_and(|old| old.configs != topic.configs || old.defaults != topic.defaults)
     };
 
     after
@@ -266,9 +265,9 @@ fn reconfigured_groups(before: &Catalog, after: &Catalog) -> Vec<GroupUid> {
 }
 
 /// What a topic retains on this disk.
-fn local_limits(topic: &Topic, catalog: &Catalog) -> Limits {
+fn local_limits(topic: &Topic) -> Limits {
     let config = LogConfig::of(topic, 1);
-    let tier = TierConfig::of(topic, catalog.feature_level);
+    let tier = TierConfig::of(topic);
     if tier.trims_locally() {
         tier.local_retention
     } else if config.deletes {

@@ -139,8 +139,7 @@ impl Compactor {
         }
 
         // An outdated catalog may name a topic that is no longer compacted.
-        let is_current = replicas.is_catalog_current();
-        if !is_current || !log.writer().has_cold_files_enabled() {
+        if !replicas.is_catalog_current() {
             return;
         }
 

@@ -144,7 +144,6 @@ fn publish_storage(metrics: &Metrics, stats: &Stats) {
     for (state, count) in [
         (SegmentState::Open, stats.segments_unsealed),
         (SegmentState::Sealed, stats.segments_sealed),
-        (SegmentState::Sorted, stats.segments_sorted),
         (SegmentState::Pool, stats.pool),
     ] {
         wal.segments.at(state).set(count as i64);

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use chronik_core::election::Liveness;
-use chronik_core::feature::FeatureLevel;
 use chronik_core::hibernation::{PeerHealth, slowdown};
 use chronik_core::ids::{NodeId, ReplicaId};
 use chronik_fault::{Fault, Planted};
@@ -95,11 +94,10 @@ impl Ticker {
     ) -> Tick {
         self.tick.fire(now);
         self.update_nodes(replicas, liveness);
-        let (partitions, level) = replicas
+        let partitions = replicas
             .catalog()
-            .map(|catalog| (catalog.partition_count(), catalog.feature_level))
-            .unwrap_or((0, FeatureLevel::V1));
-        let period = slowdown(partitions, level) * self.heartbeat_ticks;
+            .map_or(0, |catalog| catalog.partition_count());
+        let period = slowdown(partitions) * self.heartbeat_ticks;
         for _ in 0..=self.injected_extra_ticks(planted) {
             replicas.tick(period, |replica| self.health(replica));
         }

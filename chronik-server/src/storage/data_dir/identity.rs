@@ -1,7 +1,6 @@
 //! The identity of a data directory: a small file that is written atomically, and a copy of it.
 //!
-//! Only the identity of a member has a copy. From then on nothing but its feature level changes, so a copy stays usable
-//! even if an older program, which does not know of it, has run in between.
+//! Only the identity of a member has a copy. From then on nothing but its feature level changes.
 
 use std::fs;
 use std::io;
@@ -161,7 +160,7 @@ impl Identity {
             });
         }
 
-        if format < FORMAT_OF_LEVEL_1 {
+        if format < FORMAT {
             return Err(DataDirError::OlderFormat {
                 path: directory.to_owned(),
                 found: format,
@@ -173,13 +172,8 @@ impl Identity {
             return Err(damaged("it has no checksum".to_owned()));
         }
 
-        let feature_level = match format {
-            FORMAT_OF_LEVEL_1 => FeatureLevel::V1,
-            _ => {
-                let level = fields.number("feature_level").map_err(damaged)?;
-                FeatureLevel(u16::try_from(level).unwrap_or(u16::MAX))
-            }
-        };
+        let level = fields.number("feature_level").map_err(damaged)?;
+        let feature_level = FeatureLevel(u16::try_from(level).unwrap_or(u16::MAX));
 
         if !LevelRange::supported().contains(feature_level) {
             return Err(DataDirError::UnsupportedLevel {
@@ -199,13 +193,10 @@ impl Identity {
     }
 
     fn text(&self) -> String {
-        let format = match self.feature_level {
-            FeatureLevel::V1 => format!("format = {FORMAT_OF_LEVEL_1}"),
-            level => format!("format = {FORMAT}\nfeature_level = {level}"),
-        };
         format!(
             "# Whose data this is. Do not edit it or copy it to another node.\n\
-             {format}\n\
+             format = {FORMAT}\n\
+             feature_level = {}\n\
              cluster_id = \"{}\"\n\
              node_id = {}\n\
              node_uuid = \"{}\"\n\
@@ -213,6 +204,7 @@ impl Identity {
              founders = {:?}\n\
              restored = \"{}\"\n\
              seen = {:?}\n",
+            self.feature_level,
             self.cluster_id.replace('\\', "\\\\").replace('"', "\\\""),
             self.node_id,
             Uuid::from_bytes(self.node_uuid),
@@ -235,13 +227,23 @@ impl Identity {
                 .into_bytes(),
             incarnation: fields.number("incarnation")?,
             bootstrap_voters: fields.numbers("founders")?,
-            restored: fields.maybe_text("restored"),
+            restored: fields.optional_text("restored")?,
             seen: fields
                 .texts("seen")?
                 .into_iter()
                 .map(seen_of)
                 .collect::<Result<_, _>>()?,
         })
+    }
+}
+
+/// Refuses a directory that another version wrote. Any other problem is left to [`Identity::read`].
+pub(super) fn check_format(directory: &Path) -> Result<(), DataDirError> {
+    match Identity::read(directory) {
+        Err(error @ (DataDirError::OlderFormat { .. } | DataDirError::NewerFormat { .. })) => {
+            Err(error)
+        }
+        _ => Ok(()),
     }
 }
 
@@ -255,10 +257,10 @@ pub(super) fn damaged_file(directory: &Path) -> Option<PathBuf> {
         })
 }
 
-/// The format of everything in the data directory.
-const FORMAT: u64 = 3;
-/// It has no `feature_level`.
-const FORMAT_OF_LEVEL_1: u64 = 2;
+/// The format of everything in the data directory. No other one is read.
+///
+/// Until the first release, raise it whenever golden bytes change. After that, a new format needs a feature level.
+pub(super) const FORMAT: u64 = 4;
 
 /// The last line is the CRC-32C of all lines before it.
 fn with_checksum(lines: &str) -> String {
@@ -330,10 +332,12 @@ impl<'text> Fields<'text> {
             .collect()
     }
 
-    /// Returns `None` if the field is empty, or missing because an earlier version did not write it.
-    fn maybe_text(&self, name: &str) -> Option<String> {
-        let text = self.text(name).ok()?;
-        (!text.is_empty()).then(|| text.to_owned())
+    /// Returns `None` if the field is empty.
+    fn optional_text(&self, name: &str) -> Result<Option<String>, String> {
+        match self.text(name)? {
+            "" => Ok(None),
+            text => Ok(Some(text.to_owned())),
+        }
     }
 
     fn text(&self, name: &str) -> Result<&str, String> {

@@ -75,25 +75,25 @@ fn another_node_or_cluster_is_rejected_with_the_fix() {
 fn a_newer_format_is_rejected_before_parsing() {
     let (_scratch, config) = scratch();
     drop(DataDir::open(&config).expect("created"));
-    fs::write(meta_of(&config), "format = 4\nowner = []\n").expect("written");
+    fs::write(
+        meta_of(&config),
+        format!("format = {}\nowner = []\n", identity::FORMAT + 1),
+    )
+    .expect("written");
     assert!(matches!(
         rejection(&config),
-        DataDirError::NewerFormat {
-            found: 4,
-            known: 3,
-            ..
-        }
+        DataDirError::NewerFormat { found, known: identity::FORMAT, .. } if found == identity::FORMAT + 1
     ));
 }
 
 #[test]
-fn the_feature_level_is_stored_from_level_2_on_and_an_unsupported_one_is_rejected() {
+fn the_feature_level_is_stored_and_an_unsupported_one_is_rejected() {
     use chronik_core::feature::FeatureLevel;
 
     let (_scratch, config) = scratch();
     let (data_dir, mut identity) = DataDir::open(&config).expect("created");
     let text = fs::read_to_string(meta_of(&config)).expect("read");
-    assert!(text.contains("\nformat = 2\ncluster_id = "), "{text}");
+    assert!(text.contains("\nfeature_level = 1\n"), "{text}");
     identity.feature_level = FeatureLevel::newest();
     data_dir.write_identity(&identity).expect("written");
     let read = Identity::read(data_dir.path()).expect("read");

@@ -14,8 +14,8 @@ use sha2::{Digest, Sha256};
 use super::part::{self, Part};
 use crate::config::SnapshotCompression;
 
-/// The format version that is written. A release reads its own and every earlier one.
-pub const VERSION: u32 = 1;
+/// The only format that is read and written. Until the first release, raise it whenever the encoding of a part changes.
+pub const VERSION: u32 = 2;
 
 const MAGIC: [u8; 8] = *b"CHRONSNP";
 /// Wraps these bytes as the one section of a file with valid checksums, which a fuzzer could not guess.
@@ -78,8 +78,12 @@ pub struct Summary {
 pub enum FormatError {
     #[error("it is not a Chronik snapshot")]
     Foreign,
-    #[error("it has format {found}, and this version reads formats up to {VERSION}")]
+    #[error("it has format {found}, and this version reads only format {VERSION}")]
     Newer { found: u32 },
+    #[error(
+        "it has format {found}, and this version reads only format {VERSION}; restore it with the version that wrote it"
+    )]
+    Older { found: u32 },
     #[error("it is truncated at byte {at}")]
     Truncated { at: u64 },
     #[error("it is damaged at byte {at}: {what}")]
@@ -214,6 +218,9 @@ impl<R: Read> SnapshotReader<R> {
         let found = u32_at(version, 0);
         if found > VERSION {
             return Err(FormatError::Newer { found });
+        }
+        if found < VERSION {
+            return Err(FormatError::Older { found });
         }
 
         let mut written = Written::default();

@@ -144,7 +144,22 @@ fn foreign_files_and_newer_formats_are_distinguished() {
     later[8] += 1;
     let error = read(&later).unwrap_err();
     assert!(matches!(error, FormatError::Newer { found } if found == VERSION + 1));
-    assert!(error.to_string().contains("format 2"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .contains(&format!("has format {}", VERSION + 1)),
+        "{error}"
+    );
+
+    let mut earlier = written(SnapshotCompression::None, &[]);
+    earlier[8] -= 1;
+    let error = read(&earlier).unwrap_err();
+    assert!(matches!(error, FormatError::Older { found } if found == VERSION - 1));
+    assert!(
+        error.to_string().contains("the version that wrote it"),
+        "{error}"
+    );
+
     let nothing = written(SnapshotCompression::None, &[]);
     assert!(read(&nothing).is_ok());
     assert!(!is_valid(&nothing), "a snapshot of nothing");

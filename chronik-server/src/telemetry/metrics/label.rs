@@ -304,8 +304,6 @@ labels! {
         Open = "open",
         /// Full and indexed.
         Sealed = "sealed",
-        /// Written by an earlier version, and not yet moved to cold files.
-        Sorted = "sorted",
         /// Spare and ready.
         Pool = "pool",
     }

@@ -97,8 +97,6 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
     let from_health = [
         "SINGLE_REPLICA",
         "LOW_REPLICATION_FACTOR",
-        "COLD_FILES_DISABLED",
-        "COMPACTION_DISABLED",
         "SNAPSHOT_UPLOAD_FAILED",
         "BUCKET_NOT_SHARED",
         "UPLOADS_FAILING",

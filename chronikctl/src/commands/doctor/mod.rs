@@ -221,7 +221,6 @@ fn severity(code: &str) -> Severity {
         | "OFFSET_OUT_OF_RANGE" => Severity::Critical,
         "DRAINED"
         | "LOW_REPLICATION_FACTOR"
-        | "COLD_FILES_DISABLED"
         | "VERSIONS_DIFFER"
         | "REASSIGNING"
         | "PAST_EVENTS"

@@ -47,13 +47,6 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
         format!("authorization mode {mode}: {}", counts.join(", ")),
     ));
 
-    if !status.feature_enabled {
-        report.headlines.push((
-            Tone::Warn,
-            "these need a higher feature level; see chronikctl upgrade status".to_owned(),
-        ));
-    }
-
     let mut ports = Table::new(&PORTS);
     let mut clients = Table::new(&CLIENTS);
     for node in &status.nodes {

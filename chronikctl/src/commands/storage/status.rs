@@ -170,10 +170,6 @@ fn damage_row(node: u64, group: &str, range: DamagedRange) -> Vec<Cell> {
 /// Says what keeps a node from moving data to cold files and to the bucket, and what follows from that.
 fn describe_obstacles(node: &NodeStorage) -> Vec<String> {
     let mut notes = Vec::new();
-    if node.reachable && !node.cold_files_enabled {
-        let note = "nothing is moved, compacted or repaired below feature level 4; see chronikctl upgrade status";
-        notes.push(note.to_owned());
-    }
 
     if let Some(group) = &node.pinned_by {
         notes.push(format!(

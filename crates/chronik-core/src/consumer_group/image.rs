@@ -38,9 +38,7 @@ pub enum RestoreError {
     Record(#[from] RecordError),
 }
 
-const SNAPSHOT_VERSION: u8 = 1;
-/// Pending offsets follow the records. Written only if there are any, so never below the feature level of transactions.
-const SNAPSHOT_VERSION_WITH_PENDING: u8 = 2;
+const SNAPSHOT_VERSION: u8 = 2;
 /// Minimum size of a key plus the presence flag of its value.
 const SNAPSHOT_RECORD_BYTES_MIN: usize = 5;
 
@@ -124,13 +122,7 @@ impl Image {
     pub fn snapshot(&self) -> Bytes {
         let records: Vec<Record> = self.records().collect();
         let mut out = Writer::new();
-        let pending = self.pending.iter().count();
-        let version = if pending == 0 {
-            SNAPSHOT_VERSION
-        } else {
-            SNAPSHOT_VERSION_WITH_PENDING
-        };
-        out.u8(version).count(records.len());
+        out.u8(SNAPSHOT_VERSION).count(records.len());
 
         for raw in records.iter().map(Record::encode) {
             out.blob(&raw.key);
@@ -140,9 +132,7 @@ impl Image {
             };
         }
 
-        if pending > 0 {
-            out.count(pending);
-        }
+        out.count(self.pending.iter().count());
         for (producer_id, key, value) in self.pending.iter() {
             let key = key.clone();
             let value = Some(value.clone());
@@ -157,11 +147,11 @@ impl Image {
 
     pub fn restore(bytes: &[u8]) -> Result<Image, RestoreError> {
         let mut input = Reader::new(bytes);
-        let has_pending = match input.u8()? {
-            SNAPSHOT_VERSION => false,
-            SNAPSHOT_VERSION_WITH_PENDING => true,
-            other => return Err(input.unknown("snapshot version", other.into()).into()),
-        };
+        let version = input.u8()?;
+        if version != SNAPSHOT_VERSION {
+            return Err(input.unknown("snapshot version", version.into()).into());
+        }
+
         let mut image = Image::default();
         for _ in 0..input.count(SNAPSHOT_RECORD_BYTES_MIN)? {
             let key = input.blob()?;
@@ -173,13 +163,11 @@ impl Image {
             image.replay(key, value)?;
         }
 
-        if has_pending {
-            for _ in 0..input.count(SNAPSHOT_RECORD_BYTES_MIN)? {
-                let producer_id = input.i64()?;
-                let key = input.blob()?;
-                let value = input.blob()?;
-                image.apply_transactional(producer_id, Record::decode(key, Some(value))?);
-            }
+        for _ in 0..input.count(SNAPSHOT_RECORD_BYTES_MIN)? {
+            let producer_id = input.i64()?;
+            let key = input.blob()?;
+            let value = input.blob()?;
+            image.apply_transactional(producer_id, Record::decode(key, Some(value))?);
         }
 
         input.end()?;

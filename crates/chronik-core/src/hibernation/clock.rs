@@ -7,7 +7,6 @@ use std::ops::Range;
 use chronik_fault::Fault;
 
 use super::PeerHealth;
-use crate::feature::{Feature, FeatureLevel};
 use crate::ids::GroupUid;
 use crate::raft::RaftGroup;
 use crate::shard::{SLOTS, slot_of};
@@ -54,10 +53,7 @@ const MAX_AWAKE_PER_TICK: usize = 8192;
 
 /// How many times more slowly a quiescent group ticks. A leader and its followers must agree on it, so it depends only
 /// on the catalog.
-pub fn slowdown(partitions: usize, level: FeatureLevel) -> usize {
-    if level < Feature::Hibernation.level() {
-        return MIN_SLOWDOWN;
-    }
+pub fn slowdown(partitions: usize) -> usize {
     let needed = partitions.div_ceil(AWAKE_EQUIVALENT).next_power_of_two();
     needed.clamp(MIN_SLOWDOWN, MAX_SLOWDOWN)
 }

@@ -5,17 +5,14 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::feature::FeatureLevel;
 use crate::ids::{GroupUid, NodeId};
 use crate::shard::{SLOTS, slot_of};
 use crate::wire::{ANY_SIZE, Reader, encode_value};
 
 #[test]
-fn the_slowdown_grows_with_the_partitions_once_all_nodes_support_it() {
-    let at = |partitions| slowdown(partitions, FeatureLevel::V7);
+fn the_slowdown_grows_with_the_partitions() {
     let counts = [0, 6400, 6401, 30_000, 100_000, 10_000_000];
-    assert_eq!(counts.map(at), [4, 4, 8, 32, 64, 64]);
-    assert_eq!(slowdown(100_000, FeatureLevel::V6), 4);
+    assert_eq!(counts.map(slowdown), [4, 4, 8, 32, 64, 64]);
 }
 
 #[test]

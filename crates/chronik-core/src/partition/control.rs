@@ -73,9 +73,7 @@ const MARK: i64 = -1;
 const TRIM: u8 = 1;
 const KEEP: u8 = 2;
 const EXPIRE_PRODUCERS: u8 = 3;
-/// From the level of `Feature::ObjectStore` on.
 const MANIFEST: u8 = 4;
-/// From the level of `Feature::Transactions` on.
 const OPEN: u8 = 5;
 const SETTLED: u8 = 6;
 

@@ -86,14 +86,8 @@ pub enum Rejected {
     Transaction(#[from] TransactionError),
 }
 
-const STATE_VERSION: u8 = 4;
-const SNAPSHOT_VERSION: u8 = 3;
-/// The same formats followed by a manifest. Only a log that has one is written so, which needs `Feature::ObjectStore`.
-const STATE_WITH_MANIFEST: u8 = 5;
-const SNAPSHOT_WITH_MANIFEST: u8 = 4;
-/// Those followed by transactions, for a log that has had one, which needs `Feature::Transactions`.
-const STATE_WITH_TRANSACTIONS: u8 = 6;
-const SNAPSHOT_WITH_TRANSACTIONS: u8 = 5;
+const STATE_VERSION: u8 = 7;
+const SNAPSHOT_VERSION: u8 = 6;
 
 impl Log {
     /// The log start offset, over the local disk and the bucket.
@@ -512,11 +506,7 @@ impl Log {
         }
 
         let mut out = Writer::new();
-        out.u8(match self.manifest.is_unused() {
-            _ if !transactions.is_unused() => SNAPSHOT_WITH_TRANSACTIONS,
-            true => SNAPSHOT_VERSION,
-            false => SNAPSHOT_WITH_MANIFEST,
-        });
+        out.u8(SNAPSHOT_VERSION);
         out.i64(self.start_offset)
             .i64(first_entry_offset)
             .u64(producers_as_of);
@@ -528,7 +518,7 @@ impl Log {
         encode_epochs(&self.epochs[..earlier], &mut out);
         encode_kept(self.kept.as_ref(), &mut out);
         producers.encode(&mut out);
-        self.encode_additions(as_of.max(self.manifest_as_of), &transactions, &mut out);
+        self.encode_optional_parts(as_of.max(self.manifest_as_of), &transactions, &mut out);
         out.finish()
     }
 
@@ -536,7 +526,7 @@ impl Log {
     pub fn installed(snapshot: &[u8]) -> Result<Log, WireError> {
         let mut input = Reader::new(snapshot);
         let version = input.u8()?;
-        if !matches!(version, SNAPSHOT_VERSION..=SNAPSHOT_WITH_TRANSACTIONS) {
+        if version != SNAPSHOT_VERSION {
             return Err(input.unknown("log snapshot version", version.into()));
         }
 
@@ -554,12 +544,7 @@ impl Log {
             ..Log::default()
         };
 
-        if version >= SNAPSHOT_WITH_MANIFEST {
-            (log.manifest_as_of, log.manifest) = (input.u64()?, Manifest::decode(&mut input)?);
-        }
-        if version >= SNAPSHOT_WITH_TRANSACTIONS {
-            log.transactions = Transactions::decode(&mut input)?;
-        }
+        log.decode_optional_parts(&mut input)?;
 
         input.end()?;
         Ok(log)
@@ -602,11 +587,7 @@ impl Log {
     }
 
     pub fn encode(&self, out: &mut Writer) {
-        out.u8(match self.manifest.is_unused() {
-            _ if !self.transactions.is_unused() => STATE_WITH_TRANSACTIONS,
-            true => STATE_VERSION,
-            false => STATE_WITH_MANIFEST,
-        });
+        out.u8(STATE_VERSION);
         out.i64(self.start_offset)
             .i64(self.first_entry_offset)
             .i64(self.end_offset)
@@ -617,12 +598,12 @@ impl Log {
         out.u64(self.producers_as_of);
         encode_kept(self.kept.as_ref(), out);
         self.producers.encode(out);
-        self.encode_additions(self.manifest_as_of, &self.transactions, out);
+        self.encode_optional_parts(self.manifest_as_of, &self.transactions, out);
     }
 
     pub fn decode(input: &mut Reader<'_>) -> Result<Log, WireError> {
         let version = input.u8()?;
-        if !matches!(version, STATE_VERSION..=STATE_WITH_TRANSACTIONS) {
+        if version != STATE_VERSION {
             return Err(input.unknown("log state version", version.into()));
         }
 
@@ -641,23 +622,39 @@ impl Log {
             ..Log::default()
         };
 
-        if version >= STATE_WITH_MANIFEST {
-            (log.manifest_as_of, log.manifest) = (input.u64()?, Manifest::decode(input)?);
-        }
-        if version >= STATE_WITH_TRANSACTIONS {
-            log.transactions = Transactions::decode(input)?;
-        }
+        log.decode_optional_parts(input)?;
         Ok(log)
     }
 
-    /// Encodes what the later versions add.
-    fn encode_additions(&self, manifest_as_of: u64, transactions: &Transactions, out: &mut Writer) {
-        if !self.manifest.is_unused() || !transactions.is_unused() {
+    /// Encodes the manifest and the transactions. Most partitions use neither, and then each takes a single byte.
+    fn encode_optional_parts(
+        &self,
+        manifest_as_of: u64,
+        transactions: &Transactions,
+        out: &mut Writer,
+    ) {
+        let has_manifest = !self.manifest.is_unused();
+        out.u8(has_manifest.into());
+        if has_manifest {
             self.manifest.encode(out.u64(manifest_as_of));
         }
-        if !transactions.is_unused() {
+
+        let has_transactions = !transactions.is_unused();
+        out.u8(has_transactions.into());
+        if has_transactions {
             transactions.encode(out);
         }
+    }
+
+    fn decode_optional_parts(&mut self, input: &mut Reader<'_>) -> Result<(), WireError> {
+        if input.u8()? != 0 {
+            self.manifest_as_of = input.u64()?;
+            self.manifest = Manifest::decode(input)?;
+        }
+        if input.u8()? != 0 {
+            self.transactions = Transactions::decode(input)?;
+        }
+        Ok(())
     }
 
     /// Applies a batch or a marker to the state of its producer.

@@ -17,8 +17,6 @@ const REMEMBERED_BATCHES: usize = 5;
 const MAX_PRODUCERS: usize = 16_384;
 /// Time marks per expiration period: a producer is forgotten at most one such step late.
 const MARKS_PER_EXPIRATION: i64 = 10;
-/// In the place of the epoch, it announces an encoding with a marker, which needs `Feature::Transactions`.
-const WITH_MARKER: i16 = i16::MIN;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producers {
@@ -419,30 +417,24 @@ impl BatchMetadata {
 
 impl Producer {
     fn encode(&self, out: &mut Writer) {
-        if self.marker.is_some() || self.epoch == WITH_MARKER {
-            out.i16(WITH_MARKER).option(self.marker, |out, marker| {
-                out.i64(marker.serial.0).i64(marker.offset);
-                out.i64(marker.timestamp_ms).i32(marker.coordinator_epoch)
-            });
-        }
+        out.option(self.marker, |out, marker| {
+            out.i64(marker.serial.0).i64(marker.offset);
+            out.i64(marker.timestamp_ms).i32(marker.coordinator_epoch)
+        });
         out.i16(self.epoch).count(self.batches.len());
         self.batches.iter().for_each(|seen| seen.encode(out));
     }
 
     fn decode(input: &mut Reader<'_>) -> Result<Producer, WireError> {
-        let mut epoch = input.i16()?;
-        let mut marker = None;
-        if epoch == WITH_MARKER {
-            marker = input.option(|input| {
-                Ok(LastMarker {
-                    serial: Serial(input.i64()?),
-                    offset: input.i64()?,
-                    timestamp_ms: input.i64()?,
-                    coordinator_epoch: input.i32()?,
-                })
-            })?;
-            epoch = input.i16()?;
-        }
+        let marker = input.option(|input| {
+            Ok(LastMarker {
+                serial: Serial(input.i64()?),
+                offset: input.i64()?,
+                timestamp_ms: input.i64()?,
+                coordinator_epoch: input.i32()?,
+            })
+        })?;
+        let epoch = input.i16()?;
 
         let batches = (0..input.count(32)?)
             .map(|_| BatchMetadata::decode(input))

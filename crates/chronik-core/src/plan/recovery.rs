@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::catalog::{Catalog, CatalogError, PartitionRecovery, Topic};
-use crate::feature::{Feature, FeatureDisabled, FeatureLevel};
 use crate::ids::{GroupUid, NodeId, ReplicaId};
 use crate::raft::{Install, MAX_POSITION, MAX_TERM, Members, RaftGroup, Trim};
 use crate::wire::{Reader, WireError, Writer};
@@ -103,8 +102,6 @@ pub enum PlanError {
     NoObserverZone(String),
     #[error("no node in the plan is in zone {0} and not drained; begin the plan on such a node")]
     NoSurvivorInZone(String),
-    #[error(transparent)]
-    Unsupported(#[from] FeatureDisabled),
     #[error(transparent)]
     Catalog(#[from] CatalogError),
 }
@@ -305,7 +302,6 @@ impl ClusterPlan {
 
 impl Survey {
     pub fn plan(&self) -> Result<ClusterPlan, PlanError> {
-        FeatureLevel::newest().require(Feature::Recovery)?;
         let logs = self.survivors.iter().map(|one| one.metadata.clone());
         let logs: Vec<ReplicaLog> = logs.collect();
         let best = most_up_to_date(&logs).ok_or(PlanError::NoSurvivor)?;

@@ -11,8 +11,6 @@ pub enum RepairState {
     Repairing,
     /// The last attempt failed for this reason, and will be repeated.
     Delayed(String),
-    /// The cluster's feature level is too low.
-    Disabled,
     /// A new replica is replacing this one.
     Rebuilding,
     Incomplete(Losses),
@@ -75,7 +73,6 @@ impl RepairState {
     pub fn name(&self) -> &'static str {
         match self {
             RepairState::Repairing | RepairState::Delayed(_) => "repairing",
-            RepairState::Disabled => "disabled",
             RepairState::Rebuilding => "rebuilding",
             RepairState::Incomplete(_) if self.is_lost() => "lost",
             RepairState::Incomplete(_) => "waiting",
@@ -87,9 +84,6 @@ impl RepairState {
         let losses = match self {
             RepairState::Repairing => return "the repair is in progress".to_owned(),
             RepairState::Delayed(reason) => return format!("the repair will be retried: {reason}"),
-            RepairState::Disabled => {
-                return "repairs need feature level 4; upgrade every node, then run `chronikctl upgrade finalize`".to_owned();
-            }
             RepairState::Rebuilding => return "a new replica is replacing this one".to_owned(),
             RepairState::Incomplete(losses) => losses,
         };

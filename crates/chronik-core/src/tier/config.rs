@@ -5,7 +5,6 @@ use crate::catalog::tiering::{
 };
 use crate::catalog::topic_config::LogConfig;
 use crate::catalog::{Topic, inherit};
-use crate::feature::{Feature, FeatureLevel};
 
 /// What a topic's keys say about the bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,11 +41,7 @@ pub struct Settings {
 const HOUR_MS: i64 = 3_600_000;
 
 impl TierConfig {
-    pub fn of(topic: &Topic, level: FeatureLevel) -> TierConfig {
-        if level.require(Feature::ObjectStore).is_err() {
-            return TierConfig::default();
-        }
-
+    pub fn of(topic: &Topic) -> TierConfig {
         let configs = &inherit(&topic.configs, &topic.defaults);
         let log = LogConfig::of(topic, 1);
         let retention = if log.deletes && !topic.internal {

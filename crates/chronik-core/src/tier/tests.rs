@@ -7,7 +7,6 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::catalog::{BucketChange, BucketState, Catalog, Command, Hold, NewTopic, Outcome};
-use crate::feature::FeatureLevel;
 use crate::ids::{GroupUid, NodeId, TopicId};
 use crate::partition::manifest::{Change, Manifest, Object, ObjectName, Position, checksum};
 use crate::partition::{Action, Control, EpochStart, Log, Replica, Restore};
@@ -327,7 +326,7 @@ fn a_restore_replaces_or_reports_missing_objects() {
 #[test]
 fn the_catalog_remembers_prefixes_until_they_may_be_emptied() {
     let mut catalog = Catalog::default();
-    (catalog.feature_level, catalog.cluster_id) = (FeatureLevel::V5, "old".into());
+    catalog.cluster_id = "old".into();
     let apply = |catalog: &mut Catalog, command: Command| {
         assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
         assert!(!matches!(catalog.apply(command), Outcome::Rejected(_)));

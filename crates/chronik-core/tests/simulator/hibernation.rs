@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use chronik_core::feature::FeatureLevel;
 use chronik_core::hibernation::{Claim, Clock, Comparison, Digests, PeerHealth, slowdown};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::raft::eraftpb::Message;
@@ -123,7 +122,7 @@ impl Cluster {
     }
 
     fn period() -> usize {
-        slowdown(PARTITIONS, FeatureLevel::V7) * HEARTBEAT_TICKS
+        slowdown(PARTITIONS) * HEARTBEAT_TICKS
     }
 
     fn node(&mut self, id: u64) -> &mut Node {

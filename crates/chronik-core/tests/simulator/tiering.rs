@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use chronik_core::catalog::{BucketState, Catalog};
-use chronik_core::feature::FeatureLevel;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::partition::manifest::{Change, Object, ObjectName};
 use chronik_core::partition::{Acks, Action, Control, Log, Replica, Restore};
@@ -126,7 +125,6 @@ fn the_planted_tiering_faults_are_detected() {
 impl World {
     fn new(seed: u64, planted: Planted) -> World {
         let mut catalog = Catalog::default();
-        catalog.feature_level = FeatureLevel::V5;
         let restored = catalog.restore_cluster("new", NodeId(1), &[NodeId(1)]);
         let retained = (seed & 2 != 0).then_some(RETAINED_RECORDS * RECORD_BYTES);
         let shared = Shared {

@@ -3,7 +3,7 @@
 //! Magic, version (u32), checksum of what follows (u32), lsn, groups (u64), then the groups
 //! with length-prefixed blobs. It is replaced as a whole.
 //!
-//! Once cold files are enabled it has version 3 and continues with the number of groups that have any (u64), and for each
+//! It continues with the number of groups that have cold files (u64), and for each
 //! its uid, clean offset, number of files (u64) and their descriptors.
 
 use std::io;
@@ -20,7 +20,6 @@ use crate::record::{GroupUid, Trim};
 use crate::write::manifest::GroupState;
 
 const MAGIC: [u8; 8] = *b"CHRONCKP";
-const COLD_VERSION: u32 = 3;
 const CHECKED_FROM: usize = 16;
 const GROUPS_FROM: usize = 32;
 /// Size of a group without its blob contents: nine numbers and five length prefixes.
@@ -33,8 +32,7 @@ const ABSENT: u32 = u32::MAX;
 pub(crate) struct Checkpoint {
     pub(crate) lsn: u64,
     pub(crate) groups: Vec<(GroupUid, GroupState)>,
-    /// `None` until cold files are enabled, so that older programs can read the file.
-    pub(crate) cold: Option<Vec<ColdList>>,
+    pub(crate) cold: Vec<ColdList>,
 }
 
 /// The cold files of one group.
@@ -56,25 +54,21 @@ impl Checkpoint {
         let blobs = self.groups.iter().flat_map(|(_, group)| blobs_of(group));
         let blob_bytes: usize = blobs.flatten().map(Bytes::len).sum();
         let list_bytes = |list: &ColdList| 3 * 8 + list.files.len() * ColdFile::ENCODED_BYTES;
-        let cold = self.cold.as_ref();
-        let cold_bytes = cold.map_or(0, |lists| 8 + lists.iter().map(list_bytes).sum::<usize>());
+        let cold_bytes = 8 + self.cold.iter().map(list_bytes).sum::<usize>();
         GROUPS_FROM + self.groups.len() * GROUP_BYTES + blob_bytes + cold_bytes
     }
 
     fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.file_bytes());
         out.extend_from_slice(&MAGIC);
-        let version = self.cold.as_ref().map_or(FORMAT_VERSION, |_| COLD_VERSION);
-        out.extend_from_slice(&version.to_le_bytes());
+        out.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
         out.extend_from_slice(&[0; 4]);
         out.extend_from_slice(&self.lsn.to_le_bytes());
         out.extend_from_slice(&(self.groups.len() as u64).to_le_bytes());
         for (uid, group) in &self.groups {
             encode_group(*uid, group, &mut out);
         }
-        if let Some(lists) = &self.cold {
-            encode_cold(lists, &mut out);
-        }
+        encode_cold(&self.cold, &mut out);
 
         debug_assert_eq!(out.len(), self.file_bytes());
         let checksum = checksum(&out);
@@ -92,8 +86,7 @@ impl Checkpoint {
             return Err(corrupt(0, "it is not a checkpoint"));
         }
 
-        let version = u32_at(bytes, 8);
-        check_format(version, FORMAT_VERSION..=COLD_VERSION, path)?;
+        check_format(u32_at(bytes, 8), path)?;
         if u32_at(bytes, 12) != checksum(bytes) || u64_at(bytes, 16) > LSN_MAX {
             return Err(corrupt(8, "the checkpoint does not match its checksum"));
         }
@@ -109,21 +102,18 @@ impl Checkpoint {
             groups.push(group);
         }
 
-        let cold = (version == COLD_VERSION).then(|| {
-            let lists = decode_cold(&mut cursor);
-            lists.ok_or_else(|| corrupt(cursor.position, "a list of cold files is invalid"))
-        });
+        let cold = decode_cold(&mut cursor)
+            .ok_or_else(|| corrupt(cursor.position, "a list of cold files is invalid"))?;
         Ok(Self {
             lsn: u64_at(bytes, 16),
             groups,
-            cold: cold.transpose()?,
+            cold,
         })
     }
 }
 
-/// It depends on the version, so that a flipped bit cannot hide the cold files.
 fn checksum(file: &[u8]) -> u32 {
-    crc32c::crc32c_append(u32_at(file, 8) - FORMAT_VERSION, &file[CHECKED_FROM..])
+    crc32c::crc32c(&file[CHECKED_FROM..])
 }
 
 fn encode_cold(lists: &[ColdList], out: &mut Vec<u8>) {
@@ -281,7 +271,7 @@ mod tests {
         Checkpoint {
             lsn: 3,
             groups: vec![(5, GroupState::default())],
-            cold: (files > 0).then(|| vec![list]),
+            cold: vec![list],
         }
     }
 
@@ -290,12 +280,11 @@ mod tests {
     }
 
     #[test]
-    fn both_versions_are_read_back_and_not_taken_for_each_other() {
-        for (files, version) in [(0, 2), (3, 3)] {
+    fn it_is_read_back_only_in_the_current_version() {
+        for files in [0, 3] {
             let mut bytes = checkpoint(files).encode();
-            assert_eq!(bytes[8], version);
             assert_eq!(decode(bytes.clone()), Some(checkpoint(files)));
-            bytes[8] ^= 1;
+            bytes[8] -= 1;
             assert_eq!(decode(bytes), None);
         }
     }

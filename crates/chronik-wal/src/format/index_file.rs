@@ -3,7 +3,7 @@
 //!
 //! Header, 64 bytes: magic, version (u32), segment number (u32), salt (u32), row ranges (u32),
 //! first lsn, last lsn (u64), rows (u32), checksum of header and directory (u32), zeros.
-//! Row range, 80 bytes; one that was rewritten says how many of its rows still have a record. Row, 44 bytes:
+//! Row range, 72 bytes. Row, 44 bytes:
 //! 40 of columns and their checksum, which includes the segment's salt and the row's number, so that a row of another
 //! file or position is not accepted.
 
@@ -17,7 +17,7 @@ use crate::record::{GroupUid, Row};
 
 const MAGIC: [u8; 8] = *b"CHRONIDX";
 const HEADER_BYTES: usize = 64;
-pub(crate) const RANGE_BYTES: usize = 80;
+pub(crate) const RANGE_BYTES: usize = 72;
 const ROW_COLUMNS_BYTES: usize = 40;
 pub(crate) const ROW_BYTES: usize = ROW_COLUMNS_BYTES + 4;
 
@@ -25,8 +25,6 @@ pub(crate) const ROW_BYTES: usize = ROW_COLUMNS_BYTES + 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RowRange {
     pub(crate) group: GroupUid,
-    /// The segment the rows were first written to; differs only in sorted segments.
-    pub(crate) source: u32,
     pub(crate) first_row: u32,
     pub(crate) rows: u32,
     pub(crate) first_index: u64,
@@ -35,10 +33,8 @@ pub struct RowRange {
     pub(crate) max_ts: i64,
     pub(crate) last_term: u64,
     pub(crate) bytes: u64,
-    /// The last frame of the source: a snapshot installed after it invalidates the row range.
+    /// The last frame of the segment: a snapshot installed after it invalidates the row range.
     pub(crate) last_lsn: u64,
-    /// How many of its rows still have a record, if compaction wrote it into a sorted segment.
-    pub(crate) rewritten: Option<u32>,
 }
 
 impl RowRange {
@@ -48,8 +44,7 @@ impl RowRange {
 
     /// Upper bound of its records' size in a file: they are padded to eight bytes.
     pub(crate) fn file_bytes(&self) -> u64 {
-        let records = self.rewritten.unwrap_or(self.rows);
-        self.bytes + u64::from(records) * (RECORD_HEADER_BYTES as u64 + 7)
+        self.bytes + u64::from(self.rows) * (RECORD_HEADER_BYTES as u64 + 7)
     }
 }
 
@@ -71,11 +66,7 @@ pub(crate) struct SealedRows {
 impl SealedRows {
     /// Keeps the entries that survive within the segment: the last write of an index wins, and truncates everything
     /// above it.
-    pub(crate) fn from_events(
-        segment: u32,
-        last_lsn: u64,
-        events: &mut [(GroupUid, SealEvent)],
-    ) -> Self {
+    pub(crate) fn from_events(last_lsn: u64, events: &mut [(GroupUid, SealEvent)]) -> Self {
         events.sort_by_key(|(group, _)| *group);
         let mut sealed = Self::default();
         let mut kept: Vec<Row> = Vec::new();
@@ -95,7 +86,7 @@ impl SealedRows {
             for run in kept.chunk_by(|left, right| left.index + 1 == right.index) {
                 let first_row = sealed.rows.len();
                 sealed.rows.extend_from_slice(run);
-                sealed.close_range(of_group[0].0, segment, last_lsn, first_row);
+                sealed.close_range(of_group[0].0, last_lsn, first_row);
             }
         }
 
@@ -103,7 +94,7 @@ impl SealedRows {
     }
 
     /// Makes the rows from `first_row` on a row range, if there are any.
-    fn close_range(&mut self, group: GroupUid, source: u32, last_lsn: u64, first_row: usize) {
+    fn close_range(&mut self, group: GroupUid, last_lsn: u64, first_row: usize) {
         let rows = &self.rows[first_row..];
         let (Some(first), Some(last)) = (rows.first(), rows.last()) else {
             return;
@@ -111,7 +102,6 @@ impl SealedRows {
 
         self.ranges.push(RowRange {
             group,
-            source,
             first_row: u32::try_from(first_row).expect("a segment has fewer than 2^26 rows"),
             rows: u32::try_from(rows.len()).expect("a segment has fewer than 2^26 rows"),
             first_index: first.index,
@@ -125,7 +115,6 @@ impl SealedRows {
             last_term: last.term,
             bytes: rows.iter().map(|row| u64::from(row.len)).sum(),
             last_lsn,
-            rewritten: None,
         });
     }
 
@@ -217,13 +206,9 @@ fn count(items: usize) -> u32 {
 
 fn encode_range(range: &RowRange, out: &mut Vec<u8>) {
     out.extend_from_slice(&range.group.to_le_bytes());
-    out.extend_from_slice(&range.source.to_le_bytes());
     out.extend_from_slice(&range.first_row.to_le_bytes());
     out.extend_from_slice(&range.rows.to_le_bytes());
 
-    // Zero means that nothing was rewritten.
-    let rewritten = range.rewritten.map_or(0, |stored| stored + 1);
-    out.extend_from_slice(&rewritten.to_le_bytes());
     out.extend_from_slice(&range.first_index.to_le_bytes());
     out.extend_from_slice(&range.first_offset.to_le_bytes());
     out.extend_from_slice(&range.next_offset.to_le_bytes());
@@ -236,17 +221,15 @@ fn encode_range(range: &RowRange, out: &mut Vec<u8>) {
 fn decode_range(bytes: &[u8]) -> RowRange {
     RowRange {
         group: u64_at(bytes, 0),
-        source: u32_at(bytes, 8),
-        first_row: u32_at(bytes, 12),
-        rows: u32_at(bytes, 16),
-        first_index: u64_at(bytes, 24),
-        first_offset: u64_at(bytes, 32),
-        next_offset: u64_at(bytes, 40),
-        max_ts: u64_at(bytes, 48).cast_signed(),
-        last_term: u64_at(bytes, 56),
-        bytes: u64_at(bytes, 64),
-        last_lsn: u64_at(bytes, 72),
-        rewritten: u32_at(bytes, 20).checked_sub(1),
+        first_row: u32_at(bytes, 8),
+        rows: u32_at(bytes, 12),
+        first_index: u64_at(bytes, 16),
+        first_offset: u64_at(bytes, 24),
+        next_offset: u64_at(bytes, 32),
+        max_ts: u64_at(bytes, 40).cast_signed(),
+        last_term: u64_at(bytes, 48),
+        bytes: u64_at(bytes, 56),
+        last_lsn: u64_at(bytes, 64),
     }
 }
 

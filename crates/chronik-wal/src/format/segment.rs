@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io;
-use std::ops::RangeInclusive;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,7 +17,7 @@ use crate::format::index_file::{Directory, ROW_BYTES, decode_row, read_rows_star
 use crate::io::{
     blocks_up, drop_cache, is_out_of_descriptors, open_cached, open_read, read_exact, replace_file,
 };
-use crate::limits::{BLOCK_BYTES, SORTED_BIT};
+use crate::limits::BLOCK_BYTES;
 use crate::maintenance::Job;
 use crate::maintenance::jobs::Jobs;
 use crate::maintenance::pool::BALLAST_NAME;
@@ -342,7 +341,6 @@ pub(crate) fn bytes_to_hold(stored_len: usize) -> u64 {
 pub(crate) struct Layout {
     pub(crate) log: PathBuf,
     pub(crate) pool: PathBuf,
-    pub(crate) sorted: PathBuf,
 }
 
 impl Layout {
@@ -350,18 +348,12 @@ impl Layout {
         let log = data_directory.join("wal");
         Self {
             pool: log.join("pool"),
-            sorted: log.join("sorted"),
             log,
         }
     }
 
     pub(crate) fn segment(&self, number: u32) -> PathBuf {
-        if number & SORTED_BIT == 0 {
-            self.log.join(format!("{number:010}.seg"))
-        } else {
-            self.sorted
-                .join(format!("{:010}.seg", number & !SORTED_BIT))
-        }
+        self.log.join(format!("{number:010}.seg"))
     }
 
     pub(crate) fn ballast(&self) -> PathBuf {
@@ -378,23 +370,15 @@ pub(crate) fn rows_path(segment: &Path) -> PathBuf {
     segment.with_extension("idx")
 }
 
-/// The version of frames, segment headers and index files.
-pub(crate) const FORMAT_VERSION: u32 = 2;
+/// The version of frames, segment headers, index files and checkpoints.
+pub(crate) const FORMAT_VERSION: u32 = 4;
 
 /// Rejects a file of another format version.
-pub(crate) fn check_format(
-    found: u32,
-    known: RangeInclusive<u32>,
-    path: &Path,
-) -> Result<(), OpenError> {
+pub(crate) fn check_format(found: u32, path: &Path) -> Result<(), OpenError> {
     let path = path.to_owned();
-    let (oldest, known) = known.into_inner();
-    if found < oldest {
-        Err(OpenError::OlderFormat {
-            path,
-            found,
-            known: oldest,
-        })
+    let known = FORMAT_VERSION;
+    if found < known {
+        Err(OpenError::OlderFormat { path, found, known })
     } else if found > known {
         Err(OpenError::NewerFormat { path, found, known })
     } else {
@@ -450,7 +434,7 @@ impl SegmentHeader {
             return Err(corrupt("the segment header does not match its checksum"));
         }
 
-        check_format(u32_at(page, 8), FORMAT_VERSION..=FORMAT_VERSION, path)?;
+        check_format(u32_at(page, 8), path)?;
         if u64_at(page, 32) > LSN_MAX {
             return Err(corrupt("the segment header has an impossible lsn"));
         }

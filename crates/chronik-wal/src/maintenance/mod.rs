@@ -321,7 +321,7 @@ impl Maintenance {
     fn seal_waiting(&mut self) -> Result<(), WalError> {
         while let Some(job) = self.seals.front_mut() {
             let number = job.segment.short_number();
-            let sealed = SealedRows::from_events(number, job.last_lsn, &mut job.events);
+            let sealed = SealedRows::from_events(job.last_lsn, &mut job.events);
             let bytes = sealed.encode(number, job.segment.salt(), job.first_lsn, job.last_lsn);
             let path = job.segment.rows_path();
             match replace_file(&path, &bytes) {
@@ -380,22 +380,10 @@ impl Maintenance {
     }
 
     fn recycle(&mut self, path: &Path) -> Result<(), WalError> {
-        let from_log = path.parent() == Some(self.layout.log.as_path());
-        let spare = if from_log {
-            // Remove the index file first: a segment without one is rescanned.
-            remove_if_exists(&rows_path(path)).and_then(|()| self.pool.recycle(path))
-        } else {
-            // A sorted segment cannot be rescanned, so its index file is removed last.
-            remove_if_exists(path)
-                .and_then(|()| remove_if_exists(&rows_path(path)))
-                .map(|()| None)
-        };
+        // Remove the index file first: a segment without one is rescanned.
+        let spare = remove_if_exists(&rows_path(path)).and_then(|()| self.pool.recycle(path));
         let spare = spare.map_err(|source| failed("recycle", path, source))?;
-        let directory = if from_log {
-            &self.layout.log
-        } else {
-            &self.layout.sorted
-        };
+        let directory = &self.layout.log;
         sync_directory(directory).map_err(|source| failed("sync", directory, source))?;
         self.report(Report::Recycled);
         if let Some(path) = spare {

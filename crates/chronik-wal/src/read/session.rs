@@ -4,7 +4,6 @@
 
 use std::collections::HashMap;
 
-use crate::limits::SORTED_BIT;
 use crate::read::block_cache::{Prefetch, PrefetchState};
 use crate::record::{GroupUid, Row};
 
@@ -38,11 +37,9 @@ pub(crate) struct CacheReach {
 }
 
 impl CacheReach {
-    /// `None` for sorted segments: a group's entries are contiguous there, so they need not be read together with other
-    /// groups.
-    fn position(self, row: &Row) -> Option<u64> {
-        let is_sorted = row.segment & u64::from(SORTED_BIT) != 0;
-        (!is_sorted).then(|| row.segment * self.segment_bytes + u64::from(row.position))
+    /// The position of a row, in bytes since the start of the log.
+    fn position(self, row: &Row) -> u64 {
+        row.segment * self.segment_bytes + u64::from(row.position)
     }
 }
 
@@ -72,7 +69,7 @@ impl ReadSession {
     /// Returns how many of a group's rows may be read now: those still within cache reach of the group furthest
     /// behind. Groups more than twice that distance behind use their own windows and are not waited for.
     pub(crate) fn count_near(&self, group: GroupUid, rows: &[Row], reach: CacheReach) -> usize {
-        let Some(start) = rows.first().and_then(|row| reach.position(row)) else {
+        let Some(start) = rows.first().map(|row| reach.position(row)) else {
             return rows.len();
         };
 
@@ -86,27 +83,17 @@ impl ReadSession {
         };
 
         let horizon = last + reach.window_bytes / 4 * 3;
-        rows.partition_point(|row| {
-            reach
-                .position(row)
-                .is_none_or(|position| position <= horizon)
-        })
+        rows.partition_point(|row| reach.position(row) <= horizon)
     }
 
     /// Records how far a group has been read, for later requests.
     pub(crate) fn record_position(&mut self, group: GroupUid, newest: &Row, reach: CacheReach) {
-        if let Some(position) = reach.position(newest) {
-            let index = newest.index;
-            let round = self.round;
-            self.groups.insert(
-                group,
-                GroupPosition {
-                    position,
-                    index,
-                    round,
-                },
-            );
-        }
+        let read = GroupPosition {
+            position: reach.position(newest),
+            index: newest.index,
+            round: self.round,
+        };
+        self.groups.insert(group, read);
     }
 }
 

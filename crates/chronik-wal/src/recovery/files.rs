@@ -11,7 +11,7 @@ use crate::format::checkpoint_copies::COPY_NAME;
 use crate::format::index_file::Directory;
 use crate::format::segment::{Layout, SegmentHeader, rows_path};
 use crate::io::{is_unreadable, open_read};
-use crate::limits::{BLOCK_BYTES, SEGMENT_MAX_BYTES, SORTED_BIT};
+use crate::limits::{BLOCK_BYTES, SEGMENT_MAX_BYTES};
 use crate::maintenance::remove_if_exists;
 use crate::options::Options;
 
@@ -33,39 +33,17 @@ pub(super) enum Flaw {
     Missing,
 }
 
-/// The files of both namespaces, each by number.
-pub(super) struct SegmentFiles {
-    pub(super) log: Vec<SegmentFile>,
-    pub(super) sorted: Vec<SegmentFile>,
-}
-
+/// Returns the segment files in the order of their numbers.
 pub(super) fn list_segments(
     layout: &Layout,
     options: &Options,
     salvage: &mut Salvage,
-) -> Result<SegmentFiles, OpenError> {
-    let log = list_directory(&layout.log, 0, options, salvage)?;
-    let mut sorted = list_directory(&layout.sorted, SORTED_BIT, options, salvage)?;
-    // A sorted segment cannot be scanned, so its entries are lost with its index file.
-    for found in sorted.extract_if(.., |found| found.directory.is_none()) {
-        if salvage.is_read_only() {
-            let reason = "the sorted segment has no valid index file";
-            salvage.tolerate(corrupt(&found.path, 0, reason))?;
-        }
-    }
-    Ok(SegmentFiles { log, sorted })
-}
-
-fn list_directory(
-    directory: &Path,
-    namespace: u32,
-    options: &Options,
-    salvage: &mut Salvage,
 ) -> Result<Vec<SegmentFile>, OpenError> {
+    let directory = &layout.log;
     let failed = |source| io_error("read", directory, source);
     let mut found = Vec::new();
     let entries = match std::fs::read_dir(directory) {
-        // Only older versions made a directory of sorted segments.
+        // Only an offline check finds no directory, because a start creates it.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Ok(found);
         }
@@ -87,7 +65,7 @@ fn list_directory(
         };
 
         if is_segment {
-            match read_segment_file(segment, namespace, options, salvage) {
+            match read_segment_file(segment, options, salvage) {
                 Ok(file) => found.extend(file),
                 Err(error) => salvage.tolerate(error)?,
             }
@@ -101,18 +79,16 @@ fn list_directory(
 /// `None` if there is neither a segment nor an intact index file.
 fn read_segment_file(
     path: PathBuf,
-    namespace: u32,
     options: &Options,
     salvage: &mut Salvage,
 ) -> Result<Option<SegmentFile>, OpenError> {
     let name = path
         .file_stem()
         .and_then(|stem| stem.to_str()?.parse::<u32>().ok());
-    let Some(number) = name.filter(|name| (1..SORTED_BIT).contains(name)) else {
+    let Some(number) = name.filter(|name| (1..u32::MAX).contains(name)) else {
         return Err(corrupt(&path, 0, "the file name is not a segment number"));
     };
 
-    let number = number | namespace;
     let directory = read_directory(&rows_path(&path))?.filter(|found| found.number == number);
     let file_bytes = match std::fs::metadata(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -138,7 +114,7 @@ fn read_segment_file(
         Some(Ok(header)) if header.node_uuid != options.node_uuid => {
             return Err(OpenError::ForeignNode { path });
         }
-        Some(Ok(header)) if namespace == 0 && file_bytes != Some(header.segment_bytes) => {
+        Some(Ok(header)) if file_bytes != Some(header.segment_bytes) => {
             let segment_bytes = header.segment_bytes.min(whole_blocks);
             (
                 SegmentHeader {
@@ -151,7 +127,7 @@ fn read_segment_file(
         Some(Ok(header)) => (header, None),
     };
     let directory = directory.filter(|found| found.salt == header.salt);
-    if directory.is_none() && namespace == 0 && rows_path(&path).exists() {
+    if directory.is_none() && rows_path(&path).exists() {
         let reason = "the index header is invalid";
         salvage.healed.push(corrupt(&rows_path(&path), 0, reason));
     }

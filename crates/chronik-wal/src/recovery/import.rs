@@ -45,13 +45,12 @@ impl Visitor for NoVisitor {
 }
 
 impl Import {
-    /// Creates the log of `options.dir`, with cold files enabled.
+    /// Creates the log of `options.dir`.
     pub fn begin(options: Options) -> Result<Self, ImportError> {
         let recovered = open(options, &mut NoVisitor)?;
         if recovered.durable_lsn > 0 || !recovered.groups.is_empty() {
             return Err(ImportError::Invalid("the directory already has a log"));
         }
-        recovered.parts.context.counters.enable_cold_files();
         Ok(Self { recovered })
     }
 

@@ -113,7 +113,6 @@ impl Gap {
     pub(super) fn range(&self, group: GroupUid, last_term: u64) -> Option<RowRange> {
         Some(RowRange {
             group,
-            source: NO_SEGMENT,
             first_row: 0,
             rows: u32::try_from(self.entries())
                 .ok()
@@ -125,7 +124,6 @@ impl Gap {
             last_term,
             bytes: 0,
             last_lsn: u64::MAX,
-            rewritten: None,
         })
     }
 }

@@ -166,7 +166,7 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
 
     // An empty log would discard them as unknown files.
     let cold = std::fs::read_dir(replay.context.directory.root());
-    if files.log.is_empty() && cold.is_ok_and(|mut groups| groups.next().is_some()) {
+    if files.is_empty() && cold.is_ok_and(|mut groups| groups.next().is_some()) {
         return Err(corrupt(
             &layout.log,
             0,

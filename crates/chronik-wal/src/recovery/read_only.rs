@@ -62,7 +62,7 @@ pub fn open_read_only(
     salvage.start_after(checkpoint.lsn);
 
     let files = list_segments(&layout, options, &mut salvage)?;
-    let sealed = files.log.iter().filter_map(|file| {
+    let sealed = files.iter().filter_map(|file| {
         let last_lsn = file.directory.as_ref()?.last_lsn;
         (last_lsn <= checkpoint.lsn).then(|| (file.path.clone(), file.header, last_lsn))
     });

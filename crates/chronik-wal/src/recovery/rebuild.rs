@@ -30,7 +30,6 @@ pub(crate) fn index_file_of(
         Ok(())
     });
     (end.ok()?.next_lsn == last_lsn + 1).then(|| {
-        SealedRows::from_events(number, last_lsn, &mut events)
-            .encode(number, salt, first_lsn, last_lsn)
+        SealedRows::from_events(last_lsn, &mut events).encode(number, salt, first_lsn, last_lsn)
     })
 }

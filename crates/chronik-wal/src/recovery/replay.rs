@@ -1,6 +1,5 @@
 //! Replays the files of a log in write order.
 
-use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -10,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chronik_fault::Fault;
 
-use super::files::{Flaw, SegmentFile, SegmentFiles};
+use super::files::{Flaw, SegmentFile};
 use super::header;
 use super::lost::{Gap, Losses, LostEntries, NO_SEGMENT, Next};
 use super::salvage::{MAX_GAP_ENTRIES, Salvage, fill_gap};
@@ -89,11 +88,8 @@ impl<'a> Replay<'a> {
             jobs.clone(),
         ));
 
-        if checkpoint.cold.is_some() {
-            context.counters.enable_cold_files();
-        }
         let mut known_cold = Vec::new();
-        for list in checkpoint.cold.unwrap_or_default() {
+        for list in checkpoint.cold {
             manifest.load_cold(&context, &list);
             known_cold.extend(list.files.into_iter().map(|file| (list.group, file)));
         }
@@ -125,13 +121,11 @@ impl<'a> Replay<'a> {
         }
     }
 
-    pub(super) fn replay(&mut self, files: SegmentFiles) -> Result<(), OpenError> {
-        let SegmentFiles { log, sorted } = files;
+    pub(super) fn replay(&mut self, log: Vec<SegmentFile>) -> Result<(), OpenError> {
         if let Some(first) = log.first() {
             self.add_no_segment(first.path.with_file_name("0000000000.seg"));
         }
 
-        let mut moved = self.add_sorted(sorted);
         let mut previous_first_lsn = 0;
         let mut previous: Option<(u32, u64)> = None;
         let mut log = log.into_iter().peekable();
@@ -151,9 +145,6 @@ impl<'a> Replay<'a> {
                 .or_else(|error| self.salvage.tolerate(error))?;
             let number = found.header.number;
 
-            // Sources that have already been recycled were older than this segment.
-            self.add_moved_before(number, &mut moved);
-            let moved = moved.remove(&number);
             let next_first_lsn = log.peek().map(|next| next.header.first_lsn);
             let is_covered =
                 next_first_lsn.is_some_and(|lsn| (1..=self.checkpoint_lsn + 1).contains(&lsn));
@@ -163,14 +154,14 @@ impl<'a> Replay<'a> {
                     if !self.salvage.is_read_only() {
                         segment.set_sealed(rows.first_lsn, rows.last_lsn);
                     }
-                    self.add_sealed(&found, rows, moved);
+                    self.add_sealed(&found, rows);
                     Ok(())
                 }
                 _ if is_covered => {
                     let next = log.peek().filter(|next| next.header.number == number + 1);
-                    self.add_rebuilt(&found, next.map(|next| next.header.first_lsn), moved)
+                    self.add_rebuilt(&found, next.map(|next| next.header.first_lsn))
                 }
-                // Newer than the checkpoint: rows that were moved out of it are found here too.
+                // It has frames that are newer than the checkpoint.
                 _ => self.scan(&found, log.peek().is_none()),
             };
             added.or_else(|error| self.salvage.tolerate(error))?;
@@ -178,7 +169,6 @@ impl<'a> Replay<'a> {
             previous = Some((number, self.next_lsn));
         }
 
-        self.add_moved_before(u32::MAX, &mut moved);
         self.apply_checkpoint_bounds();
         if self.next_lsn <= self.checkpoint_lsn {
             self.salvage.tolerate(self.lost_frames())?;
@@ -409,55 +399,12 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Registers sorted segments; their row ranges substitute for the segments they were copied from.
-    fn add_sorted(&mut self, sorted: Vec<SegmentFile>) -> BTreeMap<u32, Vec<(u32, RowRange)>> {
-        let mut newest: HashMap<(u32, GroupUid), u32> = HashMap::new();
-        let mut moved: BTreeMap<u32, Vec<(u32, RowRange)>> = BTreeMap::new();
-        for found in sorted {
-            let number = found.header.number;
-            let Some(directory) = &found.directory else {
-                continue;
-            };
-            self.new_segment(&found, directory.last_lsn, true);
-            for range in &directory.ranges {
-                let ranges = moved.entry(range.source).or_default();
-                // If entries were copied twice, the newer copy is complete.
-                if newest.insert((range.source, range.group), number) != Some(number) {
-                    ranges.retain(|(_, older)| older.group != range.group);
-                }
-                ranges.push((number, *range));
-            }
-        }
-
-        moved
-    }
-
-    fn add_moved_before(&mut self, number: u32, moved: &mut BTreeMap<u32, Vec<(u32, RowRange)>>) {
-        while let Some(entry) = moved.first_entry().filter(|entry| *entry.key() < number) {
-            for (target, range) in entry.remove() {
-                self.add_range(target, &range);
-            }
-        }
-    }
-
-    fn add_sealed(
-        &mut self,
-        found: &SegmentFile,
-        directory: &Directory,
-        moved: Option<Vec<(u32, RowRange)>>,
-    ) {
+    fn add_sealed(&mut self, found: &SegmentFile, directory: &Directory) {
         let number = found.header.number;
-        let moved = moved.unwrap_or_default();
-        // A group whose entries were copied is read from the copy; the others are still in this segment.
         for range in &directory.ranges {
-            if !moved.iter().any(|(_, copy)| copy.group == range.group) {
-                self.add_range(number, range);
-            }
+            self.add_range(number, range);
         }
 
-        moved
-            .iter()
-            .for_each(|(target, range)| self.add_range(*target, range));
         if matches!(found.flaw, Some(Flaw::Missing)) {
             for range in &directory.ranges {
                 self.note_lost(number, range, true);
@@ -471,7 +418,6 @@ impl<'a> Replay<'a> {
         &mut self,
         found: &SegmentFile,
         next_first_lsn: Option<u64>,
-        moved: Option<Vec<(u32, RowRange)>>,
     ) -> Result<(), OpenError> {
         let (directory, rows, is_intact) = self.rebuild_index_file(found, next_first_lsn)?;
         let segment = self.new_segment(found, directory.last_lsn, true);
@@ -484,7 +430,7 @@ impl<'a> Replay<'a> {
             kept.map_err(|source| io_error("rebuild the index of", &found.path, source))?;
         }
 
-        self.add_sealed(found, &directory, moved);
+        self.add_sealed(found, &directory);
         Ok(())
     }
 
@@ -563,7 +509,7 @@ impl<'a> Replay<'a> {
         }
 
         self.end = Some((found.path.clone(), end.position));
-        let sealed = SealedRows::from_events(number, last_lsn, &mut events);
+        let sealed = SealedRows::from_events(last_lsn, &mut events);
         let rows = sealed.encode(number, salt, first_lsn, last_lsn);
         let directory = Directory {
             number,

@@ -14,7 +14,6 @@ use rustc_hash::FxHashMap;
 use crate::format::frame::{RecordHeader, record_bytes};
 use crate::format::index_file::RowRange;
 use crate::format::segment::Segment;
-use crate::limits::SORTED_BIT;
 use crate::mover::held::HeldFile;
 use crate::record::{GroupUid, Kind, Row, Trim};
 
@@ -160,8 +159,7 @@ impl LogManifest {
             last_lsn,
             sealed,
             file_bytes,
-            // Nothing writes sorted segments any more, so they are drained.
-            is_due: number & SORTED_BIT != 0,
+            is_due: false,
             live_spans: 0,
             live_entries: 0,
             live_bytes: 0,
@@ -458,9 +456,9 @@ impl LogManifest {
     }
 
     /// Whether a checkpoint may free space, at once or through a round for sparse segments.
-    pub(crate) fn has_reclaimable(&self, moves_sparse: bool, is_disk_full: bool) -> bool {
+    pub(crate) fn has_reclaimable(&self, is_disk_full: bool) -> bool {
         let is_reclaimable = |used: &SegmentUse| {
-            let is_sparse = moves_sparse && !used.is_due && used.is_sparse(is_disk_full);
+            let is_sparse = !used.is_due && used.is_sparse(is_disk_full);
             is_sparse || (used.sealed && used.live_spans == 0)
         };
         !self.dropped.is_empty() || self.segments.values().any(is_reclaimable)

@@ -73,18 +73,6 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
         )
     }
 
-    /// Lets entries move to cold files. After the next checkpoint, older programs cannot open the log, and it starts with
-    /// cold files enabled.
-    pub fn enable_cold_files(&self) {
-        if self.counters.enable_cold_files() {
-            self.counters.set_wants_checkpoint(true);
-        }
-    }
-
-    pub fn has_cold_files_enabled(&self) -> bool {
-        self.counters.has_cold_files_enabled()
-    }
-
     /// Has each group's entries through an index moved to cold files now; they must be committed and submitted. One call
     /// rolls the active segment at most once. [`crate::WalEvent::Cold`] reports the progress.
     pub fn move_to_cold(&self, groups: Vec<(GroupUid, u64)>) -> Result<(), RejectReason> {

@@ -317,7 +317,7 @@ fn a_bad_sector_in_a_cold_file_costs_its_block_and_a_check_finds_it() {
         .expect("a segment")
         .repeat(3);
     let mut log = Log::open(&options(dir)).expect("an intact log");
-    log.writer.enable_cold_files();
+    log.takes_due_checkpoints = true;
     log.move_to_cold(1, COVERED);
     log.checkpoint(vec![]);
     log.close();

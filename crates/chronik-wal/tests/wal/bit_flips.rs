@@ -44,7 +44,7 @@ fn filled_log(dir: &Path) -> Log {
     }
 
     log.wait(|log| log.writer.stats().segments_unsealed == 1);
-    log.writer.enable_cold_files();
+    log.takes_due_checkpoints = true;
     log.move_to_cold(2, ENTRIES / 3);
     log.checkpoint(vec![]);
     log
@@ -135,7 +135,7 @@ fn a_flipped_bit_in_an_index_row_that_cannot_be_rebuilt_costs_that_entry_only() 
     flip(&path.with_extension("seg"), 4096 * 8);
 
     // The rows of group 1 follow the header and two row ranges.
-    let rows_start = 64 + 2 * 80;
+    let rows_start = 64 + 2 * 72;
     let rows = last_in_first_segment(&log);
     for row in 0..rows {
         for byte in (row % 4..ROW_BYTES).step_by(4) {

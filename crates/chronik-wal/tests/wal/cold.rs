@@ -70,30 +70,6 @@ impl Gate {
 }
 
 #[test]
-fn nothing_moves_and_older_programs_can_start_until_cold_files_are_enabled() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let version = || fs::read(dir.path().join("wal/checkpoint")).expect("a checkpoint")[8];
-    let mut log = Log::open(&options(dir.path())).expect("an empty directory");
-    log.append(vec![create(1), create(2)]);
-    fill(&mut log, &[1, 2], 120);
-    log.writer.move_to_cold(vec![(1, 120)]).expect("not full");
-    log.checkpoint(vec![]);
-
-    let begun = log.writer.cold_store().replace(1, 0..=9);
-    assert!(matches!(begun, Err(ReplaceError::Disabled)));
-    assert_eq!((version(), cold_files(dir.path())), (2, 0));
-    log.writer.enable_cold_files();
-    log.tick_until(|log| log.writer.stats().wal_bytes <= KEEP_BYTES);
-    assert_eq!((version(), cold_files(dir.path())), (3, 2));
-
-    log.close();
-    let log = Log::open(&options(dir.path())).expect("nothing is damaged");
-    assert!(log.writer.has_cold_files_enabled());
-    assert_filled(&log, 1, 1..=120);
-    log.close();
-}
-
-#[test]
 fn retention_unlinks_whole_files_and_lookups_respect_a_trim_inside_one() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut log = open_cold(&options(dir.path()), &[1]);
@@ -332,54 +308,5 @@ fn a_start_discards_unknown_files_and_unrecorded_bytes() {
     let mut log = open_cold(&options(dir.path()), &[]);
     log.tick_until(|_| bytes_below(&cold) == bytes.len() as u64);
     assert_filled(&log, 1, 1..=5);
-    log.close();
-}
-
-/// Turns a sealed segment into a sorted one, as older versions wrote them.
-fn make_sorted(dir: &Path, source: u32, target: u32) {
-    fs::create_dir_all(dir.join("wal/sorted")).expect("a directory");
-    for extension in ["seg", "idx"] {
-        let path = dir.join(format!("wal/{source:010}.{extension}"));
-        let mut bytes = fs::read(&path).expect("a sealed segment");
-        bytes[12..16].copy_from_slice(&(target | 1 << 31).to_le_bytes());
-        let (checked, at) = match extension {
-            "seg" => (64, 64),
-            _ => (64 + 80 * usize::from(bytes[20]), 44),
-        };
-        bytes[at..at + 4].fill(0);
-
-        let checksum = crc32c::crc32c(&bytes[..checked]);
-        bytes[at..at + 4].copy_from_slice(&checksum.to_le_bytes());
-        fs::write(
-            dir.join(format!("wal/sorted/{target:010}.{extension}")),
-            bytes,
-        )
-        .expect("a file");
-        fs::remove_file(path).expect("it was just read");
-    }
-}
-
-#[test]
-fn sorted_segments_of_older_versions_are_read_and_drained() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let options = tiny_options(dir.path());
-    let mut log = Log::open(&options).expect("an empty directory");
-    log.append(vec![create(1), create(2)]);
-    fill(&mut log, &[1, 2], 40);
-    log.checkpoint(vec![]);
-    log.close();
-    for (source, target) in [(1, 2), (3, 1), (4, 3)] {
-        make_sorted(dir.path(), source, target);
-    }
-
-    let mut log = open_cold(&options, &[]);
-    assert_filled(&log, 1, 1..=40);
-    fill(&mut log, &[1, 2], 1);
-    log.tick_until(|_| files_below(&dir.path().join("wal/sorted")).is_empty());
-    log.close();
-
-    let log = open_cold(&options, &[]);
-    assert_filled(&log, 1, 1..=41);
-    assert_filled(&log, 2, 1..=41);
     log.close();
 }

@@ -195,18 +195,14 @@ fn newer_formats_and_foreign_files_have_their_own_errors() {
     let path = segment(dir.path(), 1);
     let whole = fs::read(&path).expect("the segment");
     let mut newer = whole.clone();
-    newer[8] = 3;
+    newer[8] += 1;
 
     let checksum = crc32c::crc32c(&newer[..64]);
     newer[64..68].copy_from_slice(&checksum.to_le_bytes());
     fs::write(&path, newer).expect("the segment can be written");
     assert!(matches!(
         entries_of(dir.path()),
-        Err(OpenError::NewerFormat {
-            found: 3,
-            known: 2,
-            ..
-        })
+        Err(OpenError::NewerFormat { found, known, .. }) if found == known + 1
     ));
 
     fs::write(&path, whole).expect("the segment can be written");

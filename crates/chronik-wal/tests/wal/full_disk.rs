@@ -20,9 +20,9 @@ const DISK_BYTES: u64 = 8 << 20;
 )]
 fn a_deletion_empties_a_full_disk() {
     if let Ok(dir) = std::env::var(DIRECTORY) {
-        for enables_late in [true, false] {
+        for checkpoints_late in [true, false] {
             let dir = Path::new(&dir).join("data");
-            fill_and_delete(&dir, enables_late);
+            fill_and_delete(&dir, checkpoints_late);
             std::fs::remove_dir_all(dir).expect("the log is closed");
         }
         return start_among_spares(Path::new(&dir));
@@ -44,16 +44,16 @@ fn a_deletion_empties_a_full_disk() {
     assert!(status.expect("unshare is installed").success());
 }
 
-/// Without cold files the whole disk fills with segments, and only the ballast has space for a round.
-fn fill_and_delete(dir: &Path, enables_late: bool) {
+/// Without checkpoints nothing moves, so the whole disk fills with segments, and only the ballast has space for a round.
+fn fill_and_delete(dir: &Path, checkpoints_late: bool) {
     let options = Options {
         segment_bytes: 256 << 10,
         ..tiny_options(dir)
     };
     let mut log = Log::open(&options).expect("an empty directory");
     log.append((1..=3).map(create).collect());
-    if !enables_late {
-        log.writer.enable_cold_files();
+    if !checkpoints_late {
+        log.takes_due_checkpoints = true;
     }
 
     let mut entries = 0;
@@ -66,7 +66,7 @@ fn fill_and_delete(dir: &Path, enables_late: bool) {
     }
 
     assert!(entries * 3 * 3840 > DISK_BYTES / 2, "{entries} entries");
-    log.writer.enable_cold_files();
+    log.takes_due_checkpoints = true;
     log.append(vec![Record::new(Kind::GroupDestroy, 1, Bytes::new())]);
     let bound = entries * 2 * 3840 * 13 / 10 + DISK_BYTES / 4;
     log.tick_until(|log| log.writer.writable_bytes() > 1 << 20 && bytes_below(dir) <= bound);

@@ -224,7 +224,7 @@ impl Harness {
 
         let index = model.committed;
         let log = self.log();
-        log.writer.enable_cold_files();
+        log.takes_due_checkpoints = true;
         log.commit(uid, index);
         log.policies
             .get_mut(&uid)
@@ -245,7 +245,7 @@ impl Harness {
         let Some(uid) = self.pick(group) else { return };
         let log = self.log.as_mut().expect("it is open");
         let mut replacement = match log.writer.cold_store().replace(uid, 0..=u64::MAX) {
-            Err(ReplaceError::Gone | ReplaceError::Disabled) => return,
+            Err(ReplaceError::Gone) => return,
             begun => begun.expect("no other is running"),
         };
         let model = self.groups.get_mut(&uid).expect("picked");

@@ -104,6 +104,8 @@ pub(crate) struct Log {
     pub(crate) recycled: u64,
     requested_checkpoints: u64,
     is_checkpoint_due: bool,
+    /// Whether it takes the checkpoints that the log asks for, which moves to cold files need.
+    pub(crate) takes_due_checkpoints: bool,
     /// Passed with every checkpoint.
     pub(crate) policies: BTreeMap<GroupUid, MovePolicy>,
     pub(crate) healed: u64,
@@ -122,7 +124,12 @@ impl Log {
     pub(crate) fn open(options: &Options) -> Result<Self, OpenError> {
         let mut seen = Seen::default();
         let log = Self::open_with(options, &mut seen)?;
-        Ok(Self { seen, ..log })
+        let takes_due_checkpoints = options.dir.join("cold").exists();
+        Ok(Self {
+            seen,
+            takes_due_checkpoints,
+            ..log
+        })
     }
 
     pub(crate) fn open_with(
@@ -153,6 +160,7 @@ impl Log {
             recycled: 0,
             requested_checkpoints: 0,
             is_checkpoint_due: false,
+            takes_due_checkpoints: false,
             policies: BTreeMap::new(),
             healed: 0,
             replaced: 0,
@@ -193,7 +201,7 @@ impl Log {
 
     /// Tests without cold files choose their checkpoints themselves.
     fn take_due_checkpoint(&mut self) {
-        if self.is_checkpoint_due && self.writer.has_cold_files_enabled() {
+        if self.is_checkpoint_due && self.takes_due_checkpoints {
             self.request_checkpoint(vec![]);
         }
     }
@@ -392,7 +400,7 @@ pub(crate) fn assert_filled(log: &Log, group: GroupUid, indexes: std::ops::Range
 /// Opens a log with cold files, and creates the groups that it lacks.
 pub(crate) fn open_cold(options: &Options, groups: &[GroupUid]) -> Log {
     let mut log = Log::open(options).expect("nothing is damaged");
-    log.writer.enable_cold_files();
+    log.takes_due_checkpoints = true;
     let new = groups
         .iter()
         .filter(|group| !log.groups.contains_key(group));

@@ -291,7 +291,6 @@ fn status(cluster: &FakeCluster) -> SecurityStatus {
         cluster_id: CLUSTER.to_owned(),
         queried_node: 1,
         authorization_mode: "enforce".to_owned(),
-        feature_enabled: true,
         users: 2,
         tokens: 1,
         acls: 2,

@@ -132,7 +132,6 @@ fn node(cluster: &FakeCluster, node_id: u64) -> NodeStorage {
         reachable: true,
         wal_bytes: 63 * GIB,
         wal_keep_bytes: 64 * GIB,
-        cold_files_enabled: true,
         cold_bytes: 337 * GIB,
         cold_files: 5400,
         compaction_backlog: node_id - 1,

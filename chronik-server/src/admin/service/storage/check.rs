@@ -7,11 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_admin::v1::{BucketProbeRequest, BucketStep, NodeBucketCheck, StorageCheck};
 use chronik_admin::{AdminError, Code};
-use chronik_core::feature::Feature;
 use chronik_core::ids::NodeId;
 use tokio::time::{Instant, timeout_at};
 
-use crate::admin::errors::feature_disabled;
 use crate::admin::fanout::{FORWARD_TIMEOUT, Fanout};
 use crate::broker::Broker;
 use crate::bucket::{Bucket, BucketError};
@@ -55,8 +53,6 @@ impl BucketChecker {
 
     pub(super) async fn check(&self) -> Result<StorageCheck, AdminError> {
         let view = self.broker.view();
-        let enabled = view.catalog.require(Feature::ObjectStore);
-        enabled.map_err(feature_disabled)?;
         let check_id = uuid::Uuid::new_v4().as_u64_pair().0;
         let mut nodes: BTreeMap<u64, NodeBucketCheck> = BTreeMap::new();
         let mut writers: Vec<u64> = Vec::new();

@@ -2,13 +2,12 @@
 
 use chronik_admin::v1::{OffsetRange, RaftGroup, SkipRequest, Skipped};
 use chronik_admin::{AdminError, Code};
-use chronik_core::feature::Feature;
 use chronik_core::ids::NodeId;
 use chronik_core::repair::SkipConsent;
 use tracing::warn;
 
 use super::StorageService;
-use crate::admin::errors::{blocked, check_cluster, feature_disabled};
+use crate::admin::errors::{blocked, check_cluster};
 use crate::admin::fanout::reports_of;
 use crate::admin::{health, names};
 
@@ -16,8 +15,6 @@ impl StorageService {
     pub(in crate::admin) async fn skip(&self, request: SkipRequest) -> Result<Skipped, AdminError> {
         let view = self.broker.view();
         check_cluster(&view.catalog, request.expect.as_ref())?;
-        let enabled = view.catalog.require(Feature::Repair);
-        enabled.map_err(feature_disabled)?;
 
         let uid = names::find_partition(&view.catalog, &request.group)?
             .2

@@ -65,7 +65,7 @@ proptest! {
             }
         }
         expected.retain(|_, rows| !rows.is_empty());
-        let sealed = SealedRows::from_events(5, 77, &mut events.clone());
+        let sealed = SealedRows::from_events(77, &mut events.clone());
 
         let dir = tempfile::tempdir().expect("a temporary directory");
         let files = OpenFiles::new(1).into();
@@ -89,7 +89,7 @@ proptest! {
     #[test]
     fn a_truncated_or_corrupt_directory_is_not_used(cut in 0..400_usize, position in 0..224_usize) {
         let mut events = vec![(1, SealEvent::Entry(row(1, 1))), (2, SealEvent::Entry(row(4, 1)))];
-        let whole = SealedRows::from_events(5, 1, &mut events).encode(5, 9, 1, 1);
+        let whole = SealedRows::from_events(1, &mut events).encode(5, 9, 1, 1);
         let is_used = |bytes: &[u8]| {
             let mut file = tempfile::tempfile().expect("a temporary file");
             file.write_all(bytes).expect("it can be written");

@@ -44,9 +44,7 @@ fn half_sealed() -> Index {
     }
 
     let range = RowRange {
-        rewritten: None,
         group: GROUP,
-        source: 1,
         first_row: 0,
         rows: 10,
         first_index: 1,

@@ -75,13 +75,3 @@ fn an_idle_group_expires_after_two_rounds() {
         read_session.start_request();
     }
 }
-
-#[test]
-fn sorted_segments_are_not_limited() {
-    let read_session = read_session(&[(1, 1000), (2, 1000)]);
-    let sorted = Row {
-        segment: u64::from(SORTED_BIT) | 1,
-        ..row(900)
-    };
-    assert_eq!(read_session.count_near(1, &[sorted; 3], REACH), 3);
-}

@@ -75,10 +75,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         let checkpoint = Checkpoint {
             lsn,
             groups: states.map(|(uid, state)| (uid, state.clone())).collect(),
-            cold: self
-                .counters
-                .has_cold_files_enabled()
-                .then(|| self.manifest.cold_lists()),
+            cold: self.manifest.cold_lists(),
         };
 
         let known = &mut self.state.checkpoints;
@@ -147,8 +144,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         } else {
             self.counters.wants_checkpoint()
         };
-        let moves_sparse = self.counters.has_cold_files_enabled();
-        if !is_known && self.manifest.has_reclaimable(moves_sparse, is_disk_full) {
+        if !is_known && self.manifest.has_reclaimable(is_disk_full) {
             self.counters.set_wants_checkpoint(true);
             if is_disk_full {
                 self.request_checkpoint();

@@ -76,8 +76,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         }
 
         self.moves.unreleased_bytes = 0;
-        let is_waiting = self.moves.retry_at.is_some() || self.moves.awaited_seal.is_some();
-        if is_waiting || !self.counters.has_cold_files_enabled() {
+        if self.moves.retry_at.is_some() || self.moves.awaited_seal.is_some() {
             return;
         }
 
@@ -198,10 +197,6 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
 
     /// Has these committed entries moved at once, with at most one roll for all.
     pub(super) fn move_to_cold(&mut self, groups: Vec<(GroupUid, u64)>) -> Result<(), WalError> {
-        if !self.counters.has_cold_files_enabled() {
-            return Ok(());
-        }
-
         let active = self.active.segment.short_number();
         let mut needs_roll = false;
         for (group, index) in groups {
@@ -219,9 +214,6 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
     pub(super) fn handle_request(&mut self, request: Request) -> Result<(), WalError> {
         match request {
             _ if self.counters.is_closing() => {}
-            Request::Lease(request) if !self.counters.has_cold_files_enabled() => {
-                let _ = request.reply.try_send(Err(ReplaceError::Disabled));
-            }
             Request::Lease(request) => {
                 self.moves.waiting.push(request);
                 self.grant_leases()?;
@@ -287,15 +279,13 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
 
     /// The ballast must hold a round of one full segment and its checkpoint, so that a full disk can always be emptied.
     pub(super) fn size_ballast(&self, groups: usize) {
-        if self.counters.has_cold_files_enabled() {
-            let segment_bytes = self.options.segment_bytes;
-            let padding = segment_bytes.min((groups * 2 * BLOCK_BYTES) as u64);
-            let extra = padding + checkpoint_space(self.state.checkpoints.file_bytes);
-            // Rounded, so that the file is rarely made anew.
-            let bytes = segment_bytes + extra.next_power_of_two();
-            let bytes = bytes.min(BALLAST_MAX_SEGMENTS * segment_bytes);
-            Counters::set(&self.counters.ballast_bytes, bytes);
-        }
+        let segment_bytes = self.options.segment_bytes;
+        let padding = segment_bytes.min((groups * 2 * BLOCK_BYTES) as u64);
+        let extra = padding + checkpoint_space(self.state.checkpoints.file_bytes);
+        // Rounded, so that the file is rarely made anew.
+        let bytes = segment_bytes + extra.next_power_of_two();
+        let bytes = bytes.min(BALLAST_MAX_SEGMENTS * segment_bytes);
+        Counters::set(&self.counters.ballast_bytes, bytes);
     }
 
     /// Hurries the mover, and then slows producers, as the WAL outgrows its bound. Pinned segments do not count: slowing

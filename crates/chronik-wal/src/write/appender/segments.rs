@@ -15,7 +15,7 @@ use crate::io::{
     AlignedBuffer, create_reserved, free_bytes, is_disk_full, open_write, random_salt,
     sync_directory,
 };
-use crate::limits::{BLOCK_BYTES, SORTED_BIT};
+use crate::limits::BLOCK_BYTES;
 use crate::maintenance::{Job, Report, SealJob, failed, remove_if_exists};
 use crate::options::{Options, Stage};
 use crate::stats::Counters;
@@ -190,16 +190,15 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
     pub(crate) fn count_segments(&mut self) {
         let mut unsealed = 0;
         let mut sealed = 0;
-        let mut sorted = 0;
         let mut bytes = 0;
         let mut spans = 0;
         for used in self.manifest.segments() {
             bytes += used.file_bytes;
             spans += used.live_spans;
-            match (used.segment.short_number() & SORTED_BIT != 0, used.sealed) {
-                (true, _) => sorted += 1,
-                (false, true) => sealed += 1,
-                (false, false) => unsealed += 1,
+            if used.sealed {
+                sealed += 1;
+            } else {
+                unsealed += 1;
             }
         }
 
@@ -212,7 +211,6 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         Counters::set(&self.counters.spans, spans);
         Counters::set(&self.counters.segments_unsealed, unsealed);
         Counters::set(&self.counters.segments_sealed, sealed);
-        Counters::set(&self.counters.segments_sorted, sorted);
         Counters::set(&self.counters.pool, self.spares.len() as u64);
         self.publish_free_space();
     }

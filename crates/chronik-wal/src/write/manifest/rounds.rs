@@ -11,8 +11,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::{LogManifest, SegmentUse, Span};
 use crate::limits::{
-    BLOCK_BYTES, ROUND_MAX_BYTES, SORTED_BIT, SPARSE_PERCENT, SPARSE_PERCENT_WHEN_FULL,
-    WINDOW_MAX_SPANS,
+    BLOCK_BYTES, ROUND_MAX_BYTES, SPARSE_PERCENT, SPARSE_PERCENT_WHEN_FULL, WINDOW_MAX_SPANS,
 };
 use crate::mover::live::Source;
 use crate::mover::{Round, Target};
@@ -196,8 +195,8 @@ fn round_on_full_disk(manifest: &LogManifest, reserve_bytes: u64) -> Option<Roun
 /// Entries that may move.
 #[derive(Debug, Default)]
 struct Selection {
-    /// By pass and segment number. Only sorted segments, which break the order of a group's spans, need several passes.
-    sources: BTreeMap<(u32, u32), Vec<(GroupUid, Span)>>,
+    /// By segment number.
+    sources: BTreeMap<u32, Vec<(GroupUid, Span)>>,
     pinned: BTreeMap<u32, GroupUid>,
     awaits_commit: bool,
 }
@@ -211,10 +210,8 @@ fn select(
     let targets = manifest.segments.iter().filter(|(_, used)| is_target(used));
     let targets: FxHashSet<u32> = targets.map(|(number, _)| *number).collect();
 
-    // Spans are in the order of their segments, and sorted ones have the highest numbers.
-    let has_sorted = manifest.segments.range(SORTED_BIT..).next().is_some();
+    // Spans are in the order of their segments.
     let newest = targets.iter().max().copied().unwrap_or(0);
-    let newest = if has_sorted { u32::MAX } else { newest };
     let mut selection = Selection::default();
     for (uid, group) in &manifest.groups {
         let spans = group.spans.iter().take_while(|span| span.segment <= newest);
@@ -231,8 +228,6 @@ fn select(
             group.cold.policy.committed
         };
         let limit = group.damage().map_or(committed, |damage| damage.index - 1);
-        let mut pass = 0;
-        let mut previous = 0;
 
         for span in &group.spans {
             if span.first_index > wanted_index || !manifest.segments[&span.segment].sealed {
@@ -245,9 +240,7 @@ fn select(
             if span.first_index <= limit {
                 let mut span = *span;
                 span.cut_to(span.first_index, span.last_index.min(limit));
-                pass += u32::from(span.segment <= previous);
-                previous = span.segment;
-                let source = selection.sources.entry((pass, span.segment));
+                let source = selection.sources.entry(span.segment);
                 source.or_default().push((*uid, span));
             }
         }
@@ -260,7 +253,7 @@ fn select(
 fn round_within(manifest: &LogManifest, selection: Selection, disk_bytes: u64) -> Option<Round> {
     let mut round = Round::default();
     let mut entry_bytes = 0;
-    for ((_, number), spans) in selection.sources {
+    for (number, spans) in selection.sources {
         let bytes: u64 = spans.iter().map(|(_, span)| span.bytes).sum();
         let new = Vec::from_iter(
             spans
