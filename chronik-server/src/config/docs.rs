@@ -106,7 +106,7 @@ const TOPIC_CONFIGS_HEAD: &str = "
 Set these per topic with Kafka's admin API or `chronikctl topic create | alter`. They are the topic configs of Apache
 Kafka 4.3. Those marked \"No effect\" are stored and described, and change nothing.
 
-From feature level 6, a broker config changes the default for the whole cluster: `chronikctl config set --cluster
+A broker config changes the default for the whole cluster: `chronikctl config set --cluster
 log.retention.ms=3d`, or `kafka-configs.sh --entity-type brokers --entity-default`. It applies at once to every topic
 that does not set the key, except the internal topics.
 
